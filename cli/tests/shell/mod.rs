@@ -15,8 +15,10 @@ fn run_on_terminal(daemon: &Daemon, line: &str, variable: (&str, &str)) -> Strin
     let line = format!("stty cols 40 rows 20; {} {line}", env!("CARGO_BIN_EXE_pontoon"));
     let mut terminal = Command::new("script");
     terminal.args(["--quiet", "--return", "--command", &line, "/dev/null"]).stdin(Stdio::null());
+    // Several variables switch colours on, among them `CI`.
+    terminal.env_clear().env("PATH", std::env::var("PATH").unwrap());
     terminal.env("PONTOON_HOST", format!("unix://{}", daemon.socket().display())).env("TERM", "xterm");
-    terminal.env_remove("NO_COLOR").env(variable.0, variable.1);
+    terminal.env(variable.0, variable.1);
     let done: Done = terminal.output().unwrap().into();
     done.stdout.replace("\r\n", "\n")
 }
