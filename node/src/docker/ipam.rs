@@ -15,9 +15,10 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
 
+use super::driver::{check_cluster, parse_address, parse_cidr};
 use super::rebind::waiting;
 use super::wire::{PoolAddress, ReleasePool, RequestPool};
-use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, check_cluster, parse_address, parse_cidr};
+use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;

@@ -13,10 +13,11 @@ use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
+use super::driver::{check_cluster, parse_address, parse_cidr};
 use super::ipam::network_of_option;
 use super::rebind::{CLUSTER_TIMEOUT, rebind, waiting};
 use super::wire::{self, Interface, InterfaceName, IpamData};
-use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, check_cluster, parse_address, parse_cidr};
+use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
