@@ -9,6 +9,7 @@ use prost::Message;
 use thiserror::Error;
 
 use crate::model::apply::Change;
+use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::model::time::Timestamp;
 
@@ -21,7 +22,7 @@ const CHANGE_BYTES: usize = 64;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Changes {
     /// Index of the last entry.
-    pub index: u64,
+    pub index: LogIndex,
     /// Time of the last entry.
     pub time: Timestamp,
     /// Changed objects at this index, without duplicates. `None`: the object was deleted.
@@ -33,18 +34,18 @@ pub struct Changes {
 #[error("the changes after index {wanted} are no longer available: the oldest available change follows index {oldest}")]
 pub struct Compacted {
     /// Requested index.
-    pub wanted: u64,
+    pub wanted: LogIndex,
     /// Oldest index from which a watcher can continue.
-    pub oldest: u64,
+    pub oldest: LogIndex,
 }
 
 /// Recent changes.
 #[derive(Debug)]
 pub(crate) struct ChangeLog {
     /// Oldest index from which a watcher can continue.
-    oldest: u64,
+    oldest: LogIndex,
     /// Index of the last applied entry.
-    latest: u64,
+    latest: LogIndex,
     entries: VecDeque<Arc<Changes>>,
     bytes: usize,
     max_bytes: usize,
@@ -52,11 +53,11 @@ pub(crate) struct ChangeLog {
 
 impl ChangeLog {
     /// Creates an empty change log for the changes after an index.
-    pub(crate) fn new(index: u64) -> Self {
+    pub(crate) fn new(index: LogIndex) -> Self {
         Self::bounded(index, MAX_BYTES)
     }
 
-    fn bounded(index: u64, max_bytes: usize) -> Self {
+    fn bounded(index: LogIndex, max_bytes: usize) -> Self {
         Self { oldest: index, latest: index, entries: VecDeque::new(), bytes: 0, max_bytes }
     }
 
@@ -79,12 +80,12 @@ impl ChangeLog {
     }
 
     /// Removes all changes. Called when another state has replaced the state.
-    pub(crate) fn restart(&mut self, index: u64) {
+    pub(crate) fn restart(&mut self, index: LogIndex) {
         *self = Self::bounded(index, self.max_bytes);
     }
 
     /// Returns up to `most` changes after an index. Also returns the index from which the watcher continues.
-    pub(crate) fn after(&self, index: u64, most: usize) -> Result<(Vec<Arc<Changes>>, u64), Compacted> {
+    pub(crate) fn after(&self, index: LogIndex, most: usize) -> Result<(Vec<Arc<Changes>>, LogIndex), Compacted> {
         if index < self.oldest {
             return Err(Compacted { wanted: index, oldest: self.oldest });
         }
@@ -109,13 +110,13 @@ mod tests {
     /// Returns an empty state.
     fn at(index: u64) -> State {
         let mut state = State::empty();
-        state.applied_index = index;
+        state.applied_index = LogIndex(index);
         state
     }
 
     /// Returns a change log with one deleted endpoint for each index.
     fn change_log(max_bytes: usize, indexes: std::ops::RangeInclusive<u64>) -> ChangeLog {
-        let mut change_log = ChangeLog::bounded(indexes.start() - 1, max_bytes);
+        let mut change_log = ChangeLog::bounded(LogIndex(indexes.start() - 1), max_bytes);
         for index in indexes {
             change_log.add(
                 &at(index),
@@ -126,9 +127,9 @@ mod tests {
     }
 
     fn indexes(change_log: &ChangeLog, after: u64, most: usize) -> Result<(Vec<u64>, u64), Compacted> {
-        let (changes, reached) = change_log.after(after, most)?;
+        let (changes, reached) = change_log.after(LogIndex(after), most)?;
         assert!(changes.iter().all(|changes| changes.objects.len() == 1), "an answer is nobody's business");
-        Ok((changes.iter().map(|changes| changes.index).collect(), reached))
+        Ok((changes.iter().map(|changes| changes.index.0).collect(), reached.0))
     }
 
     #[test]
@@ -138,7 +139,7 @@ mod tests {
         assert_eq!(indexes(&change_log, 12, 2), Ok((vec![13, 14], 14)));
         assert_eq!(indexes(&change_log, 15, 9), Ok((vec![], 15)));
         assert_eq!(indexes(&change_log, 99, 9), Ok((vec![], 99)), "this copy lags behind");
-        assert_eq!(indexes(&change_log, 9, 9), Err(Compacted { wanted: 9, oldest: 10 }));
+        assert_eq!(indexes(&change_log, 9, 9), Err(Compacted { wanted: LogIndex(9), oldest: LogIndex(10) }));
     }
 
     #[test]
@@ -153,7 +154,7 @@ mod tests {
     fn what_is_kept_is_bounded() {
         let change_log = change_log(3 * CHANGE_BYTES, 1..=10);
         assert_eq!(indexes(&change_log, 7, 9), Ok((vec![8, 9, 10], 10)));
-        assert_eq!(indexes(&change_log, 6, 9), Err(Compacted { wanted: 6, oldest: 7 }));
+        assert_eq!(indexes(&change_log, 6, 9), Err(Compacted { wanted: LogIndex(6), oldest: LogIndex(7) }));
         let change_log = self::change_log(1, 1..=3);
         assert_eq!(indexes(&change_log, 2, 9), Ok((vec![3], 3)), "the latest is kept whatever its size");
     }
@@ -161,8 +162,8 @@ mod tests {
     #[test]
     fn a_state_that_was_replaced_has_no_past() {
         let mut change_log = change_log(MAX_BYTES, 1..=3);
-        change_log.restart(50);
-        assert_eq!(indexes(&change_log, 3, 9), Err(Compacted { wanted: 3, oldest: 50 }));
+        change_log.restart(LogIndex(50));
+        assert_eq!(indexes(&change_log, 3, 9), Err(Compacted { wanted: LogIndex(3), oldest: LogIndex(50) }));
         assert_eq!(indexes(&change_log, 50, 9), Ok((vec![], 50)));
     }
 }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::change_log::Changes;
 use crate::model::apply::Change;
 use crate::model::id::NetworkId;
+use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::rt::{timeout, watch};
 use crate::store::Store;
@@ -100,16 +101,16 @@ impl Interest {
 struct WatchPosition {
     store: Store,
     /// Last index sent, or contained in `whole` or `ready`.
-    index: u64,
+    index: LogIndex,
     /// Rest of the initial snapshot.
     whole: Option<BufferedSnapshot>,
     ready: VecDeque<Event>,
-    applied: watch::Receiver<u64>,
+    applied: watch::Receiver<LogIndex>,
     watching: Watching,
 }
 
 impl WatchPosition {
-    fn new(store: Store, index: u64, whole: Option<BufferedSnapshot>, watching: Watching) -> Self {
+    fn new(store: Store, index: LogIndex, whole: Option<BufferedSnapshot>, watching: Watching) -> Self {
         watching.now.inc();
         let applied = store.applied();
         Self { store, index, whole, ready: VecDeque::new(), applied, watching }
@@ -131,11 +132,11 @@ impl WatchPosition {
     }
 
     fn progress(&self) -> Event {
-        Event::Progress(v1::WatchProgress { index: self.index, time_ms: self.store.state().clock.0 })
+        Event::Progress(v1::WatchProgress { index: self.index.0, time_ms: self.store.state().clock.0 })
     }
 
     /// Returns up to `most` changes after the watcher's index, and the last index covered.
-    fn changes(&self, most: usize) -> Result<(Vec<Arc<Changes>>, u64), WatchError> {
+    fn changes(&self, most: usize) -> Result<(Vec<Arc<Changes>>, LogIndex), WatchError> {
         self.store.changes_after(self.index, most).map_err(|error| {
             self.watching.compacted.inc();
             error.into()
@@ -198,11 +199,12 @@ impl Watcher {
         watching: Watching,
         request: v1::WatchRequest,
     ) -> Result<Self, WatchError> {
-        check(&store, &request.cluster_id, request.from_index).await?;
+        let from_index = LogIndex(request.from_index);
+        check(&store, &request.cluster_id, from_index).await?;
         let ends = [end, store.ending()];
         // Rejects an invalid request before waiting for the backlog.
         let interest = Interest::of(&store.state(), &request)?;
-        let turn = if request.from_index == 0 {
+        let turn = if from_index == LogIndex::ZERO {
             let [first, second] = &ends;
             let turn = first.run_until_cancelled(second.run_until_cancelled(watching.backlog.turn())).await;
             Some(turn.flatten().ok_or(WatchError::Ended)??)
@@ -213,7 +215,7 @@ impl Watcher {
             let state = store.state();
             let takes = |change: &Change, key: &_, object: &_| interest.takes(change, key, Some(object));
             let whole = turn.map(|turn| turn.keep(snapshot(&state, takes)));
-            (if whole.is_some() { state.applied_index } else { request.from_index }, whole)
+            (if whole.is_some() { state.applied_index } else { from_index }, whole)
         };
         let watcher = Self { place: WatchPosition::new(store, index, whole, watching), ends, interest };
         // For a compacted index, this call fails, and not only the stream.
@@ -258,7 +260,7 @@ impl EventSource for Watcher {
 }
 
 /// Checks the cluster and the index of a request.
-async fn check(store: &Store, wanted: &str, from_index: u64) -> Result<(), WatchError> {
+async fn check(store: &Store, wanted: &str, from_index: LogIndex) -> Result<(), WatchError> {
     let own = store.cluster();
     if !wanted.is_empty() && wanted != own.to_string() {
         return Err(WatchError::OtherCluster { own, wanted: wanted.to_owned() });
@@ -278,7 +280,7 @@ async fn check(store: &Store, wanted: &str, from_index: u64) -> Result<(), Watch
 /// Returns a snapshot of the wanted objects, in parts.
 fn snapshot(state: &State, takes: impl Fn(&Change, &v1::ObjectKey, &v1::Object) -> bool) -> VecDeque<Event> {
     let index = state.applied_index;
-    let part = || v1::WatchSnapshot { index, time_ms: state.clock.0, ..v1::WatchSnapshot::default() };
+    let part = || v1::WatchSnapshot { index: index.0, time_ms: state.clock.0, ..v1::WatchSnapshot::default() };
     let (mut parts, mut current, mut bytes) = (VecDeque::new(), part(), 0);
     for change in state.objects() {
         let (Some(key), Some(object)) = (change.watched(), state.watched(&change)) else { continue };
@@ -300,7 +302,7 @@ fn snapshot(state: &State, takes: impl Fn(&Change, &v1::ObjectKey, &v1::Object) 
 /// Returns the wanted part of some changes.
 fn wanted(changes: &Changes, interest: &Interest) -> Option<Event> {
     let Changes { index, time, objects } = changes;
-    let mut sent = v1::WatchChanges { index: *index, time_ms: time.0, ..v1::WatchChanges::default() };
+    let mut sent = v1::WatchChanges { index: index.0, time_ms: time.0, ..v1::WatchChanges::default() };
     for (change, object) in objects {
         let Some(key) = change.watched().filter(|key| interest.takes(change, key, object.as_ref())) else { continue };
         match object {
@@ -362,13 +364,14 @@ mod tests {
         let state = small_state();
         let interest = interest(&state, &["web"], &[ObjectKind::Endpoint]).unwrap();
         let objects = vec![(Change::Endpoint(EndpointId(99)), None), (Change::Cluster, None)];
-        let Some(Event::Changes(changes)) = wanted(&Changes { index: 7, time: Timestamp(1), objects }, &interest)
+        let Some(Event::Changes(changes)) =
+            wanted(&Changes { index: LogIndex(7), time: Timestamp(1), objects }, &interest)
         else {
             panic!("nothing")
         };
         assert_eq!((changes.index, changes.put.len(), changes.deleted.len()), (7, 0, 1));
         assert_eq!((changes.deleted[0].id, changes.deleted[0].kind()), (99, ObjectKind::Endpoint));
-        let others = Changes { index: 8, time: Timestamp(1), objects: vec![(Change::Cluster, None)] };
+        let others = Changes { index: LogIndex(8), time: Timestamp(1), objects: vec![(Change::Cluster, None)] };
         assert!(wanted(&others, &interest).is_none());
     }
 

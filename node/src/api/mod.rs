@@ -36,7 +36,7 @@ pub(crate) fn member(node: &Node, status: &StoreStatus) -> v1::Member {
         node: Some(node.into()),
         voter: status.voters.contains(&node.raft_id),
         leader: status.leader == Some(node.raft_id),
-        matched_index: peer.and_then(|p| p.matched_index).or(observer.map(|(_, index)| *index)).unwrap_or_default(),
+        matched_index: peer.and_then(|p| p.matched_index).or(observer.map(|(_, index)| *index)).unwrap_or_default().0,
         heard_ms: peer.and_then(|peer| peer.heard).or(observer.map(|(age, _)| *age)).map(millis),
         observer: peer.is_none(),
         missing: missing(node.raft_id, status),

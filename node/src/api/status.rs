@@ -48,17 +48,17 @@ fn describe_member(member: &Member, names: Names, response: &mut v1::StatusRespo
     response.node_id = member.node().0;
     response.term = status.term;
     response.leader = state.nodes.values().find(|n| Some(n.raft_id) == status.leader).map_or(0, |n| n.id.0);
-    response.last_index = status.last_index;
-    response.committed_index = status.committed_index;
+    response.last_index = status.last_index.0;
+    response.committed_index = status.committed_index.0;
     // Take the index from `status`, as `state_hash` does: `state` may already be newer.
-    response.applied_index = status.applied_index;
+    response.applied_index = status.applied_index.0;
     response.applied_ms = state.clock.0;
     response.members = state.nodes.values().map(|node| api::member(node, &status)).collect();
     response.quorum = count(voters::quorum(status.voters.len()));
     response.tolerates = tolerated(&state, &status);
     response.data_plane = Some(data_plane(member, names));
     response.cluster = state.cluster.as_ref().map(Into::into);
-    response.state_hash = status.state_hash.map(|hash| format!("{hash:032x}")).unwrap_or_default();
+    response.state_hash = status.state_hash.map(|hash| hash.to_string()).unwrap_or_default();
     let own = member.store().key().certified();
     response.certificate_until_ms = own.as_ref().map_or(0, |own| own.until.0);
     response.warnings = warnings(&state, &status);
@@ -112,7 +112,7 @@ fn data_plane(member: &Member, names: Names) -> v1::DataPlane {
         first_pass_steps: status.first_pass_steps,
         first_pass_done: status.first_pass_done,
         last_pass_steps: status.last_pass_steps,
-        reconciled_index: status.reconciled_index,
+        reconciled_index: status.reconciled_index.0,
         drift: status.drift.iter().chain(&repairs.counts).map(|(kind, count)| ((*kind).to_owned(), *count)).collect(),
         last_drift: latest.join("; "),
         failures: status.failures,

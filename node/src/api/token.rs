@@ -7,6 +7,7 @@ use pontoon_proto::v1::token_service_server::TokenService;
 use pontoon_proto::{JoinToken, v1};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, Outcome};
+use pontoon_store::model::hash::TokenHash;
 use pontoon_store::model::id::TokenId;
 use pontoon_store::model::object::{Token, TokenRole};
 use pontoon_store::model::rejection::Reason;
@@ -89,7 +90,8 @@ pub(crate) async fn rotate(
 ) -> Result<v1::RotateTokenResponse, DaemonError> {
     let id = find(member, &request.token)?;
     let token = of_cluster(member, request.without_addresses)?;
-    let made = outcome(member, Command::RotateToken { token: id, hash: token.secret.hash() }, origin).await?;
+    let made =
+        outcome(member, Command::RotateToken { token: id, hash: TokenHash(token.secret.hash()) }, origin).await?;
     Ok(v1::RotateTokenResponse { join_token: token.to_string(), token: Some((&made).into()) })
 }
 

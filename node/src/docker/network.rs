@@ -303,8 +303,9 @@ pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<
         None => None,
     };
     // The pass may have begun before the local state contained the endpoint.
-    let is_made =
-        |report: &Arc<PassReport>| report.index >= endpoint.epoch.0 && attach::made(&member, &endpoint, report).is_ok();
+    let is_made = |report: &Arc<PassReport>| {
+        report.index >= endpoint.epoch.index() && attach::made(&member, &endpoint, report).is_ok()
+    };
     if !begun.as_ref().is_some_and(is_made) {
         attach::made(&member, &endpoint, &*member.reconciler.pass_now().await?)?;
     }

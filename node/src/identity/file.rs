@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use pontoon_store::model::id::{NodeId, RaftId};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::{Certificate, ClusterKey, NodeKey, Peer, PublicKey, write_durably};
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
@@ -110,7 +111,7 @@ pub(super) fn record_of(file: &IdentityFile, dir: &Path) -> Result<Record, DataD
         attempt: file.attempt,
         unclean: file.unclean,
         begun: file.begun,
-        reached: file.reached,
+        reached: LogIndex(file.reached),
         certificate: certificate_of(file, dir)?,
         recovering: file.recovering,
         journal: file.journal,

@@ -25,6 +25,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use pontoon_store::model::id::{ClusterId, NodeId, RaftId};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::{Certificate, ClusterKey, HeldKey, NodeKey, Peer, PublicKey, log_owner, write_durably};
 use zeroize::Zeroizing;
 
@@ -90,7 +91,7 @@ struct Record {
     attempt: Option<u64>,
     unclean: bool,
     begun: bool,
-    reached: u64,
+    reached: LogIndex,
     certificate: Option<Certificate>,
     /// True until the recovered store has replaced the previous store.
     recovering: bool,
@@ -323,7 +324,7 @@ impl DataDir {
         &mut self,
         membership: Membership,
         members: BTreeMap<RaftId, Peer>,
-        reached: u64,
+        reached: LogIndex,
     ) -> Result<(), DataDirError> {
         let Record { certificate, journal, .. } = self.record.clone();
         self.write(Record { membership: Some(membership), members, reached, certificate, journal, ..Record::default() })
@@ -336,7 +337,7 @@ impl DataDir {
     }
 
     /// Returns the last state index that the node had reconciled before its role changed; 0 if the role never changed.
-    pub fn reached(&self) -> u64 {
+    pub fn reached(&self) -> LogIndex {
         self.record.reached
     }
 
@@ -439,7 +440,7 @@ fn write_record(dir: &Path, key: &NodeKey, record: &Record) -> Result<(), DataDi
         unclean: record.unclean,
         begun: record.begun,
         observer: membership.is_some_and(|m| m.observer),
-        reached: record.reached,
+        reached: record.reached.0,
         recovering: record.recovering,
         journal: record.journal,
         certificate: record.certificate.as_ref().map(|known| known.own.clone()).unwrap_or_default(),

@@ -1,4 +1,5 @@
 use pontoon_store::Authority;
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::rt::wall_clock;
 
 use super::*;
@@ -81,7 +82,7 @@ fn credentials_survive_a_restart_and_are_gone_after_leave() {
     assert_eq!(certified.map(|own| (own.cluster, own.node)), Some((MEMBERSHIP.cluster, MEMBERSHIP.node)));
     assert_eq!(data.cluster_key().get(), Some(ClusterKey::new([5; 32])));
     let other = Membership { raft_id: RaftId(77), observer: true, ..MEMBERSHIP };
-    data.become_other(other, members(), 3).unwrap();
+    data.become_other(other, members(), LogIndex(3)).unwrap();
     drop(data);
     let mut data = DataDir::open(dir.path()).unwrap();
     assert_eq!(data.key().certified(), shown);
@@ -325,13 +326,13 @@ fn a_log_that_no_observer_had_stays() {
     let mut data = DataDir::open(dir.path()).unwrap();
     let observer = |raft_id, cluster| Membership { cluster, node: NodeId(2), raft_id, observer: true };
     for (raft_id, cluster) in [(RaftId(1), ClusterId(7)), (RaftId(20), ClusterId(8))] {
-        data.become_other(observer(raft_id, cluster), members(), 0).unwrap();
+        data.become_other(observer(raft_id, cluster), members(), LogIndex::ZERO).unwrap();
         fs::write(&log, hex::decode(SEGMENT).unwrap()).unwrap();
         let error = data.remove_log().unwrap_err().to_string();
         assert!(error.contains("member 1 of cluster") && error.contains("pontoond removes nothing"), "{error}");
         assert!(log.exists());
     }
-    data.become_other(observer(RaftId(20), ClusterId(7)), members(), 0).unwrap();
+    data.become_other(observer(RaftId(20), ClusterId(7)), members(), LogIndex::ZERO).unwrap();
     data.remove_log().unwrap();
     assert!(!log.exists());
 }

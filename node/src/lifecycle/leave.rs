@@ -123,7 +123,7 @@ async fn leave_cluster(member: &Member, force: bool, origin: Option<&Origin>) ->
 /// [`Member::expel`].
 fn is_removed(member: &Member) -> bool {
     let state = member.store().state();
-    state.applied_index >= member.raft_id().0 && !state.nodes.contains_key(&member.node())
+    state.applied_index >= member.raft_id().index() && !state.nodes.contains_key(&member.node())
 }
 
 fn has_endpoints(member: &Member) -> bool {

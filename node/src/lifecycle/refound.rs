@@ -53,7 +53,7 @@ pub async fn restore(
     let entrant = Entrant { voter_only: request.voter_only, ..entrant(&request.name, advertise, &request.data_addr)? };
     let mut response = v1::RestoreResponse {
         old_cluster_id: old.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
-        index: old.applied_index,
+        index: old.applied_index.0,
         time_ms: old.clock.0,
         networks: count(old.networks.len()),
         nodes: count(old.nodes.len()),
@@ -198,7 +198,7 @@ fn outlook(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResp
             .to_owned(),
     ];
     v1::RecoverResponse {
-        index: latest.applied_index,
+        index: latest.applied_index.0,
         time_ms: latest.clock.0,
         unconfirmed,
         networks: count(latest.networks.len()),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pontoon_proto::{JoinToken, Secret};
 use pontoon_store::model::command::{Command, CreateToken};
+use pontoon_store::model::hash::TokenHash;
 use pontoon_store::model::object::{Token, TokenRole};
 
 /// Creates a token with a random secret for the cluster of this authority.
@@ -16,5 +17,5 @@ pub(crate) fn random(authority: &[u8], addresses: Vec<SocketAddr>) -> JoinToken 
 pub(crate) fn creation(token: &JoinToken, role: TokenRole, uses: u32, life: Duration) -> Command {
     let uses = if uses == 0 { 1 } else { uses };
     let life = if life.is_zero() { Token::DEFAULT_LIFE } else { life };
-    Command::CreateToken(CreateToken { hash: token.secret.hash(), role, uses, life })
+    Command::CreateToken(CreateToken { hash: TokenHash(token.secret.hash()), role, uses, life })
 }

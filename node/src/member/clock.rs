@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use pontoon_store::AdmitError;
 use pontoon_store::model::id::{ClusterId, NodeId};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
 use pontoon_store::model::time::{Timestamp, millis};
 use pontoon_store::rt::wall_clock;
@@ -44,7 +45,7 @@ fn following(state: &State, me: NodeId) -> BTreeMap<NodeId, SocketAddr> {
 pub(crate) struct Comparisons {
     pub(crate) member: Arc<Member>,
     /// Index of the newest state.
-    pub(crate) applied: watch::Receiver<u64>,
+    pub(crate) applied: watch::Receiver<LogIndex>,
     /// Nodes of the last comparison.
     pub(crate) nodes: BTreeMap<NodeId, SocketAddr>,
 }

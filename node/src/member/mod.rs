@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{ClusterId, NodeId, RaftId};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::{ReadError, Store};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -80,7 +81,7 @@ pub(crate) struct AtWork {
     /// Facts about this node's endpoints that the cluster's state does not have yet.
     pub(crate) own: Arc<OwnEndpoints>,
     /// Index of the latest state that was applied to the kernel. An older state must not be applied.
-    pub(crate) reached: u64,
+    pub(crate) reached: LogIndex,
     /// Changes that the engine accepted and the cluster refused later.
     pub(crate) undone: Arc<UndoneChanges>,
 }

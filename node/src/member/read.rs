@@ -51,7 +51,7 @@ impl ReadBasis {
     pub fn of(&self, state: &State) -> v1::Freshness {
         v1::Freshness {
             linearizable: self.linearizable,
-            applied_index: state.applied_index,
+            applied_index: state.applied_index.0,
             applied_ms: state.clock.0,
             reason: self.reason.clone(),
         }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use pontoon_store::model::id::{EndpointId, Mac, NetworkId, NodeId, Vni};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{Cluster, Endpoint, Family, Network, Node, Placement, Sandbox};
 use pontoon_store::model::state::State;
 
@@ -104,7 +105,7 @@ pub fn vxlan_name(vni: Vni) -> String {
 #[derive(Debug, Clone, Default)]
 pub struct Desired {
     /// Index of the state from which the objects were derived.
-    pub index: u64,
+    pub index: LogIndex,
     /// Objects.
     pub objects: BTreeMap<Key, Object>,
     /// The endpoints in each sandbox.

@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use pontoon_store::model::fixtures;
 use pontoon_store::model::id::{ClusterId, EndpointId, Mac, NodeId, Vni};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{
     Cluster, EgressInterface, Endpoint, EndpointState, EngineNetwork, Family, Network, Node, Placement, Sandbox,
 };
@@ -71,7 +72,7 @@ pub(crate) fn state(networks: Vec<Network>, endpoints: Vec<Endpoint>) -> State {
     state.nodes = (1..4).map(|id| (NodeId(id), node(id, &["172.18.0.0/16", "fd00:1:2:3::/64"]))).collect();
     state.networks = networks.into_iter().map(|n| (n.id, n)).collect();
     state.endpoints = endpoints.into_iter().map(|e| (e.id, e)).collect();
-    state.applied_index = 7;
+    state.applied_index = LogIndex(7);
     state.reindex();
     state
 }

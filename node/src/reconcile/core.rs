@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pontoon_store::model::id::NodeId;
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::repeats::Repeats;
 use pontoon_store::rt::Instant;
 use pontoon_store::tasks::Task;
@@ -29,7 +30,7 @@ pub(super) struct PassState<K> {
     /// the first pass, and if the latest pass returned an error.
     pub(super) last: Option<Desired>,
     /// Index of the latest reconciled state.
-    pub(super) index: u64,
+    pub(super) index: LogIndex,
     pub(super) status: DataPlaneStatus,
     pub(super) retries: Retries,
     /// Steps that were logged recently.
@@ -41,7 +42,7 @@ impl<K: Kernel> PassState<K> {
     pub(super) fn new(kernel: K, names: Names, task: Task) -> Self {
         let (status, retries) = (DataPlaneStatus::default(), Retries::default());
         let warnings = Repeats::default();
-        Self { kernel, names, established: None, last: None, index: 0, status, retries, warnings, task }
+        Self { kernel, names, established: None, last: None, index: LogIndex::ZERO, status, retries, warnings, task }
     }
 
     /// Returns the work that the current state needs after a successful pass.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_store::model::id::{EndpointId, NodeId, Vni};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{self, now, sleep, sleep_until, watch};
 use pontoon_store::tasks::Task;
@@ -65,7 +66,7 @@ pub struct DataPlaneStatus {
     pub last_pass_steps: u64,
     /// Index of the latest reconciled state: the state of the latest pass, or a later state with the same desired
     /// objects.
-    pub reconciled_index: u64,
+    pub reconciled_index: LogIndex,
     /// Number of repaired drifts, by kind of object.
     pub drift: BTreeMap<&'static str, u64>,
     /// Latest repair, as text; empty before the first repair.
@@ -98,7 +99,7 @@ pub struct StepFailure {
 #[derive(Debug, Clone, Default)]
 pub struct PassReport {
     /// Index of the reconciled state.
-    pub index: u64,
+    pub index: LogIndex,
     /// Number of planned steps.
     pub steps: usize,
     /// Failed steps.
@@ -199,7 +200,7 @@ impl Reconciler {
 pub struct ReconcileLoop<K, S> {
     core: PassState<K>,
     source: Arc<S>,
-    changes: watch::Receiver<u64>,
+    changes: watch::Receiver<LogIndex>,
     requests: mpsc::Receiver<oneshot::Sender<Answer>>,
     wake: Arc<Notify>,
     status: watch::Sender<DataPlaneStatus>,
@@ -214,7 +215,7 @@ pub fn new<K: Kernel, S: StateSource>(
     kernel: K,
     names: Names,
     source: Arc<S>,
-    changes: watch::Receiver<u64>,
+    changes: watch::Receiver<LogIndex>,
     wake: Arc<Notify>,
     task: Task,
 ) -> (Reconciler, ReconcileLoop<K, S>) {
@@ -249,7 +250,7 @@ enum Need {
 impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
     /// Sets the state index that the kernel was last reconciled with. The loop ignores older states.
     #[must_use]
-    pub fn not_before(mut self, index: u64) -> Self {
+    pub fn not_before(mut self, index: LogIndex) -> Self {
         self.core.index = index;
         self
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::EngineNetwork;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::{TaskBoard, TaskState};
@@ -41,7 +42,7 @@ impl StateSource for Source {
 struct Bench {
     kernel: Arc<Mutex<Memory>>,
     source: Arc<Source>,
-    changes: watch::Sender<u64>,
+    changes: watch::Sender<LogIndex>,
     reconciler: Reconciler,
     tasks: TaskBoard,
     stop: CancellationToken,
@@ -53,7 +54,7 @@ impl Bench {
         let kernel = Arc::new(Mutex::new(memory));
         let (me, state) = (Mutex::new(Some(NodeId(1))), Mutex::new(state));
         let source = Arc::new(Source { me, state, ending: Mutex::default() });
-        let (changes, seen) = watch::channel(0);
+        let (changes, seen) = watch::channel(LogIndex::ZERO);
         let wake = Arc::new(Notify::new());
         let tasks = TaskBoard::new(wall_clock);
         let task = tasks.task("reconcile");
@@ -71,10 +72,10 @@ impl Bench {
     fn change(&self, index: u64, entry: impl FnOnce(&mut State)) {
         let mut state = self.source.state.lock();
         entry(&mut state);
-        state.applied_index = index;
+        state.applied_index = LogIndex(index);
         state.reindex();
         drop(state);
-        self.changes.send(index).unwrap();
+        self.changes.send(LogIndex(index)).unwrap();
     }
 
     async fn wait(&self, condition: impl FnMut(&DataPlaneStatus) -> bool) {
@@ -89,7 +90,7 @@ async fn a_second_daemon_finds_everything_in_place() {
     let bench = Bench::start(Memory::default(), small_state());
     bench.wait(|s| s.first_pass_done).await;
     assert!(bench.status().first_pass_steps > 10);
-    assert_eq!(bench.status().reconciled_index, 7);
+    assert_eq!(bench.status().reconciled_index, LogIndex(7));
     bench.stop.cancel();
     let kernel = bench.task.await.unwrap().lock().clone();
     let bench = Bench::start(kernel, small_state());
@@ -140,7 +141,7 @@ async fn a_node_that_its_cluster_does_not_know_keeps_what_it_has() {
     others.nodes = [(NodeId(2), node(2, &[]))].into();
     for state in [State::default(), others] {
         *bench.source.state.lock() = state;
-        bench.changes.send(8).unwrap();
+        bench.changes.send(LogIndex(8)).unwrap();
         assert!(matches!(bench.reconciler.pass_now().await, Err(PassError::NoMember)));
         assert_eq!(bench.kernel.lock().objects, objects);
     }
@@ -205,14 +206,14 @@ async fn a_vanished_sandbox_is_told_and_its_endpoint_is_not_in_order() {
 async fn entries_that_concern_others_are_not_looked_at_the_kernel_for() {
     let bench = Bench::start(Memory::default(), small_state());
     let first = bench.reconciler.pass_now().await.unwrap();
-    assert_eq!((first.index, first.failures.len()), (7, 0), "{:?}", first.failures);
+    assert_eq!((first.index, first.failures.len()), (LogIndex(7), 0), "{:?}", first.failures);
     // The rules contain the VNI of every network, including networks of other nodes.
     bench.change(100, |state| {
         let mut network = state.networks.values().next().unwrap().clone();
         (network.id, network.vni) = (NetworkId(100), Vni::new(70_000).unwrap());
         state.networks.insert(network.id, network);
     });
-    bench.wait(|s| s.reconciled_index == 100).await;
+    bench.wait(|s| s.reconciled_index == LogIndex(100)).await;
     let before = bench.status();
     let observations = bench.kernel.lock().observations;
     for index in 101..300 {
@@ -223,14 +224,14 @@ async fn entries_that_concern_others_are_not_looked_at_the_kernel_for() {
         });
         tokio::task::yield_now().await;
     }
-    bench.wait(|s| s.reconciled_index == 299).await;
+    bench.wait(|s| s.reconciled_index == LogIndex(299)).await;
     let after = bench.status();
     assert_eq!(bench.kernel.lock().observations, observations);
     assert_eq!((after.passes, after.last_pass_steps), (before.passes, before.last_pass_steps));
 
     // An endpoint on a network of this node moves to another node: the forwarding entry needs a pass.
     bench.change(300, |state| state.endpoints.get_mut(&EndpointId(13)).unwrap().node = NodeId(3));
-    bench.wait(|s| s.reconciled_index == 300).await;
+    bench.wait(|s| s.reconciled_index == LogIndex(300)).await;
     assert_eq!(bench.status().passes, before.passes + 1);
     assert!(bench.status().last_pass_steps > 0);
     // Each wake-up makes a pass, with or without a state change.
@@ -255,7 +256,7 @@ fn add_engine_network(state: &mut State, id: u64) -> u32 {
 async fn rules_of_networks_that_nobody_is_on_can_wait_and_of_members_cannot() {
     let bench = Bench::start(Memory::default(), small_state());
     let first = bench.reconciler.pass_now().await.unwrap();
-    assert_eq!((first.index, first.failures.len()), (7, 0), "{:?}", first.failures);
+    assert_eq!((first.index, first.failures.len()), (LogIndex(7), 0), "{:?}", first.failures);
     let firewall = || {
         let kernel = bench.kernel.lock();
         let Object::Firewall(firewall) = kernel.objects[&Key::Firewall].clone() else { panic!("it is none") };
@@ -268,7 +269,11 @@ async fn rules_of_networks_that_nobody_is_on_can_wait_and_of_members_cannot() {
     bench.change(100, |state| vnis.extend([add_engine_network(state, 100)]));
     status.changed().await.unwrap();
     let now = status.borrow_and_update().clone();
-    assert_eq!((now.passes, now.reconciled_index), (before.passes, 7), "it is not put off, or said to be in order");
+    assert_eq!(
+        (now.passes, now.reconciled_index),
+        (before.passes, LogIndex(7)),
+        "it is not put off, or said to be in order"
+    );
     assert_eq!(firewall(), old);
     // A new member's packets must not be dropped during the delay.
     bench.change(101, |state| {
@@ -278,11 +283,11 @@ async fn rules_of_networks_that_nobody_is_on_can_wait_and_of_members_cannot() {
     });
     status.changed().await.unwrap();
     let now = status.borrow_and_update().clone();
-    assert_eq!((now.passes, now.reconciled_index), (before.passes + 1, 101));
+    assert_eq!((now.passes, now.reconciled_index), (before.passes + 1, LogIndex(101)));
     assert_eq!((firewall().members.len(), firewall().vnis), (old.members.len() + 1, vnis.clone()));
     // The rules are updated even without a new endpoint.
     bench.change(102, |state| vnis.extend([add_engine_network(state, 102)]));
-    bench.wait(|s| s.reconciled_index == 102).await;
+    bench.wait(|s| s.reconciled_index == LogIndex(102)).await;
     assert_eq!(firewall().vnis, vnis);
 }
 

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use pontoon_node::kernel::{Linux, watch::watch};
 use pontoon_node::reconcile::{self, DataPlaneStatus, Reconciler, StateSource};
 use pontoon_store::model::id::{EndpointId, NodeId, Vni};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::TaskBoard;
@@ -40,7 +41,7 @@ impl StateSource for Source {
 struct Daemon {
     runtime: tokio::runtime::Runtime,
     reconciler: Reconciler,
-    changes: watch_channel::Sender<u64>,
+    changes: watch_channel::Sender<LogIndex>,
     source: Arc<Source>,
     stop: CancellationToken,
 }

@@ -6,6 +6,7 @@ use pontoon_proto::v1;
 
 use crate::model::admin::{Admin, Audited, CreateAdmin, Origin, Role};
 use crate::model::id::{AdminId, NodeId};
+use crate::model::log_index::LogIndex;
 use crate::model::time::{Timestamp, millis};
 
 use super::error::{CodecError, invalid, required};
@@ -99,7 +100,7 @@ impl From<v1::Origin> for Origin {
 impl From<&Audited> for v1::Audited {
     fn from(audited: &Audited) -> Self {
         Self {
-            index: audited.index,
+            index: audited.index.0,
             time_ms: audited.time.0,
             node: audited.node.0,
             origin: Some((&audited.origin).into()),
@@ -113,7 +114,7 @@ impl TryFrom<v1::Audited> for Audited {
 
     fn try_from(audited: v1::Audited) -> Result<Self, CodecError> {
         Ok(Self {
-            index: audited.index,
+            index: LogIndex(audited.index),
             time: Timestamp(audited.time_ms),
             node: NodeId(audited.node),
             origin: required("audited", "origin", audited.origin)?.into(),

@@ -11,6 +11,7 @@ use crate::model::command::{
 };
 use crate::model::entry::{Entry, RequestId};
 use crate::model::id::{AdminId, EndpointId, Epoch, NetworkId, NodeId, RaftId};
+use crate::model::log_index::LogIndex;
 use crate::model::object::Route;
 use crate::model::rejection::Rejection;
 use crate::model::time::{Timestamp, millis};
@@ -41,7 +42,7 @@ impl From<&Entry> for v1::Entry {
             request: Some(entry.request.into()),
             command: Some((&entry.command).into()),
             origin: entry.origin.as_ref().map(Into::into),
-            settled: entry.settled,
+            settled: entry.settled.0,
         }
     }
 }
@@ -62,7 +63,7 @@ impl TryFrom<v1::Entry> for Entry {
             request: RequestId { node: NodeId(node), run, seq },
             command: required("entry", "command", entry.command)?.try_into()?,
             origin: entry.origin.map(Into::into),
-            settled: entry.settled,
+            settled: LogIndex(entry.settled),
         })
     }
 }
@@ -131,7 +132,7 @@ impl From<&Command> for v1::Command {
             Command::RemoveAdmin(admin) => Kind::RemoveAdmin(v1::RemoveAdmin { id: admin.0 }),
             Command::MoveNode(moved) => Kind::MoveNode(moved.into()),
             Command::RotateToken { token, hash } => {
-                Kind::RotateToken(v1::RotateToken { id: token.to_string(), hash: hash.to_vec() })
+                Kind::RotateToken(v1::RotateToken { id: token.to_string(), hash: hash.0.to_vec() })
             }
         };
         Self { kind: Some(kind) }
@@ -230,7 +231,7 @@ impl From<&AdmitNode> for v1::AdmitNode {
             raft_id: admit.raft_id.map_or(0, |id| id.0),
             attempt: admit.attempt,
             voter_only: admit.voter_only,
-            token: admit.token.map(|hash| hash.to_vec()).unwrap_or_default(),
+            token: admit.token.map(|hash| hash.0.to_vec()).unwrap_or_default(),
             replaces: admit.replaces.clone(),
         }
     }

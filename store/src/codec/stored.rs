@@ -11,7 +11,9 @@ use sha2::{Digest, Sha256};
 use crate::model::admin::{Admin, Audited};
 use crate::model::apply::Change;
 use crate::model::command::WORDED_FREELY;
+use crate::model::hash::StateHash;
 use crate::model::id::{AdminId, EndpointId, NetworkId, NodeId, TokenId};
+use crate::model::log_index::LogIndex;
 use crate::model::object::{Claim, Cluster, Endpoint, EngineNetwork, Lease, Network, Node, Token};
 use crate::model::state::{Session, State, StoredAnswer};
 use crate::model::time::Timestamp;
@@ -43,7 +45,7 @@ pub fn encode_snapshot(state: &State) -> Vec<u8> {
     let session = |(node, session): (&NodeId, &Session)| session_message(*node, session);
     let snapshot = v1::Snapshot {
         format: SNAPSHOT_FORMAT,
-        applied_index: state.applied_index,
+        applied_index: state.applied_index.0,
         clock_ms: state.clock.0,
         cluster: state.cluster.as_ref().map(Into::into),
         nodes: state.nodes.values().map(Into::into).collect(),
@@ -76,7 +78,7 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<State, CodecError> {
         return Err(CodecError::Missing { what: "snapshot", field: "format" });
     }
     let mut state = State::empty();
-    state.applied_index = snapshot.applied_index;
+    state.applied_index = LogIndex(snapshot.applied_index);
     state.clock = Timestamp(snapshot.clock_ms);
     state.cluster = snapshot.cluster.map(Cluster::try_from).transpose()?;
     for node in snapshot.nodes {
@@ -131,7 +133,7 @@ impl Change {
             Self::EngineNetwork(network, node) => ids(tag::ENGINE_NETWORK, &[network.0, node.0]),
             Self::Token(id) => ids(tag::TOKEN, &[id.0]),
             Self::Admin(id) => ids(tag::ADMIN, &[id.0]),
-            Self::Audited(index) => ids(tag::AUDITED, &[*index]),
+            Self::Audited(index) => ids(tag::AUDITED, &[index.0]),
             Self::SealedKey => ids(tag::SEALED_KEY, &[]),
             Self::Claim(cidr) => {
                 let mut key = vec![tag::CLAIM, cidr.prefix_len()];
@@ -165,7 +167,7 @@ impl Change {
             (tag::SEALED_KEY, Err(_), []) => Ok(Self::SealedKey),
             (tag::TOKEN, Ok(id), []) => Ok(Self::Token(TokenId(id))),
             (tag::ADMIN, Ok(id), []) => Ok(Self::Admin(AdminId(id))),
-            (tag::AUDITED, Ok(index), []) => Ok(Self::Audited(index)),
+            (tag::AUDITED, Ok(index), []) => Ok(Self::Audited(LogIndex(index))),
             (tag::NODE, Ok(id), []) => Ok(Self::Node(NodeId(id))),
             (tag::NETWORK, Ok(id), []) => Ok(Self::Network(NetworkId(id))),
             (tag::ENDPOINT, Ok(id), []) => Ok(Self::Endpoint(EndpointId(id))),
@@ -239,7 +241,7 @@ impl State {
     /// A key or a value is malformed.
     pub fn from_objects<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         objects: impl IntoIterator<Item = (K, V)>,
-        applied_index: u64,
+        applied_index: LogIndex,
         clock: Timestamp,
     ) -> Result<Self, CodecError> {
         let mut state = Self::empty();
@@ -267,10 +269,10 @@ impl State {
 
     /// Returns the sum (modulo 2^128) of every object's [`object_hash`]. The order does not matter, so the sum can be
     /// updated: subtract the old hash of an object and add the new hash.
-    pub fn hash(&self) -> u128 {
+    pub fn hash(&self) -> StateHash {
         let texts = self.hashes_texts();
         let hash = |object: Change| Some(object_hash(&object.key(), &self.object_bytes(&object)?, texts));
-        self.objects().filter_map(hash).fold(0, u128::wrapping_add)
+        self.objects().filter_map(hash).sum()
     }
 
     /// Returns whether the hash contains texts for people: see [`WORDED_FREELY`].
@@ -292,7 +294,7 @@ pub fn stored_hash_has_texts(cluster: Option<&[u8]>) -> bool {
 
 /// Returns the first 16 bytes of SHA-256 over an object's key and value on disk. Without `texts`, the hash omits the
 /// texts of stored rejections and of the audit log.
-pub fn object_hash(key: &[u8], value: &[u8], texts: bool) -> u128 {
+pub fn object_hash(key: &[u8], value: &[u8], texts: bool) -> StateHash {
     let without_texts = match key.first() {
         _ if texts => None,
         Some(&tag::ANSWER) => answer_without_texts(value),
@@ -301,7 +303,7 @@ pub fn object_hash(key: &[u8], value: &[u8], texts: bool) -> u128 {
     };
     let value = without_texts.as_deref().unwrap_or(value);
     let digest = Sha256::new().chain_update(key).chain_update(value).finalize();
-    digest.iter().take(16).fold(0, |hash, byte| hash << 8 | u128::from(*byte))
+    StateHash(digest.iter().take(16).fold(0, |hash, byte| hash << 8 | u128::from(*byte)))
 }
 
 /// Returns a stored answer without the texts of its rejection; `None` if the answer is no rejection.

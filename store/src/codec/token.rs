@@ -5,6 +5,7 @@ use std::time::Duration;
 use pontoon_proto::v1;
 
 use crate::model::command::{CreateToken, RotateAuthority};
+use crate::model::hash::TokenHash;
 use crate::model::id::TokenId;
 use crate::model::object::{Token, TokenRole};
 use crate::model::time::{Timestamp, millis};
@@ -24,7 +25,7 @@ impl From<&Token> for v1::Token {
     fn from(token: &Token) -> Self {
         Self {
             id: token.id().to_string(),
-            hash: token.hash.to_vec(),
+            hash: token.hash.0.to_vec(),
             role: v1::TokenRole::from(token.role).into(),
             uses: token.uses,
             used: token.used,
@@ -54,7 +55,7 @@ impl TryFrom<v1::Token> for Token {
 impl From<&CreateToken> for v1::CreateToken {
     fn from(wanted: &CreateToken) -> Self {
         Self {
-            hash: wanted.hash.to_vec(),
+            hash: wanted.hash.0.to_vec(),
             role: v1::TokenRole::from(wanted.role).into(),
             uses: wanted.uses,
             life_ms: millis(wanted.life),
@@ -98,8 +99,8 @@ fn role(what: &'static str, role: i32) -> Result<TokenRole, CodecError> {
     }
 }
 
-pub(super) fn hash(what: &'static str, hash: &[u8]) -> Result<[u8; 32], CodecError> {
-    hash.try_into().map_err(|_| invalid(what, "hash", &format!("{} bytes", hash.len()), "32 bytes"))
+pub(super) fn hash(what: &'static str, hash: &[u8]) -> Result<TokenHash, CodecError> {
+    hash.try_into().map(TokenHash).map_err(|_| invalid(what, "hash", &format!("{} bytes", hash.len()), "32 bytes"))
 }
 
 pub(super) fn token_id(what: &'static str, id: &str) -> Result<TokenId, CodecError> {

@@ -6,6 +6,7 @@ use pontoon_proto::v1::{self, ObjectKind, object};
 
 use crate::model::apply::{Change, Observed};
 use crate::model::id::{AdminId, EndpointId, NetworkId, NodeId, TokenId};
+use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::model::time::Timestamp;
 
@@ -29,7 +30,7 @@ impl Change {
             }
             Self::Token(id) => v1::ObjectKey { id: id.0, ..key(ObjectKind::Token) },
             Self::Admin(id) => v1::ObjectKey { id: id.0, ..key(ObjectKind::Admin) },
-            Self::Audited(index) => v1::ObjectKey { id: *index, ..key(ObjectKind::Audited) },
+            Self::Audited(index) => v1::ObjectKey { id: index.0, ..key(ObjectKind::Audited) },
             Self::SealedKey | Self::Answer(..) => return None,
         })
     }
@@ -108,7 +109,7 @@ fn named(key: &v1::ObjectKey) -> Result<Change, CodecError> {
         ObjectKind::EngineNetwork => Change::EngineNetwork(network, NodeId(key.node)),
         ObjectKind::Token => Change::Token(TokenId(id)),
         ObjectKind::Admin => Change::Admin(AdminId(id)),
-        ObjectKind::Audited => Change::Audited(id),
+        ObjectKind::Audited => Change::Audited(LogIndex(id)),
     })
 }
 
@@ -118,7 +119,7 @@ impl State {
     /// # Errors
     ///
     /// This version cannot read an object.
-    pub fn of_watched(objects: Vec<v1::Object>, index: u64, time: Timestamp) -> Result<Self, CodecError> {
+    pub fn of_watched(objects: Vec<v1::Object>, index: LogIndex, time: Timestamp) -> Result<Self, CodecError> {
         let mut state = Self::empty();
         let put = objects.into_iter().map(Observed::try_from).collect::<Result<_, _>>()?;
         state.observe(index, time, put, []);
@@ -133,7 +134,7 @@ impl State {
     pub fn take_watched(&mut self, changes: v1::WatchChanges) -> Result<BTreeSet<Change>, CodecError> {
         let put = changes.put.into_iter().map(Observed::try_from).collect::<Result<_, _>>()?;
         let deleted = changes.deleted.iter().map(named).collect::<Result<Vec<_>, _>>()?;
-        Ok(self.observe(changes.index, Timestamp(changes.time_ms), put, deleted))
+        Ok(self.observe(LogIndex(changes.index), Timestamp(changes.time_ms), put, deleted))
     }
 }
 
@@ -154,7 +155,7 @@ mod tests {
     fn an_observer_has_what_the_members_have() {
         let (mut world, network) = World::with_network();
         let objects = |state: &State| state.objects().filter_map(|key| state.watched(&key)).collect();
-        let mut copy = State::of_watched(objects(&world.state), world.index, world.state.clock).unwrap();
+        let mut copy = State::of_watched(objects(&world.state), LogIndex(world.index), world.state.clock).unwrap();
         assert_eq!(copy, without_answers(&world.state));
         let endpoint = world.endpoint(world.container(&network, 1, "c1"));
         let steps: [&dyn Fn(&mut World); 4] = [
@@ -168,7 +169,7 @@ mod tests {
             let keys = keys.into_iter().filter(|key| key.watched().is_some());
             let (put, deleted): (Vec<_>, Vec<_>) = keys.partition(|key| state.watched(key).is_some());
             let changes = v1::WatchChanges {
-                index: state.applied_index,
+                index: state.applied_index.0,
                 time_ms: state.clock.0,
                 put: put.iter().filter_map(|key| state.watched(key)).collect(),
                 deleted: deleted.iter().filter_map(Change::watched).collect(),

@@ -20,6 +20,8 @@ use thiserror::Error;
 use super::memory_sled as sled;
 use crate::codec::{CodecError, object_hash, stored_hash_has_texts};
 use crate::model::apply::Change;
+use crate::model::hash::StateHash;
+use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::model::time::Timestamp;
 use crate::rt::{Instant, fs, now};
@@ -44,7 +46,7 @@ pub(crate) struct StateMeta {
     /// Clock of the state.
     pub(crate) clock: Timestamp,
     /// Hash of the state: [`State::hash`].
-    pub(crate) hash: u128,
+    pub(crate) hash: StateHash,
 }
 
 /// State database: sled, or memory while sled cannot be opened.
@@ -115,8 +117,8 @@ enum UnusableState {
     Object(#[from] CodecError),
     #[error("the metadata cannot be decoded")]
     Meta,
-    #[error("the hash is {found:032x}, but should be {expected:032x}")]
-    Hash { found: u128, expected: u128 },
+    #[error("the hash is {found}, but should be {expected}")]
+    Hash { found: StateHash, expected: StateHash },
 }
 
 impl StateDb {
@@ -266,12 +268,12 @@ impl Sled {
         let cluster = objects.iter().find(|(key, _)| **key == *Change::Cluster.key()).map(|(_, value)| &**value);
         let texts = stored_hash_has_texts(cluster);
         let hashes = objects.iter().map(|(key, value)| object_hash(key, value, texts));
-        let found = hashes.fold(0, u128::wrapping_add);
+        let found: StateHash = hashes.sum();
         if found != meta.hash {
             return Err(UnusableState::Hash { found, expected: meta.hash });
         }
         let index = meta.applied.last_log_id.as_ref().map_or(0, |id| id.index);
-        let state = State::from_objects(objects, index, meta.clock)?;
+        let state = State::from_objects(objects, LogIndex(index), meta.clock)?;
         Ok((Self { tree, db }, state, meta))
     }
 
@@ -287,11 +289,11 @@ impl Sled {
             has_new_settings |= change == Change::Cluster;
             let key = change.key();
             if let Some(old) = self.tree.get(&key)? {
-                meta.hash = meta.hash.wrapping_sub(object_hash(&key, &old, texts));
+                meta.hash -= object_hash(&key, &old, texts);
             }
             match state.object_bytes(&change) {
                 Some(value) => {
-                    meta.hash = meta.hash.wrapping_add(object_hash(&key, &value, texts));
+                    meta.hash += object_hash(&key, &value, texts);
                     batch.insert(key, value);
                 }
                 None => batch.remove(key),
@@ -324,7 +326,7 @@ impl Sled {
 impl StateMeta {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = self.clock.0.to_le_bytes().to_vec();
-        bytes.extend_from_slice(&self.hash.to_le_bytes());
+        bytes.extend_from_slice(&self.hash.0.to_le_bytes());
         bytes.extend_from_slice(&self.applied.encode_to_vec());
         bytes
     }
@@ -333,7 +335,11 @@ impl StateMeta {
         let (clock, rest) = bytes.split_first_chunk::<8>()?;
         let (hash, rest) = rest.split_first_chunk::<16>()?;
         let applied = v1::SnapshotHeader::decode(rest).ok()?;
-        Some(Self { applied, clock: Timestamp(u64::from_le_bytes(*clock)), hash: u128::from_le_bytes(*hash) })
+        Some(Self {
+            applied,
+            clock: Timestamp(u64::from_le_bytes(*clock)),
+            hash: StateHash(u128::from_le_bytes(*hash)),
+        })
     }
 }
 
@@ -411,7 +417,7 @@ pub(crate) fn lose_an_object(dir: &Path, hashed: bool) {
     let (key, value) = tree.range(vec![3_u8]..).next().unwrap().unwrap();
     if hashed {
         let mut meta = StateMeta::decode(&tree.get(META).unwrap().unwrap()).unwrap();
-        meta.hash = meta.hash.wrapping_sub(object_hash(&key, &value, false));
+        meta.hash -= object_hash(&key, &value, false);
         tree.insert(META, meta.encode()).unwrap();
     }
     tree.remove(key).unwrap();
@@ -475,11 +481,12 @@ mod tests {
         let path = dir.path().join("state");
         let (db, mut state, mut meta) = StateDb::open(&path).unwrap();
         let origin = Origin { who: "alice".into(), from: "192.0.2.7".into() };
-        let audited = Audited { index: 1, time: Timestamp(2), node: NodeId(1), origin, what: "made a network".into() };
-        state.audit.insert(1, audited);
+        let audited =
+            Audited { index: LogIndex(1), time: Timestamp(2), node: NodeId(1), origin, what: "made a network".into() };
+        state.audit.insert(LogIndex(1), audited);
         for feature_level in [WORDED_FREELY - 1, WORDED_FREELY] {
             state.cluster = Some(Cluster { feature_level, ..settings() });
-            db.apply(&state, [Change::Audited(1), Change::Cluster], &mut meta).unwrap();
+            db.apply(&state, [Change::Audited(LogIndex(1)), Change::Cluster], &mut meta).unwrap();
             assert_eq!(meta.hash, state.hash());
         }
         drop(db);

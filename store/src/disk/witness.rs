@@ -9,6 +9,7 @@ use std::io;
 
 use super::wal::Identity;
 use crate::model::confirmed::{Confirmed, Leader};
+use crate::model::log_index::LogIndex;
 
 /// Size of a record, in bytes: cluster (16), Raft id (8), vote (16), leader of the last entry (16), its index (8),
 /// CRC-32C (4).
@@ -42,7 +43,7 @@ pub(crate) fn encode(identity: Identity, confirmed: Confirmed) -> [u8; RECORD_BY
     let mut record = [0; RECORD_BYTES];
     record[..16].copy_from_slice(&identity.cluster.0.to_le_bytes());
     let Confirmed { vote, made_by, index } = confirmed;
-    let numbers = [identity.raft_id.0, vote.term, vote.raft_id, made_by.term, made_by.raft_id, index];
+    let numbers = [identity.raft_id.0, vote.term, vote.raft_id, made_by.term, made_by.raft_id, index.0];
     for (place, number) in record[16..].chunks_exact_mut(8).zip(numbers) {
         place.copy_from_slice(&number.to_le_bytes());
     }
@@ -59,7 +60,7 @@ pub(crate) fn decode(identity: Identity, record: &[u8]) -> Option<Confirmed> {
         place.iter().rev().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte))
     };
     let leader = |at| Leader { term: number(at), raft_id: number(at + 1) };
-    let confirmed = Confirmed { vote: leader(1), made_by: leader(3), index: number(5) };
+    let confirmed = Confirmed { vote: leader(1), made_by: leader(3), index: LogIndex(number(5)) };
     (encode(identity, confirmed) == *record).then_some(confirmed)
 }
 
@@ -72,7 +73,7 @@ mod tests {
     fn a_record_is_read_by_its_own_member_alone_and_only_whole() {
         let identity = Identity { cluster: ClusterId(0x5eed), raft_id: RaftId(7) };
         let leader = |term, raft_id| Leader { term, raft_id };
-        let confirmed = Confirmed { vote: leader(9, 3), made_by: leader(8, u64::MAX), index: 1 << 40 };
+        let confirmed = Confirmed { vote: leader(9, 3), made_by: leader(8, u64::MAX), index: LogIndex(1 << 40) };
         let record = encode(identity, confirmed);
         assert_eq!(decode(identity, &record), Some(confirmed));
         assert_eq!(decode(Identity { raft_id: RaftId(8), ..identity }, &record), None);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::command::{Command, Outcome};
 use super::id::{AdminId, NodeId};
+use super::log_index::LogIndex;
 use super::object::Voting;
 use super::time::Timestamp;
 
@@ -80,7 +81,7 @@ pub struct Origin {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Audited {
     /// Log index of the change.
-    pub index: u64,
+    pub index: LogIndex,
     /// Time of the change.
     pub time: Timestamp,
     /// Node that received the request; 0 while the cluster is founded.

@@ -2,22 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::hash::StateHash;
 use super::id::RaftId;
+use super::log_index::LogIndex;
 
 /// Hash of the state after an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StateHash {
+pub struct IndexedHash {
     /// Index of the entry.
-    pub index: u64,
+    pub index: LogIndex,
     /// [`super::state::State::hash`].
-    pub hash: u128,
+    pub hash: StateHash,
 }
 
 /// A disagreement with the majority of the members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
     /// Index of the entry with different states.
-    pub index: u64,
+    pub index: LogIndex,
     /// Members that agree with each other, but not with this member.
     pub others: BTreeSet<RaftId>,
 }
@@ -27,16 +29,16 @@ pub struct Difference {
 /// the members each, the leader's state is right. In all other cases, returns `None`, because a healthy member must
 /// never stop.
 pub fn odd_one_out(
-    own: &[StateHash],
-    others: &BTreeMap<RaftId, Vec<StateHash>>,
+    own: &[IndexedHash],
+    others: &BTreeMap<RaftId, Vec<IndexedHash>>,
     members: usize,
     leader: Option<RaftId>,
 ) -> Option<Difference> {
-    let at = |hashes: &[StateHash], index| hashes.iter().find(|known| known.index == index).map(|known| known.hash);
+    let at = |hashes: &[IndexedHash], index| hashes.iter().find(|known| known.index == index).map(|known| known.hash);
     let mut newest_first = own.to_vec();
     newest_first.sort_by_key(|known| std::cmp::Reverse(known.index));
-    for StateHash { index, hash } in newest_first {
-        let mut groups: BTreeMap<u128, BTreeSet<RaftId>> = BTreeMap::new();
+    for IndexedHash { index, hash } in newest_first {
+        let mut groups: BTreeMap<StateHash, BTreeSet<RaftId>> = BTreeMap::new();
         for (id, hashes) in others {
             if let Some(hash) = at(hashes, index) {
                 groups.entry(hash).or_default().insert(*id);
@@ -59,8 +61,8 @@ pub fn odd_one_out(
 mod tests {
     use super::*;
 
-    fn hashes(pairs: &[(u64, u128)]) -> Vec<StateHash> {
-        pairs.iter().map(|&(index, hash)| StateHash { index, hash }).collect()
+    fn hashes(pairs: &[(u64, u128)]) -> Vec<IndexedHash> {
+        pairs.iter().map(|&(index, hash)| IndexedHash { index: LogIndex(index), hash: StateHash(hash) }).collect()
     }
 
     #[test]
@@ -91,8 +93,10 @@ mod tests {
         for (own, others, members, leader, expected) in cases {
             let known = others.iter().map(|(id, pairs)| (RaftId(*id), hashes(pairs))).collect();
             let found = odd_one_out(&hashes(own), &known, members, leader.map(RaftId));
-            let expected =
-                expected.map(|(index, ids)| Difference { index, others: ids.iter().copied().map(RaftId).collect() });
+            let expected = expected.map(|(index, ids)| Difference {
+                index: LogIndex(index),
+                others: ids.iter().copied().map(RaftId).collect(),
+            });
             assert_eq!(found, expected, "{own:?} {others:?} {leader:?}");
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::admin::{Admin, CreateAdmin, Origin};
+use super::hash::TokenHash;
 use super::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
 use super::object::{
     Claim, Cluster, Endpoint, EngineNetwork, Family, Labels, Lease, Network, Node, NodeState, Route, Sandbox, Token,
@@ -171,7 +172,7 @@ pub enum Command {
         /// Token.
         token: TokenId,
         /// SHA-256 of the new secret.
-        hash: [u8; 32],
+        hash: TokenHash,
     },
     /// Replaces the authority that issues the nodes' certificates.
     RotateAuthority(RotateAuthority),
@@ -273,7 +274,7 @@ pub struct AdmitNode {
     /// True if the node only votes.
     pub voter_only: bool,
     /// SHA-256 of the join token's secret.
-    pub token: Option<[u8; 32]>,
+    pub token: Option<TokenHash>,
     /// Name or id of the node to replace. The new node takes over the endpoints. Empty for an additional node.
     pub replaces: String,
 }
@@ -293,7 +294,7 @@ pub struct MoveNode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateToken {
     /// SHA-256 of the secret.
-    pub hash: [u8; 32],
+    pub hash: TokenHash,
     /// Role of the nodes that join with the token.
     pub role: TokenRole,
     /// Number of hosts that may join with the token.

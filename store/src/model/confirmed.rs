@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::id::RaftId;
+use super::log_index::LogIndex;
 use super::voters::quorum;
 
 /// Leader of a term.
@@ -26,7 +27,7 @@ pub struct Confirmed {
     /// Leader that created the last entry.
     pub made_by: Leader,
     /// Index of the last entry.
-    pub index: u64,
+    pub index: LogIndex,
 }
 
 /// Answer of a peer to a member that has just started.
@@ -153,7 +154,7 @@ mod tests {
 
     fn confirmed(term: u64, index: u64) -> Confirmed {
         let leader = Leader { term, raft_id: 1 };
-        Confirmed { vote: leader, made_by: leader, index }
+        Confirmed { vote: leader, made_by: leader, index: LogIndex(index) }
     }
 
     fn ids(ids: &[u64]) -> BTreeSet<RaftId> {
@@ -190,7 +191,7 @@ mod tests {
     fn confirmations_are_compared_by_vote_then_by_last_entry() {
         assert!(confirmed(5, 100) > confirmed(5, 99) && confirmed(6, 1) > confirmed(5, 100));
         // Entries of a former leader, which the leader of term 6 has replaced.
-        let replaced = Confirmed { made_by: Leader { term: 4, raft_id: 1 }, index: 120, ..confirmed(6, 0) };
+        let replaced = Confirmed { made_by: Leader { term: 4, raft_id: 1 }, index: LogIndex(120), ..confirmed(6, 0) };
         assert!(confirmed(6, 50) > replaced);
     }
 

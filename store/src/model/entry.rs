@@ -3,6 +3,7 @@
 use super::admin::Origin;
 use super::command::Command;
 use super::id::NodeId;
+use super::log_index::LogIndex;
 use super::time::Timestamp;
 
 /// An entry of the replicated log.
@@ -18,7 +19,7 @@ pub struct Entry {
     pub origin: Option<Origin>,
     /// Log index that every ready node had applied some seconds before the proposal; 0 if unknown. Addresses that were
     /// released up to this index may be reused.
-    pub settled: u64,
+    pub settled: LogIndex,
 }
 
 /// Id of a request. All retries of a request have the same id.

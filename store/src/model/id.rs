@@ -6,11 +6,25 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
+use super::log_index::LogIndex;
+
 macro_rules! index_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name(pub u64);
+
+        impl $name {
+            /// Returns the value that the entry at `index` assigns.
+            pub fn at(index: LogIndex) -> Self {
+                Self(index.0)
+            }
+
+            /// Returns the index of the entry that assigned the value.
+            pub fn index(self) -> LogIndex {
+                LogIndex(self.0)
+            }
+        }
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -55,13 +69,6 @@ pub const FOUNDER: RaftId = RaftId(1);
 /// Id of a join token: the first 8 bytes of the secret's hash, printed as 16 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenId(pub u64);
-
-impl TokenId {
-    /// Returns the id of the token with this hash.
-    pub fn of(hash: &[u8; 32]) -> Self {
-        Self(hash.iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)))
-    }
-}
 
 impl fmt::Display for TokenId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -2,6 +2,8 @@
 //! I/O, so that the same log gives the same state on every node.
 //!
 //! - [`id`]: ids and small checked values
+//! - [`log_index`]: positions in the log
+//! - [`hash`]: hashes of the state and of tokens
 //! - [`time`]: points in time
 //! - [`object`]: the objects
 //! - [`command`]: commands and their outcomes
@@ -24,9 +26,11 @@ pub mod confirmed;
 pub mod entry;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
+pub mod hash;
 pub mod id;
 mod index;
 pub mod interest;
+pub mod log_index;
 mod name;
 pub mod object;
 pub mod rejection;

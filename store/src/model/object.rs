@@ -9,6 +9,7 @@ use std::time::Duration;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::command::OBSERVERS;
+use super::hash::TokenHash;
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
 use super::time::Timestamp;
 
@@ -113,7 +114,7 @@ pub enum TokenRole {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
     /// SHA-256 of the secret.
-    pub hash: [u8; 32],
+    pub hash: TokenHash,
     /// Role of the nodes that join with the token.
     pub role: TokenRole,
     /// Number of hosts that may join with the token.
@@ -138,7 +139,7 @@ impl Token {
 
     /// Returns the token's id.
     pub fn id(&self) -> TokenId {
-        TokenId::of(&self.hash)
+        self.hash.id()
     }
 
     /// Returns whether a host can join with the token at `now`.

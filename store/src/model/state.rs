@@ -10,6 +10,7 @@ use super::admin::{Admin, Audited};
 use super::command::Outcome;
 use super::id::{AdminId, EndpointId, Mac, NetworkId, NodeId, RaftId, TokenId};
 use super::index::Index;
+use super::log_index::LogIndex;
 use super::object::{Claim, Cluster, Endpoint, EngineNetwork, Lease, Network, Node, Token};
 use super::rejection::Rejection;
 use super::time::Timestamp;
@@ -37,7 +38,7 @@ pub struct State {
     /// Admins, who may administer the cluster remotely.
     pub admins: BTreeMap<AdminId, Admin>,
     /// Audit log, by log index: the latest [`Audited::MAX_ENTRIES`] changes.
-    pub audit: BTreeMap<u64, Audited>,
+    pub audit: BTreeMap<LogIndex, Audited>,
     /// Encrypted key of the authority that issues the nodes' certificates; empty without an authority.
     pub sealed_key: Vec<u8>,
     /// Answers to recent requests, by requesting node (node 0 while a cluster is founded). A retried request gets the
@@ -46,7 +47,7 @@ pub struct State {
     /// Time of the latest entry. Never decreases.
     pub clock: Timestamp,
     /// Index of the latest entry.
-    pub applied_index: u64,
+    pub applied_index: LogIndex,
     /// Lookup tables, derived from the fields above and never stored.
     pub(super) index: Index,
 }

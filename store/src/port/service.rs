@@ -14,7 +14,9 @@ use zeroize::Zeroizing;
 use crate::model::admin::Origin;
 use crate::model::command::{AdmitNode, Command, Outcome};
 use crate::model::entry::{Entry, RequestId};
-use crate::model::id::{NodeId, RaftId, TokenId};
+use crate::model::hash::TokenHash;
+use crate::model::id::{NodeId, RaftId};
+use crate::model::log_index::LogIndex;
 use crate::model::object::Voting;
 use crate::model::rejection::{Reason, Rejection};
 use crate::model::time::Timestamp;
@@ -135,7 +137,13 @@ impl v1::peer_server::Peer for Service {
         let request = RequestId { node: NodeId(id.node), run: id.run, seq: id.seq };
         let command = message.command.ok_or_else(|| Status::invalid_argument("the request has no command"))?;
         let command = Command::try_from(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let entry = Entry { time: Timestamp(0), request, command, origin: message.origin.map(Into::into), settled: 0 };
+        let entry = Entry {
+            time: Timestamp(0),
+            request,
+            command,
+            origin: message.origin.map(Into::into),
+            settled: LogIndex::ZERO,
+        };
         match store.propose_here(entry, &AtomicBool::new(!message.first_try)).await {
             Proposed::Done { index, result } => {
                 let result = match &*result {
@@ -143,7 +151,7 @@ impl v1::peer_server::Peer for Service {
                     Err(rejection) => v1::response::Result::Rejection(rejection.into()),
                 };
                 let response = Some(v1::Response { result: Some(result) });
-                Ok(Response::new(v1::ProposeResponse { index, response }))
+                Ok(Response::new(v1::ProposeResponse { index: index.0, response }))
             }
             Proposed::NotLeader => Err(not_leader()),
             Proposed::DiskFull(reason) => Err(Status::resource_exhausted(reason)),
@@ -195,7 +203,7 @@ impl v1::peer_server::Peer for Service {
     async fn read_index(&self, request: Request<v1::ReadIndexRequest>) -> Answer<v1::ReadIndexResponse> {
         let store = self.slot.current_member(&request).await?;
         let index = store.read_index_here().await.ok_or_else(not_leader)?;
-        Ok(Response::new(v1::ReadIndexResponse { index }))
+        Ok(Response::new(v1::ReadIndexResponse { index: index.0 }))
     }
 
     async fn expel(&self, request: Request<v1::ExpelRequest>) -> Answer<v1::ExpelResponse> {
@@ -250,13 +258,13 @@ impl v1::entrance_server::Entrance for Service {
             return Err(Status::unauthenticated("the caller does not have the key of the node to admit"));
         }
         // The cluster chooses the Raft id, not the new node.
-        let token = token.map(|secret| secret.hash());
+        let token = token.map(|secret| TokenHash(secret.hash()));
         let node = AdmitNode { raft_id: None, token, ..node };
         // Check the right to join before the call back: a stranger must not make this node open a connection.
         self.may_admit(&store, &node).await.map_err(|refused| self.refusal_status(address, refused))?;
         reachable(self.slot.key(), &node).await?;
         // `propose` forwards the command to the leader.
-        let who = token.map(|hash| format!("token {}", TokenId::of(&hash)));
+        let who = token.map(|hash| format!("token {}", hash.id()));
         let origin = who.map(|who| Origin { who, from: address.ip().to_canonical().to_string() });
         let admission = Command::AdmitNode(node.clone()).by(origin.as_ref());
         let admitted = match store.propose(admission, ADMIT_TIMEOUT).await {

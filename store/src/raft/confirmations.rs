@@ -10,6 +10,7 @@ use super::types::{LeaderId, LogId, Vote};
 use crate::disk::wal::Identity;
 use crate::disk::witness::{self, Witness};
 use crate::model::confirmed::{Confirmed, Leader};
+use crate::model::log_index::LogIndex;
 
 /// Confirmations of all members, as far as known. Clones share the data.
 #[derive(Debug, Clone)]
@@ -155,8 +156,8 @@ pub(crate) fn leader_of(leader: &LeaderId) -> Leader {
     Leader { term: leader.term, raft_id: leader.node_id }
 }
 
-fn place_of(last: Option<&LogId>) -> (Leader, u64) {
-    last.map_or_else(Default::default, |last| (leader_of(&last.leader_id), last.index))
+fn place_of(last: Option<&LogId>) -> (Leader, LogIndex) {
+    last.map_or_else(Default::default, |last| (leader_of(&last.leader_id), LogIndex(last.index)))
 }
 
 /// Returns the confirmation that follows from a member's answer to a leader: the leader's vote and the last entry of

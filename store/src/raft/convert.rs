@@ -12,6 +12,7 @@ use super::types::{
     EntryBytes, LeaderId, LogEntry, LogId, Membership, Payload, Peer, SnapshotMeta, StoredMembership, Types, Vote,
 };
 use crate::model::confirmed::{Confirmed, Leader};
+use crate::model::log_index::LogIndex;
 
 /// Error of a message without a required field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -124,7 +125,10 @@ pub(crate) fn members_in(members: &[v1::MemberConfirmed]) -> BTreeMap<u64, Confi
 
 pub(crate) fn confirmed_out(confirmed: &Confirmed) -> v1::Confirmed {
     let leader = Some(elected_out(confirmed.made_by));
-    v1::Confirmed { vote: Some(elected_out(confirmed.vote)), last: Some(v1::LogId { leader, index: confirmed.index }) }
+    v1::Confirmed {
+        vote: Some(elected_out(confirmed.vote)),
+        last: Some(v1::LogId { leader, index: confirmed.index.0 }),
+    }
 }
 
 pub(crate) fn confirmed_in(confirmed: Option<&v1::Confirmed>) -> Confirmed {
@@ -132,7 +136,7 @@ pub(crate) fn confirmed_in(confirmed: Option<&v1::Confirmed>) -> Confirmed {
     Confirmed {
         vote: elected_in(confirmed.and_then(|confirmed| confirmed.vote.as_ref())),
         made_by: elected_in(last.and_then(|last| last.leader.as_ref())),
-        index: last.map_or(0, |last| last.index),
+        index: LogIndex(last.map_or(0, |last| last.index)),
     }
 }
 

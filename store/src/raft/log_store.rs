@@ -18,6 +18,7 @@ use super::confirmations::Confirmations;
 use super::convert;
 use super::types::{LogEntry, LogId, Payload, Types, Vote};
 use crate::disk::wal::{Done, Recovered, Wal, Write};
+use crate::model::log_index::LogIndex;
 
 /// Approximate maximum size of the entries in one request, in bytes. Well below the limit of a message.
 const READ_BYTES: usize = 1 << 20;
@@ -73,8 +74,8 @@ impl LogStore {
     }
 
     /// Returns the entries from an index on.
-    pub(crate) fn entries_from(&self, index: u64) -> BTreeMap<u64, LogEntry> {
-        self.read().entries.range(index..).map(|(index, entry)| (*index, entry.clone())).collect()
+    pub(crate) fn entries_from(&self, index: LogIndex) -> BTreeMap<LogIndex, LogEntry> {
+        self.read().entries.range(index.0..).map(|(index, entry)| (LogIndex(*index), entry.clone())).collect()
     }
 
     /// Waits until all queued writes are on disk.

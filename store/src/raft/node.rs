@@ -29,6 +29,7 @@ use crate::disk::snapshot::{SnapshotDir, SnapshotError};
 use crate::error_chain;
 use crate::model::command::Outcome;
 use crate::model::id::RaftId;
+use crate::model::log_index::LogIndex;
 use crate::model::rejection::Rejection;
 use crate::model::state::State;
 use crate::rt::{fs, spawn_blocking};
@@ -138,7 +139,7 @@ impl RaftNode {
         let me = self.id();
         // The new cluster has no other member, so this member is the leader of term 1.
         let leader_id = LeaderId { term: 1, node_id: me };
-        let last = LogId { leader_id, index: state.applied_index };
+        let last = LogId { leader_id, index: state.applied_index.0 };
         let membership = Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, peer)]));
         let last_membership = StoredMembership::new(Some(last), membership.map_err(|error| failed(&error))?);
         let meta = SnapshotMeta { last_log_id: Some(last), last_membership };
@@ -158,10 +159,10 @@ impl RaftNode {
     /// # Errors
     ///
     /// See [`WriteError`].
-    pub(crate) async fn write(&self, entry: Vec<u8>) -> Result<(u64, Result<Outcome, Rejection>), WriteError> {
+    pub(crate) async fn write(&self, entry: Vec<u8>) -> Result<(LogIndex, Result<Outcome, Rejection>), WriteError> {
         match self.raft.client_write(EntryBytes(entry.into())).await {
             Ok(response) => {
-                let index = response.log_id.index;
+                let index = LogIndex(response.log_id.index);
                 response.data.map(|result| (index, result)).ok_or(WriteError::Unknown)
             }
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(WriteError::Unknown),
@@ -171,9 +172,9 @@ impl RaftNode {
     }
 
     /// Returns the read index, as the leader. Returns `None` if this member does not lead, or has no majority.
-    pub(crate) async fn read_index(&self) -> Option<u64> {
+    pub(crate) async fn read_index(&self) -> Option<LogIndex> {
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-        Some(linearizer.read_log_id().index())
+        Some(LogIndex(linearizer.read_log_id().index()))
     }
 
     /// Adds a learner to the membership.

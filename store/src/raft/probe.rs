@@ -6,7 +6,8 @@ use prost::Message;
 
 use super::convert;
 use super::node::RaftNode;
-use super::types::{LogEntry, Payload};
+use super::types::{LogEntry, Payload, index_of};
+use crate::model::log_index::LogIndex;
 
 /// Entry of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,9 +28,9 @@ pub struct Probe {
     /// True if the member considers itself the leader of the term.
     pub leads: bool,
     /// Index up to which the member's log is committed.
-    pub committed: u64,
+    pub committed: LogIndex,
     /// Entries of the log, by index.
-    pub log: Vec<(u64, Logged)>,
+    pub log: Vec<(LogIndex, Logged)>,
 }
 
 impl RaftNode {
@@ -49,8 +50,8 @@ impl RaftNode {
         Probe {
             term: metrics.current_term,
             leads: metrics.state.is_leader(),
-            committed: metrics.local_committed.map_or(0, |id| id.index),
-            log: self.log.entries_from(from).iter().map(|(index, entry)| (*index, logged(entry))).collect(),
+            committed: index_of(metrics.local_committed),
+            log: self.log.entries_from(LogIndex(from)).iter().map(|(index, entry)| (*index, logged(entry))).collect(),
         }
     }
 }

@@ -12,13 +12,15 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use super::convert;
 use super::guard::{StateGuard, check_not_looking};
-use super::types::{Answer, LogEntry, LogId, Payload, SnapshotMeta, StoredMembership, Types};
+use super::types::{Answer, LogEntry, LogId, Payload, SnapshotMeta, StoredMembership, Types, index_of};
 use crate::change_log::ChangeLog;
 use crate::codec;
 use crate::disk::snapshot::{self, SnapshotDir, SnapshotFile};
 use crate::disk::state::{StateDb, StateMeta};
-use crate::model::agreement::StateHash;
+use crate::model::agreement::IndexedHash;
 use crate::model::apply::Change;
+use crate::model::hash::StateHash;
+use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::rt::{self, watch};
 
@@ -33,7 +35,7 @@ type SnapshotOf = Snapshot<super::types::LeaderId, u64, super::types::Peer, Snap
 #[derive(Debug)]
 pub(crate) struct SharedState {
     state: RwLock<State>,
-    applied: watch::Sender<u64>,
+    applied: watch::Sender<LogIndex>,
     view: Mutex<MachineStatus>,
     change_log: Mutex<ChangeLog>,
     /// Counter of the changes that may have removed a node or replaced a node's key.
@@ -46,12 +48,12 @@ pub(crate) struct SharedState {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MachineStatus {
     /// Index of the last entry that the hash covers.
-    pub(crate) index: u64,
+    pub(crate) index: LogIndex,
     /// Hash of the state.
-    pub(crate) hash: u128,
+    pub(crate) hash: StateHash,
     /// Hashes of earlier states, oldest first. Members apply entries in batches of different sizes, and can only
     /// compare hashes of the same index.
-    earlier: VecDeque<StateHash>,
+    earlier: VecDeque<IndexedHash>,
     /// Latest snapshot.
     pub(crate) snapshot: Option<(SnapshotMeta, SnapshotFile)>,
     /// Reason why entries are no longer applied.
@@ -60,17 +62,17 @@ pub(crate) struct MachineStatus {
 
 impl MachineStatus {
     /// Records the index and hash of a new state.
-    pub(crate) fn advance(&mut self, index: u64, hash: u128) {
+    pub(crate) fn advance(&mut self, index: LogIndex, hash: StateHash) {
         if self.earlier.len() == MAX_EARLIER_HASHES {
             self.earlier.pop_front();
         }
-        self.earlier.push_back(StateHash { index: self.index, hash: self.hash });
+        self.earlier.push_back(IndexedHash { index: self.index, hash: self.hash });
         (self.index, self.hash) = (index, hash);
     }
 
     /// Returns the hashes of the latest states, oldest first.
-    pub(crate) fn hashes(&self) -> Vec<StateHash> {
-        let latest = StateHash { index: self.index, hash: self.hash };
+    pub(crate) fn hashes(&self) -> Vec<IndexedHash> {
+        let latest = IndexedHash { index: self.index, hash: self.hash };
         self.earlier.iter().copied().chain([latest]).collect()
     }
 }
@@ -79,7 +81,7 @@ impl SharedState {
     /// Creates the shared part from the state on disk, its hash and the latest snapshot.
     pub(crate) fn new(
         state: State,
-        hash: u128,
+        hash: StateHash,
         snapshot: Option<(SnapshotMeta, SnapshotFile)>,
         in_memory: Arc<AtomicBool>,
     ) -> Self {
@@ -109,11 +111,11 @@ impl SharedState {
     }
 
     /// Wakes the tasks that wait for an entry.
-    pub(crate) fn notify_applied(&self, index: u64) {
+    pub(crate) fn notify_applied(&self, index: LogIndex) {
         self.applied.send_replace(index);
     }
 
-    pub(crate) fn applied(&self) -> watch::Receiver<u64> {
+    pub(crate) fn applied(&self) -> watch::Receiver<LogIndex> {
         self.applied.subscribe()
     }
 
@@ -127,7 +129,7 @@ impl SharedState {
     }
 
     /// Makes all watchers start again with the whole state, because every object may have changed.
-    pub(crate) fn restart_watchers(&self, index: u64) {
+    pub(crate) fn restart_watchers(&self, index: LogIndex) {
         self.change_log().restart(index);
         self.notify_departures();
     }
@@ -158,7 +160,7 @@ pub(crate) struct StateMachine {
     snapshots: SnapshotDir,
     applied: Option<LogId>,
     membership: StoredMembership,
-    hash: u128,
+    hash: StateHash,
 }
 
 impl StateMachine {
@@ -246,7 +248,7 @@ impl StateMachine {
         entry: &LogEntry,
         changes: &mut BTreeSet<Change>,
     ) -> Result<Answer, io::Error> {
-        let index = entry.log_id.index;
+        let index = LogIndex(entry.log_id.index);
         let answer = match &entry.payload {
             Payload::Blank => None,
             Payload::Membership(membership) => {
@@ -303,11 +305,11 @@ impl RaftStateMachine<Types> for StateMachine {
         };
         let mut state = rt::spawn_blocking(read).await.map_err(io::Error::other)??;
         // The state must have the same index as the last entry in Raft's metadata.
-        state.applied_index = meta.last_log_id.map_or(0, |id| id.index);
+        state.applied_index = index_of(meta.last_log_id);
         let header = convert::snapshot_out(None, meta, snapshot.data_bytes);
         let stored = self.snapshots.keep(snapshot, &header).map_err(io::Error::other)?;
         rt::settle().await;
-        let mut described = StateMeta { applied: header, clock: state.clock, hash: 0 };
+        let mut described = StateMeta { applied: header, clock: state.clock, hash: StateHash::default() };
         self.db.replace(&state, &mut described).map_err(io::Error::other)?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();

@@ -8,7 +8,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, RaftMetrics};
 
 use super::node::RaftNode;
-use super::types::{LogId, StoredMembership, Types};
+use super::types::{LogId, StoredMembership, Types, index_of};
+use crate::model::log_index::LogIndex;
 
 /// Raft's status at one moment. An observer knows only the term, the leader, the membership and the committed entry.
 #[derive(Debug, Clone, Default)]
@@ -18,19 +19,19 @@ pub(crate) struct RaftStatus {
     /// Raft id of the leader, if known.
     pub(crate) leader: Option<u64>,
     /// Index of the last entry in the log.
-    pub(crate) last_index: u64,
+    pub(crate) last_index: LogIndex,
     /// Last entry that is known to be committed.
     pub(crate) committed: Option<LogId>,
     /// Last applied entry.
     pub(crate) applied: Option<LogId>,
     /// Index up to which the log is purged.
-    pub(crate) purged_index: u64,
+    pub(crate) purged_index: LogIndex,
     /// Latest membership, committed or not.
     pub(crate) membership: Arc<StoredMembership>,
     /// Latest committed membership.
     pub(crate) committed_membership: Arc<StoredMembership>,
     /// Index of the last entry that each member has. Empty unless this member leads.
-    pub(crate) matched: BTreeMap<u64, u64>,
+    pub(crate) matched: BTreeMap<u64, LogIndex>,
     /// Time since the latest answer of each member. Empty unless this member leads.
     pub(crate) heard: BTreeMap<u64, Duration>,
 }
@@ -42,13 +43,13 @@ impl RaftStatus {
         Self {
             term: metrics.current_term,
             leader: metrics.current_leader,
-            last_index: metrics.last_log_index.unwrap_or(0),
+            last_index: LogIndex(metrics.last_log_index.unwrap_or(0)),
             committed: metrics.cluster_committed.max(metrics.local_committed),
             applied: metrics.last_applied,
-            purged_index: metrics.purged.map_or(0, |id| id.index),
+            purged_index: index_of(metrics.purged),
             membership: Arc::clone(&metrics.membership_config),
             committed_membership: Arc::clone(&metrics.committed_membership_config),
-            matched: matched.filter_map(|(id, last)| Some((*id, last.as_ref()?.index))).collect(),
+            matched: matched.filter_map(|(id, last)| Some((*id, LogIndex(last.as_ref()?.index)))).collect(),
             heard: heard.filter_map(|(id, last)| Some((*id, last.as_ref()?.elapsed()))).collect(),
         }
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::model::command::Outcome;
+use crate::model::log_index::LogIndex;
 use crate::model::rejection::Rejection;
 use crate::tls::PublicKey;
 
@@ -48,3 +49,8 @@ pub(crate) type Payload = openraft::alias::EntryPayloadOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
+
+/// Returns the index of a log id, or zero without a log id.
+pub(crate) fn index_of(id: Option<LogId>) -> LogIndex {
+    id.map_or(LogIndex::ZERO, |id| LogIndex(id.index))
+}

@@ -11,8 +11,10 @@ use thiserror::Error;
 use super::periodic::{Periodic, repeat};
 use super::{Store, voting};
 use crate::disk::durable::write_durably;
-use crate::model::agreement::{Difference, StateHash, odd_one_out};
+use crate::model::agreement::{Difference, IndexedHash, odd_one_out};
+use crate::model::hash::StateHash;
 use crate::model::id::RaftId;
+use crate::model::log_index::LogIndex;
 use crate::rt::{self, JoinHandle, fs, timeout};
 use crate::tasks::Task;
 
@@ -104,16 +106,17 @@ impl Store {
     }
 
     /// Returns the recent state hashes of this member, oldest first.
-    pub(crate) fn hashes(&self) -> Vec<StateHash> {
+    pub(crate) fn hashes(&self) -> Vec<IndexedHash> {
         self.0.shared.view().hashes()
     }
 }
 
 /// Converts a state hash to a protobuf message.
-pub(crate) fn hash_out(known: &StateHash) -> v1::StateHash {
-    v1::StateHash { index: known.index, hash: known.hash.to_be_bytes().to_vec() }
+pub(crate) fn hash_out(known: &IndexedHash) -> v1::StateHash {
+    v1::StateHash { index: known.index.0, hash: known.hash.0.to_be_bytes().to_vec() }
 }
 
-fn hash_in(known: &v1::StateHash) -> Option<StateHash> {
-    Some(StateHash { index: known.index, hash: u128::from_be_bytes(known.hash.as_slice().try_into().ok()?) })
+fn hash_in(known: &v1::StateHash) -> Option<IndexedHash> {
+    let hash = StateHash(u128::from_be_bytes(known.hash.as_slice().try_into().ok()?));
+    Some(IndexedHash { index: LogIndex(known.index), hash })
 }

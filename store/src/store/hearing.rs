@@ -10,6 +10,8 @@ use pontoon_proto::v1;
 use super::Store;
 use super::periodic::{Periodic, repeat};
 use crate::model::id::RaftId;
+use crate::model::log_index::LogIndex;
+use crate::raft::types::index_of;
 use crate::rt::{Instant, JoinHandle, now, timeout};
 
 /// Interval between two checks.
@@ -23,9 +25,9 @@ const STANDSTILL_AGE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standstill {
     /// Index of the last entry in the copy.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// Index of the last entry in the cluster.
-    pub committed: u64,
+    pub committed: LogIndex,
     /// Time since the copy advanced, or since the latest message from a leader.
     pub since: Duration,
     /// True if the leader answers this node's calls, but none of the leader's own calls arrives.
@@ -35,7 +37,7 @@ pub struct Standstill {
 impl Standstill {
     /// Returns the number of entries that the copy lacks.
     pub fn missing(&self) -> u64 {
-        self.committed.saturating_sub(self.applied)
+        self.committed.since(self.applied)
     }
 }
 
@@ -61,14 +63,14 @@ impl fmt::Display for Standstill {
 /// Progress of a copy. `since` is the latest time at which the copy advanced or had all entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Progress {
-    applied: u64,
-    committed: u64,
+    applied: LogIndex,
+    committed: LogIndex,
     since: Instant,
 }
 
 impl Progress {
     /// Records the result of a check.
-    fn note(&mut self, applied: u64, committed: u64, at: Instant) {
+    fn note(&mut self, applied: LogIndex, committed: LogIndex, at: Instant) {
         let moves = applied != self.applied || self.committed <= self.applied;
         let since = if moves || committed <= applied { at } else { self.since };
         *self = Self { applied, committed, since };
@@ -93,7 +95,7 @@ struct Found {
     /// Progress of this node's own copy.
     own: Option<Progress>,
     /// Index of the leader's last entry, if the leader answers but sends nothing.
-    unheard: Option<u64>,
+    unheard: Option<LogIndex>,
     /// Progress of the other nodes, as known to the leader.
     others: BTreeMap<RaftId, Progress>,
 }
@@ -108,7 +110,7 @@ impl Hearing {
     }
 }
 
-fn note(progress: Option<&Progress>, applied: u64, committed: u64) -> Progress {
+fn note(progress: Option<&Progress>, applied: LogIndex, committed: LogIndex) -> Progress {
     let at = now();
     let mut progress = progress.copied().unwrap_or(Progress { applied, committed, since: at });
     progress.note(applied, committed, at);
@@ -165,19 +167,19 @@ impl Store {
 
     async fn look_at_hearing(&self) {
         let unheard = if self.is_unheard() { self.index_of_silent_leader().await } else { None };
-        let committed = self.raft_status().committed.map_or(0, |id| id.index);
+        let committed = index_of(self.raft_status().committed);
         let applied = *self.applied().borrow();
         let others = self.progress_of_others(committed);
         let mut found = self.0.hearing.found();
-        found.own = Some(note(found.own.as_ref(), applied, committed.max(unheard.unwrap_or(0))));
+        found.own = Some(note(found.own.as_ref(), applied, committed.max(unheard.unwrap_or_default())));
         found.unheard = unheard;
         found.others =
             others.into_iter().map(|(id, applied)| (id, note(found.others.get(&id), applied, committed))).collect();
     }
 
     /// Returns the last known entry of each other node, if this node leads.
-    fn progress_of_others(&self, committed: u64) -> BTreeMap<RaftId, u64> {
-        if committed == 0 || !self.leads() {
+    fn progress_of_others(&self, committed: LogIndex) -> BTreeMap<RaftId, LogIndex> {
+        if committed == LogIndex::ZERO || !self.leads() {
             return BTreeMap::new();
         }
         let status = self.status();
@@ -188,13 +190,13 @@ impl Store {
 
     /// Returns the index of the leader's last entry, if the leader answers this node although no message from the
     /// leader arrives. Returns `None` if no leader is known or answers: the whole cluster may stand still then.
-    async fn index_of_silent_leader(&self) -> Option<u64> {
+    async fn index_of_silent_leader(&self) -> Option<LogIndex> {
         for (id, peer) in self.peers().into_iter().filter(|(id, _)| *id != self.id()) {
             let Some((leader, mut client, _)) = self.leader_known_by(id.0, &peer).await else { continue };
             let call = client.read_index(self.0.channels.request(leader, v1::ReadIndexRequest {}));
             let answer = timeout(ANSWER_TIMEOUT, call).await.ok()?;
             self.0.channels.note(&answer);
-            return answer.ok().map(|response| response.into_inner().index);
+            return answer.ok().map(|response| LogIndex(response.into_inner().index));
         }
         None
     }
@@ -225,9 +227,10 @@ mod tests {
         ];
         for (looks, moment, expected) in cases {
             let (second, applied, committed) = looks[0];
-            let mut progress = Progress { applied, committed, since: at(second) };
+            let mut progress =
+                Progress { applied: LogIndex(applied), committed: LogIndex(committed), since: at(second) };
             for (second, applied, committed) in looks {
-                progress.note(*applied, *committed, at(*second));
+                progress.note(LogIndex(*applied), LogIndex(*committed), at(*second));
             }
             let found = progress.standstill(at(moment)).map(|found| found.missing());
             assert_eq!(found, expected, "{looks:?} at {moment}");

@@ -9,6 +9,7 @@ use pontoon_proto::v1;
 
 use super::Store;
 use crate::model::id::RaftId;
+use crate::model::log_index::LogIndex;
 use crate::model::time::millis;
 use crate::model::voters::quorum;
 use crate::raft::channel::PeerClient;
@@ -28,7 +29,7 @@ pub(super) struct Heartbeats(Mutex<BTreeMap<u64, LatestHeartbeat>>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct LatestHeartbeat {
     /// Index to which the observer had followed the log.
-    index: u64,
+    index: LogIndex,
     /// Time at which this member recorded the heartbeat.
     at: Instant,
     /// Age of the heartbeat at the time of the record.
@@ -42,7 +43,7 @@ impl LatestHeartbeat {
 }
 
 impl Heartbeats {
-    fn note(&self, id: u64, index: u64, age: Duration) {
+    fn note(&self, id: u64, index: LogIndex, age: Duration) {
         let mut seen = self.lock();
         let latest = seen.entry(id).or_insert(LatestHeartbeat { index, at: now(), age });
         if age <= latest.age() {
@@ -56,12 +57,12 @@ impl Heartbeats {
         let mut seen = self.lock();
         seen.retain(|id, _| observers.contains(id));
         for id in observers {
-            seen.entry(*id).or_insert(LatestHeartbeat { index: 0, at: now(), age: Duration::ZERO });
+            seen.entry(*id).or_insert(LatestHeartbeat { index: LogIndex::ZERO, at: now(), age: Duration::ZERO });
         }
     }
 
     /// Returns the age of each observer's latest heartbeat, and the index to which the observer had followed the log.
-    pub(super) fn ages(&self) -> BTreeMap<u64, (Duration, u64)> {
+    pub(super) fn ages(&self) -> BTreeMap<u64, (Duration, LogIndex)> {
         self.lock().iter().map(|(id, seen)| (*id, (seen.age(), seen.index))).collect()
     }
 
@@ -97,7 +98,7 @@ impl Store {
     }
 
     /// Returns the age of each observer's latest heartbeat, and the index to which the observer had followed the log.
-    pub(super) fn observers_heard(&self, membership: &StoredMembership) -> BTreeMap<RaftId, (Duration, u64)> {
+    pub(super) fn observers_heard(&self, membership: &StoredMembership) -> BTreeMap<RaftId, (Duration, LogIndex)> {
         let outside = |(id, _): &(u64, _)| membership.get_node(id).is_none();
         let ages = self.0.heartbeats.ages().into_iter().filter(outside);
         ages.map(|(id, (age, index))| (RaftId(id), (age, index))).collect()
@@ -107,10 +108,10 @@ impl Store {
     pub(crate) fn record_heartbeats(&self, request: &v1::AttendRequest) -> v1::AttendResponse {
         let known: BTreeSet<u64> = self.state().nodes.values().map(|node| node.raft_id.0).collect();
         for seen in request.observers.iter().filter(|seen| known.contains(&seen.raft_id)) {
-            self.0.heartbeats.note(seen.raft_id, seen.index, Duration::from_millis(seen.age_ms));
+            self.0.heartbeats.note(seen.raft_id, LogIndex(seen.index), Duration::from_millis(seen.age_ms));
         }
         if let Some(applied) = request.applied.as_ref().filter(|applied| known.contains(&applied.raft_id)) {
-            self.0.settled.note(applied.raft_id, applied.index);
+            self.0.settled.note(applied.raft_id, LogIndex(applied.index));
         }
         let status = self.raft_status();
         let membership = &status.membership;
@@ -128,9 +129,12 @@ impl Store {
 
     /// Forwards recent heartbeats of observers to the leader, with the index that this member has applied.
     pub(super) async fn forward_heartbeats(&self) {
-        let lately = |(_, (age, _)): &(u64, (Duration, u64))| *age < self.0.options.timing.down_after;
-        let heartbeat =
-            |(raft_id, (age, index)): (u64, (Duration, u64))| v1::Attendance { raft_id, index, age_ms: millis(age) };
+        let lately = |(_, (age, _)): &(u64, (Duration, LogIndex))| *age < self.0.options.timing.down_after;
+        let heartbeat = |(raft_id, (age, index)): (u64, (Duration, LogIndex))| v1::Attendance {
+            raft_id,
+            index: index.0,
+            age_ms: millis(age),
+        };
         let observers: Vec<_> = self.0.heartbeats.ages().into_iter().filter(lately).map(heartbeat).collect();
         let Some(leader) = self.leader() else { return };
         let index = *self.applied().borrow();
@@ -139,7 +143,7 @@ impl Store {
         }
         let membership = self.membership();
         let Some(peer) = membership.get_node(&leader) else { return };
-        let applied = Some(v1::Attendance { raft_id: self.id().0, index, age_ms: 0 });
+        let applied = Some(v1::Attendance { raft_id: self.id().0, index: index.0, age_ms: 0 });
         // After a failure, the next tick sends the heartbeats again.
         if self.send_heartbeats(leader, peer, v1::AttendRequest { observers, applied }).await.is_some() {
             self.0.settled.note_reported(leader, index);
@@ -177,13 +181,13 @@ mod tests {
     fn the_latest_of_what_was_heard_counts_and_a_new_observer_has_time_to_come() {
         let heartbeats = Heartbeats::default();
         let (second, minute) = (Duration::from_secs(1), Duration::from_secs(60));
-        heartbeats.note(7, 120, second);
-        heartbeats.note(7, 110, minute);
-        heartbeats.note(8, 90, second);
+        heartbeats.note(7, LogIndex(120), second);
+        heartbeats.note(7, LogIndex(110), minute);
+        heartbeats.note(8, LogIndex(90), second);
         heartbeats.expect(&BTreeSet::from([7, 9]));
         let ages = heartbeats.ages();
         assert_eq!(ages.keys().copied().collect::<Vec<_>>(), [7, 9], "8 is none any more");
-        assert_eq!(ages[&7].1, 120);
+        assert_eq!(ages[&7].1, LogIndex(120));
         assert!(ages[&7].0 >= second && ages[&7].0 < minute && ages[&9].0 < second, "{ages:?}");
     }
 }

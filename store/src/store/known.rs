@@ -10,7 +10,7 @@ use pontoon_proto::v1;
 use super::{Store, members};
 use crate::model::id::RaftId;
 use crate::model::state::State;
-use crate::raft::types::Peer;
+use crate::raft::types::{Peer, index_of};
 use crate::rt::timeout;
 use crate::tls::PublicKey;
 
@@ -24,15 +24,15 @@ impl Store {
     /// entry that assigned the id. A newer member has a greater id than the index of the local membership, or of the
     /// local state.
     pub(crate) fn may_be_newer(&self, member: RaftId) -> bool {
-        let membership = self.membership().log_id().map_or(0, |id| id.index);
-        member.0 > membership.min(*self.applied().borrow())
+        let membership = index_of(*self.membership().log_id());
+        member.index() > membership.min(*self.applied().borrow())
     }
 
     /// Returns whether a state of this store contains this node. An old state ends before the node's admission. In a
     /// newer state, another host may have replaced the node.
     pub fn is_known_in(&self, state: &State) -> bool {
         // Compare the key, because a founder takes its node id from the state.
-        state.applied_index >= self.id().0 && state.node_with_key(&self.key().public()).is_some()
+        state.applied_index >= self.id().index() && state.node_with_key(&self.key().public()).is_some()
     }
 
     /// Returns whether a node of this cluster has this key. Includes removed nodes that are still in the Raft

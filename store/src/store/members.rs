@@ -15,6 +15,7 @@ use super::{Inner, Role, Store};
 use crate::model::command::{Command, Outcome};
 use crate::model::entry::Entry;
 use crate::model::id::{NodeId, RaftId};
+use crate::model::log_index::LogIndex;
 use crate::model::object::NodeState;
 use crate::model::time::Timestamp;
 use crate::model::voters::{self, MembershipStep};
@@ -350,8 +351,13 @@ impl Store {
         let numbered = self.0.options.requests.begin().await;
         let request = self.request_id(numbered.number);
         let open = AtomicBool::new(false);
-        let entry =
-            Entry { time: Timestamp(0), request, command: Command::RetireMember { node }, origin: None, settled: 0 };
+        let entry = Entry {
+            time: Timestamp(0),
+            request,
+            command: Command::RetireMember { node },
+            origin: None,
+            settled: LogIndex::ZERO,
+        };
         let written = timeout(STEP_TIMEOUT, self.propose_here(entry, &open));
         written.await.map(drop).map_err(|_| TaskError::Slow)
     }

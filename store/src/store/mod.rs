@@ -1,4 +1,6 @@
 //! Store: the replicated state on one node, which is a member of the Raft membership or an observer.
+//!
+//! Each operation has its own error type, in the file of the operation.
 
 mod agreement;
 mod certify;
@@ -41,6 +43,7 @@ use tonic::Status;
 use crate::change_log::{Changes, Compacted};
 use crate::disk::witness::Witness;
 use crate::model::id::{ClusterId, NodeId, RaftId};
+use crate::model::log_index::LogIndex;
 use crate::model::object::Cluster;
 use crate::model::rejection::Reason;
 use crate::model::time::Timestamp;
@@ -288,12 +291,12 @@ impl Store {
     /// # Errors
     ///
     /// The store no longer keeps all changes after the index.
-    pub fn changes_after(&self, index: u64, most: usize) -> Result<(Vec<Arc<Changes>>, u64), Compacted> {
+    pub fn changes_after(&self, index: LogIndex, most: usize) -> Result<(Vec<Arc<Changes>>, LogIndex), Compacted> {
         self.0.shared.change_log().after(index, most)
     }
 
     /// Returns a receiver for the index of the last applied entry.
-    pub fn applied(&self) -> watch::Receiver<u64> {
+    pub fn applied(&self) -> watch::Receiver<LogIndex> {
         self.0.shared.applied()
     }
 
@@ -310,7 +313,10 @@ impl Store {
             }
         };
         if timeout(deadline, recovered).await.is_err() {
-            tracing::warn!(last, "continuing with an older state: no member has confirmed the end of the log yet");
+            tracing::warn!(
+                last = last.0,
+                "continuing with an older state: no member has confirmed the end of the log yet"
+            );
         }
     }
 
@@ -473,7 +479,7 @@ impl Store {
     }
 
     /// Waits until an entry is applied on this node.
-    pub(crate) async fn wait_applied(&self, index: u64) {
+    pub(crate) async fn wait_applied(&self, index: LogIndex) {
         let mut applied = self.applied();
         // Cannot fail, because the store has the sender.
         let _ = applied.wait_for(|&applied| applied >= index).await;

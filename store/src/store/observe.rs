@@ -245,7 +245,7 @@ impl Store {
         let (node, state) = (self.node(), self.state());
         v1::FollowRequest {
             cluster_id: self.cluster().to_string(),
-            from_index: if anew { 0 } else { state.applied_index },
+            from_index: if anew { 0 } else { state.applied_index.0 },
             networks: state.networks_of_node(node).into_iter().map(|network| network.0).collect(),
         }
     }
@@ -429,7 +429,7 @@ impl Store {
         let latest = observing.answered.lock().map(|(id, _)| id);
         candidates.sort_by_key(|(id, _)| Some(*id) != latest);
         for (id, peer) in candidates {
-            let here = v1::Attendance { raft_id: self.id().0, index: *self.applied().borrow(), age_ms: 0 };
+            let here = v1::Attendance { raft_id: self.id().0, index: self.applied().borrow().0, age_ms: 0 };
             // A member that knows no leader cannot help, so the observer asks the next member.
             let request = v1::AttendRequest { observers: vec![here], applied: None };
             let answer = self.send_heartbeats(id, &peer, request).await.filter(|answer| answer.leader != 0);

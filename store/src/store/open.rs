@@ -22,6 +22,7 @@ use crate::disk::marker;
 use crate::disk::snapshot::{SnapshotDir, SnapshotError, SnapshotFile};
 use crate::disk::state::{StateDb, StateError, StateMeta};
 use crate::disk::wal::{Identity, Wal, WalError, WalOptions};
+use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::raft::channel::Channels;
 use crate::raft::confirmations::Confirmations;
@@ -30,7 +31,7 @@ use crate::raft::log_store::LogStore;
 use crate::raft::node::{RaftNode, Storage};
 use crate::raft::settings::RaftSettings;
 use crate::raft::state_machine::{SharedState, StateMachine};
-use crate::raft::types::{LogId, SnapshotMeta};
+use crate::raft::types::{SnapshotMeta, index_of};
 use crate::rt;
 
 /// Name of the log's folder.
@@ -79,9 +80,9 @@ pub enum OpenError {
         /// Folder.
         dir: PathBuf,
         /// Index up to which the log is purged.
-        purged: u64,
+        purged: LogIndex,
         /// Index of the last entry in the state or snapshot.
-        applied: u64,
+        applied: LogIndex,
     },
     /// This member's copy of the state differs from the copies of the peers.
     #[error("{reason}")]
@@ -206,11 +207,11 @@ fn open_disk(options: &StoreOptions) -> Result<OpenedFolder, OpenError> {
     confirmations.note_covered(current.as_ref().and_then(|(meta, _)| meta.last_log_id.as_ref()));
     let standing = standing_of(options, &confirmations, is_new)?;
     let current = cover(&state, &log, &snapshots, current)?;
-    let snapshot_index = current.as_ref().and_then(|(meta, _)| meta.last_log_id).map_or(0, |id| id.index);
+    let snapshot_index = index_of(current.as_ref().and_then(|(meta, _)| meta.last_log_id));
     let machine = StateMachine::new(state, snapshots.clone(), current);
     let machine = machine.map_err(|error| OpenError::disk("state")(error.into()))?;
-    let applied = machine.applied().map_or(0, |id| id.index).max(snapshot_index);
-    let purged = log.purged().map_or(0, |id| id.index);
+    let applied = index_of(machine.applied()).max(snapshot_index);
+    let purged = index_of(log.purged());
     if applied < purged {
         return Err(OpenError::StateLost { dir: options.dir.clone(), purged, applied });
     }
@@ -238,14 +239,13 @@ fn cover(
     snapshots: &SnapshotDir,
     current: Current,
 ) -> Result<Current, OpenError> {
-    let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-    let covered = index(log.last()).max(current.as_ref().map_or(0, |(meta, _)| index(meta.last_log_id)));
+    let covered = index_of(log.last()).max(index_of(current.as_ref().and_then(|(meta, _)| meta.last_log_id)));
     if state.applied_index <= covered {
         return Ok(current);
     }
     tracing::warn!(
-        applied = state.applied_index,
-        covered,
+        applied = state.applied_index.0,
+        covered = covered.0,
         "the state is newer than the log: the end of the log was lost by a crash before the sync, or by damage"
     );
     let data = codec::encode_snapshot(state);

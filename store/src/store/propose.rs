@@ -21,6 +21,7 @@ use crate::codec::{CodecError, encode_entry};
 use crate::model::command::{Command, Outcome, Proposal};
 use crate::model::entry::{Entry, RequestId};
 use crate::model::id::RaftId;
+use crate::model::log_index::LogIndex;
 use crate::model::rejection::Rejection;
 use crate::model::time::Timestamp;
 use crate::raft::node::WriteError;
@@ -112,7 +113,7 @@ pub enum ProposeError {
     )]
     Unheard {
         /// Index of the entry.
-        index: u64,
+        index: LogIndex,
     },
     /// This member does not apply entries any more.
     #[error("the store has stopped: {reason}")]
@@ -139,7 +140,7 @@ pub(crate) enum Proposed {
     /// The leader applied or refused the command.
     Done {
         /// Index of the entry, or of the state that refused the command without an entry.
-        index: u64,
+        index: LogIndex,
         /// Result of the command.
         result: Box<Result<Outcome, Rejection>>,
     },
@@ -172,7 +173,7 @@ impl Store {
             return Err(ProposeError::NoQuorum { missing: self.missing().await });
         };
         let request = self.request_id(numbered.number);
-        let entry = Entry { time: Timestamp(u64::MAX), request, command, origin, settled: 0 };
+        let entry = Entry { time: Timestamp(u64::MAX), request, command, origin, settled: LogIndex::ZERO };
         let bytes = encode_entry(&entry).len();
         if bytes > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge { bytes });
@@ -309,7 +310,7 @@ impl Store {
     /// The state contains every entry that was in the log when the command arrived, and every write that was
     /// acknowledged before. Returns `None` if the command may be accepted, or if this member may no longer lead. The
     /// log entry decides then.
-    async fn certain_refusal(&self, entry: &Entry) -> Option<(u64, Rejection)> {
+    async fn certain_refusal(&self, entry: &Entry) -> Option<(LogIndex, Rejection)> {
         self.state().refusal(entry)?;
         let newest = async {
             let last = self.raft_status().last_index;
@@ -397,7 +398,7 @@ fn is_read_here(command: &Command) -> bool {
 
 pub(super) fn decode_proposed(response: v1::ProposeResponse) -> Result<Proposed, CodecError> {
     let result = crate::codec::result(response.response.unwrap_or_default())?;
-    Ok(Proposed::Done { index: response.index, result: Box::new(result) })
+    Ok(Proposed::Done { index: LogIndex(response.index), result: Box::new(result) })
 }
 
 /// Returns whether a call certainly had no effect: the call was refused before a write, or no connection was made.

@@ -7,6 +7,7 @@ use thiserror::Error;
 
 use super::Store;
 use super::propose::{MissingVoter, list};
+use crate::model::log_index::LogIndex;
 use crate::model::voters;
 use crate::rt::{now, sleep, timeout_at};
 
@@ -65,7 +66,7 @@ impl Store {
         voters.saturating_sub(missing.len()) >= voters::quorum(voters)
     }
 
-    async fn read_index(&self) -> Option<u64> {
+    async fn read_index(&self) -> Option<LogIndex> {
         let leader = self.leader()?;
         if leader == self.id().0 {
             return self.read_index_here().await;
@@ -80,11 +81,11 @@ impl Store {
             () = self.other_leader(leader) => return None,
         };
         self.0.channels.note(&answered);
-        answered.ok().map(|response| response.into_inner().index)
+        answered.ok().map(|response| LogIndex(response.into_inner().index))
     }
 
     /// Returns the read index, as the leader. Returns `None` if this member does not lead, or has no majority.
-    pub(crate) async fn read_index_here(&self) -> Option<u64> {
+    pub(crate) async fn read_index_here(&self) -> Option<LogIndex> {
         self.consensus()?.raft.read_index().await
     }
 }

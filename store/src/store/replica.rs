@@ -11,7 +11,9 @@ use thiserror::Error;
 
 use crate::codec::CodecError;
 use crate::disk::state::{StateDb, StateError, StateMeta};
+use crate::model::hash::StateHash;
 use crate::model::id::NodeId;
+use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::model::time::Timestamp;
 use crate::raft::state_machine::SharedState;
@@ -48,9 +50,9 @@ pub(super) enum ReplicaError {
     #[error("the state of the member ends at index {sent}, but this node already has index {known}")]
     Older {
         /// Index of the snapshot.
-        sent: u64,
+        sent: LogIndex,
         /// Index of the copy.
-        known: u64,
+        known: LogIndex,
     },
 }
 
@@ -79,7 +81,7 @@ impl Replica {
             }
             None => state,
         };
-        let shared = Arc::new(SharedState::new(state, 0, None, db.in_memory()));
+        let shared = Arc::new(SharedState::new(state, StateHash::default(), None, db.in_memory()));
         let disk = Mutex::new(ReplicaOnDisk { db, meta, is_behind: false });
         Ok((Arc::new(Self { shared: Arc::clone(&shared), disk }), shared, known))
     }
@@ -112,7 +114,7 @@ impl Replica {
         }
         let index = self.shared.state().applied_index;
         if index != before {
-            self.shared.view().advance(index, 0);
+            self.shared.view().advance(index, StateHash::default());
             self.shared.notify_applied(index);
         }
         match taken {
@@ -131,13 +133,14 @@ impl Replica {
         let (state, changes) = match event {
             Event::Snapshot(whole) => {
                 let known = self.shared.state().applied_index;
-                if whole.index < known {
-                    return Err(ReplicaError::Older { sent: whole.index, known });
+                let sent = LogIndex(whole.index);
+                if sent < known {
+                    return Err(ReplicaError::Older { sent, known });
                 }
-                let new = State::of_watched(whole.objects, whole.index, Timestamp(whole.time_ms))?;
+                let new = State::of_watched(whole.objects, sent, Timestamp(whole.time_ms))?;
                 let mut state = self.shared.write();
                 *state = new;
-                self.shared.restart_watchers(whole.index);
+                self.shared.restart_watchers(sent);
                 (RwLockWriteGuard::downgrade(state), None)
             }
             Event::Changes(changes) => {
@@ -152,7 +155,7 @@ impl Replica {
             }
             Event::Progress(progress) => {
                 let mut state = self.shared.write();
-                state.pass(progress.index, Timestamp(progress.time_ms));
+                state.pass(LogIndex(progress.index), Timestamp(progress.time_ms));
                 let state = RwLockWriteGuard::downgrade(state);
                 self.shared.change_log().add(&state, &BTreeSet::new());
                 // The next change writes the index to disk.
@@ -180,5 +183,5 @@ impl Replica {
 
 fn describe(meta: &mut StateMeta, state: &State) {
     meta.clock = state.clock;
-    meta.applied.last_log_id = Some(v1::LogId { leader: None, index: state.applied_index });
+    meta.applied.last_log_id = Some(v1::LogId { leader: None, index: state.applied_index.0 });
 }

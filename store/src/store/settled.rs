@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
+use crate::model::log_index::LogIndex;
 use crate::model::object::{Lease, NodeState};
 use crate::rt::{Instant, now};
 
@@ -16,27 +17,27 @@ pub(super) struct Settled(Mutex<Known>);
 #[derive(Debug, Default)]
 struct Known {
     /// Index that each peer has applied, by Raft id.
-    applied: BTreeMap<u64, u64>,
+    applied: BTreeMap<u64, LogIndex>,
     /// Lowest index that the ready nodes had applied, with the time of the check, oldest first.
-    history: VecDeque<(Instant, u64)>,
+    history: VecDeque<(Instant, LogIndex)>,
     /// Leader and index of this member's latest report.
-    reported: (u64, u64),
+    reported: (u64, LogIndex),
 }
 
 impl Settled {
     /// Records the index that a peer has applied.
-    pub(super) fn note(&self, raft_id: u64, index: u64) {
+    pub(super) fn note(&self, raft_id: u64, index: LogIndex) {
         let mut known = self.lock();
         let applied = known.applied.entry(raft_id).or_default();
         *applied = index.max(*applied);
     }
 
-    fn applied(&self, raft_id: u64) -> Option<u64> {
+    fn applied(&self, raft_id: u64) -> Option<LogIndex> {
         self.lock().applied.get(&raft_id).copied()
     }
 
     /// Records the lowest index that the ready nodes have applied.
-    fn look(&self, least: u64) {
+    fn look(&self, least: LogIndex) {
         let (mut known, now) = (self.lock(), now());
         known.history.push_back((now, least));
         while known.history.get(1).is_some_and(|(at, _)| now - *at >= Lease::SETTLING) {
@@ -46,11 +47,14 @@ impl Settled {
 
     /// Returns the index that every ready node had applied some seconds ago, and still has. Returns 0 if the index is
     /// unknown.
-    pub(super) fn index(&self) -> u64 {
+    pub(super) fn index(&self) -> LogIndex {
         let known = self.lock();
-        let before =
-            known.history.front().filter(|(at, _)| now() - *at >= Lease::SETTLING).map_or(0, |(_, index)| *index);
-        known.history.back().map_or(0, |(_, index)| before.min(*index))
+        let before = known
+            .history
+            .front()
+            .filter(|(at, _)| now() - *at >= Lease::SETTLING)
+            .map_or(LogIndex::ZERO, |(_, index)| *index);
+        known.history.back().map_or(LogIndex::ZERO, |(_, index)| before.min(*index))
     }
 
     /// Forgets everything that this member has recorded as the leader.
@@ -61,12 +65,12 @@ impl Settled {
     }
 
     /// Returns whether the leader still needs a report of this index.
-    pub(super) fn is_news(&self, leader: u64, index: u64) -> bool {
+    pub(super) fn is_news(&self, leader: u64, index: LogIndex) -> bool {
         self.lock().reported != (leader, index)
     }
 
     /// Records that the leader has received a report of this index.
-    pub(super) fn note_reported(&self, leader: u64, index: u64) {
+    pub(super) fn note_reported(&self, leader: u64, index: LogIndex) {
         self.lock().reported = (leader, index);
     }
 
@@ -89,7 +93,7 @@ impl Store {
             // `None` is less than every index, so one unknown node makes the result unknown.
             ready.map(|node| far(node.raft_id.0)).min().flatten()
         };
-        self.0.settled.look(least.unwrap_or(0));
+        self.0.settled.look(least.unwrap_or_default());
     }
 }
 
@@ -100,15 +104,15 @@ mod tests {
     #[test]
     fn an_index_settles_once_every_node_has_had_it_for_a_while() {
         let settled = Settled::default();
-        assert_eq!(settled.index(), 0);
-        settled.look(10);
-        assert_eq!(settled.index(), 0, "only just");
+        assert_eq!(settled.index(), LogIndex::ZERO);
+        settled.look(LogIndex(10));
+        assert_eq!(settled.index(), LogIndex::ZERO, "only just");
         let long_ago = now() - Lease::SETTLING;
-        settled.lock().history = [(long_ago, 10), (now(), 20)].into();
-        assert_eq!(settled.index(), 10);
-        settled.look(7);
-        assert_eq!(settled.index(), 7, "a node came back that is behind");
+        settled.lock().history = [(long_ago, LogIndex(10)), (now(), LogIndex(20))].into();
+        assert_eq!(settled.index(), LogIndex(10));
+        settled.look(LogIndex(7));
+        assert_eq!(settled.index(), LogIndex(7), "a node came back that is behind");
         settled.forget();
-        assert_eq!(settled.index(), 0);
+        assert_eq!(settled.index(), LogIndex::ZERO);
     }
 }

@@ -7,8 +7,10 @@ use std::time::Duration;
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::{DiskSpace, Standing, Standstill, Store};
+use crate::model::hash::StateHash;
 use crate::model::id::RaftId;
-use crate::raft::types::Peer;
+use crate::model::log_index::LogIndex;
+use crate::raft::types::{Peer, index_of};
 
 /// Status of a node, with the node's knowledge of the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,17 +24,17 @@ pub struct StoreStatus {
     /// True if this member leads.
     pub is_leader: bool,
     /// Index of the last entry in the log.
-    pub last_index: u64,
+    pub last_index: LogIndex,
     /// Index of the last entry that is known to be committed.
-    pub committed_index: u64,
+    pub committed_index: LogIndex,
     /// Index of the last applied entry.
-    pub applied_index: u64,
+    pub applied_index: LogIndex,
     /// Hash of the state, equal on all members that have applied the same entries. `None` on an observer.
-    pub state_hash: Option<u128>,
+    pub state_hash: Option<StateHash>,
     /// Index of the last entry in the latest snapshot; 0: no snapshot.
-    pub snapshot_index: u64,
+    pub snapshot_index: LogIndex,
     /// Index up to which the log is purged.
-    pub purged_index: u64,
+    pub purged_index: LogIndex,
     /// Voters. During a change of the voters, only the voters that belong to both the old and the new configuration.
     /// Without such a voter, the voters of the old configuration.
     pub voters: BTreeSet<RaftId>,
@@ -40,7 +42,7 @@ pub struct StoreStatus {
     pub members: BTreeMap<RaftId, MemberStatus>,
     /// Known observers: time since the latest heartbeat, and the index that the observer has followed to. Empty
     /// on observers. Only the leader knows all observers.
-    pub observers: BTreeMap<RaftId, (Duration, u64)>,
+    pub observers: BTreeMap<RaftId, (Duration, LogIndex)>,
     /// Details, if this node's copy of the state does not follow the cluster.
     pub standstill: Option<Standstill>,
     /// Number of entries that each other node lacks and does not receive. Empty unless this node leads.
@@ -73,7 +75,7 @@ pub struct MemberStatus {
     /// True if the member votes.
     pub voter: bool,
     /// Index of the last entry that the member has. Known to the leader only.
-    pub matched_index: Option<u64>,
+    pub matched_index: Option<LogIndex>,
     /// Time since the leader heard from the member. Known to the leader only; `None` if the leader never heard from the
     /// member.
     pub heard: Option<Duration>,
@@ -92,7 +94,7 @@ impl Store {
         let (applied_index, state_hash, snapshot_index) = {
             let view = self.0.shared.view();
             let snapshot = view.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
-            (view.index, view.hash, snapshot.map_or(0, |id| id.index))
+            (view.index, view.hash, index_of(snapshot))
         };
         let counts = self.consensus().map(|consensus| consensus.wal.counts()).unwrap_or_default();
         let replaced = self.consensus().map_or(0, |consensus| consensus.replaced.load(Ordering::Relaxed));
@@ -112,7 +114,7 @@ impl Store {
             leader: status.leader.map(RaftId),
             is_leader: status.leader == Some(self.id().0),
             last_index: status.last_index,
-            committed_index: status.committed.map_or(0, |id| id.index),
+            committed_index: index_of(status.committed),
             // Read together with the hash: with entries coming in, the index and the hash could otherwise belong to
             // different states.
             applied_index,

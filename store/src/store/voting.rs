@@ -87,7 +87,7 @@ impl Store {
     /// Returns the members as known to the leader. Also updates the time for which peers have been silent.
     pub(super) fn known(&self, status: &RaftStatus) -> Members {
         let heard = self.heard(status);
-        let near = |id: u64| status.matched.get(&id).is_some_and(|index| index + MAX_LAG >= status.last_index);
+        let near = |id: u64| status.matched.get(&id).is_some_and(|index| *index + MAX_LAG >= status.last_index);
         let written = self.as_written(status);
         let answers = |id: &u64| {
             let age = heard.get(id);

@@ -12,6 +12,7 @@ use prost::Message;
 use super::{EventSource, PART_BYTES, WatchError, WatchPosition, Watching, check, snapshot};
 use crate::model::apply::Change;
 use crate::model::id::{NetworkId, NodeId};
+use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::rt::{sleep, timeout};
 use crate::store::Store;
@@ -46,10 +47,11 @@ impl ObserverEvents {
         node: NodeId,
         request: v1::FollowRequest,
     ) -> Result<Self, WatchError> {
-        check(&store, &request.cluster_id, request.from_index).await?;
-        let (networks, index, whole) = if request.from_index > 0 {
+        let from_index = LogIndex(request.from_index);
+        check(&store, &request.cluster_id, from_index).await?;
+        let (networks, index, whole) = if from_index > LogIndex::ZERO {
             let networks = request.networks.into_iter().map(NetworkId).collect();
-            (networks, request.from_index, None)
+            (networks, from_index, None)
         } else {
             let turn = store.ending().run_until_cancelled(watching.backlog.turn()).await.ok_or(WatchError::Ended)??;
             let state = store.state();
@@ -124,7 +126,7 @@ impl EventSource for ObserverEvents {
 /// Returns the relevant objects for a node, in parts of limited size.
 fn parts(state: &State, node: NodeId, networks: &BTreeSet<NetworkId>, objects: BTreeSet<Change>) -> Vec<Event> {
     let (index, time_ms) = (state.applied_index, state.clock.0);
-    let part = || v1::WatchChanges { index, time_ms, ..v1::WatchChanges::default() };
+    let part = || v1::WatchChanges { index: index.0, time_ms, ..v1::WatchChanges::default() };
     let (mut parts, mut current, mut bytes) = (Vec::new(), part(), 0);
     for object in objects {
         let Some(key) = object.watched() else { continue };

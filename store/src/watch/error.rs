@@ -7,6 +7,7 @@ use tonic::Status;
 
 use crate::change_log::Compacted;
 use crate::model::id::ClusterId;
+use crate::model::log_index::LogIndex;
 use crate::status::{COMPACTED, reason_of, with_reason};
 use crate::store::ReadError;
 
@@ -86,9 +87,9 @@ pub enum WatchError {
     #[error("the log ends at index {known}: index {wanted} does not exist yet")]
     Future {
         /// Requested index.
-        wanted: u64,
+        wanted: LogIndex,
         /// Last index of the log.
-        known: u64,
+        known: LogIndex,
     },
     /// This node cannot find out the last index of the log.
     #[error(transparent)]

@@ -9,6 +9,7 @@ use pontoon_proto::v1::watch_response::Event;
 use tokio_util::sync::CancellationToken;
 
 use super::{EventSource, WatchError, WatchReason, Watcher, Watching};
+use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::model::time::Timestamp;
 use crate::raft::channel::PeerClient;
@@ -108,7 +109,7 @@ async fn whole_of(mut events: RemoteWatch) -> Option<State> {
     loop {
         let event = events.next().await?.ok()?.event?;
         if let Some(Event::Snapshot(all)) = coming.whole(event) {
-            return State::of_watched(all.objects, all.index, Timestamp(all.time_ms)).ok();
+            return State::of_watched(all.objects, LogIndex(all.index), Timestamp(all.time_ms)).ok();
         }
     }
 }

@@ -13,6 +13,7 @@ use pontoon_node::plan::desired::{Names, desired};
 use pontoon_node::plan::diff::plan;
 use pontoon_node::reconcile::{self, StateSource};
 use pontoon_store::model::command::{AdmitNode, Command, CreateToken, FEATURE_LEVEL, Outcome, ReportNode};
+use pontoon_store::model::hash::TokenHash;
 use pontoon_store::model::id::{ClusterId, EndpointId, FOUNDER, NodeId, RaftId};
 use pontoon_store::model::object::{Cluster, Family, Pool, Token, TokenRole};
 use pontoon_store::model::state::State;
@@ -326,7 +327,7 @@ impl Daemon {
             let certificate = store.certify(node.id).ok()?;
             this.key.certify(certificate).ok()?;
             let token = CreateToken {
-                hash: token()?.secret.hash(),
+                hash: TokenHash(token()?.secret.hash()),
                 role: TokenRole::Voter,
                 uses: Token::MAX_USES,
                 life: *Token::LIFE.end(),

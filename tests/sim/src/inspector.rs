@@ -5,7 +5,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_store::model::hash::StateHash;
 use pontoon_store::model::id::RaftId;
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::rt::sim::Run;
 use pontoon_store::rt::{Instant, now, sleep};
 use pontoon_store::{Logged, Probe, Store};
@@ -30,11 +32,11 @@ type Part = (RaftId, bool);
 #[derive(Debug, Default)]
 pub(crate) struct Inspector {
     /// Applied entries by index, with the term of the first daemon that had applied the entry.
-    committed: BTreeMap<u64, (Logged, u64)>,
+    committed: BTreeMap<LogIndex, (Logged, u64)>,
     /// Entries by index, term and leader, with the term and leader of the previous entry.
-    entries: BTreeMap<(u64, u64, u64), (Logged, Maker)>,
+    entries: BTreeMap<(LogIndex, u64, u64), (Logged, Maker)>,
     /// Hashes of the state by index.
-    hashes: BTreeMap<u64, u128>,
+    hashes: BTreeMap<LogIndex, StateHash>,
     /// Latest term, committed index and applied index of each daemon, with its run and its role.
     latest: BTreeMap<u64, (Run, Part, [u64; 3])>,
 }
@@ -66,7 +68,7 @@ impl Inspector {
     /// Checks a daemon.
     pub(crate) fn look(&mut self, number: u64, run: &Run, store: &Store, notes: &Notes) {
         let (probe, status) = (store.probe(TAIL), store.status());
-        let figures = [probe.term, probe.committed, status.applied_index];
+        let figures = [probe.term, probe.committed.0, status.applied_index.0];
         let part = (store.id(), store.observes());
         let before = self.latest.insert(number, (run.clone(), part, figures));
         if let Some((known, earlier, before)) = before
@@ -90,7 +92,7 @@ impl Inspector {
         }
     }
 
-    fn compare_log(&mut self, number: u64, probe: &Probe, applied: &RangeInclusive<u64>, notes: &Notes) {
+    fn compare_log(&mut self, number: u64, probe: &Probe, applied: &RangeInclusive<LogIndex>, notes: &Notes) {
         let mut previous = None;
         for (index, entry) in &probe.log {
             let id = (*index, entry.term, entry.leader);
@@ -117,7 +119,7 @@ impl Inspector {
     /// Checks that the leader has all entries that were committed in earlier terms.
     fn check_leader(&self, number: u64, probe: &Probe, notes: &Notes) {
         let Some((first, _)) = probe.log.first() else { return };
-        let log: BTreeMap<u64, &Logged> = probe.log.iter().map(|(index, entry)| (*index, entry)).collect();
+        let log: BTreeMap<LogIndex, &Logged> = probe.log.iter().map(|(index, entry)| (*index, entry)).collect();
         let mut earlier = self.committed.range(first..).filter(|(_, (_, term))| *term < probe.term);
         if let Some((index, _)) = earlier.find(|(index, (entry, _))| log.get(index) != Some(&entry)) {
             notes.violation(format!(

@@ -238,7 +238,7 @@ async fn what_is_wrong(daemons: &[Arc<Daemon>], followers: &[Follower]) -> Optio
     }
     let stores: Vec<_> = daemons.iter().filter_map(|daemon| Some((daemon, daemon.up()?.1))).collect();
     let status: Vec<_> = stores.iter().map(|(_, store)| store.status()).collect();
-    let index = status.iter().map(|status| status.applied_index).max().unwrap_or(0);
+    let index = status.iter().map(|status| status.applied_index).max().unwrap_or_default();
     if let Some(behind) = status.iter().find(|status| status.applied_index < index) {
         return Some(format!("member {} is at {} and others at {index}", behind.raft_id, behind.applied_index));
     }

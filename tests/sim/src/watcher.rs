@@ -9,6 +9,7 @@ use futures::StreamExt;
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_proto::v1::watch_response::Event;
 use pontoon_proto::v1::{self, ObjectKind, object};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::sim::SimRng;
 use pontoon_store::rt::{Instant, now, sleep, spawn};
@@ -39,7 +40,7 @@ pub(crate) struct Follower {
 #[derive(Debug, Default)]
 struct Seen {
     /// Index of the mirrored state.
-    index: u64,
+    index: LogIndex,
     mirror: Mirror,
     /// Received parts of an incomplete initial snapshot.
     coming: Option<Mirror>,
@@ -66,11 +67,11 @@ impl Follower {
     async fn watch_at(&self, daemon: &Arc<Daemon>, rng: &mut SimRng, end: Instant) {
         let Some((run, store)) = daemon.up() else { return };
         let mut from_index = self.seen().index;
-        if self.bug == Some(Bug::WatchGap) && from_index > 0 {
+        if self.bug == Some(Bug::WatchGap) && from_index > LogIndex::ZERO {
             from_index = from_index.max(*store.applied().borrow());
         }
         self.seen().coming = None;
-        let request = v1::WatchRequest { from_index, ..v1::WatchRequest::default() };
+        let request = v1::WatchRequest { from_index: from_index.0, ..v1::WatchRequest::default() };
         let (sender, mut events) = mpsc::unbounded_channel();
         let stop = CancellationToken::new();
         let stopped = stop.clone();
@@ -99,7 +100,7 @@ impl Follower {
                 Some(Ok(event)) => event.into_iter().for_each(|event| self.take(daemon, event)),
                 Some(Err(error)) if error.reason() == WatchReason::Compacted => {
                     self.notes.count("watchers that began anew");
-                    self.seen().index = 0;
+                    self.seen().index = LogIndex::ZERO;
                     return;
                 }
                 Some(Err(_)) | None => return,
@@ -117,21 +118,21 @@ impl Follower {
                 coming.extend(part.objects.into_iter().map(|object| (key_of(&object), object)));
                 if part.last {
                     seen.mirror = seen.coming.take().unwrap_or_default();
-                    seen.index = part.index;
+                    seen.index = LogIndex(part.index);
                 }
             }
             Event::Changes(changes) => {
-                if changes.index <= seen.index {
-                    let (index, before) = (changes.index, seen.index);
+                if LogIndex(changes.index) <= seen.index {
+                    let (index, before) = (LogIndex(changes.index), seen.index);
                     self.notes.violation(format!("a watcher at index {before} was sent what changed at {index}"));
                 }
-                seen.index = changes.index;
+                seen.index = LogIndex(changes.index);
                 seen.mirror.extend(changes.put.into_iter().map(|object| (key_of(&object), object)));
                 for key in changes.deleted {
                     seen.mirror.remove(&(key.kind, key.id, key.network, key.node, key.address, key.cidr));
                 }
             }
-            Event::Progress(progress) => seen.index = seen.index.max(progress.index),
+            Event::Progress(progress) => seen.index = seen.index.max(LogIndex(progress.index)),
         }
         let index = seen.index;
         drop(seen);
@@ -158,7 +159,7 @@ impl Follower {
     }
 
     /// Returns the index of the mirrored state.
-    pub(crate) fn index(&self) -> u64 {
+    pub(crate) fn index(&self) -> LogIndex {
         self.seen().index
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use pontoon_proto::v1;
 use pontoon_store::Watching;
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::rejection::Reason;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
@@ -38,7 +39,7 @@ pub(super) struct MemberData {
     /// Status of the reconcile loop.
     pub(super) data_plane: v1::DataPlane,
     /// Index of the last entry in the latest snapshot; 0 without a snapshot.
-    pub(super) snapshot_index: u64,
+    pub(super) snapshot_index: LogIndex,
     /// Number of entries written to the log.
     pub(super) log_entries: u64,
     /// Number of unreachable voters that this node has replaced while leading.
@@ -153,7 +154,7 @@ impl Board {
             status.applied_index,
         );
         let help = "Index of the last entry in this node's latest snapshot; 0 without a snapshot";
-        self.gauge("pontoon_raft_snapshot_index", help, member.snapshot_index);
+        self.gauge("pontoon_raft_snapshot_index", help, member.snapshot_index.0);
         let voters = status.members.iter().filter(|member| member.voter).count();
         self.gauge("pontoon_raft_voters", "Voters", voters as u64);
         self.gauge("pontoon_raft_quorum_voters", "Number of voters that must confirm a write", status.quorum);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_proto::v1;
 use pontoon_store::model::id::Epoch;
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{EndpointState, Lease, LeaseState};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
@@ -91,7 +92,7 @@ fn three_nodes() -> MetricsData {
         },
         member: Some(MemberData {
             data_plane,
-            snapshot_index: 100,
+            snapshot_index: LogIndex(100),
             log_entries: 60,
             replaced_voters: 1,
             log_sync_seconds: Some(log_sync_seconds),

@@ -16,6 +16,7 @@ use pontoon_store::model::command::{
 use pontoon_store::model::entry::{Entry, RequestId};
 use pontoon_store::model::fixtures::{self, admission, settings};
 use pontoon_store::model::id::{ClusterId, NetworkId, NodeId};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{
     Cluster, Endpoint, EngineContainer, EngineNetwork, Family, Lease, Network, Sandbox,
 };
@@ -55,8 +56,10 @@ impl World {
         self.index += 1;
         self.now += Duration::from_millis(1);
         let request = RequestId { node: NodeId(0), run: 7, seq: self.index };
-        let applied =
-            self.state.apply(self.index, &Entry { time: self.now, request, command, origin: None, settled: 0 });
+        let applied = self.state.apply(
+            LogIndex(self.index),
+            &Entry { time: self.now, request, command, origin: None, settled: LogIndex::ZERO },
+        );
         assert_eq!(self.state.check(), [], "{applied:?}");
         applied.result
     }

@@ -1,5 +1,7 @@
 //! Tests of the firewall and of the guard table.
 
+use pontoon_store::model::log_index::LogIndex;
+
 use super::*;
 use crate::plan::guard::{ALLOW_ROUTERS, Set, guard};
 use crate::plan::probe;
@@ -48,7 +50,7 @@ fn a_node_that_only_votes_has_nothing_and_is_sent_nothing() {
     let members = want(&state).firewall().unwrap().members.clone();
     assert_eq!(members, BTreeSet::from([1, 2].map(|id| node(id, &[]).data_addr)));
     voter(&mut state, 1);
-    assert_eq!((want(&state).objects, want(&state).index), (BTreeMap::new(), 7));
+    assert_eq!((want(&state).objects, want(&state).index), (BTreeMap::new(), LogIndex(7)));
 }
 
 #[test]

@@ -15,7 +15,9 @@ use crate::model::command::{
 };
 use crate::model::entry::{Entry, RequestId};
 use crate::model::fixtures::{admission, settings};
+use crate::model::hash::{StateHash, TokenHash};
 use crate::model::id::{AdminId, EndpointId, Epoch, NetworkId, NodeId, TokenId, Vni};
+use crate::model::log_index::LogIndex;
 use crate::model::object::{Cluster, Lease, NodeState, TokenRole, Voting};
 use crate::model::rejection::{Reason, Rejection};
 use crate::model::state::{Session, State, StoredAnswer};
@@ -81,7 +83,7 @@ fn commands() -> Vec<Command> {
         Command::LabelNode { node, set: [("a".to_owned(), "b".to_owned())].into(), remove: vec!["c".to_owned()] },
         Command::RemoveNode { node, force: true },
         Command::AdmitNode(AdmitNode { voter_only: true, ..admission(3) }),
-        Command::AdmitNode(AdmitNode { token: Some([7; 32]), ..admission(3) }),
+        Command::AdmitNode(AdmitNode { token: Some(TokenHash([7; 32])), ..admission(3) }),
         Command::FoundCluster {
             cluster: Cluster {
                 authorities: vec![vec![1, 2], vec![3]],
@@ -93,7 +95,7 @@ fn commands() -> Vec<Command> {
             sealed_key: vec![4],
         },
         Command::CreateToken(CreateToken {
-            hash: [7; 32],
+            hash: TokenHash([7; 32]),
             role: TokenRole::Observer,
             uses: 3,
             life: Duration::from_secs(5),
@@ -107,7 +109,7 @@ fn commands() -> Vec<Command> {
         Command::DropAuthorities,
         Command::ReportCertificate { node, authority: 2, until: Timestamp(77) },
         Command::RevokeToken { token: TokenId(0xff) },
-        Command::RotateToken { token: TokenId(u64::MAX), hash: [9; 32] },
+        Command::RotateToken { token: TokenId(u64::MAX), hash: TokenHash([9; 32]) },
         Command::ConfigureCluster(ConfigureCluster { voters: Some(0), replace_after: None, lock_off: false }),
         Command::ConfigureCluster(ConfigureCluster {
             voters: None,
@@ -133,7 +135,7 @@ fn entry(command: Command) -> Entry {
         request: RequestId { node: NodeId(1), run: 2, seq: 3 },
         command,
         origin: None,
-        settled: 0,
+        settled: LogIndex::ZERO,
     }
 }
 
@@ -158,7 +160,7 @@ fn full_state() -> State {
     }));
     world.ok(Command::AdmitNode(AdmitNode { voter_only: true, ..admission(4) }));
     world.ok(Command::SetVoting { node: world.node(1).id, voting: Voting::Promoted });
-    for hash in [[7; 32], [8; 32]] {
+    for hash in [[7; 32], [8; 32]].map(TokenHash) {
         world.ok(Command::CreateToken(CreateToken {
             hash,
             role: TokenRole::Observer,
@@ -166,7 +168,7 @@ fn full_state() -> State {
             life: Duration::from_secs(5),
         }));
     }
-    world.ok(Command::RevokeToken { token: TokenId::of(&[7; 32]) });
+    world.ok(Command::RevokeToken { token: TokenHash([7; 32]).id() });
     world.state.sealed_key = vec![1, 2, 3];
     world.state
 }
@@ -287,12 +289,10 @@ fn a_state_is_the_sum_of_its_objects() {
     let objects: Vec<_> = state.objects().map(|o| (o.key(), state.object_bytes(&o).expect("it is there"))).collect();
     let rebuilt = State::from_objects(objects.iter().rev().cloned(), state.applied_index, state.clock);
     assert_eq!(rebuilt.as_ref(), Ok(&state));
-    let sum = objects
-        .iter()
-        .fold(0_u128, |sum, (key, value)| sum.wrapping_add(object_hash(key, value, state.hashes_texts())));
+    let sum = objects.iter().map(|(key, value)| object_hash(key, value, state.hashes_texts())).sum::<StateHash>();
     assert_eq!(sum, state.hash());
     // sha256("abc"), FIPS 180-2 appendix B.1.
-    assert_eq!(object_hash(b"a", b"bc", false), 0xba78_16bf_8f01_cfea_4141_40de_5dae_2223);
+    assert_eq!(object_hash(b"a", b"bc", false), StateHash(0xba78_16bf_8f01_cfea_4141_40de_5dae_2223));
 }
 
 /// Two versions of the daemon may have different texts for a rejection or for the audit log. During an upgrade, the
@@ -305,8 +305,9 @@ fn the_wording_of_a_text_does_not_change_the_hash() {
         let rejected = StoredAnswer::Whole(Box::new(Err(Rejection::new(reason, text, text))));
         state.sessions.insert(NodeId(1), Session { run: 7, answers: [(1, rejected)].into() });
         let origin = Origin { who: "alice".into(), from: "192.0.2.7".into() };
-        let audited = Audited { index: 1, time: Timestamp(2), node: NodeId(1), origin, what: text.to_owned() };
-        state.audit.insert(1, audited);
+        let audited =
+            Audited { index: LogIndex(1), time: Timestamp(2), node: NodeId(1), origin, what: text.to_owned() };
+        state.audit.insert(LogIndex(1), audited);
         state.hash()
     };
     let hash = state(WORDED_FREELY, "there is no such network", Reason::NetworkNotFound);

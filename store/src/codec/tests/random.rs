@@ -16,7 +16,9 @@ use crate::model::command::{
 };
 use crate::model::entry::{Entry, RequestId};
 use crate::model::fixtures::{admission, settings};
+use crate::model::hash::{StateHash, TokenHash};
 use crate::model::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, TokenId, Vni};
+use crate::model::log_index::LogIndex;
 use crate::model::object::{
     Cluster, EngineContainer, EngineNetwork, Family, LeaseState, NodeState, Route, Sandbox, TokenRole, Voting,
 };
@@ -243,7 +245,7 @@ fn of_entering(state: &State, dice: &Dice, node: NodeId) -> Command {
     let Dice { kind, a, b, c, .. } = *dice;
     match kind {
         40 => Command::CreateToken(CreateToken {
-            hash: [b; 32],
+            hash: TokenHash([b; 32]),
             role: if c % 3 == 0 { TokenRole::Observer } else { TokenRole::Voter },
             uses: u32::from(a % 4),
             life: Duration::from_secs(20) * u32::from(c),
@@ -266,7 +268,7 @@ fn of_entering(state: &State, dice: &Dice, node: NodeId) -> Command {
             life: Duration::from_secs(20) * u32::from(b),
         }),
         41 => Command::RevokeToken { token: token(state, b) },
-        42 => Command::RotateToken { token: token(state, b), hash: [c; 32] },
+        42 => Command::RotateToken { token: token(state, b), hash: TokenHash([c; 32]) },
         _ => Command::RemoveAdmin(pick(state.admins.keys().copied(), a, AdminId(9999))),
     }
 }
@@ -288,7 +290,7 @@ fn command(state: &State, dice: &Dice) -> Command {
         }
         1..=2 => {
             let (attempt, voter_only) = (u64::from(b % 2), c % 8 == 0);
-            let token = Some(state.tokens.get(&token(state, c)).map_or([0; 32], |token| token.hash));
+            let token = Some(state.tokens.get(&token(state, c)).map_or(TokenHash([0; 32]), |token| token.hash));
             let public_key = [b % 8; 32];
             let replaces = if b % 4 == 0 { format!("n{}", 1 + (a % 9 + c % 2) % 9) } else { String::new() };
             Command::AdmitNode(AdmitNode { public_key, attempt, voter_only, token, replaces, ..admission(1 + a % 9) })
@@ -343,9 +345,9 @@ impl Disk {
         };
     }
 
-    fn hash(&self) -> u128 {
+    fn hash(&self) -> StateHash {
         let texts = stored_hash_has_texts(self.objects.get(&Change::Cluster.key()).map(Vec::as_slice));
-        self.objects.iter().map(|(key, value)| object_hash(key, value, texts)).fold(0, u128::wrapping_add)
+        self.objects.iter().map(|(key, value)| object_hash(key, value, texts)).sum()
     }
 
     fn without_answers(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
@@ -370,11 +372,11 @@ fn run(dice: &[Dice], disk: &mut Disk) -> Result<(Vec<Entry>, State), TestCaseEr
             request,
             command: command(&state, dice),
             origin: origin(dice),
-            settled: 0,
+            settled: LogIndex::ZERO,
         };
         let before = disk.without_answers();
         let (answered, refusal) = (state.stored_answer(request).is_some(), state.refusal(&entry));
-        let applied = state.apply(index, &entry);
+        let applied = state.apply(LogIndex(index), &entry);
         let expected = if answered { None } else { applied.result.clone().err() };
         prop_assert_eq!(refusal, expected, "a trial of {:?} came to something else", &entry);
         prop_assert_eq!(state.check(), [], "after {:?}", &entry);
@@ -391,8 +393,8 @@ fn run(dice: &[Dice], disk: &mut Disk) -> Result<(Vec<Entry>, State), TestCaseEr
 
 fn replay(mut state: State, log: &[Entry]) -> State {
     let first = state.applied_index + 1;
-    for (entry, index) in log.iter().zip(first..) {
-        state.apply(index, entry);
+    for (entry, index) in log.iter().zip(first.0..) {
+        state.apply(LogIndex(index), entry);
     }
     state
 }
@@ -433,7 +435,7 @@ fn random_logs_reach_every_kind_of_object() {
         let (log, _) = run(&dice, &mut Disk::default()).expect("invariants hold");
         let mut state = State::empty();
         for (entry, index) in log.iter().zip(1..) {
-            match state.apply(index, entry).result {
+            match state.apply(LogIndex(index), entry).result {
                 Ok(_) if matches!(&entry.command, Command::AdmitNode(admit) if !admit.replaces.is_empty()) => {
                     replaced += 1
                 }

@@ -50,7 +50,7 @@ impl Changing<'_> {
             self.change(Change::Admin(id), |state| state.admins.remove(&id));
         }
         let admin = Admin {
-            id: AdminId(self.entry_index),
+            id: AdminId::at(self.entry_index),
             name: wanted.name.clone(),
             role: wanted.role,
             public_key: wanted.public_key,

@@ -62,7 +62,7 @@ impl Changing<'_> {
             None => (None, None),
         };
         Ok(Endpoint {
-            id: EndpointId(self.entry_index),
+            id: EndpointId::at(self.entry_index),
             network: network.id,
             node: node.id,
             name: wanted.name.clone(),
@@ -74,7 +74,7 @@ impl Changing<'_> {
             placement,
             egress,
             created: self.now,
-            epoch: Epoch(self.entry_index),
+            epoch: Epoch::at(self.entry_index),
             engine_id: wanted.engine_id.clone(),
             ports: Vec::new(),
         })
@@ -138,7 +138,7 @@ impl Changing<'_> {
         Lease {
             network,
             address,
-            epoch: Epoch(self.entry_index),
+            epoch: Epoch::at(self.entry_index),
             state: LeaseState::Pending,
             endpoint: None,
             node: Some(node),
@@ -208,7 +208,7 @@ impl Changing<'_> {
         lease.since = now;
         if self.knows(AS_WRITTEN) {
             // The epoch of the lease shows which nodes know of the release: all nodes that have applied this entry.
-            lease.epoch = Epoch(self.entry_index);
+            lease.epoch = Epoch::at(self.entry_index);
         }
         if let Some(name) = &lease.reserved_for {
             lease.name = name.clone();

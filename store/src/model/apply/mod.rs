@@ -29,6 +29,7 @@ use super::object::{Claim, Cluster, Endpoint, EngineNetwork, Labels, Lease, Netw
 use super::rejection::{Reason, Rejection};
 use super::state::{Session, State, StoredAnswer};
 use super::time::Timestamp;
+use crate::model::log_index::LogIndex;
 
 pub use observed::Observed;
 pub use refound::{FirstNode, Refounding};
@@ -65,7 +66,7 @@ pub enum Change {
     /// An admin.
     Admin(AdminId),
     /// An entry of the audit log, by log index.
-    Audited(u64),
+    Audited(LogIndex),
     /// The encrypted key of the authority.
     SealedKey,
     /// An answer that is kept for retries: node that sent the request, and sequence number of the request.
@@ -75,7 +76,7 @@ pub enum Change {
 impl State {
     /// Applies the log entry at `index`. The result depends only on the state and the entry. The clock advances to the
     /// entry's time, but never goes back.
-    pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
+    pub fn apply(&mut self, index: LogIndex, entry: &Entry) -> Applied {
         self.applied_index = index;
         self.clock = self.clock.max(entry.time);
         self.index.expire(self.clock);
@@ -179,11 +180,11 @@ impl State {
 struct Changing<'a> {
     state: Target<'a>,
     /// Index of the entry, used as id of new objects.
-    entry_index: u64,
+    entry_index: LogIndex,
     /// Time of the entry.
     now: Timestamp,
     /// Log index that every ready node had applied some seconds ago: [`Entry::settled`].
-    settled: u64,
+    settled: LogIndex,
     changes: BTreeSet<Change>,
 }
 
@@ -207,9 +208,9 @@ impl Deref for Target<'_> {
 }
 
 impl<'a> Changing<'a> {
-    fn of(state: &'a mut State, entry_index: u64) -> Self {
+    fn of(state: &'a mut State, entry_index: LogIndex) -> Self {
         let now = state.clock;
-        Self { state: Target::Real(state), entry_index, now, settled: 0, changes: BTreeSet::new() }
+        Self { state: Target::Real(state), entry_index, now, settled: LogIndex::ZERO, changes: BTreeSet::new() }
     }
 }
 

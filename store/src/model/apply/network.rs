@@ -45,7 +45,7 @@ impl Changing<'_> {
         }
         check_reservations(wanted, &subnets)?;
         let network = Network {
-            id: NetworkId(self.entry_index),
+            id: NetworkId::at(self.entry_index),
             name: wanted.name.clone(),
             vni: self.choose_vni(wanted)?,
             mtu: self.choose_mtu(wanted)?,
@@ -83,7 +83,7 @@ impl Changing<'_> {
         self.put_lease(Lease {
             network,
             address,
-            epoch: Epoch(self.entry_index),
+            epoch: Epoch::at(self.entry_index),
             state: LeaseState::Reserved,
             endpoint: None,
             node: None,

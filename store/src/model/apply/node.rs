@@ -121,7 +121,7 @@ impl Changing<'_> {
     ) -> Result<Node, Rejection> {
         name::check("node", &admit.name, name::MAX_NAME)?;
         name::check_text("version", &admit.version, MAX_VERSION)?;
-        let raft_id = admit.raft_id.unwrap_or(RaftId(self.entry_index));
+        let raft_id = admit.raft_id.unwrap_or(RaftId::at(self.entry_index));
         let AdmitNode { advertise, data_addr, .. } = *admit;
         let place =
             UniqueProperty { cannot: "be admitted", id: replaced, name: &admit.name, raft_id, advertise, data_addr };
@@ -148,7 +148,7 @@ impl Changing<'_> {
             ));
         }
         Ok(Node {
-            id: NodeId(self.entry_index),
+            id: NodeId::at(self.entry_index),
             raft_id,
             name: admit.name.clone(),
             advertise: admit.advertise,
@@ -340,7 +340,7 @@ impl Changing<'_> {
     /// Gives the node a new Raft id, because the node deletes its log. Under the old Raft id and without the log, the
     /// node could vote twice in a term.
     pub(super) fn retire_member(&mut self, id: NodeId) -> Result<Outcome, Rejection> {
-        let node = Node { raft_id: RaftId(self.entry_index), ..self.node(id)?.clone() };
+        let node = Node { raft_id: RaftId::at(self.entry_index), ..self.node(id)?.clone() };
         self.put_node(node.clone());
         Ok(Outcome::Node(node))
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::model::admin::{Admin, Audited};
+use crate::model::log_index::LogIndex;
 use crate::model::object::{Claim, Cluster, Endpoint, EngineNetwork, Lease, Network, Node, Token};
 use crate::model::state::State;
 use crate::model::time::Timestamp;
@@ -39,7 +40,7 @@ impl State {
     /// objects.
     pub fn observe(
         &mut self,
-        index: u64,
+        index: LogIndex,
         time: Timestamp,
         put: Vec<Observed>,
         deleted: impl IntoIterator<Item = Change>,
@@ -65,7 +66,7 @@ impl State {
     }
 
     /// Advances the index and the clock without changes.
-    pub fn pass(&mut self, index: u64, time: Timestamp) {
+    pub fn pass(&mut self, index: LogIndex, time: Timestamp) {
         self.applied_index = index;
         self.clock = self.clock.max(time);
         self.index.expire(self.clock);

@@ -4,6 +4,7 @@ use crate::model::admin::{Audited, Origin};
 use crate::model::command::{AdmitNode, Command};
 use crate::model::entry::{Entry, RequestId};
 use crate::model::id::{ClusterId, NodeId, RaftId};
+use crate::model::log_index::LogIndex;
 use crate::model::object::Node;
 use crate::model::rejection::{Reason, Rejection};
 use crate::model::state::State;
@@ -59,7 +60,7 @@ impl State {
                 request: RequestId { node: NodeId(0), run: 0, seq },
                 command,
                 origin: None,
-                settled: 0,
+                settled: LogIndex::ZERO,
             }
         };
         let gone: Vec<NodeId> = self.nodes.keys().copied().filter(|node| Some(*node) != stays).collect();
@@ -88,7 +89,7 @@ impl State {
             let (index, time) = (self.applied_index, self.clock);
             self.audit.insert(index, Audited { index, time, node: first, origin, what: what.to_owned() });
         }
-        let raft_id = RaftId(self.applied_index);
+        let raft_id = RaftId::at(self.applied_index);
         let lost = || Rejection::new(Reason::NodeNotFound, format!("there is no node {first}"), "use another backup");
         let node = self.nodes.get_mut(&first).ok_or_else(lost)?;
         node.raft_id = raft_id;

@@ -50,7 +50,7 @@ impl Changing<'_> {
         let rebound = Endpoint {
             mac,
             engine_id: Some(wanted.engine_id.clone()),
-            epoch: Epoch(self.entry_index),
+            epoch: Epoch::at(self.entry_index),
             state: EndpointState::Pending,
             ..endpoint.unplaced()
         };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::model::command::{AdmitNode, CreateToken, Outcome};
+use crate::model::hash::TokenHash;
 use crate::model::id::TokenId;
 use crate::model::object::{Token, TokenRole};
 use crate::model::rejection::{Reason, Rejection};
@@ -39,7 +40,7 @@ impl Changing<'_> {
                 "they are forgotten a week after they end: use those that there are, or longer ones",
             );
         }
-        if self.state.tokens.contains_key(&TokenId::of(&wanted.hash)) {
+        if self.state.tokens.contains_key(&wanted.hash.id()) {
             return refuse("there is such a token already".to_owned(), "use another secret");
         }
         for id in forgotten {
@@ -67,7 +68,7 @@ impl Changing<'_> {
         Ok(Outcome::Token(token))
     }
 
-    pub(super) fn rotate_token(&mut self, id: TokenId, hash: [u8; 32]) -> Result<Outcome, Rejection> {
+    pub(super) fn rotate_token(&mut self, id: TokenId, hash: TokenHash) -> Result<Outcome, Rejection> {
         let Token { role, uses, created, until, .. } = *self.token(id)?;
         let made = self.create_token(&CreateToken { hash, role, uses, life: until.since(created) })?;
         // A token that expired long ago is already deleted.
@@ -99,7 +100,7 @@ impl State {
             }
         }
         let known = admit.token.and_then(|hash| {
-            let token = self.tokens.get(&TokenId::of(&hash))?;
+            let token = self.tokens.get(&hash.id())?;
             (token.hash == hash).then_some(token)
         });
         let Some(token) = known else {

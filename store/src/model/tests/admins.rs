@@ -7,6 +7,7 @@ use crate::model::admin::{Admin, Audited, CreateAdmin, Origin, Role};
 use crate::model::command::{Command, Outcome};
 use crate::model::entry::{Entry, RequestId};
 use crate::model::id::{AdminId, NodeId};
+use crate::model::log_index::LogIndex;
 use crate::model::object::Cluster;
 use crate::model::rejection::Reason;
 
@@ -59,7 +60,10 @@ fn by(world: &mut World, who: &str, command: Command) -> Result<Outcome, crate::
     world.index += 1;
     let request = RequestId { node: NodeId(2), run: 9, seq: world.index };
     let origin = Some(Origin { who: who.into(), from: "192.0.2.7".into() });
-    world.state.apply(world.index, &Entry { time: world.now, request, command, origin, settled: 0 }).result
+    world
+        .state
+        .apply(LogIndex(world.index), &Entry { time: world.now, request, command, origin, settled: LogIndex::ZERO })
+        .result
 }
 
 #[test]
@@ -76,7 +80,10 @@ fn what_somebody_has_done_is_kept_and_nothing_else() {
     let texts: Vec<&str> = audit_log.iter().map(|audited| audited.what.as_str()).collect();
     assert_eq!(texts, ["created network web", "joined as node n2", "let in bob as operator"]);
     let Audited { origin, .. } = audit_log[0].clone();
-    assert_eq!(audit_log[0], &Audited { index, time: world.now, node: NodeId(2), origin, what: texts[0].into() });
+    assert_eq!(
+        audit_log[0],
+        &Audited { index: LogIndex(index), time: world.now, node: NodeId(2), origin, what: texts[0].into() }
+    );
     assert_eq!((audit_log[0].origin.who.as_str(), audit_log[0].origin.from.as_str()), ("alice", "192.0.2.7"));
     assert_eq!(audit_log[1].origin.who, "ab");
     assert_eq!(audit_log[2].origin.who.len(), 128);
@@ -97,7 +104,7 @@ fn the_latest_are_kept() {
     by(&mut world, "alice", label(Audited::MAX_ENTRIES + 2)).unwrap();
     assert_eq!(world.state.audit.len(), Audited::MAX_ENTRIES);
     let last = world.state.audit.last_key_value().map(|(index, _)| *index);
-    assert_eq!(last, Some(world.index - 1), "what has changed nothing pushes nothing out");
+    assert_eq!(last, Some(LogIndex(world.index - 1)), "what has changed nothing pushes nothing out");
 }
 
 /// A node without support for the audit log would have a different state.

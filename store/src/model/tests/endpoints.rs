@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use crate::model::command::{Command, CreateEndpoint, CreateNetwork, ReportNode};
 use crate::model::id::{EndpointId, Epoch, Mac, NetworkId, NodeId};
+use crate::model::log_index::LogIndex;
 use crate::model::object::{EgressInterface, Endpoint, EndpointState, LeaseState, Sandbox};
 use crate::model::rejection::Reason;
 use crate::model::time::Timestamp;
@@ -190,8 +191,8 @@ fn ten_thousand_endpoints_are_made_in_time() {
         let command = create(super::container(big.id, node.id, &format!("c{n}")));
         let request = crate::model::entry::RequestId { node: node.id, run: 1, seq: n };
         let applied = state.apply(
-            100 + n,
-            &crate::model::entry::Entry { time: Timestamp(1), request, command, origin: None, settled: 0 },
+            LogIndex(100 + n),
+            &crate::model::entry::Entry { time: Timestamp(1), request, command, origin: None, settled: LogIndex::ZERO },
         );
         assert!(applied.result.is_ok(), "{applied:?}");
     }

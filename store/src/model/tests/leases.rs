@@ -3,6 +3,7 @@ use std::time::Duration;
 use crate::model::command::{AS_WRITTEN, Command, CreateEndpoint, CreateNetwork, Outcome, WantedSubnet};
 use crate::model::entry::{Entry, RequestId};
 use crate::model::id::NodeId;
+use crate::model::log_index::LogIndex;
 use crate::model::object::{Lease, LeaseState, Network};
 use crate::model::rejection::{Reason, Rejection};
 
@@ -167,8 +168,8 @@ impl World {
     fn settled(&mut self, settled: u64, command: Command) -> Result<Outcome, Rejection> {
         self.index += 1;
         let request = RequestId { node: NodeId(0), run: 7, seq: self.index };
-        let entry = Entry { time: self.now, request, command, origin: None, settled };
-        let result = self.state.apply(self.index, &entry).result;
+        let entry = Entry { time: self.now, request, command, origin: None, settled: LogIndex(settled) };
+        let result = self.state.apply(LogIndex(self.index), &entry).result;
         assert_eq!(self.state.check(), [], "{result:?}");
         result
     }

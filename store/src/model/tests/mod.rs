@@ -18,6 +18,7 @@ use crate::model::command::{Command, CreateEndpoint, CreateNetwork, FEATURE_LEVE
 use crate::model::entry::{Entry, RequestId};
 use crate::model::fixtures::{admission, container, settings};
 use crate::model::id::NodeId;
+use crate::model::log_index::LogIndex;
 use crate::model::object::{Endpoint, Network, Node, Route};
 use crate::model::rejection::{Reason, Rejection};
 use crate::model::state::State;
@@ -66,10 +67,10 @@ impl World {
         self.index += 1;
         let request = RequestId { node: NodeId(0), run: 7, seq: self.index };
         let before = self.state.clone();
-        let entry = Entry { time: self.now, request, command, origin: None, settled: 0 };
+        let entry = Entry { time: self.now, request, command, origin: None, settled: LogIndex::ZERO };
         let refusal = self.state.refusal(&entry);
         assert_eq!(before, self.state, "a trial changed something");
-        let applied = self.state.apply(self.index, &entry);
+        let applied = self.state.apply(LogIndex(self.index), &entry);
         assert_eq!(refusal, applied.result.clone().err(), "a trial of the command came to something else");
         assert_eq!(self.state.check(), [], "{applied:?}");
         if applied.result.is_err() {

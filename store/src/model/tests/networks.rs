@@ -1,6 +1,7 @@
 use crate::model::command::{AS_WRITTEN, Command, CreateEndpoint, CreateNetwork, ReportNode, WantedSubnet};
 use crate::model::entry::{Entry, RequestId};
 use crate::model::id::{NetworkId, NodeId, Vni};
+use crate::model::log_index::LogIndex;
 use crate::model::object::{Labels, LeaseState, NodeState, Route};
 use crate::model::rejection::Reason;
 use crate::model::time::Timestamp;
@@ -275,7 +276,7 @@ fn names_and_labels_that_an_engine_takes_are_taken() {
             request: RequestId { node: NodeId(1), run: 1, seq: 1 },
             command,
             origin: None,
-            settled: 0,
+            settled: LogIndex::ZERO,
         };
         assert!(crate::codec::encode_entry(&entry).len() < crate::MAX_COMMAND_BYTES);
     }

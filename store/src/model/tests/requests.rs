@@ -2,6 +2,7 @@ use crate::model::apply::{Applied, Change};
 use crate::model::command::{Command, Outcome, ReportNode};
 use crate::model::entry::{Entry, RequestId};
 use crate::model::id::NodeId;
+use crate::model::log_index::LogIndex;
 use crate::model::object::Route;
 use crate::model::rejection::Reason;
 use crate::model::state::Session;
@@ -12,15 +13,15 @@ impl World {
     fn ask(&mut self, node: u64, run: u64, seq: u64, command: Command) -> Applied {
         self.index += 1;
         let request = RequestId { node: NodeId(node), run, seq };
-        let entry = Entry { time: self.now, request, command, origin: None, settled: 0 };
+        let entry = Entry { time: self.now, request, command, origin: None, settled: LogIndex::ZERO };
         let (answered, refusal) = (self.state.stored_answer(request), self.state.refusal(&entry));
-        let applied = self.state.apply(self.index, &entry);
+        let applied = self.state.apply(LogIndex(self.index), &entry);
         assert_eq!(self.state.check(), []);
         match answered {
             Some(answer) => assert_eq!((refusal, &applied.result), (None, &answer), "a retry gets its first answer"),
             None => assert_eq!(refusal, applied.result.clone().err()),
         }
-        assert_eq!(self.state.applied_index, self.index);
+        assert_eq!(self.state.applied_index, LogIndex(self.index));
         applied
     }
 }

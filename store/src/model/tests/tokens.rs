@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{World, admission, report, settings};
 use crate::model::command::{AdmitNode, Command, ConfigureCluster, CreateToken, Outcome, RotateAuthority};
+use crate::model::hash::TokenHash;
 use crate::model::id::TokenId;
 use crate::model::object::{Cluster, NodeState, Token, TokenRole, Voting};
 use crate::model::rejection::Reason;
@@ -21,7 +22,7 @@ fn closed() -> World {
 }
 
 fn create(number: u8, uses: u32) -> CreateToken {
-    CreateToken { hash: [number; 32], role: TokenRole::Voter, uses, life: HOUR }
+    CreateToken { hash: TokenHash([number; 32]), role: TokenRole::Voter, uses, life: HOUR }
 }
 
 fn token(world: &mut World, command: Command) -> Token {
@@ -32,7 +33,7 @@ fn token(world: &mut World, command: Command) -> Token {
 }
 
 fn with(token: u8, node: u8) -> Command {
-    Command::AdmitNode(AdmitNode { token: Some([token; 32]), ..admission(node) })
+    Command::AdmitNode(AdmitNode { token: Some(TokenHash([token; 32])), ..admission(node) })
 }
 
 #[test]
@@ -45,7 +46,7 @@ fn nobody_enters_without_a_token() {
     // Same token id, but a different secret.
     let mut near = [7; 32];
     near[31] = 8;
-    let near = Command::AdmitNode(AdmitNode { token: Some(near), ..admission(2) });
+    let near = Command::AdmitNode(AdmitNode { token: Some(TokenHash(near)), ..admission(2) });
     world.refused(near, Reason::TokenUnknown, &["n2", hint]);
     world.ok(with(7, 2));
 }
@@ -74,7 +75,7 @@ fn each_host_counts_and_a_retry_does_not() {
 fn a_host_that_does_not_enter_does_not_count() {
     let mut world = closed();
     let id = token(&mut world, Command::CreateToken(create(7, 1))).id();
-    let taken = AdmitNode { name: "n1".into(), token: Some([7; 32]), ..admission(2) };
+    let taken = AdmitNode { name: "n1".into(), token: Some(TokenHash([7; 32])), ..admission(2) };
     world.refused(Command::AdmitNode(taken), Reason::NodeNameTaken, &["n1"]);
     assert_eq!(world.state.tokens[&id].used, 0);
     world.ok(with(7, 2));
@@ -116,11 +117,11 @@ fn a_rotated_token_is_like_the_one_before() {
     let id = token(&mut world, Command::CreateToken(wanted)).id();
     world.ok(with(7, 2));
     world.now += HOUR / 2;
-    let made = token(&mut world, Command::RotateToken { token: id, hash: [8; 32] });
+    let made = token(&mut world, Command::RotateToken { token: id, hash: TokenHash([8; 32]) });
     assert_eq!((made.role, made.uses, made.used, made.until), (TokenRole::Observer, 3, 0, world.now + HOUR));
     world.refused(with(7, 3), Reason::TokenRevoked, &["n3"]);
     world.ok(with(8, 3));
-    let again = Command::RotateToken { token: made.id(), hash: [8; 32] };
+    let again = Command::RotateToken { token: made.id(), hash: TokenHash([8; 32]) };
     world.refused(again, Reason::InvalidToken, &["such a token already"]);
     world.ok(with(8, 4));
 }
@@ -129,7 +130,7 @@ fn a_rotated_token_is_like_the_one_before() {
 fn an_observers_token_makes_nodes_that_do_not_vote() {
     let mut world = closed();
     world.ok(Command::CreateToken(CreateToken { role: TokenRole::Observer, ..create(7, 3) }));
-    let only_votes = AdmitNode { voter_only: true, token: Some([7; 32]), ..admission(2) };
+    let only_votes = AdmitNode { voter_only: true, token: Some(TokenHash([7; 32])), ..admission(2) };
     world.refused(Command::AdmitNode(only_votes), Reason::TokenRole, &["n2", "--voter-only"]);
     world.ok(with(7, 2));
     assert_eq!(world.node(2).voting, Voting::Demoted);
@@ -164,7 +165,7 @@ fn tokens_are_forgotten_a_week_after_they_end() {
     world.now += MILLISECOND;
     world.ok(Command::CreateToken(create(9, 1)));
     assert_eq!(world.state.tokens.len(), 2);
-    assert!(!world.state.tokens.contains_key(&TokenId::of(&[7; 32])));
+    assert!(!world.state.tokens.contains_key(&TokenHash([7; 32]).id()));
 }
 
 #[test]
@@ -173,7 +174,7 @@ fn there_are_a_thousand_tokens_at_most() {
     let numbered = |number: u32| {
         let mut hash = [0; 32];
         hash[..4].copy_from_slice(&number.to_be_bytes());
-        CreateToken { hash, ..create(0, 1) }
+        CreateToken { hash: TokenHash(hash), ..create(0, 1) }
     };
     for number in 0..1_000 {
         world.ok(Command::CreateToken(numbered(number)));
@@ -234,7 +235,7 @@ fn a_token_that_ended_long_ago_is_rotated_all_the_same() {
     let mut world = closed();
     let id = token(&mut world, Command::CreateToken(create(7, 3))).id();
     world.now += 8 * 24 * HOUR;
-    let made = token(&mut world, Command::RotateToken { token: id, hash: [8; 32] });
+    let made = token(&mut world, Command::RotateToken { token: id, hash: TokenHash([8; 32]) });
     assert_eq!((made.uses, world.state.tokens.len()), (3, 1));
     world.ok(with(8, 2));
 }

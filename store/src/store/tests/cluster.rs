@@ -1,6 +1,7 @@
 use std::sync::atomic::AtomicUsize;
 
 use super::*;
+use crate::model::log_index::LogIndex;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_member_takes_writes_and_comes_back() {
@@ -162,7 +163,7 @@ async fn a_retried_request_is_not_applied_twice() {
         request,
         command: Command::CreateNetwork(network),
         origin: None,
-        settled: 0,
+        settled: LogIndex::ZERO,
     };
     let open = std::sync::atomic::AtomicBool::new(false);
     let mut answers = Vec::new();
@@ -188,14 +189,14 @@ async fn a_new_member_catches_up_by_snapshot() {
     let first = daemons[0].store();
     until("the log is purged behind a snapshot", || {
         let status = first.status();
-        status.snapshot_index > 0 && status.purged_index > 20
+        status.snapshot_index > LogIndex::ZERO && status.purged_index > LogIndex(20)
     })
     .await;
     daemons[1].join(&daemons[0]).await;
     let second = daemons[1].store();
     until("the second has everything", || second.state().networks.len() == 120).await;
     until("the hashes agree", || first.status().state_hash == second.status().state_hash).await;
-    assert!(second.status().snapshot_index > 0, "it came by snapshot");
+    assert!(second.status().snapshot_index > LogIndex::ZERO, "it came by snapshot");
     // Restore the state from the snapshot and the log alone.
     let id = daemons[1].kill().await;
     drop(second);

@@ -133,7 +133,7 @@ async fn a_state_that_is_ahead_of_its_log_goes_into_a_snapshot() {
     .await;
     let (done, is_done) = oneshot::channel();
     let wal = opened.into_inner().unwrap();
-    wal.submit(vec![Write::Truncate(last)], Some(Box::new(move |written| done.send(written).unwrap())));
+    wal.submit(vec![Write::Truncate(last.0)], Some(Box::new(move |written| done.send(written).unwrap())));
     is_done.await.unwrap().unwrap();
     drop(wal);
     daemon.restart(id).await;

@@ -8,9 +8,11 @@ use prost::Message;
 
 use super::*;
 use crate::error_chain;
+use crate::model::hash::StateHash;
+use crate::model::log_index::LogIndex;
 
 /// Returns a stopped member with some networks.
-async fn stopped() -> (Daemon, RaftId, Option<u128>) {
+async fn stopped() -> (Daemon, RaftId, Option<StateHash>) {
     let mut daemon = Daemon::start(1).await;
     daemon.snapshot_every = 20;
     daemon.found().await;
@@ -18,7 +20,7 @@ async fn stopped() -> (Daemon, RaftId, Option<u128>) {
         daemon.create(&format!("net-{number}")).await.unwrap();
     }
     let store = daemon.store();
-    until("there is a snapshot", || store.status().purged_index > 0).await;
+    until("there is a snapshot", || store.status().purged_index > LogIndex::ZERO).await;
     let hash = store.status().state_hash;
     drop(store);
     let id = daemon.kill().await;

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::model::command::{AdmitNode, Command, CreateNetwork, CreateToken, FEATURE_LEVEL, Outcome, ReportNode};
 use crate::model::fixtures;
+use crate::model::hash::TokenHash;
 use crate::model::id::FOUNDER;
 use crate::model::object::{Cluster, NodeState, Token, TokenRole};
 use crate::rt::wall_clock;
@@ -223,7 +224,7 @@ impl Daemon {
         let Ok(Outcome::Node(node)) = founded else { panic!("{founded:?}") };
         let certificate = store.certify(node.id).unwrap();
         self.key.certify(certificate).unwrap();
-        let (hash, role) = (token().secret.hash(), TokenRole::Voter);
+        let (hash, role) = (TokenHash(token().secret.hash()), TokenRole::Voter);
         let token = CreateToken { hash, role, uses: 100, life: Token::DEFAULT_LIFE };
         store.propose(Command::CreateToken(token), DEADLINE).await.unwrap();
         self.report().await;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::model::log_index::LogIndex;
 use crate::model::object::Voting;
 use crate::model::state::State;
 use crate::watch::{WatchReason, Watching};
@@ -114,7 +115,7 @@ async fn an_observer_reads_and_writes_like_any_node() {
     assert!(audited(&daemons[0]) > 0 && audited(fourth) == 0, "an observer asks a member who has done what");
     until("it is in the membership no more", || lead.status().members.len() == 3).await;
     until("the leader hears of it", || {
-        lead.status().observers.get(&fourth.store().id()).is_some_and(|(_, at)| *at > 0)
+        lead.status().observers.get(&fourth.store().id()).is_some_and(|(_, at)| *at > LogIndex::ZERO)
     })
     .await;
     assert_eq!(lead.state().nodes[&node].state, NodeState::Ready);

@@ -31,7 +31,7 @@ async fn a_survivor_goes_on_in_a_new_cluster() {
     let (state, first) = state.refound(new).unwrap();
     assert_eq!(state.check(), []);
     assert_eq!((state.nodes.len(), first.id), (1, node));
-    assert!(first.raft_id.0 > old_index);
+    assert!(first.raft_id.index() > old_index);
     let mut survivor = Daemon::start(3).await;
     let options = StoreOptions { cluster: OTHER, ..survivor.options(first.raft_id) };
     survivor.key = daemons[2].key.clone();

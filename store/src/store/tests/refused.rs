@@ -5,13 +5,14 @@ use std::sync::atomic::AtomicBool;
 use super::*;
 use crate::model::entry::{Entry, RequestId};
 use crate::model::id::NetworkId;
+use crate::model::log_index::LogIndex;
 use crate::model::rejection::Rejection;
 
 fn named(name: &str) -> Command {
     Command::CreateNetwork(CreateNetwork { name: name.into(), ..CreateNetwork::default() })
 }
 
-fn last_index(daemon: &Daemon) -> u64 {
+fn last_index(daemon: &Daemon) -> LogIndex {
     daemon.store().raft_status().last_index
 }
 
@@ -66,7 +67,7 @@ async fn a_command_waits_for_what_is_under_way() {
         let store = lead.store();
         let request = RequestId { node: NodeId(998), run: 78, seq: round as u64 + 1 };
         let remove = Command::RemoveNetwork { network: network.id };
-        let entry = Entry { time: Timestamp(0), request, command: remove, origin: None, settled: 0 };
+        let entry = Entry { time: Timestamp(0), request, command: remove, origin: None, settled: LogIndex::ZERO };
         let before = last_index(lead);
         let bytes = crate::codec::encode_entry(&entry);
         let written = tokio::spawn(async move { store.in_raft().unwrap().raft.write(bytes).await });
@@ -87,7 +88,7 @@ async fn a_retry_is_refused_by_an_entry() {
     let Outcome::Network(network) = lead.create("web").await.unwrap() else { panic!("no network") };
     let store = lead.store();
     let request = RequestId { node: NodeId(999), run: 77, seq: 1 };
-    let entry = Entry { time: Timestamp(0), request, command: named("web"), origin: None, settled: 0 };
+    let entry = Entry { time: Timestamp(0), request, command: named("web"), origin: None, settled: LogIndex::ZERO };
     let ask = async |open: bool| match store.propose_here(entry.clone(), &AtomicBool::new(open)).await {
         Proposed::Done { result, .. } => result.unwrap_err().reason,
         other => panic!("{other:?}"),

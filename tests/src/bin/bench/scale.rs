@@ -18,7 +18,9 @@ use pontoon_store::model::command::{
     AdmitNode, Command, CreateNetwork, CreateToken, FEATURE_LEVEL, Outcome, ReportNode,
 };
 use pontoon_store::model::fixtures;
+use pontoon_store::model::hash::TokenHash;
 use pontoon_store::model::id::{ClusterId, EndpointId, FOUNDER, NetworkId, NodeId, RaftId};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{Cluster, Token, TokenRole};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
@@ -247,7 +249,7 @@ async fn found(options: StoreOptions, admission: AdmitNode, slot: &StoreSlot) ->
     };
     let certificate = store.certify(node.id)?;
     store.key().certify(certificate)?;
-    let hash = token()?.secret.hash();
+    let hash = TokenHash(token()?.secret.hash());
     let token = CreateToken { hash, role: TokenRole::Voter, uses: 1_000, life: Token::DEFAULT_LIFE };
     store.propose(Command::CreateToken(token), DEADLINE).await?;
     Ok((store, node.id))
@@ -300,7 +302,7 @@ fn with(count: usize) -> Result<Vec<String>> {
     figures
 }
 
-fn in_order(node: &Node, index: u64) -> Result<()> {
+fn in_order(node: &Node, index: LogIndex) -> Result<()> {
     let applied = *node.store.applied().borrow();
     ensure!(applied >= index, "node {} is at {applied} of {index}", node.number);
     Ok(())

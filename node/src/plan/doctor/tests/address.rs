@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pontoon_store::Standstill;
+use pontoon_store::model::log_index::LogIndex;
 
 use super::*;
 
@@ -57,7 +58,8 @@ fn each_of_two_addresses_has_its_own_command() {
     let me = state.nodes.get_mut(&ME).unwrap();
     me.data_addr = "192.168.150.201".parse().unwrap();
     me.advertise = "203.0.113.9:17300".parse().unwrap();
-    let deaf = Standstill { applied: 5, committed: 9, since: Duration::from_secs(7), unheard: true };
+    let deaf =
+        Standstill { applied: LogIndex(5), committed: LogIndex(9), since: Duration::from_secs(7), unheard: true };
     let known = host(&[("192.168.140.77/24", "eth0", true, false)]);
     let translated = at(&state, &[1], |place| addresses(place, &known));
     reports_only(&translated, Level::Failure, "", &["data address 192.168.150.201"]);
@@ -74,7 +76,8 @@ fn a_copy_that_stands_still_is_a_failure() {
     let state = state();
     let ask = |standstill: Option<&Standstill>| at(&state, &[1], |place| copy(&ClusterPlace { standstill, ..*place }));
     reports(&ask(None), Level::Ok, "", &["follows the cluster"]);
-    let stands = Standstill { applied: 5, committed: 102, since: Duration::from_secs(7), unheard: false };
+    let stands =
+        Standstill { applied: LogIndex(5), committed: LogIndex(102), since: Duration::from_secs(7), unheard: false };
     reports(&ask(Some(&stands)), Level::Failure, "", &["has not advanced for 7 s", "entry 5", "lacks 97"]);
     let deaf = ask(Some(&Standstill { unheard: true, ..stands }));
     reports(&deaf, Level::Failure, "", &["received nothing", "lacks 97"]);
