@@ -1,12 +1,10 @@
 //! `pontoon doctor` reports no problem in a healthy cluster, and otherwise names the fault and the cure.
 
-use std::fs::File;
 use std::net::UdpSocket;
+use std::process;
 use std::time::{Duration, Instant};
-use std::{process, thread};
 
 use anyhow::{Context, Result, ensure};
-use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use pontoon_tests::lab::{Cluster, EngineKind, LAN_INTERFACE, Options, ROUTER, run_with};
 use pontoon_tests::{time_limit, wait_for};
@@ -348,12 +346,7 @@ fn another_program_on_the_port_of_vxlan_is_named() -> Result<()> {
         before.has("ports", "ok", "7300/tcp", &["[::]:7300"])?;
         before.only(&["cluster"])?;
 
-        let path = cluster.hosts()[0].netns.path();
-        let bind = || -> Result<UdpSocket> {
-            setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?;
-            Ok(UdpSocket::bind("0.0.0.0:4789")?)
-        };
-        let socket = thread::scope(|scope| scope.spawn(bind).join()).expect("it does not panic")?;
+        let socket = cluster.hosts()[0].netns.enter(|| Ok(UdpSocket::bind("0.0.0.0:4789")?))?;
         let found = Diagnosis::of(cluster, 0)?;
         found.has("ports", "failure", "4789/udp", &["UDP port 4789", &format!("process {} ", process::id())])?;
         found.only(&["cluster", "ports"])?;

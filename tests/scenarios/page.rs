@@ -1,13 +1,10 @@
 //! The status page, requested as by a browser on the host.
 
-use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use nix::sched::{CloneFlags, setns};
+use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Netns, Options, run_with};
 use pontoon_tests::wait_for;
 
@@ -22,20 +19,10 @@ fn hosts(hosts: usize) -> Options {
     Options { hosts, ..Options::default() }
 }
 
-/// Runs a function in a network namespace. Sockets that the function opens stay in the namespace.
-fn inside<T: Send>(netns: &Netns, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    let enter = || {
-        setns(File::open(netns.path())?, CloneFlags::CLONE_NEWNET)?;
-        work()
-    };
-    // `setns` changes the namespace of one thread for good, so the function runs in a thread of its own.
-    thread::scope(|scope| scope.spawn(enter).join()).map_err(|_| anyhow!("the thread in {} panicked", netns.name()))?
-}
-
 /// Sends the head of a request from a namespace, and returns the answer.
 pub(super) fn send_request(netns: &Netns, address: &str, request: &str) -> Result<String> {
     let address: SocketAddr = address.parse()?;
-    inside(netns, || {
+    netns.enter(|| {
         let mut stream = TcpStream::connect_timeout(&address, ANSWER)?;
         stream.set_read_timeout(Some(ANSWER))?;
         write!(stream, "{request}\r\nConnection: close\r\n\r\n")?;
@@ -165,8 +152,7 @@ fn a_default_address_in_use_is_told_and_tried_again() -> Result<()> {
     run_with(hosts(1), |cluster| {
         cluster.daemon(0).term()?;
         let host = cluster.hosts()[0].netns.clone();
-        let other =
-            wait_for("the port", SHOWN, || inside(&host, || Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 7301))?)))?;
+        let other = wait_for("the port", SHOWN, || host.enter(|| Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 7301))?)))?;
         cluster.daemon(0).up()?;
         let page_task = || -> Result<(String, String)> {
             let status = cluster.status(0)?;

@@ -1,17 +1,15 @@
 //! DNS clients and upstream name servers for tests.
 
-use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use nix::sched::{CloneFlags, setns};
 use parking_lot::Mutex;
 
 use super::{Docker, Netns};
@@ -24,17 +22,6 @@ pub const ANSWERED: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Maximum size of a message, in bytes.
 const LARGEST: usize = u16::MAX as usize;
-
-/// Runs `open` in a network namespace, on a separate thread.
-fn open_in<T: Send>(netns: &Netns, open: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    let path = netns.seen();
-    let file = File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
-    let enter = || {
-        setns(file, CloneFlags::CLONE_NEWNET)?;
-        open()
-    };
-    thread::scope(|scope| scope.spawn(enter).join()).unwrap_or_else(|_| Err(anyhow!("its thread panicked")))
-}
 
 /// A name server for all names in `example.com`. Records the queries.
 #[derive(Debug)]
@@ -49,7 +36,7 @@ impl Resolver {
     ///
     /// The port is in use.
     pub fn start(netns: &Netns, address: IpAddr) -> Result<Self> {
-        let socket = open_in(netns, || Ok(UdpSocket::bind((address, 53))?))?;
+        let socket = netns.enter(|| Ok(UdpSocket::bind((address, 53))?))?;
         let queries = Arc::new(Mutex::new(Vec::new()));
         let log = queries.clone();
         thread::spawn(move || {
@@ -99,7 +86,7 @@ impl DnsClient {
     /// The container does not run.
     pub fn in_container(docker: &Docker, container: &str) -> Result<Self> {
         let netns = docker.netns(container)?;
-        let socket = open_in(&netns, || {
+        let socket = netns.enter(|| {
             let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
             socket.connect(DOCKER)?;
             socket.set_read_timeout(Some(PATIENCE))?;
@@ -189,7 +176,7 @@ impl DnsClient {
     ///
     /// The resolver accepts no connection.
     pub fn connect(&self) -> Result<TcpStream> {
-        let stream = open_in(&self.netns, || Ok(TcpStream::connect_timeout(&SocketAddr::from(DOCKER), PATIENCE)?))?;
+        let stream = self.netns.enter(|| Ok(TcpStream::connect_timeout(&SocketAddr::from(DOCKER), PATIENCE)?))?;
         stream.set_read_timeout(Some(PATIENCE))?;
         Ok(stream)
     }

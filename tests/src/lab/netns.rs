@@ -1,9 +1,12 @@
 //! A named network namespace.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::thread;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
+use nix::sched::{CloneFlags, setns};
 
 use super::Namespaces;
 
@@ -65,6 +68,21 @@ impl Netns {
             Err(_) => namespaces.path(&self.path),
         };
         self.namespaces.map_or_else(|| self.path(), on_host)
+    }
+
+    /// Runs a function in the namespace, on a separate thread. Sockets that the function opens stay in the namespace.
+    ///
+    /// # Errors
+    ///
+    /// The namespace cannot be entered, or the function fails.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        let path = self.seen();
+        let file = File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
+        let enter = || {
+            setns(file, CloneFlags::CLONE_NEWNET)?;
+            work()
+        };
+        thread::scope(|scope| scope.spawn(enter).join()).map_err(|_| anyhow!("the thread in {} panicked", self.name))?
     }
 
     /// Returns a command that runs in the namespace.

@@ -2,14 +2,12 @@
 //! For comparison, `bridge -batch` and `ip -batch`, and then rtnetlink, write the same entries.
 
 use std::fmt::Write;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use nix::sched::{CloneFlags, setns};
 use pontoon_proto::v1::endpoint_service_client::EndpointServiceClient;
 use pontoon_proto::v1::{AttachRequest, DetachRequest};
 use pontoon_tests::lab::{Cluster, Netns, run};
@@ -248,13 +246,10 @@ fn write_by_hand(netns: &Netns, [fdb, neighbours]: &[PathBuf; 2]) -> Result<()> 
 
 /// Sends one request for each entry through a single connection.
 fn write_by_rtnetlink(netns: &Netns, tables: &Tables, runtime: &Runtime) -> Result<()> {
-    let open = || -> Result<_> {
-        setns(File::open(netns.path())?, CloneFlags::CLONE_NEWNET)?;
+    let (connection, handle, _) = netns.enter(|| {
         let _entered = runtime.enter();
         Ok(rtnetlink::new_connection()?)
-    };
-    let opened = thread::scope(|scope| scope.spawn(open).join());
-    let (connection, handle, _) = opened.ok().context("the thread in the namespace panicked")??;
+    })?;
     runtime.spawn(connection);
     runtime.block_on(async {
         let device = handle.link().get().match_name("vx0").execute().try_next().await?.context("no device")?;
