@@ -13,7 +13,7 @@ use pontoon_store::model::id::{Mac, Vni};
 use super::error::KernelError;
 use super::firewall::{self, Table};
 use super::link::{self, Link, Settings};
-use super::netns::{self, Namespace};
+use super::netns::Namespace;
 use super::socket::Netlink;
 use super::{Kernel, Linux, dns_redirect, ports};
 use crate::plan::desired::{Names, bridge_name, vxlan_name};
@@ -188,10 +188,7 @@ fn try_nftables(host: &Namespace) -> Result<(), KernelError> {
         opened: BTreeSet::new(),
         altered: None,
     };
-    let written = netns::run_in(&host.file, || Table::new(names.table()).write(&firewall).map(drop));
-    written.unwrap_or_else(|source| {
-        Err(KernelError::Namespace { operation: "enter", path: PathBuf::from("a network namespace"), source })
-    })
+    host.enter(|| Table::new(names.table()).write(&firewall).map(drop))
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv6Addr};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -86,15 +85,6 @@ pub(super) struct Table {
     counters: Option<(Instant, BTreeMap<String, u64>)>,
 }
 
-fn enter<T: Send>(
-    namespace: &Namespace,
-    work: impl FnOnce() -> Result<T, KernelError> + Send,
-) -> Result<T, KernelError> {
-    netns::run_in(&namespace.file, work).unwrap_or_else(|source| {
-        Err(KernelError::Namespace { operation: "enter", path: Path::new("our namespace").to_owned(), source })
-    })
-}
-
 impl Table {
     pub(super) fn new(name: String) -> Self {
         Self { name, listed: None, known: None, ruleset: None, counters: None }
@@ -109,7 +99,7 @@ impl Table {
                 let namespace = unnamed.map_err(|e| KernelError::netlink("create a network namespace")(e.into()))?;
                 let script = format!("table bridge {} {{{RULES}}}", self.name);
                 let operation = "test our guard table";
-                if enter(&namespace, || nft(operation, &["-f", "-"], Some(&script)))?.is_none() {
+                if namespace.enter(|| nft(operation, &["-f", "-"], Some(&script)))?.is_none() {
                     let stderr = "this kernel has no nftables for bridges".to_owned();
                     return Err(KernelError::Nft { operation: operation.to_owned(), stderr });
                 }
@@ -122,7 +112,7 @@ impl Table {
 
     fn list(&self, namespace: &Namespace) -> Result<Option<Vec<Value>>, KernelError> {
         let arguments = ["-j", "-s", "list", "table", "bridge", &self.name];
-        let answer = enter(namespace, || nft("list our guard table", &arguments, None))?;
+        let answer = namespace.enter(|| nft("list our guard table", &arguments, None))?;
         Ok(answer.and_then(|answer| answer["nftables"].as_array().cloned()))
     }
 
@@ -175,7 +165,7 @@ impl Table {
             }
         }
         self.known = None;
-        let written = enter(namespace, || nft("write our guard table", &["-f", "-"], Some(&script)))?;
+        let written = namespace.enter(|| nft("write our guard table", &["-f", "-"], Some(&script)))?;
         if written.is_none() {
             let stderr = "No such file or directory: an element or a set is missing".to_owned();
             return Err(KernelError::Nft { operation: "write our guard table".to_owned(), stderr });
@@ -191,7 +181,7 @@ impl Table {
     pub(super) fn remove(&mut self, namespace: &Namespace) -> Result<(), KernelError> {
         self.forget();
         let script = format!("add table bridge {0}\ndelete table bridge {0}\n", self.name);
-        enter(namespace, || nft("delete our guard table", &["-f", "-"], Some(&script))).map(drop)
+        namespace.enter(|| nft("delete our guard table", &["-f", "-"], Some(&script))).map(drop)
     }
 
     /// Returns the number of dropped frames for each kind of forgery: `nft list counters table bridge NAME`.
@@ -200,7 +190,7 @@ impl Table {
             return Ok(counters.clone());
         }
         let arguments = ["-j", "list", "counters", "table", "bridge", &self.name];
-        let answer = enter(namespace, || nft("list the guard's counters", &arguments, None))?.unwrap_or(Value::Null);
+        let answer = namespace.enter(|| nft("list the guard's counters", &arguments, None))?.unwrap_or(Value::Null);
         let counter = |object: &Value| {
             let counter = object.get("counter")?;
             Some((counter["name"].as_str()?.strip_prefix("forged_")?.to_owned(), counter["packets"].as_u64()?))

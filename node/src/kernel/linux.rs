@@ -11,7 +11,6 @@ use super::execute::Run;
 use super::facts;
 use pontoon_store::model::object::Family;
 use serde_json::Value;
-use tracing::debug;
 
 use super::firewall::{self, Table};
 use super::generation::Ruleset;
@@ -108,7 +107,6 @@ impl Linux {
             }
             Ok(mut namespace) => {
                 self.require_ours(&mut namespace)?;
-                keep_netfilter_out(&namespace);
                 self.overlay = Some(namespace);
                 Ok(())
             }
@@ -141,14 +139,11 @@ impl Linux {
     pub(super) fn put_namespace(&mut self) -> Result<(), KernelError> {
         let path = self.path();
         match &self.overlay {
-            Some(namespace) => namespace.mount(&path),
-            None => {
-                let namespace = Namespace::create(&path)?;
-                keep_netfilter_out(&namespace);
-                self.overlay = Some(namespace);
-                Ok(())
-            }
+            Some(namespace) if namespace.is_at(&path) => {}
+            Some(namespace) => namespace.mount(&path)?,
+            None => self.overlay = Some(Namespace::create(&path)?),
         }
+        self.overlay()?.enter(sysctl::keep_bridges_from_iptables)
     }
 
     pub(super) fn remove_namespace(&mut self) -> Result<(), KernelError> {
@@ -242,23 +237,13 @@ impl Linux {
         // Remove the contents of the namespace first. The kernel deletes a namespace some time after its last user is
         // gone, and the containers' interfaces would stay until then.
         let mut empty = Desired::default();
-        empty.insert(Object::Namespace(OurNamespace { mounted: true }));
+        empty.insert(Object::Namespace(OurNamespace::DESIRED));
         let mut outcomes = Vec::new();
         for nothing in [empty, Desired::default()] {
             let observed = self.observe(&nothing)?;
             outcomes.extend(self.execute(&plan(&nothing, &observed)));
         }
         Ok(outcomes.into_iter().filter_map(Result::err).collect())
-    }
-}
-
-/// Disables iptables for bridged frames in our namespace, which has no iptables rules. `br_netfilter` would take a
-/// tenth of the processing time of each frame. Failures are harmless and only logged.
-fn keep_netfilter_out(namespace: &Namespace) {
-    match netns::run_in(&namespace.file, sysctl::keep_bridges_from_iptables) {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => debug!(%error, "br_netfilter processes frames of the overlay"),
-        Err(error) => debug!(%error, "cannot enter our namespace"),
     }
 }
 
@@ -279,7 +264,9 @@ impl Kernel for Linux {
         let (path, rules) = (self.path(), self.rules()?);
         let mut observer = Observer::new(&self.names, desired);
         if let Some(overlay) = &mut self.overlay {
-            observer.insert(Object::Namespace(OurNamespace { mounted: overlay.is_at(&path) }));
+            // The module `br_netfilter` may be loaded at any time, and then switches itself on in every namespace.
+            let bridge_netfilter = overlay.enter(sysctl::bridges_call_iptables)?;
+            observer.insert(Object::Namespace(OurNamespace { mounted: overlay.is_at(&path), bridge_netfilter }));
             observer.overlay(&mut overlay.netlink)?;
             if let Some(guard) = self.guard.observe(overlay)? {
                 observer.insert(Object::Guard(Box::new(guard)));

@@ -93,6 +93,14 @@ impl Namespace {
         Self::of_file(made.unwrap_or_else(|_| Err(io::Error::other("its thread panicked")))?)
     }
 
+    /// Runs a function in the namespace, on a new thread.
+    pub(super) fn enter<T: Send>(
+        &self,
+        work: impl FnOnce() -> Result<T, KernelError> + Send,
+    ) -> Result<T, KernelError> {
+        run_in(&self.file, work).map_err(failed("enter", Path::new("a network namespace")))?
+    }
+
     /// Returns whether `path` names this namespace.
     pub(super) fn is_at(&self, path: &Path) -> bool {
         is_at(&self.file, path)

@@ -73,12 +73,20 @@ pub(super) fn forwarding6() -> Result<Forwarding6, KernelError> {
     })
 }
 
+fn bridge_switches() -> [PathBuf; 3] {
+    ["iptables", "ip6tables", "arptables"].map(|name| Path::new(ROOT).join(format!("bridge/bridge-nf-call-{name}")))
+}
+
+/// Returns whether the bridges of the calling thread's namespace pass frames to iptables: `sysctl net.bridge`.
+pub(super) fn bridges_call_iptables() -> Result<bool, KernelError> {
+    bridge_switches().iter().try_fold(false, |on, path| Ok(on || read(path)? == Some(true)))
+}
+
 /// Disables iptables for bridged frames in the calling thread's namespace: `sysctl -w
 /// net.bridge.bridge-nf-call-iptables=0`, and likewise for IPv6 and ARP. The switches exist only with the module
 /// `br_netfilter`.
 pub(super) fn keep_bridges_from_iptables() -> Result<(), KernelError> {
-    for name in ["iptables", "ip6tables", "arptables"] {
-        let path = Path::new(ROOT).join(format!("bridge/bridge-nf-call-{name}"));
+    for path in bridge_switches() {
         if read(&path)? == Some(true) {
             write(&path, false)?;
         }

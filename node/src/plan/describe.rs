@@ -50,7 +50,8 @@ impl fmt::Display for Object {
 
 impl fmt::Display for Namespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.mounted { "our namespace" } else { "our namespace without its file" })
+        f.write_str(if self.mounted { "our namespace" } else { "our namespace without its file" })?;
+        f.write_str(if self.bridge_netfilter { " (bridges call iptables)" } else { "" })
     }
 }
 

@@ -151,7 +151,7 @@ pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> D
     if state.nodes.get(&me).is_some_and(|node| node.voter_only) {
         return desired;
     }
-    desired.insert(Object::Namespace(Namespace { mounted: true }));
+    desired.insert(Object::Namespace(Namespace::DESIRED));
     let (Some(node), Some(cluster)) = (state.nodes.get(&me), &state.cluster) else { return desired };
 
     let mut local = BTreeSet::new();

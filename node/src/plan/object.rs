@@ -69,6 +69,14 @@ pub struct Namespace {
     /// True if the namespace has a file under `/run/netns`. Without the file, only the daemon's open handle keeps the
     /// namespace.
     pub mounted: bool,
+    /// True if the bridges pass their frames to iptables (`net.bridge.bridge-nf-call-*`). The namespace has no such
+    /// rules, and the empty hooks take a tenth of a frame's processor time.
+    pub bridge_netfilter: bool,
+}
+
+impl Namespace {
+    /// Desired state of the namespace.
+    pub const DESIRED: Self = Self { mounted: true, bridge_netfilter: false };
 }
 
 /// The daemon's firewall table in the host's namespace: VTEP filter, NAT and forwarding rules.
