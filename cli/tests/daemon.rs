@@ -100,11 +100,11 @@ fn settings_and_votes_reach_the_daemon() {
     let daemon = Daemon::start();
     let done = run(&daemon, "cluster set voters=3 replace-after=90s");
     assert_eq!(done.stdout, "Voters: 3 at most; replaced after 1m 30s without an answer\n");
-    let expected = ConfigureRequest { voters: Some(3), replace_after_ms: Some(90_000) };
+    let expected = ConfigureRequest { voters: Some(3), replace_after_ms: Some(90_000), fast_path: None };
     assert_eq!(daemon.seen.configure.lock().unwrap().take(), Some(expected));
     let done = run(&daemon, "cluster set replace-after=default");
     assert_eq!(done.stdout, "Voters: depending on the number of nodes; replaced after 5m without an answer\n");
-    let expected = ConfigureRequest { voters: None, replace_after_ms: Some(0) };
+    let expected = ConfigureRequest { voters: None, replace_after_ms: Some(0), fast_path: None };
     assert_eq!(daemon.seen.configure.lock().unwrap().take(), Some(expected));
     for (line, voting) in
         [("promote h1 h2", Voting::Promoted), ("demote h1 h2", Voting::Demoted), ("auto h1 h2", Voting::Auto)]

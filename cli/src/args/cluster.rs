@@ -137,7 +137,8 @@ pub(crate) enum ClusterCommand {
     /// Change settings of the cluster; pontoon status shows them
     Set {
         /// voters=auto|1|3|5: maximum number of voters (default: auto).
-        /// replace-after=DURATION|default: time without an answer before a voter is replaced, 5s to 720h (default: 5m)
+        /// replace-after=DURATION|default: time without an answer before a voter is replaced, 5s to 720h (default: 5m).
+        /// fast-path=on|off: forward frames past the bridges, where the kernel can (default: on)
         #[arg(required = true, value_name = "KEY=VALUE")]
         settings: Vec<Setting>,
     },
@@ -160,6 +161,8 @@ pub(crate) enum Setting {
     Voters(u32),
     /// Time before an unreachable voter is replaced, in milliseconds. 0: the default.
     ReplaceAfter(u64),
+    /// True if the nodes use the fast path.
+    FastPath(bool),
 }
 
 impl Setting {
@@ -168,6 +171,7 @@ impl Setting {
         match self {
             Self::Voters(_) => "voters",
             Self::ReplaceAfter(_) => "replace-after",
+            Self::FastPath(_) => "fast-path",
         }
     }
 }
@@ -186,7 +190,9 @@ impl FromStr for Setting {
                 let millis = duration(value).map_err(|error| format!("replace-after: {error}"))?.as_millis();
                 Ok(Self::ReplaceAfter(u64::try_from(millis).unwrap_or(u64::MAX)))
             }
-            _ => Err("unknown setting: use voters or replace-after".to_owned()),
+            ("fast-path", "on" | "off") => Ok(Self::FastPath(value == "on")),
+            ("fast-path", _) => Err("fast-path must be on or off".to_owned()),
+            _ => Err("unknown setting: use voters, replace-after or fast-path".to_owned()),
         }
     }
 }

@@ -155,11 +155,10 @@ pub(super) async fn run(command: &ClusterCommand, session: &Session, output: &Ou
         match *setting {
             Setting::Voters(voters) => request.voters = Some(voters),
             Setting::ReplaceAfter(millis) => request.replace_after_ms = Some(millis),
+            Setting::FastPath(on) => request.fast_path = Some(on),
         }
     }
     let waiting = "changing the settings of the cluster";
     let answer = session.call(Kind::WRITE, waiting, session.cluster().configure(request)).await?;
-    output.message(&answer, || {
-        format!("Voters: {}\n", render::cluster::voters(&answer.cluster.clone().unwrap_or_default()))
-    })
+    output.message(&answer, || render::cluster::settings(&request, &answer.cluster.clone().unwrap_or_default()))
 }

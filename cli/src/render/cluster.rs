@@ -1,8 +1,9 @@
 //! `init`, `join` and `cluster`.
 
 use jiff::SignedDuration;
-use pontoon_proto::v1::{Cluster, InitResponse, JoinResponse};
+use pontoon_proto::v1::{Cluster, ConfigureRequest, InitResponse, JoinResponse};
 
+use super::block;
 use super::token::invite;
 
 /// Default time without an answer after which a voter is replaced.
@@ -24,6 +25,18 @@ pub(crate) fn init(answer: &InitResponse, uses: u32) -> String {
 pub(crate) fn join(answer: &JoinResponse) -> String {
     let node = answer.node.clone().unwrap_or_default();
     format!("Node {} (id {}) is in cluster {}.\n", node.name, node.id, answer.cluster_id)
+}
+
+/// Formats the settings that a request has changed.
+pub(crate) fn settings(request: &ConfigureRequest, cluster: &Cluster) -> String {
+    let mut lines = Vec::new();
+    if request.voters.is_some() || request.replace_after_ms.is_some() {
+        lines.push(("Voters", voters(cluster)));
+    }
+    if request.fast_path.is_some() {
+        lines.push(("Fast path", if cluster.fast_path_off { "off" } else { "on" }.to_owned()));
+    }
+    block(&lines)
 }
 
 /// Formats the settings for voters.

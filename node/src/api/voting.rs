@@ -71,9 +71,9 @@ pub(crate) async fn configure(
     request: v1::ConfigureRequest,
     origin: Option<&Origin>,
 ) -> Result<v1::ConfigureResponse, DaemonError> {
-    let v1::ConfigureRequest { voters, replace_after_ms } = request;
+    let v1::ConfigureRequest { voters, replace_after_ms, fast_path } = request;
     let replace_after = replace_after_ms.map(Duration::from_millis);
-    let command = Command::ConfigureCluster(ConfigureCluster { voters, replace_after, lock_off: false });
+    let command = Command::ConfigureCluster(ConfigureCluster { voters, replace_after, lock_off: false, fast_path });
     match member.propose(command, origin).await? {
         Outcome::Cluster(cluster) => Ok(v1::ConfigureResponse { cluster: Some((&cluster).into()) }),
         other => Err(DaemonError::unexpected(&other)),

@@ -84,6 +84,7 @@ pub async fn init(
         cross_signed: Vec::new(),
         authority: 1,
         locked: false,
+        fast_path: true,
     };
     let token = new.token(entrant.advertise);
     data.remove_store()?;

@@ -259,14 +259,14 @@ impl TryFrom<v1::AdmitNode> for AdmitNode {
 }
 
 impl From<ConfigureCluster> for v1::ConfigureCluster {
-    fn from(ConfigureCluster { voters, replace_after, lock_off }: ConfigureCluster) -> Self {
-        Self { voters, replace_after_ms: replace_after.map(millis), lock_off }
+    fn from(ConfigureCluster { voters, replace_after, lock_off, fast_path }: ConfigureCluster) -> Self {
+        Self { voters, replace_after_ms: replace_after.map(millis), lock_off, fast_path }
     }
 }
 
 impl From<v1::ConfigureCluster> for ConfigureCluster {
-    fn from(v1::ConfigureCluster { voters, replace_after_ms, lock_off }: v1::ConfigureCluster) -> Self {
-        Self { voters, replace_after: replace_after_ms.map(Duration::from_millis), lock_off }
+    fn from(v1::ConfigureCluster { voters, replace_after_ms, lock_off, fast_path }: v1::ConfigureCluster) -> Self {
+        Self { voters, replace_after: replace_after_ms.map(Duration::from_millis), lock_off, fast_path }
     }
 }
 

@@ -32,6 +32,7 @@ impl From<&Cluster> for v1::Cluster {
             crossed: cluster.cross_signed.clone(),
             authority: cluster.authority,
             locked: cluster.locked,
+            fast_path_off: !cluster.fast_path,
         }
     }
 }
@@ -59,6 +60,7 @@ impl TryFrom<v1::Cluster> for Cluster {
             cross_signed: cluster.crossed,
             authority: cluster.authority,
             locked: cluster.locked,
+            fast_path: !cluster.fast_path_off,
         })
     }
 }

@@ -16,7 +16,7 @@ use super::time::Timestamp;
 
 /// Highest feature level of this version. A command kind from a later version has a higher level, and is proposed only
 /// once every member reports that level.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// Lowest feature level with observers: nodes outside the Raft membership.
 pub const OBSERVERS: u32 = 4;
@@ -38,6 +38,9 @@ pub const WORDED_FREELY: u32 = 8;
 /// Lowest feature level at which the first report of a node ends the node's join attempt. A voter-only node reports
 /// nothing else that shows that the node has a log.
 pub const ATTEMPT_ENDS: u32 = 8;
+
+/// Lowest feature level with the setting for the fast path, path MTUs, and changes of a network.
+pub const PATHS: u32 = 9;
 
 /// A change of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -220,6 +223,7 @@ impl Command {
     /// Returns the feature level that every member must have before this command is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::ConfigureCluster(wanted) if wanted.fast_path.is_some() => PATHS,
             Self::RotateAuthority(new) if new.locks => MOVES,
             Self::ConfigureCluster(wanted) if wanted.lock_off => MOVES,
             Self::NameNetwork { written: Some(_), .. } => AS_WRITTEN,
@@ -325,6 +329,8 @@ pub struct ConfigureCluster {
     pub replace_after: Option<Duration>,
     /// True to unlock the cluster: the key that encrypts the authority's key is on the disks again.
     pub lock_off: bool,
+    /// True to switch the fast path on, false to switch the fast path off.
+    pub fast_path: Option<bool>,
 }
 
 /// Arguments of [`Command::ReportNode`].

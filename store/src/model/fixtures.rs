@@ -28,6 +28,7 @@ pub fn settings() -> Cluster {
         cross_signed: Vec::new(),
         authority: 1,
         locked: false,
+        fast_path: true,
     }
 }
 

@@ -74,6 +74,8 @@ pub struct Cluster {
     pub authority: u32,
     /// True if the key that encrypts the authority's key is on no disk.
     pub locked: bool,
+    /// True if the nodes forward frames past their bridges, where their kernels can.
+    pub fast_path: bool,
 }
 
 impl Cluster {

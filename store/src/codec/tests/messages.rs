@@ -110,11 +110,17 @@ fn commands() -> Vec<Command> {
         Command::ReportCertificate { node, authority: 2, until: Timestamp(77) },
         Command::RevokeToken { token: TokenId(0xff) },
         Command::RotateToken { token: TokenId(u64::MAX), hash: TokenHash([9; 32]) },
-        Command::ConfigureCluster(ConfigureCluster { voters: Some(0), replace_after: None, lock_off: false }),
+        Command::ConfigureCluster(ConfigureCluster {
+            voters: Some(0),
+            replace_after: None,
+            lock_off: false,
+            fast_path: Some(false),
+        }),
         Command::ConfigureCluster(ConfigureCluster {
             voters: None,
             replace_after: Some(Duration::from_secs(5)),
             lock_off: true,
+            fast_path: Some(false),
         }),
         Command::SetVoting { node, voting: Voting::Promoted },
         Command::RetireMember { node },
@@ -157,6 +163,7 @@ fn full_state() -> State {
         voters: Some(3),
         replace_after: Some(Duration::from_secs(60)),
         lock_off: false,
+        fast_path: Some(false),
     }));
     world.ok(Command::AdmitNode(AdmitNode { voter_only: true, ..admission(4) }));
     world.ok(Command::SetVoting { node: world.node(1).id, voting: Voting::Promoted });

@@ -312,6 +312,7 @@ fn command(state: &State, dice: &Dice) -> Command {
             voters: (c % 3 == 0).then_some(u32::from(a % 6)),
             replace_after: (c % 5 == 0).then_some(Duration::from_secs(a.into())),
             lock_off: c % 4 == 0,
+            fast_path: (a % 2 == 0).then_some(a % 4 == 0),
         }),
         7 => Command::SetVoting { node, voting: [Voting::Auto, Voting::Promoted, Voting::Demoted][usize::from(b) % 3] },
         8..=10 => Command::CreateNetwork(network(dice)),

@@ -76,6 +76,7 @@ impl Changing<'_> {
             cluster.replace_after = Some(wait).filter(|wait| !wait.is_zero());
         }
         cluster.locked &= !wanted.lock_off;
+        cluster.fast_path = wanted.fast_path.unwrap_or(cluster.fast_path);
         if self.state.cluster.as_ref() != Some(&cluster) {
             self.put_cluster(cluster.clone());
         }
