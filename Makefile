@@ -82,17 +82,16 @@ check: lint test docs ## Everything that must hold before a change goes in: lint
 	@$(MAKE) --no-print-directory soak MINUTES=2
 
 # The same compiler makes the same bytes. No debug information: it would name folders.
-BPF := clang-14 -target bpf -O2 -Wall -Werror -I/usr/include/$(shell uname -m)-linux-gnu -c node/bpf/steer.c -o
+BPF := clang-14 -target bpf -O2 -Wall -Werror -I/usr/include/$(shell uname -m)-linux-gnu
+BPF_PROGRAMS := forward steer
 
-bpf: ## Compile the program that steers names (node/bpf) anew
+bpf: ## Compile the BPF programs (node/bpf) anew
 	@tests/setup.sh check
-	$(BPF) node/bpf/steer.o
+	for name in $(BPF_PROGRAMS); do $(BPF) -c node/bpf/$$name.c -o node/bpf/$$name.o; done
 
 bpf-check: # What is in the repository is what its source comes to.
 	@tests/setup.sh check
-	@mkdir -p $(TARGET)
-	$(BPF) $(TARGET)/steer.o
-	cmp $(TARGET)/steer.o node/bpf/steer.o
+	for name in $(BPF_PROGRAMS); do $(BPF) -c node/bpf/$$name.c -o - | cmp - node/bpf/$$name.o; done
 
 bench: root ## Measure beside peers, on an idle machine (docs/benchmarks.md keeps what it printed)
 	@tests/setup.sh bench

@@ -59,7 +59,7 @@ pub(crate) fn start(
     at_work: AtWork,
 ) -> Result<Arc<Member>, KernelError> {
     let in_kernel = daemon.config.names();
-    let linux = Linux::open(in_kernel.clone())?;
+    let linux = Linux::open(in_kernel.clone())?.with_fast_path(daemon.config.fast_path);
     let (stop, wake) = (CancellationToken::new(), Arc::new(Notify::new()));
     let source = Arc::new(Source { store: store.clone(), node: membership.node, own: at_work.own.clone() });
     let tasks = &daemon.tasks;

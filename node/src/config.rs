@@ -70,6 +70,10 @@ pub struct Options {
     #[arg(long, env = "PONTOON_EGRESS_SUBNET", value_name = "CIDR")]
     pub egress_subnet: Option<IpNet>,
 
+    /// Forward the frames of containers past the bridges, where the kernel can [default: on]
+    #[arg(long, env = "PONTOON_FAST_PATH", value_name = "on|off", hide_possible_values = true)]
+    pub fast_path: Option<Switch>,
+
     /// Socket of Docker's API; "off": do not work with Docker [default: /run/docker.sock]
     #[arg(long, env = "PONTOON_DOCKER", value_name = "PATH|off")]
     pub docker: Option<PathBuf>,
@@ -94,6 +98,16 @@ pub struct Options {
     /// Log level, or directives such as info,pontoon_store=debug [default: info,openraft=error,netlink_proto=off]
     #[arg(long, env = "PONTOON_LOG_LEVEL", value_name = "SPEC")]
     pub log_level: Option<String>,
+}
+
+/// Value of an option that is on or off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Switch {
+    /// On
+    On,
+    /// Off
+    Off,
 }
 
 /// Format of the log lines.
@@ -124,6 +138,8 @@ pub struct Config {
     pub gateway_bridge: String,
     /// Subnet of the gateway bridge. `None`: the daemon chooses a free subnet.
     pub egress_subnet: Option<IpNet>,
+    /// True if this host may use the fast path. The cluster's setting must be on, too.
+    pub fast_path: bool,
     /// Sockets for Docker. `None`: the daemon does not work with Docker.
     pub docker: Option<DockerConfig>,
     /// Address of the status page. `None`: there is no status page.
@@ -217,6 +233,7 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
         netns: given.netns.or(file.netns).unwrap_or_else(|| "pontoon".into()),
         gateway_bridge: given.gateway_bridge.or(file.gateway_bridge).unwrap_or_else(|| "pontoon_gw".into()),
         egress_subnet: given.egress_subnet.or(file.egress_subnet),
+        fast_path: given.fast_path.or(file.fast_path) != Some(Switch::Off),
         docker: docker(given.docker.or(file.docker), given.docker_plugin.or(file.docker_plugin)),
         page: page(given.page.or(file.page))?,
         metrics: metrics(given.metrics.or(file.metrics))?,

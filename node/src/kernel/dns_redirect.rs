@@ -6,16 +6,15 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 
+use aya::Ebpf;
 use aya::maps::{Array, SockMap};
 use aya::programs::SkLookup;
-use aya::{Ebpf, EbpfLoader};
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, SockaddrIn, bind, sendmsg, socket,
 };
-use parking_lot::Mutex;
 
+use super::bpf;
 use super::error::KernelError;
 use super::netns::{self, run_in};
 
@@ -161,16 +160,8 @@ fn listening(table: &str, state: &str) -> io::Result<Vec<u16>> {
     Ok(fs::read_to_string(format!("/proc/thread-self/net/{table}"))?.lines().filter_map(of).collect())
 }
 
-/// Shared loader of BPF programs. A new loader would read the kernel's type information (BTF), which takes about 7 ms.
-/// Our program does not need BTF.
-static LOADER: LazyLock<Mutex<EbpfLoader<'_>>> = LazyLock::new(|| {
-    let mut loader = EbpfLoader::new();
-    loader.btf(None);
-    Mutex::new(loader)
-});
-
 fn load(namespace: &File, ports: Ports, udp: &UdpSocket, tcp: &TcpListener) -> Result<Ebpf, aya::EbpfError> {
-    let mut program = LOADER.lock().load(PROGRAM)?;
+    let mut program = bpf::load(PROGRAM)?;
     let known = program.map_mut("PORTS").expect("the program has this map");
     let mut known = Array::try_from(known)?;
     known.set(UDP, u32::from(ports.udp), 0)?;

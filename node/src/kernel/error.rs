@@ -167,6 +167,14 @@ pub enum KernelError {
         /// Cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// The kernel refused a program, a map entry or a filter of the fast path.
+    #[error("cannot {operation} of the fast path: {cause}")]
+    FastPath {
+        /// Attempted operation.
+        operation: &'static str,
+        /// Cause.
+        cause: String,
+    },
     /// The daemon lacks capabilities.
     #[error(
         "pontoond needs CAP_NET_ADMIN and CAP_SYS_ADMIN, but lacks {0}; run pontoond as root or with its systemd unit"

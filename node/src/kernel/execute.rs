@@ -16,6 +16,7 @@ use super::socket::Netlink;
 use super::{Effect, address, neighbour, sysctl};
 use crate::plan::desired::vxlan_name;
 use crate::plan::diff::Step;
+use crate::plan::fast_path::{Accelerator, Shortcut};
 use crate::plan::object::{Address, Bridge, BridgeUse, Fdb, Object, Place, Route, Station, SubnetRoute, Veth};
 
 mod links;
@@ -29,6 +30,8 @@ pub(super) struct Run<'a> {
     sandboxes: BTreeMap<Sandbox, Namespace>,
     /// Indexes of the VXLAN devices. Read for the first forwarding entry.
     tunnels: Option<BTreeMap<Vni, u32>>,
+    /// Indexes of the ports that shortcuts lead to. A plan creates shortcuts last, when no port changes any more.
+    ports: BTreeMap<String, u32>,
 }
 
 /// Treats the removal of a missing object as success.
@@ -55,7 +58,7 @@ fn unless_gone<T>(found: Result<T, KernelError>) -> Result<Option<T>, KernelErro
 
 impl<'a> Run<'a> {
     pub(super) fn new(linux: &'a mut Linux) -> Self {
-        Self { linux, sandboxes: BTreeMap::new(), tunnels: None }
+        Self { linux, sandboxes: BTreeMap::new(), tunnels: None, ports: BTreeMap::new() }
     }
 
     /// Carries out all steps and returns the result of each step. Continues after a failed step.
@@ -102,6 +105,8 @@ impl<'a> Run<'a> {
             Object::SubnetRoute(route) => return self.put_connected(route),
             Object::Route(route) => self.put_route(route),
             Object::Station(station) => self.put_station(station),
+            Object::Accelerator(accelerator) => self.put_accelerator(accelerator),
+            Object::Shortcut(shortcut) => self.put_shortcut(shortcut),
             // Already sent in batches by `all`.
             Object::Fdb(_) | Object::Neighbour(_) => Ok(()),
         };
@@ -136,6 +141,8 @@ impl<'a> Run<'a> {
                 return self.remove_from_interface(object);
             }
             Object::Station(station) => return self.remove_station(station),
+            Object::Accelerator(accelerator) => return self.remove_accelerator(accelerator),
+            Object::Shortcut(shortcut) => self.linux.fast_path()?.0.remove_shortcut(shortcut),
             Object::Fdb(_) | Object::Neighbour(_) => Ok(()),
         };
         result.map(|()| Effect::Changed)
@@ -281,6 +288,26 @@ impl<'a> Run<'a> {
             effect = if done == Effect::Changed { done } else { effect };
         }
         Ok(effect)
+    }
+
+    fn put_accelerator(&mut self, accelerator: &Accelerator) -> Result<(), KernelError> {
+        let port = self.need(&Place::Overlay, &accelerator.port)?;
+        let (fast_path, netlink) = self.linux.fast_path()?;
+        fast_path.attach(netlink, port.index, accelerator)
+    }
+
+    fn remove_accelerator(&mut self, accelerator: &Accelerator) -> Outcome {
+        let Some(port) = self.find(&Place::Overlay, &accelerator.port)? else { return Ok(Effect::Unchanged) };
+        let (fast_path, netlink) = self.linux.fast_path()?;
+        fast_path.detach(netlink, port.index, accelerator).map(|()| Effect::Changed)
+    }
+
+    fn put_shortcut(&mut self, shortcut: &Shortcut) -> Result<(), KernelError> {
+        if !self.ports.contains_key(&shortcut.port) {
+            let port = self.need(&Place::Overlay, &shortcut.port)?;
+            self.ports.insert(port.name, port.index);
+        }
+        self.linux.fast_path()?.0.put_shortcut(self.ports[&shortcut.port], shortcut)
     }
 
     /// Carries out the steps for forwarding entries and neighbours in batches.

@@ -12,6 +12,7 @@ use super::facts;
 use pontoon_store::model::object::Family;
 use serde_json::Value;
 
+use super::fast_path::FastPath;
 use super::firewall::{self, Table};
 use super::generation::Ruleset;
 use super::guard;
@@ -22,6 +23,7 @@ use super::socket::Netlink;
 use super::{Effect, Kernel, sysctl};
 use crate::plan::desired::{Desired, Names};
 use crate::plan::diff::{Step, plan};
+use crate::plan::fast_path::Support;
 use crate::plan::guard::Guard;
 use crate::plan::object::{DockerUser, Firewall, Forwarding, Key, Namespace as OurNamespace, Object, Vxlan};
 use crate::plan::observed::{HostFacts, Observed};
@@ -33,6 +35,10 @@ pub struct Linux {
     pub(super) host: Netlink,
     pub(super) table: Table,
     guard: guard::Table,
+    /// True if the daemon's options allow the fast path.
+    fast_path_allowed: bool,
+    /// The fast path, or the kernel's refusal. The first pass loads the programs.
+    fast_path: Option<Result<FastPath, KernelError>>,
     /// Our own namespace. The open file keeps the namespace alive, even if its name is removed.
     overlay: Option<Namespace>,
     ruleset: Ruleset,
@@ -76,6 +82,8 @@ impl Linux {
             host,
             table,
             guard,
+            fast_path_allowed: false,
+            fast_path: None,
             overlay: None,
             ruleset,
             rules: None,
@@ -83,6 +91,36 @@ impl Linux {
             docker: None,
             opened: BTreeSet::new(),
         })
+    }
+
+    /// Allows or forbids the fast path, before the first pass. The fast path is forbidden by default.
+    #[must_use]
+    pub fn with_fast_path(self, allowed: bool) -> Self {
+        Self { fast_path_allowed: allowed, ..self }
+    }
+
+    /// Returns the fast path, and the netlink socket of our namespace.
+    pub(super) fn fast_path(&mut self) -> Result<(&mut FastPath, &mut Netlink), KernelError> {
+        match (&mut self.fast_path, &mut self.overlay) {
+            (Some(Ok(fast_path)), Some(overlay)) => Ok((fast_path, &mut overlay.netlink)),
+            (_, None) => Err(KernelError::NoOverlay(self.names.netns.clone())),
+            _ => Err(KernelError::Impossible("the programs of the fast path are not loaded".to_owned())),
+        }
+    }
+
+    /// Loads the fast path if necessary, and adds its state and its counters to the facts.
+    fn add_fast_path(&mut self, facts: &mut HostFacts) {
+        let counts = match self.fast_path.get_or_insert_with(FastPath::load) {
+            Ok(fast_path) => fast_path.enable().and_then(|()| fast_path.counts()).map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        match counts {
+            Ok((forwarded, forged)) => {
+                (facts.fast_path, facts.fast_frames) = (Support::Loaded, forwarded);
+                *facts.forged.entry("mac".to_owned()).or_default() += forged;
+            }
+            Err(reason) => facts.fast_path = Support::Refused(reason),
+        }
     }
 
     fn path(&self) -> PathBuf {
@@ -256,7 +294,11 @@ impl Kernel for Linux {
         let unguarded = self.guard.refusal();
         let overlay = self.overlay.as_ref().filter(|_| unguarded.is_none());
         let forged = overlay.map_or_else(|| Ok(BTreeMap::new()), |overlay| self.guard.dropped(overlay))?;
-        Ok(HostFacts { unguarded, forged, ..facts })
+        let mut facts = HostFacts { unguarded, forged, ..facts };
+        if self.fast_path_allowed {
+            self.add_fast_path(&mut facts);
+        }
+        Ok(facts)
     }
 
     fn observe(&mut self, desired: &Desired) -> Result<Observed, KernelError> {
@@ -267,7 +309,7 @@ impl Kernel for Linux {
             // The module `br_netfilter` may be loaded at any time, and then switches itself on in every namespace.
             let bridge_netfilter = overlay.enter(sysctl::bridges_call_iptables)?;
             observer.insert(Object::Namespace(OurNamespace { mounted: overlay.is_at(&path), bridge_netfilter }));
-            observer.overlay(&mut overlay.netlink)?;
+            observer.overlay(&mut overlay.netlink, self.fast_path.iter_mut().flatten().next())?;
             if let Some(guard) = self.guard.observe(overlay)? {
                 observer.insert(Object::Guard(Box::new(guard)));
             }

@@ -95,10 +95,12 @@ impl Memory {
                 keys.iter().for_each(|k| self.remove(k));
             }
             Object::Vxlan(v) => {
+                self.objects.retain(|_, object| object.fast_port() != Some(&v.name));
                 self.objects.retain(|k, _| !matches!(k, Key::Fdb(vni, _) | Key::Neighbour(vni, _) if *vni == v.vni));
             }
             Object::Bridge(bridge) => self.lose_bridge(&bridge.name, bridge.purpose),
             Object::Veth(veth) => {
+                self.objects.retain(|_, object| object.fast_port() != Some(&veth.port.name));
                 if veth.network.is_none() {
                     self.objects.remove(&Key::Station(veth.endpoint));
                 }
@@ -171,6 +173,11 @@ impl Memory {
                 };
                 self.has_interface(&place, &r.ifname) && self.objects.keys().any(connected)
             }
+            Object::Accelerator(_) | Object::Shortcut(_) => self.objects.values().any(|port| match port {
+                Object::Vxlan(vxlan) => object.fast_port() == Some(&vxlan.name),
+                Object::Veth(veth) => object.fast_port() == Some(&veth.port.name),
+                _ => false,
+            }),
             Object::Guard(_) => self.objects.contains_key(&Key::Namespace),
             Object::Fdb(f) => self.objects.contains_key(&Key::Vxlan(f.vni)),
             Object::Neighbour(n) => self.objects.contains_key(&Key::Vxlan(n.vni)),

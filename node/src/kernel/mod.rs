@@ -5,12 +5,14 @@
 //! All functions block. The reconcile loop calls them on a thread that may block.
 
 mod address;
+mod bpf;
 mod dns_redirect;
 mod echo;
 mod error;
 mod examine;
 mod execute;
 mod facts;
+mod fast_path;
 mod firewall;
 mod generation;
 mod guard;

@@ -9,6 +9,7 @@ use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::Sandbox;
 
 use super::error::KernelError;
+use super::fast_path::FastPath;
 use super::link::Link;
 use super::netns::{self, Namespace};
 use super::socket::Netlink;
@@ -69,7 +70,11 @@ impl<'a> Observer<'a> {
     }
 
     /// Observes our own namespace.
-    pub(super) fn overlay(&mut self, netlink: &mut Netlink) -> Result<(), KernelError> {
+    pub(super) fn overlay(
+        &mut self,
+        netlink: &mut Netlink,
+        fast_path: Option<&mut FastPath>,
+    ) -> Result<(), KernelError> {
         let links = Links::of(netlink, &Place::Overlay)?;
         let mut tunnels = BTreeMap::new();
         for link in links.0.values() {
@@ -84,6 +89,9 @@ impl<'a> Observer<'a> {
         }
         let entries = neighbour::list(netlink);
         let entries = entries.map_err(KernelError::netlink("list the neighbours in our namespace"))?;
+        if let Some(fast_path) = fast_path {
+            fast_path.observe(netlink, &links.0, &entries)?.into_iter().for_each(|object| self.insert(object));
+        }
         self.entries(&tunnels, entries);
         // Our namespace should have no addresses. The kernel would answer for an address in place of the container.
         let addresses = address::list(netlink).map_err(KernelError::netlink("list the addresses in our namespace"))?;

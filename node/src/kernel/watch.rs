@@ -11,7 +11,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use pontoon_store::tasks::Task;
-use rtnetlink::MulticastGroup::{self, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link, Neigh};
+use rtnetlink::MulticastGroup::{self, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link, Neigh, Tc};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +25,7 @@ const NFTABLES: u32 = 7;
 /// Groups for the host's namespace. Neighbours are excluded, because the host's neighbours change all the time.
 const HOST_GROUPS: [MulticastGroup; 5] = [Link, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route];
 /// Groups for our own namespace.
-const OVERLAY_GROUPS: [MulticastGroup; 2] = [Link, Neigh];
+const OVERLAY_GROUPS: [MulticastGroup; 3] = [Link, Neigh, Tc];
 /// Groups for the sandboxes. The socket is in our namespace. The kernel also delivers the events of each namespace that
 /// has a veth pair with our namespace.
 const SANDBOX_GROUPS: [MulticastGroup; 5] = HOST_GROUPS;

@@ -74,8 +74,12 @@ impl<E: Fn() -> String + Send + Sync> Reports<E> {
     /// Returns the facts and the engine version to report, or `None` before the first pass.
     fn input(&mut self) -> Option<(HostFacts, String)> {
         let status = self.passes.borrow_and_update();
-        // The counters change with every dropped frame, and are not reported.
-        let facts = status.first_pass_done.then(|| HostFacts { forged: BTreeMap::new(), ..status.facts.clone() })?;
+        // The counters change with every frame, and are not reported.
+        let facts = status.first_pass_done.then(|| HostFacts {
+            forged: BTreeMap::new(),
+            fast_frames: 0,
+            ..status.facts.clone()
+        })?;
         Some((facts, (self.engine)()))
     }
 }

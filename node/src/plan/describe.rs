@@ -44,6 +44,8 @@ impl fmt::Display for Object {
             Self::Fdb(object) => object.fmt(f),
             Self::Neighbour(object) => object.fmt(f),
             Self::Station(object) => object.fmt(f),
+            Self::Accelerator(object) => object.fmt(f),
+            Self::Shortcut(object) => object.fmt(f),
         }
     }
 }

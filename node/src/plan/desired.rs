@@ -15,7 +15,7 @@ use super::object::{
     Place, Port, Route, Station, SubnetRoute, Tunnel, Veth, Vxlan,
 };
 use super::observed::{Forwarding6, HostFacts};
-use super::probe;
+use super::{fast_path, probe};
 
 /// MTU of the gateway bridge if no interface has the VTEP's address.
 const ETHERNET_MTU: u32 = 1500;
@@ -129,7 +129,7 @@ impl Desired {
             self.objects.retain(|_, object| match object {
                 Object::Address(address) => !on_it(address.endpoint, &address.ifname),
                 Object::SubnetRoute(route) => !on_it(route.endpoint, &route.ifname),
-                _ => true,
+                _ => object.fast_port() != Some(&veth.port.name),
             });
         }
         self
@@ -175,7 +175,15 @@ pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> D
     add_probes(&mut desired, state, node, cluster);
     add_guard(&mut desired, state, names, node, facts);
     add_host(&mut desired, state, names, node, facts, &local);
+    fast_path::add(&mut desired, state, me, names, facts);
     desired
+}
+
+/// Returns the networks on which a node has an interface of a container.
+pub(super) fn local_networks(state: &State, node: NodeId) -> impl Iterator<Item = &Network> {
+    let endpoints = state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up());
+    let ids: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network).collect();
+    ids.into_iter().filter_map(|id| state.networks.get(&id))
 }
 
 /// Returns the MAC of one of the daemon's devices: locally administered, with the VNI and the low byte of the node's

@@ -56,7 +56,7 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
     let mut removals = Vec::new();
     let replaced = replaced_routes(desired, observed);
     for (key, old) in &observed.objects {
-        let wanted = desired.objects.get(key);
+        let wanted = desired.objects.get(key).filter(|_| !gone.has_port_of(old));
         if gone.has(old) || replaced.values().any(|route| *route == key) || is_foreign(old) {
             continue;
         }
@@ -74,8 +74,9 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
     removals.reverse();
 
     let mut steps = removals;
+    let missing_ports = missing_ports(desired, observed);
     for (key, new) in &desired.objects {
-        if !workable(new, observed) {
+        if !workable(new, observed) || new.fast_port().is_some_and(|port| missing_ports.contains(port)) {
             continue;
         }
         match observed.objects.get(key).filter(|_| keep.contains(key)) {
@@ -96,6 +97,17 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
         }
     }
     steps
+}
+
+/// Returns the desired ports that do not exist and cannot be created, because their sandbox is not present.
+fn missing_ports<'a>(desired: &'a Desired, observed: &Observed) -> BTreeSet<&'a String> {
+    let missing = |(key, object): (&Key, &'a Object)| match object {
+        Object::Veth(veth) if !workable(object, observed) && !observed.objects.contains_key(key) => {
+            Some(&veth.port.name)
+        }
+        _ => None,
+    };
+    desired.objects.iter().filter_map(missing).collect()
 }
 
 /// Returns the default routes that a desired route replaces: the key of the desired route, with the key of the observed
@@ -165,6 +177,8 @@ struct Gone {
     interfaces: BTreeSet<(Place, String)>,
     /// Ports of the gateway bridge.
     ports: BTreeSet<EndpointId>,
+    /// Names of the removed ports of all bridges.
+    port_names: BTreeSet<String>,
     addresses: BTreeSet<(Place, String)>,
 }
 
@@ -174,6 +188,7 @@ impl Gone {
             Object::Namespace(_) => self.namespace = true,
             Object::Vxlan(vxlan) => {
                 self.tunnels.insert(vxlan.vni);
+                self.port_names.insert(vxlan.name.clone());
             }
             Object::Bridge(bridge) => {
                 if bridge.purpose == BridgeUse::Gateway {
@@ -183,6 +198,7 @@ impl Gone {
                 }
             }
             Object::Veth(veth) => {
+                self.port_names.insert(veth.port.name.clone());
                 if veth.network.is_none() {
                     self.ports.insert(veth.endpoint);
                 }
@@ -202,7 +218,9 @@ impl Gone {
             | Object::Route(_)
             | Object::Fdb(_)
             | Object::Neighbour(_)
-            | Object::Station(_) => {}
+            | Object::Station(_)
+            | Object::Accelerator(_)
+            | Object::Shortcut(_) => {}
         }
     }
 
@@ -213,6 +231,12 @@ impl Gone {
         {
             self.moved.insert(old.vni);
         }
+    }
+
+    /// Returns whether an object of the fast path refers to a removed port. The kernel would keep the object, with the
+    /// index of the old port.
+    fn has_port_of(&self, object: &Object) -> bool {
+        object.fast_port().is_some_and(|port| self.port_names.contains(port))
     }
 
     /// Returns whether the object disappears together with a removed object.
@@ -239,7 +263,11 @@ impl Gone {
                 let interface = (Place::Sandbox(route.sandbox.clone()), route.ifname.clone());
                 self.interfaces.contains(&interface) || self.addresses.contains(&interface)
             }
-            Object::Namespace(_) | Object::Firewall(_) | Object::DockerUser(_) => false,
+            Object::Namespace(_)
+            | Object::Firewall(_)
+            | Object::DockerUser(_)
+            | Object::Accelerator(_)
+            | Object::Shortcut(_) => false,
         }
     }
 

@@ -7,6 +7,7 @@
 //! - [`diff`]: steps from the observed to the desired objects
 //! - [`drift`]: repairs of changes by other programs
 //! - [`egress`]: subnets of the gateway bridge
+//! - [`fast_path`]: forwarding past the bridges
 //! - [`guard`]: source addresses that each container may use
 //! - [`engine`]: agreement between a container engine and the cluster
 //! - [`probe`]: network for probes between nodes
@@ -21,6 +22,7 @@ pub mod doctor;
 pub mod drift;
 pub mod egress;
 pub mod engine;
+pub mod fast_path;
 pub mod guard;
 pub mod names;
 pub mod object;

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::{Family, Sandbox};
 
+use super::fast_path::{Accelerator, Shortcut};
 use super::guard::Guard;
 
 /// Network namespace of an interface.
@@ -61,6 +62,10 @@ pub enum Key {
     Neighbour(Vni, IpAddr),
     /// The permanent entries of a container on the gateway bridge.
     Station(EndpointId),
+    /// The program of the fast path on a port.
+    Accelerator(String),
+    /// A destination of the fast path.
+    Shortcut(Vni, Mac),
 }
 
 /// The daemon's own namespace. The namespace exists if the object exists.
@@ -394,6 +399,8 @@ pub enum Object {
     Fdb(Fdb),
     Neighbour(Neighbour),
     Station(Station),
+    Accelerator(Accelerator),
+    Shortcut(Shortcut),
 }
 
 /// Endpoints that a failure affects.
@@ -407,6 +414,8 @@ pub enum Scope {
     Network(Vni),
     /// A single endpoint.
     Endpoint(EndpointId),
+    /// No endpoint: the bridge of this network takes over from the fast path.
+    FastPath(Vni),
 }
 
 /// Kind of an object. Drift is counted per kind.
@@ -421,11 +430,12 @@ pub enum Kind {
     Fdb,
     Rule,
     Forwarding,
+    FastPath,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Namespace,
         Self::Link,
         Self::Address,
@@ -434,6 +444,7 @@ impl Kind {
         Self::Fdb,
         Self::Rule,
         Self::Forwarding,
+        Self::FastPath,
     ];
 
     /// Returns the name of the kind for `pontoon status`.
@@ -447,6 +458,7 @@ impl Kind {
             Self::Fdb => "fdb",
             Self::Rule => "rule",
             Self::Forwarding => "forwarding",
+            Self::FastPath => "fast-path",
         }
     }
 }
@@ -469,6 +481,8 @@ impl Object {
             Self::Fdb(f) => Key::Fdb(f.vni, f.mac),
             Self::Neighbour(n) => Key::Neighbour(n.vni, n.address),
             Self::Station(s) => Key::Station(s.endpoint),
+            Self::Accelerator(a) => Key::Accelerator(a.port.clone()),
+            Self::Shortcut(s) => Key::Shortcut(s.vni, s.mac),
         }
     }
 
@@ -483,6 +497,7 @@ impl Object {
             Self::SubnetRoute(_) | Self::Route(_) => Kind::Route,
             Self::Fdb(_) => Kind::Fdb,
             Self::Neighbour(_) | Self::Station(_) => Kind::Neighbour,
+            Self::Accelerator(_) | Self::Shortcut(_) => Kind::FastPath,
         }
     }
 
@@ -502,6 +517,15 @@ impl Object {
             Self::Fdb(f) => Scope::Network(f.vni),
             Self::Neighbour(n) => Scope::Network(n.vni),
             Self::Station(s) => Scope::Endpoint(s.endpoint),
+            Self::Accelerator(Accelerator { vni, .. }) | Self::Shortcut(Shortcut { vni, .. }) => Scope::FastPath(*vni),
+        }
+    }
+
+    /// Returns the port that an object of the fast path refers to.
+    pub fn fast_port(&self) -> Option<&String> {
+        match self {
+            Self::Accelerator(Accelerator { port, .. }) | Self::Shortcut(Shortcut { port, .. }) => Some(port),
+            _ => None,
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use pontoon_store::model::object::{Family, Route, Sandbox};
 
+use super::fast_path::Support;
 use super::object::{Key, Object};
 
 /// State of a sandbox's namespace.
@@ -74,8 +75,12 @@ pub struct HostFacts {
     pub inside: BTreeSet<String>,
     /// Reason why this host cannot have the guard table. `None`: the table can be created.
     pub unguarded: Option<String>,
-    /// Number of frames that the guard table has dropped, by kind.
+    /// Number of frames that the guard table and the fast path have dropped, by kind.
     pub forged: BTreeMap<String, u64>,
     /// True if Docker's chain `DOCKER-USER` exists.
     pub docker_user: bool,
+    /// Ability to use the fast path.
+    pub fast_path: Support,
+    /// Number of frames that the fast path has forwarded.
+    pub fast_frames: u64,
 }

@@ -1,6 +1,7 @@
 //! Tests and properties of the plan.
 
 mod egress;
+mod fast_path;
 mod ping;
 mod routes;
 
@@ -364,6 +365,8 @@ fn damage(object: &mut Object, how: u8) {
         },
         Object::Neighbour(n) => n.mac = Mac::new([2, 0, 0, 0, 0, 9]).unwrap(),
         Object::Station(s) => s.addresses.clear(),
+        Object::Accelerator(a) => a.attached = false,
+        Object::Shortcut(s) => s.local = !s.local,
         Object::Forwarding(_) => {}
     }
 }
@@ -374,10 +377,11 @@ proptest! {
     fn a_plan_converges(
         before in any_state(),
         after in any_state(),
+        fast in any::<(bool, bool)>(),
         hits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
     ) {
         let mut kernel = Memory { facts: facts(), ..Memory::default() };
-        settle(&mut kernel, &want(&before));
+        settle(&mut kernel, &fast_path::want_if(fast.0, &before));
         for (at, how) in hits {
             if kernel.objects.is_empty() {
                 break;
@@ -390,24 +394,24 @@ proptest! {
                 kernel.objects.insert(object.key(), object);
             }
         }
-        settle(&mut kernel, &want(&after));
+        settle(&mut kernel, &fast_path::want_if(fast.1, &after));
         kernel.objects.retain(|_, object| !matches!(object, Object::Route(route) if route.foreign));
-        prop_assert_eq!(&kernel.objects, &want(&after).objects);
+        prop_assert_eq!(&kernel.objects, &fast_path::want_if(fast.1, &after).objects);
     }
 
     /// A plan has no steps if the desired objects exist.
     #[test]
-    fn a_plan_of_the_same_is_empty(state in any_state()) {
-        let desired = want(&state);
+    fn a_plan_of_the_same_is_empty(state in any_state(), fast in any::<bool>()) {
+        let desired = fast_path::want_if(fast, &state);
         let observed = Observed { objects: desired.objects.clone(), ..Observed::default() };
         prop_assert!(plan(&desired, &observed).is_empty());
     }
 
     /// An empty desired state removes all objects.
     #[test]
-    fn nothing_desired_leaves_nothing(state in any_state()) {
+    fn nothing_desired_leaves_nothing(state in any_state(), fast in any::<bool>()) {
         let mut kernel = Memory::default();
-        settle(&mut kernel, &want(&state));
+        settle(&mut kernel, &fast_path::want_if(fast, &state));
         settle(&mut kernel, &Desired::default());
         prop_assert!(kernel.objects.is_empty());
     }

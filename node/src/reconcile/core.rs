@@ -16,7 +16,7 @@ use crate::kernel::{Effect, Kernel, KernelError};
 use crate::plan::desired::{Desired, Names, desired};
 use crate::plan::diff::{Step, plan};
 use crate::plan::drift::drift;
-use crate::plan::object::{Key, Object};
+use crate::plan::object::{Key, Kind, Object, Scope};
 use crate::plan::observed::{HostFacts, Observed, SandboxState};
 
 /// State that passes share.
@@ -114,6 +114,11 @@ impl<K: Kernel> PassState<K> {
     fn carry_out(&mut self, desired: &Desired, observed: &Observed, requested: bool, now: Instant) -> PassReport {
         let steps = plan(desired, observed);
         let mut report = PassReport { index: desired.index, steps: steps.len(), ..PassReport::default() };
+        if !self.status.first_pass_done {
+            self.status.first_pass_steps =
+                steps.iter().filter(|step| step.object().kind() != Kind::FastPath).count() as u64;
+            self.status.first_pass_done = true;
+        }
         for step in self.retries.begin(&steps, now) {
             let kind = step.object().kind().as_str();
             *self.status.drift.entry(kind).or_default() += 1;
@@ -199,15 +204,16 @@ impl<K: Kernel> PassState<K> {
 
     fn note(&mut self, desired: &Desired, observed: &Observed, report: &PassReport, failed: &BTreeSet<Key>) {
         let status = &mut self.status;
-        if !status.first_pass_done {
-            status.first_pass_steps = report.steps as u64;
-            status.first_pass_done = true;
-        }
         status.passes += 1;
         status.last_pass_steps = report.steps as u64;
         status.reconciled_index = report.index;
         let failures = report.failures.iter().take(MAX_FAILURES);
         status.failures = failures.map(ToString::to_string).collect();
+        let of_fast_path = |failure: &StepFailure| match failure.scope {
+            Scope::FastPath(vni) => Some((vni, failure.error.to_string())),
+            _ => None,
+        };
+        status.fast_path_failures = report.failures.iter().filter_map(of_fast_path).collect();
         status.notes = desired.notes.clone();
         let sandboxes = desired.sandboxes.iter().flat_map(|(sandbox, ids)| ids.iter().map(move |id| (*id, sandbox)));
         let vanished = sandboxes.filter(|(id, _)| report.vanished.contains_key(id));

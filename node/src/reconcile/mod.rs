@@ -58,7 +58,7 @@ pub trait StateSource: Send + Sync + 'static {
 pub struct DataPlaneStatus {
     /// Number of passes.
     pub passes: u64,
-    /// Number of steps that the first pass planned.
+    /// Number of steps that the first pass planned, without the fast path, which every daemon creates anew.
     pub first_pass_steps: u64,
     /// True once the first pass is over.
     pub first_pass_done: bool,
@@ -73,6 +73,8 @@ pub struct DataPlaneStatus {
     pub last_drift: String,
     /// Failed steps of the latest pass, or the error that prevented the pass.
     pub failures: Vec<String>,
+    /// Error of a failed step of the fast path in the latest pass, by network.
+    pub fast_path_failures: BTreeMap<Vni, String>,
     /// Notes for the administrator.
     pub notes: Vec<String>,
     /// Endpoints of this node whose sandboxes are gone, with the sandbox keys. These endpoints are to be released.
@@ -121,6 +123,7 @@ impl PassReport {
             Scope::Egress => has_egress,
             Scope::Network(vni) => vni == network,
             Scope::Endpoint(id) => id == endpoint,
+            Scope::FastPath(_) => false,
         };
         sandbox.or_else(|| self.failures.iter().find(concerns).map(|failure| failure.error.to_string()))
     }

@@ -1,0 +1,163 @@
+// The fast path: forwards frames between containers and VXLAN devices past the bridge (docs/decisions/fast-path.md).
+//
+// The programs run at the tc ingress of the ports of the overlay bridges. They forward only frames that the guard table
+// would accept (node/src/kernel/guard.rs). All other frames continue to the guard table and the bridge.
+//
+// `make bpf` compiles this file to forward.o. The licence is the project's, MIT OR Apache-2.0: the programs call no
+// helper that the kernel reserves for programs under the GPL.
+
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/if_packet.h>
+#include <linux/in.h>
+#include <linux/ip.h>
+#include <linux/ipv6.h>
+#include <linux/pkt_cls.h>
+
+#define SEC(name) __attribute__((section(name), used))
+#define INLINE static inline __attribute__((always_inline))
+// Network byte order, on a little-endian processor.
+#define NET16(number) __builtin_bswap16(number)
+
+// Continues with the filters of other programs, and then with the bridge.
+#define TO_BRIDGE TC_ACT_UNSPEC
+// Number of bytes that the programs read of a transport header: the ports of UDP, or the type of ICMPv6.
+#define TRANSPORT_BYTES 4
+
+static void *(*map_lookup)(void *map, const void *key) = (void *)BPF_FUNC_map_lookup_elem;
+static long (*tail_call)(void *skb, void *programs, __u32 key) = (void *)BPF_FUNC_tail_call;
+static long (*pull_data)(void *skb, __u32 length) = (void *)BPF_FUNC_skb_pull_data;
+static long (*change_type)(void *skb, __u32 type) = (void *)BPF_FUNC_skb_change_type;
+static long (*redirect)(__u32 ifindex, __u64 flags) = (void *)BPF_FUNC_redirect;
+static long (*redirect_peer)(__u32 ifindex, __u64 flags) = (void *)BPF_FUNC_redirect_peer;
+
+// node/src/kernel/fast_path/maps.rs has the same layouts and keys.
+struct station {
+    __u32 vni;
+    __u16 mac[3];
+    __u16 zero;
+};
+
+// Network of a port, with the MAC and the addresses of its container. Missing values are zero.
+struct port {
+    struct station station;
+    __u32 ipv4;
+    __u32 ipv6[4];
+};
+
+struct shortcut {
+    __u32 ifindex;
+    __u32 local;
+};
+
+enum program { FROM_CONTAINER, FROM_TUNNEL };
+enum counter { FORWARDED, FORGED };
+
+struct map {
+    __u32 type, key_size, value_size, max_entries, flags;
+};
+
+// Ports by interface index.
+struct map PORTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(__u32), sizeof(struct port), 16384, BPF_F_NO_PREALLOC};
+// Outgoing port of each MAC. The size is MAX_SHORTCUTS of node/src/plan/fast_path.rs.
+struct map SHORTCUTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(struct station), sizeof(struct shortcut), 32768,
+                                    BPF_F_NO_PREALLOC};
+struct map COUNTERS SEC("maps") = {BPF_MAP_TYPE_PERCPU_ARRAY, sizeof(__u32), sizeof(__u64), 2, 0};
+// The kernel empties this map when the daemon ends. The filters stay, and then pass every frame to the bridge.
+struct map PROGRAMS SEC("maps") = {BPF_MAP_TYPE_PROG_ARRAY, sizeof(__u32), sizeof(__u32), 2, 0};
+
+struct ethernet {
+    __u16 to[3];
+    __u16 from[3];
+    __u16 type;
+};
+
+INLINE void count(__u32 counter) {
+    __u64 *frames = map_lookup(&COUNTERS, &counter);
+    if (frames)
+        *frames += 1;
+}
+
+// Clients of DHCP have the ports 68 (RFC 2131) and 546 (RFC 8415).
+INLINE int is_dhcp_reply(const __u16 *udp) { return udp[1] == NET16(68) || udp[1] == NET16(546); }
+
+// Returns whether an IPv4 packet needs no further check. `sender` is null for a packet from another host.
+INLINE int is_plain4(const struct iphdr *ip, const void *end, const struct port *sender) {
+    const void *transport = ip + 1;
+    if (transport + TRANSPORT_BYTES > end || ip->ihl != 5 || (sender && ip->saddr != sender->ipv4))
+        return 0;
+    return ip->protocol != IPPROTO_UDP || !is_dhcp_reply(transport);
+}
+
+// As is_plain4. Extension headers could hide a router advertisement, so only three protocols qualify.
+INLINE int is_plain6(const struct ipv6hdr *ip, const void *end, const struct port *sender) {
+    const __u8 *transport = (const __u8 *)(ip + 1);
+    if ((const void *)transport + TRANSPORT_BYTES > end)
+        return 0;
+    const __u32 *from = ip->saddr.in6_u.u6_addr32;
+    if (sender && (from[0] != sender->ipv6[0] || from[1] != sender->ipv6[1] || from[2] != sender->ipv6[2] ||
+                   from[3] != sender->ipv6[3]))
+        return 0;
+    // Echo request and echo reply (RFC 4443).
+    if (ip->nexthdr == IPPROTO_ICMPV6)
+        return transport[0] == 128 || transport[0] == 129;
+    return ip->nexthdr == IPPROTO_TCP || (ip->nexthdr == IPPROTO_UDP && !is_dhcp_reply((const __u16 *)transport));
+}
+
+INLINE int forward(struct __sk_buff *skb, enum program from) {
+    __u32 ifindex = skb->ifindex;
+    const struct port *port = map_lookup(&PORTS, &ifindex);
+    if (!port || skb->vlan_present)
+        return TO_BRIDGE;
+
+    // Some network cards leave the inner headers in pages, which a program cannot read.
+    if (from == FROM_TUNNEL) {
+        __u32 ip = skb->protocol == NET16(ETH_P_IP) ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
+        __u32 headers = sizeof(struct ethernet) + ip + TRANSPORT_BYTES;
+        if ((void *)(long)skb->data + headers > (void *)(long)skb->data_end)
+            pull_data(skb, headers);
+    }
+    const struct ethernet *frame = (void *)(long)skb->data;
+    const void *packet = frame + 1, *end = (void *)(long)skb->data_end;
+    if (packet > end)
+        return TO_BRIDGE;
+
+    const struct port *sender = from == FROM_CONTAINER ? port : 0;
+    const __u16 *mac = port->station.mac;
+    if (sender && (frame->from[0] != mac[0] || frame->from[1] != mac[1] || frame->from[2] != mac[2])) {
+        count(FORGED);
+        return TC_ACT_SHOT;
+    }
+    if (!(frame->type == NET16(ETH_P_IP) && is_plain4(packet, end, sender)) &&
+        !(frame->type == NET16(ETH_P_IPV6) && is_plain6(packet, end, sender)))
+        return TO_BRIDGE;
+
+    struct station receiver = {port->station.vni, {frame->to[0], frame->to[1], frame->to[2]}, 0};
+    const struct shortcut *shortcut = map_lookup(&SHORTCUTS, &receiver);
+    // As on a bridge, no frame leaves by its incoming port.
+    if (!shortcut || shortcut->ifindex == ifindex)
+        return TO_BRIDGE;
+    count(FORWARDED);
+    if (!shortcut->local)
+        return redirect(shortcut->ifindex, 0);
+    // Before Linux commit c4327229 (2025), the frame would keep the type PACKET_OTHERHOST, which IP drops.
+    change_type(skb, PACKET_HOST);
+    return redirect_peer(shortcut->ifindex, 0);
+}
+
+SEC("classifier") int from_container(struct __sk_buff *skb) { return forward(skb, FROM_CONTAINER); }
+
+SEC("classifier") int from_tunnel(struct __sk_buff *skb) { return forward(skb, FROM_TUNNEL); }
+
+// The two filters. A tail call returns only if PROGRAMS lacks the program.
+SEC("classifier") int pontoon_port(struct __sk_buff *skb) {
+    tail_call(skb, &PROGRAMS, FROM_CONTAINER);
+    return TO_BRIDGE;
+}
+
+SEC("classifier") int pontoon_tunnel(struct __sk_buff *skb) {
+    tail_call(skb, &PROGRAMS, FROM_TUNNEL);
+    return TO_BRIDGE;
+}
+
+char LICENCE[] SEC("license") = "MIT";

@@ -1,0 +1,198 @@
+//! Programs and maps of the fast path (`node/bpf/forward.c`); see docs/decisions/fast-path.md.
+
+mod filter;
+mod maps;
+
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use aya::Ebpf;
+use aya::maps::{HashMap, Map, MapData, MapError, PerCpuArray, ProgramArray};
+use aya::programs::{ProgramError, ProgramFd, SchedClassifier};
+
+use self::maps::{PortValue, ShortcutValue, StationKey};
+use super::bpf;
+use super::error::KernelError;
+use super::link::Link;
+use super::neighbour::{self, SeenNeighbour};
+use super::netns::Namespace;
+use super::socket::Netlink;
+use crate::plan::fast_path::{Accelerator, Shortcut};
+use crate::plan::object::Object;
+
+/// BPF programs, compiled by `make bpf`. Aligned, because the loader reads the bytes as ELF structures.
+static OBJECT: &[u8] = aya::include_bytes_aligned!("../../bpf/forward.o");
+
+/// Index of the loopback interface in every namespace.
+const LOOPBACK: u32 = 1;
+
+/// Program in the kernel.
+struct LoadedProgram {
+    fd: ProgramFd,
+    id: u32,
+}
+
+/// Loaded fast path. The bridges take over when this value is dropped, or when the process dies.
+pub(super) struct FastPath {
+    ports: HashMap<MapData, u32, PortValue>,
+    shortcuts: HashMap<MapData, StationKey, ShortcutValue>,
+    counters: PerCpuArray<MapData, u64>,
+    /// Map through which the filters call the `forwarders`.
+    programs: ProgramArray<MapData>,
+    forwarders: [LoadedProgram; 2],
+    port_filter: LoadedProgram,
+    tunnel_filter: LoadedProgram,
+}
+
+impl FastPath {
+    /// Loads the programs, and tests a filter in a temporary namespace.
+    pub(super) fn load() -> Result<Self, KernelError> {
+        let mut object = bpf::load(OBJECT).map_err(failed("create the maps"))?;
+        let mut program = |name| load_program(&mut object, name).map_err(failed("load the programs"));
+        let loaded = Self {
+            forwarders: [program("from_container")?, program("from_tunnel")?],
+            port_filter: program("pontoon_port")?,
+            tunnel_filter: program("pontoon_tunnel")?,
+            ports: take_map(&mut object, "PORTS")?,
+            shortcuts: take_map(&mut object, "SHORTCUTS")?,
+            counters: take_map(&mut object, "COUNTERS")?,
+            programs: take_map(&mut object, "PROGRAMS")?,
+        };
+        let mut trial = Namespace::unnamed().map_err(failed("test a tc filter"))?;
+        filter::set(&mut trial.netlink, LOOPBACK, &loaded.port_filter.fd).map_err(failed("add a tc filter"))?;
+        Ok(loaded)
+    }
+
+    /// Connects the filters to the forwarding programs. Called in each pass, because aya cannot read this kind of map.
+    pub(super) fn enable(&mut self) -> Result<(), KernelError> {
+        let mut forwarders = (0..).zip(&self.forwarders);
+        forwarders
+            .try_for_each(|(key, program)| self.programs.set(key, &program.fd, 0))
+            .map_err(failed("enable the programs"))
+    }
+
+    /// Returns the numbers of forwarded frames, and of dropped frames with a forged MAC.
+    pub(super) fn counts(&self) -> Result<(u64, u64), KernelError> {
+        let count = |key| self.counters.get(&key, 0).map(|cpus| cpus.iter().sum()).map_err(failed("read the counters"));
+        Ok((count(maps::FORWARDED)?, count(maps::FORGED)?))
+    }
+
+    fn filter(&self, of_container: bool) -> &LoadedProgram {
+        if of_container { &self.port_filter } else { &self.tunnel_filter }
+    }
+
+    /// Returns the accelerators and the shortcuts. Deletes the entries of ports that no longer exist, as the kernel does
+    /// for its own tables.
+    pub(super) fn observe(
+        &mut self,
+        netlink: &mut Netlink,
+        links: &BTreeMap<u32, Link>,
+        entries: &[SeenNeighbour],
+    ) -> Result<Vec<Object>, KernelError> {
+        let mut objects = Vec::new();
+        for (index, value) in self.ports.iter().collect::<Result<Vec<_>, _>>().map_err(failed("list the ports"))? {
+            let (Some(link), Some((vni, mac, addresses))) = (links.get(&index), maps::decode_port(value)) else {
+                self.ports.remove(&index).map_err(failed("remove a port"))?;
+                continue;
+            };
+            let runs =
+                filter::runs(netlink, index, self.filter(mac.is_some()).id).map_err(failed("list the tc filters"))?;
+            let attached = runs && mac.is_none_or(|mac| entries.contains(&SeenNeighbour::Static { index, mac }));
+            objects.push(Object::Accelerator(Accelerator { vni, port: link.name.clone(), mac, addresses, attached }));
+        }
+        let shortcuts = self.shortcuts.iter().collect::<Result<Vec<_>, _>>();
+        for (key, [index, local]) in shortcuts.map_err(failed("list the destinations"))? {
+            let (Some(link), Some((vni, Some(mac)))) = (links.get(&index), maps::decode_station(key)) else {
+                self.shortcuts.remove(&key).map_err(failed("remove a destination"))?;
+                continue;
+            };
+            objects.push(Object::Shortcut(Shortcut { vni, mac, port: link.name.clone(), local: local != 0 }));
+        }
+        Ok(objects)
+    }
+
+    /// Attaches an accelerator to the port with this index, or changes the accelerator.
+    pub(super) fn attach(
+        &mut self,
+        netlink: &mut Netlink,
+        port: u32,
+        accelerator: &Accelerator,
+    ) -> Result<(), KernelError> {
+        self.ports.insert(port, maps::encode_port(accelerator), 0).map_err(failed("add a port"))?;
+        if let Some(mac) = accelerator.mac {
+            let entry = neighbour::on_bridge(&netlink.handle, port, mac);
+            neighbour::set(netlink, entry).map_err(failed("add a forwarding entry"))?;
+        }
+        filter::set(netlink, port, &self.filter(accelerator.mac.is_some()).fd).map_err(failed("add a tc filter"))
+    }
+
+    /// Detaches an accelerator. The bridge keeps the static entry, which ends with the port.
+    pub(super) fn detach(
+        &mut self,
+        netlink: &mut Netlink,
+        port: u32,
+        accelerator: &Accelerator,
+    ) -> Result<(), KernelError> {
+        self.ports.remove(&port).map_err(failed("remove a port"))?;
+        let program = self.filter(accelerator.mac.is_some()).id;
+        if filter::runs(netlink, port, program).map_err(failed("list the tc filters"))? {
+            filter::delete(netlink, port).map_err(failed("remove a tc filter"))?;
+        }
+        Ok(())
+    }
+
+    /// Adds or changes a shortcut to the port with this index.
+    pub(super) fn put_shortcut(&mut self, port: u32, shortcut: &Shortcut) -> Result<(), KernelError> {
+        let key = maps::encode_station(shortcut.vni, Some(shortcut.mac));
+        self.shortcuts.insert(key, [port, shortcut.local.into()], 0).map_err(failed("add a destination"))
+    }
+
+    pub(super) fn remove_shortcut(&mut self, shortcut: &Shortcut) -> Result<(), KernelError> {
+        let key = maps::encode_station(shortcut.vni, Some(shortcut.mac));
+        self.shortcuts.remove(&key).map_err(failed("remove a destination"))
+    }
+}
+
+fn load_program(object: &mut Ebpf, name: &str) -> Result<LoadedProgram, ProgramError> {
+    let program: &mut SchedClassifier = object.program_mut(name).expect("forward.c has this function").try_into()?;
+    program.load()?;
+    Ok(LoadedProgram { fd: program.fd()?.try_clone()?, id: program.info()?.id() })
+}
+
+fn take_map<M: TryFrom<Map, Error = MapError>>(object: &mut Ebpf, name: &str) -> Result<M, KernelError> {
+    object.take_map(name).expect("forward.c has this map").try_into().map_err(failed("open the maps"))
+}
+
+/// Converts an error to its innermost cause. The outer errors of aya name only the system call, or contain the whole
+/// log of the verifier.
+fn failed<E: Error + 'static>(operation: &'static str) -> impl FnOnce(E) -> KernelError {
+    move |error| {
+        let mut cause: &dyn Error = &error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        KernelError::FastPath { operation, cause: cause.to_string() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aya::maps::IterableMap;
+
+    use super::*;
+    use crate::plan::fast_path::MAX_SHORTCUTS;
+
+    #[test]
+    fn the_map_holds_all_planned_shortcuts() {
+        let size = FastPath::load().unwrap().shortcuts.map().info().unwrap().max_entries();
+        assert_eq!(size as usize, MAX_SHORTCUTS);
+    }
+
+    /// Only kernels without a patch of 2025 need the call, so no test of the traffic would miss the call.
+    #[test]
+    fn both_programs_set_the_packet_type() {
+        // The instruction `call 32`: `bpf_skb_change_type` in linux/bpf.h.
+        let call = [0x85, 0, 0, 0, 32, 0, 0, 0];
+        assert_eq!(OBJECT.windows(call.len()).filter(|bytes| *bytes == call).count(), 2);
+    }
+}

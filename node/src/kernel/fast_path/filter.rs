@@ -1,0 +1,66 @@
+//! Our tc filter at the ingress of a port. rtnetlink has no builder for the qdisc `clsact` or for BPF filters.
+
+use std::os::fd::{AsFd, AsRawFd};
+
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use netlink_packet_route::RouteNetlinkMessage::{
+    DelTrafficFilter, GetTrafficFilter, NewQueueDiscipline, NewTrafficFilter,
+};
+use netlink_packet_route::tc::{
+    TcAttribute, TcBpfFlags, TcFilterBpf, TcFilterBpfOption, TcHandle, TcMessage, TcOption,
+};
+
+use crate::kernel::error::Refusal;
+use crate::kernel::socket::Netlink;
+
+/// Priority of our filter. `tc` chooses 49152 and lower numbers, so the filters of other programs run first.
+const PRIORITY: u32 = 60_000;
+
+/// Handle of the ingress qdisc, `ffff:`.
+const QDISC: TcHandle = TcHandle { major: 0xffff, minor: 0 };
+
+/// Returns a message that names our filter.
+fn message(port: u32) -> TcMessage {
+    let mut message = TcMessage::with_index(port.cast_signed());
+    message.header.parent = TcHandle { minor: TcHandle::MIN_INGRESS, ..QDISC };
+    message.header.handle = TcHandle { major: 0, minor: 1 };
+    message.header.info = PRIORITY << 16 | u32::from((libc::ETH_P_ALL as u16).to_be());
+    message.attributes.push(TcAttribute::Kind(TcFilterBpf::KIND.to_owned()));
+    message
+}
+
+/// `tc qdisc add dev PORT clsact; tc filter replace dev PORT ingress pref 60000 handle 1 bpf direct-action …`. Uses an
+/// existing qdisc, and replaces the filter of an earlier daemon.
+pub(super) fn set(netlink: &mut Netlink, port: u32, program: impl AsFd) -> Result<(), Refusal> {
+    let mut qdisc = TcMessage::with_index(port.cast_signed());
+    (qdisc.header.parent, qdisc.header.handle) = (TcHandle::CLSACT, QDISC);
+    qdisc.attributes.push(TcAttribute::Kind("clsact".to_owned()));
+    match netlink.request(NewQueueDiscipline(qdisc), NLM_F_CREATE | NLM_F_EXCL) {
+        Ok(()) | Err(Refusal { errno: libc::EEXIST, .. }) => {}
+        Err(refusal) => return Err(refusal),
+    }
+    let options = [
+        TcFilterBpfOption::ProgFd(program.as_fd().as_raw_fd().cast_unsigned()),
+        TcFilterBpfOption::ProgName("pontoon".to_owned()),
+        TcFilterBpfOption::Flags(TcBpfFlags::DirectAction),
+    ];
+    let mut filter = message(port);
+    filter.attributes.push(TcAttribute::Options(options.map(TcOption::Bpf).into()));
+    netlink.request(NewTrafficFilter(filter), NLM_F_CREATE | NLM_F_REPLACE)
+}
+
+/// Returns whether our filter runs the program with this id: `tc filter show dev PORT ingress pref 60000`.
+pub(super) fn runs(netlink: &mut Netlink, port: u32, program: u32) -> Result<bool, Refusal> {
+    let wanted = TcOption::Bpf(TcFilterBpfOption::ProgId(program));
+    let has_program = |attribute: &TcAttribute| matches!(attribute, TcAttribute::Options(all) if all.contains(&wanted));
+    let answers = netlink.dump(&GetTrafficFilter(message(port)))?;
+    Ok(answers
+        .iter()
+        .any(|answer| matches!(answer, NewTrafficFilter(filter) if filter.attributes.iter().any(has_program))))
+}
+
+/// `tc filter del dev PORT ingress pref 60000 handle 1 bpf`. The qdisc stays: other programs may use the qdisc, and a
+/// port drops frames while its qdiscs change.
+pub(super) fn delete(netlink: &mut Netlink, port: u32) -> Result<(), Refusal> {
+    netlink.request(DelTrafficFilter(message(port)), 0)
+}
