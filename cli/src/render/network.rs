@@ -1,7 +1,7 @@
 //! `pontoon network`.
 
 use jiff::Timestamp;
-use pontoon_proto::v1::{InspectNetworkResponse, Lease, Network, NetworkView, Subnet};
+use pontoon_proto::v1::{DataPath, InspectNetworkResponse, Lease, Network, NetworkView, Subnet};
 
 use super::{ago, block, endpoint, labels, list as join, or_none, section, since, table};
 
@@ -22,7 +22,7 @@ pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> String {
 pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String {
     let network = answer.network.clone().unwrap_or_default();
     let subnets: Vec<_> = network.subnets.iter().map(subnet).collect();
-    let text = block(&[
+    let mut lines = vec![
         ("Name", network.name),
         ("Id", network.id.to_string()),
         ("VNI", network.vni.to_string()),
@@ -31,9 +31,15 @@ pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String
         ("Internal", if network.internal { "yes: no external traffic" } else { "no" }.to_owned()),
         ("Labels", labels(&network.labels)),
         ("Created", since(network.created_ms, now)),
-    ]);
+    ];
+    lines.extend(answer.data_path.iter().map(|path| ("Path", data_path(path))));
     let containers = section("Containers", &endpoint::on_network(&answer.endpoints));
-    text + &containers + &section("Reserved", &reserved(&answer.reserved))
+    block(&lines) + &containers + &section("Reserved", &reserved(&answer.reserved))
+}
+
+/// Formats the path of a network's frames through the answering node.
+pub(super) fn data_path(path: &DataPath) -> String {
+    if path.fast { "fast path".to_owned() } else { format!("bridge ({})", path.reason) }
 }
 
 fn subnet(subnet: &Subnet) -> String {

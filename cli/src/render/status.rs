@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use pontoon_proto::v1::{AddressFamily, Cluster, DataPlane, Member, StatusResponse, TaskState, TaskStatus};
 
 use super::cluster::voters;
+use super::network::data_path;
 use super::node::{state_name, state_of};
 use super::{ago, block, list, name, or_none, section, since, table};
 
@@ -197,6 +198,10 @@ fn data_plane(plane: &DataPlane) -> String {
         ("Repairs", drift),
         ("Reclaimed leases", plane.reclaimed.to_string()),
     ];
+    if !plane.data_paths.is_empty() {
+        let paths = plane.data_paths.iter().map(|path| format!("{}: {}\n", path.network, data_path(path)));
+        lines.push(("Networks", paths.collect()));
+    }
     if !plane.failures.is_empty() {
         lines.push(("Failed steps", plane.failures.join("\n")));
     }

@@ -27,6 +27,7 @@ use crate::plan::doctor::{
     self, Check, ClusterPlace, EngineLook, FeatureTest, Finding, Greeting, HostLook, Level, PathSizes, PluginLook,
     peer_port, vxlan_port,
 };
+use crate::plan::fast_path::data_paths;
 
 /// Diagnosis service of the admin API.
 #[derive(Debug)]
@@ -62,6 +63,7 @@ impl From<Finding> for v1::Finding {
             Check::Tasks => v1::Check::Tasks,
             Check::Copy => v1::Check::Copy,
             Check::Vxlan => v1::Check::Vxlan,
+            Check::Speed => v1::Check::Speed,
         };
         let level = match finding.level {
             Level::Ok => v1::Level::Ok,
@@ -111,6 +113,10 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     let (mut found, tasks) =
         with_place(&member, |place| (findings(daemon, Some(place), &seen), of_tasks(daemon, Some(place), &seen)));
     let pass = member.reconciler.status().borrow().clone();
+    if pass.first_pass_done {
+        let state = member.store().state();
+        found.extend(data_paths(&state, member.node(), &pass.facts, &pass.fast_path_failures).map(doctor::data_path));
+    }
     found.extend(doctor::reconcile(pass.first_pass_done, pass.last_pass_steps, &pass.failures));
     found.extend(tasks);
     found
@@ -284,6 +290,7 @@ fn of_host(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen, host:
     if let Some(place) = place {
         found.extend(doctor::mtu(place, &host.facts));
         found.extend(doctor::routes(place, &host.facts));
+        found.extend(host.offloads.iter().flat_map(|(interface, features)| doctor::offloads(interface, features)));
     }
     found
 }

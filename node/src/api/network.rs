@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
 use crate::api::access::origin;
+use crate::api::status::data_paths;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
@@ -74,6 +75,7 @@ impl NetworkService for Networks {
         Ok(Response::new(v1::InspectNetworkResponse {
             network: Some(network.into()),
             endpoints: endpoints.collect(),
+            data_path: data_paths(&member, &state).into_iter().find(|path| path.network == network.name),
             reserved: reserved.map(|lease| objects::lease(&state, lease)).filter_map(|view| view.lease).collect(),
             freshness: Some(freshness.of(&state)),
         }))

@@ -22,6 +22,7 @@ use crate::member::place;
 use crate::member::report;
 use crate::member::standing;
 use crate::plan::desired::Names;
+use crate::plan::fast_path;
 use crate::reconcile::DataPlaneStatus;
 
 /// Maximum number of warnings about this host. Further warnings are only counted.
@@ -56,7 +57,7 @@ fn describe_member(member: &Member, names: Names, response: &mut v1::StatusRespo
     response.members = state.nodes.values().map(|node| api::member(node, &status)).collect();
     response.quorum = count(voters::quorum(status.voters.len()));
     response.tolerates = tolerated(&state, &status);
-    response.data_plane = Some(data_plane(member, names));
+    response.data_plane = Some(data_plane(member, &state, names));
     response.cluster = state.cluster.as_ref().map(Into::into);
     response.state_hash = status.state_hash.map(|hash| hash.to_string()).unwrap_or_default();
     let own = member.store().key().certified();
@@ -102,7 +103,19 @@ fn task(report: TaskReport) -> v1::TaskStatus {
     }
 }
 
-fn data_plane(member: &Member, names: Names) -> v1::DataPlane {
+/// Returns the path of each network with a container on this node.
+pub(super) fn data_paths(member: &Member, state: &State) -> Vec<v1::DataPath> {
+    let status = member.reconciler.status().borrow().clone();
+    let paths = fast_path::data_paths(state, member.node(), &status.facts, &status.fast_path_failures);
+    let paths = paths.filter(|_| status.first_pass_done).map(|(network, obstacle)| v1::DataPath {
+        network: network.name.clone(),
+        fast: obstacle.is_none(),
+        reason: obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default(),
+    });
+    paths.collect()
+}
+
+fn data_plane(member: &Member, state: &State, names: Names) -> v1::DataPlane {
     let status = member.reconciler.status().borrow().clone();
     let repairs = member.repairs();
     let latest: Vec<&str> =
@@ -119,6 +132,8 @@ fn data_plane(member: &Member, names: Names) -> v1::DataPlane {
         reclaimed: member.reclaimed(),
         forged: status.facts.forged.into_iter().collect(),
         netns: names.netns,
+        data_paths: data_paths(member, state),
+        fast_frames: status.facts.fast_frames,
     }
 }
 

@@ -15,7 +15,7 @@ use super::firewall::{self, Table};
 use super::link::{self, Link, Settings};
 use super::netns::Namespace;
 use super::socket::Netlink;
-use super::{Kernel, Linux, dns_redirect, ports};
+use super::{Kernel, Linux, address, dns_redirect, offloads, ports};
 use crate::plan::desired::{Names, bridge_name, vxlan_name};
 use crate::plan::doctor::{DOCKER_GATEWAY, Feature, FeatureTest, HostLook, VxlanDevice};
 use crate::plan::object::{Bridge, BridgeUse, Firewall, Ipv6, Peer, Port, Tunnel, Vxlan};
@@ -43,7 +43,11 @@ pub fn look(names: &Names, vtep: Option<IpAddr>, port: u16) -> Result<HostLook, 
     })?;
     let (chains, docker_rules) = firewall::chains(&names.table(), &[DOCKER_GATEWAY, &names.gateway])?;
     let devices = links.iter().filter_map(vxlan_device).collect();
-    Ok(HostLook { facts, chains, docker_rules, legacy_filter: legacy_filter(), holders, devices })
+    let addresses = address::list(&mut linux.host).map_err(KernelError::netlink("list the host's addresses"))?;
+    let underlay = addresses.iter().find(|seen| Some(seen.address.addr()) == vtep);
+    let underlay = underlay.and_then(|seen| links.iter().find(|link| link.index == seen.index));
+    let offloads = underlay.and_then(|link| Some((link.name.clone(), offloads::list(&link.name).ok()?)));
+    Ok(HostLook { facts, chains, docker_rules, legacy_filter: legacy_filter(), holders, devices, offloads })
 }
 
 /// Returns the rules of iptables-legacy for forwarded packets: `iptables-legacy -S FORWARD`. Returns `None` if the

@@ -23,6 +23,7 @@ pub mod memory;
 mod neighbour;
 mod netns;
 mod observe;
+mod offloads;
 mod placed;
 mod ports;
 mod privileges;

@@ -213,6 +213,7 @@ impl Board {
         forged.extend(data_plane.forged.iter().map(|(kind, count)| (kind.as_str(), *count)));
         let forged = forged.into_iter().map(|(kind, count)| (vec![("kind", kind.to_owned())], count));
         self.counters("pontoon_forged", "Dropped frames of containers with a forged address, by kind", forged);
+        self.counter("pontoon_fast_frames", "Frames that the fast path has forwarded", data_plane.fast_frames);
         let help = "Endpoints of this node that were removed because their namespace was gone or they were never \
                     complete";
         self.counter("pontoon_reclaimed", help, data_plane.reclaimed);

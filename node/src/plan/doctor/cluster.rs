@@ -49,9 +49,9 @@ impl<'a> ClusterPlace<'a> {
 
     /// Returns whether a check applies to this node. A node that only votes has neither networks nor an engine.
     pub fn concerns(&self, check: Check) -> bool {
-        use Check::{Driver, Engine, Forwarding, Kernel, Mtu, Routes};
+        use Check::{Driver, Engine, Forwarding, Kernel, Mtu, Routes, Speed};
         let only_votes = self.state.nodes.get(&self.me).is_some_and(|node| node.voter_only);
-        !only_votes || !matches!(check, Engine | Driver | Kernel | Mtu | Forwarding | Routes)
+        !only_votes || !matches!(check, Engine | Driver | Kernel | Mtu | Forwarding | Routes | Speed)
     }
 
     /// Returns the other nodes.

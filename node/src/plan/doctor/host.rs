@@ -7,7 +7,7 @@ use pontoon_store::model::object::Family;
 use pontoon_store::model::state::State;
 
 use super::cluster::{ClusterPlace, Greeting};
-use super::{Check, Finding, Level};
+use super::{Check, Finding, Level, Offload};
 use crate::plan::observed::{Forwarding6, HostFacts};
 
 /// Bridge through which Docker's containers on overlay networks connect to the outside.
@@ -205,6 +205,8 @@ pub struct HostLook {
     pub holders: Vec<PortHolder>,
     /// VXLAN devices in the host's network namespace.
     pub devices: Vec<VxlanDevice>,
+    /// Name and features of the interface with the data address. `None`: the kernel does not report the features.
+    pub offloads: Option<(String, Vec<Offload>)>,
 }
 
 /// Checks whether Docker's own firewall rules exist while Docker runs. Without these rules, the published ports of

@@ -8,6 +8,7 @@ mod host;
 mod loops;
 mod network;
 mod path;
+mod speed;
 #[cfg(test)]
 mod tests;
 mod vxlan;
@@ -22,6 +23,7 @@ pub use host::{
 pub use loops::{reconcile, tasks};
 pub use network::{mtu, routes};
 pub use path::{PathSizes, path_sizes, paths, sizes_up_to};
+pub use speed::{Offload, data_path, offloads};
 pub use vxlan::{unreached, vxlan};
 
 /// A check of `pontoon doctor`.
@@ -57,6 +59,8 @@ pub enum Check {
     Copy,
     /// Frames of containers reach the other nodes.
     Vxlan,
+    /// The networks take the fast path, and the underlay's interface has its offloads.
+    Speed,
 }
 
 /// Severity of a finding.
