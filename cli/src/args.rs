@@ -50,6 +50,9 @@ impl Cli {
             Command::Network(NetworkCommand::Create(create)) => {
                 twice(create.labels.iter().map(|pair| &pair.key)).map(|key| format!("--label sets {key:?} twice"))
             }
+            Command::Network(NetworkCommand::Set(set)) => {
+                twice(set.labels.iter().map(LabelChange::key)).map(|key| format!("label {key:?} is changed twice"))
+            }
             Command::Node(NodeCommand::Label { changes, rm, .. }) => {
                 let changed = changes.iter().map(LabelChange::key);
                 twice(changed.chain(rm)).map(|key| format!("label {key:?} is changed twice"))
@@ -212,6 +215,8 @@ pub(crate) enum NetworkCommand {
         #[command(flatten)]
         read: ReadArgs,
     },
+    /// Change the MTU, the labels or the description of a network, also while containers run
+    Set(SetArgs),
     /// Remove unused networks
     #[command(visible_alias = "remove")]
     Rm {
@@ -237,7 +242,7 @@ pub(crate) struct CreateArgs {
     /// Address to reserve for the container with this name; may be repeated
     #[arg(long = "reserve", value_name = "NAME=IP")]
     pub(crate) reservations: Vec<Pair>,
-    /// MTU of the containers' interfaces, in bytes [default: the largest that fits the smallest underlay]
+    /// MTU of the containers' interfaces, in bytes [default: the largest that fits all known paths]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) mtu: Option<u32>,
     /// VXLAN network identifier [default: the lowest free one from 65536]
@@ -258,6 +263,32 @@ pub(crate) struct CreateArgs {
     /// Wait until the container engine of every ready node has the network
     #[arg(short, long)]
     pub(crate) wait: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+pub(crate) struct SetArgs {
+    /// Name or id of the network
+    #[arg(value_name = "NETWORK")]
+    pub(crate) network: String,
+    /// MTU of the containers' interfaces, in bytes; auto: the largest that fits all paths, lowered when a path shrinks
+    #[arg(long, group = "change", value_name = "N|auto", value_parser = mtu)]
+    pub(crate) mtu: Option<u32>,
+    /// Label to set (KEY=VALUE) or to remove (KEY-); may be repeated
+    #[arg(long = "label", group = "change", value_name = "KEY=VALUE|KEY-")]
+    pub(crate) labels: Vec<LabelChange>,
+    /// Description; an empty text removes the description
+    #[arg(long, group = "change", value_name = "TEXT")]
+    pub(crate) description: Option<String>,
+}
+
+/// Parses an MTU. Returns 0 for `auto`, as the API expects.
+fn mtu(text: &str) -> Result<u32, &'static str> {
+    match text.parse() {
+        Ok(mtu @ 1..) => Ok(mtu),
+        _ if text == "auto" => Ok(0),
+        _ => Err("use a number of bytes, such as 1400, or auto"),
+    }
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,5 +1,6 @@
 //! `pontoon node`.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use clap::Subcommand;
@@ -95,6 +96,18 @@ pub(crate) enum LabelChange {
 }
 
 impl LabelChange {
+    /// Returns the labels to set, and the keys to remove.
+    pub(crate) fn split(changes: &[Self]) -> (BTreeMap<String, String>, Vec<String>) {
+        let (mut set, mut remove) = (BTreeMap::new(), Vec::new());
+        for change in changes.iter().cloned() {
+            match change {
+                Self::Set(Pair { key, value }) => set.extend([(key, value)]),
+                Self::Remove(key) => remove.push(key),
+            }
+        }
+        (set, remove)
+    }
+
     /// Returns the key of the label.
     pub(super) fn key(&self) -> &String {
         match self {

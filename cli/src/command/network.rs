@@ -2,12 +2,12 @@
 
 use jiff::Timestamp;
 use pontoon_proto::v1::{
-    CreateNetworkRequest, InspectNetworkRequest, ListNetworksRequest, NetworkView, ReadOptions, RemoveNetworkRequest,
-    Reservation,
+    ConfigureNetworkRequest, CreateNetworkRequest, InspectNetworkRequest, ListNetworksRequest, NetworkView,
+    ReadOptions, RemoveNetworkRequest, Reservation,
 };
 
 use super::{each, line};
-use crate::args::{CreateArgs, NetworkCommand, Pair, accepts, map};
+use crate::args::{CreateArgs, LabelChange, NetworkCommand, Pair, SetArgs, accepts, map};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -21,6 +21,7 @@ pub(super) async fn run(command: &NetworkCommand, session: &Session, output: &Ou
             each(networks, output, async |network| inspect(network, (*read).into(), session, output).await).await;
             Ok(())
         }
+        NetworkCommand::Set(args) => set(args, session, output).await,
         NetworkCommand::Rm { networks } => {
             each(networks, output, async |network| remove(network, session, output).await).await;
             Ok(())
@@ -83,6 +84,15 @@ async fn inspect(network: &str, read: ReadOptions, session: &Session, output: &O
     let answer = session.call(Kind::READ, &waiting, session.networks().inspect_network(request)).await?;
     output.freshness(answer.freshness.as_ref());
     output.message(&answer, || render::network::inspect(&answer, Timestamp::now()))
+}
+
+async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let (set_labels, remove_labels) = LabelChange::split(&args.labels);
+    let (network, description) = (args.network.clone(), args.description.clone());
+    let request = ConfigureNetworkRequest { network, mtu: args.mtu, set_labels, remove_labels, description };
+    let waiting = format!("changing network {}", args.network);
+    let answer = session.call(Kind::WRITE, &waiting, session.networks().configure_network(request)).await?;
+    output.message(&answer, || line(answer.network.as_ref().map_or(&args.network, |network| &network.name)))
 }
 
 async fn remove(network: &str, session: &Session, output: &Output) -> Result<(), Failure> {

@@ -127,15 +127,8 @@ async fn label(
     session: &Session,
     output: &Output,
 ) -> Result<(), Failure> {
-    let mut request = LabelNodeRequest { node: node.to_owned(), remove: rm.to_vec(), ..Default::default() };
-    for change in changes {
-        match change {
-            LabelChange::Set(pair) => {
-                request.set.insert(pair.key.clone(), pair.value.clone());
-            }
-            LabelChange::Remove(key) => request.remove.push(key.clone()),
-        }
-    }
+    let (set, remove) = LabelChange::split(changes);
+    let request = LabelNodeRequest { node: node.to_owned(), set, remove: [rm, &remove].concat() };
     let waiting = format!("changing the labels of node {node}");
     let answer = session.call(Kind::WRITE, &waiting, session.nodes().label_node(request)).await?;
     output.message(&answer, || line(answer.node.as_ref().map_or(node, |node| &node.name)))

@@ -27,11 +27,12 @@ pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String
         ("Id", network.id.to_string()),
         ("VNI", network.vni.to_string()),
         ("Subnets", or_none(&subnets.join("\n"))),
-        ("MTU", network.mtu.to_string()),
+        ("MTU", format!("{}{}", network.mtu, if network.mtu_auto { " (auto)" } else { "" })),
         ("Internal", if network.internal { "yes: no external traffic" } else { "no" }.to_owned()),
         ("Labels", labels(&network.labels)),
         ("Created", since(network.created_ms, now)),
     ];
+    lines.extend((!network.description.is_empty()).then_some(("Description", network.description)));
     lines.extend(answer.data_path.iter().map(|path| ("Path", data_path(path))));
     let containers = section("Containers", &endpoint::on_network(&answer.endpoints));
     block(&lines) + &containers + &section("Reserved", &reserved(&answer.reserved))

@@ -278,6 +278,10 @@ impl NetworkService for Canned {
         unknown()
     }
 
+    async fn configure_network(&self, _: Request<ConfigureNetworkRequest>) -> Answer<ConfigureNetworkResponse> {
+        unknown()
+    }
+
     async fn remove_network(&self, request: Request<RemoveNetworkRequest>) -> Answer<RemoveNetworkResponse> {
         let name = request.into_inner().network;
         self.meet(&name).await?;

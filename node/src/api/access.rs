@@ -45,9 +45,8 @@ fn needs(path: &str) -> Needs {
         | ("WatchService", "Watch")
         | ("grpc.health.v1.Health", _)
         | ("grpc.reflection.v1.ServerReflection", _) => Needs::Role(Role::Viewer),
-        ("NodeService", "LabelNode" | "SetVoting") | ("NetworkService", "CreateNetwork" | "RemoveNetwork") => {
-            Needs::Role(Role::Operator)
-        }
+        ("NodeService", "LabelNode" | "SetVoting")
+        | ("NetworkService", "CreateNetwork" | "ConfigureNetwork" | "RemoveNetwork") => Needs::Role(Role::Operator),
         ("ClusterService", "Configure" | "RotateAuthority" | "Lock" | "Backup")
         | ("NodeService", "RemoveNode")
         | ("TokenService" | "AdminService", _) => Needs::Role(Role::Admin),

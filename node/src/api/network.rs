@@ -81,6 +81,25 @@ impl NetworkService for Networks {
         }))
     }
 
+    async fn configure_network(
+        &self,
+        request: Request<v1::ConfigureNetworkRequest>,
+    ) -> Result<Response<v1::ConfigureNetworkResponse>, Status> {
+        let (member, origin, request) = (self.0.member()?, origin(&request), request.into_inner());
+        let write = async |end| {
+            let v1::ConfigureNetworkRequest { network, mtu, set_labels, remove_labels, description } = request.clone();
+            let network = objects::find_network(&member.store().state(), &network)?.id.0;
+            let wanted = v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description };
+            member.propose_until(end, Command::ConfigureNetwork(wanted.into()), origin.as_ref()).await
+        };
+        match member.write_named(&request.network, write).await? {
+            Outcome::Network(network) => {
+                Ok(Response::new(v1::ConfigureNetworkResponse { network: Some((&network).into()) }))
+            }
+            other => Err(DaemonError::unexpected(&other).into()),
+        }
+    }
+
     async fn remove_network(
         &self,
         request: Request<v1::RemoveNetworkRequest>,

@@ -30,7 +30,7 @@ pub(super) struct Run<'a> {
     sandboxes: BTreeMap<Sandbox, Namespace>,
     /// Indexes of the VXLAN devices. Read for the first forwarding entry.
     tunnels: Option<BTreeMap<Vni, u32>>,
-    /// Indexes of the ports that shortcuts lead to. A plan creates shortcuts last, when no port changes any more.
+    /// Indexes of the ports that shortcuts lead to. A plan creates shortcuts after all ports.
     ports: BTreeMap<String, u32>,
 }
 

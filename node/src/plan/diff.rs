@@ -6,7 +6,7 @@ use std::fmt;
 use pontoon_store::model::id::{EndpointId, Vni};
 
 use super::desired::Desired;
-use super::object::{Address, BridgeUse, Key, Object, Place, Route, Scope, SubnetRoute};
+use super::object::{Address, Bridge, BridgeUse, Key, Object, Place, Route, Scope, SubnetRoute, Vxlan};
 use super::observed::{Observed, SandboxState};
 
 /// Step that creates, changes or removes one object in the kernel. The step contains the complete object, so the
@@ -96,7 +96,22 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
             }
         }
     }
+    steps.sort_by_key(only_lowers_device_mtu);
     steps
+}
+
+/// Returns whether a step only lowers the MTU of a bridge or a VXLAN device. Such a step comes last, when the
+/// containers no longer send large frames.
+fn only_lowers_device_mtu(step: &Step) -> bool {
+    match step {
+        Step::Change { from: Object::Bridge(old), to: Object::Bridge(new) } => {
+            *new == Bridge { mtu: old.mtu.min(new.mtu), ..old.clone() }
+        }
+        Step::Change { from: Object::Vxlan(old), to: Object::Vxlan(new) } => {
+            *new == Vxlan { mtu: old.mtu.min(new.mtu), ..old.clone() }
+        }
+        _ => false,
+    }
 }
 
 /// Returns the desired ports that do not exist and cannot be created, because their sandbox is not present.

@@ -2,6 +2,7 @@
 
 mod egress;
 mod fast_path;
+mod mtu;
 mod ping;
 mod routes;
 

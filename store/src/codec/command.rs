@@ -78,6 +78,7 @@ impl From<&Command> for v1::Command {
             }),
             Command::AdmitNode(admit) => Kind::AdmitNode(admit.into()),
             Command::ReportNode(report) => Kind::ReportNode(report.into()),
+            Command::ReportPaths(report) => Kind::ReportPaths(report.into()),
             Command::SetNodeState { node, state } => {
                 Kind::SetNodeState(v1::SetNodeState { node: node.0, state: v1::NodeState::from(*state).into() })
             }
@@ -91,6 +92,7 @@ impl From<&Command> for v1::Command {
             Command::RetireMember { node } => Kind::RetireMember(v1::RetireMember { node: node.0 }),
             Command::RemoveNode { node, force } => Kind::RemoveNode(v1::RemoveNode { node: node.0, force: *force }),
             Command::CreateNetwork(wanted) => Kind::CreateNetwork(wanted.into()),
+            Command::ConfigureNetwork(wanted) => Kind::ConfigureNetwork(wanted.into()),
             Command::RemoveNetwork { network } => Kind::RemoveNetwork(v1::RemoveNetwork { network: network.0 }),
             Command::CreateEndpoint(wanted) => Kind::CreateEndpoint(wanted.into()),
             Command::ActivateEndpoint { endpoint, epoch } => {
@@ -147,6 +149,7 @@ impl TryFrom<v1::Command> for Command {
             Kind::FoundCluster(found) => found_cluster(found)?,
             Kind::AdmitNode(admit) => Self::AdmitNode(admit.try_into()?),
             Kind::ReportNode(report) => Self::ReportNode(report.try_into()?),
+            Kind::ReportPaths(report) => Self::ReportPaths(report.into()),
             Kind::SetNodeState(set) => {
                 Self::SetNodeState { node: NodeId(set.node), state: node_state("set_node_state", set.state)? }
             }
@@ -160,6 +163,7 @@ impl TryFrom<v1::Command> for Command {
             Kind::RetireMember(retire) => Self::RetireMember { node: NodeId(retire.node) },
             Kind::RemoveNode(remove) => Self::RemoveNode { node: NodeId(remove.node), force: remove.force },
             Kind::CreateNetwork(wanted) => Self::CreateNetwork(wanted.try_into()?),
+            Kind::ConfigureNetwork(wanted) => Self::ConfigureNetwork(wanted.into()),
             Kind::RemoveNetwork(remove) => Self::RemoveNetwork { network: NetworkId(remove.network) },
             Kind::CreateEndpoint(wanted) => Self::CreateEndpoint(wanted.try_into()?),
             Kind::ActivateEndpoint(activate) => {

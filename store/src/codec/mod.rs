@@ -8,6 +8,7 @@ mod admin;
 mod command;
 mod engine;
 mod error;
+mod mtu;
 mod object;
 mod stored;
 mod token;

@@ -14,6 +14,7 @@ use crate::model::object::{
 use crate::model::time::{Timestamp, millis};
 
 use super::error::{ADDRESS, CodecError, ENDPOINT_ADDRESS, MAC, PREFIX, invalid, parse, parse_optional, required};
+use super::mtu::{decode_paths, encode_paths};
 use super::voting::voting;
 
 impl From<&Cluster> for v1::Cluster {
@@ -136,6 +137,7 @@ impl From<&Node> for v1::Node {
             joined_ms: node.joined.0,
             routes: node.routes.iter().map(Into::into).collect(),
             underlay_mtu: node.underlay_mtu.unwrap_or_default(),
+            path_mtus: encode_paths(&node.path_mtus),
             egress_subnets: texts(&node.egress_subnets),
             attempt: node.attempt,
             engine: node.engine.clone().unwrap_or_default(),
@@ -167,6 +169,7 @@ impl TryFrom<v1::Node> for Node {
             joined: Timestamp(node.joined_ms),
             routes: node.routes.into_iter().map(Route::try_from).collect::<Result<_, _>>()?,
             underlay_mtu: (node.underlay_mtu != 0).then_some(node.underlay_mtu),
+            path_mtus: decode_paths(&node.path_mtus),
             egress_subnets: prefixes(WHAT, "egress_subnets", &node.egress_subnets)?,
             attempt: node.attempt,
             engine: filled(node.engine),
@@ -238,6 +241,8 @@ impl From<&Network> for v1::Network {
             vni: network.vni.get(),
             subnets: network.subnets.iter().map(Into::into).collect(),
             mtu: network.mtu,
+            mtu_auto: network.mtu_auto,
+            description: network.description.clone().unwrap_or_default(),
             internal: network.internal,
             labels: network.labels.clone(),
             created_ms: network.created.0,
@@ -258,6 +263,8 @@ impl TryFrom<v1::Network> for Network {
             vni: vni("network", network.vni)?,
             subnets: network.subnets.into_iter().map(Subnet::try_from).collect::<Result<_, _>>()?,
             mtu: network.mtu,
+            mtu_auto: network.mtu_auto,
+            description: filled(network.description),
             internal: network.internal,
             labels: network.labels,
             created: Timestamp(network.created_ms),

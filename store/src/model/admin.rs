@@ -140,6 +140,7 @@ pub(super) fn describe(command: &Command, outcome: &Outcome) -> Option<String> {
         // A network that an engine creates has no name yet: [`Command::NameNetwork`] is described instead.
         Command::CreateNetwork(wanted) if wanted.engine.is_some() => None,
         Command::CreateNetwork(_) | Command::NameNetwork { .. } => network("created"),
+        Command::ConfigureNetwork(_) => network("changed"),
         Command::RemoveNetwork { .. } => network("removed"),
         Command::CreateEndpoint(_) => endpoint("attached"),
         Command::RemoveEndpoint { .. } => endpoint("detached"),
@@ -151,6 +152,7 @@ pub(super) fn describe(command: &Command, outcome: &Outcome) -> Option<String> {
         Command::CreateAdmin(_) => admin("let in"),
         Command::RemoveAdmin(_) => admin("locked out"),
         Command::ReportNode(_)
+        | Command::ReportPaths(_)
         | Command::SetNodeState { .. }
         | Command::RetireMember { .. }
         | Command::ActivateEndpoint { .. }

@@ -1,5 +1,6 @@
 //! Commands and their outcomes. `proto/pontoon/v1/store.proto` describes each field.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub enum Command {
     AdmitNode(AdmitNode),
     /// Records a report of a node about the node's host.
     ReportNode(ReportNode),
+    /// Replaces the path MTUs from a node.
+    ReportPaths(ReportPaths),
     /// Sets the state of a node, as seen by the leader.
     SetNodeState {
         /// Node.
@@ -97,6 +100,8 @@ pub enum Command {
     },
     /// Creates a network.
     CreateNetwork(CreateNetwork),
+    /// Changes settings of a network.
+    ConfigureNetwork(ConfigureNetwork),
     /// Removes a network.
     RemoveNetwork {
         /// Network.
@@ -224,6 +229,7 @@ impl Command {
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::ConfigureCluster(wanted) if wanted.fast_path.is_some() => PATHS,
+            Self::ConfigureNetwork(_) | Self::ReportPaths(_) => PATHS,
             Self::RotateAuthority(new) if new.locks => MOVES,
             Self::ConfigureCluster(wanted) if wanted.lock_off => MOVES,
             Self::NameNetwork { written: Some(_), .. } => AS_WRITTEN,
@@ -393,6 +399,39 @@ impl CreateNetwork {
     pub(super) fn may_have(&self, claim: &Claim, cidr: IpNet) -> bool {
         claim.cidr == cidr && self.engine.as_ref().is_some_and(|engine| engine.node == claim.node)
     }
+}
+
+/// Arguments of [`Command::ConfigureNetwork`]. `None` keeps a setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigureNetwork {
+    /// Network.
+    pub network: NetworkId,
+    /// MTU.
+    pub mtu: Option<WantedMtu>,
+    /// Labels to set.
+    pub set_labels: Labels,
+    /// Keys of the labels to remove.
+    pub remove_labels: Vec<String>,
+    /// Description. An empty text removes the description.
+    pub description: Option<String>,
+}
+
+/// Requested MTU of a network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WantedMtu {
+    /// The largest MTU that fits all paths. The cluster lowers the MTU when a path shrinks.
+    Auto,
+    /// This number of bytes.
+    Fixed(u32),
+}
+
+/// Arguments of [`Command::ReportPaths`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReportPaths {
+    /// Node that has probed the paths.
+    pub node: NodeId,
+    /// New value of [`Node::path_mtus`].
+    pub path_mtus: BTreeMap<NodeId, u32>,
 }
 
 /// An object of an engine.

@@ -202,6 +202,8 @@ pub struct Node {
     pub routes: Vec<Route>,
     /// MTU of the interface that carries the VTEP. `None` before the first report, and for a node that only votes.
     pub underlay_mtu: Option<u32>,
+    /// Path MTUs to other nodes, in bytes. Has only paths that are smaller than the underlay MTUs of both nodes.
+    pub path_mtus: BTreeMap<NodeId, u32>,
     /// Subnets of the gateway bridge, at most one per family.
     pub egress_subnets: Vec<IpNet>,
     /// Random number of the join attempt that admitted the node.
@@ -258,6 +260,10 @@ pub struct Network {
     pub subnets: Vec<Subnet>,
     /// MTU of the containers' interfaces.
     pub mtu: u32,
+    /// True if the cluster lowers the MTU when a path or an underlay is too small.
+    pub mtu_auto: bool,
+    /// User-defined description.
+    pub description: Option<String>,
     /// True if the network has no egress.
     pub internal: bool,
     /// User-defined labels.

@@ -3,6 +3,8 @@
 use std::os::fd::AsRawFd;
 
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort};
+use pontoon_store::model::id::EndpointId;
+use pontoon_store::model::object::Sandbox;
 
 use super::{Run, open, place_of_port};
 use crate::kernel::error::{KernelError, Refusal};
@@ -144,21 +146,36 @@ impl Run<'_> {
                 }
             }
         }
-        let mut errors = self.set_port(old.map(|old| &old.port), veth);
-        if old.and_then(|old| old.peer.as_ref()).map(|seen| seen.ipv6) != Some(peer.ipv6) {
-            let namespace = open(&mut self.sandboxes, sandbox)?;
-            let set = netns::run_in(&namespace.file, || sysctl::set_ipv6(&peer.ifname, peer.ipv6));
-            let set = set.unwrap_or_else(|e| Err(KernelError::netlink(format!("enter {}", sandbox.netns))(e.into())));
-            errors.extend(set.err());
+        let (port, seen) = (old.map(|old| &old.port), old.and_then(|old| old.peer.as_ref()));
+        // Our end drops frames above its MTU, so the container's end shrinks first and grows last.
+        let errors = if seen.is_some_and(|seen| seen.mtu > peer.mtu) {
+            [self.set_peer(veth.endpoint, sandbox, seen, peer), self.set_port(port, veth)]
+        } else {
+            [self.set_port(port, veth), self.set_peer(veth.endpoint, sandbox, seen, peer)]
+        };
+        KernelError::all(errors.into_iter().flatten().collect())
+    }
+
+    /// Changes the settings of the container's end of a veth pair.
+    fn set_peer(
+        &mut self,
+        endpoint: EndpointId,
+        sandbox: &Sandbox,
+        seen: Option<&Peer>,
+        peer: &Peer,
+    ) -> Vec<KernelError> {
+        let (inside, mut errors) = (Place::Sandbox(sandbox.clone()), Vec::new());
+        if seen.map(|seen| seen.ipv6) != Some(peer.ipv6) {
+            let set = || sysctl::set_ipv6(&peer.ifname, peer.ipv6);
+            errors.extend(open(&mut self.sandboxes, sandbox).and_then(|namespace| namespace.enter(set)).err());
         }
-        let seen = old.and_then(|old| old.peer.as_ref());
         let settings = Settings {
             mac: changed(seen.map(|seen| seen.mac), peer.mac),
             mtu: changed(seen.map(|seen| seen.mtu), peer.mtu),
             up: Some(peer.up),
             ..Settings::default()
         };
-        let refused = match self.ours(&inside, &peer.ifname, Some(veth.endpoint)) {
+        let refused = match self.ours(&inside, &peer.ifname, Some(endpoint)) {
             Ok((netlink, index)) => link::set(netlink, index, settings),
             Err(error) => {
                 errors.push(error);
@@ -167,7 +184,7 @@ impl Run<'_> {
         };
         let failed = |(what, refusal)| KernelError::netlink(format!("set {what} of {} {inside}", peer.ifname))(refusal);
         errors.extend(refused.into_iter().map(failed));
-        KernelError::all(errors)
+        errors
     }
 
     /// Restores the name of our port after another program has renamed the port. `other` is the interface in the

@@ -56,11 +56,20 @@ fn too_large(networks: &[&Network], overhead: u32, node: &str, mtu: u32) -> Opti
     );
     let cure = format!(
         "on {node}: raise the MTU of the interface with the data address to {} (ip link set dev NAME mtu {0}), if the \
-         network behind the interface supports this MTU; or create the {noun} again with --mtu {}",
+         network behind the interface supports this MTU; or {}",
         largest + overhead,
-        mtu.saturating_sub(overhead)
+        lower_mtus(networks, mtu.saturating_sub(overhead))
     );
     Some(Finding::failure(Check::Mtu, evidence, cure).about(names.join(", ")))
+}
+
+/// Returns the commands that lower the MTU of the networks.
+pub(super) fn lower_mtus(networks: &[&Network], mtu: u32) -> String {
+    let command = |network: &&Network| match network.min_mtu() {
+        least if least > mtu => format!("keep network {} off these nodes (its least MTU is {least})", network.name),
+        _ => format!("run pontoon network set {} --mtu {mtu}", network.name),
+    };
+    networks.iter().map(command).collect::<Vec<_>>().join(", and ")
 }
 
 /// Checks whether a route of this host or of a ready node overlaps a network.

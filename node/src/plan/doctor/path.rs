@@ -7,6 +7,7 @@ use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Network, Node, NodeState};
 
 use super::cluster::{ClusterPlace, Greeting};
+use super::network::lower_mtus;
 use super::{Check, Finding};
 
 /// Sizes of IP packets, in bytes, by the data address of the destination node.
@@ -39,7 +40,7 @@ fn ready<'a>(place: &ClusterPlace<'a>) -> impl Iterator<Item = (&'a Node, u32)> 
 
 /// Returns the size of a network's largest packets in the underlay.
 fn needs(place: &ClusterPlace<'_>, network: &Network) -> u32 {
-    network.mtu + place.state.cluster.as_ref().map_or(0, |cluster| cluster.underlay.vxlan_overhead())
+    network.mtu + place.state.vxlan_overhead()
 }
 
 /// Checks whether packets of full size reach the other ready nodes. `tested`: sent sizes. `answered`: answered sizes.
@@ -100,12 +101,16 @@ fn path(place: &ClusterPlace<'_>, node: &Node, full: u32, answered: &BTreeSet<u3
          hosts"
     );
     let lost = |network: &&Network| (largest + 1..=full).contains(&needs(place, network));
-    let lost: Vec<&str> = place.state.networks.values().filter(lost).map(|network| network.name.as_str()).collect();
+    let lost: Vec<&Network> = place.state.networks.values().filter(lost).collect();
     if lost.is_empty() {
         return Some(Finding::warning(Check::Mtu, evidence, cure));
     }
-    let overhead = place.state.cluster.as_ref().map_or(0, |cluster| cluster.underlay.vxlan_overhead());
-    let evidence = format!("{evidence}: large packets of {} are lost on the path", lost.join(", "));
-    let cure = format!("{cure}; or create the network again with --mtu {}", largest.saturating_sub(overhead));
+    let overhead = place.state.vxlan_overhead();
+    let evidence = format!("{evidence}: large packets of {} are lost on the path", names(&lost));
+    let cure = format!("{cure}; or {}", lower_mtus(&lost, largest.saturating_sub(overhead)));
     Some(Finding::failure(Check::Mtu, evidence, cure))
+}
+
+fn names(networks: &[&Network]) -> String {
+    networks.iter().map(|network| network.name.as_str()).collect::<Vec<_>>().join(", ")
 }

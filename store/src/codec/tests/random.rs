@@ -11,8 +11,9 @@ use crate::codec::{decode_entry, decode_snapshot, encode_entry, encode_snapshot,
 use crate::model::admin::{CreateAdmin, Origin, Role};
 use crate::model::apply::Change;
 use crate::model::command::{
-    AdmitNode, ClaimSubnet, Command, ConfigureCluster, CreateEndpoint, CreateNetwork, CreateToken, EngineRef,
-    HoldAddress, MoveNode, PlaceEndpoint, RebindEndpoint, ReportNode, RotateAuthority, WantedSubnet,
+    AdmitNode, ClaimSubnet, Command, ConfigureCluster, ConfigureNetwork, CreateEndpoint, CreateNetwork, CreateToken,
+    EngineRef, HoldAddress, MoveNode, PlaceEndpoint, RebindEndpoint, ReportNode, ReportPaths, RotateAuthority,
+    WantedMtu, WantedSubnet,
 };
 use crate::model::entry::{Entry, RequestId};
 use crate::model::fixtures::{admission, settings};
@@ -295,6 +296,10 @@ fn command(state: &State, dice: &Dice) -> Command {
             let replaces = if b % 4 == 0 { format!("n{}", 1 + (a % 9 + c % 2) % 9) } else { String::new() };
             Command::AdmitNode(AdmitNode { public_key, attempt, voter_only, token, replaces, ..admission(1 + a % 9) })
         }
+        4 if c % 2 == 0 => {
+            let peer = pick(state.nodes.keys().copied(), b, NodeId(9999));
+            Command::ReportPaths(ReportPaths { node, path_mtus: [(peer, 1250 + u32::from(c))].into() })
+        }
         3..=4 => Command::ReportNode(reported(node, dice)),
         5 => Command::SetNodeState { node, state: state_of[usize::from(b) % 3] },
         6 if c % 3 == 0 => {
@@ -316,6 +321,13 @@ fn command(state: &State, dice: &Dice) -> Command {
         }),
         7 => Command::SetVoting { node, voting: [Voting::Auto, Voting::Promoted, Voting::Demoted][usize::from(b) % 3] },
         8..=10 => Command::CreateNetwork(network(dice)),
+        11 if b % 2 == 0 => Command::ConfigureNetwork(ConfigureNetwork {
+            network: pick(state.networks.keys().copied(), a, NetworkId(9999)),
+            mtu: [None, Some(WantedMtu::Auto), Some(WantedMtu::Fixed(1250 + u32::from(b)))][usize::from(c) % 3],
+            set_labels: [(format!("k{}", b % 3), "v".to_owned())].into(),
+            remove_labels: vec![format!("k{}", c % 3)],
+            description: (c % 2 == 0).then(|| "x".repeat(usize::from(a) % 2)),
+        }),
         11 => Command::RemoveNetwork { network: pick(state.networks.keys().copied(), a, NetworkId(9999)) },
         12..=18 => Command::CreateEndpoint(endpoint(state, dice)),
         19..=20 => Command::ActivateEndpoint { endpoint: id, epoch },

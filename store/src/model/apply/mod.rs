@@ -7,6 +7,7 @@ mod cluster;
 mod endpoint;
 mod engine;
 mod interface;
+mod mtu;
 mod network;
 mod node;
 mod observed;
@@ -239,6 +240,7 @@ impl Changing<'_> {
             Command::FoundCluster { cluster, node, sealed_key } => self.found_cluster(cluster, node, sealed_key),
             Command::AdmitNode(admit) => self.admit_node(admit),
             Command::ReportNode(report) => self.report_node(report),
+            Command::ReportPaths(report) => self.report_paths(report),
             Command::SetNodeState { node, state } => self.set_node_state(*node, *state),
             Command::LabelNode { node, set, remove } => self.label_node(*node, set, remove),
             Command::ConfigureCluster(wanted) => self.configure_cluster(*wanted),
@@ -246,6 +248,7 @@ impl Changing<'_> {
             Command::RetireMember { node } => self.retire_member(*node),
             Command::RemoveNode { node, force } => self.remove_node(*node, *force),
             Command::CreateNetwork(wanted) => self.create_network(wanted),
+            Command::ConfigureNetwork(wanted) => self.configure_network(wanted),
             Command::RemoveNetwork { network } => self.remove_network(*network),
             Command::CreateEndpoint(wanted) => self.create_endpoint(wanted),
             Command::ActivateEndpoint { endpoint, epoch } => self.activate_endpoint(*endpoint, *epoch),

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::model::alloc;
-use crate::model::command::{CreateNetwork, EngineRef, Outcome};
+use crate::model::command::{ConfigureNetwork, CreateNetwork, EngineRef, Outcome, WantedMtu};
 use crate::model::id::{Epoch, NetworkId, NodeId, Vni};
 use crate::model::name;
-use crate::model::object::{EngineNetwork, Family, Lease, LeaseState, Network, Node, NodeState, Subnet};
+use crate::model::object::{EngineNetwork, Family, Lease, LeaseState, Network, Subnet};
 use crate::model::rejection::{Reason, Rejection};
 use crate::model::subnet::{is_host, overlap};
 
@@ -16,14 +16,8 @@ use super::{Change, Changing, list};
 
 /// Maximum number of reservations in a new network. Each reservation keeps an address for a container's name.
 const MAX_RESERVATIONS: usize = 1024;
-/// Minimum MTU of IPv4 (RFC 791: every host accepts packets of 576 bytes).
-const MIN_MTU: u32 = 576;
-/// Minimum MTU of IPv6 (RFC 8200, section 5).
-const MIN_MTU_V6: u32 = 1280;
-/// Maximum MTU of an interface.
-const MAX_UNDERLAY_MTU: u32 = 65_535;
-/// MTU of the underlay before the first report of a node (Ethernet, RFC 894).
-const USUAL_UNDERLAY_MTU: u32 = 1500;
+/// Maximum length of a description, in bytes.
+const MAX_DESCRIPTION: usize = 1024;
 
 impl Changing<'_> {
     pub(super) fn create_network(&mut self, wanted: &CreateNetwork) -> Result<Outcome, Rejection> {
@@ -48,7 +42,9 @@ impl Changing<'_> {
             id: NetworkId::at(self.entry_index),
             name: wanted.name.clone(),
             vni: self.choose_vni(wanted)?,
-            mtu: self.choose_mtu(wanted)?,
+            mtu: self.choose_mtu(&wanted.shown(), wanted.mtu.map_or(WantedMtu::Auto, WantedMtu::Fixed), &subnets)?,
+            mtu_auto: false,
+            description: None,
             subnets,
             internal: wanted.internal,
             labels: wanted.labels.clone(),
@@ -113,46 +109,24 @@ impl Changing<'_> {
         alloc::free_vni(&used).ok_or_else(exhausted)
     }
 
-    fn choose_mtu(&self, wanted: &CreateNetwork) -> Result<u32, Rejection> {
-        let refuse = |message: String, hint: String| Err(Rejection::new(Reason::InvalidMtu, message, hint));
-        let underlay = self.state.cluster.as_ref().map_or(Family::V4, |cluster| cluster.underlay);
-        let overhead = underlay.vxlan_overhead();
-        let smallest = if wanted.ipv6 { MIN_MTU_V6 } else { MIN_MTU };
-        let narrowest = self.narrowest_node();
-        let overlay_mtu = |mtu: u32| mtu.min(MAX_UNDERLAY_MTU).saturating_sub(overhead);
-        let mtu = match (wanted.mtu, narrowest) {
-            (Some(mtu), _) => mtu,
-            (None, Some((_, underlay))) => overlay_mtu(underlay),
-            (None, None) => USUAL_UNDERLAY_MTU - overhead,
-        };
-        let largest = narrowest.map_or(MAX_UNDERLAY_MTU - overhead, |(_, underlay)| overlay_mtu(underlay));
-        if mtu <= largest && mtu >= smallest {
-            return Ok(mtu);
+    pub(super) fn configure_network(&mut self, wanted: &ConfigureNetwork) -> Result<Outcome, Rejection> {
+        let old = self.network(wanted.network)?;
+        let (mut network, shown) = (old.clone(), format!("network {}", old.name));
+        if let Some(mtu) = wanted.mtu {
+            network.mtu = self.choose_mtu(&shown, mtu, &network.subnets)?;
+            network.mtu_auto = mtu == WantedMtu::Auto;
         }
-        let name = wanted.shown();
-        match narrowest {
-            Some((node, underlay)) if mtu > largest || largest < smallest => refuse(
-                format!(
-                    "{name} cannot have MTU {mtu}: node {} has an underlay MTU of {underlay}, and VXLAN takes {overhead}",
-                    node.name
-                ),
-                if largest < smallest {
-                    format!("a network needs {smallest}: raise the MTU of that node's underlay")
-                } else {
-                    format!("use {smallest} to {largest}, or raise the MTU of that node's underlay")
-                },
-            ),
-            _ => refuse(
-                format!("{name} cannot have MTU {mtu}"),
-                format!("use {smallest} to {largest}, or none to have it chosen"),
-            ),
+        network.labels.retain(|key, _| !wanted.remove_labels.contains(key));
+        network.labels.extend(wanted.set_labels.clone());
+        self.check_labels(&shown, &network.labels)?;
+        if let Some(text) = &wanted.description {
+            name::check_text("description", text, MAX_DESCRIPTION)?;
+            network.description = Some(text.clone()).filter(|text| !text.is_empty());
         }
-    }
-
-    /// Returns the ready node with the smallest underlay MTU, and that MTU.
-    fn narrowest_node(&self) -> Option<(&Node, u32)> {
-        let ready = self.state.nodes.values().filter(|node| node.state == NodeState::Ready);
-        ready.filter_map(|node| Some((node, node.underlay_mtu?))).min_by_key(|(_, mtu)| *mtu)
+        if network != *old {
+            self.put_network(network.clone());
+        }
+        Ok(Outcome::Network(network))
     }
 
     pub(super) fn remove_network(&mut self, id: NetworkId) -> Result<Outcome, Rejection> {

@@ -1,5 +1,6 @@
 //! Node admission, reports, labels and removal.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
@@ -161,6 +162,7 @@ impl Changing<'_> {
             joined: self.now,
             routes: Vec::new(),
             underlay_mtu: None,
+            path_mtus: BTreeMap::new(),
             egress_subnets: Vec::new(),
             engine: None,
             attempt: admit.attempt,
@@ -268,6 +270,7 @@ impl Changing<'_> {
         if node != *old {
             self.put_node(node);
             self.raise_feature_level();
+            self.lower_auto_mtus();
         }
         Ok(Outcome::Done)
     }
@@ -295,6 +298,7 @@ impl Changing<'_> {
         if state != old.state {
             let node = Node { state, ..old.clone() };
             self.put_node(node);
+            self.lower_auto_mtus();
         }
         Ok(Outcome::Done)
     }

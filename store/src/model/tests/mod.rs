@@ -4,6 +4,7 @@ mod admins;
 mod endpoints;
 mod engines;
 mod leases;
+mod mtu;
 mod networks;
 mod nodes;
 mod requests;
