@@ -16,7 +16,7 @@ use crate::daemon::Daemon;
 use crate::identity::Membership;
 use crate::kernel::{self, KernelError, Linux};
 use crate::member::own::OwnEndpoints;
-use crate::member::{AtWork, Background, Member, attach, clock, probe, report};
+use crate::member::{AtWork, Background, Member, attach, clock, path_mtu, probe, report};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
 use crate::{docker, names};
@@ -89,6 +89,7 @@ pub(crate) fn start(
         spawn_periodic(&member, tasks.task("report"), reports),
         spawn_periodic(&member, tasks.task("collect"), collector),
         spawn_periodic(&member, tasks.task("clock"), comparisons),
+        spawn_periodic(&member, tasks.task("path-mtu"), path_mtu::PathProbes::new(member.clone(), in_kernel.clone())),
         tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
     ];
     if let Some(docker) = &daemon.config.docker {

@@ -22,6 +22,7 @@ use crate::member::place;
 use crate::member::report;
 use crate::member::standing;
 use crate::plan::desired::Names;
+use crate::plan::doctor::narrow_path;
 use crate::plan::fast_path;
 use crate::reconcile::DataPlaneStatus;
 
@@ -182,6 +183,7 @@ fn warnings(state: &State, status: &StoreStatus) -> Vec<String> {
         }
         warnings.extend(small_mtu(node, state));
     }
+    warnings.extend(narrow_path(state).map(|finding| format!("{}; {}", finding.evidence, finding.cure)));
     warnings
 }
 

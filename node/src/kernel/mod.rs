@@ -44,7 +44,7 @@ pub use linux::Linux;
 pub use netns::{in_sandbox, sandbox};
 pub use placed::placed;
 pub use privileges::check_privileges;
-pub use probe::{answer_probes, probe};
+pub use probe::{ProbeRequest, answer_probes, probe};
 
 use crate::plan::desired::Desired;
 use crate::plan::diff::Step;

@@ -29,7 +29,10 @@ const MAX_TRIES: u32 = 3;
 /// Timeout of a try.
 const TRY_TIMEOUT: Duration = Duration::from_millis(330);
 
-/// Length of a probe in bytes: the shortest Ethernet frame, without its checksum.
+/// Length of an Ethernet header, in bytes.
+const HEADER_LENGTH: usize = 14;
+
+/// Minimum length of a probe in bytes: the shortest Ethernet frame, without its checksum.
 const LENGTH: usize = 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,8 +96,10 @@ impl Bridge {
         Ok(Self { socket, mac })
     }
 
-    fn send(&self, to: Mac, kind: Kind, number: u64) -> io::Result<()> {
-        let frame = Probe { to, from: self.mac, kind, number }.encode();
+    /// Sends a probe, padded to `size` bytes behind the Ethernet header.
+    fn send(&self, to: Mac, kind: Kind, number: u64, size: u32) -> io::Result<()> {
+        let mut frame = Probe { to, from: self.mac, kind, number }.encode().to_vec();
+        frame.resize(LENGTH.max(HEADER_LENGTH + size as usize), 0);
         match (&self.socket).write(&frame) {
             // Treat a full queue as a lost frame.
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock) || is_full(&error) => Ok(()),
@@ -128,24 +133,33 @@ fn bound(ifname: &str) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Sends probes to the bridges of other nodes, all at once. Returns the MACs that have answered, with the round-trip
-/// times. Takes up to a second.
+/// MAC of another node's probe bridge, and the size of a probe without the Ethernet header. Size 0 is the smallest frame.
+pub type ProbeRequest = (Mac, u32);
+
+/// Sends probes to the bridges of other nodes, all at once. Returns the answered requests, with the round-trip times.
+/// Takes up to a second.
 ///
 /// # Errors
 /// When this node has no probe bridge, or the bridge cannot send.
-pub fn probe(names: &Names, vni: Vni, me: Mac, to: &BTreeSet<Mac>) -> Result<BTreeMap<Mac, Duration>, KernelError> {
+pub fn probe(
+    names: &Names,
+    vni: Vni,
+    me: Mac,
+    to: &BTreeSet<ProbeRequest>,
+) -> Result<BTreeMap<ProbeRequest, Duration>, KernelError> {
     let bridge = Bridge::open(names, vni, me)?;
     let path = PathBuf::from(DIRECTORY).join(&names.netns);
     ask(&bridge, to).map_err(failed("send probes from", &path))
 }
 
-fn ask(bridge: &Bridge, to: &BTreeSet<Mac>) -> io::Result<BTreeMap<Mac, Duration>> {
-    let number = rand::random();
+fn ask(bridge: &Bridge, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap<ProbeRequest, Duration>> {
+    // A reply is small, and only repeats the number. The number therefore contains the size.
+    let base: u64 = rand::random();
     let mut answered = BTreeMap::new();
     for _ in 0..MAX_TRIES {
         let start = Instant::now();
-        for mac in to.iter().filter(|mac| !answered.contains_key(*mac)) {
-            bridge.send(*mac, Kind::Request, number)?;
+        for (mac, size) in to.iter().filter(|request| !answered.contains_key(*request)) {
+            bridge.send(*mac, Kind::Request, base ^ u64::from(*size), *size)?;
         }
         let end = start + TRY_TIMEOUT;
         while answered.len() < to.len() {
@@ -155,8 +169,12 @@ fn ask(bridge: &Bridge, to: &BTreeSet<Mac>) -> io::Result<BTreeMap<Mac, Duration
             }
             bridge.socket.set_read_timeout(Some(left))?;
             match bridge.receive() {
-                Ok(Some(probe)) if probe.kind == Kind::Reply && probe.number == number && to.contains(&probe.from) => {
-                    answered.entry(probe.from).or_insert_with(|| start.elapsed());
+                Ok(Some(probe)) if probe.kind == Kind::Reply => {
+                    if let Some(request) =
+                        u32::try_from(probe.number ^ base).ok().and_then(|size| to.get(&(probe.from, size)))
+                    {
+                        answered.entry(*request).or_insert_with(|| start.elapsed());
+                    }
                 }
                 Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
                     return Err(error);
@@ -182,7 +200,7 @@ pub async fn answer_probes(names: &Names, vni: Vni, me: Mac) -> Result<std::conv
             let mut guard = bridge.readable().await?;
             match guard.try_io(|bridge| bridge.get_ref().receive()) {
                 Ok(Ok(Some(probe))) if probe.kind == Kind::Request => {
-                    bridge.get_ref().send(probe.from, Kind::Reply, probe.number)?
+                    bridge.get_ref().send(probe.from, Kind::Reply, probe.number, 0)?
                 }
                 Ok(Err(error)) if error.kind() != ErrorKind::Interrupted => return Err(error),
                 _ => {}

@@ -5,6 +5,7 @@ pub(crate) mod clock;
 pub mod journal;
 pub(crate) mod objects;
 pub(crate) mod own;
+pub(crate) mod path_mtu;
 pub(crate) mod place;
 pub(crate) mod probe;
 pub mod read;

@@ -97,8 +97,10 @@ pub(crate) async fn one(member: &Member, names: &Names, node: NodeId) -> Result<
 
 async fn send(names: &Names, vni: Vni, me: NodeId, to: BTreeSet<Mac>) -> Result<BTreeMap<Mac, Duration>, KernelError> {
     let (names, me) = (names.clone(), probe::mac(me));
+    let to = to.into_iter().map(|mac| (mac, 0)).collect();
     let answered = tokio::task::spawn_blocking(move || kernel::probe(&names, vni, me, &to)).await;
-    answered.unwrap_or_else(|error| Err(KernelError::Impossible(error.to_string())))
+    let answered = answered.unwrap_or_else(|error| Err(KernelError::Impossible(error.to_string())))?;
+    Ok(answered.into_iter().map(|((mac, _), time)| (mac, time)).collect())
 }
 
 /// Probes the other nodes and answers their probes until the member stops.

@@ -11,6 +11,7 @@
 //! - [`guard`]: source addresses that each container may use
 //! - [`engine`]: agreement between a container engine and the cluster
 //! - [`probe`]: network for probes between nodes
+//! - [`path_mtu`]: largest packet size between two nodes
 //! - [`ping`]: path of a ping
 //! - [`names`]: names of containers, and the networks on which they resolve
 //! - [`doctor`]: problems of this host and of the cluster, with cures
@@ -27,6 +28,7 @@ pub mod guard;
 pub mod names;
 pub mod object;
 pub mod observed;
+pub mod path_mtu;
 pub mod ping;
 pub mod probe;
 #[cfg(test)]

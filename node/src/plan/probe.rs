@@ -10,8 +10,8 @@ use pontoon_store::model::state::State;
 /// VNI of the probe network: the highest VNI, which a network gets only on request.
 const VNI: u32 = (1 << 24) - 1;
 
-/// MTU of the probe network. Fits every underlay with IPv6.
-pub(super) const MTU: u32 = 1200;
+/// MTU of the probe network: large enough to probe every path. Linux allows 65,535 bytes, with 70 bytes for VXLAN.
+pub(super) const MTU: u32 = 65_465;
 
 /// Returns the VNI of the probe network. `None`: this node has no peer to probe, or a network of the cluster has the
 /// VNI.

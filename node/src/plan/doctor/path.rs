@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Network, Node, NodeState};
+use pontoon_store::model::state::State;
 
 use super::cluster::{ClusterPlace, Greeting};
 use super::network::lower_mtus;
@@ -109,6 +110,21 @@ fn path(place: &ClusterPlace<'_>, node: &Node, full: u32, answered: &BTreeSet<u3
     let evidence = format!("{evidence}: large packets of {} are lost on the path", names(&lost));
     let cure = format!("{cure}; or {}", lower_mtus(&lost, largest.saturating_sub(overhead)));
     Some(Finding::failure(Check::Mtu, evidence, cure))
+}
+
+/// Returns a failure if a network is too large for the narrowest path that the nodes have reported.
+pub fn narrow_path(state: &State) -> Option<Finding> {
+    let (from, to, mtu) = state.narrowest_path()?;
+    let fitting = mtu.saturating_sub(state.vxlan_overhead());
+    let large: Vec<&Network> = state.networks.values().filter(|network| network.mtu > fitting).collect();
+    let evidence = format!(
+        "the path from node {} to node {} has MTU {mtu}: large packets of {} are fragmented or lost",
+        from.name,
+        to.name,
+        names(&large)
+    );
+    (!large.is_empty())
+        .then(|| Finding::failure(Check::Mtu, evidence, lower_mtus(&large, fitting)).about(names(&large)))
 }
 
 fn names(networks: &[&Network]) -> String {

@@ -1,0 +1,97 @@
+//! Probes the MTU of the paths to the other nodes, and reports narrow paths to the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use pontoon_store::model::command::{Command, ReportPaths};
+use pontoon_store::rt::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use crate::error::DaemonError;
+use crate::kernel;
+use crate::member::Member;
+use crate::periodic::{Periodic, changed};
+use crate::plan::desired::Names;
+use crate::plan::path_mtu::{self, Path};
+use crate::plan::probe;
+use crate::reconcile::DataPlaneStatus;
+
+/// Period of the probes on a path that carries full packets (RFC 1191, section 6.3).
+const PERIOD: Duration = Duration::from_secs(600);
+
+/// Period of the probes on a narrow or silent path, so that a warning ends soon after a repair.
+const RETRY_PERIOD: Duration = Duration::from_secs(20);
+
+/// Minimum time between two searches for new paths. A search reads all endpoints of this node's networks.
+const COALESCE_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum number of paths in one run. Each raw socket receives the replies of all paths, which must fit its buffer.
+const MAX_PATHS: usize = 4;
+
+/// Task that probes each new path, and repeats the probes.
+#[derive(Debug)]
+pub(crate) struct PathProbes {
+    member: Arc<Member>,
+    names: Names,
+    /// Status of the reconcile loop, which changes with the state.
+    passes: watch::Receiver<DataPlaneStatus>,
+    /// Time of the next probe on each path.
+    due: BTreeMap<Path, Instant>,
+}
+
+impl PathProbes {
+    pub(crate) fn new(member: Arc<Member>, names: Names) -> Self {
+        Self { passes: member.reconciler.status(), member, names, due: BTreeMap::new() }
+    }
+
+    /// Returns the MTU of a path, or `None` if the peer does not answer.
+    ///
+    /// Echo requests forbid fragmentation, and find every narrow link. If the path filters ICMP, VXLAN frames serve as
+    /// probes. These frames find a narrow link only if the link loses large packets or fragments.
+    async fn measure(&self, path: Path) -> Option<u32> {
+        let (names, me) = (self.names.clone(), self.member.node());
+        let (vni, overhead) = {
+            let state = self.member.store().state();
+            (probe::vni(&state, me), state.vxlan_overhead())
+        };
+        let by_echo =
+            move |sizes| kernel::answered(path.from, &[(path.to, sizes)].into()).ok()?.pop_last()?.1.pop_last();
+        let by_vxlan = move |sizes: BTreeSet<u32>| {
+            let requests = sizes.iter().map(|size| (probe::mac(path.peer), size.saturating_sub(overhead))).collect();
+            let ((_, largest), _) = kernel::probe(&names, vni?, probe::mac(me), &requests).ok()?.pop_last()?;
+            Some(largest + overhead)
+        };
+        let search = move || path_mtu::search(path.full, by_echo).or_else(|| path_mtu::search(path.full, by_vxlan));
+        spawn_blocking(search).await.ok()?
+    }
+}
+
+impl Periodic for PathProbes {
+    async fn run(&mut self) -> Result<Duration, DaemonError> {
+        self.passes.borrow_and_update();
+        let (node, now) = (self.member.node(), Instant::now());
+        let paths = path_mtu::paths(&self.member.store().state(), node);
+        self.due = paths.into_iter().map(|path| (path, self.due.get(&path).copied().unwrap_or(now))).collect();
+        let oldest_first: BTreeSet<(Instant, Path)> = self.due.iter().map(|(path, due)| (*due, *path)).collect();
+        let due: Vec<Path> =
+            oldest_first.iter().take(MAX_PATHS).filter(|(due, _)| *due <= now).map(|(_, path)| *path).collect();
+        let mtus = join_all(due.iter().map(|path| self.measure(*path))).await;
+        let results: Vec<_> = due.into_iter().zip(mtus).collect();
+        let report = path_mtu::report(&self.member.store().state(), node, &results);
+        if let Some(path_mtus) = report {
+            self.member.propose(Command::ReportPaths(ReportPaths { node, path_mtus }), None).await?;
+        }
+        for (path, mtu) in results {
+            self.due.insert(path, now + if mtu == Some(path.full) { PERIOD } else { RETRY_PERIOD });
+        }
+        Ok(self.due.values().min().map_or(PERIOD, |next| next.saturating_duration_since(Instant::now())))
+    }
+
+    async fn wake(&mut self) {
+        changed(&mut self.passes).await;
+        sleep(COALESCE_DELAY).await;
+    }
+}
