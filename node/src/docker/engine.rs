@@ -172,10 +172,13 @@ impl Engine {
         self.0.connect_network(network, request).await.map_err(failed(operation))
     }
 
-    /// Returns the file of a running container's network namespace.
-    pub(super) async fn sandbox(&self, container: &str) -> Result<Option<String>, EngineError> {
+    /// Returns the file of a running container's network namespace, and whether the user has given the container a
+    /// value for `tcp_mtu_probing`.
+    pub(super) async fn sandbox(&self, container: &str) -> Result<Option<(String, bool)>, EngineError> {
         let found = self.0.inspect_container(container, None).await.map_err(failed(format!("inspect {container}")))?;
-        Ok(found.network_settings.and_then(|settings| settings.sandbox_key).filter(|key| !key.is_empty()))
+        let sysctls = found.host_config.and_then(|config| config.sysctls).unwrap_or_default();
+        let file = found.network_settings.and_then(|settings| settings.sandbox_key).filter(|key| !key.is_empty());
+        Ok(file.map(|file| (file, sysctls.contains_key("net.ipv4.tcp_mtu_probing"))))
     }
 
     /// Creates a network of the cluster.

@@ -548,9 +548,16 @@ async fn placement(
     if let Some(Placement { sandbox, ifname }) = endpoint.placement.clone() {
         return Ok(Some((sandbox, ifname)));
     }
-    let Some(netns) = engine.sandbox(container_id).await? else { return Ok(None) };
+    let Some((netns, has_own_probing)) = engine.sandbox(container_id).await? else { return Ok(None) };
     let (names, id) = (sync.names.clone(), endpoint.id);
-    let looked = tokio::task::spawn_blocking(move || kernel::placed(&names, id, &netns)).await;
+    let look = move || {
+        let placed = kernel::placed(&names, id, &netns);
+        if let (Ok(Some((sandbox, _))), false) = (&placed, has_own_probing) {
+            kernel::enable_mtu_probing(sandbox);
+        }
+        placed
+    };
+    let looked = tokio::task::spawn_blocking(look).await;
     let looked = looked.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
     looked.map_err(|error| SyncError::Problems(error.to_string()))
 }

@@ -42,7 +42,7 @@ pub use examine::{look, release, trials};
 pub use facts::facts_now;
 pub use linux::Linux;
 pub use netns::{in_sandbox, sandbox};
-pub use placed::placed;
+pub use placed::{enable_mtu_probing, placed};
 pub use privileges::check_privileges;
 pub use probe::{ProbeRequest, answer_probes, probe};
 

@@ -1,13 +1,14 @@
-//! Location of an interface that an engine has moved.
+//! Location of an interface that an engine has moved, and preparation of the namespace.
 
 use std::path::Path;
 
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Sandbox;
+use tracing::warn;
 
 use super::error::KernelError;
-use super::link;
-use super::netns::{DIRECTORY, Namespace};
+use super::netns::{DIRECTORY, Namespace, open_sandbox};
+use super::{link, sysctl};
 use crate::plan::desired::Names;
 
 /// Returns the sandbox that a file names, and the name of the endpoint's interface in the sandbox. Returns `None` if
@@ -26,4 +27,12 @@ pub fn placed(names: &Names, endpoint: EndpointId, netns: &str) -> Result<Option
         return Ok(None);
     };
     Ok(Some((Sandbox { netns: netns.to_owned(), key: inside.key()? }, peer.name)))
+}
+
+/// Sets `tcp_mtu_probing` in a container's namespace, so that TCP survives a path that loses large packets. Called once
+/// for each endpoint, so a later change by the user stays. A failure is only logged: the container works without.
+pub fn enable_mtu_probing(sandbox: &Sandbox) {
+    if let Err(error) = open_sandbox(sandbox).and_then(|namespace| namespace.enter(sysctl::enable_mtu_probing)) {
+        warn!(netns = sandbox.netns, %error, "cannot set tcp_mtu_probing");
+    }
 }

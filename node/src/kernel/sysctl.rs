@@ -119,3 +119,10 @@ pub(super) fn enable_ipv6(ifname: &str) -> Result<(), KernelError> {
     let path = Path::new(ROOT).join("ipv6/conf").join(ifname).join("disable_ipv6");
     if read(&path)? == Some(true) { write(&path, false) } else { Ok(()) }
 }
+
+/// Lets TCP in the calling thread's namespace try smaller segments when large segments get lost (RFC 4821): `sysctl -w
+/// net.ipv4.tcp_mtu_probing=1`. Keeps every value other than the default, 0.
+pub(super) fn enable_mtu_probing() -> Result<(), KernelError> {
+    let path = Path::new(ROOT).join("ipv4/tcp_mtu_probing");
+    if read(&path)? == Some(false) { write(&path, true) } else { Ok(()) }
+}

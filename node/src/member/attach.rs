@@ -90,7 +90,10 @@ pub async fn attach(
     };
     let (endpoint, _guard) = member.write_named(&wanted.network, create).await?;
     match carry_out(member, &endpoint, origin).await {
-        Ok(endpoint) => Ok(response(&member.store().state(), &endpoint)),
+        Ok(endpoint) => {
+            kernel::enable_mtu_probing(&sandbox);
+            Ok(response(&member.store().state(), &endpoint))
+        }
         Err(error) => {
             undo(member, &endpoint, &error, origin).await;
             Err(error)
