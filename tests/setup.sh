@@ -15,7 +15,7 @@ kernels=$target/kernels                           # kernels of Debian releases, 
 # program:package
 demo=(ip:iproute2 nft:nftables ping:iputils-ping sysctl:procps)
 image=(busybox:busybox-static iperf3:iperf3 sockperf:sockperf)
-test=("${demo[@]}" "${image[@]}" strace:strace jq:jq ss:iproute2 xz:xz-utils
+test=("${demo[@]}" "${image[@]}" ethtool:ethtool strace:strace jq:jq ss:iproute2 xz:xz-utils
   setpriv:util-linux systemd-analyze:systemd docker-compose:docker-compose iptables:iptables debootstrap:debootstrap
   lintian:lintian objdump:binutils)
 emulator=(qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod xz:xz-utils jq:jq)

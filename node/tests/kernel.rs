@@ -6,6 +6,8 @@
 mod damage;
 #[path = "kernel/egress.rs"]
 mod egress;
+#[path = "kernel/fast_path.rs"]
+mod fast_path;
 #[path = "kernel/fence.rs"]
 mod fence;
 #[path = "kernel/forged.rs"]

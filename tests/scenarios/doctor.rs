@@ -66,7 +66,14 @@ impl Diagnosis {
 }
 
 /// Waits until a host's daemon reports this problem, and no other except the quorum warning of a two-node cluster.
-fn finds(cluster: &Cluster, host: usize, check: &str, level: &str, subject: &str, words: &[&str]) -> Result<()> {
+pub(crate) fn finds(
+    cluster: &Cluster,
+    host: usize,
+    check: &str,
+    level: &str,
+    subject: &str,
+    words: &[&str],
+) -> Result<()> {
     wait_for(&format!("{check} to be found"), SOON, || {
         let found = Diagnosis::of(cluster, host)?;
         found.has(check, level, subject, words)?;

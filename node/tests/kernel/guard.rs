@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, sendto, socket};
+use pontoon_node::kernel::Kernel;
 use pontoon_node::plan::guard::ALLOW_ROUTERS;
 use pontoon_node::plan::observed::SandboxState;
 use pontoon_store::model::id::NetworkId;
@@ -112,7 +113,7 @@ fn dropped(host: &Host, kind: &str) -> u64 {
 }
 
 /// Creates a network with a victim and an attacker on the first host, and a third container on the second host.
-fn scene(hosts: [&Host; 2], containers: [&Netns; 3]) -> Cluster1 {
+pub(crate) fn scene(hosts: [&Host; 2], containers: [&Netns; 3]) -> Cluster1 {
     let mut cluster = Cluster1::new(&hosts);
     cluster.network(10, 65_536, &["10.0.0.0/24", "fd00:10::/64"], true);
     for ((id, container), host) in (2..).zip(containers).zip([hosts[0], hosts[0], hosts[1]]) {
@@ -123,18 +124,11 @@ fn scene(hosts: [&Host; 2], containers: [&Netns; 3]) -> Cluster1 {
     cluster
 }
 
-#[test]
-fn a4_nobody_speaks_as_somebody_else() {
-    let lan = Lan::new();
-    let (one, two) = (Host::on(&lan, 1), Host::on(&lan, 2));
-    let (victim, attacker, far) = (Netns::new("c"), Netns::new("c"), Netns::new("c"));
-    let mut cluster = scene([&one, &two], [&victim, &attacker, &far]);
-    for address in ["10.0.0.2", "10.0.0.4", "fd00:10::2", "fd00:10::4"] {
-        wait_for(address, || attacker.pings(address));
-    }
+/// Returns forged frames of the attacker in [`scene`], each with the name of its counter.
+fn forged_frames() -> Vec<(&'static str, Vec<u8>)> {
     let (me, local, remote) = (mac(3), mac(2), mac(4));
     let far4: Ipv4Addr = "10.0.0.4".parse().unwrap();
-    let forged = [
+    vec![
         ("mac", ethernet(local, mac(4), 0x88b5, &[])),
         ("mac", ethernet(local, mac(2), 0x0800, &[])),
         ("mac", ethernet(local, me, 0x8100, &[0, 0, 0x81, 0, 0, 0, 8, 6])),
@@ -155,8 +149,47 @@ fn a4_nobody_speaks_as_somebody_else() {
         ("mac", tagged(arp_reply(local, me, (me, far4)), 0x88a8)),
         ("mac", tagged(ndp(local, me, "fe80::3", ROUTER_ADVERTISEMENT, "::"), 0x8100)),
         ("neighbour", ndp(local, me, "fe80::3", NEIGHBOUR_ADVERTISEMENT, "fe80::42:aff:fe00:4")),
-    ];
-    for (number, (kind, frame)) in forged.iter().enumerate() {
+        // Frames that only one check keeps off the fast path.
+        ("dhcp", ipv4(remote, me, "10.0.0.3", 546)),
+        ("source", ndp(local, me, "fd00:10::4", 128, "::")),
+        ("router", ndp(local, me, "fd00:10::3", ROUTER_ADVERTISEMENT, "::")),
+    ]
+}
+
+#[test]
+fn a4_the_fast_path_forwards_no_forged_frame() {
+    let lan = Lan::new();
+    let (one, two) = (Host::on(&lan, 1), Host::on(&lan, 2));
+    one.use_fast_path();
+    two.use_fast_path();
+    let (victim, attacker, far) = (Netns::new("c"), Netns::new("c"), Netns::new("c"));
+    scene([&one, &two], [&victim, &attacker, &far]);
+    let facts = || one.with(|kernel| kernel.facts(None).unwrap());
+    send_one(&attacker, ipv4(mac(2), mac(4), "10.0.0.3", 9));
+    assert_eq!((facts().forged["mac"], dropped(&one, "mac")), (1, 0));
+    for (number, (_, frame)) in forged_frames().into_iter().enumerate() {
+        send_one(&attacker, frame);
+        assert_eq!(facts().fast_frames, 0, "frame {number}");
+    }
+    send_one(&attacker, ipv4(mac(2), mac(3), "10.0.0.3", 9));
+    assert_eq!(facts().fast_frames, 1);
+    // The other host checks the frames from the VXLAN device.
+    one.overlay(&format!("nft delete table bridge {}", one.names.table()));
+    send_one(&attacker, ipv4(mac(4), mac(3), "10.0.0.3", 68));
+    wait_for("the other host's guard", || dropped(&two, "dhcp") == 1);
+}
+
+#[test]
+fn a4_nobody_speaks_as_somebody_else() {
+    let lan = Lan::new();
+    let (one, two) = (Host::on(&lan, 1), Host::on(&lan, 2));
+    let (victim, attacker, far) = (Netns::new("c"), Netns::new("c"), Netns::new("c"));
+    let mut cluster = scene([&one, &two], [&victim, &attacker, &far]);
+    for address in ["10.0.0.2", "10.0.0.4", "fd00:10::2", "fd00:10::4"] {
+        wait_for(address, || attacker.pings(address));
+    }
+    let (me, local, remote) = (mac(3), mac(2), mac(4));
+    for (number, (kind, frame)) in forged_frames().iter().enumerate() {
         let (before, received) = (dropped(&one, kind), victim.received());
         send(&attacker, std::iter::repeat_n(frame.clone(), 5));
         assert_eq!(dropped(&one, kind), before + 5, "{kind}, frame {number}");

@@ -161,6 +161,12 @@ impl Host {
         self.jobs = Some(jobs);
     }
 
+    /// Switches the fast path on, until the next start.
+    pub(crate) fn use_fast_path(&self) {
+        let names = self.names.clone();
+        self.with(|kernel| *kernel = Linux::open(names).unwrap().with_fast_path(true));
+    }
+
     /// Stops the daemon's kernel thread without cleanup, like a kill.
     pub(crate) fn stop(&mut self) {
         self.jobs = None;

@@ -4,6 +4,7 @@ mod churn;
 mod containers;
 mod leaving;
 mod minority;
+mod mtu;
 mod names;
 mod networks;
 mod recipes;

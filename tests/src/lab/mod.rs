@@ -27,6 +27,7 @@ mod netns;
 mod ping;
 mod plugin;
 mod room;
+mod transfer;
 
 use std::env;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -49,6 +50,7 @@ pub use netns::Netns;
 pub use ping::{PingReport, Pinger};
 pub use plugin::{Answer, Plugin};
 pub use room::Namespaces;
+pub use transfer::{Background, Transfer};
 
 use guard::Guard;
 use room::Holder;
