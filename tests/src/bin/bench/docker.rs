@@ -46,7 +46,7 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
 
 /// Creates a swarm with both engines, and an overlay that plain containers can join. Both engines are managers, because
 /// workers list a network only while they use the network.
-fn swarm(cluster: &Cluster) -> Result<()> {
+pub(crate) fn swarm(cluster: &Cluster) -> Result<()> {
     let [first, second] = [0, 1].map(|host| cluster.hosts()[host].address);
     let (one, two) = (cluster.engine(0), cluster.engine(1));
     one.docker(&format!("swarm init --advertise-addr {first} --data-path-port 4790"))?;

@@ -14,13 +14,13 @@ mod least;
 mod memory;
 mod names;
 mod observers;
+mod path;
 mod program;
 mod replace;
 mod report;
 mod scale;
 mod stats;
 mod tls;
-mod traffic;
 mod writer;
 mod writes;
 
@@ -53,8 +53,8 @@ enum Part {
     CatchUp,
     /// Leases, labels and connections, compared with daemons without TLS
     Tls,
-    /// TCP and small packets, compared with the bare hosts and a manual VXLAN
-    Traffic,
+    /// Processor time and throughput of packets, compared with a veth pair, a manual VXLAN and Swarm
+    Path,
     /// Kernel setup for 10,000 remote endpoints, compared with `bridge -batch`, `ip -batch` and rtnetlink
     Program,
     /// Idle memory, compared with etcd
@@ -82,7 +82,7 @@ fn main() -> Result<()> {
             Part::Failover => vec![failover::measure(&runtime)?, handover::measure(&runtime)?],
             Part::CatchUp => vec![catch_up::measure(&runtime)?],
             Part::Tls => vec![tls::measure(&runtime)?],
-            Part::Traffic => vec![traffic::measure()?],
+            Part::Path => path::measure()?,
             Part::Program => vec![program::measure(&runtime)?],
             Part::Memory => vec![memory::measure(&runtime)?],
             Part::Names => names::measure()?,

@@ -1,0 +1,65 @@
+//! Throughput and latency of a path, with iperf3 and sockperf.
+
+use anyhow::{Context, Result};
+use pontoon_tests::lab::Background;
+use serde_json::Value;
+
+use super::Path;
+
+/// Duration of a measurement, in seconds.
+pub(super) const SECONDS: &str = "1";
+/// Port of iperf3.
+const IPERF: &str = "5201";
+/// Port of sockperf.
+const SOCKPERF: &str = "11111";
+/// Payload of a small packet, in bytes.
+const SMALL: &str = "64";
+
+/// Returns UDP packets per second, the latency in microseconds, and TCP in Gbit/s.
+pub(super) fn measure(path: &Path) -> Result<[f64; 3]> {
+    // These loops run only while a processor would sleep. Waking a processor takes longer than a packet's whole path.
+    let awake = |cpu: usize| {
+        Background::start(
+            &path.client,
+            "taskset",
+            &["-c", &cpu.to_string(), "chrt", "--idle", "0", "sh", "-c", "while :; do :; done"],
+        )
+    };
+    let _loops = [awake(0)?, awake(1)?];
+    Ok([udp(path)?, latency(path)?, tcp(path)?])
+}
+
+/// Returns the TCP throughput at the receiver, in Gbit/s.
+fn tcp(path: &Path) -> Result<f64> {
+    let answer = iperf(path, &[])?;
+    let bits = answer["end"]["sum_received"]["bits_per_second"].as_f64();
+    Ok(bits.with_context(|| format!("iperf3 printed {answer}"))? / 1e9)
+}
+
+/// Returns the rate of received UDP packets, per second.
+fn udp(path: &Path) -> Result<f64> {
+    let answer = iperf(path, &["--udp", "--length", SMALL, "--bitrate", "0"])?;
+    let sum = &answer["end"]["sum"];
+    let field = |name: &str| sum[name].as_f64().with_context(|| format!("iperf3 printed no {name}: {sum}"));
+    Ok((field("packets")? - field("lost_packets")?) / field("seconds")?)
+}
+
+fn iperf(path: &Path, args: &[&str]) -> Result<Value> {
+    let _server = Background::serve(&path.server, IPERF, "iperf3", &["--server", "--port", IPERF])?;
+    let address = path.address.to_string();
+    let all = ["--client", &address, "--port", IPERF, "--time", SECONDS, "--affinity", "0,1", "--json"];
+    let text = path.client.run("iperf3", &[&all, args].concat())?;
+    serde_json::from_str(&text).with_context(|| format!("iperf3 printed {text:?}"))
+}
+
+/// Returns the median latency in one direction, in microseconds.
+fn latency(path: &Path) -> Result<f64> {
+    let address = path.address.to_string();
+    let place = ["--tcp", "--ip", &address, "--port", SOCKPERF];
+    let server = [&["-c", "1", "sockperf", "server"][..], &place].concat();
+    let _server = Background::serve(&path.server, SOCKPERF, "taskset", &server)?;
+    let client = ["-c", "0", "sockperf", "ping-pong", "--msg-size", SMALL, "--time", SECONDS];
+    let text = path.client.run("taskset", &[&client[..], &place].concat())?;
+    let value = text.lines().find_map(|line| line.split_once("percentile 50.000 ="));
+    Ok(value.with_context(|| format!("sockperf printed {text}"))?.1.trim().parse()?)
+}
