@@ -1,5 +1,7 @@
 //! Our nftables table in the JSON format of nft.
 
+use std::collections::BTreeSet;
+
 use pontoon_store::model::object::Family;
 use serde_json::{Value, json};
 
@@ -43,12 +45,21 @@ fn go_to(chain: &str) -> Value {
 
 /// Returns an expression that compares the VNI of a VXLAN packet with a set of VNIs.
 fn vni(op: &str, vnis: impl IntoIterator<Item = u32>) -> Value {
-    let vnis: Vec<u32> = vnis.into_iter().collect();
+    vni_field(op, 24, vnis.into_iter().collect())
+}
+
+/// Returns an expression for a packet with one of the VNIs, and with zeros in the reserved byte behind the VNI. The
+/// kernel has faster code for fields of four bytes.
+fn usual_vni(vnis: &BTreeSet<u32>) -> Value {
+    vni_field("==", 32, vnis.iter().map(|vni| vni << 8).collect())
+}
+
+fn vni_field(op: &str, bits: u32, vnis: Vec<u32>) -> Value {
     let right = match *vnis.as_slice() {
         [one] => json!(one),
         _ => json!({ "set": vnis }),
     };
-    matches(op, json!({ "payload": { "base": "th", "offset": VNI_OFFSET, "len": 24 } }), right)
+    matches(op, json!({ "payload": { "base": "th", "offset": VNI_OFFSET, "len": bits } }), right)
 }
 
 /// Builder of a table.
@@ -97,6 +108,8 @@ impl Writer<'_> {
 ///     set peers4 { type ipv4_addr . inet_service; elements = { … } }     # peer ports of the members; peers6 likewise
 ///     set inside { type ifname; elements = { … } }           # bridges with containers
 ///     chain vtep {    type filter hook prerouting priority raw; policy accept;
+///         udp dport PORT @th,96,32 { VNIS << 8 } ip saddr @members4 iifname != @inside \
+///             fib saddr . iif oif exists notrack accept                        # with VNIS only; or ip6
 ///         udp dport PORT goto vxlan
 ///         iifname @inside tcp dport PEER_PORT fib daddr type local drop
 ///         iifname @inside ip daddr . tcp dport @peers4 drop                    # likewise ip6
@@ -107,15 +120,17 @@ impl Writer<'_> {
 ///         fib saddr . iif oif missing drop
 ///         @th,96,24 != { VNIS } return                                         # from here on with VNIS only
 ///         ip saddr != @members4 drop                                           # likewise ip6
-///         notrack
 ///     }
 ///     chain vtep_out { type filter hook output priority raw; policy accept;
 ///         udp dport PORT goto vxlan_out
 ///     }
 ///     chain vxlan_out {
+///         meta skuid 0-4294967295 goto from_process
+///         @th,96,32 { VNIS << 8 } notrack                                      # with VNIS only
+///     }
+///     chain from_process {
 ///         @th,96,24 != { CLUSTER_VNIS } return
-///         meta skuid 0-4294967295 drop
-///         @th,96,24 { VNIS } ip daddr @members4 notrack                        # with VNIS only; likewise ip6
+///         drop
 ///     }
 ///     chain forward { type filter hook forward priority filter; policy accept;
 ///         udp dport PORT ip daddr @members4 ip saddr != @members4 @th,96,24 { CLUSTER_VNIS } drop    # likewise ip6
@@ -163,6 +178,16 @@ fn write_incoming(writer: &mut Writer<'_>, firewall: &Firewall) {
     writer.base("vtep", "filter", "prerouting", -300);
     writer.chain("vxlan");
     let port = |protocol: &str, port: u16| matches("==", payload(protocol, "dport"), json!(port));
+    // The first rule accepts the usual packet with the fewest lookups (docs/decisions/fast-path.md).
+    for (family, suffix, _, protocol, _) in FAMILIES {
+        if !firewall.vnis.is_empty() && firewall.members.iter().any(|member| Family::of(*member) == family) {
+            let member = matches("==", payload(protocol, "saddr"), json!(format!("@members{suffix}")));
+            let mut rule = vec![port("udp", firewall.vxlan_port), usual_vni(&firewall.vnis), member];
+            rule.extend((!firewall.inside.is_empty()).then(|| meta("iifname", "!=", "@inside")));
+            rule.extend([fib("oif", &["saddr", "iif"], json!(true)), verdict("notrack"), verdict("accept")]);
+            writer.rule("vtep", rule);
+        }
+    }
     writer.rule("vtep", [port("udp", firewall.vxlan_port), go_to("vxlan")]);
     let local = fib("type", &["daddr"], json!("local"));
     writer.rule("vtep", [inside(), port("tcp", firewall.peer_port), local, drop()]);
@@ -181,7 +206,6 @@ fn write_incoming(writer: &mut Writer<'_>, firewall: &Firewall) {
         let stranger = matches("!=", payload(protocol, "saddr"), json!(format!("@members{suffix}")));
         writer.rule("vxlan", [stranger, drop()]);
     }
-    writer.rule("vxlan", [verdict("notrack")]);
 }
 
 /// Writes the rules for VXLAN packets that this host sends. Drops every packet that a process has sent, also to a
@@ -190,18 +214,17 @@ fn write_incoming(writer: &mut Writer<'_>, firewall: &Firewall) {
 fn write_outgoing(writer: &mut Writer<'_>, firewall: &Firewall) {
     writer.base("vtep_out", "filter", "output", -300);
     writer.chain("vxlan_out");
+    writer.chain("from_process");
     let port = matches("==", payload("udp", "dport"), json!(firewall.vxlan_port));
     writer.rule("vtep_out", [port, go_to("vxlan_out")]);
-    writer.rule("vxlan_out", [vni("!=", firewall.cluster_vnis.iter().copied()), verdict("return")]);
+
     let user = matches("==", json!({ "meta": { "key": "skuid" } }), json!({ "range": [0, u32::MAX] }));
-    writer.rule("vxlan_out", [user, verdict("drop")]);
-    if firewall.vnis.is_empty() {
-        return;
+    writer.rule("vxlan_out", [user, go_to("from_process")]);
+    if !firewall.vnis.is_empty() {
+        writer.rule("vxlan_out", [usual_vni(&firewall.vnis), verdict("notrack")]);
     }
-    for (_, suffix, _, protocol, _) in FAMILIES {
-        let to_member = matches("==", payload(protocol, "daddr"), json!(format!("@members{suffix}")));
-        writer.rule("vxlan_out", [vni("==", firewall.vnis.iter().copied()), to_member, verdict("notrack")]);
-    }
+    writer.rule("from_process", [vni("!=", firewall.cluster_vnis.iter().copied()), verdict("return")]);
+    writer.rule("from_process", [verdict("drop")]);
 }
 
 fn write_forwarded(writer: &mut Writer<'_>, firewall: &Firewall) {
@@ -250,3 +273,6 @@ fn write_nat(writer: &mut Writer<'_>, firewall: &Firewall) {
         );
     }
 }
+
+#[cfg(test)]
+mod tests;
