@@ -16,7 +16,7 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::host;
 use crate::identity::DataDir;
 use crate::member::Member;
-use crate::names::Names;
+use crate::names::Resolver;
 
 type Renewing = parking_lot::Mutex<Option<AbortHandle>>;
 
@@ -34,7 +34,7 @@ pub struct Daemon {
     /// Facts about Docker that the cluster's state does not have.
     pub(crate) engine: Arc<EngineFacts>,
     /// DNS names of containers.
-    pub(crate) names: Arc<Names>,
+    pub(crate) names: Arc<Resolver>,
     /// Data folder. The lock allows only one change of the cluster membership at a time.
     pub(crate) data: Mutex<DataDir>,
     member: RwLock<Option<Arc<Member>>>,

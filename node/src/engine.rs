@@ -26,7 +26,7 @@ pub(crate) struct EngineFacts {
     /// Containers that may start next.
     pub(crate) starts: Starts,
     /// Networks that are being created or removed.
-    pub(crate) networks: Networks,
+    pub(crate) networks: NetworkChanges,
     version: Mutex<String>,
 }
 
@@ -140,13 +140,13 @@ impl Starts {
 
 /// Networks that this daemon creates in the engine, and networks that the engine removes.
 #[derive(Debug, Default)]
-pub(crate) struct Networks {
+pub(crate) struct NetworkChanges {
     creating: Mutex<BTreeSet<NetworkId>>,
     /// Engine ids of networks whose removal the engine has announced, with the time.
     removed: Mutex<BTreeMap<String, Instant>>,
 }
 
-impl Networks {
+impl NetworkChanges {
     /// Records that the engine removes a network. The latest list of the engine's networks may still contain the
     /// network.
     pub(crate) fn removes(&self, network: &str) {
@@ -161,9 +161,9 @@ impl Networks {
     }
 
     /// Records that this daemon creates a network in the engine, until the returned guard is dropped.
-    pub(crate) fn begin_creating(&self, network: NetworkId) -> Creating<'_> {
+    pub(crate) fn begin_creating(&self, network: NetworkId) -> CreatingNetwork<'_> {
         self.creating.lock().insert(network);
-        Creating { networks: self, network }
+        CreatingNetwork { networks: self, network }
     }
 
     /// Returns whether this daemon is creating a network in the engine.
@@ -174,12 +174,12 @@ impl Networks {
 
 /// Guard for a network that is being created in the engine.
 #[derive(Debug)]
-pub(crate) struct Creating<'a> {
-    networks: &'a Networks,
+pub(crate) struct CreatingNetwork<'a> {
+    networks: &'a NetworkChanges,
     network: NetworkId,
 }
 
-impl Drop for Creating<'_> {
+impl Drop for CreatingNetwork<'_> {
     fn drop(&mut self) {
         self.networks.creating.lock().remove(&self.network);
     }
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_network_that_the_engine_removes_is_not_taken_for_there() {
-        let networks = Networks::default();
+        let networks = NetworkChanges::default();
         networks.removes("abc");
         assert!(networks.is_removed("abc") && !networks.is_removed("def"));
     }

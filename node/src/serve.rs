@@ -42,7 +42,7 @@ use crate::api::admin::Admins;
 use crate::api::cluster::Cluster;
 use crate::api::doctor::Diagnosis;
 use crate::api::endpoint::Endpoints;
-use crate::api::name::Names;
+use crate::api::name::NameQueries;
 use crate::api::network::Networks;
 use crate::api::node::Nodes;
 use crate::api::token::Tokens;
@@ -303,7 +303,7 @@ pub async fn serve_admin(
         .add_service(NodeServiceServer::new(Nodes(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(NetworkServiceServer::new(Networks(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(EndpointServiceServer::new(Endpoints(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
-        .add_service(NameServiceServer::new(Names(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
+        .add_service(NameServiceServer::new(NameQueries(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(WatchServiceServer::new(Watch(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(DiagnosisServiceServer::new(Diagnosis(daemon)).max_decoding_message_size(MAX_ADMIN_REQUEST));
     let remote = ReceiverStream::new(remote_connections).map(Ok::<_, io::Error>);

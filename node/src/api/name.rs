@@ -18,10 +18,10 @@ use crate::plan::names::Directory;
 
 /// Name service of the admin API.
 #[derive(Debug)]
-pub struct Names(pub Arc<Daemon>);
+pub struct NameQueries(pub Arc<Daemon>);
 
 #[tonic::async_trait]
-impl NameService for Names {
+impl NameService for NameQueries {
     async fn query_name(
         &self,
         request: Request<v1::QueryNameRequest>,

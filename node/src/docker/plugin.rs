@@ -60,13 +60,13 @@ async fn call(
     let called = method.clone();
     let work = tokio::spawn(async move {
         let done = timeout(HANDLER_TIMEOUT, dispatch(&daemon, &called, &body)).await;
-        done.unwrap_or(Err(Refusal::Late))
+        done.unwrap_or(Err(CallError::Late))
     });
     match work.await {
         Ok(Ok(value)) => answer(StatusCode::OK, &value),
-        Ok(Err(Refusal::Unknown)) => unknown(&method),
-        Ok(Err(Refusal::Malformed(message))) => answer(StatusCode::BAD_REQUEST, &failure(&method, message)),
-        Ok(Err(Refusal::Late)) => {
+        Ok(Err(CallError::Unknown)) => unknown(&method),
+        Ok(Err(CallError::Malformed(message))) => answer(StatusCode::BAD_REQUEST, &failure(&method, message)),
+        Ok(Err(CallError::Late)) => {
             let message = format!(
                 "{method} was not complete within {} s; pontoon status may show the reason",
                 HANDLER_TIMEOUT.as_secs()
@@ -74,14 +74,14 @@ async fn call(
             warn!("{message}");
             answer(StatusCode::OK, &failure(&method, message))
         }
-        Ok(Err(Refusal::Lost)) => {
+        Ok(Err(CallError::Lost)) => {
             let again = "the engine has repeated a request without its content, because pontoond stopped before the \
                          answer";
             let message = format!("{method}: {again}; run the command again");
             warn!("{message}");
             answer(StatusCode::OK, &failure(&method, message))
         }
-        Ok(Err(Refusal::Failed(error))) => {
+        Ok(Err(CallError::Failed(error))) => {
             warn!(%method, reason = %error.kind, error = %error.message, "refused a request of the engine");
             answer(StatusCode::OK, &failure(&method, text(&error)))
         }
@@ -110,7 +110,7 @@ fn text(error: &DaemonError) -> String {
 }
 
 /// Reason why a call failed.
-enum Refusal {
+enum CallError {
     /// Method does not exist. Engines detect optional methods by this error.
     Unknown,
     /// Request is malformed.
@@ -126,7 +126,7 @@ enum Refusal {
     Failed(DaemonError),
 }
 
-impl From<DaemonError> for Refusal {
+impl From<DaemonError> for CallError {
     fn from(error: DaemonError) -> Self {
         Self::Failed(DaemonError { message: shortened(error.message), ..error })
     }
@@ -139,14 +139,14 @@ fn shortened(message: String) -> String {
     }
 }
 
-fn read<T: DeserializeOwned>(method: &str, body: &[u8]) -> Result<T, Refusal> {
+fn read<T: DeserializeOwned>(method: &str, body: &[u8]) -> Result<T, CallError> {
     if body.is_empty() {
-        return Err(Refusal::Lost);
+        return Err(CallError::Lost);
     }
     // Require an object: the derived deserializer of `T` would also accept a list.
     let fields: Result<Map<String, Value>, _> = serde_json::from_slice(body);
     let request = fields.and_then(|fields| serde_json::from_value(Value::Object(fields)));
-    request.map_err(|error| Refusal::Malformed(shortened(format!("{method}: invalid request: {error}"))))
+    request.map_err(|error| CallError::Malformed(shortened(format!("{method}: invalid request: {error}"))))
 }
 
 /// Returns the response of methods with a constant response.
@@ -167,7 +167,7 @@ fn fixed(method: &str) -> Option<Value> {
     Some(value)
 }
 
-async fn dispatch(daemon: &Daemon, method: &str, body: &[u8]) -> Result<Value, Refusal> {
+async fn dispatch(daemon: &Daemon, method: &str, body: &[u8]) -> Result<Value, CallError> {
     if let Some(value) = fixed(method) {
         return Ok(value);
     }
@@ -186,7 +186,7 @@ async fn dispatch(daemon: &Daemon, method: &str, body: &[u8]) -> Result<Value, R
             network::end_endpoint(daemon, read(method, body)?).await.map(done)?
         }
         "NetworkDriver.Join" => network::join(daemon, read(method, body)?).await?,
-        _ => return Err(Refusal::Unknown),
+        _ => return Err(CallError::Unknown),
     };
     Ok(value)
 }

@@ -7,7 +7,7 @@ use bollard::models::PortSummary;
 const MAX_SHOWN_PORTS: usize = 64;
 
 /// Published port: address, protocol with a leading slash, public port and private port.
-type Port = (String, String, u16, u16);
+type PublishedPort = (String, String, u16, u16);
 
 /// Returns published ports like `docker ps`, with adjacent ports as a range. Beyond [`MAX_SHOWN_PORTS`] ranges, only
 /// the number of remaining ports is given.
@@ -16,10 +16,10 @@ pub(super) fn published(ports: Vec<PortSummary>) -> Vec<String> {
         let kind = port.typ.map_or_else(String::new, |kind| format!("/{kind}"));
         Some((port.ip.unwrap_or_default(), kind, port.public_port?, port.private_port))
     };
-    let mut ports: Vec<Port> = ports.into_iter().filter_map(published).collect();
+    let mut ports: Vec<PublishedPort> = ports.into_iter().filter_map(published).collect();
     ports.sort();
     ports.dedup();
-    let mut ranges: Vec<(Port, u16)> = Vec::new();
+    let mut ranges: Vec<(PublishedPort, u16)> = Vec::new();
     for port in ports {
         match ranges.last_mut() {
             Some((first, length)) if follows(first, *length, &port) => *length += 1,
@@ -36,13 +36,13 @@ pub(super) fn published(ports: Vec<PortSummary>) -> Vec<String> {
 }
 
 /// Returns whether a port extends a range of this length.
-fn follows((ip, kind, public, private): &Port, length: u16, port: &Port) -> bool {
+fn follows((ip, kind, public, private): &PublishedPort, length: u16, port: &PublishedPort) -> bool {
     (ip, kind) == (&port.0, &port.1)
         && public.checked_add(length) == Some(port.2)
         && private.checked_add(length) == Some(port.3)
 }
 
-fn text(((ip, kind, public, private), length): &(Port, u16)) -> String {
+fn text(((ip, kind, public, private), length): &(PublishedPort, u16)) -> String {
     let numbers =
         |first: u16| if *length == 1 { first.to_string() } else { format!("{first}-{}", first + (length - 1)) };
     let ip = if ip.contains(':') { format!("[{ip}]") } else { ip.clone() };

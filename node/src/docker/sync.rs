@@ -30,7 +30,7 @@ use crate::member::Member;
 use crate::member::attach;
 use crate::member::journal::JournalError;
 use crate::member::own::OwnEndpoints;
-use crate::names::Names as Resolver;
+use crate::names::Resolver;
 use crate::plan::desired::Names;
 use crate::plan::engine::{EnginePlan, EngineStep, Orphan, SeenEngine, gateway_subnet, gone, is_name, links, plan};
 

@@ -74,7 +74,7 @@ const RULES: &str = r"
 ";
 
 /// Table of the guard, with cached results of nft.
-pub(super) struct Table {
+pub(super) struct GuardTable {
     name: String,
     /// Rules as listed by nft, or the reason why this host does not support the table. The format depends on the
     /// version of nft.
@@ -85,7 +85,7 @@ pub(super) struct Table {
     counters: Option<(Instant, BTreeMap<String, u64>)>,
 }
 
-impl Table {
+impl GuardTable {
     pub(super) fn new(name: String) -> Self {
         Self { name, listed: None, known: None, ruleset: None, counters: None }
     }

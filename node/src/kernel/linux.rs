@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::fast_path::FastPath;
 use super::firewall::{self, Table};
 use super::generation::Ruleset;
-use super::guard;
+use super::guard::GuardTable;
 use super::link;
 use super::netns::{self, DIRECTORY, Namespace};
 use super::observe::{self, Observer};
@@ -25,7 +25,7 @@ use crate::plan::desired::{Desired, Names};
 use crate::plan::diff::{Step, plan};
 use crate::plan::fast_path::Support;
 use crate::plan::guard::Guard;
-use crate::plan::object::{DockerUser, Firewall, Forwarding, Key, Namespace as OurNamespace, Object, Vxlan};
+use crate::plan::object::{DockerUser, Firewall, Forwarding, Key, Object, OurNamespace, Vxlan};
 use crate::plan::observed::{HostFacts, Observed};
 
 /// Kernel of this host. [`Linux::open`] selects the network namespace of the calling thread. Call all other methods
@@ -34,7 +34,7 @@ pub struct Linux {
     pub(super) names: Names,
     pub(super) host: Netlink,
     pub(super) table: Table,
-    guard: guard::Table,
+    guard: GuardTable,
     /// True if the daemon's options allow the fast path.
     fast_path_allowed: bool,
     /// The fast path, or the kernel's refusal. The first pass loads the programs.
@@ -76,7 +76,7 @@ impl Linux {
     pub fn open(names: Names) -> Result<Self, KernelError> {
         let host = Netlink::open().map_err(|e| KernelError::netlink("open a netlink socket")(e.into()))?;
         let ruleset = Ruleset::open().map_err(|e| KernelError::netlink("open a netfilter socket")(e.into()))?;
-        let (table, guard) = (Table::new(names.table()), guard::Table::new(names.table()));
+        let (table, guard) = (Table::new(names.table()), GuardTable::new(names.table()));
         Ok(Self {
             names,
             host,

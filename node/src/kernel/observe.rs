@@ -22,9 +22,9 @@ use crate::plan::object::{
 use crate::plan::observed::{Observed, SandboxState};
 
 /// Links of a namespace.
-struct Links(BTreeMap<u32, Link>);
+struct LinksByIndex(BTreeMap<u32, Link>);
 
-impl Links {
+impl LinksByIndex {
     fn of(netlink: &mut Netlink, place: &Place) -> Result<Self, KernelError> {
         let links = link::list(netlink).map_err(KernelError::netlink(format!("list the links {place}")))?;
         Ok(Self(links.into_iter().map(|l| (l.index, l)).collect()))
@@ -75,7 +75,7 @@ impl<'a> Observer<'a> {
         netlink: &mut Netlink,
         fast_path: Option<&mut FastPath>,
     ) -> Result<(), KernelError> {
-        let links = Links::of(netlink, &Place::Overlay)?;
+        let links = LinksByIndex::of(netlink, &Place::Overlay)?;
         let mut tunnels = BTreeMap::new();
         for link in links.0.values() {
             if let Some(vni) = number_of(&link.name, "br").filter(|v| bridge_name(*v) == link.name) {
@@ -128,7 +128,7 @@ impl<'a> Observer<'a> {
 
     /// Observes the host's namespace.
     pub(super) fn host(&mut self, netlink: &mut Netlink) -> Result<(), KernelError> {
-        let links = Links::of(netlink, &Place::Host)?;
+        let links = LinksByIndex::of(netlink, &Place::Host)?;
         for link in links.0.values() {
             if let Some(endpoint) = self.names.endpoint_of_port(true, &link.name).filter(|_| link.is(&InfoKind::Veth)) {
                 self.half(link, &links, endpoint, true);
@@ -174,7 +174,7 @@ impl<'a> Observer<'a> {
         }
     }
 
-    fn half(&mut self, link: &Link, links: &Links, endpoint: EndpointId, egress: bool) {
+    fn half(&mut self, link: &Link, links: &LinksByIndex, endpoint: EndpointId, egress: bool) {
         let wanted = match self.desired.objects.get(&Key::Veth(egress, endpoint)) {
             Some(Object::Veth(veth)) => Some(veth),
             _ => None,
@@ -230,7 +230,7 @@ impl<'a> Observer<'a> {
 
     fn inside(&mut self, sandbox: &Sandbox, namespace: &mut Namespace) -> Result<(), KernelError> {
         let place = Place::Sandbox(sandbox.clone());
-        let links = Links::of(&mut namespace.netlink, &place)?;
+        let links = LinksByIndex::of(&mut namespace.netlink, &place)?;
         let mut ours = BTreeMap::new();
         for half in self.halves.iter_mut().filter(|h| h.veth.sandbox.as_ref() == Some(sandbox)) {
             let other = half.link.link.and_then(|index| links.0.get(&index)).filter(|l| l.is_pair(&half.link));
@@ -250,7 +250,7 @@ impl<'a> Observer<'a> {
     /// Adds the routes of a container's namespace: the desired routes to subnets, and all default routes. A default
     /// route on our interface is ours if the route has our protocol number or is desired. All other default routes are
     /// foreign.
-    fn routes(&mut self, sandbox: &Sandbox, links: &Links, ours: &Interfaces, routes: &[address::SeenRoute]) {
+    fn routes(&mut self, sandbox: &Sandbox, links: &LinksByIndex, ours: &Interfaces, routes: &[address::SeenRoute]) {
         self.connected(&Place::Sandbox(sandbox.clone()), ours, routes);
         for route in routes.iter().filter(|route| route.destination.is_none() && !route.advertised) {
             let Some(index) = route.index else { continue };
@@ -361,7 +361,7 @@ fn bridge(link: &Link, purpose: BridgeUse) -> Bridge {
     }
 }
 
-fn vxlan(link: &Link, links: &Links) -> Option<Vxlan> {
+fn vxlan(link: &Link, links: &LinksByIndex) -> Option<Vxlan> {
     let vni = number_of(&link.name, "vx").filter(|v| vxlan_name(*v) == link.name)?;
     let Some(InfoData::Vxlan(data)) = &link.data else { return None };
     let mut tunnel = Tunnel { local: None, port: 0, learning: false, proxy: false, misses: false };

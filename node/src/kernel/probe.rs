@@ -36,7 +36,7 @@ const HEADER_LENGTH: usize = 14;
 const LENGTH: usize = 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum Direction {
     Request = 1,
     Reply = 2,
 }
@@ -45,7 +45,7 @@ enum Kind {
 struct Probe {
     to: Mac,
     from: Mac,
-    kind: Kind,
+    kind: Direction,
     /// Random number of the request. Distinguishes the replies to concurrent requests.
     number: u64,
 }
@@ -65,8 +65,8 @@ impl Probe {
     fn decode(frame: &[u8]) -> Option<Self> {
         let mac = |at: usize| Mac::new(frame.get(at..at + 6)?.try_into().ok()?);
         let kind = match frame.get(22)? {
-            1 => Kind::Request,
-            2 => Kind::Reply,
+            1 => Direction::Request,
+            2 => Direction::Reply,
             _ => return None,
         };
         let number = u64::from_be_bytes(frame.get(23..31)?.try_into().ok()?);
@@ -76,18 +76,18 @@ impl Probe {
 
 /// Packet socket on this node's probe bridge.
 #[derive(Debug)]
-struct Bridge {
+struct ProbeSocket {
     socket: Socket,
     mac: Mac,
 }
 
-impl AsRawFd for Bridge {
+impl AsRawFd for ProbeSocket {
     fn as_raw_fd(&self) -> RawFd {
         self.socket.as_raw_fd()
     }
 }
 
-impl Bridge {
+impl ProbeSocket {
     fn open(names: &Names, vni: Vni, mac: Mac) -> Result<Self, KernelError> {
         let path = PathBuf::from(DIRECTORY).join(&names.netns);
         let namespace = netns::open(&path)?;
@@ -97,7 +97,7 @@ impl Bridge {
     }
 
     /// Sends a probe, padded to `size` bytes behind the Ethernet header.
-    fn send(&self, to: Mac, kind: Kind, number: u64, size: u32) -> io::Result<()> {
+    fn send(&self, to: Mac, kind: Direction, number: u64, size: u32) -> io::Result<()> {
         let mut frame = Probe { to, from: self.mac, kind, number }.encode().to_vec();
         frame.resize(LENGTH.max(HEADER_LENGTH + size as usize), 0);
         match (&self.socket).write(&frame) {
@@ -147,19 +147,19 @@ pub fn probe(
     me: Mac,
     to: &BTreeSet<ProbeRequest>,
 ) -> Result<BTreeMap<ProbeRequest, Duration>, KernelError> {
-    let bridge = Bridge::open(names, vni, me)?;
+    let bridge = ProbeSocket::open(names, vni, me)?;
     let path = PathBuf::from(DIRECTORY).join(&names.netns);
     ask(&bridge, to).map_err(failed("send probes from", &path))
 }
 
-fn ask(bridge: &Bridge, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap<ProbeRequest, Duration>> {
+fn ask(bridge: &ProbeSocket, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap<ProbeRequest, Duration>> {
     // A reply is small, and only repeats the number. The number therefore contains the size.
     let base: u64 = rand::random();
     let mut answered = BTreeMap::new();
     for _ in 0..MAX_TRIES {
         let start = Instant::now();
         for (mac, size) in to.iter().filter(|request| !answered.contains_key(*request)) {
-            bridge.send(*mac, Kind::Request, base ^ u64::from(*size), *size)?;
+            bridge.send(*mac, Direction::Request, base ^ u64::from(*size), *size)?;
         }
         let end = start + TRY_TIMEOUT;
         while answered.len() < to.len() {
@@ -169,7 +169,7 @@ fn ask(bridge: &Bridge, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap<Prob
             }
             bridge.socket.set_read_timeout(Some(left))?;
             match bridge.receive() {
-                Ok(Some(probe)) if probe.kind == Kind::Reply => {
+                Ok(Some(probe)) if probe.kind == Direction::Reply => {
                     if let Some(request) =
                         u32::try_from(probe.number ^ base).ok().and_then(|size| to.get(&(probe.from, size)))
                     {
@@ -192,15 +192,15 @@ fn ask(bridge: &Bridge, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap<Prob
 /// Always returns an error in the end, with the reason for the stop.
 pub async fn answer_probes(names: &Names, vni: Vni, me: Mac) -> Result<std::convert::Infallible, KernelError> {
     let path = PathBuf::from(DIRECTORY).join(&names.netns);
-    let bridge = Bridge::open(names, vni, me)?;
+    let bridge = ProbeSocket::open(names, vni, me)?;
     let serve = async move || -> io::Result<std::convert::Infallible> {
         bridge.socket.set_nonblocking(true)?;
         let bridge = watched(bridge)?;
         loop {
             let mut guard = bridge.readable().await?;
             match guard.try_io(|bridge| bridge.get_ref().receive()) {
-                Ok(Ok(Some(probe))) if probe.kind == Kind::Request => {
-                    bridge.get_ref().send(probe.from, Kind::Reply, probe.number, 0)?
+                Ok(Ok(Some(probe))) if probe.kind == Direction::Request => {
+                    bridge.get_ref().send(probe.from, Direction::Reply, probe.number, 0)?
                 }
                 Ok(Err(error)) if error.kind() != ErrorKind::Interrupted => return Err(error),
                 _ => {}
@@ -212,7 +212,7 @@ pub async fn answer_probes(names: &Names, vni: Vni, me: Mac) -> Result<std::conv
 
 /// Registers the socket with tokio.
 #[allow(unsafe_code, reason = "tokio has no packet sockets, and its check of other descriptors is left to the caller")]
-fn watched(bridge: Bridge) -> io::Result<AsyncFd<Bridge>> {
+fn watched(bridge: ProbeSocket) -> io::Result<AsyncFd<ProbeSocket>> {
     // SAFETY: a bridge has the same open socket for as long as the bridge lives.
     Ok(unsafe { AsyncFd::register(bridge) }?)
 }
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn a_probe_is_read_as_it_was_written() {
         let mac = |last| Mac::new([2, 0, 0, 0, 0, last]).unwrap();
-        let probe = Probe { to: mac(1), from: mac(2), kind: Kind::Reply, number: u64::MAX - 7 };
+        let probe = Probe { to: mac(1), from: mac(2), kind: Direction::Reply, number: u64::MAX - 7 };
         let frame = probe.encode();
         assert_eq!(Probe::decode(&frame), Some(probe));
         for length in 0..31 {

@@ -71,7 +71,7 @@ pub async fn watch(names: Names, wake: Arc<Notify>, task: Task, stop: Cancellati
 
 /// Listens until a socket fails or the file of our namespace changes. The caller then opens new sockets.
 async fn watch_once(names: &Names, wake: &Notify) -> io::Result<()> {
-    let directory = Directory::open()?;
+    let directory = DirectoryWatch::open()?;
     let overlay = PathBuf::from(DIRECTORY).join(&names.netns);
     // The namespace does not exist before the first pass of the reconcile loop. `directory` reports the creation of its
     // file.
@@ -147,13 +147,13 @@ fn open(groups: &[MulticastGroup], all_namespaces: bool) -> io::Result<impl Stre
 }
 
 /// Watch on the directory of namespace files.
-struct Directory {
+struct DirectoryWatch {
     inotify: Inotify,
     /// Ready when `inotify` has events.
     ready: AsyncFd<OwnedFd>,
 }
 
-impl Directory {
+impl DirectoryWatch {
     #[allow(unsafe_code, reason = "tokio has no safe way to register a descriptor of a kind that it does not know")]
     fn open() -> io::Result<Self> {
         fs::create_dir_all(DIRECTORY)?;

@@ -29,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Next action for the certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Step {
+enum RenewalStep {
     /// Request a new certificate.
     Renew,
     /// Trust the cluster's current authorities.
@@ -98,16 +98,16 @@ pub(crate) fn follow(daemon: &Arc<Daemon>, cluster: ClusterId, node: NodeId) {
     daemon.set_renewal(task.abort_handle());
 }
 
-fn next(member: &Member, place: f64, may_doubt: bool) -> Option<Step> {
+fn next(member: &Member, place: f64, may_doubt: bool) -> Option<RenewalStep> {
     let key = member.store().key();
     let (own, certificate) = (key.certified()?, key.certificate()?);
     let rejected = may_doubt && member.store().is_certificate_rejected();
     let is_due = wall_clock() >= due(&own, place);
     let state = member.store().state();
     let cluster = state.cluster.as_ref().filter(|cluster| !cluster.authorities.is_empty());
-    let Some(cluster) = cluster else { return (is_due || rejected).then_some(Step::Renew) };
+    let Some(cluster) = cluster else { return (is_due || rejected).then_some(RenewalStep::Renew) };
     if is_due || rejected || certificate.authority < cluster.authority {
-        return Some(Step::Renew);
+        return Some(RenewalStep::Renew);
     }
     if certificate.authority > cluster.authority {
         // The cluster has rotated the authority, and the log entry has not arrived yet.
@@ -115,16 +115,16 @@ fn next(member: &Member, place: f64, may_doubt: bool) -> Option<Step> {
     }
     if certificate.authorities != cluster.authorities || certificate.cross_signed != cluster.cross_signed {
         let (authorities, cross_signed) = (cluster.authorities.clone(), cluster.cross_signed.clone());
-        return Some(Step::Trust(Certificate { authorities, cross_signed, ..certificate }));
+        return Some(RenewalStep::Trust(Certificate { authorities, cross_signed, ..certificate }));
     }
     let (node, authority, until) = (member.node(), cluster.authority, own.until);
     if state.nodes.get(&node)?.certificate != Some(NodeCertificate { authority, until }) {
-        return Some(Step::Propose(Box::new(Command::ReportCertificate { node, authority, until })));
+        return Some(RenewalStep::Propose(Box::new(Command::ReportCertificate { node, authority, until })));
     }
     let over = cluster.authorities.len() > 1 && state.without_new_certificate().next().is_none();
     drop(state);
     // This function runs after every state change, so the status is only read if there are old authorities to drop.
-    (over && member.store().status().is_leader).then(|| Step::Propose(Box::new(Command::DropAuthorities)))
+    (over && member.store().status().is_leader).then(|| RenewalStep::Propose(Box::new(Command::DropAuthorities)))
 }
 
 /// Returns the renewal time of a certificate.
@@ -132,11 +132,11 @@ fn due(own: &Certified, place: f64) -> Timestamp {
     own.from + own.until.since(own.from).mul_f64(place)
 }
 
-async fn carry_out(daemon: &Daemon, member: &Member, step: Step) -> Result<(), DaemonError> {
+async fn carry_out(daemon: &Daemon, member: &Member, step: RenewalStep) -> Result<(), DaemonError> {
     let certificate = match step {
-        Step::Propose(command) => return member.propose(*command, None).await.map(drop),
-        Step::Trust(certificate) => certificate,
-        Step::Renew => member.store().certificate_of(member.node()).await.map_err(|status| {
+        RenewalStep::Propose(command) => return member.propose(*command, None).await.map(drop),
+        RenewalStep::Trust(certificate) => certificate,
+        RenewalStep::Renew => member.store().certificate_of(member.node()).await.map_err(|status| {
             let hint = "pontoon status on a member shows the state of the cluster; the node tries again by itself";
             DaemonError::new(ErrorKind::RenewalFailed, status.message(), hint)
         })?,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_store::{Role, Store};
+use pontoon_store::{NextRole, Store};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
@@ -44,13 +44,13 @@ pub(crate) fn follow(daemon: &Arc<Daemon>, member: &Arc<Member>) {
     });
 }
 
-async fn change(daemon: &Arc<Daemon>, member: &Arc<Member>, role: Role) -> Result<(), DaemonError> {
+async fn change(daemon: &Arc<Daemon>, member: &Arc<Member>, role: NextRole) -> Result<(), DaemonError> {
     // The previous holder of the lock may have taken the node out of its cluster: check the membership again.
     let Some(mut data) = daemon.stop.run_until_cancelled(daemon.data.lock()).await else { return Ok(()) };
     let Some(before) = data.membership().filter(|before| before.node == member.node()) else { return Ok(()) };
     let membership = match role {
-        Role::Member => Membership { observer: false, ..before },
-        Role::Observer { raft_id } => Membership { observer: true, raft_id, ..before },
+        NextRole::Member => Membership { observer: false, ..before },
+        NextRole::Observer { raft_id } => Membership { observer: true, raft_id, ..before },
     };
     if member.store().observes() && membership.observer {
         // The node stays an observer, but gets another Raft id. Both stores use the same files, so stop the old store

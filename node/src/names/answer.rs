@@ -10,7 +10,7 @@ use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Endpoint, Family};
 
-use super::counts::Kind;
+use super::counts::AnswerKind;
 use crate::plan::names::{Directory, addresses};
 
 /// Time to live of a response, in seconds. A released address is not leased again for at least this time, so a cached
@@ -37,7 +37,7 @@ pub(super) enum Transport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reaction {
     /// Response, and its kind for the counters.
-    Answer(Vec<u8>, Kind),
+    Answer(Vec<u8>, AnswerKind),
     /// No response, because the message is not a query.
     Nothing,
 }
@@ -75,20 +75,20 @@ pub(super) fn read(message: &[u8]) -> Result<Query, Reaction> {
         response(&refusal, PLAIN_UDP_BYTES, kind)
     };
     if op_code != OpCode::Query {
-        return Err(refuse(ResponseCode::NotImp, Kind::Refused));
+        return Err(refuse(ResponseCode::NotImp, AnswerKind::Refused));
     }
     // Check the number of questions before parsing, because a header can announce 65,535 questions.
     if (message[4], questions) != (0, 1) {
-        return Err(refuse(ResponseCode::FormErr, Kind::Malformed));
+        return Err(refuse(ResponseCode::FormErr, AnswerKind::Malformed));
     }
     let Ok(message) = Message::from_vec(message) else {
-        return Err(refuse(ResponseCode::FormErr, Kind::Malformed));
+        return Err(refuse(ResponseCode::FormErr, AnswerKind::Malformed));
     };
     // Refuse zone transfers, and meta-types that are not valid in a question.
     if let RecordType::AXFR | RecordType::IXFR | RecordType::OPT | RecordType::TSIG = message.queries[0].query_type() {
         let mut reply = reply_to(&message);
         reply.metadata.response_code = ResponseCode::Refused;
-        return Err(response(&reply, PLAIN_UDP_BYTES, Kind::Refused));
+        return Err(response(&reply, PLAIN_UDP_BYTES, AnswerKind::Refused));
     }
     let is_internet = message.queries[0].query_class() == DNSClass::IN;
     let subject = subject(message.queries[0].name()).filter(|_| is_internet);
@@ -132,12 +132,12 @@ pub(super) fn answer(query: &Query, by: Transport, found: Vec<RData>) -> Reactio
     };
     if query.message.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
         reply.metadata.response_code = ResponseCode::BADVERS;
-        return response(&reply, limit, Kind::Refused);
+        return response(&reply, limit, AnswerKind::Refused);
     }
     let kind = match &query.subject {
-        _ if found.is_empty() => Kind::NoData,
-        Some(Subject::Address(_)) => Kind::Name,
-        _ => Kind::Address,
+        _ if found.is_empty() => AnswerKind::NoData,
+        Some(Subject::Address(_)) => AnswerKind::Name,
+        _ => AnswerKind::Address,
     };
     let name = query.message.queries[0].name();
     reply.add_answers(found.into_iter().map(|data| Record::from_rdata(name.clone(), TTL, data)));
@@ -177,7 +177,7 @@ fn reply_to(query: &Message) -> Message {
     reply
 }
 
-fn response(message: &Message, limit: u16, kind: Kind) -> Reaction {
+fn response(message: &Message, limit: u16, kind: AnswerKind) -> Reaction {
     emit(message, limit).map_or(Reaction::Nothing, |bytes| Reaction::Answer(bytes, kind))
 }
 

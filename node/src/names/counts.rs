@@ -8,7 +8,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 /// Outcome of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum AnswerKind {
     /// Answered with addresses.
     Address,
     /// Answered with a name.
@@ -27,7 +27,7 @@ pub(crate) enum Kind {
     Failed,
 }
 
-impl Kind {
+impl AnswerKind {
     /// All kinds, in the order of their declaration.
     const ALL: [Self; 8] = [
         Self::Address,
@@ -55,21 +55,21 @@ impl Kind {
     }
 }
 
-type Labels = [(&'static str, &'static str); 1];
+type OneLabel = [(&'static str, &'static str); 1];
 
 /// Counters since the start of the daemon. Clones share the counters.
 #[derive(Debug, Clone)]
 pub(crate) struct Counts {
     /// Number of queries, by transport.
-    pub(crate) queries: Family<Labels, Counter>,
+    pub(crate) queries: Family<OneLabel, Counter>,
     /// Number of responses, by kind.
-    pub(crate) answers: Family<Labels, Counter>,
+    pub(crate) answers: Family<OneLabel, Counter>,
     /// Response times in seconds, by resolver.
-    pub(crate) seconds: Family<Labels, Histogram, fn() -> Histogram>,
+    pub(crate) seconds: Family<OneLabel, Histogram, fn() -> Histogram>,
     // Counters of the families above, accessible without a lock.
     udp: Counter,
     tcp: Counter,
-    kinds: [Counter; Kind::ALL.len()],
+    kinds: [Counter; AnswerKind::ALL.len()],
     by_pontoon: Histogram,
     by_docker: Histogram,
 }
@@ -81,11 +81,11 @@ fn buckets() -> Histogram {
 
 impl Default for Counts {
     fn default() -> Self {
-        let (queries, answers) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
+        let (queries, answers) = (Family::<OneLabel, Counter>::default(), Family::<OneLabel, Counter>::default());
         let by = |transport| queries.get_or_create(&[("transport", transport)]).clone();
         let (udp, tcp) = (by("udp"), by("tcp"));
-        let kinds = Kind::ALL.map(|kind| answers.get_or_create(&[("kind", kind.as_str())]).clone());
-        let seconds = Family::<Labels, Histogram, fn() -> Histogram>::new_with_constructor(buckets);
+        let kinds = AnswerKind::ALL.map(|kind| answers.get_or_create(&[("kind", kind.as_str())]).clone());
+        let seconds = Family::<OneLabel, Histogram, fn() -> Histogram>::new_with_constructor(buckets);
         let of = |who| seconds.get_or_create(&[("by", who)]).clone();
         let (by_pontoon, by_docker) = (of("pontoon"), of("docker"));
         Self { queries, answers, seconds, udp, tcp, kinds, by_pontoon, by_docker }
@@ -101,11 +101,11 @@ impl Counts {
         self.tcp.inc();
     }
 
-    pub(super) fn answered(&self, kind: Kind, took: Duration) {
+    pub(super) fn answered(&self, kind: AnswerKind, took: Duration) {
         self.kinds[kind as usize].inc();
         match kind {
-            Kind::PassedOn => self.by_docker.observe(took.as_secs_f64()),
-            Kind::Busy | Kind::Failed => {}
+            AnswerKind::PassedOn => self.by_docker.observe(took.as_secs_f64()),
+            AnswerKind::Busy | AnswerKind::Failed => {}
             _ => self.by_pontoon.observe(took.as_secs_f64()),
         }
     }

@@ -50,14 +50,14 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Data shared between the Docker plugin, the DNS listeners and the metrics.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct Resolver {
     /// Counters.
     pub(crate) counts: Counts,
     /// Links of containers, by endpoint.
     links: watch::Sender<BTreeMap<EndpointId, Links>>,
 }
 
-impl Names {
+impl Resolver {
     /// Stores the links of the containers.
     pub(crate) fn set_links(&self, links: BTreeMap<EndpointId, Links>) {
         self.links.send_if_modified(|known| {
@@ -99,7 +99,7 @@ fn wanted(member: &Member) -> BTreeMap<String, BTreeSet<EndpointId>> {
 }
 
 /// Answers the DNS queries of the containers of this node, until the member is stopped.
-pub(crate) async fn run(member: Arc<Member>, names: Arc<Names>, task: Task) {
+pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
     let mut served = ServedContainers {
         member: member.clone(),
         names: names.clone(),
@@ -162,7 +162,7 @@ struct Unserved {
 /// Served containers, and namespaces that still wait for Docker's resolver.
 struct ServedContainers {
     member: Arc<Member>,
-    names: Arc<Names>,
+    names: Arc<Resolver>,
     containers: BTreeMap<String, Container>,
     missing: BTreeMap<String, UnservedNamespace>,
 }
@@ -276,7 +276,7 @@ mod tests {
     /// Report R6: link names of the querying container take precedence, also for a container that has just started.
     #[tokio::test]
     async fn a_question_waits_for_the_links_of_its_asker() {
-        let names = Arc::new(Names::default());
+        let names = Arc::new(Resolver::default());
         let long = Instant::now() + Duration::from_secs(60);
         let (linked, plain) = (EndpointId(1), EndpointId(2));
         assert_eq!(names.linked(&[(linked, "db")], Instant::now()).await, None, "the engine does not answer");

@@ -15,9 +15,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Names;
+use super::Resolver;
 use super::answer::{Reaction, RoundRobin, Transport, answer, failure, find, find_linked, read};
-use super::counts::Kind;
+use super::counts::AnswerKind;
 use super::forwarder::{Forwarder, NotForwarded, PendingQuery, QUERY_TIMEOUT};
 use crate::kernel::{Program, Redirection, ResolverAccess, answer_from_docker};
 use crate::member::Member;
@@ -53,7 +53,7 @@ struct ContainerDns {
     round_robin: RoundRobin,
     /// Permit for a lookup. A single permit keeps one container from using more than one core.
     looking: Semaphore,
-    names: Arc<Names>,
+    names: Arc<Resolver>,
     udp: UdpSocket,
     forwarder: Forwarder,
     resolver: Arc<ResolverAccess>,
@@ -65,7 +65,7 @@ impl Container {
     /// Starts the DNS service of the container with these endpoints.
     pub(super) fn serve(
         member: Arc<Member>,
-        names: Arc<Names>,
+        names: Arc<Resolver>,
         endpoints: BTreeSet<EndpointId>,
         redirection: Redirection,
     ) -> io::Result<Self> {
@@ -153,13 +153,13 @@ impl ContainerDns {
     }
 
     /// Sends a response by UDP. A response that the kernel rejects is lost, like any datagram.
-    fn send(&self, bytes: &[u8], to: SocketAddrV4, kind: Kind, since: Instant) {
+    fn send(&self, bytes: &[u8], to: SocketAddrV4, kind: AnswerKind, since: Instant) {
         let _ = answer_from_docker(&self.udp, bytes, to);
         self.names.counts.answered(kind, since.elapsed());
     }
 
     /// Responds to a query with SERVFAIL.
-    fn fail(&self, waiting: &PendingQuery, kind: Kind) {
+    fn fail(&self, waiting: &PendingQuery, kind: AnswerKind) {
         if let Some(bytes) = failure(&waiting.query) {
             self.send(&bytes, waiting.from, kind, waiting.since);
         }
@@ -206,8 +206,8 @@ async fn datagrams(dns: Arc<ContainerDns>) {
             Some(Reaction::Nothing) => {}
             None => match dns.forwarder.forward(message, from) {
                 Ok(()) => {}
-                Err(NotForwarded::TooMany(waiting)) => dns.fail(&waiting, Kind::Busy),
-                Err(NotForwarded::Unsent(waiting)) => dns.fail(&waiting, Kind::Failed),
+                Err(NotForwarded::TooMany(waiting)) => dns.fail(&waiting, AnswerKind::Busy),
+                Err(NotForwarded::Unsent(waiting)) => dns.fail(&waiting, AnswerKind::Failed),
             },
         }
     }
@@ -220,10 +220,10 @@ async fn answers(dns: Arc<ContainerDns>) {
     loop {
         tokio::select! {
             answered = dns.forwarder.answer(&mut buffer) => match answered {
-                Ok((length, waiting)) => dns.send(&buffer[..length], waiting.from, Kind::PassedOn, waiting.since),
-                Err(unanswered) => unanswered.iter().for_each(|waiting| dns.fail(waiting, Kind::Failed)),
+                Ok((length, waiting)) => dns.send(&buffer[..length], waiting.from, AnswerKind::PassedOn, waiting.since),
+                Err(unanswered) => unanswered.iter().for_each(|waiting| dns.fail(waiting, AnswerKind::Failed)),
             },
-            _ = expiry.tick() => dns.forwarder.expire(QUERY_TIMEOUT).iter().for_each(|waiting| dns.fail(waiting, Kind::Failed)),
+            _ = expiry.tick() => dns.forwarder.expire(QUERY_TIMEOUT).iter().for_each(|waiting| dns.fail(waiting, AnswerKind::Failed)),
         }
     }
 }
@@ -236,7 +236,7 @@ async fn connections(dns: Arc<ContainerDns>, listener: TcpListener) {
         tokio::select! {
             Some(_) = under_way.join_next() => {}
             accepted = listener.accept() => match accepted {
-                Ok(_) if under_way.len() >= MAX_CONNECTIONS => dns.names.counts.answered(Kind::Busy, Duration::ZERO),
+                Ok(_) if under_way.len() >= MAX_CONNECTIONS => dns.names.counts.answered(AnswerKind::Busy, Duration::ZERO),
                 Ok((stream, _)) => drop(under_way.spawn(connection(dns.clone(), stream))),
                 Err(_) => sleep(RETRY_DELAY).await,
             },
@@ -254,10 +254,10 @@ async fn connection(dns: Arc<ContainerDns>, mut stream: TcpStream) {
             Some(Reaction::Answer(bytes, kind)) => (bytes, kind),
             Some(Reaction::Nothing) => return,
             None => match dns.pass_on(&mut docker, &message).await {
-                Ok(bytes) => (bytes, Kind::PassedOn),
+                Ok(bytes) => (bytes, AnswerKind::PassedOn),
                 Err(_) => {
                     let Some(bytes) = failure(&message) else { return };
-                    (bytes, Kind::Failed)
+                    (bytes, AnswerKind::Failed)
                 }
             },
         };

@@ -5,8 +5,8 @@ use std::fmt;
 use pontoon_store::model::object::Family;
 
 use super::object::{
-    Address, Bridge, BridgeUse, DockerUser, Fdb, Firewall, Forwarding, Ipv6, Namespace, Neighbour, Object, Peer, Place,
-    Route, Station, SubnetRoute, Veth, Vxlan,
+    Address, Bridge, BridgeUse, DockerUser, Fdb, Firewall, Forwarding, Ipv6, Neighbour, Object, OurNamespace, Peer,
+    Place, Route, Station, SubnetRoute, Veth, Vxlan,
 };
 
 fn updown(up: bool) -> &'static str {
@@ -50,7 +50,7 @@ impl fmt::Display for Object {
     }
 }
 
-impl fmt::Display for Namespace {
+impl fmt::Display for OurNamespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.mounted { "our namespace" } else { "our namespace without its file" })?;
         f.write_str(if self.bridge_netfilter { " (bridges call iptables)" } else { "" })

@@ -11,8 +11,8 @@ use pontoon_store::model::state::State;
 
 use super::guard::guard;
 use super::object::{
-    Address, Bridge, BridgeUse, DockerUser, Fdb, Firewall, Forwarding, Ipv6, Key, Namespace, Neighbour, Object, Peer,
-    Place, Port, Route, Station, SubnetRoute, Tunnel, Veth, Vxlan,
+    Address, Bridge, BridgeUse, DockerUser, Fdb, Firewall, Forwarding, Ipv6, Key, Neighbour, Object, OurNamespace,
+    Peer, Place, Port, Route, Station, SubnetRoute, Tunnel, Veth, Vxlan,
 };
 use super::observed::{Forwarding6, HostFacts};
 use super::{fast_path, probe};
@@ -151,7 +151,7 @@ pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> D
     if state.nodes.get(&me).is_some_and(|node| node.voter_only) {
         return desired;
     }
-    desired.insert(Object::Namespace(Namespace::DESIRED));
+    desired.insert(Object::Namespace(OurNamespace::DESIRED));
     let (Some(node), Some(cluster)) = (state.nodes.get(&me), &state.cluster) else { return desired };
 
     let mut local = BTreeSet::new();

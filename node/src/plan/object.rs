@@ -70,7 +70,7 @@ pub enum Key {
 
 /// The daemon's own namespace. The namespace exists if the object exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Namespace {
+pub struct OurNamespace {
     /// True if the namespace has a file under `/run/netns`. Without the file, only the daemon's open handle keeps the
     /// namespace.
     pub mounted: bool,
@@ -79,7 +79,7 @@ pub struct Namespace {
     pub bridge_netfilter: bool,
 }
 
-impl Namespace {
+impl OurNamespace {
     /// Desired state of the namespace.
     pub const DESIRED: Self = Self { mounted: true, bridge_netfilter: false };
 }
@@ -385,7 +385,7 @@ pub struct Station {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(missing_docs, reason = "each variant holds the struct of its name")]
 pub enum Object {
-    Namespace(Namespace),
+    Namespace(OurNamespace),
     Firewall(Box<Firewall>),
     DockerUser(DockerUser),
     Guard(Box<Guard>),

@@ -22,7 +22,7 @@ impl fmt::Display for Violation {
 impl State {
     /// Returns all violated invariants. The list is empty if only [`State::apply`] has changed the state.
     pub fn check(&self) -> Vec<Violation> {
-        let mut found = Found::default();
+        let mut found = Violations::default();
         self.check_nodes(&mut found);
         self.check_networks(&mut found);
         self.check_endpoints(&mut found);
@@ -40,7 +40,7 @@ impl State {
         found.0
     }
 
-    fn check_nodes(&self, found: &mut Found) {
+    fn check_nodes(&self, found: &mut Violations) {
         let founded = self.cluster.is_some();
         found.unless(founded || self.nodes.is_empty(), || "there are nodes without a cluster".to_owned());
         found.unique("node name", self.nodes.values().map(|node| &node.name));
@@ -58,7 +58,7 @@ impl State {
         }
     }
 
-    fn check_networks(&self, found: &mut Found) {
+    fn check_networks(&self, found: &mut Violations) {
         found.unique("network name", self.networks.values().map(|network| &network.name));
         found.unique("VNI", self.networks.values().map(|network| network.vni));
         let mut cidrs = Vec::new();
@@ -80,7 +80,7 @@ impl State {
         }
     }
 
-    fn check_endpoints(&self, found: &mut Found) {
+    fn check_endpoints(&self, found: &mut Violations) {
         let of_engines = self.endpoints.values().filter_map(|e| Some((e.node, e.engine_id.as_ref()?)));
         found.unique("endpoint of an engine", of_engines);
         found.unique("container", self.endpoints.values().map(|e| (e.network, e.node, &e.name)));
@@ -97,7 +97,7 @@ impl State {
         }
     }
 
-    fn check_addresses(&self, found: &mut Found, endpoint: &Endpoint, network: &Network) {
+    fn check_addresses(&self, found: &mut Violations, endpoint: &Endpoint, network: &Network) {
         let id = endpoint.id;
         let one_each = endpoint.addresses.len() == network.subnets.len()
             && network.subnets.iter().zip(&endpoint.addresses).all(|(subnet, a)| is_host(subnet.cidr, *a));
@@ -112,7 +112,7 @@ impl State {
         found.unless(!(egress && network.internal), || format!("endpoint {id} has a way out of an internal network"));
     }
 
-    fn check_sandboxes(&self, found: &mut Found) {
+    fn check_sandboxes(&self, found: &mut Violations) {
         let placed = || self.endpoints.values().filter_map(|endpoint| Some((endpoint, endpoint.placement.as_ref()?)));
         let egress = || placed().filter_map(|(e, at)| Some((e.node, &at.sandbox.key, e.egress.as_ref()?)));
         found.unique("egress host", egress().map(|(node, _, way)| (node, way.host)));
@@ -135,7 +135,7 @@ impl State {
         }
     }
 
-    fn check_leases(&self, found: &mut Found) {
+    fn check_leases(&self, found: &mut Violations) {
         for ((network, address), lease) in &self.leases {
             let what = || format!("lease {address} of network {network}");
             found
@@ -160,7 +160,7 @@ impl State {
 }
 
 impl State {
-    fn check_engines(&self, found: &mut Found) {
+    fn check_engines(&self, found: &mut Violations) {
         for endpoint in self.endpoints.values().filter(|endpoint| !endpoint.is_up()) {
             let nowhere = !endpoint.is_placed() && endpoint.engine_id.is_some();
             found.unless(nowhere, || format!("endpoint {} of a stopped container is placed", endpoint.id));
@@ -191,9 +191,9 @@ impl State {
 }
 
 #[derive(Default)]
-struct Found(Vec<Violation>);
+struct Violations(Vec<Violation>);
 
-impl Found {
+impl Violations {
     fn unless(&mut self, holds: bool, text: impl FnOnce() -> String) {
         if !holds {
             self.0.push(Violation(text()));

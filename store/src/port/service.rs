@@ -46,7 +46,7 @@ impl Service {
     }
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl Service {
     /// Returns the store for a call that needs a member in contact with the cluster. Observers and disconnected members
@@ -67,7 +67,7 @@ impl Service {
 impl v1::raft_server::Raft for Service {
     type AppendStream = BoxStream<'static, Result<v1::AppendResponse, Status>>;
 
-    async fn append(&self, request: Request<Streaming<v1::AppendRequest>>) -> Answer<Self::AppendStream> {
+    async fn append(&self, request: Request<Streaming<v1::AppendRequest>>) -> RpcResult<Self::AppendStream> {
         let store = self.slot.member(&request).await?;
         // The stream can outlive the store. A stream that held the store would keep the data folder open.
         let (channels, disk_space, gate) =
@@ -88,26 +88,29 @@ impl v1::raft_server::Raft for Service {
         Ok(Response::new(answers.take_until(store.ended()).boxed()))
     }
 
-    async fn vote(&self, request: Request<v1::VoteRequest>) -> Answer<v1::VoteResponse> {
+    async fn vote(&self, request: Request<v1::VoteRequest>) -> RpcResult<v1::VoteResponse> {
         let store = self.slot.member(&request).await?;
         let consensus = store.in_raft()?;
         consensus.gate.vote()?;
         Ok(Response::new(consensus.raft.vote(request.get_ref()).await?))
     }
 
-    async fn pre_vote(&self, request: Request<v1::VoteRequest>) -> Answer<v1::VoteResponse> {
+    async fn pre_vote(&self, request: Request<v1::VoteRequest>) -> RpcResult<v1::VoteResponse> {
         let store = self.slot.member(&request).await?;
         let consensus = store.in_raft()?;
         consensus.gate.vote()?;
         Ok(Response::new(consensus.raft.pre_vote(request.get_ref()).await?))
     }
 
-    async fn snapshot_progress(&self, request: Request<v1::SnapshotHeader>) -> Answer<v1::SnapshotProgressResponse> {
+    async fn snapshot_progress(&self, request: Request<v1::SnapshotHeader>) -> RpcResult<v1::SnapshotProgressResponse> {
         let store = self.slot.member(&request).await?;
         Ok(Response::new(store.in_raft()?.raft.snapshot_progress(request.into_inner()).await))
     }
 
-    async fn install_snapshot(&self, request: Request<Streaming<v1::SnapshotChunk>>) -> Answer<v1::SnapshotResponse> {
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<v1::SnapshotChunk>>,
+    ) -> RpcResult<v1::SnapshotResponse> {
         let store = self.slot.member(&request).await?;
         let mut chunks = request.into_inner();
         let Some(v1::SnapshotChunk { part: Some(v1::snapshot_chunk::Part::Header(header)), .. }) =
@@ -120,7 +123,10 @@ impl v1::raft_server::Raft for Service {
         Ok(Response::new(consensus.raft.install_snapshot(header, chunks).await?))
     }
 
-    async fn transfer_leader(&self, request: Request<v1::TransferLeaderRequest>) -> Answer<v1::TransferLeaderResponse> {
+    async fn transfer_leader(
+        &self,
+        request: Request<v1::TransferLeaderRequest>,
+    ) -> RpcResult<v1::TransferLeaderResponse> {
         let store = self.slot.member(&request).await?;
         let consensus = store.in_raft()?;
         consensus.gate.vote()?;
@@ -130,7 +136,7 @@ impl v1::raft_server::Raft for Service {
 
 #[tonic::async_trait]
 impl v1::peer_server::Peer for Service {
-    async fn propose(&self, request: Request<v1::ProposeRequest>) -> Answer<v1::ProposeResponse> {
+    async fn propose(&self, request: Request<v1::ProposeRequest>) -> RpcResult<v1::ProposeResponse> {
         let store = self.slot.current_member(&request).await?;
         let message = request.into_inner();
         let id = message.request.ok_or_else(|| Status::invalid_argument("the request has no id"))?;
@@ -163,7 +169,7 @@ impl v1::peer_server::Peer for Service {
 
     type FollowStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
 
-    async fn follow(&self, request: Request<v1::FollowRequest>) -> Answer<Self::FollowStream> {
+    async fn follow(&self, request: Request<v1::FollowRequest>) -> RpcResult<Self::FollowStream> {
         let store = self.serving(&request).await?;
         let caller = Caller::of(request.metadata())?.from;
         let node = store.state().node_with_raft_id(caller).map(|node| node.id);
@@ -177,7 +183,7 @@ impl v1::peer_server::Peer for Service {
 
     type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
 
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let store = self.serving(&request).await?;
         let removed = store.without_node(Caller::of(request.metadata())?.from, shown(&request)?.key);
         let (end, watching) = (store.ending(), self.slot.watching().clone());
@@ -187,12 +193,12 @@ impl v1::peer_server::Peer for Service {
         Ok(Response::new(events.take_until(removed.boxed()).boxed()))
     }
 
-    async fn attend(&self, request: Request<v1::AttendRequest>) -> Answer<v1::AttendResponse> {
+    async fn attend(&self, request: Request<v1::AttendRequest>) -> RpcResult<v1::AttendResponse> {
         let store = self.serving(&request).await?;
         Ok(Response::new(store.record_heartbeats(request.get_ref())))
     }
 
-    async fn hashes(&self, request: Request<v1::HashesRequest>) -> Answer<v1::HashesResponse> {
+    async fn hashes(&self, request: Request<v1::HashesRequest>) -> RpcResult<v1::HashesResponse> {
         let store = self.slot.current_member(&request).await?;
         if store.observes() {
             return Err(observer());
@@ -200,13 +206,13 @@ impl v1::peer_server::Peer for Service {
         Ok(Response::new(v1::HashesResponse { hashes: store.hashes().iter().map(hash_out).collect() }))
     }
 
-    async fn read_index(&self, request: Request<v1::ReadIndexRequest>) -> Answer<v1::ReadIndexResponse> {
+    async fn read_index(&self, request: Request<v1::ReadIndexRequest>) -> RpcResult<v1::ReadIndexResponse> {
         let store = self.slot.current_member(&request).await?;
         let index = store.read_index_here().await.ok_or_else(not_leader)?;
         Ok(Response::new(v1::ReadIndexResponse { index: index.0 }))
     }
 
-    async fn expel(&self, request: Request<v1::ExpelRequest>) -> Answer<v1::ExpelResponse> {
+    async fn expel(&self, request: Request<v1::ExpelRequest>) -> RpcResult<v1::ExpelResponse> {
         let store = self.slot.member(&request).await?;
         if store.expel_here(RaftId(request.get_ref().raft_id)).await {
             Ok(Response::new(v1::ExpelResponse {}))
@@ -215,7 +221,7 @@ impl v1::peer_server::Peer for Service {
         }
     }
 
-    async fn call_back(&self, request: Request<v1::CallBackRequest>) -> Answer<v1::CallBackResponse> {
+    async fn call_back(&self, request: Request<v1::CallBackRequest>) -> RpcResult<v1::CallBackResponse> {
         self.slot.current_member(&request).await?;
         let (address, key) = (&request.get_ref().address, shown(&request)?.key);
         let address =
@@ -224,13 +230,13 @@ impl v1::peer_server::Peer for Service {
         Ok(Response::new(v1::CallBackResponse {}))
     }
 
-    async fn confirmed(&self, request: Request<v1::ConfirmedRequest>) -> Answer<v1::ConfirmedResponse> {
+    async fn confirmed(&self, request: Request<v1::ConfirmedRequest>) -> RpcResult<v1::ConfirmedResponse> {
         let store = self.slot.any_member(&request).await?;
         let caller = Caller::of(request.metadata())?.from;
         Ok(Response::new(store.testify(caller, request.get_ref())))
     }
 
-    async fn key_of(&self, request: Request<v1::KeyOfRequest>) -> Answer<v1::KeyOfResponse> {
+    async fn key_of(&self, request: Request<v1::KeyOfRequest>) -> RpcResult<v1::KeyOfResponse> {
         let store = self.slot.known_member(&request)?;
         let member = RaftId(request.get_ref().raft_id);
         let key = store
@@ -242,11 +248,11 @@ impl v1::peer_server::Peer for Service {
 
 #[tonic::async_trait]
 impl v1::entrance_server::Entrance for Service {
-    async fn hello(&self, _request: Request<v1::HelloRequest>) -> Answer<v1::HelloResponse> {
+    async fn hello(&self, _request: Request<v1::HelloRequest>) -> RpcResult<v1::HelloResponse> {
         Ok(Response::new(self.slot.hello()))
     }
 
-    async fn admit(&self, request: Request<v1::AdmitRequest>) -> Answer<v1::AdmitResponse> {
+    async fn admit(&self, request: Request<v1::AdmitRequest>) -> RpcResult<v1::AdmitResponse> {
         let store = self.slot.any()?;
         let PresentedChain { key, address, .. } = *shown(&request)?;
         let v1::AdmitRequest { node, secret } = request.into_inner();
@@ -288,7 +294,7 @@ impl v1::entrance_server::Entrance for Service {
         }))
     }
 
-    async fn certify(&self, request: Request<v1::CertifyRequest>) -> Answer<v1::CertifyResponse> {
+    async fn certify(&self, request: Request<v1::CertifyRequest>) -> RpcResult<v1::CertifyResponse> {
         let store = self.slot.any()?;
         let (shown, node) = (shown(&request)?, NodeId(request.get_ref().node_id));
         let own = || store.state().node_with_key(&shown.key).is_some_and(|known| known.id == node);

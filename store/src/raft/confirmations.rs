@@ -14,10 +14,10 @@ use crate::model::log_index::LogIndex;
 
 /// Confirmations of all members, as far as known. Clones share the data.
 #[derive(Debug, Clone)]
-pub(crate) struct Confirmations(Arc<Inner>);
+pub(crate) struct Confirmations(Arc<ConfirmationState>);
 
 #[derive(Debug)]
-struct Inner {
+struct ConfirmationState {
     identity: Identity,
     own: Mutex<Own>,
     seen: Mutex<Seen>,
@@ -41,7 +41,7 @@ struct Seen {
 impl Confirmations {
     pub(crate) fn new(identity: Identity, witness: Option<Arc<dyn Witness>>) -> Self {
         let own = Own { confirmed: Confirmed::default(), witness, recording: false };
-        Self(Arc::new(Inner { identity, own: Mutex::new(own), seen: Mutex::default() }))
+        Self(Arc::new(ConfirmationState { identity, own: Mutex::new(own), seen: Mutex::default() }))
     }
 
     /// Returns the latest vote and the last log entry that this member has on disk.

@@ -50,12 +50,12 @@ type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, Rpc>>;
 
 /// Creates the clients for the other members.
 #[derive(Debug, Clone)]
-pub(crate) struct Network {
+pub(crate) struct ClientFactory {
     channels: Channels,
     confirmations: Confirmations,
 }
 
-impl Network {
+impl ClientFactory {
     pub(crate) fn new(channels: Channels, confirmations: Confirmations) -> Self {
         Self { channels, confirmations }
     }
@@ -66,7 +66,7 @@ impl Network {
     }
 }
 
-impl RaftNetworkFactory<Types> for Network {
+impl RaftNetworkFactory<Types> for ClientFactory {
     type Network = Member;
 
     async fn new_client(&mut self, target: u64, peer: &Peer) -> Member {

@@ -20,7 +20,7 @@ use super::channel::Channels;
 use super::confirmations::Confirmations;
 use super::convert;
 use super::log_store::LogStore;
-use super::network::Network;
+use super::network::ClientFactory;
 use super::settings::RaftSettings;
 use super::state_machine::StateMachine;
 use super::types::{EntryBytes, LeaderId, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Types, Vote};
@@ -99,7 +99,7 @@ impl RaftNode {
     ) -> Result<Self, RaftFailure> {
         let Storage { log, machine, snapshots, confirmations } = storage;
         let config = settings.config().map_err(|error| RaftFailure::new(&error))?;
-        let network = Network::new(channels, confirmations.clone());
+        let network = ClientFactory::new(channels, confirmations.clone());
         let raft = Raft::new(settings.raft_id.0, Arc::new(config), network, log.clone(), machine).await;
         Ok(Self {
             raft: raft.map_err(|error| RaftFailure::new(&error))?,

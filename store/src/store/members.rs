@@ -11,7 +11,7 @@ use thiserror::Error;
 use super::periodic::{Periodic, repeat};
 use super::propose::{MissingVoter, ProposeError, Proposed, decode_proposed, list};
 use super::read::ReadError;
-use super::{Inner, Role, Store};
+use super::{Inner, NextRole, Store};
 use crate::model::command::{Command, Outcome};
 use crate::model::entry::Entry;
 use crate::model::id::{NodeId, RaftId};
@@ -209,7 +209,7 @@ impl Store {
     /// Makes this node continue as an observer, with another Raft id.
     pub(super) fn observe_as(&self, raft_id: RaftId) {
         self.0.channels.renew(raft_id);
-        self.0.role.send_replace(Some(Role::Observer { raft_id }));
+        self.0.role.send_replace(Some(NextRole::Observer { raft_id }));
     }
 
     /// Asks a leader for a new Raft id if this node found no place in the membership. No member contacts such a node.

@@ -171,7 +171,7 @@ struct Inner {
     heartbeats: Heartbeats,
     settled: Settled,
     hearing: Hearing,
-    role: watch::Sender<Option<Role>>,
+    role: watch::Sender<Option<NextRole>>,
     /// Cancelled when the background tasks must end.
     ending: CancellationToken,
     /// Cancelled when Raft has ended.
@@ -187,7 +187,7 @@ struct Inner {
 
 /// New role of a node, which takes effect when the node's store is opened again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum NextRole {
     /// Member of the Raft membership, with the current Raft id. See [`Store::open`].
     Member,
     /// Observer outside the Raft membership, with a Raft id that was never in the membership. See [`Store::observe`].
@@ -264,7 +264,7 @@ impl Store {
     }
 
     /// Waits until this node must take another role. The node keeps its current role until the store is opened again.
-    pub async fn other_role(&self) -> Role {
+    pub async fn other_role(&self) -> NextRole {
         let mut role = self.0.role.subscribe();
         loop {
             if let Some(role) = *role.borrow_and_update() {
@@ -369,7 +369,7 @@ impl Store {
     /// This node is still an observer.
     pub(crate) fn in_raft(&self) -> Result<&Consensus, Status> {
         self.consensus().ok_or_else(|| {
-            self.0.role.send_replace(Some(Role::Member));
+            self.0.role.send_replace(Some(NextRole::Member));
             Status::unavailable("this node is an observer, and is about to become a member")
         })
     }

@@ -24,7 +24,7 @@ use pontoon_store::rt::sim::{Host, Run, SimRng, settle};
 use pontoon_store::rt::{fs, sleep, spawn, timeout, wall_clock};
 use pontoon_store::tasks::TaskBoard;
 use pontoon_store::{
-    JoinClient, NodeKey, Peer, PeerServer, Requests, Role, Store, StoreOptions, StoreSlot, Timing, Witness,
+    JoinClient, NextRole, NodeKey, Peer, PeerServer, Requests, Store, StoreOptions, StoreSlot, Timing, Witness,
 };
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -452,7 +452,7 @@ impl Daemon {
     }
 
     /// Changes the role as the leader demands, like a real daemon (node/src/lifecycle/role.rs).
-    async fn change_role(self: Arc<Self>, mut role: Role, old: Store, slot: StoreSlot, stop: CancellationToken) {
+    async fn change_role(self: Arc<Self>, mut role: NextRole, old: Store, slot: StoreSlot, stop: CancellationToken) {
         // Only one change at a time: the files of the old role must be removed before the new role creates files.
         let _one = self.changing.lock().await;
         let (store, identity) = loop {
@@ -482,16 +482,16 @@ impl Daemon {
     }
 
     /// Stores the new role in the data folder.
-    async fn become_other(&self, role: Role, old: &Store) -> Option<Identity> {
-        if role == Role::Member {
+    async fn become_other(&self, role: NextRole, old: &Store) -> Option<Identity> {
+        if role == NextRole::Member {
             remove_log().await;
         }
         let identity = {
             let mut identity = self.identity.lock();
             let identity = identity.as_mut()?;
             match role {
-                Role::Member => identity.observer = false,
-                Role::Observer { raft_id } => (identity.raft_id, identity.observer) = (raft_id, true),
+                NextRole::Member => identity.observer = false,
+                NextRole::Observer { raft_id } => (identity.raft_id, identity.observer) = (raft_id, true),
             }
             (identity.begun, identity.members) = (false, old.peers());
             identity.clone()

@@ -70,14 +70,14 @@ fn respond_with(state: &State, message: &[u8], by: Transport, round_robin: &Roun
 }
 
 /// Returns the response to a message, and its kind.
-fn answered(state: &State, message: &[u8], by: Transport) -> (Message, Kind) {
+fn answered(state: &State, message: &[u8], by: Transport) -> (Message, AnswerKind) {
     match respond_to(state, message, by) {
         Some(Reaction::Answer(bytes, kind)) => (Message::from_vec(&bytes).unwrap(), kind),
         other => panic!("{other:?} to {message:?}"),
     }
 }
 
-fn ask(state: &State, name: &str, wanted: RecordType) -> (Vec<String>, Kind) {
+fn ask(state: &State, name: &str, wanted: RecordType) -> (Vec<String>, AnswerKind) {
     let question = question(name, wanted);
     let (answer, kind) = answered(state, &question.to_vec().unwrap(), Transport::Udp);
     assert_eq!((answer.metadata.id, answer.metadata.response_code), (4711, ResponseCode::NoError));
@@ -109,12 +109,12 @@ fn every_name_of_a_container_is_known() {
     for (name, wanted, expected) in cases {
         assert_eq!(
             ask(&state, name, *wanted),
-            (expected.iter().map(|a| (*a).to_owned()).collect(), Kind::Address),
+            (expected.iter().map(|a| (*a).to_owned()).collect(), AnswerKind::Address),
             "{name}"
         );
     }
     for wanted in [RecordType::MX, RecordType::TXT, RecordType::PTR, RecordType::NS, RecordType::SOA] {
-        assert_eq!(ask(&state, "c12.", wanted), (vec![], Kind::NoData), "{wanted}");
+        assert_eq!(ask(&state, "c12.", wanted), (vec![], AnswerKind::NoData), "{wanted}");
     }
 }
 
@@ -123,8 +123,8 @@ fn addresses_lead_back_to_names() {
     let state = world();
     for address in ["10.0.1.14", "fd00:1::e"] {
         let name = Name::from(address.parse::<IpAddr>().unwrap()).to_ascii();
-        assert_eq!(ask(&state, &name, RecordType::PTR), (vec!["c12.net1.".to_owned()], Kind::Name));
-        assert_eq!(ask(&state, &name, RecordType::A), (vec![], Kind::NoData));
+        assert_eq!(ask(&state, &name, RecordType::PTR), (vec!["c12.net1.".to_owned()], AnswerKind::Name));
+        assert_eq!(ask(&state, &name, RecordType::A), (vec![], AnswerKind::NoData));
     }
 }
 
@@ -230,7 +230,7 @@ fn edns_is_answered_with_edns_and_other_versions_are_refused() {
     query.set_edns(Edns::new().set_version(1).to_owned());
     let (reply, kind) = answered(&state, &query.to_vec().unwrap(), Transport::Udp);
     // BADVERS (RFC 6891, section 9).
-    assert_eq!((u16::from(reply.metadata.response_code), kind, reply.answers.len()), (16, Kind::Refused, 0));
+    assert_eq!((u16::from(reply.metadata.response_code), kind, reply.answers.len()), (16, AnswerKind::Refused, 0));
     assert!(reply.edns.is_some());
 }
 
@@ -245,13 +245,13 @@ fn what_no_resolver_answers_is_refused() {
         let (reply, kind) = answered(&state, &message, Transport::Udp);
         assert_eq!(
             (reply.metadata.id, reply.metadata.response_code, kind),
-            (4711, ResponseCode::NotImp, Kind::Refused)
+            (4711, ResponseCode::NotImp, AnswerKind::Refused)
         );
     }
     for wanted in [RecordType::AXFR, RecordType::IXFR, RecordType::OPT] {
         for name in ["c12.", "net1.", "example.com."] {
             let (reply, kind) = answered(&state, &question(name, wanted).to_vec().unwrap(), Transport::Tcp);
-            assert_eq!((reply.metadata.response_code, kind), (ResponseCode::Refused, Kind::Refused));
+            assert_eq!((reply.metadata.response_code, kind), (ResponseCode::Refused, AnswerKind::Refused));
         }
     }
     // A response must not get a response, or two resolvers would loop forever.
@@ -292,7 +292,7 @@ fn what_cannot_be_read_is_said_to_be_so() {
     ];
     for message in malformed {
         let (reply, kind) = answered(&state, &message, Transport::Udp);
-        assert_eq!((reply.metadata.response_code, kind), (ResponseCode::FormErr, Kind::Malformed), "{message:?}");
+        assert_eq!((reply.metadata.response_code, kind), (ResponseCode::FormErr, AnswerKind::Malformed), "{message:?}");
     }
     // A name of 255 bytes is valid.
     let longest = with_name(&[name_of(&[63, 63, 63, 61]), vec![0]].concat());

@@ -72,7 +72,7 @@ pub(crate) enum Write {
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Called once when the log cannot be written any more. The callback should end the process.
-pub(crate) type Fatal = Arc<dyn Fn(&str) + Send + Sync>;
+pub(crate) type OnWriteFailure = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// Contents of a log when it was opened.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -127,12 +127,12 @@ const QUEUE_BYTES: u64 = 64 << 20;
 
 /// Bytes that wait for the disk.
 #[derive(Debug, Default)]
-struct Backlog {
+struct WriteBacklog {
     bytes: AtomicU64,
     written: Notify,
 }
 
-impl Backlog {
+impl WriteBacklog {
     fn add(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -162,7 +162,7 @@ pub(crate) struct Wal {
     queue: Option<UnboundedSender<writer::Request>>,
     thread: Option<rt::Thread>,
     counters: Arc<Counters>,
-    backlog: Arc<Backlog>,
+    backlog: Arc<WriteBacklog>,
 }
 
 impl Wal {
@@ -171,11 +171,11 @@ impl Wal {
     /// # Errors
     ///
     /// A log of another cluster, another member or a newer format; a log damaged in the middle; an I/O error.
-    pub(crate) fn open(options: WalOptions, fatal: Fatal) -> Result<(Self, Recovered), WalError> {
+    pub(crate) fn open(options: WalOptions, fatal: OnWriteFailure) -> Result<(Self, Recovered), WalError> {
         let counters = Arc::new(Counters::default());
         let (writer, recovered) = recover::open(options, Arc::clone(&counters))?;
         let (queue, requests) = mpsc::unbounded_channel();
-        let backlog = Arc::new(Backlog::default());
+        let backlog = Arc::new(WriteBacklog::default());
         let thread = rt::thread("wal", writer.run(requests, fatal, Arc::clone(&backlog)))
             .map_err(|source| WalError::io("start the thread of", Path::new("the write-ahead log"), source))?;
         Ok((Self { queue: Some(queue), thread: Some(thread), counters, backlog }, recovered))

@@ -21,7 +21,7 @@ fn options(dir: &Path, segment_bytes: u64) -> WalOptions {
     WalOptions { dir: dir.to_owned(), identity, segment_bytes }
 }
 
-fn no_fatal() -> Fatal {
+fn no_fatal() -> OnWriteFailure {
     Arc::new(|message| panic!("{message}"))
 }
 
@@ -120,7 +120,7 @@ fn holds_what_was_written() {
 /// A10: a disk that was slower than its log let the queue grow without a bound.
 #[tokio::test]
 async fn a_writer_waits_while_too_many_bytes_are_queued() {
-    let backlog = Backlog::default();
+    let backlog = WriteBacklog::default();
     backlog.add(10);
     let mut waits = Box::pin(backlog.below(10));
     assert!(futures::poll!(&mut waits).is_pending());
@@ -362,7 +362,7 @@ fn a_newer_format_is_refused() {
 fn a_write_that_fails_is_fatal() {
     let dir = TempDir::new().unwrap();
     let messages = Arc::new(Mutex::new(Vec::new()));
-    let fatal: Fatal = {
+    let fatal: OnWriteFailure = {
         let messages = Arc::clone(&messages);
         Arc::new(move |message| messages.lock().push(message.to_owned()))
     };

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::UnboundedReceiver as Receiver;
 
 use super::format::{self, AppendPosition, Checkpoint};
 use super::segment::{self, Segment};
-use super::{Backlog, Counters, Done, Fatal, WalError, WalOptions, Write};
+use super::{Counters, Done, OnWriteFailure, WalError, WalOptions, Write, WriteBacklog};
 use crate::rt::{self, fs::File};
 
 /// Size in bytes at which a group of requests is complete. The limit keeps the wait of the first request short.
@@ -83,7 +83,12 @@ impl Writer {
     }
 
     /// Handles requests until all senders are dropped or a write fails.
-    pub(super) async fn run(mut self, mut requests: Receiver<Request>, fatal: Fatal, backlog: Arc<Backlog>) {
+    pub(super) async fn run(
+        mut self,
+        mut requests: Receiver<Request>,
+        fatal: OnWriteFailure,
+        backlog: Arc<WriteBacklog>,
+    ) {
         while let Some(first) = requests.recv().await {
             let mut bytes = bytes_of(&first);
             let mut group = vec![first];

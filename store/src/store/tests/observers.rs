@@ -20,7 +20,7 @@ impl Daemon {
         };
         let (members, requests) = (old.peers(), old.requests());
         match role {
-            Role::Observer { raft_id } => {
+            NextRole::Observer { raft_id } => {
                 let seed = old.state().clone();
                 old.shutdown().await;
                 for part in ["log", "state", "snapshots"] {
@@ -29,7 +29,7 @@ impl Daemon {
                 let options = StoreOptions { members, requests, ..self.options(raft_id) };
                 self.slot.set(Some(Store::observe(options, Some(seed)).await.unwrap()));
             }
-            Role::Member => {
+            NextRole::Member => {
                 let store = Store::open(StoreOptions { members, requests, ..self.options(old.id()) }).await.unwrap();
                 self.slot.set(Some(store.clone()));
                 let known = *old.applied().borrow();

@@ -50,7 +50,7 @@ async fn a_voter_whose_folder_was_put_back_says_so_and_does_not_vote() {
         .await;
         // The member gets a new Raft id automatically.
         let role = timeout(PATIENCE, store.other_role()).await.unwrap();
-        assert!(matches!(role, Role::Observer { raft_id } if raft_id > id), "{role:?}");
+        assert!(matches!(role, NextRole::Observer { raft_id } if raft_id > id), "{role:?}");
         until("it votes no more", || {
             daemons[..2].iter().all(|daemon| !daemon.store().status().members.contains_key(&id))
         })
