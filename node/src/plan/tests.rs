@@ -1,7 +1,10 @@
 //! Tests and properties of the plan.
 
 mod egress;
+mod names;
+mod objects;
 mod ping;
+mod repairs;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,7 @@
 //! Tests of the findings for given observations.
 
 mod address;
+mod advice;
 mod vxlan;
 
 use std::collections::{BTreeMap, BTreeSet};

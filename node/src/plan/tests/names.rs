@@ -1,0 +1,57 @@
+//! Tests of the names of containers.
+
+use pontoon_store::model::id::{Epoch, NetworkId};
+use pontoon_store::model::object::{Lease, LeaseState};
+
+use super::*;
+use crate::plan::names::{Directory, addresses, aliases, placed};
+
+#[test]
+fn only_containers_of_the_local_engine_get_a_resolver() {
+    let net = network(1, false, false);
+    let of_engine = |id, node| Endpoint { engine_id: Some(format!("e{id}")), ..endpoint(id, &net, node, id, None) };
+    let state = state(vec![net.clone()], vec![of_engine(1, 1), of_engine(2, 2), endpoint(3, &net, 1, 3, None)]);
+    assert_eq!(placed(&state, ME), [("/run/netns/c1", [EndpointId(1)].into())].into());
+}
+
+#[test]
+fn an_alias_may_end_with_the_name_of_its_network() {
+    let (state, id) = (small_state(), EndpointId(11));
+    assert_eq!(aliases(&state, &[id].into(), "db.net1"), [(id, "db.net1"), (id, "db")]);
+    assert_eq!(aliases(&state, &[id].into(), "db.net2"), [(id, "db.net2")]);
+}
+
+#[test]
+fn twelve_hexadecimal_digits_of_an_id_name_a_container() {
+    let (net, ended) = (network(1, false, false), BTreeSet::new());
+    let container = Endpoint { container_id: Some("0123456789abcxyz".into()), ..endpoint(1, &net, 1, 1, None) };
+    let state = state(vec![net.clone()], vec![container]);
+    for (name, found) in [("0123456789a", 0), ("0123456789ab", 1), ("0123456789abc", 1), ("0123456789abcx", 0)] {
+        assert_eq!(Directory::of_network(&state, &net, &ended).called(name).len(), found, "{name}");
+    }
+}
+
+#[test]
+fn a_name_and_an_address_resolve_until_the_container_ends() {
+    let (mut state, network, id) = (small_state(), NetworkId(1), EndpointId(12));
+    let address = IpAddr::from([10, 0, 1, 14]);
+    let lease = Lease {
+        network,
+        address,
+        epoch: Epoch(1),
+        state: LeaseState::Active,
+        endpoint: Some(id),
+        node: Some(ME),
+        name: "c12".into(),
+        since: state.clock,
+        reserved_for: None,
+        previous: Vec::new(),
+    };
+    state.leases.insert((network, address), lease);
+    let resolve = |ended: BTreeSet<EndpointId>| {
+        let directory = Directory::of_container(&state, &[EndpointId(11)].into(), &ended);
+        (addresses(&directory.called("c12"), Family::V4), directory.name_at(address))
+    };
+    assert_eq!(resolve([].into()), (vec![address], Some("c12.net1".into())));
+    assert_eq!(resolve([id].into()), (vec![], None));
+}

@@ -1,0 +1,36 @@
+//! Tests of repairs that remove an object.
+
+use super::*;
+
+#[test]
+fn an_object_is_created_again_if_the_kernel_cannot_change_the_attribute() {
+    let desired = want(&small_state());
+    for (key, object) in &desired.objects {
+        let mut damaged = object.clone();
+        match &mut damaged {
+            Object::Address(address) if address.broadcast.is_some() => address.broadcast = None,
+            Object::SubnetRoute(route) if route.source.is_some() => route.source = None,
+            Object::Veth(veth) if veth.network.is_some() => veth.sandbox = Some(sandbox(99)),
+            Object::Veth(veth) => veth.port.name = "renamed".into(),
+            _ => continue,
+        }
+        let mut observed = Observed { objects: desired.objects.clone(), ..Observed::default() };
+        observed.insert(damaged.clone());
+        let mut steps = plan(&desired, &observed);
+        steps.retain(|step| step.object().key() == *key);
+        assert_eq!(steps, [Step::Remove(damaged), Step::Create(object.clone())]);
+    }
+}
+
+#[test]
+fn stations_vanish_with_the_gateway_bridge_only() {
+    let all = want(&small_state());
+    let observed = Observed { objects: all.objects.clone(), ..Observed::default() };
+    for (removed, restored) in [(Key::Bridge(BridgeUse::Gateway), 2), (Key::Veth(false, EndpointId(11)), 0)] {
+        let mut desired = all.clone();
+        desired.objects.remove(&removed);
+        let steps = plan(&desired, &observed);
+        let stations = steps.iter().filter(|step| matches!(step, Step::Create(Object::Station(_))));
+        assert_eq!(stations.count(), restored, "{removed:?}");
+    }
+}
