@@ -512,9 +512,9 @@ pub fn likeliest(state: &State, me: NodeId, network: NetworkId) -> Option<String
 }
 
 /// Returns a subnet for `docker_gwbridge`, through which Docker's containers on overlay networks connect to the
-/// outside. The subnet overlaps no route of the host and no network.
+/// outside. The subnet overlaps no route of the host, no network and no subnet of Pontoon's gateway bridge.
 pub fn gateway_subnet(state: &State, facts: &HostFacts) -> Option<IpNet> {
     let taken = state.networks.values().flat_map(|network| network.subnets.iter().map(|subnet: &Subnet| subnet.cidr));
-    let taken: Vec<IpNet> = taken.chain(state.claims.keys().copied()).collect();
-    egress::choose(&HostFacts { gateway_subnets: Default::default(), ..facts.clone() }, &[], &taken)
+    let taken: Vec<IpNet> = taken.chain(state.claims.keys().chain(&facts.gateway_subnets).copied()).collect();
+    egress::choose(facts, &[], &taken)
 }

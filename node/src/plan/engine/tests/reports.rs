@@ -49,12 +49,12 @@ fn a_report_fills_three_quarters_of_a_command_at_most() {
 }
 
 #[test]
-fn the_gateway_bridge_of_docker_gets_the_first_unclaimed_subnet() {
+fn the_gateway_bridge_of_docker_avoids_claims_and_the_gateway_bridge_of_pontoon() {
     let mut world = World::new();
     let cidr = "172.18.0.0/24".parse().ok();
     world.ok(Command::ClaimSubnet(ClaimSubnet { node: world.other, family: Family::V4, cidr, ip_range: None }));
-    let facts = HostFacts { gateway_subnets: vec!["172.30.0.0/16".parse().unwrap()], ..HostFacts::default() };
-    assert_eq!(gateway_subnet(&world.state, &facts), "172.19.0.0/16".parse().ok());
+    let facts = HostFacts { gateway_subnets: vec!["172.19.0.0/16".parse().unwrap()], ..HostFacts::default() };
+    assert_eq!(gateway_subnet(&world.state, &facts), "172.20.0.0/16".parse().ok());
 }
 
 #[test]
