@@ -190,8 +190,6 @@ pub fn can_spare(members: &Members, voter: RaftId, stays: bool) -> bool {
         return true;
     }
     let mut without = members.clone();
-    without.leader =
-        members.voters.iter().find(|id| **id != voter && members.alive.contains(id)).copied().unwrap_or(voter);
     if !stays {
         without.nodes.remove(&voter);
     } else if let Some(traits) = without.nodes.get_mut(&voter) {
@@ -241,7 +239,7 @@ fn choose(members: &Members, may_vote: impl Fn(&Traits) -> bool) -> BTreeSet<Raf
     let is_able = |id: &RaftId, traits: &Traits| may_vote(traits) && (traits.rank() > 0 || voters.contains(id));
     let able: BTreeSet<RaftId> = nodes.iter().filter(|(id, traits)| is_able(id, traits)).map(|(id, _)| *id).collect();
     let staying: Vec<RaftId> = voters.intersection(&able).copied().collect();
-    let may_come = |id: &&RaftId| rank(members, **id) > 0 && alive.contains(id) && members.learners.contains(id);
+    let may_come = |id: &&RaftId| alive.contains(id) && members.learners.contains(id);
     let fresh: Vec<RaftId> = able.difference(voters).filter(may_come).copied().collect();
 
     let seats = seats(*limit, able.len());

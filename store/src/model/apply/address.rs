@@ -167,11 +167,10 @@ impl Changing<'_> {
                 LeaseState::Pending => pending += 1,
                 LeaseState::Active => active += 1,
                 LeaseState::Kept => stopped += 1,
-                LeaseState::Cooling { until } if until > self.now => {
+                LeaseState::Cooling { until } => {
                     cooling += 1;
                     next = next.min(until);
                 }
-                LeaseState::Cooling { .. } => {}
             }
         }
         let mut counts = format!("{active} active, {pending} pending, {cooling} cooling, {reserved} reserved");

@@ -74,7 +74,7 @@ impl State {
             FirstNode::Stays(node) => node,
             FirstNode::Enters(admit) => {
                 let key = admit.public_key;
-                let admission = entry(Command::AdmitNode(AdmitNode { raft_id: None, ..*admit }));
+                let admission = entry(Command::AdmitNode(*admit));
                 self.apply(self.applied_index + 1, &admission).result?;
                 self.node_with_key(&key).map(|node| node.id).unwrap_or(NodeId(0))
             }
