@@ -142,3 +142,15 @@ fn last_egress_host(node: &Node) -> u32 {
     };
     node.egress_subnets.iter().map(hosts).min().unwrap_or((1 << 16) - 2)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::fixtures;
+
+    #[test]
+    fn a_node_without_a_report_has_the_egress_hosts_of_a_16_bit_subnet() {
+        let node = Node { egress_subnets: Vec::new(), ..fixtures::node(NodeId(1), IpAddr::from([192, 0, 2, 1])) };
+        assert_eq!(last_egress_host(&node), 65_534);
+    }
+}

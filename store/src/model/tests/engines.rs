@@ -14,6 +14,7 @@ use crate::model::rejection::Reason;
 
 use super::{World, ip, named, on, with_subnets};
 
+mod reports;
 mod stopped;
 
 impl World {

@@ -1,11 +1,18 @@
 //! Tests of commands: results and rejections.
 
 mod admins;
+mod allocation;
+mod commands;
 mod endpoints;
 mod engines;
+mod invariants;
 mod leases;
+mod limits;
+mod lookups;
+mod membership;
 mod networks;
 mod nodes;
+mod observers;
 mod requests;
 mod tokens;
 mod voters;

@@ -394,3 +394,8 @@ fn the_seats_follow_the_nodes_and_the_limit() {
     assert_eq!(seats(Some(1), 7), 1);
     assert_eq!([1, 2, 3, 4, 9].map(most_nodes), [5, 5, 7, MAX_NODES, MAX_NODES]);
 }
+
+#[test]
+fn after_a_removal_without_a_majority_the_leader_keeps_its_vote() {
+    assert_eq!(next_step(&members([FIVE, &[1, 2, 3, 4, 5, 6], &[], &[1, 2]], 2)), promote(&[2]));
+}

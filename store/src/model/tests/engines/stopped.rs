@@ -9,6 +9,8 @@ use crate::model::rejection::Reason;
 
 use super::super::World;
 
+mod handover;
+
 impl World {
     /// Reports these containers on a network for the engine of node `n`.
     fn reports(&mut self, n: u8, network: &Network, names: &[&str]) {
