@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-docker test test-engines test-packages test-upgrade test-kernels sim soak lint audit bpf bpf-check check bench docs programs install packages release clean root
+.PHONY: help demo demo-docker test test-engines test-packages test-upgrade test-kernels sim soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean root
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -62,6 +62,10 @@ soak: root ## MINUTES=60 of churn on a real cluster: memory, disk and kernel mus
 	@tests/setup.sh demo
 	cargo build --locked --workspace --bins
 	PONTOON_BIN_DIR=$(abspath $(TARGET))/debug $(TARGET)/debug/soak --minutes $(MINUTES)
+
+mutants: ## Plant bugs in the pure folders, and check that the unit tests catch them (ARGS="--file alloc.rs")
+	@tests/setup.sh mutants
+	@tests/mutants/run.sh $(ARGS)
 
 lint: bpf-check ## Formatting, lints, documentation, licences
 	cargo fmt --all --check

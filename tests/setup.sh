@@ -3,7 +3,8 @@
 # with Docker, `tests/setup.sh test` for the tests, `tests/setup.sh engines` for one more Docker Engine to test with,
 # `tests/setup.sh debian-12` to test packages there, `tests/setup.sh kernels SUITE…` for the kernels of Debian releases,
 # `tests/setup.sh bench` for the benchmarks, `tests/setup.sh check` for the checks, `tests/setup.sh packages` to build
-# packages, `tests/setup.sh docs` for the documentation site. Debian's packages; on another system it names the programs.
+# packages, `tests/setup.sh docs` for the documentation site, `tests/setup.sh mutants` for mutation tests.
+# Debian's packages; on another system it names the programs.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -183,6 +184,15 @@ deny() {
   rm -rf "$tools/build"
 }
 
+# Another version creates other mutants than those in tests/mutants/missed.txt.
+mutants() {
+  local version=27.1.0
+  [[ $(PATH=$tools/bin:$PATH cargo-mutants mutants --version 2>/dev/null) != "cargo-mutants $version" ]] || return 0
+  printf 'setup: building cargo-mutants, once (some minutes)\n'
+  cargo install --locked --quiet --debug --root "$tools" --target-dir "$tools/build" "cargo-mutants@$version"
+  rm -rf "$tools/build"
+}
+
 # Installed as a package, etcd would also be started as a service of this machine.
 etcd() {
   is_there etcd || [[ -x $tools/bin/etcd ]] && return
@@ -235,5 +245,6 @@ case ${1:-} in
   packages) packages jq:jq objdump:binutils lintian:lintian; nfpm ;;
   check) packages clang-14:clang-14 /usr/include/linux/bpf.h:linux-libc-dev; deny ;;
   docs) mdbook ;;
-  *) sed -n '2,6p' "$0" | sed 's/^# //'; exit 2 ;;
+  mutants) mutants ;;
+  *) sed -n '2,7p' "$0" | sed 's/^# //'; exit 2 ;;
 esac
