@@ -3,7 +3,10 @@
 mod egress;
 mod fast_path;
 mod mtu;
+mod names;
+mod objects;
 mod ping;
+mod repairs;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
