@@ -1,19 +1,20 @@
-// Steers what a container asks Docker's resolver to the daemon's own sockets (docs/decisions/names.md).
+// Redirects a container's DNS queries from Docker's resolver to the daemon's sockets (docs/decisions/names.md).
 //
-// Attached to a container's network namespace, it is run when the kernel looks for the socket that a packet is for.
-// It only chooses: when the daemon ends, its sockets and this program are gone, and the kernel finds Docker's again.
+// The program is attached to the container's network namespace. It runs when the kernel looks up a packet's socket.
+// It selects a socket and changes no packet. When the daemon exits, the program is detached, and queries reach
+// Docker's resolver again.
 //
-// `make bpf` compiles it to steer.o; `make bpf-check` shows that steer.o is made of this. Its licence is the project's:
-// no helper that it calls is reserved for programs under the GPL.
+// `make bpf` compiles this file to steer.o. `make bpf-check` checks that steer.o matches this file.
+// The program calls no GPL-only helper, so it can use the project's licence.
 
 #include <linux/bpf.h>
 #include <linux/in.h>
 
 #define SEC(name) __attribute__((section(name), used))
 
-// Addresses as a packet has them, read by a little-endian processor.
+// IPv4 addresses in network byte order, read as little-endian integers.
 #define DOCKER 0x0b00007f   // 127.0.0.11: Docker's resolver
-#define ONWARD 0x0c00007f   // 127.0.0.12: from where the daemon asks that resolver
+#define ONWARD 0x0c00007f   // 127.0.0.12: source address of queries that the daemon forwards to Docker's resolver
 
 static void *(*map_lookup)(void *map, const void *key) = (void *)BPF_FUNC_map_lookup_elem;
 static long (*assign)(struct bpf_sk_lookup *ctx, void *sk, __u64 flags) = (void *)BPF_FUNC_sk_assign;
@@ -23,10 +24,10 @@ struct map {
     __u32 type, key_size, value_size, max_entries, flags;
 };
 
-// The daemon's sockets in this namespace: 0 for UDP, 1 for TCP.
+// The daemon's sockets in this namespace. Key 0 is UDP, key 1 is TCP.
 struct map SOCKETS SEC("maps") = {BPF_MAP_TYPE_SOCKMAP, sizeof(__u32), sizeof(__u32), 2, 0};
 
-// The ports that Docker's resolver has in this namespace, by the same keys. Set by the daemon before it attaches this.
+// Ports of Docker's resolver in this namespace, with the same keys. The daemon sets them before attaching the program.
 struct map PORTS SEC("maps") = {BPF_MAP_TYPE_ARRAY, sizeof(__u32), sizeof(__u32), 2, 0};
 
 SEC("sk_lookup") int steer(struct bpf_sk_lookup *ctx) {

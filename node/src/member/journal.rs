@@ -194,8 +194,8 @@ impl Journal {
         Self::of(path, content)
     }
 
-    /// Creates a new journal after the loss of the old journal. `given_up` must have every endpoint that the old
-    /// journal may have listed as given up, with the endpoint's epoch.
+    /// Creates a journal to replace a lost journal. This node will not reuse the endpoints in `given_up`. Pass every
+    /// endpoint that this node may have asked the cluster to end, with the endpoint's epoch.
     ///
     /// # Errors
     ///
@@ -211,8 +211,8 @@ impl Journal {
         Ok(Self { path: path.to_owned(), log: Mutex::new(log), content: Mutex::new(content) })
     }
 
-    /// Removes the rebound endpoints, and keeps the given-up endpoints. For a journal that was restored from a copy:
-    /// since then, the cluster may have recorded, ended or rebound the endpoints.
+    /// Removes the records of endpoints that were reused without a majority. Keeps the records of given-up endpoints.
+    /// Call this if the journal may come from an old copy of the data folder. The reuses may then be out of date.
     ///
     /// # Errors
     ///

@@ -201,8 +201,8 @@ pub fn can_spare(members: &Members, voter: RaftId, stays: bool) -> bool {
     is_enough(&without, &wanted)
 }
 
-/// Returns whether these voters are enough. A majority must respond. In addition, the voters must be as many as
-/// [`seats`] returns, or tolerate a further loss.
+/// Returns whether `wanted` is an acceptable set of voters. A majority of the set must respond. The set must also have
+/// the target size ([`seats`]), or keep its majority if one more voter fails.
 fn is_enough(members: &Members, wanted: &BTreeSet<RaftId>) -> bool {
     let down = wanted.difference(&members.alive).count();
     let full = wanted.len() >= seats(members.limit, members.nodes.len());

@@ -35,7 +35,7 @@ pub(crate) struct Inspector {
     committed: BTreeMap<LogIndex, (Logged, u64)>,
     /// Entries by index, term and leader, with the term and leader of the previous entry.
     entries: BTreeMap<(LogIndex, u64, u64), (Logged, Maker)>,
-    /// Hashes of the state by index.
+    /// Hash of the replicated state at each log index. All members must have the same hash at the same index.
     hashes: BTreeMap<LogIndex, StateHash>,
     /// Latest term, committed index and applied index of each daemon, with its run and its role.
     latest: BTreeMap<u64, (Run, Part, [u64; 3])>,

@@ -88,8 +88,8 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    /// Creates the namespaces of a host in the host's network namespace. The cgroup has the name of the network
-    /// namespace, so that the guard finds the cgroup.
+    /// Creates the mount, UTS and cgroup namespaces of a test host. The cgroup is named after `netns`, so that the
+    /// cleanup after the test finds the cgroup.
     pub(super) fn of_host(host: &str, netns: &Netns) -> Result<Self> {
         let mut command = netns.command("unshare");
         command.args(["--mount", "--uts", "--", "sh", "-c", SCRIPT, "sh", netns.name(), host, &OUTSIDE.to_string()]);

@@ -128,7 +128,8 @@ fn the_oldest_given_up_are_forgotten() {
     assert_eq!(content.latest.len(), MAX_GIVEN_UP);
 }
 
-/// R2: a journal restored from a copy replaced the engine id of a running endpoint with an earlier engine id.
+/// Regression test (report R2): a journal was restored from an old copy. An outdated record in the journal then
+/// overwrote Docker's id of a running endpoint.
 #[tokio::test]
 async fn a_journal_that_went_back_does_not_bring_back_what_was_rebound() {
     let dir = tempfile::tempdir().unwrap();

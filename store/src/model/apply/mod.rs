@@ -215,7 +215,7 @@ impl<'a> Changing<'a> {
 }
 
 impl Changing<'_> {
-    /// Records the key of a change. Also changes the state, unless the command is a trial.
+    /// Marks the object `key` as changed, and runs `make` on the state. A dry run of a command skips `make`.
     fn change<R>(&mut self, key: Change, make: impl FnOnce(&mut State) -> R) {
         self.changes.insert(key);
         self.make(make);
