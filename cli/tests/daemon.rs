@@ -80,7 +80,7 @@ fn create_prints_the_name_and_passes_everything_on() {
 }
 
 #[test]
-fn what_is_not_given_is_empty_on_the_wire() {
+fn omitted_options_are_empty_in_the_request() {
     let daemon = Daemon::start();
     assert_eq!(run(&daemon, "network create n").code, Some(0));
     let expected = CreateNetworkRequest { name: "n".into(), ..Default::default() };
@@ -151,7 +151,7 @@ fn labels_and_namespaces_reach_the_daemon() {
 }
 
 #[test]
-fn a_refusal_is_told_with_its_hint() {
+fn a_refusal_is_printed_with_its_hint() {
     let daemon = Daemon::start();
     let done = run(&daemon, "network inspect missing");
     assert_eq!(done.code, Some(1));
@@ -188,7 +188,7 @@ fn lists_come_as_names_as_tables_and_as_json() {
 }
 
 #[test]
-fn a_stale_answer_is_told_on_standard_error() {
+fn a_stale_answer_warns_on_standard_error() {
     let daemon = Daemon::start();
     let done = run(&daemon, "network ls -q --stale");
     assert_eq!((done.code, done.stdout.as_str()), (Some(0), "a\nb\n"));
@@ -220,7 +220,7 @@ fn a_node_moves_to_what_is_given() {
 }
 
 #[test]
-fn what_a_cluster_was_locked_with_unlocks_it() {
+fn the_printed_key_unlocks_the_cluster() {
     let daemon = Daemon::start();
     let printed = run(&daemon, "cluster lock").stdout;
     let key = printed.split_whitespace().find(|word| word.starts_with("PTNK1-")).expect("the key is printed");

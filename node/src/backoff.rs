@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn what_time_mends_is_tried_again_soon() {
+    fn transient_failures_are_retried_without_backoff() {
         let (mut backoff, start) = (Backoff::new(SECOND, SECOND * 30), Instant::now());
         let pauses = [(); 4].map(|()| backoff.failed((), "no majority".to_owned(), true, start));
         assert_eq!(pauses, [SECOND; 4]);

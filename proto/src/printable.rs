@@ -43,7 +43,7 @@ mod tests {
 
     /// Report A10: untrusted labels and ids reached terminals and logs unescaped.
     #[test]
-    fn what_a_terminal_acts_on_is_escaped() {
+    fn control_characters_are_escaped() {
         for (text, shown) in [
             ("plain \u{e9} \u{4f60}\n\tline", "plain \u{e9} \u{4f60}\n\tline"),
             ("\x1b[31mred", "\\u001b[31mred"),

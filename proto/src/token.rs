@@ -219,7 +219,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_no_token_is_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200), text in ".{0,200}") {
+        fn invalid_tokens_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200), text in ".{0,200}") {
             let _ = text.parse::<JoinToken>();
             let mut whole = bytes.clone();
             whole.extend(crc32c::crc32c(&bytes).to_be_bytes());

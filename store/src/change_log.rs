@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn the_change_log_has_a_size_limit() {
         let change_log = change_log(3 * CHANGE_BYTES, 1..=10);
         assert_eq!(indexes(&change_log, 7, 9), Ok((vec![8, 9, 10], 10)));
         assert_eq!(indexes(&change_log, 6, 9), Err(Compacted { wanted: LogIndex(6), oldest: LogIndex(7) }));

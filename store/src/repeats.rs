@@ -62,7 +62,7 @@ mod tests {
     use crate::rt::now;
 
     #[test]
-    fn each_is_said_and_none_fills_the_log() {
+    fn each_message_is_logged_once_per_interval() {
         let (repeats, start) = (Repeats::default(), now());
         assert_eq!(repeats.count(&1, start), Some(0));
         assert_eq!([(); 1_000].map(|()| repeats.count(&1, start)), [None; 1_000]);

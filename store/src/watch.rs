@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_is_gone_is_told_of_by_its_key() {
+    fn a_deleted_object_is_reported_by_its_key() {
         let state = small_state();
         let interest = interest(&state, &["web"], &[ObjectKind::Endpoint]).unwrap();
         let objects = vec![(Change::Endpoint(EndpointId(99)), None), (Change::Cluster, None)];
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_watched_is_refused_by_name() {
+    fn a_watch_error_names_the_unknown_network_or_kind() {
         let state = small_state();
         let error = interest(&state, &["nowhere"], &[]).unwrap_err();
         assert!(matches!(&error, WatchError::UnknownNetwork { name } if name == "nowhere"), "{error:?}");

@@ -46,7 +46,7 @@ fn audit(cluster: &Cluster) -> Result<Vec<(String, String, String)>> {
 }
 
 #[test]
-fn each_may_what_his_role_lets_him() -> Result<()> {
+fn each_admin_is_limited_to_the_rights_of_its_role() -> Result<()> {
     // Three of the four nodes vote, so a node can be demoted.
     run_with(Options { hosts: 4, ..Options::default() }, |cluster| {
         cluster.form()?;
@@ -106,7 +106,7 @@ fn each_may_what_his_role_lets_him() -> Result<()> {
 }
 
 #[test]
-fn one_who_is_locked_out_is_out_at_once() -> Result<()> {
+fn a_revoked_admin_loses_access_at_once() -> Result<()> {
     run(|cluster| {
         let alice = let_in(cluster, "alice", "admin")?;
         wait_for("three voters", SOON, || {
@@ -147,7 +147,7 @@ fn one_who_is_locked_out_is_out_at_once() -> Result<()> {
 /// The client of a remote admin trusts the authority of the cluster. The client also trusts the next authority, if the
 /// old authority has cross-signed the next authority.
 #[test]
-fn nobody_else_is_taken_for_the_cluster() -> Result<()> {
+fn a_remote_admin_trusts_only_its_own_cluster() -> Result<()> {
     run_with(Options { hosts: 3, ..Options::default() }, |cluster| {
         cluster.init()?;
         let alice = let_in(cluster, "alice", "admin")?;

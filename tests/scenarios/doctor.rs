@@ -117,7 +117,7 @@ fn cures_all(cluster: &Cluster, host: usize, check: &str, command: &str) -> Resu
 /// Reports R3 and R9: for each of three faults, the doctor names the command that repairs the fault. The faults are a
 /// firewall that drops the cluster's packets, an interface that is down, and a changed address.
 #[test]
-fn what_cuts_a_host_off_is_cured_by_the_command_that_is_named() -> Result<()> {
+fn the_suggested_command_reconnects_an_isolated_host() -> Result<()> {
     run_with(Options { hosts: 3, ..Options::default() }, |cluster| {
         cluster.form()?;
         wait_for("all to be well", SOON, || Diagnosis::of(cluster, 0)?.only(&[]))?;
@@ -192,7 +192,7 @@ fn a_cluster_in_good_health() -> Result<()> {
 }
 
 #[test]
-fn what_is_wrong_is_named() -> Result<()> {
+fn host_misconfigurations_are_reported() -> Result<()> {
     on_two(|cluster| {
         is_well(cluster, 0)?;
         let host = cluster.hosts()[0].netns.clone();
@@ -285,7 +285,7 @@ fn a_way_that_large_packets_are_lost_on_is_named() -> Result<()> {
 /// R8: the doctor tested data addresses only with ICMP, and found no problem with a node that VXLAN did not reach. The
 /// doctor now also sends VXLAN packets.
 #[test]
-fn what_containers_frames_do_not_get_through_is_named() -> Result<()> {
+fn blocked_vxlan_traffic_is_reported() -> Result<()> {
     run_with(Options { hosts: 3, ..Options::default() }, |cluster| {
         cluster.form()?;
         wait_for("all to be well", SOON, || Diagnosis::of(cluster, 0)?.only(&[]))?;

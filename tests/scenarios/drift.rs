@@ -164,7 +164,7 @@ fn the_whole_namespace_with_two_networks_on_one_container() -> Result<()> {
 
 /// Objects without Pontoon's mark are not changed.
 #[test]
-fn what_is_not_ours_stays() -> Result<()> {
+fn foreign_objects_are_not_changed() -> Result<()> {
     Environment::Plain.run(|cluster, field| {
         let host = &cluster.hosts()[0].netns;
         host.ip("link add foreign type bridge")?;

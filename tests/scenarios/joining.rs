@@ -58,7 +58,7 @@ fn a_join_to_oneself_is_refused() -> Result<()> {
 }
 
 #[test]
-fn a_join_to_nobody_is_refused() -> Result<()> {
+fn a_join_to_an_address_without_a_member_is_refused() -> Result<()> {
     run_with(hosts(2), |cluster| {
         // The first address is unused, the second has no listener, and the third host is in no cluster.
         for peer in ["192.168.140.99", "192.168.140.1", "192.168.140.200"] {

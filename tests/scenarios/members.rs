@@ -92,7 +92,7 @@ fn the_last_node_leaves_only_by_force() -> Result<()> {
 }
 
 #[test]
-fn what_could_not_be_removed_from_a_host_is_removed_at_the_next_start() -> Result<()> {
+fn a_failed_cleanup_is_finished_at_the_next_start() -> Result<()> {
     let options = pontoon_tests::lab::Options { hosts: 1, ..Default::default() };
     pontoon_tests::lab::run_with(options, |cluster| {
         cluster.form()?;

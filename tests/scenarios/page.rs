@@ -161,7 +161,7 @@ fn it_is_for_browsers_on_this_host_and_can_only_be_read() -> Result<()> {
 }
 
 #[test]
-fn a_default_address_in_use_is_told_and_tried_again() -> Result<()> {
+fn a_default_address_in_use_is_reported_and_retried() -> Result<()> {
     run_with(hosts(1), |cluster| {
         cluster.daemon(0).term()?;
         let host = cluster.hosts()[0].netns.clone();

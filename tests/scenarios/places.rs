@@ -195,7 +195,7 @@ fn a_wiped_host_takes_its_place_again() -> Result<()> {
 
 /// Only a node that is down can be replaced.
 #[test]
-fn nobody_takes_the_place_of_a_node_that_is_there() -> Result<()> {
+fn a_live_node_cannot_be_replaced() -> Result<()> {
     run_with(Options { hosts: 3, ..Options::default() }, |cluster| {
         cluster.init()?;
         cluster.join(1, 0)?;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use overlay::{Overlay, SOON, in_use, links, nothing_is_left, overlay, with_plugins};
 
 #[test]
-fn what_is_no_request_is_answered_all_the_same() -> Result<()> {
+fn malformed_requests_get_an_answer() -> Result<()> {
     with_plugins(1, |cluster, plugin| {
         let bodies: [&[u8]; 12] = [
             b"{",
@@ -476,7 +476,7 @@ fn an_endpoint_on_both_families() -> Result<()> {
 }
 
 #[test]
-fn a_network_whose_name_is_not_told() -> Result<()> {
+fn the_engine_does_not_report_a_networks_name() -> Result<()> {
     with_plugins(1, |cluster, plugin| {
         let subnet = plugin.request("IpamDriver.RequestPool", &json!({ "AddressSpace": "pontoon" }))?["PoolID"].clone();
         let subnet = subnet.as_str().context("no pool")?.to_owned();

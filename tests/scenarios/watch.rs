@@ -130,7 +130,7 @@ fn a_watcher_sees_every_change_on_whichever_node() -> Result<()> {
 }
 
 #[test]
-fn a_watcher_is_told_what_it_asked_for_only() -> Result<()> {
+fn a_watcher_gets_only_matching_changes() -> Result<()> {
     run(|cluster| {
         cluster.cli(0).run("network create web")?;
         let watcher = Watcher::start(cluster, 0, "--network web --kind endpoint --kind network")?;
@@ -145,7 +145,7 @@ fn a_watcher_is_told_what_it_asked_for_only() -> Result<()> {
 }
 
 #[test]
-fn what_cannot_be_watched_is_refused() -> Result<()> {
+fn invalid_watch_requests_are_refused() -> Result<()> {
     run(|cluster| {
         let cli = cluster.cli(0);
         cli.refuses("watch --network nowhere", "NETWORK_NOT_FOUND", &["nowhere", "network ls"])?;
@@ -161,7 +161,7 @@ fn what_cannot_be_watched_is_refused() -> Result<()> {
 
 /// A watcher that never reads does not delay other clients. If the daemon stops, the watcher gets an error.
 #[test]
-fn a_watcher_that_does_not_read_is_in_nobodys_way() -> Result<()> {
+fn a_stalled_watcher_does_not_block_others() -> Result<()> {
     run(|cluster| {
         let mut command = cluster.cli(0).command("watch")?;
         let idle = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

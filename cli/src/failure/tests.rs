@@ -41,7 +41,7 @@ fn a_reason_of_another_domain_is_not_ours() {
 }
 
 #[test]
-fn a_bare_status_is_told_by_its_code() {
+fn a_status_without_details_is_reported_by_its_code() {
     let failure = Failure::from_status(&Status::unimplemented(""), &host(), Effect::Read);
     assert_eq!(failure.reason, "UNIMPLEMENTED");
     assert!(failure.message.starts_with("pontoond at unix:///tmp/p.sock answered: "), "{}", failure.message);

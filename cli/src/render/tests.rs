@@ -102,7 +102,7 @@ ID   NAME    STATE   ROLE       ADDRESS                VTEP              VERSION
 }
 
 #[test]
-fn what_was_said_of_votes() {
+fn voting_settings_are_rendered() {
     let cluster =
         |voters, replace_after_ms| cluster::voters(&Cluster { voters, replace_after_ms, ..Default::default() });
     assert_eq!(cluster(0, 0), "depending on the number of nodes; replaced after 5m without an answer");
@@ -481,7 +481,7 @@ fn an_enumeration_of_a_newer_daemon_is_shown_by_number() {
 }
 
 #[test]
-fn what_a_name_stands_for() {
+fn a_name_lookup_is_rendered() {
     let lease = |id: u64| Lease {
         address: format!("10.0.0.{}", id + 1),
         epoch: 20 + id,

@@ -54,7 +54,7 @@ fn a_narrow_terminal_shows_help_and_progress() {
 }
 
 #[test]
-fn nobody_reads_the_output() {
+fn a_closed_standard_output_is_handled() {
     let daemon = Daemon::start();
     // The watch never ends by itself.
     for line in ["network ls", "network ls -o yaml", "watch", "--help"] {

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn each_role_may_what_those_before_it_may() {
+    fn each_role_includes_the_rights_of_lower_roles() {
         const LIST: &str = "/pontoon.v1.NetworkService/ListNetworks";
         const CREATE: &str = "/pontoon.v1.NetworkService/CreateNetwork";
         const TOKEN: &str = "/pontoon.v1.TokenService/CreateToken";
@@ -262,7 +262,7 @@ mod tests {
     /// Fails if `needs` does not list a new method. Only the methods in `expected` may be missing there, because only
     /// local callers may use these methods.
     #[test]
-    fn what_is_about_a_host_is_named_here() {
+    fn local_only_methods_match_the_expected_list() {
         let files = prost_types::FileDescriptorSet::decode(pontoon_proto::DESCRIPTORS).unwrap();
         let file = files.file.iter().find(|file| file.name().ends_with("admin.proto")).unwrap();
         let methods = file.service.iter().flat_map(|service| {
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_admins_nobody_else_watches() {
+    fn only_admins_watch_admin_objects() {
         let all: Vec<i32> = (1..=10).collect();
         assert_eq!(kinds(Vec::new(), Role::Admin).unwrap(), all[..9], "but for what was done");
         let seen = kinds(Vec::new(), Role::Viewer).unwrap();

@@ -258,7 +258,7 @@ mod tests {
     use pontoon_store::model::id::EndpointId;
 
     #[test]
-    fn what_the_loop_notes_is_told_up_to_a_bound() {
+    fn reconcile_notes_become_a_limited_number_of_warnings() {
         let mut status = DataPlaneStatus { notes: vec!["a note".into()], ..DataPlaneStatus::default() };
         status.hidden.insert(EndpointId(7), "permission denied".into());
         let warnings = of_this_host(&State::default(), &status);

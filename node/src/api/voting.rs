@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_of_voters_is_told() {
+    fn pending_voter_changes_are_reported() {
         let mut state = small_state();
         let demoted = |successor| Outlook { demoted: true, ..outlook(2, None, successor) };
         let cases = [

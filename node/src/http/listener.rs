@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_who_say_nothing_make_room() {
+    async fn idle_connections_are_closed_for_new_clients() {
         let address = serving(Duration::from_millis(300)).await;
         let mut silent = Vec::new();
         for _ in 0..MAX_CONNECTIONS {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_shown_under_names_of_this_host_only() {
+    fn the_page_is_served_only_under_this_hosts_names() {
         let ours = ["127.0.0.1", "127.0.0.1:7301", "192.168.140.200:80", "[::1]:7301", "[fd00::1]", "localhost:7301"];
         for host in ours.into_iter().chain(["LocalHost", "host1", "Host1:7301"]) {
             assert!(is_ours(host, "host1"), "{host}");

@@ -244,7 +244,7 @@ fn a_lost_identity_is_no_order_to_delete() {
 
 /// A5: the daemon refuses to start if a file of a cluster node is empty or the node's key is missing.
 #[test]
-fn what_was_emptied_or_lost_is_refused_and_stays() {
+fn a_folder_with_empty_or_missing_files_is_refused_and_kept() {
     for file in ["identity.json", "node.key", "cluster.key"] {
         let dir = of_a_member();
         fs::write(dir.path().join(file), "").unwrap();
@@ -339,7 +339,7 @@ fn a_log_that_no_observer_had_stays() {
 
 /// A10: the folder had mode 0755 and its files 0644, readable by every user of the host.
 #[test]
-fn nobody_else_reads_the_folder_or_its_files() {
+fn only_the_owner_can_read_the_data_folder() {
     use std::os::unix::fs::PermissionsExt;
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let above = tempfile::tempdir().unwrap();

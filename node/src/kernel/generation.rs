@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_is_an_error() {
+    fn a_refusal_or_malformed_reply_is_an_error() {
         let refused = [&[0; 4][..], &(-1i32).to_ne_bytes()].concat();
         let mut refusal = answer(3, ERROR, &[]);
         refusal.truncate(16);

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_is_refused() {
+    fn a_damaged_backup_is_refused() {
         let file = write(&small_state());
         let refused = |file: &[u8]| {
             let error = read(file).unwrap_err();

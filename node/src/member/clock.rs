@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn only_large_differences_are_told() {
+    fn only_large_clock_differences_cause_a_warning() {
         for small in [0, 500, -500] {
             assert_eq!(warning("h2", small), None);
         }

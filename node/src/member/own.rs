@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ending_that_nobody_is_at_work_on_any_more_is_left_to_the_collector() {
+    fn an_abandoned_endpoint_removal_is_left_to_the_collector() {
         let (_dir, own) = own();
         let endpoint = crate::plan::tests::small_state().endpoints[&EndpointId(11)].clone();
         let both = [(endpoint.id, endpoint.epoch), (EndpointId(12), Epoch(12))];

@@ -209,7 +209,7 @@ mod tests {
 
     /// R1: a text that the store rejects was reported every second.
     #[test]
-    fn what_a_host_calls_its_things_fits_into_a_report() {
+    fn engine_and_device_names_are_cut_to_fit_a_report() {
         assert_eq!(bounded("Docker 20.10.24", MAX_ENGINE), "Docker 20.10.24");
         let long = format!("Docker 20.10.24+dfsg1-1+deb12u1{}", "é".repeat(40));
         assert!(bounded(&long, MAX_ENGINE).len() <= MAX_ENGINE);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn of_too_many_routes_the_widest_are_told() {
+    fn the_widest_routes_are_reported_if_there_are_too_many() {
         let most = u32::try_from(MAX_ROUTES).unwrap();
         let facts = |count| HostFacts { routes: routes(count), ..HostFacts::default() };
         assert_eq!((reported_routes(&routes(most)), omission(&facts(most))), (routes(most), None));

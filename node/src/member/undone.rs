@@ -42,7 +42,7 @@ mod tests {
 
     /// Report R4: undone changes appeared only in a log.
     #[test]
-    fn what_was_undone_is_shown_for_an_hour_and_is_bounded() {
+    fn warnings_about_undone_changes_expire_and_are_limited() {
         let undone = UndoneChanges::default();
         (0..MAX_WARNINGS + 5).for_each(|n| undone.add(n.to_string()));
         let shown = undone.warnings();

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_answers_no_question_is_left_out() {
+    async fn an_answer_without_a_matching_query_is_dropped() {
         let (forwarder, docker) = pair().await;
         forwarder.forward(&query_with_id(7), FROM).unwrap();
         let mut buffer = [0; 512];
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn there_is_a_bound_and_it_is_met_by_what_is_under_way_only() {
+    async fn only_pending_queries_count_towards_the_limit() {
         let (forwarder, docker) = pair().await;
         for _ in 0..MAX_PENDING {
             forwarder.forward(&query_with_id(7), FROM).unwrap();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_answered_in_time_is_given_up() {
+    async fn unanswered_queries_expire() {
         let (forwarder, _docker) = pair().await;
         forwarder.forward(&query_with_id(7), FROM).unwrap();
         assert!(forwarder.expire(QUERY_TIMEOUT).is_empty());
@@ -231,7 +231,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_answer_is_met(answer in proptest::collection::vec(any::<u8>(), 0..64), number in any::<u16>()) {
+        fn junk_is_tolerated(answer in proptest::collection::vec(any::<u8>(), 0..64), number in any::<u16>()) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             let (forwarder, _docker) = runtime.block_on(pair());
             let waiting = PendingQuery { query: query_with_id(7), from: FROM, since: Instant::now() };

@@ -207,7 +207,7 @@ fn an_endpoint_that_moves_is_replaced_not_removed() {
 }
 
 #[test]
-fn what_is_in_a_sandbox_that_is_not_there_is_left_alone() {
+fn objects_in_an_absent_sandbox_are_left_alone() {
     let state = small_state();
     let desired = want(&state);
     for absent in [SandboxState::Vanished("gone".into()), SandboxState::Unreachable("no".into())] {

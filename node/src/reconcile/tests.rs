@@ -113,7 +113,7 @@ async fn repairs_are_counted_by_kind() {
 }
 
 #[tokio::test]
-async fn a_failed_step_is_told_to_whom_it_concerns_and_tried_again() {
+async fn a_failed_step_is_reported_for_its_endpoint_and_retried() {
     let memory = Memory { refuse: Some("eth1 in /run/netns/c12"), ..Memory::default() };
     let bench = Bench::start(memory, small_state());
     let report = bench.reconciler.pass_now().await.unwrap();
@@ -180,7 +180,7 @@ async fn an_endpoint_that_is_being_ended_loses_its_interface_before_its_lease() 
 }
 
 #[tokio::test]
-async fn an_interface_that_does_not_go_is_told() {
+async fn a_failed_interface_removal_is_reported() {
     let bench = Bench::start(Memory::default(), small_state());
     bench.wait(|s| s.first_pass_done).await;
     bench.kernel.lock().refuse = Some("remove veth vb ");
@@ -190,7 +190,7 @@ async fn an_interface_that_does_not_go_is_told() {
 }
 
 #[tokio::test]
-async fn a_vanished_sandbox_is_told_and_its_endpoint_is_not_in_order() {
+async fn a_vanished_sandbox_is_reported_as_a_problem_of_its_endpoint() {
     let mut memory = Memory::default();
     memory.absent.insert(sandbox(11), SandboxState::Vanished("no such file".into()));
     memory.absent.insert(sandbox(12), SandboxState::Unreachable("permission denied".into()));
@@ -253,7 +253,7 @@ fn add_engine_network(state: &mut State, id: u64) -> u32 {
 }
 
 #[tokio::test]
-async fn rules_of_networks_that_nobody_is_on_can_wait_and_of_members_cannot() {
+async fn rules_for_unused_networks_are_delayed_but_rules_for_members_are_not() {
     let bench = Bench::start(Memory::default(), small_state());
     let first = bench.reconciler.pass_now().await.unwrap();
     assert_eq!((first.index, first.failures.len()), (LogIndex(7), 0), "{:?}", first.failures);

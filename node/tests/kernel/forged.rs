@@ -66,7 +66,7 @@ fn neighbour(host: &Host, bridge: Option<&str>, third: u8) -> Netns {
 }
 
 #[test]
-fn a1_nobody_but_a_members_kernel_gets_a_frame_into_a_container() {
+fn a1_only_a_members_kernel_gets_a_frame_into_a_container() {
     let lan = Lan::new();
     let (one, two, three) = (Host::on(&lan, 1), Host::on(&lan, 2), Host::on(&lan, 3));
     let (c1, c2, b2) = (Netns::new("c"), Netns::new("c"), Netns::new("c"));

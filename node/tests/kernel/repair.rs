@@ -183,7 +183,7 @@ fn a_restart_changes_nothing_and_loses_nothing() {
 }
 
 #[test]
-fn a_sandbox_that_vanished_is_told_and_one_that_hides_is_left_alone() {
+fn a_vanished_sandbox_is_reported_and_an_unreachable_one_is_left_alone() {
     let mut pair = Pair::new();
     // The namespace has no file any more, but a process still runs in the namespace.
     let net = format!("--net={}", pair.c1.path());
@@ -227,7 +227,7 @@ fn a_sandbox_that_vanished_is_told_and_one_that_hides_is_left_alone() {
 }
 
 #[test]
-fn what_is_in_the_way_is_named() {
+fn conflicting_objects_are_reported() {
     let lan = Lan::new();
     let one = Host::on(&lan, 1);
     let (c1, c2) = (Netns::new("c"), Netns::new("c"));
@@ -251,7 +251,7 @@ fn what_is_in_the_way_is_named() {
 }
 
 #[test]
-fn what_the_container_or_the_host_has_of_its_own_stays() {
+fn foreign_objects_of_container_and_host_are_kept() {
     let pair = Pair::new();
     pair.c1
         .run("ip addr add 10.0.0.200/24 dev eth0 && ip link add own type bridge && ip route add 10.50.0.0/16 dev eth0");

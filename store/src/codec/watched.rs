@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_version_sends_changes_nothing() {
+    fn unknown_object_kinds_do_not_change_the_state() {
         let (world, _) = World::with_network();
         let mut copy = world.state.clone();
         for changes in [

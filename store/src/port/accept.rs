@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn those_who_say_nothing_keep_nobody_out() {
+    async fn idle_connections_do_not_block_other_clients() {
         let address = serving().await;
         let mut silent = Vec::new();
         for round in 0..3 {
@@ -211,7 +211,7 @@ mod tests {
 
     /// Tests silence before the handshake and after the handshake.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_connection_on_which_nothing_is_said_ends() {
+    async fn an_idle_connection_is_closed() {
         let address = serving().await;
         let mut silent = TcpStream::connect(address).await.unwrap();
         let (mut shaken, _) = key().connect(&address.to_string()).await.unwrap();
@@ -223,7 +223,7 @@ mod tests {
 
     /// Strangers that say hello and then stay silent do not keep other clients out.
     #[tokio::test(flavor = "multi_thread")]
-    async fn strangers_keep_nobody_out() {
+    async fn unauthenticated_clients_do_not_block_other_clients() {
         let address = serving().await;
         let anybody = |_: &[Vec<u8>]| Ok::<_, tonic::Status>(());
         let mut strangers = Vec::new();

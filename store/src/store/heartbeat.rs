@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_of_what_was_heard_counts_and_a_new_observer_has_time_to_come() {
+    fn the_latest_heartbeat_counts_and_a_new_observer_has_a_grace_period() {
         let heartbeats = Heartbeats::default();
         let (second, minute) = (Duration::from_secs(1), Duration::from_secs(60));
         heartbeats.note(7, LogIndex(120), second);

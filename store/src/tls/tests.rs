@@ -35,7 +35,7 @@ fn with(own: Vec<u8>, authorities: Vec<Vec<u8>>) -> Certificate {
 /// A node that was away during a rotation trusts the next authority only if the known authority has cross-signed the
 /// next authority.
 #[test]
-fn the_next_authority_is_believed_by_the_one_before() {
+fn the_next_authority_is_trusted_if_cross_signed() {
     let [before, next, other] = [(); 3].map(|()| Authority::found(CLUSTER).unwrap());
     let key = key();
     let own = next.issue(NodeId(7), &key.public(), wall_clock()).unwrap();
@@ -76,7 +76,7 @@ fn a_certificate_says_which_node_of_which_cluster_it_is_about() {
 }
 
 #[test]
-fn a_certificate_is_believed_of_its_authority_in_its_time_alone() {
+fn a_certificate_needs_a_known_authority_and_a_valid_date() {
     let (ours, theirs, key) = (Authority::found(CLUSTER).unwrap(), Authority::found(CLUSTER).unwrap(), key());
     let (now, authorities) = (wall_clock(), [ours.certificate().to_vec()]);
     let issue = |authority: &Authority| authority.issue(NodeId(7), &key.public(), now).unwrap();
@@ -99,7 +99,7 @@ fn a_certificate_is_believed_of_its_authority_in_its_time_alone() {
 
 /// A certificate that ended before its start made the daemon panic.
 #[test]
-fn a_certificate_with_a_wrong_byte_is_not_believed() {
+fn a_certificate_with_a_wrong_byte_is_rejected() {
     let (authority, key) = (Authority::found(CLUSTER).unwrap(), key());
     let now = wall_clock();
     let issued = authority.issue(NodeId(7), &key.public(), now).unwrap();
@@ -160,7 +160,7 @@ fn a_key_shows_its_own_certificates_alone() {
 /// Each impostor has a wrong certificate. The certificate comes from another authority, alone or together with the
 /// right authority's certificate, or is self-signed.
 #[tokio::test]
-async fn nothing_is_told_to_somebody_in_between() {
+async fn nothing_is_sent_to_a_man_in_the_middle() {
     let (ours, theirs) = (Authority::found(CLUSTER).unwrap(), Authority::found(CLUSTER).unwrap());
     let between = key();
     let forged = theirs.issue(NodeId(1), &between.public(), wall_clock()).unwrap();

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_taken_makes_room() {
+    async fn reading_a_snapshot_frees_backlog_space() {
         let backlog = backlog(Duration::from_secs(60), Duration::from_secs(60));
         let whole = keep(&backlog, 3).await;
         let (second, waiting) = (backlog.clone(), Arc::new(Notify::new()));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_takes_nothing_makes_room_for_who_comes() {
+    async fn stalled_watchers_are_dropped_for_new_watchers() {
         let backlog = backlog(STALLED_AGE, Duration::from_secs(60));
         let (mut snapshots, mut most) = (Vec::new(), 0);
         for _ in 0..20 {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_room_it_is_said() {
+    async fn a_full_backlog_refuses_new_watchers() {
         let backlog = backlog(Duration::from_secs(60), STALLED_AGE);
         let whole = keep(&backlog, 3).await;
         let error = backlog.turn().await.unwrap_err();

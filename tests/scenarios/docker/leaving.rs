@@ -109,7 +109,7 @@ fn an_engine_that_is_down_holds_nothing_up() -> Result<()> {
 
 /// The second host joins another cluster, which has a network of the same name and subnet.
 #[test]
-fn what_is_left_of_another_cluster_is_not_taken_for_this_ones() -> Result<()> {
+fn a_leftover_network_of_another_cluster_is_not_adopted() -> Result<()> {
     on_engines(&TWO, |cluster| {
         cluster.cli(0).run("network create web --subnet 10.7.0.0/24")?;
         appears(cluster, 1, "web")?;

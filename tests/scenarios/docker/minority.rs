@@ -208,7 +208,7 @@ fn a_container_that_was_to_be_ended_long_ago_starts_again() -> Result<()> {
 
 /// Without a majority, the address of a removed container is not reused: another container may have the address by now.
 #[test]
-fn what_a_removed_container_had_is_given_up() -> Result<()> {
+fn a_removed_containers_address_is_not_reused_without_quorum() -> Result<()> {
     on_engines(&TWO, |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} app"))?;
         appears(cluster, 1, "app")?;

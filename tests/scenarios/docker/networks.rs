@@ -182,7 +182,7 @@ fn one_whose_last_container_has_just_gone_is_removed() -> Result<()> {
 /// `c1` was on the engine's own network `web`, which was removed. The user must decide whether `c1` may join the
 /// cluster's network `web`.
 #[test]
-fn a_container_of_a_network_that_was_an_engines_own_is_told() -> Result<()> {
+fn a_container_of_a_removed_local_network_is_reported() -> Result<()> {
     on_engines(&[EngineKind::Debian], |cluster| {
         let engine = cluster.engine(0);
         engine.docker("network create web")?;
@@ -254,7 +254,7 @@ fn two_engines_that_make_one_name_at_once_end_with_one_network() -> Result<()> {
 }
 
 #[test]
-fn an_engines_own_network_of_the_same_name_is_told_and_left_alone() -> Result<()> {
+fn a_local_network_of_the_same_name_is_reported_and_left_alone() -> Result<()> {
     on_engines(&TWO, |cluster| {
         cluster.engine(1).docker("network create web")?;
         let own = cluster.engine(1).docker("network inspect -f {{.Id}} web")?;

@@ -18,7 +18,7 @@ fn shown(cluster: &Cluster, host: usize, network: &str) -> Result<String> {
 
 /// Reports R4, R5 and R6.
 #[test]
-fn what_docker_takes_is_taken_and_shown_everywhere_as_it_was_written() -> Result<()> {
+fn input_that_docker_accepts_appears_unchanged_on_all_hosts() -> Result<()> {
     on_engines(&TWO, |cluster| {
         names_and_labels(cluster)?;
         projects_that_bring_their_network(cluster)?;

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_have_happened_is_accepted() {
+    fn linearizable_histories_are_accepted() {
         let histories: [&[Operation]; 5] = [
             &[],
             &[read(None, 1, 2), write(7, 3, Some(4)), read(Some(7), 5, 6)],
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_have_happened_is_found() {
+    fn non_linearizable_histories_are_found() {
         let histories: [&[Operation]; 5] = [
             // Stale read.
             &[write(7, 1, Some(2)), read(None, 3, 4)],

@@ -39,7 +39,7 @@ fn a_seed_gives_the_same_run_twice() {
 }
 
 #[test]
-fn what_is_acknowledged_before_it_is_synced_is_found() {
+fn an_acknowledgement_before_sync_is_found() {
     let lost = ["was acknowledged, and is not there", "which is committed", "was committed as something else"];
     expect_found(Bug::AcknowledgedBeforeSync, &lost);
 }

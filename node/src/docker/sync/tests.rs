@@ -5,7 +5,7 @@ use super::*;
 use crate::member::journal::Journal;
 
 #[test]
-fn what_changes_nothing_asks_for_no_look() {
+fn irrelevant_events_trigger_no_check() {
     use EventMessageTypeEnum::{CONTAINER, NETWORK};
     let (containers, everything) = (Some(CheckScope::Containers), Some(CheckScope::Everything));
     for (typ, action, container, look) in [

@@ -190,7 +190,7 @@ fn each_family_is_there_once_and_says_what_it_is() {
 }
 
 #[test]
-fn what_only_the_leader_knows_others_do_not_tell() {
+fn only_the_leader_exports_replication_metrics() {
     let mut known = three_nodes();
     known.status.node_id = 3;
     let text = text(&known);
@@ -207,7 +207,7 @@ fn in_no_cluster_there_is_the_daemon() {
 }
 
 #[test]
-fn without_docker_nothing_is_said_of_it() {
+fn without_docker_there_are_no_engine_or_dns_metrics() {
     let mut known = three_nodes();
     known.member.as_mut().unwrap().engine = None;
     known.names = None;
@@ -216,7 +216,7 @@ fn without_docker_nothing_is_said_of_it() {
 }
 
 #[test]
-fn what_users_write_stays_in_its_label() {
+fn label_values_are_escaped() {
     let mut known = three_nodes();
     known.status.members[1].node.as_mut().unwrap().name = "a\"} 1\nb\\".into();
     has(&text(&known), &[r#"pontoon_raft_lag_entries{node="a\"} 1\nb\\"} 0"#]);

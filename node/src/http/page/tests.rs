@@ -147,7 +147,7 @@ fn without_quorum_it_says_so() {
 }
 
 #[test]
-fn what_users_write_is_text_and_nothing_else() {
+fn user_text_is_html_escaped() {
     let evil = "<script>alert(\"1\")</script>&'";
     let mut view = two_nodes();
     view.node = evil.into();

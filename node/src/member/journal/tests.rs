@@ -15,7 +15,7 @@ fn length(path: &Path) -> u64 {
 }
 
 #[tokio::test]
-async fn what_was_noted_is_there_after_a_restart() {
+async fn journal_entries_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (path, journal) = journal(&dir);
     journal.give_up(EndpointId(7), Epoch(1)).await.unwrap();

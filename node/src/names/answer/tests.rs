@@ -129,7 +129,7 @@ fn addresses_lead_back_to_names() {
 }
 
 #[test]
-fn what_is_not_known_is_passed_on() {
+fn unknown_names_are_forwarded() {
     let mut state = world();
     state.endpoints.get_mut(&EndpointId(13)).unwrap().state = EndpointState::Stopped;
     let unknown = [
@@ -186,7 +186,7 @@ fn each_turn_begins_with_another_address() {
 }
 
 #[test]
-fn what_does_not_fit_is_marked_and_whole_by_tcp() {
+fn a_large_answer_is_truncated_over_udp_and_complete_over_tcp() {
     let mut state = world();
     let one = state.endpoints[&EndpointId(12)].clone();
     for number in 0..200u8 {
@@ -235,7 +235,7 @@ fn edns_is_answered_with_edns_and_other_versions_are_refused() {
 }
 
 #[test]
-fn what_no_resolver_answers_is_refused() {
+fn unsupported_queries_are_refused() {
     let state = world();
     let usual = question("c12.", RecordType::A).to_vec().unwrap();
     // Inverse query, status, notify, update, stateful operation, and unassigned codes.
@@ -261,7 +261,7 @@ fn what_no_resolver_answers_is_refused() {
 }
 
 #[test]
-fn what_cannot_be_read_is_said_to_be_so() {
+fn malformed_queries_are_refused_or_dropped() {
     let state = world();
     let usual = question("c12.", RecordType::A).to_vec().unwrap();
     for length in 0..HEADER_BYTES {
@@ -305,7 +305,7 @@ proptest! {
 
     /// Arbitrary bytes cause no panic, and every response is valid and short enough.
     #[test]
-    fn any_bytes_are_met(
+    fn arbitrary_queries_cause_no_panic(
         mut message in prop_oneof![
             proptest::collection::vec(any::<u8>(), 0..600),
             prop_oneof![Just("c12."), Just("web.net1."), Just("14.1.0.10.in-addr.arpa."), Just("example.com.")]

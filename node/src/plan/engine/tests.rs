@@ -254,7 +254,7 @@ fn a_network_that_the_engine_has_made_is_named() {
 }
 
 #[test]
-fn the_loser_of_a_name_is_told_so_before_the_winner_is_made() {
+fn a_name_conflict_is_reported_before_the_winning_network_is_created() {
     let mut world = World::new();
     let early = world.made(world.other, "def").unwrap();
     let late = world.made(world.me, "abc").unwrap();

@@ -70,7 +70,7 @@ fn a_default_route_in_the_place_of_ours_is_replaced_on_our_interface_and_stays_o
 
 /// A6: the step that removes a route contains the observed metric and next hop.
 #[test]
-fn a_route_of_ours_that_nobody_asks_for_is_removed_as_it_was_seen() {
+fn a_stale_route_is_removed_with_its_observed_metric_and_next_hop() {
     let steps = steps_with(|observed| {
         let stale = Route { foreign: false, ..route(Family::V6, 512, "eth9", "fd00:1:2:3::99") };
         observed.insert(Object::Route(stale));

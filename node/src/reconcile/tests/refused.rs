@@ -219,7 +219,7 @@ fn a_step_that_fails_is_logged_once_and_then_once_a_minute() {
 
 /// A requested pass retries a failing step early, but many requests must not turn the retries into a busy loop.
 #[test]
-fn a_step_that_fails_is_tried_for_who_asks_but_not_for_each_event() {
+fn a_failed_step_is_retried_on_request_but_not_for_each_event() {
     let mut passes = Passes::new(Memory { refuse: Some("create veth vb "), ..kernel() }, small_state());
     passes.watch(Duration::from_secs(60));
     // This pass retries all due steps. No further step is due for a while.

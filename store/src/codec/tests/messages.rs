@@ -175,7 +175,7 @@ fn full_state() -> State {
 
 /// Nodes and clusters without voting settings must have the same bytes as in earlier versions.
 #[test]
-fn what_an_earlier_version_wrote_is_as_it_was() {
+fn default_voting_settings_encode_as_in_earlier_versions() {
     let (world, _) = World::with_network();
     let node = v1::Node::from(&world.node(1));
     assert_eq!((node.voting, node.voter_only), (0, false));
@@ -214,7 +214,7 @@ fn answers_come_back() {
 }
 
 #[test]
-fn a_command_of_a_later_version_is_told_apart() {
+fn a_command_of_a_later_version_decodes_as_unknown() {
     let command = Some(v1::Command { kind: None });
     let mut later = v1::Entry { command, ..v1::Entry::from(&entry(commands().remove(0))) };
     assert_eq!(decode_entry(&later.encode_to_vec()), Err(CodecError::UnknownCommand));

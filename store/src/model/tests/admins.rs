@@ -67,7 +67,7 @@ fn by(world: &mut World, who: &str, command: Command) -> Result<Outcome, crate::
 }
 
 #[test]
-fn what_somebody_has_done_is_kept_and_nothing_else() {
+fn only_successful_commands_with_an_author_are_audited() {
     let mut world = World::founded();
     world.network(named("nobody-asked"));
     by(&mut world, "alice", Command::CreateNetwork(named("web"))).unwrap();

@@ -158,7 +158,7 @@ fn internal_networks_have_no_way_out() {
 }
 
 #[test]
-fn a_full_gateway_bridge_is_told() {
+fn a_full_gateway_bridge_refuses_new_endpoints() {
     let (mut world, web) = World::with_network();
     let node = world.node(1).id;
     let egress_subnets = vec!["172.18.0.0/30".parse().unwrap()];

@@ -127,7 +127,7 @@ fn a_claim_becomes_a_network() {
 }
 
 #[test]
-fn a_network_that_nobody_can_name_any_more_is_gone() {
+fn an_unnamed_network_is_removed_with_its_node() {
     let (mut world, _) = World::with_network();
     let named = world.made_by_engine(2, "abc", "db");
     let claim = world.claim(2, None);
@@ -301,7 +301,7 @@ fn an_address_that_no_endpoint_took_is_given_back() {
 }
 
 #[test]
-fn a_container_without_a_name_is_told_of_without_one() {
+fn errors_for_an_unnamed_container_omit_the_name() {
     let (mut world, _) = World::with_network();
     let network = world.network(with_subnets("tiny", &["10.5.0.0/30"]));
     let nowhere = world.hold(1, &network, Some("10.5.0.0"), "");

@@ -97,7 +97,7 @@ fn a_node_that_leaves_can_ask_again() {
 }
 
 #[test]
-fn who_asks_again_gets_the_object_as_it_is_now() {
+fn a_retry_returns_the_current_object() {
     let mut world = World::founded();
     let node = world.node(1).id;
     let label = |value: &str| Command::LabelNode { node, set: [("a".into(), value.into())].into(), remove: vec![] };
@@ -118,7 +118,7 @@ fn who_asks_again_gets_the_object_as_it_is_now() {
 }
 
 #[test]
-fn what_is_kept_of_an_answer_is_small() {
+fn stored_answers_are_small() {
     let mut world = World::founded();
     let node = world.node(1).id;
     let route = |n: u32| Route {

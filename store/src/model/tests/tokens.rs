@@ -37,7 +37,7 @@ fn with(token: u8, node: u8) -> Command {
 }
 
 #[test]
-fn nobody_enters_without_a_token() {
+fn a_join_needs_a_token() {
     let mut world = closed();
     let hint = "pontoon token create";
     world.refused(Command::AdmitNode(admission(2)), Reason::TokenUnknown, &["n2", hint]);
@@ -98,7 +98,7 @@ fn a_token_ends() {
 }
 
 #[test]
-fn a_revoked_token_is_told_from_one_that_never_was() {
+fn revoked_and_unknown_tokens_give_different_errors() {
     let mut world = closed();
     let id = token(&mut world, Command::CreateToken(create(7, 9))).id();
     let revoked = token(&mut world, Command::RevokeToken { token: id });
@@ -140,7 +140,7 @@ fn an_observers_token_makes_nodes_that_do_not_vote() {
 }
 
 #[test]
-fn what_a_token_cannot_be() {
+fn invalid_token_settings_are_refused() {
     let mut world = closed();
     for (uses, life, text) in [
         (0, HOUR, "for 0 hosts"),
@@ -242,7 +242,7 @@ fn a_token_that_ended_long_ago_is_rotated_all_the_same() {
 
 /// Without a state, the node cannot check tokens, and would connect to any address in a request.
 #[test]
-fn a_node_that_knows_nothing_yet_lets_nobody_in() {
+fn a_node_with_an_empty_state_refuses_joins() {
     let state = crate::model::state::State::empty();
     let refused = state.may_admit(&admission(2)).unwrap_err();
     assert_eq!(refused.reason, Reason::NotFounded);

@@ -203,7 +203,7 @@ fn voters_are_spread_when_one_is_chosen_and_only_then() {
 }
 
 #[test]
-fn who_is_to_vote_does() {
+fn voting_settings_decide_the_voters() {
     let four = || three_of(&[1, 2, 3, 4]);
     let only = |traits: &mut Traits| traits.voter_only = true;
     let cases = [

@@ -101,7 +101,7 @@ fn a_node_that_only_votes_has_no_containers() {
 }
 
 #[test]
-fn what_only_level_3_knows_needs_it() {
+fn voting_commands_need_feature_level_3() {
     let world = World::founded();
     let voter = |voter_only| Command::AdmitNode(AdmitNode { voter_only, ..admission(2) });
     let commands = [configure(Some(1), None), vote(&world, 1, Voting::Promoted), voter(true), voter(false)];

@@ -20,7 +20,7 @@ async fn ask(newcomer: &Daemon, node: AdmitNode, through: &Daemon) -> AdmitError
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_cannot_be_called_back_is_told_so() {
+async fn a_join_with_an_unreachable_address_is_refused() {
     let daemons = [Daemon::start(1).await, Daemon::start(2).await];
     daemons[0].found().await;
     // No process listens at this address.
@@ -37,7 +37,7 @@ async fn one_that_cannot_be_called_back_is_told_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_quorum_it_is_told_whether_something_may_have_been_written() {
+async fn without_quorum_the_error_states_whether_a_write_may_have_happened() {
     let newcomer = Daemon::start(9).await;
     for through_leader in [false, true] {
         let mut daemons = three().await;

@@ -125,7 +125,7 @@ async fn a_call_needs_a_certificate_of_the_cluster_for_the_node_that_calls() {
 /// A caller without a certificate is refused before the message is read. The public entrance service accepts only small
 /// messages.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_is_refused_before_his_message_is_read() {
+async fn an_unknown_caller_is_refused_before_its_message_is_read() {
     let daemons = three().await;
     let leader = &daemons[leader(&daemons)];
     let stranger = new_key();
@@ -150,7 +150,7 @@ async fn a_stranger_is_refused_before_his_message_is_read() {
 /// A newcomer gets a list of the members at its admission. If the leader is not in the list, the newcomer asks the
 /// listed members for the leader's key.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_came_later_is_believed_if_a_known_member_vouches_for_it() {
+async fn a_newer_member_is_trusted_if_a_known_member_confirms_its_key() {
     let daemons = three().await;
     let leader = &daemons[leader(&daemons)];
     let sponsor = daemons.iter().find(|daemon| daemon.address != leader.address).unwrap();

@@ -142,7 +142,7 @@ async fn a_promoted_observer_votes_and_a_demoted_voter_observes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_observer_that_nobody_answers_has_what_it_had() {
+async fn an_observer_keeps_its_state_while_all_members_are_down() {
     let mut daemons = three_and_an_observer().await;
     daemons[3].create("kept").await.unwrap();
     let members = daemons[3].store().peers();
@@ -206,7 +206,7 @@ async fn an_observer_that_knows_all_members_by_earlier_ids_finds_them() {
 
 /// An earlier version accepted an empty membership from a member. The observer then had no member to ask.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_observer_does_not_believe_that_there_are_no_members() {
+async fn an_observer_rejects_an_empty_membership() {
     let mut daemons = three_and_an_observer().await;
     let members = daemons[3].store().peers();
     for daemon in &mut daemons[..3] {

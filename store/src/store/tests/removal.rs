@@ -60,7 +60,7 @@ async fn a_member_that_was_removed_while_it_was_away_says_so() {
 /// A member refuses all calls of a removed node, and ends the node's open streams. The removed node still votes until
 /// the membership changes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_is_told_nothing_more_on_open_connections() {
+async fn a_removed_node_gets_no_more_data_on_open_connections() {
     let daemons = three().await;
     let first = leader(&daemons);
     let (leader, other) = (&daemons[first], &daemons[(first + 1) % 3]);

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_took_an_hour_is_kept() {
+    fn soak_results_are_kept() {
         let hour = "\n## An hour of churn\n\nFlat.\n";
         assert_eq!(soak_results(&format!("# Benchmarks\n\n## Traffic\n\n1\n{hour}")), hour);
         assert_eq!(soak_results("# Benchmarks\n"), "");

@@ -45,7 +45,7 @@ mod tests {
 
     /// Report R1: an idle cluster wrote 76 log entries a second.
     #[test]
-    fn a_log_that_grows_is_told() {
+    fn log_growth_is_reported() {
         let names = || ["h1", "h2"].into_iter();
         assert!(growth(names(), &[7, 7], &[7, 7]).is_empty());
         assert_eq!(growth(names(), &[7, 7], &[7, 83]), ["h2: the log of the idle cluster went from 7 to 83"]);

@@ -86,7 +86,7 @@ fn a_copy_that_stands_still_is_a_failure() {
 
 /// Odd: MTU and route warnings were repeated for each network.
 #[test]
-fn what_is_so_of_several_networks_is_told_once() {
+fn a_finding_for_several_networks_is_reported_once() {
     let mut state = state();
     state.networks.insert(NetworkId(8), tests::network(8, false, false));
     let small = HostFacts { underlay_mtu: 1400, ..facts() };

@@ -40,7 +40,7 @@ fn a_silent_data_address_is_named_with_the_command_that_cures_it() {
 }
 
 #[test]
-fn who_cannot_answer_is_not_asked() {
+fn down_and_voter_only_nodes_are_not_probed() {
     let mut state = state();
     let targets = |state: &State| probe::targets(state, ME).into_values().collect::<Vec<_>>();
     assert_eq!(targets(&state), [OTHER]);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn what_a_node_that_leaves_takes_with_it() {
+fn a_leaving_node_removes_cluster_networks_from_its_engine() {
     let mut world = World::new();
     let web = world.network("web");
     let networks = vec![foreign("f", "mine"), of_cluster("w", &web), own("a", "app"), own("i", "idle")];
@@ -83,7 +83,7 @@ fn a_network_that_has_no_name_yet_gets_no_container() {
 }
 
 #[test]
-fn what_was_the_clusters_is_remembered_while_a_container_speaks_of_it() {
+fn a_former_network_is_remembered_while_a_container_refers_to_it() {
     let ids = |all: &[&str]| all.iter().map(|&id| id.to_owned()).collect::<BTreeSet<String>>();
     let look = |on: &[(&str, &str)]| SeenEngine { containers: vec![container("c1", on)], ..SeenEngine::default() };
     let first = look(&[("a", "")]).after(&SeenEngine { past: ids(&["z"]), ..SeenEngine::default() }, ids(&["a", "b"]));

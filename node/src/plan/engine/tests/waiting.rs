@@ -60,7 +60,7 @@ fn an_endpoint_waits_for_its_container() {
 }
 
 #[test]
-fn nobody_is_guessed_to_start_on_an_address_given_by_number() {
+fn a_container_with_a_fixed_address_is_not_guessed_to_be_starting() {
     let mut world = World::new();
     let (web, known) = (world.network("web"), Known::default());
     let c = running(&mut world, &web, &["c1", "c2"]);
@@ -119,7 +119,7 @@ fn forget(endpoint: &Endpoint) -> EngineStep {
 }
 
 #[test]
-fn what_waits_for_nobody_is_forgotten() {
+fn a_stopped_endpoint_without_a_container_is_forgotten() {
     let mut world = World::new();
     let web = world.network("web");
     let c = running(&mut world, &web, &["c1", "c2"]);

@@ -103,7 +103,7 @@ fn only_a_command_that_names_it_ends_what_waits() {
 }
 
 #[test]
-fn what_waits_is_renamed_with_its_container() {
+fn a_stopped_endpoint_is_renamed_with_its_container() {
     let (mut world, network) = World::with_network();
     world.reports(1, &network, &["c1"]);
     let c1 = world.runs(&network, "c1");

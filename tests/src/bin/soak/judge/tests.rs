@@ -41,12 +41,12 @@ fn only(wrong: &[String], words: &str) {
 }
 
 #[test]
-fn what_goes_up_and_down_is_flat() {
+fn fluctuation_is_not_a_leak() {
     assert_eq!(wrong(|_, _| ()), Vec::<String>::new());
 }
 
 #[test]
-fn what_grew_before_the_second_quarter_is_no_matter() {
+fn growth_in_the_first_quarter_is_ignored() {
     assert_eq!(wrong(|number, sample| sample.resident = (40 + number.min(15) * 4) * MIB), Vec::<String>::new());
 }
 
