@@ -461,7 +461,7 @@ fn random_logs_reach_every_kind_of_object() {
         }
     }
     let counts: Vec<i32> = accepted.into_values().collect();
-    assert!(counts.len() == 32 && counts.iter().all(|count| *count >= 10), "{counts:?}");
+    assert!(counts.len() == 34 && counts.iter().all(|count| *count >= 10), "{counts:?}");
     assert!(replaced >= 3, "{replaced} took the place of another");
     assert!(reasons.len() >= 18, "{reasons:?}");
     assert!(refused < 3_500, "{refused} of 4800 were refused");
