@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use nix::sys::socket::sockopt::{AcceptConn, SockType as TypeOf};
 use nix::sys::socket::{SockType, getsockopt};
+use nix::sys::socket::{setsockopt, sockopt};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
 use pontoon_proto::v1::admin_service_server::AdminServiceServer;
@@ -164,6 +165,10 @@ pub enum ServeError {
     },
 }
 
+/// Maximum TCP segment on the peer port, in bytes, for both directions. Such a segment fits a path MTU of 1280. The
+/// report of a path that loses large packets must itself cross that path.
+const PEER_MSS: u32 = 1220;
+
 /// Opens the peer port. Without IPv6, the default address falls back to IPv4.
 pub async fn bind_peer(address: SocketAddr) -> Result<TcpListener, ServeError> {
     let no_ipv6 = |error: &io::Error| error.raw_os_error() == Some(libc::EAFNOSUPPORT);
@@ -173,7 +178,8 @@ pub async fn bind_peer(address: SocketAddr) -> Result<TcpListener, ServeError> {
         }
         result => result,
     };
-    bound.map_err(|source| ServeError::Peer { address, source })
+    let clamp = |listener| Ok(setsockopt(&listener, sockopt::TcpMaxSeg, &PEER_MSS).map(|()| listener)?);
+    bound.and_then(clamp).map_err(|source| ServeError::Peer { address, source })
 }
 
 /// Opens the port of the status page.

@@ -40,11 +40,9 @@ impl Routers {
             // A real wire carries single packets, but veth would hand over 64 KiB at once.
             host.netns.run(
                 "ethtool",
-                &["-K", "wan", "tx-udp_tnl-segmentation", "off", "tx-udp_tnl-csum-segmentation", "off"],
+                &["-K", "wan", "tso", "off", "tx-udp_tnl-segmentation", "off", "tx-udp_tnl-csum-segmentation", "off"],
             )?;
-            // Small segments keep the connections of the daemons out of the test.
-            host.netns
-                .ip(&format!("route add {far} via 198.51.100.9 dev wan onlink src {} advmss 1000", host.address))?;
+            host.netns.ip(&format!("route add {far} via 198.51.100.9 dev wan onlink src {}", host.address))?;
         }
         Ok(Self(routers))
     }
@@ -129,8 +127,9 @@ fn tcp_survives_a_path_that_shrinks_and_drops_fragments() -> Result<()> {
 #[test]
 fn an_automatic_mtu_needs_neither_a_command_nor_icmp() -> Result<()> {
     behind_routers(&[FRAGMENTS, ICMP], |cluster, routers| {
-        cluster.cli(0).run("network set n --mtu auto")?;
         routers.set_mtu(1383)?;
+        // The daemons' own connections carry this command in several full segments.
+        cluster.cli(1).run(&format!("network set n --mtu auto --label a={0} --description {0}", "x".repeat(1000)))?;
         let (containers, mut transfer) = start_traffic(cluster)?;
         have_mtu(&containers, 1333)?;
         transfer.advances()
