@@ -58,10 +58,11 @@ pub fn search(full: u32, mut probe: impl FnMut(BTreeSet<u32>) -> Option<u32>) ->
     let (mut passed, mut lost) = (probe([MIN_SIZE.min(full), full].into())?, full);
     while passed < full {
         let between = (0..PARTS).map(|part| passed + (lost - passed) * part / PARTS);
-        let sizes: BTreeSet<u32> = between.chain([passed + 1, full]).collect();
+        let sizes: BTreeSet<u32> = between.chain([passed + 1, lost, full]).collect();
         let largest = probe(sizes.clone())?;
         if largest == passed {
-            break;
+            // A rate limit answers only the first packets of a round, so the next size gets a round of its own.
+            return probe([passed + 1].into()).is_none().then(|| probe([passed].into()))?;
         }
         (passed, lost) = (largest, sizes.into_iter().find(|size| *size > largest).unwrap_or(full));
     }

@@ -21,7 +21,7 @@ fn containers_shrink_first_and_grow_last() {
 
 #[test]
 fn the_search_finds_each_mtu_in_few_rounds() {
-    for (full, most) in [(1500, 5), (9000, 6)] {
+    for (full, most) in [(1500, 7), (9000, 8)] {
         for mtu in (576..full).step_by(7).chain([full - 1, full]) {
             let mut rounds = 0;
             let found = search(full, |sizes| {
@@ -35,10 +35,12 @@ fn the_search_finds_each_mtu_in_few_rounds() {
 }
 
 #[test]
-fn an_outage_or_a_lost_probe_is_no_narrow_path() {
+fn an_outage_a_rate_limit_or_a_lost_probe_is_no_narrow_path() {
     for (answers, expected) in [
         (&[None][..], None),
         (&[Some(576), None], None),
+        (&[Some(576), Some(576), Some(577)], None),
+        (&[Some(576), Some(576), None, None], None),
         (&[Some(576), Some(1500)], Some(1500)),
         (&[Some(576), Some(1442), Some(1500)], Some(1500)),
     ] {
