@@ -215,7 +215,7 @@ fn findings(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> V
         found.extend(of_addresses(place));
         found.extend(doctor::peers(place, &seen.greetings));
         found.extend(doctor::paths(place, &seen.paths.0, &seen.paths.1, &seen.probes, &seen.greetings));
-        found.extend(doctor::narrow_path(place.state));
+        found.extend(doctor::narrow_paths(place.state));
         found.extend(doctor::clock(place, &seen.greetings));
         found.extend(doctor::vxlan(
             place,

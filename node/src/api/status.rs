@@ -22,7 +22,7 @@ use crate::member::place;
 use crate::member::report;
 use crate::member::standing;
 use crate::plan::desired::Names;
-use crate::plan::doctor::narrow_path;
+use crate::plan::doctor::narrow_paths;
 use crate::plan::fast_path;
 use crate::reconcile::DataPlaneStatus;
 
@@ -183,7 +183,7 @@ fn warnings(state: &State, status: &StoreStatus) -> Vec<String> {
         }
         warnings.extend(small_mtu(node, state));
     }
-    warnings.extend(narrow_path(state).map(|finding| format!("{}; {}", finding.evidence, finding.cure)));
+    warnings.extend(narrow_paths(state).into_iter().map(|finding| format!("{}; {}", finding.evidence, finding.cure)));
     warnings
 }
 
@@ -262,7 +262,7 @@ fn small_mtu(node: &pontoon_store::model::object::Node, state: &State) -> Option
     (!networks.is_empty()).then(|| {
         format!(
             "the underlay of node {} (MTU {underlay}, {overhead} bytes of it for VXLAN) is too small for {noun} {}: \
-             the node loses large packets; raise the MTU of its underlay",
+             the node loses large packets; raise the MTU of its underlay, or use pontoon network set --mtu",
             node.name,
             networks.join(", ")
         )

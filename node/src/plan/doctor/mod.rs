@@ -22,7 +22,7 @@ pub use host::{
 };
 pub use loops::{reconcile, tasks};
 pub use network::{mtu, routes};
-pub use path::{PathSizes, narrow_path, path_sizes, paths, sizes_up_to};
+pub use path::{PathSizes, narrow_paths, path_sizes, paths, sizes_up_to};
 pub use speed::{Offload, data_path, offloads};
 pub use vxlan::{unreached, vxlan};
 

@@ -112,19 +112,22 @@ fn path(place: &ClusterPlace<'_>, node: &Node, full: u32, answered: &BTreeSet<u3
     Some(Finding::failure(Check::Mtu, evidence, cure))
 }
 
-/// Returns a failure if a network is too large for the narrowest path that the nodes have reported.
-pub fn narrow_path(state: &State) -> Option<Finding> {
-    let (from, to, mtu) = state.narrowest_path()?;
-    let fitting = mtu.saturating_sub(state.vxlan_overhead());
-    let large: Vec<&Network> = state.networks.values().filter(|network| network.mtu > fitting).collect();
-    let evidence = format!(
-        "the path from node {} to node {} has MTU {mtu}: large packets of {} are fragmented or lost",
-        from.name,
-        to.name,
-        names(&large)
-    );
-    (!large.is_empty())
-        .then(|| Finding::failure(Check::Mtu, evidence, lower_mtus(&large, fitting)).about(names(&large)))
+/// Returns a failure for each network that is too large for a reported path between two of its nodes.
+pub fn narrow_paths(state: &State) -> Vec<Finding> {
+    let mut paths: Vec<_> = state.narrow_paths().collect();
+    paths.sort_by_key(|(.., mtu)| *mtu);
+    let of = |network: &Network| {
+        let is_on = |node: &Node| state.endpoints_of_node(node.id).any(|endpoint| endpoint.network == network.id);
+        let mut narrow = paths.iter().take_while(|(.., mtu)| *mtu < network.mtu + state.vxlan_overhead());
+        let (from, to, mtu) = narrow.find(|(from, to, _)| is_on(from) && is_on(to))?;
+        let evidence = format!(
+            "the path from node {} to node {} has MTU {mtu}: large packets of {} are fragmented or lost",
+            from.name, to.name, network.name
+        );
+        let cure = lower_mtus(&[network], mtu.saturating_sub(state.vxlan_overhead()));
+        Some(Finding::failure(Check::Mtu, evidence, cure).about(&network.name))
+    };
+    state.networks.values().filter_map(of).collect()
 }
 
 fn names(networks: &[&Network]) -> String {

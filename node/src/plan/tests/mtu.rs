@@ -4,7 +4,7 @@ use pontoon_store::model::command::PATHS;
 use pontoon_store::model::object::NodeState;
 
 use super::*;
-use crate::plan::doctor::narrow_path;
+use crate::plan::doctor::narrow_paths;
 use crate::plan::path_mtu::{paths, report, search};
 
 #[test]
@@ -67,11 +67,11 @@ fn a_node_probes_its_partners_and_its_narrow_paths() {
 }
 
 #[test]
-fn a_narrow_path_has_a_cure() {
+fn only_a_path_between_nodes_of_a_network_needs_a_cure() {
     let mut state = small_state();
     for (mtu, cure) in [(1500, None), (1330, Some("run pontoon network set net1 --mtu 1280")), (1329, Some("keep"))] {
-        state.nodes.get_mut(&ME).unwrap().path_mtus = [(NodeId(2), mtu)].into();
-        let found = narrow_path(&state);
+        state.nodes.get_mut(&ME).unwrap().path_mtus = [(NodeId(2), mtu), (NodeId(3), 1300)].into();
+        let found = narrow_paths(&state).pop();
         assert_eq!(found.is_some(), cure.is_some(), "{mtu}");
         assert!(found.zip(cure).is_none_or(|(found, cure)| found.cure.starts_with(cure)), "{mtu}");
     }

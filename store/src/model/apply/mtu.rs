@@ -22,13 +22,13 @@ impl State {
         self.cluster.as_ref().map_or(Family::V4, |cluster| cluster.underlay).vxlan_overhead()
     }
 
-    /// Returns the smallest reported path between two ready nodes: sender, receiver and path MTU.
-    pub fn narrowest_path(&self) -> Option<(&Node, &Node, u32)> {
-        let paths = self.nodes.values().flat_map(|from| {
-            from.path_mtus.iter().filter_map(move |(to, mtu)| Some((from, self.nodes.get(to)?, *mtu)))
-        });
-        let ready = paths.filter(|(from, to, _)| from.state == NodeState::Ready && to.state == NodeState::Ready);
-        ready.min_by_key(|(.., mtu)| *mtu)
+    /// Returns the reported paths between ready nodes: sender, receiver and path MTU. Omits a receiver without an
+    /// underlay, because no probe could end such a report.
+    pub fn narrow_paths(&self) -> impl Iterator<Item = (&Node, &Node, u32)> {
+        let ready = |node: &&Node| node.state == NodeState::Ready && node.underlay_mtu.is_some();
+        self.nodes.values().filter(ready).flat_map(move |from| {
+            from.path_mtus.iter().filter_map(move |(to, mtu)| Some((from, self.nodes.get(to).filter(ready)?, *mtu)))
+        })
     }
 }
 
@@ -77,7 +77,7 @@ impl Changing<'_> {
 
     /// Lowers an MTU to the narrowest path, but not below `smallest`.
     fn within_paths(&self, mtu: u32, smallest: u32) -> u32 {
-        self.state.narrowest_path().map_or(mtu, |(.., path)| self.overlay_mtu(path).max(smallest).min(mtu))
+        self.state.narrow_paths().map(|(.., path)| self.overlay_mtu(path).max(smallest)).fold(mtu, u32::min)
     }
 
     /// Returns the MTU for a network with these subnets. A fixed MTU may exceed a path, because the network may never
