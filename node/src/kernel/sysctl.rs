@@ -123,6 +123,17 @@ pub(super) fn enable_ipv6(ifname: &str) -> Result<(), KernelError> {
 /// Lets TCP in the calling thread's namespace try smaller segments when large segments get lost (RFC 4821): `sysctl -w
 /// net.ipv4.tcp_mtu_probing=1`. Keeps every value other than the default, 0.
 pub(super) fn enable_mtu_probing() -> Result<(), KernelError> {
-    let path = Path::new(ROOT).join("ipv4/tcp_mtu_probing");
+    switch_on("ipv4/tcp_mtu_probing")
+}
+
+/// Stops the kernel from giving link-local addresses to interfaces that gain IPv6 in the calling thread's namespace:
+/// `sysctl -w net.ipv6.conf.default.addr_gen_mode=1`.
+pub(super) fn forbid_link_local_addresses() -> Result<(), KernelError> {
+    switch_on("ipv6/conf/default/addr_gen_mode")
+}
+
+/// Writes 1 to a sysctl that exists and is 0.
+fn switch_on(name: &str) -> Result<(), KernelError> {
+    let path = Path::new(ROOT).join(name);
     if read(&path)? == Some(false) { write(&path, true) } else { Ok(()) }
 }

@@ -133,3 +133,17 @@ fn two_daemons_share_a_host() {
     assert!(one.pass(&clusters[0].state).steps.len() <= 1, "only that bridge is gone");
     assert!(c1.pings("192.168.140.1"));
 }
+
+#[test]
+fn an_mtu_that_grows_past_1280_brings_no_ipv6() {
+    let lan = Lan::new();
+    let (host, container) = (Host::on(&lan, 1), Netns::new("c"));
+    let mut cluster = Cluster1::new(&[&host]);
+    cluster.network(10, 65_536, &["10.0.0.0/24"], true);
+    cluster.endpoint(2, 10, host.id, &["10.0.0.2"], &container);
+    for mtu in [1450, 1200, 1450] {
+        cluster.state.networks.values_mut().for_each(|network| network.mtu = mtu);
+        host.settle(&cluster.state);
+    }
+    assert_eq!(host.overlay("ip -6 addr show scope link") + &container.run("ip -6 addr show scope link"), "");
+}

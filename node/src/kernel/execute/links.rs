@@ -67,6 +67,9 @@ impl Run<'_> {
         let mut errors = Vec::new();
         if bridge.purpose == BridgeUse::Gateway {
             errors.extend(sysctl::set_ipv6(&bridge.name, Ipv6::Static).err());
+        } else if old.is_some_and(|old| old.mtu < bridge.mtu) {
+            // The bridge grows before its ports. At MTU 1280, each of these devices would get a link-local address.
+            errors.extend(self.linux.overlay()?.enter(sysctl::forbid_link_local_addresses).err());
         }
         errors.extend(self.set(&place, &bridge.name, settings));
         if old.is_some_and(|old| old.deaf) {
@@ -166,8 +169,7 @@ impl Run<'_> {
     ) -> Vec<KernelError> {
         let (inside, mut errors) = (Place::Sandbox(sandbox.clone()), Vec::new());
         if seen.map(|seen| seen.ipv6) != Some(peer.ipv6) {
-            let set = || sysctl::set_ipv6(&peer.ifname, peer.ipv6);
-            errors.extend(open(&mut self.sandboxes, sandbox).and_then(|namespace| namespace.enter(set)).err());
+            errors.extend(self.set_ipv6(sandbox, peer).err());
         }
         let settings = Settings {
             mac: changed(seen.map(|seen| seen.mac), peer.mac),
@@ -184,7 +186,15 @@ impl Run<'_> {
         };
         let failed = |(what, refusal)| KernelError::netlink(format!("set {what} of {} {inside}", peer.ifname))(refusal);
         errors.extend(refused.into_iter().map(failed));
+        // When an MTU reaches 1280, the kernel switches IPv6 on with the defaults of the namespace.
+        if seen.is_some_and(|seen| seen.mtu < peer.mtu) {
+            errors.extend(self.set_ipv6(sandbox, peer).err());
+        }
         errors
+    }
+
+    fn set_ipv6(&mut self, sandbox: &Sandbox, peer: &Peer) -> Result<(), KernelError> {
+        open(&mut self.sandboxes, sandbox)?.enter(|| sysctl::set_ipv6(&peer.ifname, peer.ipv6))
     }
 
     /// Restores the name of our port after another program has renamed the port. `other` is the interface in the
