@@ -169,7 +169,7 @@ fn write_sets(writer: &mut Writer<'_>, firewall: &Firewall) {
 }
 
 /// Writes the rules for incoming packets. If a fragment ends before the VNI, the rules treat the fragment as a packet
-/// of our networks. Packets from members skip connection tracking, which would cost time for each packet. Connection
+/// of our networks. Usual packets of members skip connection tracking, which would cost time for each packet. Connection
 /// tracking is useless here, because a reply has other ports than the request.
 fn write_incoming(writer: &mut Writer<'_>, firewall: &Firewall) {
     let inside = || meta("iifname", "==", "@inside");
