@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use nix::sys::socket::sockopt::{AcceptConn, SockType as TypeOf};
-use nix::sys::socket::{SockType, getsockopt};
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::sockopt::{AcceptConn, SockType as TypeOf, TcpMaxSeg};
+use nix::sys::socket::{SockType, getsockopt, setsockopt};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
 use pontoon_proto::v1::admin_service_server::AdminServiceServer;
@@ -178,7 +177,7 @@ pub async fn bind_peer(address: SocketAddr) -> Result<TcpListener, ServeError> {
         }
         result => result,
     };
-    let clamp = |listener| Ok(setsockopt(&listener, sockopt::TcpMaxSeg, &PEER_MSS).map(|()| listener)?);
+    let clamp = |listener| Ok(setsockopt(&listener, TcpMaxSeg, &PEER_MSS).map(|()| listener)?);
     bound.and_then(clamp).map_err(|source| ServeError::Peer { address, source })
 }
 
