@@ -69,7 +69,12 @@ fn a_node_probes_its_partners_and_its_narrow_paths() {
 #[test]
 fn only_a_path_between_nodes_of_a_network_needs_a_cure() {
     let mut state = small_state();
-    for (mtu, cure) in [(1500, None), (1330, Some("run pontoon network set net1 --mtu 1280")), (1329, Some("keep"))] {
+    for (mtu, cure) in [
+        (1500, None),
+        (1499, Some("run")),
+        (1330, Some("run pontoon network set net1 --mtu 1280")),
+        (1329, Some("keep")),
+    ] {
         state.nodes.get_mut(&ME).unwrap().path_mtus = [(NodeId(2), mtu), (NodeId(3), 1300)].into();
         let found = narrow_paths(&state).pop();
         assert_eq!(found.is_some(), cure.is_some(), "{mtu}");

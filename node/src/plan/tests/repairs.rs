@@ -34,3 +34,15 @@ fn stations_vanish_with_the_gateway_bridge_only() {
         assert_eq!(stations.count(), restored, "{removed:?}");
     }
 }
+
+#[test]
+fn a_vxlan_device_that_returns_to_its_bridge_gets_its_entries_again() {
+    let (desired, mut kernel) = (want(&small_state()), Memory::default());
+    settle(&mut kernel, &desired);
+    let Some(Object::Vxlan(device)) = kernel.objects.get_mut(&Key::Vxlan(network(1, true, false).vni)) else {
+        panic!("no VXLAN device")
+    };
+    device.bridge = Some("other".into());
+    let kinds: Vec<Kind> = settle(&mut kernel, &desired).iter().map(|step| step.object().kind()).collect();
+    assert_eq!(kinds, [Kind::Link, Kind::Fdb]);
+}
