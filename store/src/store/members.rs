@@ -379,7 +379,10 @@ impl Store {
         let status = self.raft_status();
         let is_member = |id: &u64| status.membership.get_node(id).is_some();
         let nodes: BTreeSet<u64> = self.state().nodes.values().map(|node| node.raft_id.0).collect();
-        self.0.heartbeats.expect(&nodes.into_iter().filter(|id| !is_member(id)).collect());
+        // An observer that has just become a learner cannot answer Raft yet, so its latest heartbeat still counts.
+        let ages = self.0.heartbeats.ages();
+        let is_recent = |id: &u64| ages.get(id).is_some_and(|(age, _)| *age < down_after);
+        self.0.heartbeats.expect(&nodes.into_iter().filter(|id| !is_member(id) || is_recent(id)).collect());
         self.look_how_far();
         let heard = self.heard(&status);
         let (me, now) = (self.id(), (self.0.options.clock)());

@@ -328,3 +328,16 @@ async fn an_observer_knows_whether_a_member_answers() {
     let Err(error) = watched else { panic!("no member can answer") };
     assert_eq!(error.reason(), WatchReason::NoQuorum, "{error}");
 }
+
+/// The leader took such a learner for down, retired the learner, added the node again, and never stopped.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_learner_is_not_down_while_it_opens_its_log() {
+    let daemons = three_and_an_observer().await;
+    let (lead, node) = (daemons[leader(&daemons)].store(), daemons[3].store().node());
+    let is_down = || lead.state().nodes[&node].state == NodeState::Down;
+    until("the observer to be ready", || !is_down()).await;
+    vote(&lead, node, Voting::Auto).await;
+    daemons[3].store().other_role().await;
+    let down = tokio::time::timeout(lead.0.options.timing.down_after * 2, until("the node to be down", is_down));
+    assert!(down.await.is_err(), "the node is down, although the node sends heartbeats");
+}
