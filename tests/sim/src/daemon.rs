@@ -317,6 +317,7 @@ impl Daemon {
                 cross_signed: Vec::new(),
                 authority: 1,
                 locked: false,
+                fast_path: true,
             };
             let node = AdmitNode { raft_id: Some(FOUNDER), ..this.admission() };
             let sealed_key = authority()?.seal(&cluster_key());
