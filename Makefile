@@ -106,7 +106,7 @@ bench: root ## Measure beside peers, on an idle machine (docs/benchmarks.md keep
 
 docs: ## Build the documentation site in target/site
 	@tests/setup.sh docs
-	@cargo build --quiet --locked --package pontoon-cli --bin pontoon
+	@cargo build --quiet --locked --workspace --bin pontoon
 	@PATH=$(abspath $(TARGET))/tools/bin:$$PATH docs/build.sh $(TARGET)/debug/pontoon $(TARGET)/site
 
 programs: # Release builds name no folder of this machine, so that other machines can build the same bytes.
