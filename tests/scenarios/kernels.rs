@@ -10,6 +10,10 @@ use crate::fast_path::takes;
 #[test]
 fn containers_on_two_hosts_reach_each_other() -> Result<()> {
     run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        // These kernels forward IPv6 only for the whole host, and the doctor would ask for this setting.
+        for host in cluster.hosts() {
+            host.netns.run("sysctl", &["-qw", "net.ipv6.conf.all.forwarding=1"])?;
+        }
         cluster.form()?;
         cluster.cli(0).run("network create my-overlay --ipv6")?;
         let (one, first) = cluster.attached(0, "c1", "my-overlay")?;
