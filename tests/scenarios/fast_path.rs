@@ -166,3 +166,17 @@ fn doctor_names_a_missing_offload_and_changes_nothing() -> Result<()> {
         finds(cluster, 0, "speed", "ok", LAN_INTERFACE, &["offloads on", offload, "rx-checksum"])
     })
 }
+
+#[test]
+fn read_only_sysctls_do_not_fail_the_namespace() -> Result<()> {
+    run_with(Options { hosts: 1, ..Options::default() }, |cluster| {
+        cluster.daemon(0).term()?;
+        let script = r#"mount --bind -o ro /proc/sys /proc/sys && exec "$@""#;
+        cluster.daemon(0).start_through(&["unshare", "--mount", "sh", "-c", script, "sh"]);
+        cluster.daemon(0).up()?;
+        cluster.form()?;
+        let failures = &cluster.status(0)?["data_plane"]["failures"];
+        ensure!(failures[0].is_null(), "{failures}");
+        Ok(())
+    })
+}

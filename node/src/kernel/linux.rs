@@ -41,6 +41,9 @@ pub struct Linux {
     fast_path: Option<Result<FastPath, KernelError>>,
     /// Our own namespace. The open file keeps the namespace alive, even if its name is removed.
     overlay: Option<Namespace>,
+    /// True if the host has refused to keep our bridges from iptables. The setting only saves time, so the namespace
+    /// then counts as complete.
+    bridge_sysctls_refused: bool,
     ruleset: Ruleset,
     /// Rules of the last listing, with their generation. Cached, because running nft is the slowest part of a pass.
     rules: Option<(u32, Arc<Rules>)>,
@@ -85,6 +88,7 @@ impl Linux {
             fast_path_allowed: false,
             fast_path: None,
             overlay: None,
+            bridge_sysctls_refused: false,
             ruleset,
             rules: None,
             in_force: None,
@@ -181,7 +185,11 @@ impl Linux {
             Some(namespace) => namespace.mount(&path)?,
             None => self.overlay = Some(Namespace::create(&path)?),
         }
-        self.overlay()?.enter(sysctl::keep_bridges_from_iptables)
+        if let Err(error) = self.overlay()?.enter(sysctl::keep_bridges_from_iptables) {
+            tracing::warn!(%error, "the overlay bridges pass their frames to iptables, which is slower");
+            self.bridge_sysctls_refused = true;
+        }
+        Ok(())
     }
 
     pub(super) fn remove_namespace(&mut self) -> Result<(), KernelError> {
@@ -307,7 +315,7 @@ impl Kernel for Linux {
         let mut observer = Observer::new(&self.names, desired);
         if let Some(overlay) = &mut self.overlay {
             // The module `br_netfilter` may be loaded at any time, and then switches itself on in every namespace.
-            let bridge_netfilter = overlay.enter(sysctl::bridges_call_iptables)?;
+            let bridge_netfilter = !self.bridge_sysctls_refused && overlay.enter(sysctl::bridges_call_iptables)?;
             observer.insert(Object::Namespace(OurNamespace { mounted: overlay.is_at(&path), bridge_netfilter }));
             observer.overlay(&mut overlay.netlink, self.fast_path.iter_mut().flatten().next())?;
             if let Some(guard) = self.guard.observe(overlay)? {
