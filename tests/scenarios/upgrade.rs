@@ -79,27 +79,30 @@ fn old_daemons_are_replaced_one_after_the_other() -> Result<()> {
     })
 }
 
-/// A host with a new daemon joins a host with an old daemon, and the reverse. Then the second host becomes an observer.
+/// A new daemon joins through an old daemon, and the reverse. The founder is old, because a cluster refuses daemons
+/// below its feature level.
 #[test]
 fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
-    for (stage, first, second) in [("new-joins", Some(OLD), None), ("old-joins", None, Some(OLD))] {
-        run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
-            for (host, program) in [first, second].into_iter().enumerate() {
-                cluster.daemon(host).term()?;
-                cluster.daemon(host).options_mut().program = program;
-                cluster.daemon(host).up()?;
-            }
-            cluster.form()?;
-            cluster.cli(0).run("network create n")?;
-            let (c1, _) = cluster.attached(0, "c1", "n")?;
-            write_everywhere(cluster, &c1, stage)?;
-            cluster.cli(0).run("node demote h2")?;
-            wait_roles(cluster, 0, [1, 0, 1])?;
-            write_everywhere(cluster, &c1, "observed")
-        })
-        .context(stage)?;
-    }
-    Ok(())
+    run_with(old_daemons(3), |cluster| {
+        cluster.daemon(1).term()?;
+        cluster.daemon(1).options_mut().program = None;
+        cluster.daemon(1).up()?;
+        cluster.init()?;
+        cluster.join(1, 0)?;
+        cluster.join(2, 1)?;
+        cluster.wait_all_ready()?;
+        cluster.cli(0).run("network create n")?;
+        let (c1, _) = cluster.attached(0, "c1", "n")?;
+        write_everywhere(cluster, &c1, "joined")?;
+        // The remaining voter is first an old daemon, and then a new daemon.
+        for (voter, others) in [("h1", "h2 h3"), ("h2", "h1")] {
+            cluster.cli(0).run(&format!("node auto {voter}"))?;
+            cluster.cli(0).run(&format!("node demote {others}"))?;
+            wait_roles(cluster, 0, [1, 0, 2])?;
+            write_everywhere(cluster, &c1, &format!("{voter}-observed"))?;
+        }
+        Ok(())
+    })
 }
 
 #[test]
