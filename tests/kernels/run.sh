@@ -5,7 +5,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
-limit=300                                         # for each kernel, in seconds
+filter=${FILTER:-kernels::}                       # part of the names of the scenarios
+limit=${LIMIT:-300}                               # for each kernel, in seconds
 
 # Makes the initramfs: busybox, the script `init`, and the modules that `init` needs for the guest's root folder.
 initramfs() {
@@ -26,9 +27,9 @@ initramfs() {
 # Runs the tests on a kernel, and prints their output. The kernel's own messages are in the file `console`.
 boot() {
   local kernel=$1
-  timeout "$limit" qemu-system-x86_64 -accel tcg,thread=multi -smp 2 -m 2048 -no-reboot -display none \
+  timeout "$limit" qemu-system-x86_64 -accel tcg -icount shift=0 -m 2048 -no-reboot -display none \
     -kernel "$kernel/vmlinuz" -initrd "$kernel/initramfs.cpio" \
-    -append "console=ttyS0 panic=-1 MODULES=$kernel/lib/modules TESTS=$tests" \
+    -append "console=ttyS0 panic=-1 quiet norandmaps mitigations=off MODULES=$kernel/lib/modules TESTS=$tests FILTER=$filter" \
     -virtfs local,path=/,mount_tag=machine,security_model=none,readonly=on,multidevs=remap \
     -serial "file:$kernel/console" -serial stdio </dev/null
 }
