@@ -5,8 +5,10 @@ use std::error::Error;
 use prost::Message;
 
 /// Fields with enumerations, and their types. `-o json` prints names instead of numbers.
-const ENUM_FIELDS: [(&str, &str); 19] = [
+const ENUM_FIELDS: [(&str, &str); 21] = [
     ("pontoon.v1.Cluster.underlay", "AddressFamily"),
+    ("pontoon.v1.Cluster.encryption", "Encryption"),
+    ("pontoon.v1.Switch.step", "SwitchStep"),
     ("pontoon.v1.Node.state", "NodeState"),
     ("pontoon.v1.Member.standing", "Standing"),
     ("pontoon.v1.Node.voting", "Voting"),
@@ -28,11 +30,13 @@ const ENUM_FIELDS: [(&str, &str); 19] = [
 ];
 
 /// Fields with keys and hashes. `-o json` prints hexadecimal digits instead of a list of bytes.
-const HEX_FIELDS: [&str; 4] = [
+const HEX_FIELDS: [&str; 6] = [
     "pontoon.v1.Node.public_key",
     "pontoon.v1.AdmitNode.public_key",
     "pontoon.v1.Admin.public_key",
     "pontoon.v1.Token.hash",
+    "pontoon.v1.Tunnel.key",
+    "pontoon.v1.Tunnel.next_key",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

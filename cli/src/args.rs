@@ -215,7 +215,7 @@ pub(crate) enum NetworkCommand {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Change the MTU, the labels or the description of a network, also while containers run
+    /// Change the encryption, MTU, labels or description of a network, also while containers run
     Set(SetArgs),
     /// Remove unused networks
     #[command(visible_alias = "remove")]
@@ -248,6 +248,9 @@ pub(crate) struct CreateArgs {
     /// VXLAN network identifier [default: the lowest free one from 65536]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) vni: Option<u32>,
+    /// Encrypt the traffic between hosts [default: off if the cluster has the setting encryption=off, else on]
+    #[arg(long, value_name = "on|off", num_args = 0..=1, require_equals = true, default_missing_value = "on", value_parser = on_off)]
+    pub(crate) encrypted: Option<bool>,
     /// Block external traffic: containers reach only each other
     #[arg(long)]
     pub(crate) internal: bool,
@@ -280,6 +283,23 @@ pub(crate) struct SetArgs {
     /// Description; an empty text removes the description
     #[arg(long, group = "change", value_name = "TEXT")]
     pub(crate) description: Option<String>,
+    /// Switch the encryption of the traffic between hosts; on lowers the MTU if necessary
+    #[arg(long, group = "change", value_name = "on|off", value_parser = on_off)]
+    pub(crate) encrypted: Option<bool>,
+    /// Switch without this node, whose containers are cut off until its daemon follows; may be repeated
+    #[arg(long, value_name = "NODE", value_delimiter = ',', requires = "encrypted")]
+    pub(crate) force: Vec<String>,
+    /// Return at the start of the switch, not at its end
+    #[arg(short, long, requires = "encrypted")]
+    pub(crate) detach: bool,
+}
+
+fn on_off(text: &str) -> Result<bool, &'static str> {
+    match text {
+        "on" | "true" => Ok(true),
+        "off" | "false" => Ok(false),
+        _ => Err("use on or off"),
+    }
 }
 
 /// Parses an MTU. Returns 0 for `auto`, as the API expects.

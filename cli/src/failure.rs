@@ -47,6 +47,12 @@ impl Effect {
 }
 
 impl Failure {
+    /// Creates the error for an old daemon, which ignores the unknown fields of a request.
+    pub(crate) fn ignored(consequence: impl Into<String>) -> Self {
+        let message = format!("the daemon is too old for this request: {}", consequence.into());
+        Self::local("FEATURE_LEVEL", message, "upgrade and restart pontoond on all nodes")
+    }
+
     /// Creates an error that did not come from the daemon.
     pub(crate) fn local(reason: &str, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { reason: reason.to_owned(), message: message.into(), hint: hint.into() }

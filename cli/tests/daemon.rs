@@ -63,6 +63,7 @@ fn create_prints_the_name_and_passes_everything_on() {
     let done = run(&daemon, line);
     assert_eq!((done.code, done.stdout.as_str(), done.stderr.as_str()), (Some(0), "my-overlay\n", ""));
     let expected = CreateNetworkRequest {
+        encrypted: None,
         name: "my-overlay".into(),
         subnets: vec!["10.1.0.0/24".into(), "fd00::/64".into()],
         gateways: vec!["10.1.0.1".into()],
@@ -100,11 +101,12 @@ fn settings_and_votes_reach_the_daemon() {
     let daemon = Daemon::start();
     let done = run(&daemon, "cluster set voters=3 replace-after=90s");
     assert_eq!(done.stdout, "Voters: 3 at most; replaced after 1m 30s without an answer\n");
-    let expected = ConfigureRequest { voters: Some(3), replace_after_ms: Some(90_000), fast_path: None };
+    let expected =
+        ConfigureRequest { voters: Some(3), replace_after_ms: Some(90_000), fast_path: None, ..Default::default() };
     assert_eq!(daemon.seen.configure.lock().unwrap().take(), Some(expected));
     let done = run(&daemon, "cluster set replace-after=default");
     assert_eq!(done.stdout, "Voters: depending on the number of nodes; replaced after 5m without an answer\n");
-    let expected = ConfigureRequest { voters: None, replace_after_ms: Some(0), fast_path: None };
+    let expected = ConfigureRequest { voters: None, replace_after_ms: Some(0), fast_path: None, ..Default::default() };
     assert_eq!(daemon.seen.configure.lock().unwrap().take(), Some(expected));
     for (line, voting) in
         [("promote h1 h2", Voting::Promoted), ("demote h1 h2", Voting::Demoted), ("auto h1 h2", Voting::Auto)]

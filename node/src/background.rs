@@ -13,11 +13,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::daemon::Daemon;
-use crate::identity::Membership;
+use crate::identity::{Membership, TunnelFolder};
 use crate::kernel::{self, KernelError, Linux};
 use crate::member::own::OwnEndpoints;
+use crate::member::switching::Switching;
+use crate::member::tunnels::TunnelTests;
 use crate::member::{AtWork, Background, Member, attach, clock, path_mtu, probe, report};
 use crate::periodic::{Periodic, repeat};
+use crate::plan::switching::may_have_missed_a_switch;
 use crate::reconcile::{self, StateSource};
 use crate::{docker, names};
 
@@ -59,18 +62,20 @@ pub(crate) fn start(
     at_work: AtWork,
 ) -> Result<Arc<Member>, KernelError> {
     let in_kernel = daemon.config.names();
-    let linux = Linux::open(in_kernel.clone())?.with_fast_path(daemon.config.fast_path);
+    let folder = TunnelFolder::of(&daemon.config.data_dir);
+    let linux =
+        Linux::open(in_kernel.clone())?.with_fast_path(daemon.config.fast_path).with_tunnel_keys(folder.clone());
     let (stop, wake) = (CancellationToken::new(), Arc::new(Notify::new()));
     let source = Arc::new(Source { store: store.clone(), node: membership.node, own: at_work.own.clone() });
     let tasks = &daemon.tasks;
     let applied = store.applied();
     let (reconciler, run) =
         reconcile::new(linux, in_kernel.clone(), source, applied, wake.clone(), tasks.task("reconcile"));
-    let run = run.not_before(at_work.reached);
+    let run = run.not_before(at_work.reached.max(folder.confirmed(membership.cluster)));
     let member = Arc::new(Member::new(membership, store, at_work, reconciler, stop.clone()));
     let (opened, ending) = (member.store().clone(), stop.clone());
     let reconcile = tokio::spawn(async move {
-        ending.run_until_cancelled(opened.recovered(RECOVERY_TIMEOUT)).await;
+        ending.run_until_cancelled(recovered(&opened, membership.node)).await;
         run.run(ending).await
     });
     let engine = daemon.engine.clone();
@@ -84,12 +89,19 @@ pub(crate) fn start(
     let collector = attach::Collector { member: member.clone(), passes: member.reconciler.status() };
     let comparisons =
         clock::Comparisons { member: member.clone(), applied: member.store().applied(), nodes: BTreeMap::new() };
+    let switching = Switching::new(member.clone(), in_kernel.clone(), daemon.config.tunnel, folder);
     let mut others = vec![
         tokio::spawn(kernel::watch::watch(in_kernel.clone(), wake, tasks.task("watch"), stop.clone())),
         spawn_periodic(&member, tasks.task("report"), reports),
         spawn_periodic(&member, tasks.task("collect"), collector),
         spawn_periodic(&member, tasks.task("clock"), comparisons),
         spawn_periodic(&member, tasks.task("path-mtu"), path_mtu::PathProbes::new(member.clone(), in_kernel.clone())),
+        spawn_periodic(&member, tasks.task("encryption"), switching),
+        spawn_periodic(
+            &member,
+            tasks.task("tunnels"),
+            TunnelTests { member: member.clone(), names: in_kernel.clone() },
+        ),
         tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
     ];
     if let Some(docker) = &daemon.config.docker {
@@ -105,6 +117,15 @@ pub(crate) fn start(
     }
     member.set_background(Background { reconcile, others });
     Ok(member)
+}
+
+/// Waits until the replica is new enough for the first pass, or until the timeouts.
+async fn recovered(store: &Store, me: NodeId) {
+    store.recovered(RECOVERY_TIMEOUT).await;
+    if may_have_missed_a_switch(&store.state(), me) {
+        // Without a majority, containers must still get their networks.
+        let _ = store.read_barrier(RECOVERY_TIMEOUT).await;
+    }
 }
 
 /// Repeats a periodic task until the member stops.

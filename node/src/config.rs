@@ -3,16 +3,17 @@
 
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, ValueEnum};
 use ipnet::IpNet;
-use pontoon_proto::{DEFAULT_PEER_PORT, DEFAULT_VXLAN_PORT};
+use pontoon_proto::{DEFAULT_PEER_PORT, DEFAULT_TUNNEL_PORT, DEFAULT_VXLAN_PORT};
 use serde::Deserialize;
 use thiserror::Error;
 
 use crate::plan::desired::Names;
+use crate::plan::switching::TunnelOptions;
 
 /// Default path of the configuration file. The file is optional.
 pub const DEFAULT_FILE: &str = "/etc/pontoon/pontoon.toml";
@@ -56,6 +57,14 @@ pub struct Options {
     /// UDP port of VXLAN, for a cluster that this daemon creates [default: 4789]
     #[arg(long, env = "PONTOON_VXLAN_PORT", value_name = "PORT")]
     pub vxlan_port: Option<u16>,
+
+    /// First of the two UDP ports for encrypted traffic [default: 51871]
+    #[arg(long, env = "PONTOON_TUNNEL_PORT", value_name = "PORT")]
+    pub tunnel_port: Option<u16>,
+
+    /// Public address at which the other nodes reach these two ports [default: the data address]
+    #[arg(long, env = "PONTOON_TUNNEL_ADDR", value_name = "ADDR")]
+    pub tunnel_addr: Option<IpAddr>,
 
     /// Network namespace of the overlay bridges [default: pontoon]
     #[arg(long, env = "PONTOON_NETNS", value_name = "NAME")]
@@ -132,6 +141,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// UDP port of VXLAN for a cluster that this daemon founds.
     pub vxlan_port: u16,
+    /// Ports and public address of the tunnels.
+    pub tunnel: TunnelOptions,
     /// Network namespace of the overlay bridges.
     pub netns: String,
     /// Name of the gateway bridge.
@@ -230,6 +241,10 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
         socket: given.socket.or(file.socket).unwrap_or_else(|| "/run/pontoon/pontoon.sock".into()),
         listen: given.listen.or(file.listen).unwrap_or_else(|| ([0u16; 8], DEFAULT_PEER_PORT).into()),
         vxlan_port: given.vxlan_port.or(file.vxlan_port).unwrap_or(DEFAULT_VXLAN_PORT),
+        tunnel: TunnelOptions {
+            port: given.tunnel_port.or(file.tunnel_port).unwrap_or(DEFAULT_TUNNEL_PORT),
+            public_addr: given.tunnel_addr.or(file.tunnel_addr),
+        },
         netns: given.netns.or(file.netns).unwrap_or_else(|| "pontoon".into()),
         gateway_bridge: given.gateway_bridge.or(file.gateway_bridge).unwrap_or_else(|| "pontoon_gw".into()),
         egress_subnet: given.egress_subnet.or(file.egress_subnet),
@@ -275,6 +290,18 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     let refuse = |option, value: &dyn ToString, why| Err(ConfigError::Value { option, value: value.to_string(), why });
     if config.vxlan_port == 0 {
         return refuse("vxlan-port", &config.vxlan_port, "use a port from 1 to 65535");
+    }
+    if matches!(config.tunnel.port, 0 | u16::MAX) {
+        return refuse(
+            "tunnel-port",
+            &config.tunnel.port,
+            "use a port from 1 to 65534: the tunnels also need the next port",
+        );
+    }
+    if let Some(address) =
+        config.tunnel.public_addr.filter(|address| address.is_unspecified() || address.is_multicast())
+    {
+        return refuse("tunnel-addr", &address, "use an address that the other hosts can send to");
     }
     if !is_plain_name(&config.netns, 200) {
         return refuse("netns", &config.netns, "use a file name of letters, digits, '.', '_' and '-'");

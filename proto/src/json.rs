@@ -43,4 +43,6 @@ short_names! {
     Level "LEVEL_",
     ObjectKind "OBJECT_KIND_",
     Voting "VOTING_",
+    Encryption "ENCRYPTION_",
+    SwitchStep "SWITCH_STEP_",
 }

@@ -65,3 +65,18 @@ pub const DEFAULT_PEER_PORT: u16 = 7300;
 
 /// Default UDP port for VXLAN (RFC 7348, section 5).
 pub const DEFAULT_VXLAN_PORT: u16 = 4789;
+
+/// Default first UDP port of the WireGuard tunnels. WireGuard's usual port, 51820, stays free for a VPN of the host.
+pub const DEFAULT_TUNNEL_PORT: u16 = 51871;
+
+impl v1::Network {
+    /// Returns whether the network is encrypted, for tables: `yes`, `no`, `switching on` or `switching off`.
+    pub fn encryption(&self) -> &'static str {
+        match (self.encrypted, &self.switch) {
+            (true, None) => "yes",
+            (false, None) => "no",
+            (true, Some(_)) => "switching on",
+            (false, Some(_)) => "switching off",
+        }
+    }
+}

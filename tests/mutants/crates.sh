@@ -25,7 +25,7 @@ rm -rf "$copy"/{proto,store,node}
 mkdir -p "$copy"/{proto,store,node}/src
 cp -r --parents Cargo.lock rust-toolchain.toml store/src/model node/src/plan node/src/kernel/memory.rs "$copy"
 manifest proto >"$copy/proto/Cargo.toml"
-manifest store ipnet jiff thiserror >"$copy/store/Cargo.toml"
+manifest store data-encoding ipnet jiff thiserror >"$copy/store/Cargo.toml"
 manifest node ipnet parking_lot pontoon-proto pontoon-store proptest thiserror >"$copy/node/Cargo.toml"
 
 cat >"$copy/Cargo.toml" <<END

@@ -367,7 +367,8 @@ fn networks_that_are_not_made() -> Result<()> {
         )?;
 
         let table = [
-            (json!({ "encrypted": "" }), &["encrypted", "-o mtu=N", "-o vni=N"][..]),
+            (json!({ "secure": "" }), &["secure", "-o mtu=N", "-o vni=N"][..]),
+            (json!({ "encrypted": "maybe" }), &["maybe", "-o encrypted=false"]),
             (json!({ "mtu": "many" }), &["mtu", "many"]),
             (json!({ "mtu": "99999" }), &["99999", "1450"]),
             (json!({ "mtu": {} }), &["mtu"]),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use pontoon_proto::v1::Encryption;
 use pontoon_proto::{JoinToken, TokenError};
 
 use super::{duration, not_empty};
@@ -66,6 +67,9 @@ pub(crate) struct JoinArgs {
     /// Use this node only as a voter, without containers and networks
     #[arg(long)]
     pub(crate) voter_only: bool,
+    /// Join although the other nodes cannot connect to this host; the node never votes, and needs encrypted networks
+    #[arg(long, conflicts_with = "voter_only")]
+    pub(crate) behind_nat: bool,
 }
 
 #[derive(Debug, Args)]
@@ -138,7 +142,9 @@ pub(crate) enum ClusterCommand {
     Set {
         /// voters=auto|1|3|5: maximum number of voters (default: auto).
         /// replace-after=DURATION|default: time without an answer before a voter is replaced, 5s to 720h (default: 5m).
-        /// fast-path=on|off: forward frames past the bridges, where the kernel can (default: on)
+        /// fast-path=on|off: forward frames past the bridges, where the kernel can (default: on).
+        /// encryption=off|wanted|required: new networks are plain; are encrypted; nothing may be plain (default: off).
+        /// rotate-keys=DAYS|off: days between two rotations of all tunnel keys (default: off)
         #[arg(required = true, value_name = "KEY=VALUE")]
         settings: Vec<Setting>,
     },
@@ -163,6 +169,10 @@ pub(crate) enum Setting {
     ReplaceAfter(u64),
     /// True if the nodes use the fast path.
     FastPath(bool),
+    /// Rule for the encryption of networks.
+    Encryption(Encryption),
+    /// Number of days between two rotations of all tunnel keys. 0: only on request.
+    RotateKeys(u32),
 }
 
 impl Setting {
@@ -172,6 +182,8 @@ impl Setting {
             Self::Voters(_) => "voters",
             Self::ReplaceAfter(_) => "replace-after",
             Self::FastPath(_) => "fast-path",
+            Self::Encryption(_) => "encryption",
+            Self::RotateKeys(_) => "rotate-keys",
         }
     }
 }
@@ -192,7 +204,16 @@ impl FromStr for Setting {
             }
             ("fast-path", "on" | "off") => Ok(Self::FastPath(value == "on")),
             ("fast-path", _) => Err("fast-path must be on or off".to_owned()),
-            _ => Err("unknown setting: use voters, replace-after or fast-path".to_owned()),
+            ("encryption", "off") => Ok(Self::Encryption(Encryption::Off)),
+            ("encryption", "wanted") => Ok(Self::Encryption(Encryption::Wanted)),
+            ("encryption", "required") => Ok(Self::Encryption(Encryption::Required)),
+            ("encryption", _) => Err("encryption must be off, wanted or required".to_owned()),
+            ("rotate-keys", "off") => Ok(Self::RotateKeys(0)),
+            ("rotate-keys", _) => match value.strip_suffix('d').unwrap_or(value).parse() {
+                Ok(days @ 1..) => Ok(Self::RotateKeys(days)),
+                _ => Err("rotate-keys must be a number of days, such as 30, or off".to_owned()),
+            },
+            _ => Err("unknown setting: use voters, replace-after, fast-path, encryption or rotate-keys".to_owned()),
         }
     }
 }

@@ -78,6 +78,21 @@ pub(crate) enum NodeCommand {
         #[arg(long, value_name = "ADDR")]
         data_addr: Option<String>,
     },
+    /// Replace the keys of encrypted traffic, without a loss of packets
+    RotateKey {
+        /// Names or ids of the nodes that need a new key [default without --force: this node]
+        #[arg(value_name = "NODE")]
+        nodes: Vec<String>,
+        /// Replace the keys of all nodes
+        #[arg(short, long, conflicts_with = "nodes")]
+        all: bool,
+        /// Rotate without this node, whose containers are cut off until its daemon follows; may be repeated
+        #[arg(long, value_name = "NODE", value_delimiter = ',')]
+        force: Vec<String>,
+        /// Return at the start of the rotation, not at its end
+        #[arg(short, long)]
+        detach: bool,
+    },
     /// Cancel promote, demote and drain: the leader chooses the voters
     Auto {
         /// Names or ids of the nodes

@@ -49,6 +49,7 @@ pub(super) async fn join(args: &JoinArgs, session: &Session, output: &Output) ->
         data_addr: args.data_addr.clone().unwrap_or_default(),
         name: args.name.clone().unwrap_or_default(),
         voter_only: args.voter_only,
+        behind_nat: args.behind_nat,
         token: token.to_string(),
         replaces: args.replace.clone().unwrap_or_default(),
     };
@@ -156,9 +157,18 @@ pub(super) async fn run(command: &ClusterCommand, session: &Session, output: &Ou
             Setting::Voters(voters) => request.voters = Some(voters),
             Setting::ReplaceAfter(millis) => request.replace_after_ms = Some(millis),
             Setting::FastPath(on) => request.fast_path = Some(on),
+            Setting::Encryption(rule) => request.set_encryption(rule),
+            Setting::RotateKeys(days) => request.rotate_keys_days = Some(days),
         }
     }
     let waiting = "changing the settings of the cluster";
     let answer = session.call(Kind::WRITE, waiting, session.cluster().configure(request)).await?;
-    output.message(&answer, || render::cluster::settings(&request, &answer.cluster.clone().unwrap_or_default()))
+    let cluster = answer.cluster.clone().unwrap_or_default();
+    if request.fast_path == Some(cluster.fast_path_off)
+        || request.encryption.is_some_and(|rule| rule != cluster.encryption)
+        || request.rotate_keys_days.is_some_and(|days| days != cluster.rotate_keys_days)
+    {
+        return Err(Failure::ignored("fast-path, encryption and rotate-keys are unchanged"));
+    }
+    output.message(&answer, || render::cluster::settings(&request, &cluster))
 }

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use pontoon_proto::v1::{
-    ConfigureNetworkRequest, CreateNetworkRequest, InspectNetworkRequest, ListNetworksRequest, NetworkView,
+    ConfigureNetworkRequest, CreateNetworkRequest, InspectNetworkRequest, ListNetworksRequest, Network, NetworkView,
     ReadOptions, RemoveNetworkRequest, Reservation,
 };
 
@@ -43,11 +43,21 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         ipv6: args.ipv6,
         force: args.force,
         wait: args.wait,
+        encrypted: args.encrypted,
     };
     let waiting = format!("creating network {}", args.name);
     let kind = if args.wait { Kind::WORK } else { Kind::WRITE };
     let answer = session.call(kind, &waiting, session.networks().create_network(request)).await?;
+    check_encrypted(args.encrypted, answer.network.as_ref())?;
     output.message(&answer, || line(answer.network.as_ref().map_or(&args.name, |network| &network.name)))
+}
+
+/// Checks that the daemon has understood a request for encryption.
+fn check_encrypted(wanted: Option<bool>, network: Option<&Network>) -> Result<(), Failure> {
+    match network.filter(|network| wanted == Some(true) && !network.encrypted) {
+        Some(network) => Err(Failure::ignored(format!("network {} exists, but is not encrypted", network.name))),
+        None => Ok(()),
+    }
 }
 
 fn reservation(pair: &Pair) -> Reservation {
@@ -89,9 +99,20 @@ async fn inspect(network: &str, read: ReadOptions, session: &Session, output: &O
 async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let (set_labels, remove_labels) = LabelChange::split(&args.labels);
     let (network, description) = (args.network.clone(), args.description.clone());
-    let request = ConfigureNetworkRequest { network, mtu: args.mtu, set_labels, remove_labels, description };
+    let request = ConfigureNetworkRequest {
+        network,
+        mtu: args.mtu,
+        set_labels,
+        remove_labels,
+        description,
+        encrypted: args.encrypted,
+        force: args.force.clone(),
+        detach: args.detach,
+    };
+    let kind = if args.encrypted.is_some() { Kind::WORK } else { Kind::WRITE };
     let waiting = format!("changing network {}", args.network);
-    let answer = session.call(Kind::WRITE, &waiting, session.networks().configure_network(request)).await?;
+    let answer = session.call(kind, &waiting, session.networks().configure_network(request)).await?;
+    check_encrypted(args.encrypted, answer.network.as_ref())?;
     output.message(&answer, || line(answer.network.as_ref().map_or(&args.network, |network| &network.name)))
 }
 

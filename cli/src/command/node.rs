@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use pontoon_proto::v1::{
     InspectNodeRequest, LabelNodeRequest, ListNodesRequest, Member, MoveRequest, ReadOptions, RemoveNodeRequest,
-    SetVotingRequest, Voting,
+    RotateKeysRequest, SetVotingRequest, Voting,
 };
 
 use super::{each, line};
@@ -30,6 +30,11 @@ pub(super) async fn run(command: &NodeCommand, session: &Session, output: &Outpu
         NodeCommand::Drain { nodes } => drain(nodes, session, output).await,
         NodeCommand::Move { advertise, data_addr } => {
             move_to(advertise.as_ref(), data_addr.as_ref(), session, output).await
+        }
+        NodeCommand::RotateKey { nodes, all, force, detach } => {
+            let request = RotateKeysRequest { nodes: nodes.clone(), all: *all, force: force.clone(), detach: *detach };
+            let answer = session.call(Kind::WORK, "rotating tunnel keys", session.nodes().rotate_keys(request)).await?;
+            output.message(&answer, || answer.nodes.iter().map(|node| line(node)).collect())
         }
         NodeCommand::Auto { nodes } => vote(nodes, Voting::Auto, session, output).await,
     }

@@ -1,6 +1,7 @@
 //! `init`, `join` and `cluster`.
 
 use jiff::SignedDuration;
+use pontoon_proto::ShortName;
 use pontoon_proto::v1::{Cluster, ConfigureRequest, InitResponse, JoinResponse};
 
 use super::block;
@@ -36,7 +37,20 @@ pub(crate) fn settings(request: &ConfigureRequest, cluster: &Cluster) -> String 
     if request.fast_path.is_some() {
         lines.push(("Fast path", if cluster.fast_path_off { "off" } else { "on" }.to_owned()));
     }
+    if request.encryption.is_some() || request.rotate_keys_days.is_some() {
+        lines.push(("Encryption", encryption(cluster)));
+    }
     block(&lines)
+}
+
+/// Formats the settings for encryption.
+pub(super) fn encryption(cluster: &Cluster) -> String {
+    let rule = cluster.encryption().short_name();
+    match cluster.rotate_keys_days {
+        0 => rule,
+        1 => format!("{rule}; new keys every day"),
+        days => format!("{rule}; new keys every {days} days"),
+    }
 }
 
 /// Formats the settings for voters.

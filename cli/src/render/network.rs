@@ -1,6 +1,7 @@
 //! `pontoon network`.
 
 use jiff::Timestamp;
+use pontoon_proto::ShortName;
 use pontoon_proto::v1::{DataPath, InspectNetworkResponse, Lease, Network, NetworkView, Subnet};
 
 use super::{ago, block, endpoint, labels, list as join, or_none, section, since, table};
@@ -8,20 +9,35 @@ use super::{ago, block, endpoint, labels, list as join, or_none, section, since,
 /// Formats all networks.
 pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> String {
     let rows = networks.iter().map(|view| {
-        let Network { id, name, vni, subnets, mtu, internal, created_ms, .. } =
-            view.network.clone().unwrap_or_default();
+        let network = view.network.clone().unwrap_or_default();
+        let encrypted = network.encryption().to_owned();
+        let Network { id, name, vni, subnets, mtu, internal, created_ms, .. } = network;
         let subnets: Vec<_> = subnets.into_iter().map(|subnet| subnet.cidr).collect();
         let internal = if internal { "yes" } else { "no" }.to_owned();
         let (containers, created) = (view.endpoints.to_string(), ago(created_ms, now));
-        [id.to_string(), name, vni.to_string(), join(&subnets), mtu.to_string(), internal, containers, created]
+        [
+            id.to_string(),
+            name,
+            vni.to_string(),
+            join(&subnets),
+            mtu.to_string(),
+            internal,
+            encrypted,
+            containers,
+            created,
+        ]
     });
-    table(&["ID", "NAME", "VNI", "SUBNET", "MTU", "INTERNAL", "CONTAINERS", "CREATED"], rows)
+    table(&["ID", "NAME", "VNI", "SUBNET", "MTU", "INTERNAL", "ENCRYPTED", "CONTAINERS", "CREATED"], rows)
 }
 
 /// Formats a network with its containers on all hosts and its reserved addresses.
 pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String {
     let network = answer.network.clone().unwrap_or_default();
     let subnets: Vec<_> = network.subnets.iter().map(subnet).collect();
+    let mut encrypted = network.encryption().to_owned();
+    if let Some(switch) = &network.switch {
+        encrypted += &format!(": step {}, waiting for {}", switch.step().short_name(), join(&answer.waiting_for));
+    }
     let mut lines = vec![
         ("Name", network.name),
         ("Id", network.id.to_string()),
@@ -29,6 +45,7 @@ pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String
         ("Subnets", or_none(&subnets.join("\n"))),
         ("MTU", format!("{}{}", network.mtu, if network.mtu_auto { " (auto)" } else { "" })),
         ("Internal", if network.internal { "yes: no external traffic" } else { "no" }.to_owned()),
+        ("Encrypted", encrypted),
         ("Labels", labels(&network.labels)),
         ("Created", since(network.created_ms, now)),
     ];

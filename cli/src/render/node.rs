@@ -1,7 +1,9 @@
 //! `pontoon node`.
 
+use data_encoding::BASE64;
+use indicatif::DecimalBytes;
 use jiff::Timestamp;
-use pontoon_proto::v1::{InspectNodeResponse, Member, Node, NodeState, Standing, Voting};
+use pontoon_proto::v1::{InspectNodeResponse, Member, Node, NodeState, Standing, Tunnel, TunnelStatus, Voting};
 
 use super::{ago, block, endpoint, labels, list as join, name, or_none, section, since, table};
 
@@ -48,7 +50,7 @@ pub(crate) fn inspect(answer: &InspectNodeResponse, now: Timestamp) -> String {
     let member = answer.node.clone().unwrap_or_default();
     let (role, state) = (member.role(), state_of(&member));
     let node = member.node.unwrap_or_default();
-    let role = [role, voting(&node)].concat();
+    let role = [role, voting(&node), if node.behind_nat { ", behind NAT" } else { "" }].concat();
     let key: String = node.public_key.iter().map(|byte| format!("{byte:02x}")).collect();
     let mtu = if node.underlay_mtu == 0 { "not reported yet".to_owned() } else { node.underlay_mtu.to_string() };
     let routes: Vec<_> =
@@ -67,8 +69,28 @@ pub(crate) fn inspect(answer: &InspectNodeResponse, now: Timestamp) -> String {
         ("Version", format!("{}, feature level {}", or_none(&node.version), node.feature_level)),
         ("Raft id", node.raft_id.to_string()),
         ("Public key", or_none(&key)),
+        ("Tunnel", node.tunnel.as_ref().map_or_else(|| "no WireGuard".to_owned(), tunnel)),
         ("Joined", since(node.joined_ms, now)),
         ("Routes", or_none(&routes.join("\n"))),
     ]);
-    text + &section("Containers", &endpoint::on_node(&answer.endpoints))
+    text + &tunnels(&answer.tunnels, now) + &section("Containers", &endpoint::on_node(&answer.endpoints))
+}
+
+fn tunnel(Tunnel { key, port, public_addr, .. }: &Tunnel) -> String {
+    let at = if public_addr.is_empty() { String::new() } else { format!(" at {public_addr}") };
+    format!("public key {}, UDP ports {port} and {}{at}", BASE64.encode(key), port + 1)
+}
+
+fn tunnels(tunnels: &[TunnelStatus], now: Timestamp) -> String {
+    if tunnels.is_empty() {
+        return String::new();
+    }
+    let rows = tunnels.iter().map(|tunnel| {
+        let state = if tunnel.answers { "answers" } else { "silent" }.to_owned();
+        let [received, sent] = [tunnel.received_bytes, tunnel.sent_bytes].map(|bytes| DecimalBytes(bytes).to_string());
+        let (endpoint, handshake) = (or_none(&tunnel.endpoint), ago(tunnel.handshake_ms, now));
+        [tunnel.node.clone(), state, endpoint, handshake, received, sent, tunnel.clear_packets.to_string()]
+    });
+    let headings = ["TO", "STATE", "ENDPOINT", "HANDSHAKE", "RECEIVED", "SENT", "CLEAR PACKETS"];
+    section("Tunnels from this host", &table(&headings, rows))
 }

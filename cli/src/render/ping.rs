@@ -64,8 +64,13 @@ fn way(answer: &PingResponse) -> String {
     if *port == 0 {
         return format!("directly from {from} to {to}, without a tunnel");
     }
-    let vxlan = if sender.is_empty() { "VXLAN".to_owned() } else { format!("VXLAN {vni}") };
-    format!("{vxlan} from {from} to {to}, UDP port {port}")
+    let tunnel = match (sender.is_empty(), answer.encrypted) {
+        (true, true) => "WireGuard".to_owned(),
+        (true, false) => "VXLAN".to_owned(),
+        (false, true) => format!("VXLAN {vni} inside WireGuard"),
+        (false, false) => format!("VXLAN {vni}"),
+    };
+    format!("{tunnel} from {from} to {to}, UDP port {port}")
 }
 
 fn size(answer: &PingResponse) -> String {
@@ -88,6 +93,7 @@ mod tests {
     fn answer() -> PingResponse {
         let endpoint = Endpoint { name: "centos2".into(), ..Endpoint::default() };
         PingResponse {
+            encrypted: false,
             node_name: "host2".into(),
             container: Some(EndpointView { endpoint: Some(endpoint), ..EndpointView::default() }),
             sender: "centos1".into(),

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use pontoon_proto::v1::{AddressFamily, Cluster, DataPlane, Member, StatusResponse, TaskState, TaskStatus};
 
-use super::cluster::voters;
+use super::cluster::{encryption, voters};
 use super::network::data_path;
 use super::node::{state_name, state_of};
 use super::{ago, block, list, name, or_none, section, since, table};
@@ -94,6 +94,7 @@ fn summary(answer: &StatusResponse, now: Timestamp) -> Vec<(&'static str, String
             ("Voters", voters(cluster)),
             ("Pools", list(&pools)),
             ("Underlay", format!("{underlay}, VXLAN port {}", cluster.vxlan_port)),
+            ("Encryption", encryption(cluster)),
             ("Feature level", cluster.feature_level.to_string()),
             ("Created", since(cluster.created_ms, now)),
         ]);
@@ -201,6 +202,13 @@ fn data_plane(plane: &DataPlane) -> String {
     if !plane.data_paths.is_empty() {
         let paths = plane.data_paths.iter().map(|path| format!("{}: {}\n", path.network, data_path(path)));
         lines.push(("Networks", paths.collect()));
+    }
+    if !plane.tunnels.is_empty() {
+        let (up, all) = (plane.tunnels.iter().filter(|tunnel| tunnel.answers).count(), plane.tunnels.len());
+        lines.push((
+            "Tunnels",
+            format!("{up} of {all} answered the latest test; {} clear packets", plane.clear_packets),
+        ));
     }
     if !plane.failures.is_empty() {
         lines.push(("Failed steps", plane.failures.join("\n")));

@@ -2,7 +2,7 @@ use pontoon_proto::v1::{
     AttachResponse, Cluster, DataPlane, DetachResponse, EgressInterface, Endpoint, EndpointState, EndpointView,
     InspectLeaseResponse, InspectNetworkResponse, InspectNodeResponse, Lease, LeaseState, LeaseView, Member, NameMatch,
     Network, NetworkView, Node, NodeState, PastHolder, Pool, QueryNameResponse, Route, Sandbox, StatusResponse, Subnet,
-    TaskState, TaskStatus, Voting,
+    Switch, SwitchStep, TaskState, TaskStatus, Tunnel, TunnelStatus, Voting,
 };
 
 use super::*;
@@ -125,12 +125,14 @@ fn one_node() {
     let route = |destination: &str, device: &str| Route { destination: destination.into(), device: device.into() };
     let node = Node {
         public_key: vec![0xab; 4],
+        tunnel: Some(Tunnel { key: vec![1; 3], port: 51871, ..Tunnel::default() }),
         underlay_mtu: 1500,
         egress_subnets: vec!["172.18.0.0/16".into()],
         routes: vec![route("192.168.140.0/24", "ens33"), route("172.17.0.0/16", "docker0")],
         ..node(1)
     };
     let answer = InspectNodeResponse {
+        tunnels: vec![TunnelStatus { node: "far".into(), sent_bytes: 2500, clear_packets: 3, ..Default::default() }],
         node: Some(Member { node: Some(node), ..member(1) }),
         endpoints: vec![endpoint(1)],
         freshness: None,
@@ -151,9 +153,14 @@ Engine:         Docker 26.1.5
 Version:        0.1.0, feature level 1
 Raft id:        1
 Public key:     abababab
+Tunnel:         public key AQEB, UDP ports 51871 and 51872
 Joined:         2026-03-01T11:57:00Z (3 minutes ago)
 Routes:         192.168.140.0/24 dev ens33
                 172.17.0.0/16 dev docker0
+
+Tunnels from this host:
+TO    STATE    ENDPOINT   HANDSHAKE   RECEIVED   SENT      CLEAR PACKETS
+far   silent   -          -           0 B        2.50 kB   3
 
 Containers:
 NAME      NETWORK      ADDRESS    MAC                 INTERFACE   STATE    NAMESPACE
@@ -170,11 +177,19 @@ fn networks() {
     golden(
         &network::list(&views, now()),
         "
-ID   NAME         VNI     SUBNET                   MTU    INTERNAL   CONTAINERS   CREATED
-7    my-overlay   65536   10.0.0.0/24, fd00::/64   1450   no         2            2 days ago
-12   db           65537   10.0.0.0/24, fd00::/64   1450   yes        0            2 days ago
+ID   NAME         VNI     SUBNET                   MTU    INTERNAL   ENCRYPTED   CONTAINERS   CREATED
+7    my-overlay   65536   10.0.0.0/24, fd00::/64   1450   no         no          2            2 days ago
+12   db           65537   10.0.0.0/24, fd00::/64   1450   yes        no          0            2 days ago
 ",
     );
+}
+
+#[test]
+fn a_switch_shows_its_step_and_its_nodes() {
+    let switch = Some(Switch { step: SwitchStep::Sending.into(), ..Switch::default() });
+    let network = Some(Network { encrypted: true, switch, ..network() });
+    let answer = InspectNetworkResponse { network, waiting_for: vec!["host2".into()], ..Default::default() };
+    assert!(network::inspect(&answer, now()).contains("Encrypted: switching on: step sending, waiting for host2\n"));
 }
 
 #[test]
@@ -182,6 +197,7 @@ fn one_network() {
     let gateway = Lease { address: "10.0.0.1".into(), name: "gateway".into(), ..Default::default() };
     let reservation = Lease { address: "10.0.0.9".into(), reserved_for: "db".into(), ..Default::default() };
     let answer = InspectNetworkResponse {
+        waiting_for: Vec::new(),
         data_path: None,
         network: Some(network()),
         endpoints: vec![endpoint(1), endpoint(2)],
@@ -191,15 +207,16 @@ fn one_network() {
     golden(
         &network::inspect(&answer, now()),
         "
-Name:     my-overlay
-Id:       7
-VNI:      65536
-Subnets:  10.0.0.0/24, gateway 10.0.0.1, container addresses from 10.0.0.128/25
-          fd00::/64, gateway fd00::1
-MTU:      1450
-Internal: no
-Labels:   team=a, zone=b
-Created:  2026-02-27T11:00:00Z (2 days ago)
+Name:      my-overlay
+Id:        7
+VNI:       65536
+Subnets:   10.0.0.0/24, gateway 10.0.0.1, container addresses from 10.0.0.128/25
+           fd00::/64, gateway fd00::1
+MTU:       1450
+Internal:  no
+Encrypted: no
+Labels:    team=a, zone=b
+Created:   2026-02-27T11:00:00Z (2 days ago)
 
 Containers:
 NAME      ADDRESS    MAC                 NODE    VTEP              STATE    PORTS
@@ -374,6 +391,7 @@ Authority:     number 0
 Voters:        depending on the number of nodes; replaced after 5m without an answer
 Pools:         10.0.0.0/8 in /24, fd12::/48
 Underlay:      ipv4, VXLAN port 4789
+Encryption:    off
 Feature level: 1
 Created:       2026-03-01T11:00:00Z (1 hour ago)
 

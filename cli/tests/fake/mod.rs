@@ -248,6 +248,10 @@ impl NodeService for Canned {
         Ok(Response::new(LabelNodeResponse { node: Some(node) }))
     }
 
+    async fn rotate_keys(&self, request: Request<RotateKeysRequest>) -> Answer<RotateKeysResponse> {
+        Ok(Response::new(RotateKeysResponse { nodes: request.into_inner().nodes }))
+    }
+
     async fn set_voting(&self, request: Request<SetVotingRequest>) -> Answer<SetVotingResponse> {
         let request = request.into_inner();
         let node = Some(node(&request.node));

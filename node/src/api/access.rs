@@ -48,7 +48,7 @@ fn needs(path: &str) -> Needs {
         ("NodeService", "LabelNode" | "SetVoting")
         | ("NetworkService", "CreateNetwork" | "ConfigureNetwork" | "RemoveNetwork") => Needs::Role(Role::Operator),
         ("ClusterService", "Configure" | "RotateAuthority" | "Lock" | "Backup")
-        | ("NodeService", "RemoveNode")
+        | ("NodeService", "RemoveNode" | "RotateKeys")
         | ("TokenService" | "AdminService", _) => Needs::Role(Role::Admin),
         _ => Needs::Host,
     }

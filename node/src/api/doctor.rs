@@ -9,7 +9,7 @@ use std::time::Duration;
 use pontoon_proto::v1;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
 use pontoon_store::model::id::NodeId;
-use pontoon_store::model::object::Family;
+use pontoon_store::model::object::{Family, Node};
 use pontoon_store::rt::wall_clock;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
@@ -22,12 +22,13 @@ use crate::kernel;
 use crate::member::Member;
 use crate::member::clock;
 use crate::member::place::with_place;
-use crate::member::probe;
+use crate::member::{probe, switching, tunnels};
 use crate::plan::doctor::{
     self, Check, ClusterPlace, EngineLook, FeatureTest, Finding, Greeting, HostLook, Level, PathSizes, PluginLook,
     peer_port, vxlan_port,
 };
 use crate::plan::fast_path::data_paths;
+use crate::plan::wireguard::TunnelLook;
 
 /// Diagnosis service of the admin API.
 #[derive(Debug)]
@@ -64,6 +65,7 @@ impl From<Finding> for v1::Finding {
             Check::Copy => v1::Check::Copy,
             Check::Vxlan => v1::Check::Vxlan,
             Check::Speed => v1::Check::Speed,
+            Check::Encryption => v1::Check::Encryption,
         };
         let level = match finding.level {
             Level::Ok => v1::Level::Ok,
@@ -97,6 +99,9 @@ struct Seen {
     paths: (PathSizes, Result<PathSizes, String>),
     /// Nodes that have answered VXLAN probes.
     probes: Result<BTreeSet<NodeId>, String>,
+    /// True if the kernel has WireGuard.
+    wireguard: bool,
+    tunnels: Result<TunnelLook, String>,
     /// Error if no majority of the voters has answered.
     silence: Option<String>,
 }
@@ -135,16 +140,22 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         let round = probe::round(member, &daemon.config.names()).await;
         round.map(|round| round.answered).map_err(|error| error.to_string())
     };
-    let (host, trials, engine, greetings, paths, probes, silence) = tokio::join!(
+    let tunnels = async {
+        let Some(member) = member else { return Ok(TunnelLook::default()) };
+        tunnels::test(member, &daemon.config.names()).await.map_err(|error| error.to_string())
+    };
+    let (host, trials, engine, greetings, paths, probes, wireguard, tunnels, silence) = tokio::join!(
         blocking(move || kernel::look(&names, vtep, port).map_err(|error| error.to_string())),
         blocking(|| Ok(kernel::trials())),
         engine,
         greetings(member),
         paths(member, vtep),
         probes,
+        switching::has_wireguard(),
+        tunnels,
         silence,
     );
-    Seen { host, trials, engine, greetings, paths, probes, silence }
+    Seen { host, trials, engine, greetings, paths, probes, wireguard, tunnels, silence }
 }
 
 /// Returns the UDP port for VXLAN: the cluster's port, or the configured port outside a cluster.
@@ -163,11 +174,12 @@ pub(super) async fn blocking<T: Send + 'static>(
     }
 }
 
-/// Asks all nodes for their identity, including this node.
+/// Asks all nodes for their identity, including this node. Omits other nodes behind NAT.
 async fn greetings(member: Option<&Member>) -> BTreeMap<NodeId, Result<Greeting, String>> {
     let Some(member) = member else { return BTreeMap::new() };
+    let is_reachable = |node: &&Node| !node.behind_nat || node.id == member.node();
     let nodes: Vec<(NodeId, SocketAddr)> =
-        member.store().state().nodes.values().map(|node| (node.id, node.advertise)).collect();
+        member.store().state().nodes.values().filter(is_reachable).map(|node| (node.id, node.advertise)).collect();
     let greet = async |node, address| {
         let greeting = clock::greet(member, address, GREETING_TIMEOUT).await;
         (node, greeting.map_err(|error| error.to_string()))
@@ -200,6 +212,7 @@ fn findings(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> V
             )]
         }
     });
+    found.extend(of_encryption(place, seen));
     found.push(of_peer_port(daemon, place, seen));
     match &seen.host {
         Ok(host) => found.extend(of_host(daemon, place, seen, host)),
@@ -227,6 +240,26 @@ fn findings(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> V
     }
     // The order of the output must not depend on the order of the checks above.
     found.sort_by_key(|finding| finding.check as u8);
+    found
+}
+
+fn of_encryption(place: Option<&ClusterPlace<'_>>, seen: &Seen) -> Vec<Finding> {
+    let needed = place.is_some_and(|place| place.state.uses_tunnels());
+    let mut found = vec![doctor::wireguard(seen.wireguard, needed)];
+    let Some(&ClusterPlace { state, me, .. }) = place else { return found };
+    found.extend(doctor::encryption(state));
+    match &seen.tunnels {
+        Ok(look) => {
+            found.extend(doctor::tunnel_keys(state, me, look));
+            found.extend(state.nodes.keys().filter_map(|other| doctor::tunnel(state, me, *other, look)));
+            found.extend(needed.then(|| doctor::clear_packets(look)));
+        }
+        Err(why) => found.push(Finding::failure(
+            Check::Encryption,
+            format!("pontoond could not test the tunnels: {why}"),
+            LOG_HINT,
+        )),
+    }
     found
 }
 

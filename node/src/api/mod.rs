@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub mod admin;
 pub mod cluster;
 pub mod doctor;
+mod encryption;
 pub mod endpoint;
 pub mod name;
 pub mod network;

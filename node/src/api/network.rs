@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
 use crate::api::access::origin;
+use crate::api::encryption;
 use crate::api::status::data_paths;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
@@ -75,6 +76,7 @@ impl NetworkService for Networks {
         Ok(Response::new(v1::InspectNetworkResponse {
             network: Some(network.into()),
             endpoints: endpoints.collect(),
+            waiting_for: encryption::names(&state, network.switch.iter().flat_map(|switch| &switch.waiting)),
             data_path: data_paths(&member, &state).into_iter().find(|path| path.network == network.name),
             reserved: reserved.map(|lease| objects::lease(&state, lease)).filter_map(|view| view.lease).collect(),
             freshness: Some(freshness.of(&state)),
@@ -87,13 +89,19 @@ impl NetworkService for Networks {
     ) -> Result<Response<v1::ConfigureNetworkResponse>, Status> {
         let (member, origin, request) = (self.0.member()?, origin(&request), request.into_inner());
         let write = async |end| {
-            let v1::ConfigureNetworkRequest { network, mtu, set_labels, remove_labels, description } = request.clone();
+            let v1::ConfigureNetworkRequest { network, mtu, set_labels, remove_labels, description, encrypted, .. } =
+                request.clone();
+            let skip =
+                encryption::find_nodes(&member.store().state(), &request.force)?.iter().map(|node| node.0).collect();
             let network = objects::find_network(&member.store().state(), &network)?.id.0;
-            let wanted = v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description };
+            let wanted = v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description, encrypted, skip };
             member.propose_until(end, Command::ConfigureNetwork(wanted.into()), origin.as_ref()).await
         };
         match member.write_named(&request.network, write).await? {
-            Outcome::Network(network) => {
+            Outcome::Network(mut network) => {
+                if request.encrypted.is_some() && !request.detach {
+                    network = encryption::switched(&member, &network).await?;
+                }
                 Ok(Response::new(v1::ConfigureNetworkResponse { network: Some((&network).into()) }))
             }
             other => Err(DaemonError::unexpected(&other).into()),
@@ -213,6 +221,7 @@ fn parse_create(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, Daem
         ipv6: request.ipv6,
         force: request.force,
         engine: None,
+        encrypted: request.encrypted,
     })
 }
 

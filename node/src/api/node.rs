@@ -8,13 +8,14 @@ use pontoon_store::model::command::{Command, Outcome};
 use tonic::{Request, Response, Status};
 
 use crate::api::access::origin;
+use crate::api::encryption;
 use crate::api::token;
 use crate::api::voting;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::lifecycle;
-use crate::member::objects;
 use crate::member::vote::VotingEnd;
+use crate::member::{objects, tunnels};
 
 /// Node service of the admin API.
 #[derive(Debug)]
@@ -41,11 +42,16 @@ impl NodeService for Nodes {
         let request = request.into_inner();
         let member = self.0.member()?;
         let freshness = member.read(request.read).await;
+        // The task board reports a test that fails.
+        let look = tunnels::test(&member, &self.0.config.names()).await.unwrap_or_else(|_| member.tunnels.latest());
         let status = member.store().status();
         let state = freshness.look(&member);
         let node = objects::find_node(&state, &request.node)?;
         let endpoints = state.endpoints_of_node(node.id).map(|endpoint| objects::endpoint(&state, endpoint));
+        let mut tunnels = encryption::tunnels(&state, member.node(), &look);
+        tunnels.retain(|tunnel| node.id == member.node() || tunnel.node == node.name);
         Ok(Response::new(v1::InspectNodeResponse {
+            tunnels,
             node: Some(super::member(node, &status)),
             endpoints: endpoints.collect(),
             freshness: Some(freshness.of(&state)),
@@ -96,6 +102,14 @@ impl NodeService for Nodes {
             Outcome::Node(node) => Ok(Response::new(v1::LabelNodeResponse { node: Some((&node).into()) })),
             other => Err(DaemonError::unexpected(&other).into()),
         }
+    }
+
+    async fn rotate_keys(
+        &self,
+        request: Request<v1::RotateKeysRequest>,
+    ) -> Result<Response<v1::RotateKeysResponse>, Status> {
+        let (member, origin) = (self.0.member()?, origin(&request));
+        Ok(Response::new(encryption::rotate(&member, request.into_inner(), origin.as_ref()).await?))
     }
 
     async fn set_voting(

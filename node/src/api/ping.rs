@@ -14,7 +14,7 @@ use crate::member::place::with_place;
 use crate::member::{Member, objects, probe};
 use crate::plan;
 use crate::plan::doctor::{PathSizes, path_sizes};
-use crate::plan::ping::{Sender, Target, find};
+use crate::plan::ping::{Sender, Target, TunnelWay, find, tunnel_to};
 
 /// Number of packets whose round-trip time is measured.
 const PACKETS: usize = 3;
@@ -25,14 +25,17 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
     // The local state is enough, except on an observer.
     let read = member.read(Some(v1::ReadOptions { stale: !member.store().observes() })).await;
     let ended = member.own.ended(member.store());
-    let (mut response, node, sender) = {
+    let (mut response, node, sender, tunnel) = {
         let state = read.look(&member);
         let network = (!request.network.is_empty()).then(|| objects::find_network(&state, &request.network));
         let target = find(&state, member.node(), &request.target, network.transpose()?, &ended);
         let target = target.ok_or_else(|| unknown(&request))?;
+        let tunnel = tunnel_to(&state, member.node(), &target);
+        let vxlan_port = state.cluster.as_ref().map_or(0, |cluster| cluster.vxlan_port);
         let mut response = v1::PingResponse {
             from: state.nodes.get(&member.node()).map(|own| own.data_addr.to_string()).unwrap_or_default(),
-            port: state.cluster.as_ref().map_or(0, |cluster| cluster.vxlan_port.into()),
+            port: tunnel.map_or(vxlan_port, |tunnel| tunnel.port).into(),
+            encrypted: tunnel.is_some(),
             ..v1::PingResponse::default()
         };
         let (id, sender) = match target {
@@ -44,13 +47,13 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
             }
         };
         let node = state.nodes.get(&id).cloned().ok_or_else(|| unknown(&request))?;
-        (response, node, sender)
+        (response, node, sender, tunnel)
     };
     response.node_name = node.name.clone();
     response.to = node.data_addr.to_string();
     match sender {
         Some(sender) => from_container(sender, &mut response).await?,
-        None if node.id != member.node() => from_node(daemon, &member, &node, &mut response).await?,
+        None if node.id != member.node() => from_node(daemon, &member, &node, tunnel, &mut response).await?,
         None => {}
     }
     Ok(response)
@@ -89,16 +92,21 @@ async fn from_node(
     daemon: &Daemon,
     member: &Member,
     node: &Node,
+    tunnel: Option<TunnelWay>,
     response: &mut v1::PingResponse,
 ) -> Result<(), DaemonError> {
-    let (own, has_tunnel) = {
+    let (own, has_vxlan) = {
         let state = member.store().state();
         let Some(own) = state.nodes.get(&member.node()) else { return Ok(()) };
         let only_votes = own.voter_only || node.voter_only;
         (own.data_addr, !only_votes && plan::probe::vni(&state, member.node()).is_some())
     };
-    let times = if has_tunnel {
-        through_tunnel(daemon, member, node.id).await?
+    let times = if let Some(TunnelWay { from, to, .. }) = tunnel {
+        let names = daemon.config.names();
+        let test = move || kernel::in_overlay(&names, || kernel::round_trips(from, to, PACKETS));
+        blocking(move || test().map_err(|error| error.to_string())).await.map_err(|why| cannot_send(&why))?
+    } else if has_vxlan {
+        by_vxlan(daemon, member, node.id).await?
     } else {
         response.port = 0;
         let to = node.data_addr;
@@ -117,7 +125,7 @@ async fn from_node(
 }
 
 /// Returns the round-trip times of VXLAN probes.
-async fn through_tunnel(daemon: &Daemon, member: &Member, node: NodeId) -> Result<Vec<Duration>, DaemonError> {
+async fn by_vxlan(daemon: &Daemon, member: &Member, node: NodeId) -> Result<Vec<Duration>, DaemonError> {
     let names = daemon.config.names();
     let mut times = Vec::new();
     while times.len() < PACKETS {

@@ -11,6 +11,7 @@ use pontoon_store::{Level, Standing, StoreStatus};
 
 use crate::api;
 use crate::api::doctor;
+use crate::api::encryption;
 use crate::api::voting;
 use crate::daemon::Daemon;
 use crate::error::NOT_HEARD_HINT;
@@ -22,7 +23,7 @@ use crate::member::place;
 use crate::member::report;
 use crate::member::standing;
 use crate::plan::desired::Names;
-use crate::plan::doctor::narrow_paths;
+use crate::plan::doctor::{Finding, narrow_paths};
 use crate::plan::fast_path;
 use crate::reconcile::DataPlaneStatus;
 
@@ -83,6 +84,7 @@ fn describe_member(member: &Member, names: Names, response: &mut v1::StatusRespo
     let other_clusters =
         compared.other_clusters.into_iter().filter_map(|(id, it)| Some(clock::rejoin_advice(named(&id)?, it)));
     response.warnings.extend(other_clusters);
+    response.warnings.extend(encryption::warnings(member, &state));
     response.warnings.extend(member.undone.warnings());
     response.warnings.extend(of_this_host(&state, &member.reconciler.status().borrow()));
 }
@@ -118,7 +120,7 @@ pub(super) fn data_paths(member: &Member, state: &State) -> Vec<v1::DataPath> {
 
 fn data_plane(member: &Member, state: &State, names: Names) -> v1::DataPlane {
     let status = member.reconciler.status().borrow().clone();
-    let repairs = member.repairs();
+    let (repairs, tunnels) = (member.repairs(), member.tunnels.latest());
     let latest: Vec<&str> =
         [&status.last_drift, &repairs.latest].into_iter().map(String::as_str).filter(|text| !text.is_empty()).collect();
     v1::DataPlane {
@@ -134,6 +136,8 @@ fn data_plane(member: &Member, state: &State, names: Names) -> v1::DataPlane {
         forged: status.facts.forged.into_iter().collect(),
         netns: names.netns,
         data_paths: data_paths(member, state),
+        tunnels: encryption::tunnels(state, member.node(), &tunnels),
+        clear_packets: tunnels.clear.values().sum(),
         fast_frames: status.facts.fast_frames,
     }
 }
@@ -183,7 +187,7 @@ fn warnings(state: &State, status: &StoreStatus) -> Vec<String> {
         }
         warnings.extend(small_mtu(node, state));
     }
-    warnings.extend(narrow_paths(state).into_iter().map(|finding| format!("{}; {}", finding.evidence, finding.cure)));
+    warnings.extend(narrow_paths(state).into_iter().map(Finding::warning_text));
     warnings
 }
 
@@ -254,19 +258,17 @@ fn of_this_host(state: &State, status: &DataPlaneStatus) -> Vec<String> {
 
 /// Returns a warning about networks whose MTU is too large for a node's underlay.
 fn small_mtu(node: &pontoon_store::model::object::Node, state: &State) -> Option<String> {
-    let overhead = state.cluster.as_ref()?.underlay.vxlan_overhead();
     let underlay = node.underlay_mtu?;
-    let networks = state.networks.values().filter(|network| network.mtu + overhead > underlay);
+    let networks = state.networks.values().filter(|network| network.mtu + state.overhead_of(network) > underlay);
+    let overhead = networks.clone().map(|network| state.overhead_of(network)).max()?;
     let networks: Vec<String> = networks.map(|network| format!("{} (MTU {})", network.name, network.mtu)).collect();
     let noun = if networks.len() == 1 { "network" } else { "networks" };
-    (!networks.is_empty()).then(|| {
-        format!(
-            "the underlay of node {} (MTU {underlay}, {overhead} bytes of it for VXLAN) is too small for {noun} {}: \
+    Some(format!(
+        "the underlay of node {} (MTU {underlay}, {overhead} bytes of it for VXLAN) is too small for {noun} {}: \
              the node loses large packets; raise the MTU of its underlay, or use pontoon network set --mtu",
-            node.name,
-            networks.join(", ")
-        )
-    })
+        node.name,
+        networks.join(", ")
+    ))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, ConfigureCluster, Outcome};
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::object::{Cluster, Node, Voting};
+use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
 
 use crate::error::{DaemonError, ErrorKind};
@@ -71,10 +72,12 @@ pub(crate) async fn configure(
     request: v1::ConfigureRequest,
     origin: Option<&Origin>,
 ) -> Result<v1::ConfigureResponse, DaemonError> {
-    let v1::ConfigureRequest { voters, replace_after_ms, fast_path } = request;
-    let replace_after = replace_after_ms.map(Duration::from_millis);
-    let command = Command::ConfigureCluster(ConfigureCluster { voters, replace_after, lock_off: false, fast_path });
-    match member.propose(command, origin).await? {
+    let v1::ConfigureRequest { voters, replace_after_ms, fast_path, encryption, rotate_keys_days } = request;
+    let wanted =
+        v1::ConfigureCluster { voters, replace_after_ms, lock_off: false, fast_path, encryption, rotate_keys_days };
+    let wanted = ConfigureCluster::try_from(wanted)
+        .map_err(|error| DaemonError::new(Reason::InvalidCluster, error.to_string(), "see docs/api.md"))?;
+    match member.propose(Command::ConfigureCluster(wanted), origin).await? {
         Outcome::Cluster(cluster) => Ok(v1::ConfigureResponse { cluster: Some((&cluster).into()) }),
         other => Err(DaemonError::unexpected(&other)),
     }

@@ -103,10 +103,10 @@ fn wanted_network(
     request: &wire::CreateNetwork,
     options: &Map<String, Value>,
 ) -> Result<CreateNetwork, DaemonError> {
-    let known = [DRIVER_MTU, "mtu", "vni"];
+    let known = [DRIVER_MTU, "mtu", "vni", "encrypted"];
     if let Some((unknown, _)) = options.iter().find(|(name, _)| !known.contains(&name.as_str())) {
         let message = format!("the network driver {DRIVER} has no option {unknown:?}");
-        return Err(DaemonError::new(Reason::InvalidName, message, "use -o mtu=N, -o vni=N"));
+        return Err(DaemonError::new(Reason::InvalidName, message, "use -o mtu=N, -o vni=N, -o encrypted"));
     }
     let number = |name: &str| options.get(name).map(|value| number_of(name, value)).transpose();
     let vni = number("vni")?.map(|vni| {
@@ -122,6 +122,7 @@ fn wanted_network(
         mtu: number("mtu")?.map_or_else(|| number(DRIVER_MTU), |mtu| Ok(Some(mtu)))?,
         vni: vni.transpose()?,
         internal: request.options.get(INTERNAL).and_then(Value::as_bool).unwrap_or(false),
+        encrypted: options.get("encrypted").map(is_encrypted).transpose()?,
         ipv6: !request.ipv6_data.is_empty(),
         reservations: reservations.collect::<Result<_, DaemonError>>()?,
         engine: Some(EngineRef { node: member.node(), id: request.network_id.clone() }),
@@ -137,6 +138,18 @@ fn wanted_subnet(data: &IpamData) -> Result<WantedSubnet, DaemonError> {
 /// Returns an option as text. An engine can send the value as a JSON number.
 fn option_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Parses the option `encrypted`. The option needs no value, as with Swarm.
+fn is_encrypted(value: &Value) -> Result<bool, DaemonError> {
+    match option_text(value).to_ascii_lowercase().as_str() {
+        "" | "true" | "on" | "yes" | "1" => Ok(true),
+        "false" | "off" | "no" | "0" => Ok(false),
+        other => {
+            let message = format!("the value {other:?} of the option encrypted is neither true nor false");
+            Err(DaemonError::new(Reason::InvalidName, message, "use -o encrypted, or -o encrypted=false"))
+        }
+    }
 }
 
 fn number_of(name: &str, value: &Value) -> Result<u32, DaemonError> {

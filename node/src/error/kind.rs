@@ -135,6 +135,8 @@ kinds! {
     Stopped "STOPPED" Internal,
     /// The store cannot be opened.
     Store "STORE" Internal,
+    /// A switch of the encryption, or a key rotation, still waits for nodes.
+    SwitchPending "SWITCH_PENDING" DeadlineExceeded,
     /// The contacted node does not belong to the token's cluster.
     TokenOtherCluster "TOKEN_OTHER_CLUSTER" PermissionDenied,
     /// Other watchers fill the memory for snapshots.
@@ -162,13 +164,13 @@ impl fmt::Display for ErrorKind {
 fn code_of(reason: Reason) -> Code {
     use Reason::{
         AddressReserved, AddressTaken, AdminNameTaken, AdminNotFound, AlreadyAttached, AlreadyFounded, AuthorityInUse,
-        EgressFull, EndpointNameTaken, EndpointNotFound, EpochMismatch, FeatureLevelTooLow, IfnameTaken,
-        InvalidAddress, InvalidAdmin, InvalidCluster, InvalidGateway, InvalidIfname, InvalidLabel, InvalidMtu,
-        InvalidName, InvalidNodeAddress, InvalidRange, InvalidSubnet, InvalidToken, MacTaken, NetworkFull,
-        NetworkInUse, NetworkNameTaken, NetworkNotFound, NetworkProvisional, NodeAddressTaken, NodeAlive, NodeInUse,
-        NodeKeyTaken, NodeNameTaken, NodeNotFound, NodeVoterOnly, NotFounded, PoolExhausted, RequestTooOld,
-        RouteOverlap, SubnetOverlap, TokenExpired, TokenNotFound, TokenRevoked, TokenRole, TokenUnknown, TokenUsedUp,
-        TooLarge, TooManyNodes, VniExhausted, VniTaken, VotersFull,
+        EgressFull, EncryptionRequired, EndpointNameTaken, EndpointNotFound, EpochMismatch, FeatureLevelTooLow,
+        IfnameTaken, InvalidAddress, InvalidAdmin, InvalidCluster, InvalidGateway, InvalidIfname, InvalidLabel,
+        InvalidMtu, InvalidName, InvalidNodeAddress, InvalidRange, InvalidSubnet, InvalidToken, MacTaken, NetworkFull,
+        NetworkInUse, NetworkNameTaken, NetworkNotFound, NetworkProvisional, NoTunnel, NodeAddressTaken, NodeAlive,
+        NodeInUse, NodeKeyTaken, NodeNameTaken, NodeNotFound, NodeVoterOnly, NotFounded, PoolExhausted, RequestTooOld,
+        RotationInProgress, RouteOverlap, SubnetOverlap, TokenExpired, TokenNotFound, TokenRevoked, TokenRole,
+        TokenUnknown, TokenUsedUp, TooLarge, TooManyNodes, VniExhausted, VniTaken, VotersFull,
     };
     match reason {
         InvalidName | InvalidLabel | InvalidCluster | InvalidNodeAddress | InvalidSubnet | InvalidGateway
@@ -182,6 +184,7 @@ fn code_of(reason: Reason) -> Code {
         NotFounded | AddressReserved | AuthorityInUse | FeatureLevelTooLow | NodeAlive | NodeInUse | NetworkInUse
         | SubnetOverlap | RouteOverlap | NetworkProvisional | NodeVoterOnly | VotersFull => Code::FailedPrecondition,
         TooManyNodes | PoolExhausted | VniExhausted | NetworkFull | EgressFull => Code::ResourceExhausted,
+        NoTunnel | EncryptionRequired | RotationInProgress => Code::FailedPrecondition,
         EpochMismatch => Code::Aborted,
         RequestTooOld => Code::Unknown,
     }

@@ -7,6 +7,7 @@
 //!                and of the cluster's authorities
 //!                outside: join attempt, and whether the host still has objects of the previous cluster
 //! cluster.key    encryption key for the private key of the cluster's authority, readable by its owner only
+//! tunnel/        private keys of the WireGuard tunnels, and the latest confirmed step of a switch
 //! lock           held while a daemon uses the folder
 //! store/         replicated store
 //! store.old-N/   store from before a recovery, kept for inspection; pontoond never reads it
@@ -17,6 +18,7 @@ mod error;
 mod file;
 mod modes;
 mod traces;
+mod tunnel;
 pub(crate) mod witness;
 
 use std::collections::BTreeMap;
@@ -32,6 +34,7 @@ use zeroize::Zeroizing;
 pub use error::DataDirError;
 use error::io_error;
 use file::{IdentityFile, PeerFile, lock, make_key, read_cluster_key, read_identity, read_key, record_of, write_key};
+pub use tunnel::TunnelFolder;
 
 /// Name of the identity file.
 const IDENTITY: &str = "identity.json";
@@ -53,6 +56,9 @@ const NEXT_STORE: &str = "store.new";
 
 /// Name prefix of the stores from before a recovery.
 const OLD_STORE: &str = "store.old-";
+
+/// Folder of the tunnel keys.
+const TUNNEL: &str = "tunnel";
 
 /// Name of the journal file.
 const JOURNAL: &str = "journal";
@@ -373,10 +379,11 @@ impl DataDir {
         self.write(Record { unclean: false, ..self.record.clone() })
     }
 
-    /// Removes store, journal and cluster key when no membership needs them, such as after an unfinished init or join.
+    /// Removes store, journal, cluster key and tunnel keys when no membership needs them, as after an unfinished join.
     pub fn remove_store(&self) -> Result<(), DataDirError> {
         remove_if_there(&self.path.join(CLUSTER_KEY))?;
         self.remove_recovered()?;
+        remove_folder(&self.path.join(TUNNEL))?;
         remove_folder(&self.store_path())?;
         remove_if_there(&self.journal_path())
     }

@@ -8,7 +8,8 @@ use std::path::Path;
 use nix::unistd::geteuid;
 
 use super::{
-    CLUSTER_KEY, DataDirError, IDENTITY, JOURNAL, NEXT_CLUSTER_KEY, NEXT_STORE, NODE_KEY, OLD_STORE, STORE, io_error,
+    CLUSTER_KEY, DataDirError, IDENTITY, JOURNAL, NEXT_CLUSTER_KEY, NEXT_STORE, NODE_KEY, OLD_STORE, STORE, TUNNEL,
+    io_error,
 };
 
 /// Mode of the data folder and of each subfolder.
@@ -32,7 +33,7 @@ pub(super) fn make(dir: &Path) -> Result<(), DataDirError> {
 /// could read.
 pub(super) fn tighten(dir: &Path) -> Result<(), DataDirError> {
     tighten_folder(dir)?;
-    let names = [IDENTITY, NODE_KEY, CLUSTER_KEY, NEXT_CLUSTER_KEY, STORE, NEXT_STORE, JOURNAL, "lock"];
+    let names = [IDENTITY, NODE_KEY, CLUSTER_KEY, NEXT_CLUSTER_KEY, STORE, NEXT_STORE, JOURNAL, TUNNEL, "lock"];
     for entry in fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(io_error("list", dir))? {
         let name = entry.file_name();
         if name.to_str().is_some_and(|name| names.contains(&name) || name.starts_with(OLD_STORE)) {

@@ -218,3 +218,20 @@ pub(super) fn delete_connected(netlink: &mut Netlink, index: u32, route: &Subnet
     let message = connected_route(index, route, RouteProtocol::Unspec, RouteScope::NoWhere);
     netlink.run(netlink.handle.route().del(message).execute())
 }
+
+fn host_route(index: u32, to: IpAddr) -> RouteMessage {
+    let mut message = route(index, family_of(to), RouteProtocol::from(PROTOCOL), RouteScope::Link, 0);
+    message.header.destination_prefix_length = IpNet::from(to).prefix_len();
+    message.attributes.push(RouteAttribute::Destination(to.into()));
+    message
+}
+
+/// `ip route replace ADDRESS dev NAME proto 112`
+pub(super) fn set_host_route(netlink: &mut Netlink, index: u32, to: IpAddr) -> Result<(), Refusal> {
+    netlink.run(netlink.handle.route().add(host_route(index, to)).replace().execute())
+}
+
+/// `ip route del ADDRESS dev NAME proto 112`
+pub(super) fn delete_host_route(netlink: &mut Netlink, index: u32, to: IpAddr) -> Result<(), Refusal> {
+    netlink.run(netlink.handle.route().del(host_route(index, to)).execute())
+}

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use pontoon_store::model::encryption::NO_TUNNEL_HINT;
 use thiserror::Error;
 
 /// Netlink request that the kernel refused.
@@ -67,6 +68,15 @@ pub enum KernelError {
         /// UDP port of VXLAN.
         port: u16,
     },
+    /// Another program of this host uses a UDP port of the tunnels.
+    #[error(
+        "cannot start the tunnels: another program of this host uses UDP port {0} (`ss -ulpn` shows the program); stop \
+         the program, or start pontoond with another --tunnel-port"
+    )]
+    TunnelPortTaken(u16),
+    /// The kernel has no WireGuard.
+    #[error("the kernel has no WireGuard; {NO_TUNNEL_HINT}")]
+    NoWireGuard,
     /// The sandbox already has an interface with this name.
     #[error(
         "cannot create interface {ifname} in {netns}: the namespace already has an interface with this name; remove \

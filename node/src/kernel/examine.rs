@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use netlink_packet_route::link::{InfoBridgePort, InfoData, InfoKind, InfoVxlan};
+use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{Mac, Vni};
 
 use super::error::KernelError;
@@ -128,7 +129,8 @@ fn try_vxlan(host: &mut Namespace, overlay: &mut Namespace) -> Result<(), Kernel
     };
     let vxlan = Vxlan {
         vni: vni(),
-        name: vxlan_name(vni()),
+        transport: Transport::Plain,
+        name: vxlan_name(vni(), Transport::Plain),
         tunnel,
         mac: mac(2),
         mtu: MTU,
@@ -138,7 +140,8 @@ fn try_vxlan(host: &mut Namespace, overlay: &mut Namespace) -> Result<(), Kernel
         port_altered: false,
         silent: true,
     };
-    link::add_vxlan(&mut host.netlink, overlay, &vxlan).map_err(KernelError::netlink("create a VXLAN device"))?;
+    link::add_vxlan(&mut host.netlink, overlay.file.as_raw_fd(), &vxlan)
+        .map_err(KernelError::netlink("create a VXLAN device"))?;
     join(&mut overlay.netlink, &vxlan.name, InfoBridgePort::Learning(false))
 }
 
@@ -183,6 +186,7 @@ fn try_nftables(host: &Namespace) -> Result<(), KernelError> {
         vxlan_port: pontoon_proto::DEFAULT_VXLAN_PORT,
         vnis: [vni().get(), vni().get() + 1].into(),
         cluster_vnis: [vni().get(), vni().get() + 1].into(),
+        encrypted_vnis: BTreeSet::new(),
         members: [IpAddr::from([203, 0, 113, 1])].into(),
         inside: [names.gateway.clone()].into(),
         peer_port: pontoon_proto::DEFAULT_PEER_PORT,

@@ -1,9 +1,10 @@
 //! Execution of steps. Each step has the object's old and new state, so no decisions are necessary here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
+use pontoon_store::model::encryption::{Slot, Transport};
 use pontoon_store::model::id::{EndpointId, Vni};
 use pontoon_store::model::object::Sandbox;
 use rtnetlink::{Handle, NeighbourAddRequest};
@@ -13,13 +14,16 @@ use super::link::{self, Link};
 use super::linux::Linux;
 use super::netns::{self, Namespace};
 use super::socket::Netlink;
+use super::wireguard::WireGuardSocket;
 use super::{Effect, address, neighbour, sysctl};
-use crate::plan::desired::vxlan_name;
+use crate::plan::desired::{vxlan_name, vxlan_named};
 use crate::plan::diff::Step;
 use crate::plan::fast_path::{Accelerator, Shortcut};
-use crate::plan::object::{Address, Bridge, BridgeUse, Fdb, Object, Place, Route, Station, SubnetRoute, Veth};
+use crate::plan::object::{Address, Bridge, BridgeUse, Object, Place, Route, Station, SubnetRoute, Veth};
+use crate::plan::wireguard::device_name;
 
 mod links;
+mod tunnels;
 
 type Outcome = Result<Effect, KernelError>;
 
@@ -29,9 +33,12 @@ pub(super) struct Run<'a> {
     linux: &'a mut Linux,
     sandboxes: BTreeMap<Sandbox, Namespace>,
     /// Indexes of the VXLAN devices. Read for the first forwarding entry.
-    tunnels: Option<BTreeMap<Vni, u32>>,
+    vxlans: Option<BTreeMap<(Vni, Transport), u32>>,
     /// Indexes of the ports that shortcuts lead to. A plan creates shortcuts after all ports.
     ports: BTreeMap<String, u32>,
+    wireguard: Option<WireGuardSocket>,
+    /// WireGuard devices that were asked for threaded NAPI.
+    threaded: BTreeSet<Slot>,
 }
 
 /// Treats the removal of a missing object as success.
@@ -58,7 +65,14 @@ fn unless_gone<T>(found: Result<T, KernelError>) -> Result<Option<T>, KernelErro
 
 impl<'a> Run<'a> {
     pub(super) fn new(linux: &'a mut Linux) -> Self {
-        Self { linux, sandboxes: BTreeMap::new(), tunnels: None, ports: BTreeMap::new() }
+        Self {
+            linux,
+            sandboxes: BTreeMap::new(),
+            vxlans: None,
+            ports: BTreeMap::new(),
+            wireguard: None,
+            threaded: BTreeSet::new(),
+        }
     }
 
     /// Carries out all steps and returns the result of each step. Continues after a failed step.
@@ -66,7 +80,7 @@ impl<'a> Run<'a> {
         let mut outcomes = Vec::with_capacity(steps.len());
         let mut rest = steps;
         while let Some(step) = rest.first() {
-            let entries = rest.iter().take_while(|s| is_entry(s)).count();
+            let entries = rest.iter().take_while(|s| device_of(s).is_some()).count();
             if entries > 0 {
                 outcomes.extend(self.entries(&rest[..entries]));
                 rest = &rest[entries..];
@@ -107,6 +121,9 @@ impl<'a> Run<'a> {
             Object::Station(station) => self.put_station(station),
             Object::Accelerator(accelerator) => self.put_accelerator(accelerator),
             Object::Shortcut(shortcut) => self.put_shortcut(shortcut),
+            Object::WireGuard(device) => self.put_wireguard(from, device),
+            Object::WireGuardPeer(peer) => self.put_peer(peer),
+            Object::TunnelRoute(route) => self.put_tunnel_route(route),
             // Already sent in batches by `all`.
             Object::Fdb(_) | Object::Neighbour(_) => Ok(()),
         };
@@ -127,7 +144,7 @@ impl<'a> Run<'a> {
             }
             Object::Bridge(Bridge { name, .. }) => return self.delete(&Place::Overlay, name),
             Object::Vxlan(vxlan) => {
-                self.tunnels = None;
+                self.vxlans = None;
                 return self.delete(&Place::Overlay, &vxlan.name);
             }
             Object::Forwarding(f) => {
@@ -140,6 +157,9 @@ impl<'a> Run<'a> {
             Object::Address(_) | Object::SubnetRoute(_) | Object::Route(_) => {
                 return self.remove_from_interface(object);
             }
+            Object::WireGuard(device) => return self.delete(&Place::Overlay, device_name(device.slot)),
+            Object::WireGuardPeer(peer) => return self.remove_peer(peer),
+            Object::TunnelRoute(route) => return self.remove_tunnel_route(route),
             Object::Station(station) => return self.remove_station(station),
             Object::Accelerator(accelerator) => return self.remove_accelerator(accelerator),
             Object::Shortcut(shortcut) => self.linux.fast_path()?.0.remove_shortcut(shortcut),
@@ -231,9 +251,7 @@ impl<'a> Run<'a> {
     fn put_address(&mut self, address: &Address) -> Result<(), KernelError> {
         self.ours(&address.place, &address.ifname, address.endpoint)?;
         if let (Place::Sandbox(sandbox), true) = (&address.place, address.address.addr().is_ipv6()) {
-            let namespace = open(&mut self.sandboxes, sandbox)?;
-            let enabled = netns::run_in(&namespace.file, || sysctl::enable_ipv6(&address.ifname));
-            enabled.map_err(|e| KernelError::netlink(format!("enter {}", sandbox.netns))(e.into()))??;
+            open(&mut self.sandboxes, sandbox)?.enter(|| sysctl::enable_ipv6(&address.ifname))?;
         }
         let (netlink, index) = self.ours(&address.place, &address.ifname, address.endpoint)?;
         let failed = format!("set address {} of {} {}", address.address, address.ifname, address.place);
@@ -312,8 +330,8 @@ impl<'a> Run<'a> {
 
     /// Carries out the steps for forwarding entries and neighbours in batches.
     fn entries(&mut self, steps: &[Step]) -> Vec<Outcome> {
-        let tunnels = self.tunnels().cloned();
-        let (tunnels, netlink) = match tunnels.and_then(|tunnels| Ok((tunnels, &mut self.linux.overlay()?.netlink))) {
+        let vxlans = self.vxlans().cloned();
+        let (vxlans, netlink) = match vxlans.and_then(|vxlans| Ok((vxlans, &mut self.linux.overlay()?.netlink))) {
             Ok(found) => found,
             Err(error) => {
                 let text = error.to_string();
@@ -323,14 +341,15 @@ impl<'a> Run<'a> {
         let (mut messages, mut counts) = (Vec::new(), Vec::with_capacity(steps.len()));
         for step in steps {
             let before = messages.len();
-            let index = tunnels.get(&vni_of(step));
+            let index = device_of(step).and_then(|device| vxlans.get(&device));
             messages.extend(index.into_iter().flat_map(|index| entry_messages(step, *index, &netlink.handle)));
             counts.push(index.map(|_| messages.len() - before));
         }
         let mut answers = netlink.batch(messages).into_iter();
         let outcome = |(step, count): (&Step, Option<usize>)| {
             let Some(count) = count else {
-                let (ifname, place) = (vxlan_name(vni_of(step)), Place::Overlay.to_string());
+                let ifname = device_of(step).map(|(vni, transport)| vxlan_name(vni, transport)).unwrap_or_default();
+                let place = Place::Overlay.to_string();
                 let absent = step.target().is_none();
                 return if absent { Ok(Effect::Unchanged) } else { Err(KernelError::NoInterface { ifname, place }) };
             };
@@ -349,14 +368,14 @@ impl<'a> Run<'a> {
         steps.iter().zip(counts).map(outcome).collect()
     }
 
-    fn tunnels(&mut self) -> Result<&BTreeMap<Vni, u32>, KernelError> {
-        if self.tunnels.is_none() {
+    fn vxlans(&mut self) -> Result<&BTreeMap<(Vni, Transport), u32>, KernelError> {
+        if self.vxlans.is_none() {
             let links = link::list(&mut self.linux.overlay()?.netlink);
             let links = links.map_err(KernelError::netlink("list the links in our namespace"))?;
-            let of = |l: link::Link| Some((Vni::new(l.name.strip_prefix("vx")?.parse().ok()?)?, l.index));
-            self.tunnels = Some(links.into_iter().filter_map(of).collect());
+            let of = |l: link::Link| Some((vxlan_named(&l.name)?, l.index));
+            self.vxlans = Some(links.into_iter().filter_map(of).collect());
         }
-        Ok(self.tunnels.get_or_insert_default())
+        Ok(self.vxlans.get_or_insert_default())
     }
 }
 
@@ -374,15 +393,12 @@ fn place_of_port(veth: &Veth) -> Place {
     if veth.network.is_some() { Place::Overlay } else { Place::Host }
 }
 
-fn is_entry(step: &Step) -> bool {
-    matches!(step.object(), Object::Fdb(_) | Object::Neighbour(_))
-}
-
-fn vni_of(step: &Step) -> Vni {
+/// Returns the VXLAN device of a step for a forwarding entry or a neighbour.
+fn device_of(step: &Step) -> Option<(Vni, Transport)> {
     match step.object() {
-        Object::Fdb(Fdb { vni, .. }) => *vni,
-        Object::Neighbour(n) => n.vni,
-        _ => Vni::new(1).expect("1 is a VNI"),
+        Object::Fdb(fdb) => Some((fdb.vni, fdb.transport)),
+        Object::Neighbour(neighbour) => Some((neighbour.vni, neighbour.transport)),
+        _ => None,
     }
 }
 

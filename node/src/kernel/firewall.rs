@@ -1,7 +1,8 @@
 //! Our nftables table and our rules in Docker's chain, managed with `nft -j`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::process::{Command, Stdio};
 
 use ipnet::IpNet;
@@ -11,6 +12,7 @@ use tracing::info;
 
 use super::error::KernelError;
 use super::render::{meta, render};
+use crate::plan::desired::Names;
 use crate::plan::doctor::Chain;
 use crate::plan::object::Firewall;
 
@@ -127,6 +129,7 @@ impl Table {
             vxlan_port: 0,
             vnis: BTreeSet::new(),
             cluster_vnis: BTreeSet::new(),
+            encrypted_vnis: BTreeSet::new(),
             members: BTreeSet::new(),
             inside: BTreeSet::new(),
             peer_port: 0,
@@ -178,6 +181,35 @@ impl Table {
         let table = json!({ "table": { "family": "inet", "name": self.name } });
         run("delete our table", vec![json!({ "add": table }), json!({ "delete": table })])
     }
+}
+
+/// Counters of the dropped plain packets of encrypted networks.
+#[derive(Debug, Default)]
+pub struct ClearPackets {
+    /// Handle of the table. Each write creates a table with a new handle, and with counters at 0.
+    pub table: u64,
+    /// Number of packets, by the data address of the other node. `None`: strangers.
+    pub counts: BTreeMap<Option<IpAddr>, u64>,
+}
+
+/// Reads the counters of our table: `nft -j list table inet NAME`.
+///
+/// # Errors
+/// When nft fails.
+pub fn clear_packets(names: &Names) -> Result<ClearPackets, KernelError> {
+    let answer = nft("list our counters", &["-j", "list", "table", "inet", &names.table()], None)?.unwrap_or_default();
+    let mut clear = ClearPackets::default();
+    for object in answer["nftables"].as_array().into_iter().flatten() {
+        clear.table = object["table"]["handle"].as_u64().unwrap_or(clear.table);
+        let parts = &object["rule"]["expr"];
+        if let Some(packets) =
+            parts.as_array().into_iter().flatten().find_map(|part| part["counter"]["packets"].as_u64())
+        {
+            let member = parts[0]["match"]["right"].as_str().and_then(|address| address.parse().ok());
+            *clear.counts.entry(member).or_default() += packets;
+        }
+    }
+    Ok(clear)
 }
 
 /// Returns the interfaces on which we enabled forwarding, as recorded in the table.

@@ -30,6 +30,9 @@ const COUNTERS_AGE: Duration = Duration::from_secs(10);
 /// the frame's content from these rules.
 ///
 /// Bits 64 to 191 of a neighbour advertisement are its target address (RFC 4861, section 4.4).
+///
+/// Chain `local` lets only probes (EtherType 0x88b5) reach the namespace itself. Otherwise a container could send a
+/// packet to the socket of the encrypted VXLAN devices, and so into any encrypted network.
 const RULES: &str = r"
     counter forged_mac { }
     counter forged_arp { }
@@ -66,6 +69,10 @@ const RULES: &str = r"
     chain wire {
         udp dport { 68, 546 } iifname != @routers counter name forged_dhcp drop
         icmpv6 type { nd-router-advert, nd-redirect } iifname != @routers counter name forged_router drop
+    }
+    chain local {
+        type filter hook input priority -300; policy accept;
+        meta protocol != 0x88b5 drop
     }
     chain gate {
         type filter hook prerouting priority -300; policy accept;

@@ -1,7 +1,7 @@
 //! Links: bridges, VXLAN devices and veth pairs.
 
 use std::net::IpAddr;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::RawFd;
 
 use futures::TryStreamExt;
 use netlink_packet_route::link::{
@@ -10,10 +10,9 @@ use netlink_packet_route::link::{
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use pontoon_store::model::id::Mac;
-use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan};
+use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, LinkWireguard};
 
 use super::error::Refusal;
-use super::netns::Namespace;
 use super::socket::Netlink;
 use crate::plan::object::{Bridge, Ipv6, Peer, Port, Vxlan};
 
@@ -35,6 +34,8 @@ pub(super) struct Link {
     pub(super) master: Option<u32>,
     /// Index of the veth peer, in the peer's namespace.
     pub(super) link: Option<u32>,
+    /// True if the link's socket or veth peer is in another namespace.
+    pub(super) from_elsewhere: bool,
     pub(super) kind: Option<InfoKind>,
     pub(super) data: Option<InfoData>,
     pub(super) port: Vec<InfoBridgePort>,
@@ -60,6 +61,7 @@ impl Link {
             group: 0,
             master: None,
             link: None,
+            from_elsewhere: false,
             kind: None,
             data: None,
             port: Vec::new(),
@@ -74,6 +76,7 @@ impl Link {
                 LinkAttribute::Mtu(mtu) => link.mtu = mtu,
                 LinkAttribute::Controller(index) => link.master = Some(index).filter(|i| *i != 0),
                 LinkAttribute::Link(index) => link.link = Some(index),
+                LinkAttribute::LinkNetNsId(_) => link.from_elsewhere = true,
                 LinkAttribute::Group(group) => link.group = group,
                 LinkAttribute::LinkInfo(infos) => link.take_info(infos),
                 LinkAttribute::AfSpecUnspec(families) => {
@@ -230,17 +233,22 @@ pub(super) fn add_bridge(netlink: &mut Netlink, bridge: &Bridge, group: u32) -> 
     make(netlink, link.mcast_snooping(bridge.mcast_snooping).fdb_max_learned(MAX_LEARNED).build())
 }
 
-/// `ip link add NAME netns OURS address MAC mtu N type vxlan id VNI local VTEP dstport PORT nolearning proxy`, sent in
-/// the host's namespace. The kernel creates the device in our namespace, and its UDP socket in the host's namespace.
-pub(super) fn add_vxlan(host: &mut Netlink, overlay: &Namespace, vxlan: &Vxlan) -> Result<(), Refusal> {
+/// `ip link add NAME netns OURS address MAC mtu N type vxlan id VNI local VTEP dstport PORT nolearning proxy`. The
+/// kernel creates the device in our namespace, and its UDP socket in the namespace of `netlink`.
+pub(super) fn add_vxlan(netlink: &mut Netlink, overlay: RawFd, vxlan: &Vxlan) -> Result<(), Refusal> {
     let (link, tunnel) = (LinkVxlan::new(&vxlan.name, vxlan.vni.get()), &vxlan.tunnel);
-    let link = link.setns_by_fd(overlay.file.as_raw_fd()).address(vxlan.mac.bytes().to_vec()).mtu(vxlan.mtu);
+    let link = link.setns_by_fd(overlay).address(vxlan.mac.bytes().to_vec()).mtu(vxlan.mtu);
     let link = match tunnel.local {
         Some(IpAddr::V4(local)) => link.local(local),
         Some(IpAddr::V6(local)) => link.local6(local),
         None => link,
     };
-    make(host, link.port(tunnel.port).learning(tunnel.learning).proxy(tunnel.proxy).build())
+    make(netlink, link.port(tunnel.port).learning(tunnel.learning).proxy(tunnel.proxy).build())
+}
+
+/// `ip link add NAME netns OURS type wireguard`. The device's UDP socket stays in the host's namespace.
+pub(super) fn add_wireguard(host: &mut Netlink, overlay: RawFd, name: &str) -> Result<(), Refusal> {
+    make(host, LinkWireguard::new(name).setns_by_fd(overlay).build())
 }
 
 /// `ip link add PORT mtu N type veth peer name NAME netns SANDBOX address MAC mtu N`

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::error::KernelError;
 use super::execute::Run;
 use super::facts;
+use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::object::Family;
 use serde_json::Value;
 
@@ -18,9 +20,10 @@ use super::generation::Ruleset;
 use super::guard::GuardTable;
 use super::link;
 use super::netns::{self, DIRECTORY, Namespace};
-use super::observe::{self, Observer};
+use super::observe::{self, Observer, PeerEndpoints};
 use super::socket::Netlink;
 use super::{Effect, Kernel, sysctl};
+use crate::identity::TunnelFolder;
 use crate::plan::desired::{Desired, Names};
 use crate::plan::diff::{Step, plan};
 use crate::plan::fast_path::Support;
@@ -41,6 +44,9 @@ pub struct Linux {
     fast_path: Option<Result<FastPath, KernelError>>,
     /// Our own namespace. The open file keeps the namespace alive, even if its name is removed.
     overlay: Option<Namespace>,
+    /// Private keys of the WireGuard devices.
+    pub(super) tunnel_folder: Option<TunnelFolder>,
+    pub(super) endpoints: PeerEndpoints,
     /// True if the host has refused to keep our bridges from iptables. The setting only saves time, so the namespace
     /// then counts as complete.
     bridge_sysctls_refused: bool,
@@ -90,6 +96,8 @@ impl Linux {
             overlay: None,
             bridge_sysctls_refused: false,
             ruleset,
+            tunnel_folder: None,
+            endpoints: PeerEndpoints::new(),
             rules: None,
             in_force: None,
             docker: None,
@@ -101,6 +109,12 @@ impl Linux {
     #[must_use]
     pub fn with_fast_path(self, allowed: bool) -> Self {
         Self { fast_path_allowed: allowed, ..self }
+    }
+
+    /// Sets the folder with the private keys. Without the folder, the creation of a WireGuard device fails.
+    #[must_use]
+    pub fn with_tunnel_keys(self, folder: TunnelFolder) -> Self {
+        Self { tunnel_folder: Some(folder), ..self }
     }
 
     /// Returns the fast path, and the netlink socket of our namespace.
@@ -245,9 +259,20 @@ impl Linux {
         self.overlay.as_ref().map_or(Ok(()), |overlay| self.guard.remove(overlay))
     }
 
+    pub(super) fn add_wireguard(&mut self, name: &str) -> Result<(), KernelError> {
+        let overlay = self.overlay()?.file.as_raw_fd();
+        link::add_wireguard(&mut self.host, overlay, name).map_err(|refusal| match refusal.errno {
+            libc::EOPNOTSUPP => KernelError::NoWireGuard,
+            _ => KernelError::netlink(format!("create WireGuard device {name}"))(refusal),
+        })
+    }
+
     pub(super) fn add_vxlan(&mut self, vxlan: &Vxlan) -> Result<(), KernelError> {
-        let overlay = self.overlay.as_ref().ok_or_else(|| KernelError::NoOverlay(self.names.netns.clone()))?;
-        let result = link::add_vxlan(&mut self.host, overlay, vxlan);
+        let overlay = self.overlay()?.file.as_raw_fd();
+        let result = match vxlan.transport {
+            Transport::Plain => link::add_vxlan(&mut self.host, overlay, vxlan),
+            Transport::Encrypted => link::add_vxlan(&mut self.overlay()?.netlink, overlay, vxlan),
+        };
         result.map_err(|refusal| match refusal.errno {
             libc::EEXIST => {
                 KernelError::VniTaken { device: vxlan.name.clone(), vni: vxlan.vni.get(), port: vxlan.tunnel.port }
@@ -318,6 +343,7 @@ impl Kernel for Linux {
             let bridge_netfilter = !self.bridge_sysctls_refused && overlay.enter(sysctl::bridges_call_iptables)?;
             observer.insert(Object::Namespace(OurNamespace { mounted: overlay.is_at(&path), bridge_netfilter }));
             observer.overlay(&mut overlay.netlink, self.fast_path.iter_mut().flatten().next())?;
+            observer.tunnels(overlay, &mut self.endpoints)?;
             if let Some(guard) = self.guard.observe(overlay)? {
                 observer.insert(Object::Guard(Box::new(guard)));
             }

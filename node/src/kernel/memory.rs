@@ -13,6 +13,7 @@ use crate::plan::desired::Desired;
 use crate::plan::diff::Step;
 use crate::plan::object::{BridgeUse, Key, Object, Place, Veth};
 use crate::plan::observed::{HostFacts, Observed, SandboxState};
+use crate::plan::wireguard::{device_name, slot_named};
 
 /// State of the kernel.
 #[derive(Debug, Clone, Default)]
@@ -89,15 +90,23 @@ impl Memory {
         match object {
             Object::Namespace(_) => {
                 let inside = |k: &&Key| {
-                    matches!(k, Key::Guard | Key::Vxlan(_) | Key::Bridge(BridgeUse::Overlay(_)) | Key::Veth(false, _))
+                    matches!(
+                        k,
+                        Key::Guard
+                            | Key::WireGuard(_)
+                            | Key::Vxlan(..)
+                            | Key::Bridge(BridgeUse::Overlay(_))
+                            | Key::Veth(false, _)
+                    )
                 };
                 let keys: Vec<Key> = self.objects.keys().filter(inside).cloned().collect();
                 keys.iter().for_each(|k| self.remove(k));
             }
             Object::Vxlan(v) => {
                 self.objects.retain(|_, object| object.fast_port() != Some(&v.name));
-                self.objects.retain(|k, _| !matches!(k, Key::Fdb(vni, _) | Key::Neighbour(vni, _) if *vni == v.vni));
+                self.objects.retain(|k, _| !matches!(k, Key::Fdb(vni, of, _) | Key::Neighbour(vni, of, _) if Key::Vxlan(*vni, *of) == *key));
             }
+            Object::WireGuard(device) => self.lose_interface(&Place::Overlay, device_name(device.slot)),
             Object::Bridge(bridge) => self.lose_bridge(&bridge.name, bridge.purpose),
             Object::Veth(veth) => {
                 self.objects.retain(|_, object| object.fast_port() != Some(&veth.port.name));
@@ -109,6 +118,7 @@ impl Memory {
                 }
             }
             Object::Address(address) => self.objects.retain(|_, o| match o {
+                Object::TunnelRoute(r) => device_name(r.slot) != address.ifname,
                 Object::SubnetRoute(c) => c.place != address.place || c.ifname != address.ifname,
                 Object::Route(r) => Place::Sandbox(r.sandbox.clone()) != address.place || r.ifname != address.ifname,
                 _ => true,
@@ -134,6 +144,8 @@ impl Memory {
 
     fn lose_interface(&mut self, place: &Place, ifname: &str) {
         self.objects.retain(|_, o| match o {
+            Object::WireGuardPeer(p) => device_name(p.slot) != ifname,
+            Object::TunnelRoute(r) => device_name(r.slot) != ifname,
             Object::Address(a) => a.place != *place || a.ifname != ifname,
             Object::SubnetRoute(c) => c.place != *place || c.ifname != ifname,
             Object::Route(r) => Place::Sandbox(r.sandbox.clone()) != *place || r.ifname != ifname,
@@ -145,6 +157,7 @@ impl Memory {
     fn has_interface(&self, place: &Place, ifname: &str) -> bool {
         self.objects.values().any(|o| match o {
             Object::Bridge(b) => *place == Place::Host && b.purpose == BridgeUse::Gateway && b.name == ifname,
+            Object::WireGuard(w) => slot_named(ifname) == Some(w.slot),
             Object::Veth(v) => peer_of(v).is_some_and(|(p, name)| p == *place && name == ifname),
             _ => false,
         })
@@ -178,9 +191,11 @@ impl Memory {
                 Object::Veth(veth) => object.fast_port() == Some(&veth.port.name),
                 _ => false,
             }),
-            Object::Guard(_) => self.objects.contains_key(&Key::Namespace),
-            Object::Fdb(f) => self.objects.contains_key(&Key::Vxlan(f.vni)),
-            Object::Neighbour(n) => self.objects.contains_key(&Key::Vxlan(n.vni)),
+            Object::WireGuardPeer(p) => self.objects.contains_key(&Key::WireGuard(p.slot)),
+            Object::TunnelRoute(r) => self.objects.contains_key(&Key::WireGuard(r.slot)),
+            Object::Guard(_) | Object::WireGuard(_) => self.objects.contains_key(&Key::Namespace),
+            Object::Fdb(f) => self.objects.contains_key(&Key::Vxlan(f.vni, f.transport)),
+            Object::Neighbour(n) => self.objects.contains_key(&Key::Vxlan(n.vni, n.transport)),
             Object::Station(s) => self.objects.contains_key(&Key::Veth(true, s.endpoint)),
             Object::Namespace(_) | Object::Firewall(_) | Object::DockerUser(_) | Object::Forwarding(_) => true,
         }
@@ -224,8 +239,11 @@ impl Memory {
                 if let (Object::Vxlan(old), Some(Object::Vxlan(new))) = (from, self.objects.get(&key).cloned())
                     && old.bridge != new.bridge
                 {
-                    self.lose_bridge(old.bridge.as_deref().unwrap_or_default(), BridgeUse::Overlay(new.vni));
-                    self.objects.insert(key, Object::Vxlan(new));
+                    for object in self.objects.values_mut() {
+                        if let Object::Fdb(fdb) = object {
+                            fdb.on_bridge &= Key::Vxlan(fdb.vni, fdb.transport) != key;
+                        }
+                    }
                 }
                 put?;
             }

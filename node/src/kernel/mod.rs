@@ -32,6 +32,7 @@ mod render;
 mod socket;
 mod sysctl;
 pub mod watch;
+mod wireguard;
 
 use std::net::IpAddr;
 
@@ -40,11 +41,13 @@ pub use echo::{answered, round_trips};
 pub use error::{KernelError, Refusal};
 pub use examine::{look, release, trials};
 pub use facts::facts_now;
+pub use firewall::{ClearPackets, clear_packets};
 pub use linux::Linux;
-pub use netns::{in_sandbox, sandbox};
+pub use netns::{in_overlay, in_sandbox, sandbox};
 pub use placed::{enable_mtu_probing, placed};
 pub use privileges::check_privileges;
 pub use probe::{ProbeRequest, answer_probes, probe};
+pub use wireguard::{has_wireguard, tunnel_sessions};
 
 use crate::plan::desired::Desired;
 use crate::plan::diff::Step;

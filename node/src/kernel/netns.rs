@@ -14,6 +14,7 @@ use pontoon_store::model::object::Sandbox;
 
 use super::error::KernelError;
 use super::socket::Netlink;
+use crate::plan::desired::Names;
 
 /// Directory in which `ip netns` keeps the files of named namespaces.
 pub(super) const DIRECTORY: &str = "/run/netns";
@@ -198,6 +199,15 @@ pub fn in_sandbox<T: Send>(sandbox: &Sandbox, work: impl FnOnce() -> io::Result<
     let namespace = open_sandbox(sandbox)?;
     let done = run_in(&namespace.file, work).and_then(|done| done);
     done.map_err(failed("work in network namespace", Path::new(&sandbox.netns)))
+}
+
+/// Runs a function in the daemon's own namespace.
+///
+/// # Errors
+/// When the namespace cannot be entered, or the function fails.
+pub fn in_overlay<T: Send>(names: &Names, work: impl FnOnce() -> io::Result<T> + Send) -> Result<T, KernelError> {
+    let path = Path::new(DIRECTORY).join(&names.netns);
+    run_in(&open(&path)?, work).and_then(|done| done).map_err(failed("work in network namespace", &path))
 }
 
 /// Opens a sandbox. Fails if the file now names another namespace.

@@ -2,24 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoVxlan};
+use pontoon_store::model::encryption::{Slot, Transport, TunnelKey};
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::Sandbox;
+use pontoon_store::rt::wall_clock;
 
 use super::error::KernelError;
 use super::fast_path::FastPath;
 use super::link::Link;
 use super::netns::{self, Namespace};
 use super::socket::Netlink;
+use super::wireguard::WireGuardSocket;
 use super::{address, link, neighbour};
-use crate::plan::desired::{Desired, Names, bridge_name, vxlan_name};
+use crate::plan::desired::{Desired, Names, bridge_name, vxlan_named};
 use crate::plan::object::{
     Address, Bridge, BridgeUse, Fdb, Ipv6, Key, Neighbour, Object, Peer, Place, Port, Route, Station, SubnetRoute,
     Tunnel, Veth, Vxlan,
 };
 use crate::plan::observed::{Observed, SandboxState};
+use crate::plan::wireguard::{TunnelRoute, WireGuard, slot_named};
 
 /// Links of a namespace.
 struct LinksByIndex(BTreeMap<u32, Link>);
@@ -40,6 +44,9 @@ impl LinksByIndex {
 /// Our interfaces in a namespace: name and endpoint by index.
 type Interfaces = BTreeMap<u32, (String, Option<EndpointId>)>;
 
+/// Endpoints that this daemon has given to the peers. The kernel replaces an endpoint when its peer roams.
+pub(super) type PeerEndpoints = BTreeMap<(Slot, TunnelKey), Option<SocketAddr>>;
+
 /// Our end of a veth pair. The other end, in the sandbox, is not observed yet.
 struct Half {
     veth: Veth,
@@ -52,11 +59,13 @@ pub(super) struct Observer<'a> {
     desired: &'a Desired,
     observed: Observed,
     halves: Vec<Half>,
+    /// WireGuard devices whose keys are not observed yet.
+    devices: Vec<(Slot, Link)>,
 }
 
 impl<'a> Observer<'a> {
     pub(super) fn new(names: &'a Names, desired: &'a Desired) -> Self {
-        Self { names, desired, observed: Observed::default(), halves: Vec::new() }
+        Self { names, desired, observed: Observed::default(), halves: Vec::new(), devices: Vec::new() }
     }
 
     /// Adds an object that the caller has observed.
@@ -76,13 +85,15 @@ impl<'a> Observer<'a> {
         fast_path: Option<&mut FastPath>,
     ) -> Result<(), KernelError> {
         let links = LinksByIndex::of(netlink, &Place::Overlay)?;
-        let mut tunnels = BTreeMap::new();
+        let mut vxlans = BTreeMap::new();
         for link in links.0.values() {
             if let Some(vni) = number_of(&link.name, "br").filter(|v| bridge_name(*v) == link.name) {
                 self.insert(Object::Bridge(bridge(link, BridgeUse::Overlay(vni))));
             } else if let Some(vxlan) = vxlan(link, &links) {
-                tunnels.insert(link.index, vxlan.vni);
+                vxlans.insert(link.index, (vxlan.vni, vxlan.transport));
                 self.insert(Object::Vxlan(vxlan));
+            } else if let Some(slot) = slot_named(&link.name).filter(|_| link.is(&InfoKind::Wireguard)) {
+                self.devices.push((slot, link.clone()));
             } else if let Some(endpoint) = self.names.endpoint_of_port(false, &link.name) {
                 self.half(link, &links, endpoint, false);
             }
@@ -92,8 +103,8 @@ impl<'a> Observer<'a> {
         if let Some(fast_path) = fast_path {
             fast_path.observe(netlink, &links.0, &entries)?.into_iter().for_each(|object| self.insert(object));
         }
-        self.entries(&tunnels, entries);
-        // Our namespace should have no addresses. The kernel would answer for an address in place of the container.
+        self.entries(&vxlans, entries);
+        // Only the WireGuard devices should have addresses. The kernel would answer in place of a container.
         let addresses = address::list(netlink).map_err(KernelError::netlink("list the addresses in our namespace"))?;
         for seen in addresses {
             let link = links.0.get(&seen.index).filter(|link| !link.loopback && !is_link_local(seen.address.addr()));
@@ -104,25 +115,62 @@ impl<'a> Observer<'a> {
         Ok(())
     }
 
-    fn entries(&mut self, tunnels: &BTreeMap<u32, Vni>, entries: Vec<neighbour::SeenNeighbour>) {
-        let mut fdb: BTreeMap<(Vni, Mac), (Option<IpAddr>, bool)> = BTreeMap::new();
+    /// Observes the WireGuard devices that [`Self::overlay`] has found, with their peers and routes.
+    pub(super) fn tunnels(
+        &mut self,
+        overlay: &mut Namespace,
+        endpoints: &mut PeerEndpoints,
+    ) -> Result<(), KernelError> {
+        let before = std::mem::take(endpoints);
+        if self.devices.is_empty() {
+            return Ok(());
+        }
+        let (socket, now) = (overlay.enter(WireGuardSocket::open)?, wall_clock());
+        let routes = address::list_routes(&mut overlay.netlink);
+        let routes = routes.map_err(KernelError::netlink("list the routes in our namespace"))?;
+        for (slot, Link { index, mtu, up, .. }) in std::mem::take(&mut self.devices) {
+            let device = socket.device(slot)?;
+            self.insert(Object::WireGuard(WireGuard { slot, key: device.key, port: device.port, mtu, up }));
+            for (key, (mut peer, session)) in device.peers {
+                let configured =
+                    match (before.get(&(slot, key)), self.desired.objects.get(&Key::WireGuardPeer(slot, key))) {
+                        (Some(configured), _) => *configured,
+                        (None, Some(Object::WireGuardPeer(wanted))) => wanted.endpoint,
+                        (None, _) => None,
+                    };
+                endpoints.insert((slot, key), configured);
+                peer.endpoint = session.observed_endpoint(configured, now);
+                self.insert(Object::WireGuardPeer(Box::new(peer)));
+            }
+            let ours = routes.iter().filter(|route| route.ours && route.index == Some(index));
+            for to in ours.filter_map(|route| route.destination) {
+                self.insert(Object::TunnelRoute(TunnelRoute { to: to.addr(), slot }));
+            }
+        }
+        Ok(())
+    }
+
+    fn entries(&mut self, vxlans: &BTreeMap<u32, (Vni, Transport)>, entries: Vec<neighbour::SeenNeighbour>) {
+        let mut fdb: BTreeMap<(Vni, Transport, Mac), (Option<IpAddr>, bool)> = BTreeMap::new();
         for entry in entries {
             let (neighbour::SeenNeighbour::Tunnel { index, .. }
             | neighbour::SeenNeighbour::Static { index, .. }
             | neighbour::SeenNeighbour::Own { index, .. }
             | neighbour::SeenNeighbour::Neighbour { index, .. }) = entry;
-            let Some(vni) = tunnels.get(&index).copied() else { continue };
+            let Some((vni, transport)) = vxlans.get(&index).copied() else { continue };
             match entry {
-                neighbour::SeenNeighbour::Tunnel { mac, vtep, .. } => fdb.entry((vni, mac)).or_default().0 = Some(vtep),
-                neighbour::SeenNeighbour::Static { mac, .. } => fdb.entry((vni, mac)).or_default().1 = true,
+                neighbour::SeenNeighbour::Tunnel { mac, vtep, .. } => {
+                    fdb.entry((vni, transport, mac)).or_default().0 = Some(vtep)
+                }
+                neighbour::SeenNeighbour::Static { mac, .. } => fdb.entry((vni, transport, mac)).or_default().1 = true,
                 neighbour::SeenNeighbour::Own { .. } => {}
                 neighbour::SeenNeighbour::Neighbour { address, mac, .. } => {
-                    self.insert(Object::Neighbour(Neighbour { vni, address, mac }));
+                    self.insert(Object::Neighbour(Neighbour { vni, transport, address, mac }));
                 }
             }
         }
-        for ((vni, mac), (vtep, on_bridge)) in fdb {
-            self.insert(Object::Fdb(Fdb { vni, mac, vtep, on_bridge }));
+        for ((vni, transport, mac), (vtep, on_bridge)) in fdb {
+            self.insert(Object::Fdb(Fdb { vni, transport, mac, vtep, on_bridge }));
         }
     }
 
@@ -326,7 +374,8 @@ impl<'a> Observer<'a> {
 /// Returns whether the interface name follows our naming scheme for our own namespace.
 pub(super) fn is_our_name(names: &Names, name: &str) -> bool {
     number_of(name, "br").is_some_and(|vni| bridge_name(vni) == name)
-        || number_of(name, "vx").is_some_and(|vni| vxlan_name(vni) == name)
+        || vxlan_named(name).is_some()
+        || slot_named(name).is_some()
         || names.endpoint_of_port(false, name).is_some()
 }
 
@@ -362,7 +411,7 @@ fn bridge(link: &Link, purpose: BridgeUse) -> Bridge {
 }
 
 fn vxlan(link: &Link, links: &LinksByIndex) -> Option<Vxlan> {
-    let vni = number_of(&link.name, "vx").filter(|v| vxlan_name(*v) == link.name)?;
+    let (vni, transport) = vxlan_named(&link.name)?;
     let Some(InfoData::Vxlan(data)) = &link.data else { return None };
     let mut tunnel = Tunnel { local: None, port: 0, learning: false, proxy: false, misses: false };
     let mut id = None;
@@ -380,8 +429,11 @@ fn vxlan(link: &Link, links: &LinksByIndex) -> Option<Vxlan> {
     }
     // A device with our name but another VNI must be created again. Setting `misses` has this effect.
     tunnel.misses |= id != Some(vni.get());
+    // So must an encrypted device with a socket outside our namespace, which would send past the tunnels.
+    tunnel.misses |= transport == Transport::Encrypted && link.from_elsewhere;
     Some(Vxlan {
         vni,
+        transport,
         name: link.name.clone(),
         tunnel,
         mac: mac_of(link),

@@ -116,6 +116,7 @@ impl Writer<'_> {
 ///     }
 ///     chain vxlan {
 ///         iifname @inside drop
+///         @th,96,24 { ENCRYPTED_VNIS } goto clear_in                           # with ENCRYPTED_VNIS only
 ///         @th,96,24 != { CLUSTER_VNIS } return
 ///         fib saddr . iif oif missing drop
 ///         @th,96,24 != { VNIS } return                                         # from here on with VNIS only
@@ -125,8 +126,13 @@ impl Writer<'_> {
 ///         udp dport PORT goto vxlan_out
 ///     }
 ///     chain vxlan_out {
+///         @th,96,24 { ENCRYPTED_VNIS } goto clear_out                          # with ENCRYPTED_VNIS only
 ///         meta skuid 0-4294967295 goto from_process
 ///         @th,96,32 { VNIS << 8 } notrack                                      # with VNIS only
+///     }
+///     chain clear_in {                                                         # likewise clear_out, with daddr
+///         ip saddr MEMBER counter drop                                         # for each member
+///         counter drop
 ///     }
 ///     chain from_process {
 ///         @th,96,24 != { CLUSTER_VNIS } return
@@ -196,6 +202,7 @@ fn write_incoming(writer: &mut Writer<'_>, firewall: &Firewall) {
         writer.rule("vtep", [inside(), matches("==", to, json!(format!("@peers{suffix}"))), drop()]);
     }
     writer.rule("vxlan", [inside(), drop()]);
+    write_clear(writer, firewall, ["vxlan", "clear_in", "saddr"]);
     writer.rule("vxlan", [vni("!=", firewall.cluster_vnis.iter().copied()), leave()]);
     writer.rule("vxlan", [fib("oif", &["saddr", "iif"], json!(false)), drop()]);
     if firewall.vnis.is_empty() {
@@ -218,6 +225,7 @@ fn write_outgoing(writer: &mut Writer<'_>, firewall: &Firewall) {
     let port = matches("==", payload("udp", "dport"), json!(firewall.vxlan_port));
     writer.rule("vtep_out", [port, go_to("vxlan_out")]);
 
+    write_clear(writer, firewall, ["vxlan_out", "clear_out", "daddr"]);
     let user = matches("==", json!({ "meta": { "key": "skuid" } }), json!({ "range": [0, u32::MAX] }));
     writer.rule("vxlan_out", [user, go_to("from_process")]);
     if !firewall.vnis.is_empty() {
@@ -225,6 +233,21 @@ fn write_outgoing(writer: &mut Writer<'_>, firewall: &Firewall) {
     }
     writer.rule("from_process", [vni("!=", firewall.cluster_vnis.iter().copied()), verdict("return")]);
     writer.rule("from_process", [verdict("drop")]);
+}
+
+/// Sends the packets of encrypted networks from chain `from` to `chain`, which drops the packets. Each member has a
+/// counter there, for packets with its address in `field`.
+fn write_clear(writer: &mut Writer<'_>, firewall: &Firewall, [from, chain, field]: [&str; 3]) {
+    if firewall.encrypted_vnis.is_empty() {
+        return;
+    }
+    writer.chain(chain);
+    writer.rule(from, [vni("==", firewall.encrypted_vnis.iter().copied()), go_to(chain)]);
+    for member in &firewall.members {
+        let address = payload(if member.is_ipv4() { "ip" } else { "ip6" }, field);
+        writer.rule(chain, [matches("==", address, json!(member)), verdict("counter"), verdict("drop")]);
+    }
+    writer.rule(chain, [verdict("counter"), verdict("drop")]);
 }
 
 fn write_forwarded(writer: &mut Writer<'_>, firewall: &Firewall) {

@@ -31,10 +31,10 @@ const MAX_BATCH: usize = 128;
 const BATCH_SEQUENCE: u32 = 1 << 31;
 
 /// Maximum size of a datagram in bytes. The kernel's dumps use up to 32 KiB per datagram.
-const MAX_DATAGRAM_BYTES: usize = 64 * 1024;
+pub(super) const MAX_DATAGRAM_BYTES: usize = 64 * 1024;
 
 /// Size of a message header in bytes (struct nlmsghdr).
-const HEADER_BYTES: usize = 16;
+pub(super) const HEADER_BYTES: usize = 16;
 
 /// Size of an attribute header in bytes (struct nlattr).
 const ATTRIBUTE_HEADER_BYTES: usize = 4;
@@ -226,12 +226,7 @@ impl AsyncSocket for DirectSocket {
     }
 
     fn new(protocol: isize) -> io::Result<Self> {
-        let socket = Socket::new(protocol)?;
-        socket.connect(&SocketAddr::new(0, 0))?;
-        socket.set_cap_ack(true)?;
-        socket.set_ext_ack(true)?;
-        socket.set_netlink_get_strict_chk(true)?;
-        Ok(Self { socket, transfer: Cell::new(None) })
+        Ok(Self { socket: connect(protocol)?, transfer: Cell::new(None) })
     }
 
     fn poll_send(&self, _: &mut Context<'_>, datagram: &[u8]) -> Poll<io::Result<usize>> {
@@ -261,6 +256,16 @@ impl AsyncSocket for DirectSocket {
         let mut buffer = Vec::with_capacity(MAX_DATAGRAM_BYTES);
         self.poll_recv_from(context, &mut buffer).map_ok(|source| (buffer, source))
     }
+}
+
+/// Opens a socket to the kernel, in the calling thread's namespace. A refusal does not repeat its request.
+pub(super) fn connect(protocol: isize) -> io::Result<Socket> {
+    let socket = Socket::new(protocol)?;
+    socket.connect(&SocketAddr::new(0, 0))?;
+    socket.set_cap_ack(true)?;
+    socket.set_ext_ack(true)?;
+    socket.set_netlink_get_strict_chk(true)?;
+    Ok(socket)
 }
 
 impl From<Error> for Refusal {

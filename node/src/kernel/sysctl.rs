@@ -132,6 +132,13 @@ pub(super) fn forbid_link_local_addresses() -> Result<(), KernelError> {
     switch_on("ipv6/conf/default/addr_gen_mode")
 }
 
+/// Accepts packets on an interface although the route to their source takes another interface (RFC 3704, section 2.4):
+/// `sysctl -w net.ipv4.conf.NAME.rp_filter=2`. A new namespace inherits the strict mode of its host.
+pub(super) fn loosen_reverse_path(ifname: &str) -> Result<(), KernelError> {
+    let path = Path::new(ROOT).join("ipv4/conf").join(ifname).join("rp_filter");
+    fs::write(&path, "2").map_err(|source| KernelError::Sysctl { operation: "write", path, source })
+}
+
 /// Writes 1 to a sysctl that exists and is 0.
 fn switch_on(name: &str) -> Result<(), KernelError> {
     let path = Path::new(ROOT).join(name);

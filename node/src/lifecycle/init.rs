@@ -10,6 +10,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use pontoon_proto::{DEFAULT_PEER_PORT, JoinToken, v1};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, FEATURE_LEVEL, Outcome};
+use pontoon_store::model::encryption::{Encryption, Rotations};
 use pontoon_store::model::id::{ClusterId, FOUNDER, NodeId};
 use pontoon_store::model::object::{Cluster, Family, Node, Pool, TokenRole};
 use pontoon_store::model::rejection::Reason;
@@ -22,6 +23,7 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::identity::{Credentials, DataDir, Membership};
 use crate::lifecycle::token;
+use crate::member::switching;
 
 /// Timeout for the founding: one election with a single node, and one write.
 const FOUND_DEADLINE: Duration = Duration::from_secs(10);
@@ -85,6 +87,8 @@ pub async fn init(
         authority: 1,
         locked: false,
         fast_path: true,
+        encryption: Encryption::Off,
+        rotations: Rotations::default(),
     };
     let token = new.token(entrant.advertise);
     data.remove_store()?;
@@ -97,7 +101,8 @@ pub async fn init(
     let membership = new.membership(&node);
     data.enter(membership, BTreeMap::new(), new.credentials(certificate))?;
     info!(cluster = %membership.cluster, node = %node.id, name = node.name, "created a cluster");
-    enter(daemon, &mut data, store)?;
+    let member = enter(daemon, &mut data, store)?;
+    switching::first_key(&member).await;
     let cluster_id = membership.cluster.to_string();
     Ok(v1::InitResponse { cluster_id, node: Some((&node).into()), join_token: token.to_string() })
 }
@@ -134,7 +139,7 @@ async fn found(
     store.initialize(entrant.advertise).await?;
     let node = admission(data, entrant, Some(FOUNDER), 0);
     let Founding { cluster, sealed_key, token, uses, origin } = founding;
-    let command = Command::FoundCluster { cluster, node, sealed_key };
+    let command = Command::FoundCluster { cluster: cluster.into(), node, sealed_key };
     let node = match store.propose(command.by(origin), FOUND_DEADLINE).await? {
         Outcome::Node(node) => node,
         other => return Err(DaemonError::unexpected(&other)),

@@ -20,8 +20,8 @@ use crate::host;
 use crate::identity::{Credentials, Membership};
 use crate::member::Member;
 use crate::member::clock;
-use crate::member::probe;
-use crate::plan::doctor::MAX_SKEW_MS;
+use crate::member::{probe, switching};
+use crate::plan::doctor::{MAX_SKEW_MS, wireguard};
 
 /// Timeout for one address. Then the next address is tried.
 const HELLO_DEADLINE: Duration = Duration::from_secs(3);
@@ -56,9 +56,15 @@ pub async fn join(daemon: &Arc<Daemon>, request: v1::JoinRequest) -> Result<v1::
         // The node takes over the name of the replaced node.
         entrant.name = String::new();
     }
-    let entrant = Entrant { voter_only: request.voter_only, replaces: request.replaces, ..entrant };
+    let entrant = Entrant {
+        voter_only: request.voter_only,
+        replaces: request.replaces,
+        behind_nat: request.behind_nat,
+        ..entrant
+    };
     let attempt = data.attempt()?;
     let node = admission(&data, &entrant, None, attempt);
+    let lacks_wireguard = !node.wireguard && !node.voter_only;
     let admitted = admitted(&mut client, &node, &token).await?;
     let Admitted { cluster, node, raft_id, members, observer, certificate, cluster_key } = admitted;
     let membership = Membership { cluster, node, raft_id, observer };
@@ -69,6 +75,10 @@ pub async fn join(daemon: &Arc<Daemon>, request: v1::JoinRequest) -> Result<v1::
     let member = enter(daemon, &mut data, store)?;
     let node = caught_up(&member).await?;
     let mut warnings: Vec<String> = warning.into_iter().collect();
+    switching::first_key(&member).await;
+    if lacks_wireguard && member.store().state().uses_tunnels() {
+        warnings.push(wireguard(false, true).warning_text());
+    }
     warnings.extend(probe::after_arrival(&member, &daemon.config.names(), false).await);
     Ok(v1::JoinResponse { cluster_id: cluster.to_string(), node: Some((&node).into()), warnings })
 }

@@ -31,7 +31,7 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::host;
 use crate::identity::witness::RuntimeRecord;
 use crate::identity::{DataDir, DataDirError, Membership};
-use crate::kernel::Linux;
+use crate::kernel::{self, Linux};
 use crate::member::journal::Journal;
 use crate::member::own::OwnEndpoints;
 use crate::member::{AtWork, Member};
@@ -54,6 +54,7 @@ struct Entrant {
     voter_only: bool,
     /// Name or id of the node to replace. Empty for an additional node.
     replaces: String,
+    behind_nat: bool,
 }
 
 fn admission(data: &DataDir, entrant: &Entrant, raft_id: Option<RaftId>, attempt: u64) -> AdmitNode {
@@ -69,6 +70,8 @@ fn admission(data: &DataDir, entrant: &Entrant, raft_id: Option<RaftId>, attempt
         voter_only: entrant.voter_only,
         token: None,
         replaces: entrant.replaces.clone(),
+        wireguard: !entrant.voter_only && kernel::has_wireguard(),
+        behind_nat: entrant.behind_nat,
     }
 }
 
@@ -222,7 +225,7 @@ fn entrant(name: &str, advertise: SocketAddr, data_addr: &str) -> Result<Entrant
     let data_addr = if data_addr.is_empty() { advertise.ip() } else { parse_data_address(data_addr)? };
     host::require_local(data_addr)?;
     let name = if name.is_empty() { host::name()? } else { name.to_owned() };
-    Ok(Entrant { name, advertise, data_addr, voter_only: false, replaces: String::new() })
+    Ok(Entrant { name, advertise, data_addr, voter_only: false, replaces: String::new(), behind_nat: false })
 }
 
 fn parse_data_address(text: &str) -> Result<IpAddr, DaemonError> {

@@ -11,6 +11,8 @@ pub(crate) mod probe;
 pub mod read;
 pub(crate) mod report;
 pub(crate) mod standing;
+pub(crate) mod switching;
+pub(crate) mod tunnels;
 pub(crate) mod undone;
 pub(crate) mod vote;
 
@@ -63,6 +65,8 @@ pub struct Member {
     clocks: Mutex<ClockComparison>,
     /// Nodes without a reply to VXLAN probes.
     pub(crate) silent: probe::SilentNodes,
+    /// Results of the tests of the tunnels.
+    pub(crate) tunnels: tunnels::TunnelHealth,
     stop: CancellationToken,
     background: Mutex<Option<Background>>,
 }
@@ -122,6 +126,7 @@ impl Member {
             undone,
             clocks: Mutex::default(),
             silent: probe::SilentNodes::default(),
+            tunnels: tunnels::TunnelHealth::default(),
             stop,
             background: Mutex::new(None),
         }

@@ -8,7 +8,7 @@ use pontoon_store::model::state::State;
 
 use super::{Member, standing};
 use crate::host;
-use crate::plan::doctor::{self, ClusterPlace};
+use crate::plan::doctor::{self, ClusterPlace, Finding};
 
 /// Calls a function with a member's view of the cluster.
 pub(crate) fn with_place<T>(member: &Member, call: impl FnOnce(&ClusterPlace<'_>) -> T) -> T {
@@ -40,8 +40,5 @@ pub(crate) fn unreached(place: &ClusterPlace<'_>, silent: &BTreeSet<NodeId>) -> 
         return Vec::new();
     }
     let host = host::interface_addresses().unwrap_or_default();
-    doctor::unreached(place, silent, &host)
-        .into_iter()
-        .map(|finding| format!("{}; {}", finding.evidence, finding.cure))
-        .collect()
+    doctor::unreached(place, silent, &host).into_iter().map(Finding::warning_text).collect()
 }

@@ -19,7 +19,7 @@ use crate::plan::desired::Names;
 use crate::plan::probe;
 
 /// Period of the probes.
-const PERIOD: Duration = Duration::from_secs(10);
+pub(super) const PERIOD: Duration = Duration::from_secs(10);
 
 /// Interval of the probes while a node does not answer.
 const RETRY_PERIOD: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) struct SilentNodes(Mutex<BTreeMap<NodeId, u32>>);
 
 impl SilentNodes {
-    fn note(&self, round: &Round) {
+    pub(super) fn note(&self, round: &Round) {
         let mut silent = self.0.lock();
         let rounds = round.silent().into_iter().map(|id| (id, silent.get(&id).map_or(1, |rounds| rounds + 1)));
         *silent = rounds.collect();
@@ -59,7 +59,7 @@ impl SilentNodes {
 /// Result of one round of probes.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
-    probed: BTreeSet<NodeId>,
+    pub(super) probed: BTreeSet<NodeId>,
     /// Nodes that have replied.
     pub(crate) answered: BTreeSet<NodeId>,
 }

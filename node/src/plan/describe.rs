@@ -46,6 +46,9 @@ impl fmt::Display for Object {
             Self::Station(object) => object.fmt(f),
             Self::Accelerator(object) => object.fmt(f),
             Self::Shortcut(object) => object.fmt(f),
+            Self::WireGuard(object) => object.fmt(f),
+            Self::WireGuardPeer(object) => object.fmt(f),
+            Self::TunnelRoute(object) => object.fmt(f),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, Mac, NetworkId, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{Cluster, Endpoint, Family, Network, Node, Placement, Sandbox};
@@ -15,7 +16,7 @@ use super::object::{
     Peer, Place, Port, Route, Station, SubnetRoute, Tunnel, Veth, Vxlan,
 };
 use super::observed::{Forwarding6, HostFacts};
-use super::{fast_path, probe};
+use super::{fast_path, probe, wireguard};
 
 /// MTU of the gateway bridge if no interface has the VTEP's address.
 const ETHERNET_MTU: u32 = 1500;
@@ -97,8 +98,18 @@ pub fn bridge_name(vni: Vni) -> String {
 }
 
 /// Returns the name of a network's VXLAN device.
-pub fn vxlan_name(vni: Vni) -> String {
-    format!("vx{vni}")
+pub fn vxlan_name(vni: Vni, transport: Transport) -> String {
+    match transport {
+        Transport::Plain => format!("vx{vni}"),
+        Transport::Encrypted => format!("vxe{vni}"),
+    }
+}
+
+/// Returns the network and the transport of the VXLAN device with this name.
+pub fn vxlan_named(name: &str) -> Option<(Vni, Transport)> {
+    let vni = Vni::new(name.trim_start_matches(char::is_alphabetic).parse().ok()?)?;
+    let transport = [Transport::Plain, Transport::Encrypted].into_iter().find(|of| vxlan_name(vni, *of) == name)?;
+    Some((vni, transport))
 }
 
 /// Objects that this node's kernel should have.
@@ -154,27 +165,18 @@ pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> D
     desired.insert(Object::Namespace(OurNamespace::DESIRED));
     let (Some(node), Some(cluster)) = (state.nodes.get(&me), &state.cluster) else { return desired };
 
-    let mut local = BTreeSet::new();
+    let has_tunnels = wireguard::add(&mut desired, state, cluster, node, facts);
     for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up()) {
         let Some(network) = state.networks.get(&endpoint.network) else { continue };
-        if local.insert(network.id) {
-            let bridge = device_mac(0x0a, network.vni, me);
-            add_network(&mut desired, (network.vni, bridge, network.mtu), node, cluster);
-        }
         add_endpoint(&mut desired, names, network, endpoint);
         add_egress(&mut desired, names, node, facts, endpoint);
     }
-    for network in local.iter().filter_map(|id| state.networks.get(id)) {
-        // Stopped endpoints count too: their nodes may start them again, and without a majority this node would not
-        // learn of the start.
-        for endpoint in state.endpoints_of_network(network.id).filter(|e| e.node != me) {
-            let Some(vtep) = state.nodes.get(&endpoint.node).map(|n| n.data_addr) else { continue };
-            add_remote(&mut desired, network.vni, endpoint, vtep);
-        }
+    for network in local_networks(state, me) {
+        add_network(&mut desired, state, network, (node, cluster), has_tunnels);
     }
     add_probes(&mut desired, state, node, cluster);
     add_guard(&mut desired, state, names, node, facts);
-    add_host(&mut desired, state, names, node, facts, &local);
+    add_host(&mut desired, state, names, node, facts);
     fast_path::add(&mut desired, state, me, names, facts);
     desired
 }
@@ -194,8 +196,37 @@ fn device_mac(first: u8, vni: Vni, node: NodeId) -> Mac {
     Mac::new([first, 0x50, a, b, c, low]).expect("the first byte is even and not zero")
 }
 
-/// Adds the VXLAN device and the bridge of a network. The bridge gets the given MAC.
-fn add_network(desired: &mut Desired, (vni, mac, mtu): (Vni, Mac, u32), node: &Node, cluster: &Cluster) {
+/// Adds the bridge and the VXLAN devices of a network, and the entries of the remote endpoints. Only the sending device
+/// gets entries, so the other device of a switch cannot send.
+fn add_network(
+    desired: &mut Desired,
+    state: &State,
+    network: &Network,
+    (node, cluster): (&Node, &Cluster),
+    has_tunnels: bool,
+) {
+    let (vni, transports) = (network.vni, network.transports());
+    let is_possible = |transport: &Transport| has_tunnels || *transport == Transport::Plain;
+    add_bridge(desired, vni, device_mac(0x0a, vni, node.id), network.mtu);
+    for transport in transports.all().filter(is_possible) {
+        add_vxlan(desired, (vni, transport, network.mtu), node, cluster);
+    }
+    if !is_possible(&transports.sending) {
+        return desired.notes.push(format!(
+            "containers of the encrypted network {} cannot reach other hosts: this node has no tunnels; run pontoon doctor",
+            network.name
+        ));
+    }
+    // Stopped endpoints count too: their nodes may start them again, and without a majority this node would not learn
+    // of the start.
+    for endpoint in state.endpoints_of_network(network.id).filter(|e| e.node != node.id) {
+        if let Some(vtep) = state.nodes.get(&endpoint.node).and_then(|n| wireguard::vtep(n, transports.sending)) {
+            add_remote(desired, vni, transports.sending, endpoint, vtep);
+        }
+    }
+}
+
+fn add_bridge(desired: &mut Desired, vni: Vni, mac: Mac, mtu: u32) {
     desired.insert(Object::Bridge(Bridge {
         purpose: BridgeUse::Overlay(vni),
         name: bridge_name(vni),
@@ -207,17 +238,21 @@ fn add_network(desired: &mut Desired, (vni, mac, mtu): (Vni, Mac, u32), node: &N
         deaf: false,
         up: true,
     }));
+}
+
+fn add_vxlan(desired: &mut Desired, (vni, transport, mtu): (Vni, Transport, u32), node: &Node, cluster: &Cluster) {
     desired.insert(Object::Vxlan(Vxlan {
         vni,
-        name: vxlan_name(vni),
+        transport,
+        name: vxlan_name(vni, transport),
         tunnel: Tunnel {
-            local: Some(node.data_addr),
+            local: wireguard::vtep(node, transport),
             port: cluster.vxlan_port,
             learning: false,
             proxy: true,
             misses: false,
         },
-        mac: device_mac(0x0e, vni, node.id),
+        mac: device_mac(if transport == Transport::Plain { 0x0e } else { 0x06 }, vni, node.id),
         mtu,
         up: true,
         bridge: Some(bridge_name(vni)),
@@ -383,20 +418,21 @@ fn gateway_mtu(facts: &HostFacts) -> u32 {
     if facts.underlay_mtu == 0 { ETHERNET_MTU } else { facts.underlay_mtu }
 }
 
-fn add_remote(desired: &mut Desired, vni: Vni, endpoint: &Endpoint, vtep: IpAddr) {
-    desired.insert(Object::Fdb(Fdb { vni, mac: endpoint.mac, vtep: Some(vtep), on_bridge: true }));
+fn add_remote(desired: &mut Desired, vni: Vni, transport: Transport, endpoint: &Endpoint, vtep: IpAddr) {
+    desired.insert(Object::Fdb(Fdb { vni, transport, mac: endpoint.mac, vtep: Some(vtep), on_bridge: true }));
     for address in &endpoint.addresses {
-        desired.insert(Object::Neighbour(Neighbour { vni, address: *address, mac: endpoint.mac }));
+        desired.insert(Object::Neighbour(Neighbour { vni, transport, address: *address, mac: endpoint.mac }));
     }
 }
 
 /// Adds the probe network, and a forwarding entry for the bridge of each other node.
 fn add_probes(desired: &mut Desired, state: &State, node: &Node, cluster: &Cluster) {
     let Some(vni) = probe::vni(state, node.id) else { return };
-    add_network(desired, (vni, probe::mac(node.id), probe::MTU), node, cluster);
+    add_bridge(desired, vni, probe::mac(node.id), probe::MTU);
+    add_vxlan(desired, (vni, Transport::Plain, probe::MTU), node, cluster);
     for other in probe::others(state, node.id) {
         let (mac, vtep) = (probe::mac(other.id), Some(other.data_addr));
-        desired.insert(Object::Fdb(Fdb { vni, mac, vtep, on_bridge: true }));
+        desired.insert(Object::Fdb(Fdb { vni, transport: Transport::Plain, mac, vtep, on_bridge: true }));
     }
 }
 
@@ -422,25 +458,22 @@ fn add_guard(desired: &mut Desired, state: &State, names: &Names, node: &Node, f
 }
 
 /// Adds the objects in the host's namespace: the gateway bridge, the firewall and forwarding.
-fn add_host(
-    desired: &mut Desired,
-    state: &State,
-    names: &Names,
-    node: &Node,
-    facts: &HostFacts,
-    local: &BTreeSet<NetworkId>,
-) {
+fn add_host(desired: &mut Desired, state: &State, names: &Names, node: &Node, facts: &HostFacts) {
+    let local: BTreeSet<NetworkId> = local_networks(state, node.id).map(|network| network.id).collect();
     let egress = desired.objects.keys().any(|k| matches!(k, Key::Veth(true, _)));
     // An engine may start a container at any moment on any of its networks. The rules must exist before the start.
     let may_be_here =
         |network: &&Network| local.contains(&network.id) || state.engine_networks.contains_key(&(network.id, node.id));
     let probes = probe::vni(state, node.id).map(Vni::get);
-    let vnis = state.networks.values().filter(may_be_here).map(|network| network.vni.get());
+    let (plain, encrypted): (Vec<_>, Vec<_>) =
+        state.networks.values().partition(|network| network.transports().has(Transport::Plain));
+    let vnis = plain.into_iter().filter(may_be_here).map(|network| network.vni.get());
     let cluster_vnis = state.networks.values().map(|network| network.vni.get());
     let mut firewall = Firewall {
         vxlan_port: state.cluster.as_ref().map_or(0, |c| c.vxlan_port),
         vnis: vnis.chain(probes).collect(),
         cluster_vnis: cluster_vnis.chain(probes).collect(),
+        encrypted_vnis: encrypted.iter().map(|network| network.vni.get()).collect(),
         members: state.nodes.values().filter(|n| !n.voter_only).map(|n| n.data_addr).collect(),
         inside: facts.inside.clone(),
         peer_port: node.advertise.port(),

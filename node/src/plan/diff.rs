@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use pontoon_store::model::encryption::{Slot, Transport};
 use pontoon_store::model::id::{EndpointId, Vni};
 
 use super::desired::Desired;
 use super::object::{Address, Bridge, BridgeUse, Key, Object, Place, Route, Scope, SubnetRoute, Vxlan};
 use super::observed::{Observed, SandboxState};
+use super::wireguard::{WireGuard, device_name};
 
 /// Step that creates, changes or removes one object in the kernel. The step contains the complete object, so the
 /// execution makes no decisions.
@@ -96,16 +98,31 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
             }
         }
     }
-    steps.sort_by_key(only_lowers_device_mtu);
+    steps.sort_by_cached_key(|step| only_lowers_device_mtu(step) || removes_moved_entry(step, desired));
     steps
 }
 
-/// Returns whether a step only lowers the MTU of a bridge or a VXLAN device. Such a step comes last, when the
+/// Returns whether a step removes an entry that moves to the other VXLAN device of its network. Such a step comes last,
+/// when the frames take the other device.
+fn removes_moved_entry(step: &Step, desired: &Desired) -> bool {
+    [Transport::Plain, Transport::Encrypted].into_iter().any(|transport| match step {
+        Step::Remove(Object::Fdb(old)) => desired.objects.contains_key(&Key::Fdb(old.vni, transport, old.mac)),
+        Step::Remove(Object::Neighbour(old)) => {
+            desired.objects.contains_key(&Key::Neighbour(old.vni, transport, old.address))
+        }
+        _ => false,
+    })
+}
+
+/// Returns whether a step only lowers the MTU of a bridge or a tunnel device. Such a step comes last, when the
 /// containers no longer send large frames.
 fn only_lowers_device_mtu(step: &Step) -> bool {
     match step {
         Step::Change { from: Object::Bridge(old), to: Object::Bridge(new) } => {
             *new == Bridge { mtu: old.mtu.min(new.mtu), ..old.clone() }
+        }
+        Step::Change { from: Object::WireGuard(old), to: Object::WireGuard(new) } => {
+            *new == WireGuard { mtu: old.mtu.min(new.mtu), ..old.clone() }
         }
         Step::Change { from: Object::Vxlan(old), to: Object::Vxlan(new) } => {
             *new == Vxlan { mtu: old.mtu.min(new.mtu), ..old.clone() }
@@ -170,6 +187,9 @@ fn workable(object: &Object, observed: &Observed) -> bool {
 fn must_be_made_again(old: &Object, new: &Object) -> bool {
     match (old, new) {
         (Object::Vxlan(old), Object::Vxlan(new)) => old.tunnel != new.tunnel,
+        // A new device or peer begins its handshakes at once.
+        (Object::WireGuard(old), Object::WireGuard(new)) => (old.key, old.port) != (new.key, new.port),
+        (Object::WireGuardPeer(old), _) => old.preshared,
         (Object::Veth(old), Object::Veth(new)) => {
             let name = |veth: &super::object::Veth| veth.peer.as_ref().map(|p| p.ifname.clone());
             old.sandbox != new.sandbox || old.port.name != new.port.name || name(old) != name(new)
@@ -186,9 +206,10 @@ fn must_be_made_again(old: &Object, new: &Object) -> bool {
 #[derive(Default)]
 struct Gone {
     namespace: bool,
-    tunnels: BTreeSet<Vni>,
+    vxlans: BTreeSet<(Vni, Transport)>,
+    slots: BTreeSet<Slot>,
     /// VXLAN devices that lose the forwarding entries on their bridge, because the bridge is removed or replaced.
-    moved: BTreeSet<Vni>,
+    moved: BTreeSet<(Vni, Transport)>,
     interfaces: BTreeSet<(Place, String)>,
     /// Ports of the gateway bridge.
     ports: BTreeSet<EndpointId>,
@@ -202,14 +223,18 @@ impl Gone {
         match object {
             Object::Namespace(_) => self.namespace = true,
             Object::Vxlan(vxlan) => {
-                self.tunnels.insert(vxlan.vni);
+                self.vxlans.insert((vxlan.vni, vxlan.transport));
                 self.port_names.insert(vxlan.name.clone());
+            }
+            Object::WireGuard(device) => {
+                self.slots.insert(device.slot);
+                self.interfaces.insert((Place::Overlay, device_name(device.slot).to_owned()));
             }
             Object::Bridge(bridge) => {
                 if bridge.purpose == BridgeUse::Gateway {
                     self.interfaces.insert((Place::Host, bridge.name.clone()));
                 } else if let BridgeUse::Overlay(vni) = bridge.purpose {
-                    self.moved.insert(vni);
+                    self.moved.extend([(vni, Transport::Plain), (vni, Transport::Encrypted)]);
                 }
             }
             Object::Veth(veth) => {
@@ -234,6 +259,8 @@ impl Gone {
             | Object::Fdb(_)
             | Object::Neighbour(_)
             | Object::Station(_)
+            | Object::WireGuardPeer(_)
+            | Object::TunnelRoute(_)
             | Object::Accelerator(_)
             | Object::Shortcut(_) => {}
         }
@@ -244,7 +271,7 @@ impl Gone {
         if let (Object::Vxlan(old), Object::Vxlan(new)) = (old, new)
             && old.bridge != new.bridge
         {
-            self.moved.insert(old.vni);
+            self.moved.insert((old.vni, old.transport));
         }
     }
 
@@ -259,13 +286,20 @@ impl Gone {
         match object {
             Object::Bridge(bridge) => self.namespace && bridge.purpose != BridgeUse::Gateway,
             Object::Vxlan(_) | Object::Guard(_) => self.namespace,
+            Object::WireGuardPeer(peer) => self.slots.contains(&peer.slot),
+            Object::TunnelRoute(route) => {
+                self.slots.contains(&route.slot)
+                    || self.addresses.contains(&(Place::Overlay, device_name(route.slot).to_owned()))
+            }
             Object::Veth(veth) => self.namespace && veth.network.is_some(),
-            Object::Fdb(fdb) => self.namespace || self.tunnels.contains(&fdb.vni),
+            Object::Fdb(fdb) => self.namespace || self.vxlans.contains(&(fdb.vni, fdb.transport)),
             Object::Station(station) => {
                 let gateway = |(place, _): &(Place, String)| *place == Place::Host;
                 self.ports.contains(&station.endpoint) || self.interfaces.iter().any(gateway)
             }
-            Object::Neighbour(neighbour) => self.namespace || self.tunnels.contains(&neighbour.vni),
+            Object::Neighbour(neighbour) => {
+                self.namespace || self.vxlans.contains(&(neighbour.vni, neighbour.transport))
+            }
             Object::Address(Address { place, ifname, .. }) => {
                 self.interfaces.contains(&(place.clone(), ifname.clone()))
             }
@@ -279,6 +313,7 @@ impl Gone {
                 self.interfaces.contains(&interface) || self.addresses.contains(&interface)
             }
             Object::Namespace(_)
+            | Object::WireGuard(_)
             | Object::Firewall(_)
             | Object::DockerUser(_)
             | Object::Accelerator(_)
@@ -290,7 +325,7 @@ impl Gone {
     /// device has moved.
     fn as_after_move(&self, mut object: Object) -> Object {
         if let Object::Fdb(fdb) = &mut object
-            && self.moved.contains(&fdb.vni)
+            && self.moved.contains(&(fdb.vni, fdb.transport))
         {
             fdb.on_bridge = false;
         }

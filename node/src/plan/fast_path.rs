@@ -10,7 +10,7 @@ use pontoon_store::model::object::{Endpoint, Network};
 use pontoon_store::model::state::State;
 
 use super::desired::{Desired, Names, local_networks, vxlan_name};
-use super::object::Object;
+use super::object::{Key, Object};
 use super::observed::HostFacts;
 
 /// Maximum number of shortcuts on a node: the size of the map in `node/bpf/forward.c`.
@@ -98,11 +98,14 @@ pub(super) fn add(desired: &mut Desired, state: &State, me: NodeId, names: &Name
         return;
     }
     let (mut local, mut remote) = (Vec::new(), Vec::new());
-    for &Network { id, vni, .. } in local_networks(state, me) {
-        desired.insert(accelerator(vni, vxlan_name(vni), None));
-        for endpoint in state.endpoints_of_network(id) {
+    for network in local_networks(state, me) {
+        let (vni, transports) = (network.vni, network.transports());
+        let device = |of| desired.objects.contains_key(&Key::Vxlan(vni, of)).then(|| vxlan_name(vni, of));
+        let (sending, standby) = (device(transports.sending), transports.standby.and_then(device));
+        sending.iter().chain(&standby).for_each(|port| desired.insert(accelerator(vni, port.clone(), None)));
+        for endpoint in state.endpoints_of_network(network.id) {
             if endpoint.node != me {
-                remote.push(Shortcut { vni, mac: endpoint.mac, port: vxlan_name(vni), local: false });
+                remote.extend(sending.clone().map(|port| Shortcut { vni, mac: endpoint.mac, port, local: false }));
             } else if endpoint.is_up() {
                 let port = names.port(false, endpoint.id);
                 desired.insert(accelerator(vni, port.clone(), Some(endpoint)));

@@ -9,7 +9,8 @@ use pontoon_store::model::id::{NodeId, Vni};
 use pontoon_store::model::object::{Endpoint, Network};
 use pontoon_store::model::state::State;
 
-use super::desired::{Names, vxlan_name};
+use super::desired::{Names, local_networks, vxlan_name};
+use super::wireguard;
 
 /// Label of a network whose containers may serve as routers and DHCP servers, if the value is `true`.
 pub const ALLOW_ROUTERS: &str = "pontoon.allow-routers";
@@ -124,26 +125,26 @@ fn allows_routers(network: &Network) -> bool {
     network.labels.get(ALLOW_ROUTERS).is_some_and(|value| value == "true")
 }
 
-/// Returns the guard table of a node. `None`: no endpoint has an interface on this node.
+/// Returns the guard table of a node. `None`: the node has neither an interface of a container nor tunnels.
 pub fn guard(state: &State, me: NodeId, names: &Names) -> Option<Guard> {
-    let (mut guard, mut local) = (Guard::default(), BTreeSet::new());
+    let mut guard = Guard::default();
     for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up()) {
         let Some(network) = state.networks.get(&endpoint.network) else { continue };
         guard.add_port(&names.port(false, endpoint.id), network, endpoint);
-        local.insert(network.id);
     }
-    for network in local.iter().filter_map(|id| state.networks.get(id)) {
-        let tunnel = vxlan_name(network.vni);
-        guard.insert(Set::Interfaces, [&tunnel, &"wire"]);
-        if allows_routers(network) {
-            guard.insert(Set::Routers, [&tunnel]);
+    for network in local_networks(state, me) {
+        for device in network.transports().all().map(|transport| vxlan_name(network.vni, transport)) {
+            guard.insert(Set::Interfaces, [&device, &"wire"]);
+            if allows_routers(network) {
+                guard.insert(Set::Routers, [&device]);
+            }
         }
         for endpoint in state.endpoints_of_network(network.id) {
             let addresses = endpoint.addresses.iter().copied().chain(link_local(endpoint));
             addresses.for_each(|address| guard.add_lease(network.vni, address));
         }
     }
-    (!local.is_empty()).then_some(guard)
+    (!guard.elements.is_empty() || wireguard::own(state, me).is_some()).then_some(guard)
 }
 
 impl fmt::Display for Guard {

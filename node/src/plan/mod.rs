@@ -8,6 +8,8 @@
 //! - [`drift`]: repairs of changes by other programs
 //! - [`egress`]: subnets of the gateway bridge
 //! - [`fast_path`]: forwarding past the bridges
+//! - [`wireguard`]: tunnels of the encrypted networks
+//! - [`switching`]: tunnel keys of this node, and its confirmations in switches
 //! - [`guard`]: source addresses that each container may use
 //! - [`engine`]: agreement between a container engine and the cluster
 //! - [`probe`]: network for probes between nodes
@@ -31,5 +33,7 @@ pub mod observed;
 pub mod path_mtu;
 pub mod ping;
 pub mod probe;
+pub mod switching;
 #[cfg(test)]
 pub(crate) mod tests;
+pub mod wireguard;

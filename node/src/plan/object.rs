@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::IpNet;
+use pontoon_store::model::encryption::{Slot, Transport, TunnelKey};
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::{Family, Sandbox};
 
 use super::fast_path::{Accelerator, Shortcut};
 use super::guard::Guard;
+use super::wireguard::{TunnelRoute, WireGuard, WireGuardPeer};
 
 /// Network namespace of an interface.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,10 +44,12 @@ pub enum Key {
     DockerUser,
     /// The guard table, in the daemon's own namespace.
     Guard,
+    /// A WireGuard device.
+    WireGuard(Slot),
     /// A bridge.
     Bridge(BridgeUse),
     /// A VXLAN device.
-    Vxlan(Vni),
+    Vxlan(Vni, Transport),
     /// Forwarding of packets that arrive on an interface.
     Forwarding(Family, String),
     /// The overlay interface of an endpoint (false), or the egress interface (true).
@@ -56,10 +60,14 @@ pub enum Key {
     SubnetRoute(Place, String, IpNet),
     /// A default route of a sandbox. Metric, interface and next hop distinguish routes of one family.
     Route(Sandbox, Family, u32, String, Option<IpAddr>),
+    /// The route to another node inside the tunnels.
+    TunnelRoute(IpAddr),
+    /// A peer of a WireGuard device.
+    WireGuardPeer(Slot, TunnelKey),
     /// A forwarding entry.
-    Fdb(Vni, Mac),
+    Fdb(Vni, Transport, Mac),
     /// A neighbour entry.
-    Neighbour(Vni, IpAddr),
+    Neighbour(Vni, Transport, IpAddr),
     /// The permanent entries of a container on the gateway bridge.
     Station(EndpointId),
     /// The program of the fast path on a port.
@@ -94,6 +102,8 @@ pub struct Firewall {
     /// VNIs of all networks of the cluster. Frames with these VNIs leave this host only through the daemon's VXLAN
     /// devices.
     pub cluster_vnis: BTreeSet<u32>,
+    /// VNIs of the networks without a plain VXLAN device. Frames with these VNIs are dropped and counted.
+    pub encrypted_vnis: BTreeSet<u32>,
     /// VTEPs of the members.
     pub members: BTreeSet<IpAddr>,
     /// Bridges of the host that connect containers or virtual machines. VXLAN packets and packets to a member's peer
@@ -172,11 +182,13 @@ pub struct Tunnel {
     pub misses: bool,
 }
 
-/// A VXLAN device in the daemon's own namespace. The device's UDP socket is in the host's namespace.
+/// A VXLAN device in the daemon's own namespace. The UDP socket of a plain device is in the host's namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vxlan {
     /// VNI.
     pub vni: Vni,
+    /// Transport of the VXLAN device.
+    pub transport: Transport,
     /// Name.
     pub name: String,
     /// Properties that are fixed at creation.
@@ -345,6 +357,8 @@ impl Route {
 pub struct Fdb {
     /// VNI.
     pub vni: Vni,
+    /// Transport of the VXLAN device.
+    pub transport: Transport,
     /// MAC.
     pub mac: Mac,
     /// VTEP. `None`: the VXLAN device has no entry.
@@ -359,6 +373,8 @@ pub struct Fdb {
 pub struct Neighbour {
     /// VNI.
     pub vni: Vni,
+    /// Transport of the VXLAN device.
+    pub transport: Transport,
     /// Address.
     pub address: IpAddr,
     /// MAC.
@@ -401,6 +417,9 @@ pub enum Object {
     Station(Station),
     Accelerator(Accelerator),
     Shortcut(Shortcut),
+    WireGuard(WireGuard),
+    WireGuardPeer(Box<WireGuardPeer>),
+    TunnelRoute(TunnelRoute),
 }
 
 /// Endpoints that a failure affects.
@@ -412,6 +431,8 @@ pub enum Scope {
     Egress,
     /// Every endpoint of the node on this network.
     Network(Vni),
+    /// Every endpoint of the node on an encrypted network.
+    Tunnel,
     /// A single endpoint.
     Endpoint(EndpointId),
     /// No endpoint: the bridge of this network takes over from the fast path.
@@ -431,11 +452,12 @@ pub enum Kind {
     Rule,
     Forwarding,
     FastPath,
+    Peer,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Namespace,
         Self::Link,
         Self::Address,
@@ -445,6 +467,7 @@ impl Kind {
         Self::Rule,
         Self::Forwarding,
         Self::FastPath,
+        Self::Peer,
     ];
 
     /// Returns the name of the kind for `pontoon status`.
@@ -459,6 +482,7 @@ impl Kind {
             Self::Rule => "rule",
             Self::Forwarding => "forwarding",
             Self::FastPath => "fast-path",
+            Self::Peer => "peer",
         }
     }
 }
@@ -472,17 +496,20 @@ impl Object {
             Self::DockerUser(_) => Key::DockerUser,
             Self::Guard(_) => Key::Guard,
             Self::Bridge(b) => Key::Bridge(b.purpose),
-            Self::Vxlan(v) => Key::Vxlan(v.vni),
+            Self::Vxlan(v) => Key::Vxlan(v.vni, v.transport),
             Self::Forwarding(f) => Key::Forwarding(f.family, f.ifname.clone()),
             Self::Veth(v) => Key::Veth(v.network.is_none(), v.endpoint),
             Self::Address(a) => Key::Address(a.place.clone(), a.ifname.clone(), a.address),
             Self::SubnetRoute(c) => Key::SubnetRoute(c.place.clone(), c.ifname.clone(), c.subnet),
             Self::Route(r) => Key::Route(r.sandbox.clone(), r.family, r.metric, r.ifname.clone(), r.gateway),
-            Self::Fdb(f) => Key::Fdb(f.vni, f.mac),
-            Self::Neighbour(n) => Key::Neighbour(n.vni, n.address),
+            Self::Fdb(f) => Key::Fdb(f.vni, f.transport, f.mac),
+            Self::Neighbour(n) => Key::Neighbour(n.vni, n.transport, n.address),
             Self::Station(s) => Key::Station(s.endpoint),
             Self::Accelerator(a) => Key::Accelerator(a.port.clone()),
             Self::Shortcut(s) => Key::Shortcut(s.vni, s.mac),
+            Self::WireGuard(w) => Key::WireGuard(w.slot),
+            Self::WireGuardPeer(p) => Key::WireGuardPeer(p.slot, p.key),
+            Self::TunnelRoute(r) => Key::TunnelRoute(r.to),
         }
     }
 
@@ -491,10 +518,11 @@ impl Object {
         match self {
             Self::Namespace(_) => Kind::Namespace,
             Self::Firewall(_) | Self::DockerUser(_) | Self::Guard(_) => Kind::Rule,
-            Self::Bridge(_) | Self::Vxlan(_) | Self::Veth(_) => Kind::Link,
+            Self::Bridge(_) | Self::Vxlan(_) | Self::Veth(_) | Self::WireGuard(_) => Kind::Link,
+            Self::WireGuardPeer(_) => Kind::Peer,
             Self::Forwarding(_) => Kind::Forwarding,
             Self::Address(_) => Kind::Address,
-            Self::SubnetRoute(_) | Self::Route(_) => Kind::Route,
+            Self::SubnetRoute(_) | Self::Route(_) | Self::TunnelRoute(_) => Kind::Route,
             Self::Fdb(_) => Kind::Fdb,
             Self::Neighbour(_) | Self::Station(_) => Kind::Neighbour,
             Self::Accelerator(_) | Self::Shortcut(_) => Kind::FastPath,
@@ -511,6 +539,8 @@ impl Object {
             Self::Bridge(Bridge { purpose: BridgeUse::Overlay(vni), .. }) => Scope::Network(*vni),
             Self::Vxlan(v) => Scope::Network(v.vni),
             Self::Veth(v) => Scope::Endpoint(v.endpoint),
+            Self::WireGuard(_) | Self::WireGuardPeer(_) | Self::TunnelRoute(_) => Scope::Tunnel,
+            Self::Address(Address { place: Place::Overlay, .. }) => Scope::Tunnel,
             Self::Address(a) => of(a.endpoint),
             Self::SubnetRoute(c) => of(c.endpoint),
             Self::Route(r) => of(r.endpoint),

@@ -33,12 +33,15 @@ pub struct Path {
 /// as narrow, so that a report ends when its path grows.
 pub fn paths(state: &State, me: NodeId) -> BTreeSet<Path> {
     let can_report = state.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= PATHS);
-    let Some(node) = state.nodes.get(&me).filter(|_| can_report) else { return BTreeSet::new() };
+    let Some(node) = state.nodes.get(&me).filter(|node| can_report && node.is_direct()) else { return BTreeSet::new() };
     let endpoints = local_networks(state, me).flat_map(|network| state.endpoints_of_network(network.id));
     let sharing = endpoints.filter(|endpoint| endpoint.is_up()).map(|endpoint| endpoint.node);
     let peers: BTreeSet<NodeId> = sharing.chain(node.path_mtus.keys().copied()).collect();
     let path = |peer: NodeId| {
-        let other = state.nodes.get(&peer).filter(|other| peer != me && other.state == NodeState::Ready)?;
+        let other = state
+            .nodes
+            .get(&peer)
+            .filter(|other| peer != me && other.state == NodeState::Ready && other.is_direct())?;
         Some(Path {
             peer,
             from: node.data_addr,

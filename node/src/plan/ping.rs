@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::object::{Endpoint, Family, Network, Node, Sandbox};
 use pontoon_store::model::state::State;
 
 use super::doctor::sizes_up_to;
 use super::names::Directory;
+use super::wireguard;
 
 /// Target of a ping.
 #[derive(Debug, Clone)]
@@ -77,4 +79,29 @@ fn sender(
         let (name, sandbox) = (own.name.clone(), own.sandbox()?.clone());
         Some(Sender { name, sandbox, from, to, sizes: sizes_up_to(network.mtu, &[]) })
     })
+}
+
+/// Way of a ping through a WireGuard tunnel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TunnelWay {
+    /// Address of this node inside the tunnel.
+    pub from: IpAddr,
+    /// Address of the other node inside the tunnel.
+    pub to: IpAddr,
+    /// UDP port of the other node.
+    pub port: u16,
+}
+
+/// Returns the tunnel that the packets to a target take. A node is tested through its tunnel only if plain VXLAN need
+/// not reach the node.
+pub fn tunnel_to(state: &State, me: NodeId, target: &Target<'_>) -> Option<TunnelWay> {
+    let (node, is_plain) = match target {
+        Target::Node(node) => {
+            (node.id, state.uses_plain_vxlan() && node.is_direct() && state.nodes.get(&me)?.is_direct())
+        }
+        Target::Container(endpoint, network, _) => (endpoint.node, network.transports().sending == Transport::Plain),
+    };
+    let (_, other) = wireguard::peers(state, me).find(|(other, _)| other.id == node && !is_plain)?;
+    let port = other.port_of(state.cluster.as_ref()?.rotations.slots().sending);
+    Some(TunnelWay { from: wireguard::own(state, me)?.address(), to: other.address(), port })
 }

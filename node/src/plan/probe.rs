@@ -32,12 +32,15 @@ pub fn mac(node: NodeId) -> Mac {
     Mac::new([0x0a, 0x51, a, b, c, d]).expect("the first byte is even and not zero")
 }
 
-/// Returns the nodes that must answer this node's probes, by the MAC of the node's bridge. Nodes that are down get no
-/// probe.
+/// Returns the nodes that must answer this node's probes, by the MAC of the node's bridge. Nodes that are down or
+/// behind NAT get no probe. A cluster with only encrypted networks needs no probes, and may close the VXLAN port.
 pub fn targets(state: &State, me: NodeId) -> BTreeMap<Mac, NodeId> {
-    if vni(state, me).is_none() || state.nodes.get(&me).is_none_or(|node| node.voter_only) {
+    if vni(state, me).is_none()
+        || !state.uses_plain_vxlan()
+        || state.nodes.get(&me).is_none_or(|node| node.voter_only || !node.is_direct())
+    {
         return BTreeMap::new();
     }
-    let ready = others(state, me).filter(|node| node.state == NodeState::Ready);
+    let ready = others(state, me).filter(|node| node.state == NodeState::Ready && node.is_direct());
     ready.map(|node| (mac(node.id), node.id)).collect()
 }

@@ -1,6 +1,7 @@
 //! Tests and properties of the plan.
 
 mod egress;
+mod encryption;
 mod fast_path;
 mod mtu;
 mod names;
@@ -8,11 +9,13 @@ mod objects;
 mod ping;
 mod repairs;
 mod routes;
+mod switching;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
+use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::fixtures;
 use pontoon_store::model::id::{ClusterId, EndpointId, Mac, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
@@ -258,7 +261,7 @@ fn repairs_are_drift_and_changes_are_not() {
     assert_eq!(kinds(&kernel, &want(&state)), [], "the state changed");
 
     let mut damaged = kernel.clone();
-    damaged.remove(&Key::Neighbour(net.vni, "10.0.1.15".parse().unwrap()));
+    damaged.remove(&Key::Neighbour(net.vni, Transport::Plain, "10.0.1.15".parse().unwrap()));
     assert_eq!(kinds(&damaged, &want(&small_state())), [Kind::Neighbour]);
 
     // A new VTEP requires a new tunnel, which loses its entries. The loss is no drift.
@@ -271,7 +274,7 @@ fn repairs_are_drift_and_changes_are_not() {
     // An object that is not desired, and that an earlier pass would have removed, is drift.
     let mut damaged = kernel;
     let Some(Object::Neighbour(mut n)) =
-        damaged.objects.get(&Key::Neighbour(net.vni, "10.0.1.15".parse().unwrap())).cloned()
+        damaged.objects.get(&Key::Neighbour(net.vni, Transport::Plain, "10.0.1.15".parse().unwrap())).cloned()
     else {
         panic!("no neighbour")
     };
@@ -371,7 +374,16 @@ fn damage(object: &mut Object, how: u8) {
         Object::Station(s) => s.addresses.clear(),
         Object::Accelerator(a) => a.attached = false,
         Object::Shortcut(s) => s.local = !s.local,
-        Object::Forwarding(_) => {}
+        Object::WireGuard(w) => match how % 3 {
+            0 => w.key = None,
+            1 => w.up = false,
+            _ => w.mtu += 1,
+        },
+        Object::WireGuardPeer(p) => match how % 2 {
+            0 => p.preshared = true,
+            _ => p.allowed.clear(),
+        },
+        Object::Forwarding(_) | Object::TunnelRoute(_) => {}
     }
 }
 
@@ -379,8 +391,8 @@ proptest! {
     /// A single plan restores the desired objects, from any state and after any damage.
     #[test]
     fn a_plan_converges(
-        before in any_state(),
-        after in any_state(),
+        before in encryption::any_state(),
+        after in encryption::any_state(),
         fast in any::<(bool, bool)>(),
         hits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
     ) {
@@ -405,7 +417,7 @@ proptest! {
 
     /// A plan has no steps if the desired objects exist.
     #[test]
-    fn a_plan_of_the_same_is_empty(state in any_state(), fast in any::<bool>()) {
+    fn a_plan_of_the_same_is_empty(state in encryption::any_state(), fast in any::<bool>()) {
         let desired = fast_path::want_if(fast, &state);
         let observed = Observed { objects: desired.objects.clone(), ..Observed::default() };
         prop_assert!(plan(&desired, &observed).is_empty());
@@ -413,7 +425,7 @@ proptest! {
 
     /// An empty desired state removes all objects.
     #[test]
-    fn nothing_desired_leaves_nothing(state in any_state(), fast in any::<bool>()) {
+    fn nothing_desired_leaves_nothing(state in encryption::any_state(), fast in any::<bool>()) {
         let mut kernel = Memory::default();
         settle(&mut kernel, &fast_path::want_if(fast, &state));
         settle(&mut kernel, &Desired::default());

@@ -114,6 +114,7 @@ impl<K: Kernel> PassState<K> {
     fn carry_out(&mut self, desired: &Desired, observed: &Observed, requested: bool, now: Instant) -> PassReport {
         let steps = plan(desired, observed);
         let mut report = PassReport { index: desired.index, steps: steps.len(), ..PassReport::default() };
+        report.encrypted = desired.firewall().map(|firewall| firewall.encrypted_vnis.clone()).unwrap_or_default();
         if !self.status.first_pass_done {
             self.status.first_pass_steps =
                 steps.iter().filter(|step| step.object().kind() != Kind::FastPath).count() as u64;
@@ -209,6 +210,7 @@ impl<K: Kernel> PassState<K> {
         status.reconciled_index = report.index;
         let failures = report.failures.iter().take(MAX_FAILURES);
         status.failures = failures.map(ToString::to_string).collect();
+        status.failed_scopes = report.failures.iter().map(|failure| failure.scope).collect();
         let of_fast_path = |failure: &StepFailure| match failure.scope {
             Scope::FastPath(vni) => Some((vni, failure.error.to_string())),
             _ => None,

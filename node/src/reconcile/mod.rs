@@ -73,6 +73,8 @@ pub struct DataPlaneStatus {
     pub last_drift: String,
     /// Failed steps of the latest pass, or the error that prevented the pass.
     pub failures: Vec<String>,
+    /// Scopes of the failed steps in the latest complete pass.
+    pub failed_scopes: Vec<Scope>,
     /// Error of a failed step of the fast path in the latest pass, by network.
     pub fast_path_failures: BTreeMap<Vni, String>,
     /// Notes for the administrator.
@@ -106,6 +108,8 @@ pub struct PassReport {
     pub steps: usize,
     /// Failed steps.
     pub failures: Vec<StepFailure>,
+    /// Networks that depend on the tunnels.
+    pub encrypted: BTreeSet<u32>,
     /// Endpoints whose interfaces could not be removed from their networks, and the reasons.
     pub not_removed: BTreeMap<EndpointId, String>,
     /// Endpoints whose sandboxes are gone, and the evidence.
@@ -120,6 +124,7 @@ impl PassReport {
         let sandbox = self.vanished.get(&endpoint).or_else(|| self.hidden.get(&endpoint)).cloned();
         let concerns = |failure: &&StepFailure| match failure.scope {
             Scope::Node => true,
+            Scope::Tunnel => self.encrypted.contains(&network.get()),
             Scope::Egress => has_egress,
             Scope::Network(vni) => vni == network,
             Scope::Endpoint(id) => id == endpoint,

@@ -16,6 +16,7 @@ use crate::model::object::Route;
 use crate::model::rejection::Rejection;
 use crate::model::time::{Timestamp, millis};
 
+use super::encryption::{decode_rule, encode_rule};
 use super::error::{ADDRESS, CodecError, ENDPOINT_ADDRESS, MAC, PREFIX, parse, parse_optional, required};
 use super::object::{addresses, filled, node_state, prefixes, public_key, sandbox, texts, vni};
 use super::token::{hash, token_id};
@@ -71,14 +72,16 @@ impl TryFrom<v1::Entry> for Entry {
 impl From<&Command> for v1::Command {
     fn from(command: &Command) -> Self {
         let kind = match command {
-            Command::FoundCluster { cluster, node, sealed_key } => Kind::FoundCluster(v1::FoundCluster {
-                cluster: Some(cluster.into()),
-                node: Some(node.into()),
-                sealed_key: sealed_key.clone(),
-            }),
+            Command::FoundCluster { cluster, node, sealed_key } => {
+                let (cluster, node) = (Some(cluster.as_ref().into()), Some(node.into()));
+                Kind::FoundCluster(v1::FoundCluster { cluster, node, sealed_key: sealed_key.clone() })
+            }
             Command::AdmitNode(admit) => Kind::AdmitNode(admit.into()),
             Command::ReportNode(report) => Kind::ReportNode(report.into()),
             Command::ReportPaths(report) => Kind::ReportPaths(report.into()),
+            Command::ReportTunnel(report) => Kind::ReportTunnel(report.into()),
+            Command::ConfirmStep(confirmed) => Kind::ConfirmStep(confirmed.into()),
+            Command::RotateKeys(wanted) => Kind::RotateKeys(wanted.into()),
             Command::SetNodeState { node, state } => {
                 Kind::SetNodeState(v1::SetNodeState { node: node.0, state: v1::NodeState::from(*state).into() })
             }
@@ -105,12 +108,10 @@ impl From<&Command> for v1::Command {
             Command::ReleaseClaim { node, cidr } => {
                 Kind::ReleaseClaim(v1::ReleaseClaim { node: node.0, cidr: cidr.to_string() })
             }
-            Command::NameNetwork { network, name, labels, written } => Kind::NameNetwork(v1::NameNetwork {
-                network: network.0,
-                name: name.clone(),
-                labels: labels.clone(),
-                written: written.as_ref().map(Into::into),
-            }),
+            Command::NameNetwork { network, name, labels, written } => {
+                let (name, labels, written) = (name.clone(), labels.clone(), written.as_ref().map(Into::into));
+                Kind::NameNetwork(v1::NameNetwork { network: network.0, name, labels, written })
+            }
             Command::ReportEngineNetwork(known) => Kind::ReportEngineNetwork(known.into()),
             Command::HoldAddress(wanted) => Kind::HoldAddress(wanted.into()),
             Command::ReleaseAddress { network, address, epoch } => Kind::ReleaseAddress(v1::ReleaseAddress {
@@ -150,13 +151,16 @@ impl TryFrom<v1::Command> for Command {
             Kind::AdmitNode(admit) => Self::AdmitNode(admit.try_into()?),
             Kind::ReportNode(report) => Self::ReportNode(report.try_into()?),
             Kind::ReportPaths(report) => Self::ReportPaths(report.into()),
+            Kind::ReportTunnel(report) => Self::ReportTunnel(report.try_into()?),
+            Kind::ConfirmStep(confirmed) => Self::ConfirmStep(confirmed.into()),
+            Kind::RotateKeys(wanted) => Self::RotateKeys(wanted.into()),
             Kind::SetNodeState(set) => {
                 Self::SetNodeState { node: NodeId(set.node), state: node_state("set_node_state", set.state)? }
             }
             Kind::LabelNode(label) => {
                 Self::LabelNode { node: NodeId(label.node), set: label.set, remove: label.remove }
             }
-            Kind::ConfigureCluster(wanted) => Self::ConfigureCluster(wanted.into()),
+            Kind::ConfigureCluster(wanted) => Self::ConfigureCluster(wanted.try_into()?),
             Kind::SetVoting(set) => {
                 Self::SetVoting { node: NodeId(set.node), voting: voting("set_voting", set.voting)? }
             }
@@ -177,12 +181,9 @@ impl TryFrom<v1::Command> for Command {
                 node: NodeId(release.node),
                 cidr: parse("release_claim", "cidr", &release.cidr, PREFIX)?,
             },
-            Kind::NameNetwork(named) => Self::NameNetwork {
-                network: NetworkId(named.network),
-                name: named.name,
-                labels: named.labels,
-                written: named.written.map(Into::into),
-            },
+            Kind::NameNetwork(v1::NameNetwork { network, name, labels, written }) => {
+                Self::NameNetwork { network: NetworkId(network), name, labels, written: written.map(Into::into) }
+            }
             Kind::ReportEngineNetwork(known) => Self::ReportEngineNetwork(known.into()),
             Kind::HoldAddress(wanted) => Self::HoldAddress(wanted.try_into()?),
             Kind::ReleaseAddress(release) => Self::ReleaseAddress {
@@ -217,7 +218,7 @@ impl TryFrom<v1::Command> for Command {
 
 fn found_cluster(found: v1::FoundCluster) -> Result<Command, CodecError> {
     Ok(Command::FoundCluster {
-        cluster: required("found_cluster", "cluster", found.cluster)?.try_into()?,
+        cluster: Box::new(required("found_cluster", "cluster", found.cluster)?.try_into()?),
         node: required("found_cluster", "node", found.node)?.try_into()?,
         sealed_key: found.sealed_key,
     })
@@ -237,6 +238,8 @@ impl From<&AdmitNode> for v1::AdmitNode {
             voter_only: admit.voter_only,
             token: admit.token.map(|hash| hash.0.to_vec()).unwrap_or_default(),
             replaces: admit.replaces.clone(),
+            wireguard: admit.wireguard,
+            behind_nat: admit.behind_nat,
         }
     }
 }
@@ -258,19 +261,28 @@ impl TryFrom<v1::AdmitNode> for AdmitNode {
             voter_only: admit.voter_only,
             token: (!admit.token.is_empty()).then(|| hash("admit_node", &admit.token)).transpose()?,
             replaces: admit.replaces,
+            wireguard: admit.wireguard,
+            behind_nat: admit.behind_nat,
         })
     }
 }
 
 impl From<ConfigureCluster> for v1::ConfigureCluster {
-    fn from(ConfigureCluster { voters, replace_after, lock_off, fast_path }: ConfigureCluster) -> Self {
-        Self { voters, replace_after_ms: replace_after.map(millis), lock_off, fast_path }
+    fn from(wanted: ConfigureCluster) -> Self {
+        let ConfigureCluster { voters, replace_after, lock_off, fast_path, encryption, rotate_keys_days } = wanted;
+        let (replace_after_ms, encryption) = (replace_after.map(millis), encryption.map(encode_rule));
+        Self { voters, replace_after_ms, lock_off, fast_path, encryption, rotate_keys_days }
     }
 }
 
-impl From<v1::ConfigureCluster> for ConfigureCluster {
-    fn from(v1::ConfigureCluster { voters, replace_after_ms, lock_off, fast_path }: v1::ConfigureCluster) -> Self {
-        Self { voters, replace_after: replace_after_ms.map(Duration::from_millis), lock_off, fast_path }
+impl TryFrom<v1::ConfigureCluster> for ConfigureCluster {
+    type Error = CodecError;
+
+    fn try_from(wanted: v1::ConfigureCluster) -> Result<Self, CodecError> {
+        let v1::ConfigureCluster { voters, lock_off, fast_path, rotate_keys_days, .. } = wanted;
+        let replace_after = wanted.replace_after_ms.map(Duration::from_millis);
+        let encryption = wanted.encryption.map(decode_rule).transpose()?;
+        Ok(Self { voters, replace_after, lock_off, fast_path, encryption, rotate_keys_days })
     }
 }
 
@@ -340,6 +352,7 @@ impl From<&CreateNetwork> for v1::CreateNetwork {
             ipv6: wanted.ipv6,
             reservations: wanted.reservations.iter().map(reservation).collect(),
             force: wanted.force,
+            encrypted: wanted.encrypted,
             engine: wanted.engine.as_ref().map(|e| v1::EngineRef { node: e.node.0, id: e.id.clone() }),
         }
     }
@@ -361,6 +374,7 @@ impl TryFrom<v1::CreateNetwork> for CreateNetwork {
             ipv6: wanted.ipv6,
             reservations: wanted.reservations.into_iter().map(reservation).collect::<Result<_, CodecError>>()?,
             force: wanted.force,
+            encrypted: wanted.encrypted,
             engine: wanted.engine.map(|engine| EngineRef { node: NodeId(engine.node), id: engine.id }),
         })
     }

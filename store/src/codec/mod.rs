@@ -6,6 +6,7 @@
 
 mod admin;
 mod command;
+mod encryption;
 mod engine;
 mod error;
 mod mtu;

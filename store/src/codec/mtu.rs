@@ -4,26 +4,35 @@ use std::collections::BTreeMap;
 
 use pontoon_proto::v1;
 
+use super::encryption::{decode_nodes, encode_nodes};
 use crate::model::command::{ConfigureNetwork, ReportPaths, WantedMtu};
 use crate::model::id::{NetworkId, NodeId};
 
 impl From<&ConfigureNetwork> for v1::ConfigureNetwork {
     fn from(wanted: &ConfigureNetwork) -> Self {
-        let ConfigureNetwork { network, mtu, set_labels, remove_labels, description } = wanted.clone();
+        let ConfigureNetwork { network, mtu, set_labels, remove_labels, description, encrypted, skip } = wanted.clone();
         let mtu = mtu.map(|mtu| match mtu {
             WantedMtu::Auto => 0,
             WantedMtu::Fixed(mtu) => mtu,
         });
-        Self { network: network.0, mtu, set_labels, remove_labels, description }
+        Self { network: network.0, mtu, set_labels, remove_labels, description, encrypted, skip: encode_nodes(&skip) }
     }
 }
 
 impl From<v1::ConfigureNetwork> for ConfigureNetwork {
     fn from(
-        v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description }: v1::ConfigureNetwork,
+        v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description, encrypted, skip }: v1::ConfigureNetwork,
     ) -> Self {
         let mtu = mtu.map(|mtu| if mtu == 0 { WantedMtu::Auto } else { WantedMtu::Fixed(mtu) });
-        Self { network: NetworkId(network), mtu, set_labels, remove_labels, description }
+        Self {
+            network: NetworkId(network),
+            mtu,
+            set_labels,
+            remove_labels,
+            description,
+            encrypted,
+            skip: decode_nodes(&skip),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use pontoon_proto::v1;
 
+use crate::model::encryption::Rotations;
 use crate::model::id::{EndpointId, Epoch, NetworkId, NodeId, RaftId, Vni};
 use crate::model::object::{
     Claim, Cluster, EgressInterface, Endpoint, EndpointState, EngineContainer, EngineNetwork, Family, Lease,
@@ -13,6 +14,7 @@ use crate::model::object::{
 };
 use crate::model::time::{Timestamp, millis};
 
+use super::encryption::{decode_rule, encode_rule};
 use super::error::{ADDRESS, CodecError, ENDPOINT_ADDRESS, MAC, PREFIX, invalid, parse, parse_optional, required};
 use super::mtu::{decode_paths, encode_paths};
 use super::voting::voting;
@@ -34,6 +36,11 @@ impl From<&Cluster> for v1::Cluster {
             authority: cluster.authority,
             locked: cluster.locked,
             fast_path_off: !cluster.fast_path,
+            encryption: encode_rule(cluster.encryption),
+            key_generation: cluster.rotations.generation,
+            key_rotation: cluster.rotations.switch.as_ref().map(Into::into),
+            keys_rotated_ms: cluster.rotations.latest.map_or(0, |time| time.0),
+            rotate_keys_days: cluster.rotations.every_days.unwrap_or_default(),
         }
     }
 }
@@ -62,6 +69,13 @@ impl TryFrom<v1::Cluster> for Cluster {
             authority: cluster.authority,
             locked: cluster.locked,
             fast_path: !cluster.fast_path_off,
+            encryption: decode_rule(cluster.encryption)?,
+            rotations: Rotations {
+                generation: cluster.key_generation,
+                switch: cluster.key_rotation.map(TryInto::try_into).transpose()?,
+                latest: (cluster.keys_rotated_ms != 0).then_some(Timestamp(cluster.keys_rotated_ms)),
+                every_days: (cluster.rotate_keys_days != 0).then_some(cluster.rotate_keys_days),
+            },
         })
     }
 }
@@ -145,6 +159,8 @@ impl From<&Node> for v1::Node {
             voter_only: node.voter_only,
             authority: node.certificate.map_or(0, |certificate| certificate.authority),
             certificate_until_ms: node.certificate.map_or(0, |certificate| certificate.until.0),
+            tunnel: node.tunnel.map(Into::into),
+            behind_nat: node.behind_nat,
         }
     }
 }
@@ -176,6 +192,8 @@ impl TryFrom<v1::Node> for Node {
             voting: voting(WHAT, node.voting)?,
             voter_only: node.voter_only,
             certificate: (certificate.authority != 0).then_some(certificate),
+            tunnel: node.tunnel.map(TryInto::try_into).transpose()?,
+            behind_nat: node.behind_nat,
         })
     }
 }
@@ -249,6 +267,8 @@ impl From<&Network> for v1::Network {
             engine_node: network.engine.map_or(0, |node| node.0),
             provisional: network.provisional,
             written: network.written.as_ref().map(Into::into),
+            encrypted: network.encrypted,
+            switch: network.switch.as_ref().map(Into::into),
         }
     }
 }
@@ -271,6 +291,8 @@ impl TryFrom<v1::Network> for Network {
             engine: (network.engine_node != 0).then_some(NodeId(network.engine_node)),
             provisional: network.provisional,
             written: network.written.map(Into::into),
+            encrypted: network.encrypted,
+            switch: network.switch.map(TryInto::try_into).transpose()?,
         })
     }
 }

@@ -100,59 +100,44 @@ impl Audited {
 /// Describes a successful command for the audit log. Returns `None` for commands that are not audited, such as reports
 /// of nodes.
 pub(super) fn describe(command: &Command, outcome: &Outcome) -> Option<String> {
-    let node = |verb: &str| match outcome {
-        Outcome::Node(node) => Some(format!("{verb} node {}", node.name)),
-        _ => None,
-    };
-    let network = |verb: &str| match outcome {
-        Outcome::Network(network) => Some(format!("{verb} network {}", network.name)),
-        _ => None,
-    };
-    let endpoint = |verb: &str| match outcome {
-        Outcome::Endpoint(endpoint) => {
-            let addresses: Vec<String> = endpoint.addresses.iter().map(ToString::to_string).collect();
-            Some(format!("{verb} {} (network {}, {})", endpoint.name, endpoint.network, addresses.join(", ")))
-        }
-        _ => None,
-    };
-    let token = |verb: &str| match outcome {
-        Outcome::Token(token) => Some(format!("{verb} token {}", token.id())),
-        _ => None,
-    };
-    let admin = |verb: &str| match outcome {
-        Outcome::Admin(admin) => Some(format!("{verb} {} as {}", admin.name, admin.role)),
-        _ => None,
-    };
+    let did = |verb: &str| Some(format!("{verb} {}", subject(outcome)?));
     match command {
-        Command::FoundCluster { .. } => node("made the cluster with"),
-        Command::AdmitNode(admit) if admit.replaces.is_empty() => node("joined as"),
-        Command::AdmitNode(_) => node("took the place of"),
-        Command::LabelNode { .. } => node("labelled"),
-        Command::SetVoting { voting, .. } => node(match voting {
+        Command::FoundCluster { .. } => did("made the cluster with"),
+        Command::AdmitNode(admit) if admit.replaces.is_empty() => did("joined as"),
+        Command::AdmitNode(_) => did("took the place of"),
+        Command::LabelNode { .. } => did("labelled"),
+        Command::SetVoting { voting, .. } => did(match voting {
             Voting::Auto => "let the leader choose about",
             Voting::Promoted => "promoted",
             Voting::Demoted => "demoted",
         }),
-        Command::MoveNode(moved) => node(&format!("moved to {} (data {})", moved.advertise, moved.data_addr)),
-        Command::RemoveNode { force: false, .. } => node("removed"),
-        Command::RemoveNode { .. } => node("removed by force"),
+        Command::MoveNode(moved) => did(&format!("moved to {} (data {})", moved.advertise, moved.data_addr)),
+        Command::RemoveNode { force: false, .. } => did("removed"),
+        Command::RemoveNode { .. } => did("removed by force"),
         Command::ConfigureCluster(_) => Some("changed the settings of the cluster".to_owned()),
         // A network that an engine creates has no name yet: [`Command::NameNetwork`] is described instead.
         Command::CreateNetwork(wanted) if wanted.engine.is_some() => None,
-        Command::CreateNetwork(_) | Command::NameNetwork { .. } => network("created"),
-        Command::ConfigureNetwork(_) => network("changed"),
-        Command::RemoveNetwork { .. } => network("removed"),
-        Command::CreateEndpoint(_) => endpoint("attached"),
-        Command::RemoveEndpoint { .. } => endpoint("detached"),
-        Command::StopEndpoint { .. } => endpoint("stopped"),
-        Command::CreateToken(_) => token("made"),
-        Command::RevokeToken { .. } => token("revoked"),
-        Command::RotateToken { .. } => token("rotated a token to"),
+        Command::CreateNetwork(_) | Command::NameNetwork { .. } => did("created"),
+        Command::ConfigureNetwork(wanted) => did(match wanted.encrypted {
+            Some(true) => "encrypted",
+            Some(false) => "ended the encryption of",
+            None => "changed",
+        }),
+        Command::RotateKeys(_) => Some("rotated tunnel keys".to_owned()),
+        Command::RemoveNetwork { .. } => did("removed"),
+        Command::CreateEndpoint(_) => did("attached"),
+        Command::RemoveEndpoint { .. } => did("detached"),
+        Command::StopEndpoint { .. } => did("stopped"),
+        Command::CreateToken(_) => did("made"),
+        Command::RevokeToken { .. } => did("revoked"),
+        Command::RotateToken { .. } => did("rotated a token to"),
         Command::RotateAuthority(_) => Some("exchanged the authority".to_owned()),
-        Command::CreateAdmin(_) => admin("let in"),
-        Command::RemoveAdmin(_) => admin("locked out"),
+        Command::CreateAdmin(_) => did("let in"),
+        Command::RemoveAdmin(_) => did("locked out"),
         Command::ReportNode(_)
         | Command::ReportPaths(_)
+        | Command::ReportTunnel(_)
+        | Command::ConfirmStep(_)
         | Command::SetNodeState { .. }
         | Command::RetireMember { .. }
         | Command::ActivateEndpoint { .. }
@@ -166,4 +151,19 @@ pub(super) fn describe(command: &Command, outcome: &Outcome) -> Option<String> {
         | Command::DropAuthorities
         | Command::ReportCertificate { .. } => None,
     }
+}
+
+/// Describes the object of an audited command.
+fn subject(outcome: &Outcome) -> Option<String> {
+    Some(match outcome {
+        Outcome::Node(node) => format!("node {}", node.name),
+        Outcome::Network(network) => format!("network {}", network.name),
+        Outcome::Endpoint(endpoint) => {
+            let addresses: Vec<String> = endpoint.addresses.iter().map(ToString::to_string).collect();
+            format!("{} (network {}, {})", endpoint.name, endpoint.network, addresses.join(", "))
+        }
+        Outcome::Token(token) => format!("token {}", token.id()),
+        Outcome::Admin(admin) => format!("{} as {}", admin.name, admin.role),
+        Outcome::Done | Outcome::Claim(_) | Outcome::Lease(_) | Outcome::Cluster(_) => return None,
+    })
 }

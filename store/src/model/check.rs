@@ -48,6 +48,13 @@ impl State {
         found.unique("data address", self.nodes.values().map(|node| node.data_addr));
         found.unique("public key", self.nodes.values().map(|node| node.public_key));
         found.unique("Raft id", self.nodes.values().map(|node| node.raft_id));
+        found.unique("tunnel number", self.tunnels().map(|(_, tunnel)| tunnel.number));
+        found.unique("tunnel key", self.tunnels().map(|(_, tunnel)| tunnel.key));
+        for (_, switch) in self.switches() {
+            found.unless(!switch.waiting.is_empty(), || format!("{switch:?} waits for no node"));
+            let known = switch.waiting.iter().all(|node| self.nodes.contains_key(node));
+            found.unless(known, || format!("{switch:?} waits for a removed node"));
+        }
         for (id, node) in &self.nodes {
             found.unless(*id == node.id, || format!("node {} is kept as {id}", node.id));
             for network in self.networks.values() {

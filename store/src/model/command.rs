@@ -1,12 +1,13 @@
 //! Commands and their outcomes. `proto/pontoon/v1/store.proto` describes each field.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ipnet::IpNet;
 
 use super::admin::{Admin, CreateAdmin, Origin};
+use super::encryption::{ConfirmStep, Encryption, ReportTunnel, RotateKeys};
 use super::hash::TokenHash;
 use super::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
 use super::object::{
@@ -17,7 +18,7 @@ use super::time::Timestamp;
 
 /// Highest feature level of this version. A command kind from a later version has a higher level, and is proposed only
 /// once every member reports that level.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = 10;
 
 /// Lowest feature level with observers: nodes outside the Raft membership.
 pub const OBSERVERS: u32 = 4;
@@ -43,13 +44,16 @@ pub const ATTEMPT_ENDS: u32 = 8;
 /// Lowest feature level with the setting for the fast path, path MTUs, and changes of a network.
 pub const PATHS: u32 = 9;
 
+/// Lowest feature level with encrypted networks, and with nodes behind NAT.
+pub const ENCRYPTION: u32 = 10;
+
 /// A change of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// Creates the cluster and its first node.
     FoundCluster {
         /// Settings. `created` is ignored: the entry's time is used.
-        cluster: Cluster,
+        cluster: Box<Cluster>,
         /// First node.
         node: AdmitNode,
         /// Encrypted key of the authority whose certificate is in the settings; empty without an authority.
@@ -201,6 +205,12 @@ pub enum Command {
     CreateAdmin(CreateAdmin),
     /// Removes an admin.
     RemoveAdmin(AdminId),
+    /// Records a node's end of the tunnels.
+    ReportTunnel(ReportTunnel),
+    /// Records that a node's kernel has reached a step of a switch. The last confirmation begins the next step.
+    ConfirmStep(ConfirmStep),
+    /// Begins a rotation of tunnel keys, or lets the current rotation skip nodes.
+    RotateKeys(RotateKeys),
 }
 
 /// Command, with the user who asked for the command.
@@ -225,9 +235,25 @@ impl Command {
         Proposal { command: self, origin: origin.cloned() }
     }
 
+    /// Returns the only node that may propose the command. `None`: every node may propose the command.
+    pub fn author(&self) -> Option<NodeId> {
+        match self {
+            Self::ReportTunnel(ReportTunnel { node, .. }) | Self::ConfirmStep(ConfirmStep { node, .. }) => Some(*node),
+            _ => None,
+        }
+    }
+
     /// Returns the feature level that every member must have before this command is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::ReportTunnel(_)
+            | Self::ConfirmStep(_)
+            | Self::RotateKeys(_)
+            | Self::AdmitNode(AdmitNode { behind_nat: true, .. })
+            | Self::CreateNetwork(CreateNetwork { encrypted: Some(true), .. })
+            | Self::ConfigureNetwork(ConfigureNetwork { encrypted: Some(_), .. })
+            | Self::ConfigureCluster(ConfigureCluster { encryption: Some(_), .. })
+            | Self::ConfigureCluster(ConfigureCluster { rotate_keys_days: Some(_), .. }) => ENCRYPTION,
             Self::ConfigureCluster(wanted) if wanted.fast_path.is_some() => PATHS,
             Self::ConfigureNetwork(_) | Self::ReportPaths(_) => PATHS,
             Self::RotateAuthority(new) if new.locks => MOVES,
@@ -287,6 +313,10 @@ pub struct AdmitNode {
     pub token: Option<TokenHash>,
     /// Name or id of the node to replace. The new node takes over the endpoints. Empty for an additional node.
     pub replaces: String,
+    /// True if the host's kernel has WireGuard.
+    pub wireguard: bool,
+    /// True if the other nodes cannot open connections to this node. The node becomes an observer.
+    pub behind_nat: bool,
 }
 
 /// Arguments of [`Command::MoveNode`].
@@ -337,6 +367,10 @@ pub struct ConfigureCluster {
     pub lock_off: bool,
     /// True to switch the fast path on, false to switch the fast path off.
     pub fast_path: Option<bool>,
+    /// Rule for the encryption of networks.
+    pub encryption: Option<Encryption>,
+    /// Number of days between two rotations of all tunnel keys. 0: only on request.
+    pub rotate_keys_days: Option<u32>,
 }
 
 /// Arguments of [`Command::ReportNode`].
@@ -382,6 +416,8 @@ pub struct CreateNetwork {
     /// Engine that creates the network, and the engine's id of the network. The real name follows with
     /// [`Command::NameNetwork`]. The network may use subnets that the node has claimed.
     pub engine: Option<EngineRef>,
+    /// True for an encrypted network. `None`: the cluster's rule decides.
+    pub encrypted: Option<bool>,
 }
 
 impl CreateNetwork {
@@ -414,6 +450,10 @@ pub struct ConfigureNetwork {
     pub remove_labels: Vec<String>,
     /// Description. An empty text removes the description.
     pub description: Option<String>,
+    /// True to switch the encryption on, false to switch the encryption off.
+    pub encrypted: Option<bool>,
+    /// Nodes that the switch does not wait for.
+    pub skip: BTreeSet<NodeId>,
 }
 
 /// Requested MTU of a network.

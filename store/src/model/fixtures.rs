@@ -1,11 +1,12 @@
 //! Objects and commands for tests and benchmarks. A test replaces the fields that matter to the test.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::command::{AdmitNode, CreateEndpoint, FEATURE_LEVEL};
+use super::command::{AdmitNode, ConfigureNetwork, CreateEndpoint, FEATURE_LEVEL};
+use super::encryption::{Encryption, Rotations, Tunnel, TunnelKey};
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, Vni};
 use super::object::{
     Cluster, Endpoint, EndpointState, Family, Network, Node, NodeState, Pool, Sandbox, Subnet, Voting,
@@ -29,6 +30,8 @@ pub fn settings() -> Cluster {
         authority: 1,
         locked: false,
         fast_path: true,
+        encryption: Encryption::Off,
+        rotations: Rotations::default(),
     }
 }
 
@@ -46,6 +49,8 @@ pub fn admission(n: u8) -> AdmitNode {
         voter_only: false,
         token: None,
         replaces: String::new(),
+        wireguard: true,
+        behind_nat: false,
     }
 }
 
@@ -88,6 +93,8 @@ pub fn node(id: NodeId, address: IpAddr) -> Node {
         voting: Voting::Auto,
         voter_only: false,
         certificate: None,
+        tunnel: None,
+        behind_nat: false,
     }
 }
 
@@ -108,6 +115,8 @@ pub fn network(id: u64, vni: Vni, subnets: &[IpNet]) -> Network {
         engine: None,
         provisional: false,
         written: None,
+        encrypted: false,
+        switch: None,
     }
 }
 
@@ -129,5 +138,23 @@ pub fn endpoint(id: u64, network: NetworkId, node: NodeId, mac: Mac, addresses: 
         epoch: Epoch(1),
         engine_id: None,
         ports: Vec::new(),
+    }
+}
+
+/// Returns the tunnel of node `nN`.
+pub fn tunnel(n: u8) -> Tunnel {
+    Tunnel { number: n.into(), key: TunnelKey([n; 32]), next_key: None, port: 51871, public_addr: None }
+}
+
+/// Returns a change of a network that keeps all settings.
+pub fn unchanged(network: NetworkId) -> ConfigureNetwork {
+    ConfigureNetwork {
+        network,
+        mtu: None,
+        set_labels: BTreeMap::new(),
+        remove_labels: Vec::new(),
+        description: None,
+        encrypted: None,
+        skip: BTreeSet::new(),
     }
 }

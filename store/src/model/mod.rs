@@ -6,6 +6,8 @@
 //! - [`hash`]: hashes of the state and of tokens
 //! - [`time`]: points in time
 //! - [`object`]: the objects
+//! - [`encryption`]: tunnels between the nodes, and their keys
+//! - [`switch`]: steps from old devices to new devices
 //! - [`command`]: commands and their outcomes
 //! - [`rejection`]: reasons for rejecting a command
 //! - [`state`]: the state as a whole
@@ -23,6 +25,7 @@ pub mod apply;
 pub mod check;
 pub mod command;
 pub mod confirmed;
+pub mod encryption;
 pub mod entry;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
@@ -36,6 +39,7 @@ pub mod object;
 pub mod rejection;
 pub mod state;
 mod subnet;
+pub mod switch;
 pub mod time;
 pub mod voters;
 mod written;

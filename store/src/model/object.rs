@@ -9,8 +9,10 @@ use std::time::Duration;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::command::OBSERVERS;
+use super::encryption::{Encryption, Rotations, Tunnel};
 use super::hash::TokenHash;
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
+use super::switch::Switch;
 use super::time::Timestamp;
 
 pub use super::written::{Written, WrittenSubnet};
@@ -76,6 +78,10 @@ pub struct Cluster {
     pub locked: bool,
     /// True if the nodes forward frames past their bridges, where their kernels can.
     pub fast_path: bool,
+    /// Rule for the encryption of networks.
+    pub encryption: Encryption,
+    /// Rotations of the tunnel keys.
+    pub rotations: Rotations,
 }
 
 impl Cluster {
@@ -216,6 +222,10 @@ pub struct Node {
     pub voter_only: bool,
     /// The node's certificate. `None` before the node has reported the certificate.
     pub certificate: Option<NodeCertificate>,
+    /// The node's end of the tunnels. `None`: the node has not reported WireGuard.
+    pub tunnel: Option<Tunnel>,
+    /// True if the other nodes cannot open connections to this node.
+    pub behind_nat: bool,
 }
 
 /// A node's certificate, as reported by the node.
@@ -278,6 +288,10 @@ pub struct Network {
     /// Description that the creator of the network gave to the engine. `None` for `pontoon network create`, and for
     /// networks from earlier versions.
     pub written: Option<Written>,
+    /// True if the traffic between hosts is encrypted. During a switch: the goal of the switch.
+    pub encrypted: bool,
+    /// Switch of the encryption in progress.
+    pub switch: Option<Switch>,
 }
 
 /// A subnet that is reserved for a network that a node's engine is about to create.

@@ -105,6 +105,12 @@ reasons! {
     InvalidRange "INVALID_RANGE",
     /// The MTU is too small or too large.
     InvalidMtu "INVALID_MTU",
+    /// A node has no WireGuard.
+    NoTunnel "NO_TUNNEL",
+    /// A plain network conflicts with the rule `required`.
+    EncryptionRequired "ENCRYPTION_REQUIRED",
+    /// Another rotation of tunnel keys is in progress.
+    RotationInProgress "ROTATION_IN_PROGRESS",
     /// Another network has this VNI.
     VniTaken "VNI_TAKEN",
     /// The cluster has no free VNI.

@@ -138,11 +138,15 @@ impl v1::raft_server::Raft for Service {
 impl v1::peer_server::Peer for Service {
     async fn propose(&self, request: Request<v1::ProposeRequest>) -> RpcResult<v1::ProposeResponse> {
         let store = self.slot.current_member(&request).await?;
+        let caller = shown(&request)?.certified().ok().map(|certified| certified.node);
         let message = request.into_inner();
         let id = message.request.ok_or_else(|| Status::invalid_argument("the request has no id"))?;
         let request = RequestId { node: NodeId(id.node), run: id.run, seq: id.seq };
         let command = message.command.ok_or_else(|| Status::invalid_argument("the request has no command"))?;
         let command = Command::try_from(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Some(author) = command.author().filter(|author| Some(*author) != caller) {
+            return Err(Status::invalid_argument(format!("only node {author} itself may propose this command")));
+        }
         let entry = Entry {
             time: Timestamp(0),
             request,
@@ -268,7 +272,9 @@ impl v1::entrance_server::Entrance for Service {
         let node = AdmitNode { raft_id: None, token, ..node };
         // Check the right to join before the call back: a stranger must not make this node open a connection.
         self.may_admit(&store, &node).await.map_err(|refused| self.refusal_status(address, refused))?;
-        reachable(self.slot.key(), &node).await?;
+        if !node.behind_nat {
+            reachable(self.slot.key(), &node).await?;
+        }
         // `propose` forwards the command to the leader.
         let who = token.map(|hash| format!("token {}", hash.id()));
         let origin = who.map(|who| Origin { who, from: address.ip().to_canonical().to_string() });

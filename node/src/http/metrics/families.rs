@@ -68,6 +68,7 @@ pub(super) fn text(known: &MetricsData) -> String {
         board.replication(&known.status);
         board.log(member);
         board.reconcile(&member.data_plane);
+        board.encryption(member);
         board.objects(&known.status, member);
     }
     let mut text = String::new();
@@ -217,6 +218,22 @@ impl Board {
         let help = "Endpoints of this node that were removed because their namespace was gone or they were never \
                     complete";
         self.counter("pontoon_reclaimed", help, data_plane.reclaimed);
+    }
+
+    fn encryption(&mut self, MemberData { data_plane, usage, .. }: &MemberData) {
+        let networks = usage.encrypted.iter().map(|(name, on)| (vec![("network", name.clone())], u64::from(*on)));
+        self.gauges("pontoon_network_encrypted", "1 if the network is encrypted on all nodes", networks);
+        let help = "Dropped plain VXLAN packets of encrypted networks";
+        self.counter("pontoon_clear_packets", help, data_plane.clear_packets);
+        let each = |value: fn(&v1::TunnelStatus) -> u64| {
+            data_plane.tunnels.iter().map(move |tunnel| (vec![("node", tunnel.node.clone())], value(tunnel)))
+        };
+        self.counters("pontoon_tunnel_clear_packets", &format!("{help}, by node"), each(|t| t.clear_packets));
+        self.gauges("pontoon_tunnel_up", "1 if the node answers through the tunnel", each(|t| t.answers.into()));
+        let help = "Time of the latest handshake with the node, in seconds since 1970; 0 without a handshake";
+        self.gauges("pontoon_tunnel_handshake_seconds", help, each(|t| t.handshake_ms / 1000));
+        self.counters("pontoon_tunnel_received_bytes", "Bytes from the node's tunnel", each(|t| t.received_bytes));
+        self.counters("pontoon_tunnel_sent_bytes", "Bytes into the node's tunnel", each(|t| t.sent_bytes));
     }
 
     fn objects(&mut self, status: &v1::StatusResponse, member: &MemberData) {

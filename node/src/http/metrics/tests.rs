@@ -63,6 +63,7 @@ fn three_nodes() -> MetricsData {
         forged: [("arp".to_owned(), 7)].into(),
         failures: vec!["a step".into()],
         reclaimed: 3,
+        tunnels: vec![v1::TunnelStatus { node: "host2".into(), ..Default::default() }],
         ..Default::default()
     };
     let log_sync_seconds = Histogram::new([0.001, 0.01]);

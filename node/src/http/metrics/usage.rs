@@ -16,6 +16,8 @@ pub(super) type ByNetwork = BTreeMap<(String, String), u64>;
 pub(super) struct Usage {
     /// Number of networks.
     pub(super) networks: usize,
+    /// For each network name: true if the network is encrypted, and has finished its switch.
+    pub(super) encrypted: BTreeMap<String, bool>,
     /// Number of endpoints.
     pub(super) endpoints: ByNetwork,
     /// Number of leases.
@@ -29,6 +31,11 @@ impl Usage {
         let leases = state.leases.values();
         Self {
             networks: state.networks.len(),
+            encrypted: state
+                .networks
+                .values()
+                .map(|network| (network.name.clone(), network.encrypted && network.switch.is_none()))
+                .collect(),
             endpoints: count(
                 state,
                 endpoints.map(|endpoint| (endpoint.network, v1::EndpointState::from(endpoint.state))),

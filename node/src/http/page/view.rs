@@ -57,6 +57,7 @@ pub(super) fn page(view: &PageView) -> String {
                     } @else {
                         (cluster(status, is_old(view)))
                         (nodes(status))
+                        @if let Some(plane) = &status.data_plane { (tunnels(&plane.tunnels)) }
                         (networks(&view.networks))
                         (containers(view))
                         (leases(&view.leases))
@@ -175,6 +176,29 @@ fn nodes(status: &v1::StatusResponse) -> Markup {
     }
 }
 
+fn tunnels(tunnels: &[v1::TunnelStatus]) -> Markup {
+    let row = |tunnel: &v1::TunnelStatus| {
+        Some(html! {
+            td { (tunnel.node) }
+            td { @if tunnel.answers { "answers" } @else { strong.bad { "silent" } } }
+            td { (or_none(&tunnel.endpoint)) }
+            td { (time(tunnel.handshake_ms)) }
+            td { (tunnel.received_bytes) }
+            td { (tunnel.sent_bytes) }
+            td { (tunnel.clear_packets) }
+        })
+    };
+    let headings = ["Node", "State", "Endpoint", "Handshake", "Bytes received", "Bytes sent", "Clear packets"];
+    html! {
+        @if !tunnels.is_empty() {
+            section id="tunnels" {
+                h2 { "Tunnels" }
+                (table(&headings, tunnels, row, "node inspect"))
+            }
+        }
+    }
+}
+
 fn networks(networks: &[v1::NetworkView]) -> Markup {
     let row = |view: &v1::NetworkView| {
         let network = view.network.as_ref()?;
@@ -186,9 +210,10 @@ fn networks(networks: &[v1::NetworkView]) -> Markup {
             td { (network.mtu) }
             td { (view.endpoints) }
             td { @if network.internal { "yes" } @else { "no" } }
+            td { (network.encryption()) }
         })
     };
-    let headings = ["Name", "Id", "VNI", "Subnets", "MTU", "Containers", "Internal"];
+    let headings = ["Name", "Id", "VNI", "Subnets", "MTU", "Containers", "Internal", "Encrypted"];
     html! {
         section id="networks" {
             h2 { "Networks" }

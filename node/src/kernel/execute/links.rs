@@ -28,7 +28,7 @@ fn changed<T: PartialEq>(old: Option<T>, new: T) -> Option<T> {
 
 impl Run<'_> {
     /// Changes the settings of a link and returns the errors. Continues after a refused setting.
-    fn set(&mut self, place: &Place, name: &str, settings: Settings) -> Vec<KernelError> {
+    pub(super) fn set(&mut self, place: &Place, name: &str, settings: Settings) -> Vec<KernelError> {
         match self.need(place, name) {
             Ok(link) => self.set_link(place, &link, settings),
             Err(error) => vec![error],
@@ -83,7 +83,7 @@ impl Run<'_> {
     }
 
     pub(super) fn put_vxlan(&mut self, from: Option<&Object>, vxlan: &Vxlan) -> Result<(), KernelError> {
-        self.tunnels = None;
+        self.vxlans = None;
         if from.is_none() {
             self.linux.add_vxlan(vxlan)?;
         }

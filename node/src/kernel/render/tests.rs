@@ -63,6 +63,7 @@ impl Packet {
                 match kind.as_str() {
                     "match" if self.matches(table, argument) => {}
                     "match" => break,
+                    "counter" => {}
                     "notrack" => passed = "notrack",
                     "goto" => return self.run(table, argument["target"].as_str().unwrap()),
                     "accept" | "return" => return passed,
@@ -80,11 +81,12 @@ fn address(v6: bool, number: u8) -> IpAddr {
 }
 
 prop_compose! {
-    fn any_firewall()([v6, inside, egress, opened] in any::<[bool; 4]>(), local in 0..3_u32, remote in 0..2_u32) -> Firewall {
+    fn any_firewall()([v6, inside, egress, opened, encrypted] in any::<[bool; 5]>(), local in 0..3_u32, remote in 0..2_u32) -> Firewall {
         Firewall {
             vxlan_port: PORT,
             vnis: (1..=local).collect(),
-            cluster_vnis: (1..=(local + remote).max(1)).collect(),
+            cluster_vnis: (1..=(local + remote).max(1)).chain(encrypted.then_some(3)).collect(),
+            encrypted_vnis: encrypted.then_some(3).into_iter().collect(),
             members: [address(v6, 1), address(v6, 2)].into(),
             inside: inside.then(|| "docker0".to_owned()).into_iter().collect(),
             peer_port: 7300,
@@ -120,8 +122,13 @@ fn intended(firewall: &Firewall, packet: &Packet) -> [&'static str; 3] {
         [false, false] => !packet.established && firewall.opened.contains(&(Family::of(packet.from), incoming.into())),
     };
     let passed = if local && packet.reserved == 0 { "notrack" } else { "accept" };
-    [(forged, passed), (ours && packet.of_process, passed), (ours && to_member && !from_member || unasked, "accept")]
-        .map(|(dropped, otherwise)| if dropped { "drop" } else { otherwise })
+    let clear = vxlan && firewall.encrypted_vnis.contains(&packet.vni);
+    [
+        (clear || forged, passed),
+        (clear || ours && packet.of_process, passed),
+        (ours && to_member && !from_member || unasked, "accept"),
+    ]
+    .map(|(dropped, otherwise)| if dropped { "drop" } else { otherwise })
 }
 
 proptest! {

@@ -49,9 +49,9 @@ impl<'a> ClusterPlace<'a> {
 
     /// Returns whether a check applies to this node. A node that only votes has neither networks nor an engine.
     pub fn concerns(&self, check: Check) -> bool {
-        use Check::{Driver, Engine, Forwarding, Kernel, Mtu, Routes, Speed};
+        use Check::{Driver, Encryption, Engine, Forwarding, Kernel, Mtu, Routes, Speed};
         let only_votes = self.state.nodes.get(&self.me).is_some_and(|node| node.voter_only);
-        !only_votes || !matches!(check, Engine | Driver | Kernel | Mtu | Forwarding | Routes | Speed)
+        !only_votes || !matches!(check, Engine | Driver | Kernel | Mtu | Forwarding | Routes | Speed | Encryption)
     }
 
     /// Returns the other nodes.
@@ -172,7 +172,12 @@ pub fn copy(place: &ClusterPlace<'_>) -> Finding {
 pub fn peers(place: &ClusterPlace<'_>, greetings: &BTreeMap<NodeId, Result<Greeting, String>>) -> Vec<Finding> {
     let of = |node: &'_ Node| Some(peer(place, node, greetings.get(&node.id)?));
     let found: Vec<Finding> = place.others().filter_map(of).collect();
-    if found.is_empty() { vec![Finding::ok(Check::Peers, "this cluster has no other node")] } else { found }
+    let alone = if place.others().next().is_some() {
+        "all other nodes are behind NAT"
+    } else {
+        "this cluster has no other node"
+    };
+    if found.is_empty() { vec![Finding::ok(Check::Peers, alone)] } else { found }
 }
 
 fn peer(place: &ClusterPlace<'_>, node: &Node, greeting: &Result<Greeting, String>) -> Finding {

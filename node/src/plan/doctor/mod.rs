@@ -3,6 +3,7 @@
 
 mod address;
 mod cluster;
+mod encryption;
 mod engine;
 mod host;
 mod loops;
@@ -15,6 +16,7 @@ mod vxlan;
 
 pub use address::{HostAddress, addresses};
 pub use cluster::{CLOCK_TOLERATED_MS, ClusterPlace, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
+pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineLook, PluginLook, driver, engine};
 pub use host::{
     Chain, DOCKER_GATEWAY, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel,
@@ -61,6 +63,8 @@ pub enum Check {
     Vxlan,
     /// The networks take the fast path, and the underlay's interface has its offloads.
     Speed,
+    /// The kernel has WireGuard, and every tunnel answers.
+    Encryption,
 }
 
 /// Severity of a finding.
@@ -103,6 +107,11 @@ impl Finding {
     /// Creates a failure.
     pub fn failure(check: Check, evidence: impl Into<String>, cure: impl Into<String>) -> Self {
         Self { level: Level::Failure, cure: cure.into(), ..Self::ok(check, evidence) }
+    }
+
+    /// Returns evidence and cure as one text.
+    pub fn warning_text(self) -> String {
+        format!("{}; {}", self.evidence, self.cure)
     }
 
     /// Sets the name of the affected object.

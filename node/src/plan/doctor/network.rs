@@ -2,6 +2,7 @@
 
 use ipnet::IpNet;
 use pontoon_store::model::object::{Endpoint, Network, NodeState, Route};
+use pontoon_store::model::state::State;
 
 use super::cluster::ClusterPlace;
 use super::host::DOCKER_GATEWAY;
@@ -21,8 +22,9 @@ pub fn mtu(place: &ClusterPlace<'_>, facts: &HostFacts) -> Vec<Finding> {
     let overhead = cluster.underlay.vxlan_overhead();
     let mut found = Vec::new();
     for (name, mtu) in std::iter::once((me.name.as_str(), facts.underlay_mtu)).chain(ready.iter().copied()) {
-        let large = place.state.networks.values().filter(|network| network.mtu + overhead > mtu);
-        found.extend(too_large(&large.collect::<Vec<_>>(), overhead, name, mtu));
+        let large =
+            place.state.networks.values().filter(|network| network.mtu + place.state.overhead_of(network) > mtu);
+        found.extend(too_large(place.state, &large.collect::<Vec<_>>(), name, mtu));
     }
     for (name, mtu) in ready.iter().filter(|(_, mtu)| *mtu != facts.underlay_mtu) {
         let evidence = format!(
@@ -45,8 +47,10 @@ pub fn mtu(place: &ClusterPlace<'_>, facts: &HostFacts) -> Vec<Finding> {
 }
 
 /// Returns one finding for all networks whose packets do not fit through a node's underlay.
-fn too_large(networks: &[&Network], overhead: u32, node: &str, mtu: u32) -> Option<Finding> {
-    let largest = networks.iter().map(|network| network.mtu).max()?;
+fn too_large(state: &State, networks: &[&Network], node: &str, mtu: u32) -> Option<Finding> {
+    let needs = networks.iter().map(|network| (network.mtu + state.overhead_of(network), network.mtu));
+    let (needed, largest) = needs.max()?;
+    let overhead = needed - largest;
     let names: Vec<&str> = networks.iter().map(|network| network.name.as_str()).collect();
     let noun = if names.len() == 1 { "network" } else { "networks" };
     let evidence = format!(
@@ -57,17 +61,19 @@ fn too_large(networks: &[&Network], overhead: u32, node: &str, mtu: u32) -> Opti
     let cure = format!(
         "on {node}: raise the MTU of the interface with the data address to {} (ip link set dev NAME mtu {0}), if the \
          network behind the interface supports this MTU; or {}",
-        largest + overhead,
-        lower_mtus(networks, mtu.saturating_sub(overhead))
+        needed,
+        lower_mtus(state, networks, mtu)
     );
     Some(Finding::failure(Check::Mtu, evidence, cure).about(names.join(", ")))
 }
 
-/// Returns the commands that lower the MTU of the networks.
-pub(super) fn lower_mtus(networks: &[&Network], mtu: u32) -> String {
-    let command = |network: &&Network| match network.min_mtu() {
-        least if least > mtu => format!("keep network {} off these nodes (its least MTU is {least})", network.name),
-        _ => format!("run pontoon network set {} --mtu {mtu}", network.name),
+/// Returns the commands that lower the MTU of the networks to fit a path of this size.
+pub(super) fn lower_mtus(state: &State, networks: &[&Network], path: u32) -> String {
+    let command = |network: &&Network| match (network.min_mtu(), path.saturating_sub(state.overhead_of(network))) {
+        (least, mtu) if least > mtu => {
+            format!("keep network {} off these nodes (its least MTU is {least})", network.name)
+        }
+        (_, mtu) => format!("run pontoon network set {} --mtu {mtu}", network.name),
     };
     networks.iter().map(command).collect::<Vec<_>>().join(", and ")
 }

@@ -33,15 +33,16 @@ pub fn sizes_up_to(full: u32, more: &[u32]) -> BTreeSet<u32> {
     smaller.chain([full]).collect()
 }
 
-/// Returns the other ready nodes with their underlay MTUs.
+/// Returns the other ready nodes with their underlay MTUs. Omits the paths across NAT.
 fn ready<'a>(place: &ClusterPlace<'a>) -> impl Iterator<Item = (&'a Node, u32)> + use<'a> {
-    let ready = place.others().filter(|node| node.state == NodeState::Ready);
+    let direct = place.state.nodes.get(&place.me).is_none_or(Node::is_direct);
+    let ready = place.others().filter(move |node| node.state == NodeState::Ready && direct && node.is_direct());
     ready.filter_map(|node| Some((node, node.underlay_mtu?)))
 }
 
 /// Returns the size of a network's largest packets in the underlay.
 fn needs(place: &ClusterPlace<'_>, network: &Network) -> u32 {
-    network.mtu + place.state.vxlan_overhead()
+    network.mtu + place.state.overhead_of(network)
 }
 
 /// Checks whether packets of full size reach the other ready nodes. `tested`: sent sizes. `answered`: answered sizes.
@@ -106,9 +107,8 @@ fn path(place: &ClusterPlace<'_>, node: &Node, full: u32, answered: &BTreeSet<u3
     if lost.is_empty() {
         return Some(Finding::warning(Check::Mtu, evidence, cure));
     }
-    let overhead = place.state.vxlan_overhead();
     let evidence = format!("{evidence}: large packets of {} are lost on the path", names(&lost));
-    let cure = format!("{cure}; or {}", lower_mtus(&lost, largest.saturating_sub(overhead)));
+    let cure = format!("{cure}; or {}", lower_mtus(place.state, &lost, largest));
     Some(Finding::failure(Check::Mtu, evidence, cure))
 }
 
@@ -118,13 +118,13 @@ pub fn narrow_paths(state: &State) -> Vec<Finding> {
     paths.sort_by_key(|(.., mtu)| *mtu);
     let of = |network: &Network| {
         let is_on = |node: &Node| state.endpoints_of_node(node.id).any(|endpoint| endpoint.network == network.id);
-        let mut narrow = paths.iter().take_while(|(.., mtu)| *mtu < network.mtu + state.vxlan_overhead());
+        let mut narrow = paths.iter().take_while(|(.., mtu)| *mtu < network.mtu + state.overhead_of(network));
         let (from, to, mtu) = narrow.find(|(from, to, _)| is_on(from) && is_on(to))?;
         let evidence = format!(
             "the path from node {} to node {} has MTU {mtu}: large packets of {} are fragmented or lost",
             from.name, to.name, network.name
         );
-        let cure = lower_mtus(&[network], mtu.saturating_sub(state.vxlan_overhead()));
+        let cure = lower_mtus(state, &[network], *mtu);
         Some(Finding::failure(Check::Mtu, evidence, cure).about(&network.name))
     };
     state.networks.values().filter_map(of).collect()

@@ -47,7 +47,11 @@ impl World {
             Outcome::Node(node) => node.id,
             other => panic!("{other:?}"),
         };
-        world.me = admitted(world.ok(Command::FoundCluster { cluster, node: admission(1), sealed_key: Vec::new() }));
+        world.me = admitted(world.ok(Command::FoundCluster {
+            cluster: cluster.into(),
+            node: admission(1),
+            sealed_key: Vec::new(),
+        }));
         world.other = admitted(world.ok(Command::AdmitNode(admission(2))));
         world
     }

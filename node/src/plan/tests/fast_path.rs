@@ -99,7 +99,7 @@ proptest! {
             match object {
                 Object::Shortcut(s) => shortcuts.insert((s.vni, s.mac, s.port, s.local)),
                 // The probe network has no containers.
-                Object::Fdb(f) if f.vni.get() != Vni::MAX => expected.insert((f.vni, f.mac, vxlan_name(f.vni), false)),
+                Object::Fdb(f) if f.vni.get() != Vni::MAX => expected.insert((f.vni, f.mac, vxlan_name(f.vni, f.transport), false)),
                 Object::Veth(v) if v.network.is_some() => {
                     expected.insert((v.network.unwrap(), v.peer.unwrap().mac, v.port.name, true))
                 }

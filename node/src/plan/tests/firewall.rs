@@ -8,7 +8,7 @@ use crate::plan::probe;
 
 /// Returns the keys of all objects except the objects of the probe network.
 fn without_probes(desired: &Desired) -> Vec<&Key> {
-    let is_probes = |key: &&Key| matches!(key, Key::Bridge(BridgeUse::Overlay(vni)) | Key::Vxlan(vni) | Key::Fdb(vni, _) if vni.get() == (1 << 24) - 1);
+    let is_probes = |key: &&Key| matches!(key, Key::Bridge(BridgeUse::Overlay(vni)) | Key::Vxlan(vni, _) | Key::Fdb(vni, ..) if vni.get() == (1 << 24) - 1);
     desired.objects.keys().filter(|key| !is_probes(key)).collect()
 }
 

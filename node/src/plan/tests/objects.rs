@@ -49,7 +49,8 @@ fn ipv6_needs_an_address_and_an_mtu_of_1280() {
 #[test]
 fn probes_use_the_last_vni_and_reach_each_other_node() {
     let (desired, vni) = (want(&state(vec![], vec![])), Vni::new(Vni::MAX).unwrap());
-    let reached = [1, 2, 3].map(|node| desired.objects.contains_key(&Key::Fdb(vni, probe::mac(NodeId(node)))));
+    let reached =
+        [1, 2, 3].map(|node| desired.objects.contains_key(&Key::Fdb(vni, Transport::Plain, probe::mac(NodeId(node)))));
     assert_eq!(reached, [false, true, true]);
 }
 

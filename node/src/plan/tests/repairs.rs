@@ -39,7 +39,9 @@ fn stations_vanish_with_the_gateway_bridge_only() {
 fn a_vxlan_device_that_returns_to_its_bridge_gets_its_entries_again() {
     let (desired, mut kernel) = (want(&small_state()), Memory::default());
     settle(&mut kernel, &desired);
-    let Some(Object::Vxlan(device)) = kernel.objects.get_mut(&Key::Vxlan(network(1, true, false).vni)) else {
+    let Some(Object::Vxlan(device)) =
+        kernel.objects.get_mut(&Key::Vxlan(network(1, true, false).vni, Transport::Plain))
+    else {
         panic!("no VXLAN device")
     };
     device.bridge = Some("other".into());

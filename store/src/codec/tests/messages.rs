@@ -76,7 +76,7 @@ fn commands() -> Vec<Command> {
     };
     let node = NodeId(3);
     vec![
-        Command::FoundCluster { cluster: settings(), node: admission(1), sealed_key: Vec::new() },
+        Command::FoundCluster { cluster: settings().into(), node: admission(1), sealed_key: Vec::new() },
         Command::AdmitNode(admission(2)),
         Command::ReportNode(report(node)),
         Command::SetNodeState { node, state: NodeState::Down },
@@ -90,7 +90,8 @@ fn commands() -> Vec<Command> {
                 cross_signed: vec![5],
                 authority: 2,
                 ..settings()
-            },
+            }
+            .into(),
             node: admission(1),
             sealed_key: vec![4],
         },
@@ -110,17 +111,12 @@ fn commands() -> Vec<Command> {
         Command::ReportCertificate { node, authority: 2, until: Timestamp(77) },
         Command::RevokeToken { token: TokenId(0xff) },
         Command::RotateToken { token: TokenId(u64::MAX), hash: TokenHash([9; 32]) },
+        Command::ConfigureCluster(ConfigureCluster { voters: Some(0), fast_path: Some(false), ..Default::default() }),
         Command::ConfigureCluster(ConfigureCluster {
-            voters: Some(0),
-            replace_after: None,
-            lock_off: false,
-            fast_path: Some(false),
-        }),
-        Command::ConfigureCluster(ConfigureCluster {
-            voters: None,
             replace_after: Some(Duration::from_secs(5)),
             lock_off: true,
             fast_path: Some(false),
+            ..Default::default()
         }),
         Command::SetVoting { node, voting: Voting::Promoted },
         Command::RetireMember { node },
@@ -162,8 +158,8 @@ fn full_state() -> State {
     world.ok(Command::ConfigureCluster(ConfigureCluster {
         voters: Some(3),
         replace_after: Some(Duration::from_secs(60)),
-        lock_off: false,
         fast_path: Some(false),
+        ..Default::default()
     }));
     world.ok(Command::AdmitNode(AdmitNode { voter_only: true, ..admission(4) }));
     world.ok(Command::SetVoting { node: world.node(1).id, voting: Voting::Promoted });

@@ -15,7 +15,9 @@ use crate::model::command::{
     EngineRef, HoldAddress, MoveNode, PlaceEndpoint, RebindEndpoint, ReportNode, ReportPaths, RotateAuthority,
     WantedMtu, WantedSubnet,
 };
+use crate::model::encryption::{ConfirmStep, Encryption, ReportTunnel, RotateKeys, Tunnel, TunnelKey};
 use crate::model::entry::{Entry, RequestId};
+use crate::model::fixtures::tunnel;
 use crate::model::fixtures::{admission, settings};
 use crate::model::hash::{StateHash, TokenHash};
 use crate::model::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, TokenId, Vni};
@@ -274,6 +276,24 @@ fn of_entering(state: &State, dice: &Dice, node: NodeId) -> Command {
     }
 }
 
+/// Returns a command for keys or switches.
+fn of_tunnels(state: &State, &Dice { b, c, .. }: &Dice, node: NodeId) -> Command {
+    match (state.switches().last(), state.tunnels().last()) {
+        (Some((network, switch)), _) if b % 4 != 0 => {
+            let node = pick(switch.waiting.iter().copied(), c, node);
+            Command::ConfirmStep(ConfirmStep { node, network: network.map(|network| network.id), since: switch.since })
+        }
+        (_, Some((keyed, _))) if b % 3 != 0 => Command::RotateKeys(RotateKeys {
+            nodes: [keyed.id].into(),
+            skip: (c % 5 == 0).then_some(node).into_iter().collect(),
+        }),
+        _ => {
+            let (next_key, public_addr) = (Some(TunnelKey([c; 32])), (c % 3 == 0).then(|| [203, 0, 113, c].into()));
+            Command::ReportTunnel(ReportTunnel { node, tunnel: Tunnel { next_key, public_addr, ..tunnel(b) } })
+        }
+    }
+}
+
 fn command(state: &State, dice: &Dice) -> Command {
     let Dice { kind, a, b, c, .. } = *dice;
     let node = pick(state.nodes.keys().copied(), a, NodeId(9999));
@@ -285,7 +305,7 @@ fn command(state: &State, dice: &Dice) -> Command {
             let authorities = if a % 2 == 0 { vec![vec![a]] } else { Vec::new() };
             Command::FoundCluster {
                 sealed_key: authorities.concat(),
-                cluster: Cluster { authorities, ..settings() },
+                cluster: Cluster { authorities, ..settings() }.into(),
                 node: admission(1),
             }
         }
@@ -318,6 +338,9 @@ fn command(state: &State, dice: &Dice) -> Command {
             replace_after: (c % 5 == 0).then_some(Duration::from_secs(a.into())),
             lock_off: c % 4 == 0,
             fast_path: (a % 2 == 0).then_some(a % 4 == 0),
+            encryption: (a % 7 == 0)
+                .then(|| [Encryption::Off, Encryption::Wanted, Encryption::Required][usize::from(b) % 3]),
+            rotate_keys_days: (a % 3 == 0).then_some(u32::from(b % 4)),
         }),
         7 => Command::SetVoting { node, voting: [Voting::Auto, Voting::Promoted, Voting::Demoted][usize::from(b) % 3] },
         8..=10 => Command::CreateNetwork(network(dice)),
@@ -327,9 +350,12 @@ fn command(state: &State, dice: &Dice) -> Command {
             set_labels: [(format!("k{}", b % 3), "v".to_owned())].into(),
             remove_labels: vec![format!("k{}", c % 3)],
             description: (c % 2 == 0).then(|| "x".repeat(usize::from(a) % 2)),
+            encrypted: (a % 3 == 0).then_some(c % 4 != 0),
+            skip: (c % 5 == 0).then_some(node).into_iter().collect(),
         }),
         11 => Command::RemoveNetwork { network: pick(state.networks.keys().copied(), a, NetworkId(9999)) },
         12..=18 => Command::CreateEndpoint(endpoint(state, dice)),
+        19..=21 if c % 2 == 0 => of_tunnels(state, dice, node),
         19..=20 => Command::ActivateEndpoint { endpoint: id, epoch },
         24..40 => of_engines(state, dice, node),
         40..48 => of_entering(state, dice, node),
@@ -461,7 +487,7 @@ fn random_logs_reach_every_kind_of_object() {
         }
     }
     let counts: Vec<i32> = accepted.into_values().collect();
-    assert!(counts.len() == 34 && counts.iter().all(|count| *count >= 10), "{counts:?}");
+    assert!(counts.len() == 37 && counts.iter().all(|count| *count >= 10), "{counts:?}");
     assert!(replaced >= 3, "{replaced} took the place of another");
     assert!(reasons.len() >= 18, "{reasons:?}");
     assert!(refused < 3_500, "{refused} of 4800 were refused");

@@ -75,6 +75,13 @@ impl Changing<'_> {
             }
             cluster.replace_after = Some(wait).filter(|wait| !wait.is_zero());
         }
+        if let Some(rule) = wanted.encryption {
+            self.check_rule(rule)?;
+            cluster.encryption = rule;
+        }
+        if let Some(days) = wanted.rotate_keys_days {
+            cluster.rotations.every_days = (days != 0).then_some(days);
+        }
         cluster.locked &= !wanted.lock_off;
         cluster.fast_path = wanted.fast_path.unwrap_or(cluster.fast_path);
         if self.state.cluster.as_ref() != Some(&cluster) {

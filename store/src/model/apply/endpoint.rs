@@ -10,6 +10,7 @@ use crate::model::rejection::{Reason, Rejection};
 
 use super::Changing;
 use super::address::Requester;
+use super::encryption::check_transport;
 use super::engine::{check_engine_id, check_named};
 
 /// Maximum length of a container id, in bytes: engines use 64 hexadecimal digits.
@@ -37,6 +38,7 @@ impl Changing<'_> {
         let node = self.working_node(wanted.node)?;
         self.check_texts(&wanted.name, wanted.container_id.as_deref(), &wanted.aliases)?;
         check_named(network)?;
+        check_transport(network, node)?;
         let sandbox = match &wanted.engine_id {
             Some(id) => {
                 self.check_new_in_engine(node, id)?;

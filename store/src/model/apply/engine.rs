@@ -15,6 +15,7 @@ use crate::model::rejection::{Reason, Rejection};
 
 use super::Changing;
 use super::address::Requester;
+use super::encryption::check_transport;
 use super::endpoint::check_sandbox;
 
 /// Maximum length of an id that an engine gives to an object, in bytes: engines use 64 hexadecimal digits.
@@ -124,6 +125,7 @@ impl Changing<'_> {
         let network = self.network(wanted.network)?.clone();
         let node = self.working_node(wanted.node)?.id;
         check_named(&network)?;
+        check_transport(&network, self.node(node)?)?;
         if !wanted.name.is_empty() {
             self.check_name("container", &wanted.name, name::MAX_CONTAINER_NAME)?;
         }

@@ -4,6 +4,7 @@ mod address;
 mod admin;
 mod authority;
 mod cluster;
+mod encryption;
 mod endpoint;
 mod engine;
 mod interface;
@@ -241,6 +242,9 @@ impl Changing<'_> {
             Command::AdmitNode(admit) => self.admit_node(admit),
             Command::ReportNode(report) => self.report_node(report),
             Command::ReportPaths(report) => self.report_paths(report),
+            Command::ReportTunnel(report) => self.report_tunnel(*report),
+            Command::ConfirmStep(confirmed) => Ok(self.confirm_step(*confirmed)),
+            Command::RotateKeys(wanted) => self.rotate_keys(wanted),
             Command::SetNodeState { node, state } => self.set_node_state(*node, *state),
             Command::LabelNode { node, set, remove } => self.label_node(*node, set, remove),
             Command::ConfigureCluster(wanted) => self.configure_cluster(*wanted),

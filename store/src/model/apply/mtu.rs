@@ -1,6 +1,7 @@
 //! MTUs of the networks, and of the paths between the nodes.
 
 use crate::model::command::{Outcome, ReportPaths, WantedMtu};
+use crate::model::encryption::TUNNEL_OVERHEAD;
 use crate::model::object::{Family, Network, Node, NodeState, Subnet};
 use crate::model::rejection::{Reason, Rejection};
 use crate::model::state::State;
@@ -20,6 +21,15 @@ impl State {
     /// Returns the number of bytes that VXLAN adds to a packet in this cluster.
     pub fn vxlan_overhead(&self) -> u32 {
         self.cluster.as_ref().map_or(Family::V4, |cluster| cluster.underlay).vxlan_overhead()
+    }
+
+    /// Returns the number of bytes that a packet of this network gains on the underlay.
+    pub fn overhead_of(&self, network: &Network) -> u32 {
+        self.overhead(network.needs_tunnel())
+    }
+
+    fn overhead(&self, for_tunnel: bool) -> u32 {
+        self.vxlan_overhead() + if for_tunnel { TUNNEL_OVERHEAD } else { 0 }
     }
 
     /// Returns the reported paths between ready nodes: sender, receiver and path MTU. Omits a receiver without an
@@ -43,6 +53,11 @@ fn min_mtu(subnets: &[Subnet]) -> u32 {
     if subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv6()) { MIN_MTU_V6 } else { MIN_MTU }
 }
 
+/// Returns the largest MTU of a network whose packets fit an underlay or a path.
+fn overlay_mtu(underlay: u32, overhead: u32) -> u32 {
+    underlay.min(MAX_UNDERLAY_MTU).saturating_sub(overhead)
+}
+
 impl Changing<'_> {
     pub(super) fn report_paths(&mut self, report: &ReportPaths) -> Result<Outcome, Rejection> {
         let old = self.node(report.node)?;
@@ -60,8 +75,9 @@ impl Changing<'_> {
     /// back and forth would lose packets at each change.
     pub(super) fn lower_auto_mtus(&mut self) {
         let lowered = |network: &Network| {
-            let underlay = self.narrowest_node().map(|(_, mtu)| self.overlay_mtu(mtu))?;
-            let mtu = self.within_paths(underlay, network.min_mtu()).max(network.min_mtu());
+            let overhead = self.state.overhead_of(network);
+            let underlay = self.narrowest_node().map(|(_, mtu)| overlay_mtu(mtu, overhead))?;
+            let mtu = self.within_paths(underlay, network.min_mtu(), overhead).max(network.min_mtu());
             (mtu < network.mtu).then(|| Network { mtu, ..network.clone() })
         };
         let automatic = self.state.networks.values().filter(|network| network.mtu_auto);
@@ -70,35 +86,40 @@ impl Changing<'_> {
         }
     }
 
-    /// Returns the largest MTU of a network whose packets fit an underlay or a path.
-    fn overlay_mtu(&self, underlay: u32) -> u32 {
-        underlay.min(MAX_UNDERLAY_MTU).saturating_sub(self.state.vxlan_overhead())
-    }
-
     /// Lowers an MTU to the narrowest path, but not below `smallest`.
-    fn within_paths(&self, mtu: u32, smallest: u32) -> u32 {
-        self.state.narrow_paths().map(|(.., path)| self.overlay_mtu(path).max(smallest)).fold(mtu, u32::min)
+    fn within_paths(&self, mtu: u32, smallest: u32, overhead: u32) -> u32 {
+        self.state.narrow_paths().map(|(.., path)| overlay_mtu(path, overhead).max(smallest)).fold(mtu, u32::min)
     }
 
     /// Returns the MTU for a network with these subnets. A fixed MTU may exceed a path, because the network may never
-    /// use that path. `name` is the network's name for messages.
-    pub(super) fn choose_mtu(&self, name: &str, wanted: WantedMtu, subnets: &[Subnet]) -> Result<u32, Rejection> {
+    /// use that path. `name` is the network's name for messages. `for_tunnel`: the packets must fit when encrypted.
+    pub(super) fn choose_mtu(
+        &self,
+        name: &str,
+        wanted: WantedMtu,
+        subnets: &[Subnet],
+        for_tunnel: bool,
+    ) -> Result<u32, Rejection> {
         let refuse = |message: String, hint: String| Err(Rejection::new(Reason::InvalidMtu, message, hint));
-        let (overhead, smallest, narrowest) = (self.state.vxlan_overhead(), min_mtu(subnets), self.narrowest_node());
+        let (overhead, smallest, narrowest) =
+            (self.state.overhead(for_tunnel), min_mtu(subnets), self.narrowest_node());
         let mtu = match (wanted, narrowest) {
             (WantedMtu::Fixed(mtu), _) => mtu,
-            (WantedMtu::Auto, Some((_, underlay))) => self.within_paths(self.overlay_mtu(underlay), smallest),
+            (WantedMtu::Auto, Some((_, underlay))) => {
+                self.within_paths(overlay_mtu(underlay, overhead), smallest, overhead)
+            }
             (WantedMtu::Auto, None) => USUAL_UNDERLAY_MTU - overhead,
         };
-        let largest = narrowest.map_or(MAX_UNDERLAY_MTU - overhead, |(_, underlay)| self.overlay_mtu(underlay));
+        let largest = narrowest.map_or(MAX_UNDERLAY_MTU - overhead, |(_, underlay)| overlay_mtu(underlay, overhead));
         if mtu <= largest && mtu >= smallest {
             return Ok(mtu);
         }
         match narrowest {
             Some((node, underlay)) if mtu > largest || largest < smallest => refuse(
                 format!(
-                    "{name} cannot have MTU {mtu}: node {} has an underlay MTU of {underlay}, and VXLAN takes {overhead}",
-                    node.name
+                    "{name} cannot have MTU {mtu}: node {} has an underlay MTU of {underlay}, and {} {overhead}",
+                    node.name,
+                    if for_tunnel { "VXLAN and WireGuard take" } else { "VXLAN takes" }
                 ),
                 if largest < smallest {
                     format!("a network needs {smallest}: raise the MTU of that node's underlay")

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use crate::model::alloc;
 use crate::model::command::{ConfigureNetwork, CreateNetwork, EngineRef, Outcome, WantedMtu};
+use crate::model::encryption::Encryption;
 use crate::model::id::{Epoch, NetworkId, NodeId, Vni};
 use crate::model::name;
 use crate::model::object::{EngineNetwork, Family, Lease, LeaseState, Network, Subnet};
@@ -38,11 +39,15 @@ impl Changing<'_> {
             self.check_name("container", name, name::MAX_CONTAINER_NAME)?;
         }
         check_reservations(wanted, &subnets)?;
+        let encrypted = self.choose_encrypted(&wanted.shown(), wanted.encrypted)?;
+        // In a cluster that encrypts, a later switch of a plain network then needs no change of the MTU.
+        let for_tunnel = encrypted || wanted.mtu.is_none() && self.state.encryption() != Encryption::Off;
+        let mtu = wanted.mtu.map_or(WantedMtu::Auto, WantedMtu::Fixed);
         let network = Network {
             id: NetworkId::at(self.entry_index),
             name: wanted.name.clone(),
             vni: self.choose_vni(wanted)?,
-            mtu: self.choose_mtu(&wanted.shown(), wanted.mtu.map_or(WantedMtu::Auto, WantedMtu::Fixed), &subnets)?,
+            mtu: self.choose_mtu(&wanted.shown(), mtu, &subnets, for_tunnel)?,
             mtu_auto: false,
             description: None,
             subnets,
@@ -52,6 +57,8 @@ impl Changing<'_> {
             engine: wanted.engine.as_ref().map(|engine| engine.node),
             provisional: wanted.engine.is_some(),
             written: None,
+            encrypted,
+            switch: None,
         };
         self.drop_claims(|claim| network.subnets.iter().any(|subnet| overlap(subnet.cidr, claim.cidr)));
         if let Some(EngineRef { node, id }) = wanted.engine.clone() {
@@ -112,8 +119,15 @@ impl Changing<'_> {
     pub(super) fn configure_network(&mut self, wanted: &ConfigureNetwork) -> Result<Outcome, Rejection> {
         let old = self.network(wanted.network)?;
         let (mut network, shown) = (old.clone(), format!("network {}", old.name));
+        if wanted.encrypted.is_some() {
+            network.encrypted = self.choose_encrypted(&shown, wanted.encrypted)?;
+            network.switch = self.switch_to(old, network.encrypted, &wanted.skip)?;
+        }
+        if network.encrypted && !old.encrypted {
+            network.mtu = network.mtu.min(self.choose_mtu(&shown, WantedMtu::Auto, &network.subnets, true)?);
+        }
         if let Some(mtu) = wanted.mtu {
-            network.mtu = self.choose_mtu(&shown, mtu, &network.subnets)?;
+            network.mtu = self.choose_mtu(&shown, mtu, &network.subnets, network.needs_tunnel())?;
             network.mtu_auto = mtu == WantedMtu::Auto;
         }
         network.labels.retain(|key, _| !wanted.remove_labels.contains(key));

@@ -13,6 +13,7 @@ use crate::model::rejection::{Reason, Rejection};
 use crate::model::state::State;
 use crate::model::voters::{self, MAX_NODES};
 
+use super::encryption::check_admission;
 use super::{Change, Changing, list};
 
 /// Maximum length of a version text, in bytes.
@@ -102,6 +103,9 @@ impl Changing<'_> {
             node = Node { id, labels, voting, egress_subnets, ..node };
             self.drop_session(old.id);
         }
+        if admit.behind_nat {
+            node.voting = Voting::Demoted;
+        }
         if let Some(token) = token {
             if token.role == TokenRole::Observer {
                 node.voting = Voting::Demoted;
@@ -127,6 +131,7 @@ impl Changing<'_> {
         let place =
             UniqueProperty { cannot: "be admitted", id: replaced, name: &admit.name, raft_id, advertise, data_addr };
         self.check_place(&place, cluster.underlay)?;
+        check_admission(admit, cluster)?;
         let most = voters::most_nodes(cluster.feature_level);
         if replaced.is_none() && self.state.nodes.len() >= most {
             return Err(Rejection::new(
@@ -169,6 +174,8 @@ impl Changing<'_> {
             voting: Voting::Auto,
             voter_only: admit.voter_only,
             certificate: None,
+            tunnel: None,
+            behind_nat: admit.behind_nat,
         })
     }
 
@@ -318,6 +325,10 @@ impl Changing<'_> {
     /// Sets the voting preference. The leader then adjusts the voters as soon as possible.
     pub(super) fn set_voting(&mut self, id: NodeId, voting: Voting) -> Result<Outcome, Rejection> {
         let node = Node { voting, ..self.node(id)?.clone() };
+        if node.behind_nat && voting != Voting::Demoted {
+            let message = format!("node {} cannot vote: the leader cannot connect to a node behind NAT", node.name);
+            return Err(Rejection::new(Reason::InvalidNodeAddress, message, "let the host join without --behind-nat"));
+        }
         let others = || self.state.nodes.values().filter(|other| other.id != id);
         let able = others().filter(|other| other.voting != Voting::Demoted).count() + 1;
         let limit = self.state.cluster.as_ref().and_then(|cluster| cluster.voters);
@@ -374,6 +385,7 @@ impl Changing<'_> {
         self.end_engine(id);
         self.change(Change::Node(id), |state| state.nodes.remove(&id));
         self.drop_session(id);
+        self.leave_switches(id);
         self.raise_feature_level();
         Ok(Outcome::Node(node))
     }

@@ -16,7 +16,7 @@ fn network_of_engine(node: NodeId) -> Command {
 #[test]
 fn a_command_needs_the_level_of_its_newest_feature() {
     let node = NodeId(1);
-    let found = |sealed_key| Command::FoundCluster { cluster: settings(), node: admission(1), sealed_key };
+    let found = |sealed_key| Command::FoundCluster { cluster: settings().into(), node: admission(1), sealed_key };
     let rotate = |locks| {
         Command::RotateAuthority(RotateAuthority {
             certificate: vec![],

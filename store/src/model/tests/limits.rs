@@ -38,7 +38,7 @@ fn token(secret: u8, life: Duration) -> Command {
 fn accepts_pools(cidrs: impl IntoIterator<Item = String>) -> bool {
     let pools = cidrs.into_iter().map(|cidr| Pool { cidr: cidr.parse().unwrap(), prefix: 24 }).collect();
     let cluster = Cluster { pools, ..settings() };
-    World::new().accepts(Command::FoundCluster { cluster, node: admission(1), sealed_key: Vec::new() })
+    World::new().accepts(Command::FoundCluster { cluster: cluster.into(), node: admission(1), sealed_key: Vec::new() })
 }
 
 #[test]

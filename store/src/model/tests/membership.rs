@@ -18,7 +18,7 @@ impl World {
 #[test]
 fn the_founder_stores_the_sealed_key() {
     let mut world = World::new();
-    world.ok(Command::FoundCluster { cluster: settings(), node: admission(1), sealed_key: vec![7] });
+    world.ok(Command::FoundCluster { cluster: settings().into(), node: admission(1), sealed_key: vec![7] });
     assert_eq!(world.state.sealed_key, [7]);
 }
 

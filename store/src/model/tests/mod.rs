@@ -3,6 +3,7 @@
 mod admins;
 mod allocation;
 mod commands;
+mod encryption;
 mod endpoints;
 mod engines;
 mod invariants;
@@ -47,7 +48,7 @@ impl World {
     /// Creates a cluster with the single node `n1`.
     pub(crate) fn founded() -> Self {
         let mut world = Self::new();
-        world.ok(Command::FoundCluster { cluster: settings(), node: admission(1), sealed_key: Vec::new() });
+        world.ok(Command::FoundCluster { cluster: settings().into(), node: admission(1), sealed_key: Vec::new() });
         world
     }
 

@@ -2,14 +2,11 @@
 
 use super::*;
 use crate::model::command::{ConfigureCluster, ConfigureNetwork, PATHS, ReportPaths, WantedMtu};
+use crate::model::fixtures::unchanged;
 use crate::model::object::NodeState;
 
-fn unchanged(network: &Network) -> ConfigureNetwork {
-    ConfigureNetwork { network: network.id, mtu: None, set_labels: [].into(), remove_labels: vec![], description: None }
-}
-
 fn set_mtu(network: &Network, mtu: WantedMtu) -> Command {
-    Command::ConfigureNetwork(ConfigureNetwork { mtu: Some(mtu), ..unchanged(network) })
+    Command::ConfigureNetwork(ConfigureNetwork { mtu: Some(mtu), ..unchanged(network.id) })
 }
 
 /// Returns the report of `n1` about the path to `n2`, and about the path to a removed node.
@@ -68,7 +65,7 @@ fn a_network_changes_completely_or_not_at_all() {
     let change = |key: &str, remove: &str, text: &str| {
         let (set_labels, remove_labels) = ([(key.to_owned(), "v".to_owned())].into(), vec![remove.to_owned()]);
         let description = Some(text.to_owned());
-        Command::ConfigureNetwork(ConfigureNetwork { set_labels, remove_labels, description, ..unchanged(&web) })
+        Command::ConfigureNetwork(ConfigureNetwork { set_labels, remove_labels, description, ..unchanged(web.id) })
     };
     world.ok(change("a", "z", "shop"));
     assert_eq!(world.state.networks[&web.id].description.as_deref(), Some("shop"));

@@ -17,7 +17,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 fn closed() -> World {
     let mut world = World::new();
     let cluster = Cluster { authorities: vec![vec![1]], ..settings() };
-    world.ok(Command::FoundCluster { cluster, node: admission(1), sealed_key: vec![2] });
+    world.ok(Command::FoundCluster { cluster: cluster.into(), node: admission(1), sealed_key: vec![2] });
     world
 }
 

@@ -12,7 +12,13 @@ use crate::model::rejection::Reason;
 use super::{World, admission, named, report};
 
 fn configure(voters: Option<u32>, replace_after: Option<Duration>) -> Command {
-    Command::ConfigureCluster(ConfigureCluster { voters, replace_after, lock_off: false, fast_path: None })
+    Command::ConfigureCluster(ConfigureCluster {
+        voters,
+        replace_after,
+        lock_off: false,
+        fast_path: None,
+        ..Default::default()
+    })
 }
 
 #[track_caller]

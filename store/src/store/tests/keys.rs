@@ -7,6 +7,8 @@ use tonic::Code;
 use super::super::propose::was_not_sent;
 use super::*;
 use crate::AdmitError;
+use crate::model::encryption::ReportTunnel;
+use crate::model::fixtures::tunnel;
 use crate::raft::channel::Purpose;
 
 fn channels(me: RaftId, key: &NodeKey) -> Channels {
@@ -245,4 +247,14 @@ async fn a_connection_is_made_anew_once_the_certificate_is_another() {
     key.certify(issued(wall_clock())).unwrap();
     assert!(!channels.is_certificate_rejected(), "it shows another");
     read_index(&channels, leader, &leader.peer()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_reports_only_its_own_tunnel_key() {
+    let daemons = three().await;
+    let [first, second] = [1, 2].map(|after| daemons[(leader(&daemons) + after) % 3].store());
+    let report = Command::ReportTunnel(ReportTunnel { node: first.node(), tunnel: tunnel(1) });
+    let error = second.propose(report.clone(), DEADLINE).await.unwrap_err().to_string();
+    assert!(error.contains("itself may propose"), "{error}");
+    first.propose(report, DEADLINE).await.unwrap();
 }

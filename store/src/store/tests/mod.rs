@@ -220,7 +220,8 @@ impl Daemon {
         };
         let node = AdmitNode { raft_id: Some(FOUNDER), ..self.admission() };
         let sealed_key = authority().seal(&cluster_key());
-        let founded = store.propose(Command::FoundCluster { cluster, node, sealed_key }, DEADLINE).await;
+        let founded =
+            store.propose(Command::FoundCluster { cluster: cluster.into(), node, sealed_key }, DEADLINE).await;
         let Ok(Outcome::Node(node)) = founded else { panic!("{founded:?}") };
         let certificate = store.certify(node.id).unwrap();
         self.key.certify(certificate).unwrap();

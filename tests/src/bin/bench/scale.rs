@@ -243,10 +243,11 @@ async fn found(options: StoreOptions, admission: AdmitNode, slot: &StoreSlot) ->
     };
     let node = AdmitNode { raft_id: Some(FOUNDER), ..admission };
     let sealed_key = authority()?.seal(&cluster_key());
-    let node = match store.propose(Command::FoundCluster { cluster, node, sealed_key }, DEADLINE).await? {
-        Outcome::Node(node) => node,
-        other => bail!("founding made {other:?}"),
-    };
+    let node =
+        match store.propose(Command::FoundCluster { cluster: cluster.into(), node, sealed_key }, DEADLINE).await? {
+            Outcome::Node(node) => node,
+            other => bail!("founding made {other:?}"),
+        };
     let certificate = store.certify(node.id)?;
     store.key().certify(certificate)?;
     let hash = TokenHash(token()?.secret.hash());

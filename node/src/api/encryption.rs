@@ -1,0 +1,114 @@
+//! Encryption in the admin API: key rotations, the wait for a switch, and the state of the tunnels.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pontoon_proto::v1;
+use pontoon_store::model::admin::Origin;
+use pontoon_store::model::command::Command;
+use pontoon_store::model::encryption::{NO_TUNNEL_HINT, RotateKeys};
+use pontoon_store::model::id::{NetworkId, NodeId};
+use pontoon_store::model::object::{Network, NodeState};
+use pontoon_store::model::rejection::Reason;
+use pontoon_store::model::state::State;
+use tokio::time::{Instant, timeout_at};
+
+use crate::error::{DaemonError, ErrorKind};
+use crate::member::{Member, objects};
+use crate::periodic::changed;
+use crate::plan::doctor::{self, Finding, Level};
+use crate::plan::wireguard::{self, TunnelLook};
+
+/// Maximum time to wait for a switch. A lost handshake costs 5 s, and the command line waits 60 s.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Returns the ids of the nodes with these names or ids.
+pub(super) fn find_nodes(state: &State, wanted: &[String]) -> Result<BTreeSet<NodeId>, DaemonError> {
+    wanted.iter().map(|node| Ok(objects::find_node(state, node)?.id)).collect()
+}
+
+/// Returns the names of these nodes.
+pub(super) fn names<'a>(state: &State, nodes: impl Iterator<Item = &'a NodeId>) -> Vec<String> {
+    nodes.filter_map(|id| Some(state.nodes.get(id)?.name.clone())).collect()
+}
+
+/// Rotates tunnel keys.
+pub(super) async fn rotate(
+    member: &Member,
+    request: v1::RotateKeysRequest,
+    origin: Option<&Origin>,
+) -> Result<v1::RotateKeysResponse, DaemonError> {
+    member.refresh().await?;
+    let (nodes, wanted) = {
+        let state = member.store().state();
+        let (mut nodes, skip) = (find_nodes(&state, &request.nodes)?, find_nodes(&state, &request.force)?);
+        if request.all {
+            nodes.extend(state.tunnels().map(|(node, _)| node.id));
+        } else if nodes.is_empty() && skip.is_empty() {
+            nodes.insert(member.node());
+        }
+        if request.all && nodes.is_empty() {
+            return Err(DaemonError::new(Reason::NoTunnel, "no node has a tunnel key", NO_TUNNEL_HINT));
+        }
+        (names(&state, nodes.difference(&skip)), RotateKeys { nodes, skip })
+    };
+    member.propose(Command::RotateKeys(wanted), origin).await?;
+    if !request.detach {
+        wait_for_switch(member, None).await?;
+    }
+    Ok(v1::RotateKeysResponse { nodes })
+}
+
+/// Waits until a network has reached the goal of its switch, and returns the network.
+pub(super) async fn switched(member: &Member, network: &Network) -> Result<Network, DaemonError> {
+    wait_for_switch(member, Some(network.id)).await?;
+    let now = objects::find_network(&member.store().state(), &network.name)?.clone();
+    if now.encrypted == network.encrypted {
+        return Ok(now);
+    }
+    let message = format!("another request has switched the encryption of network {} back", network.name);
+    Err(DaemonError::new(ErrorKind::Busy, message, "pontoon audit shows the author of that request"))
+}
+
+/// Waits for the end of a network's switch, or of the key rotation. Fails early if an awaited node is down.
+async fn wait_for_switch(member: &Member, network: Option<NetworkId>) -> Result<(), DaemonError> {
+    let (end, mut applied) = (Instant::now() + SWITCH_TIMEOUT, member.store().applied());
+    loop {
+        let (pending, is_stuck) = {
+            let state = member.store().state();
+            let Some(switch) = state.switch_of(network) else { return Ok(()) };
+            let is_down = |id| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Down);
+            let network = network.and_then(|id| state.networks.get(&id));
+            (doctor::switch(&state, network, switch), switch.waiting.iter().any(is_down))
+        };
+        if is_stuck || timeout_at(end, changed(&mut applied)).await.is_err() {
+            return Err(DaemonError::new(ErrorKind::SwitchPending, pending.evidence, pending.cure));
+        }
+    }
+}
+
+/// Describes the tunnels of node `me`.
+pub(super) fn tunnels(state: &State, me: NodeId, look: &TunnelLook) -> Vec<v1::TunnelStatus> {
+    let Some(cluster) = &state.cluster else { return Vec::new() };
+    let described = wireguard::peers(state, me).map(|(node, tunnel)| {
+        let session = look.session(cluster, cluster.rotations.slots().sending, tunnel);
+        v1::TunnelStatus {
+            node: node.name.clone(),
+            endpoint: session.endpoint.map(|endpoint| endpoint.to_string()).unwrap_or_default(),
+            answers: look.answered.contains(&node.id),
+            handshake_ms: session.handshake.map_or(0, |time| time.0),
+            received_bytes: session.received,
+            sent_bytes: session.sent,
+            clear_packets: look.clear.get(&Some(node.data_addr)).copied().unwrap_or_default(),
+        }
+    });
+    described.collect()
+}
+
+/// Returns the warnings for `pontoon status`.
+pub(super) fn warnings(member: &Member, state: &State) -> Vec<String> {
+    let (look, silent) = (member.tunnels.latest(), member.tunnels.silent.unreached());
+    let silent = silent.into_iter().filter_map(|other| doctor::tunnel(state, member.node(), other, &look));
+    let found = doctor::encryption(state).into_iter().chain(silent).chain([doctor::clear_packets(&look)]);
+    found.filter(|finding| finding.level != Level::Ok).map(Finding::warning_text).collect()
+}

@@ -1,0 +1,68 @@
+//! Steps for the tunnels: WireGuard devices, peers and routes.
+
+use tracing::debug;
+
+use super::{Outcome, Run, absent_is_fine};
+use crate::kernel::error::{KernelError, Refusal};
+use crate::kernel::link::Settings;
+use crate::kernel::wireguard::{self, WireGuardSocket};
+use crate::kernel::{Effect, address, sysctl};
+use crate::plan::object::{Object, Place};
+use crate::plan::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name};
+
+impl Run<'_> {
+    fn wireguard(&mut self) -> Result<&WireGuardSocket, KernelError> {
+        match &mut self.wireguard {
+            Some(socket) => Ok(socket),
+            closed => Ok(closed.insert(self.linux.overlay()?.enter(WireGuardSocket::open)?)),
+        }
+    }
+
+    pub(super) fn put_wireguard(&mut self, from: Option<&Object>, device: &WireGuard) -> Result<(), KernelError> {
+        let name = device_name(device.slot);
+        if from.is_none() {
+            let (Some(folder), Some(key)) = (&self.linux.tunnel_folder, device.key) else {
+                return Err(KernelError::Impossible(format!("{name} has no key")));
+            };
+            let private = folder.private(key).map_err(|error| KernelError::Impossible(error.to_string()))?;
+            self.linux.add_wireguard(name)?;
+            let keyed = self.wireguard()?.set_key(device.slot, &private, device.port);
+            keyed.map_err(KernelError::netlink(format!("set the key of {name}")))?;
+        }
+        // During a rotation, packets arrive on the device without the route.
+        self.linux.overlay()?.enter(|| sysctl::loosen_reverse_path(name))?;
+        let settings = Settings { mtu: Some(device.mtu), up: Some(device.up), ..Settings::default() };
+        match KernelError::all(self.set(&Place::Overlay, name, settings)) {
+            Err(KernelError::Netlink { source: Refusal { errno: libc::EADDRINUSE, .. }, .. }) => {
+                Err(KernelError::TunnelPortTaken(device.port))
+            }
+            result => result,
+        }
+    }
+
+    pub(super) fn put_peer(&mut self, peer: &WireGuardPeer) -> Result<(), KernelError> {
+        self.wireguard()?.set_peer(peer).map_err(KernelError::netlink(format!("set {peer}")))?;
+        self.linux.endpoints.insert((peer.slot, peer.key), peer.endpoint);
+        if self.threaded.insert(peer.slot) {
+            let name = device_name(peer.slot);
+            let result = self.linux.overlay()?.enter(|| Ok(wireguard::use_threads(name)))?;
+            debug!(?result, name, "asked for threaded NAPI");
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove_peer(&mut self, peer: &WireGuardPeer) -> Outcome {
+        absent_is_fine(self.wireguard()?.remove_peer(peer)).map_err(KernelError::netlink(format!("remove {peer}")))
+    }
+
+    pub(super) fn put_tunnel_route(&mut self, route: &TunnelRoute) -> Result<(), KernelError> {
+        let (netlink, index) = self.ours(&Place::Overlay, device_name(route.slot), None)?;
+        address::set_host_route(netlink, index, route.to).map_err(KernelError::netlink(format!("set the {route}")))
+    }
+
+    pub(super) fn remove_tunnel_route(&mut self, route: &TunnelRoute) -> Outcome {
+        let Some(device) = self.find(&Place::Overlay, device_name(route.slot))? else { return Ok(Effect::Unchanged) };
+        let removed = address::delete_host_route(self.netlink(&Place::Overlay)?, device.index, route.to);
+        absent_is_fine(removed).map_err(KernelError::netlink(format!("remove the {route}")))
+    }
+}

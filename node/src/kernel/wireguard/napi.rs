@@ -1,0 +1,34 @@
+//! Threaded NAPI. Without threads, one processor can end up with the received packets of all peers
+//! (projectcalico/calico#9223).
+
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::ptr::null;
+
+use nix::errno::Errno;
+
+/// `FSOPEN_CLOEXEC` and `FSMOUNT_CLOEXEC` of linux/mount.h.
+const CLOSE_ON_EXEC: libc::c_uint = 1;
+/// `FSCONFIG_CMD_CREATE` of linux/mount.h.
+const CREATE: libc::c_uint = 6;
+
+/// `echo 1 >/sys/class/net/DEVICE/threaded`, for a device in the calling thread's namespace. The file exists since Linux
+/// 5.12, and the device needs a peer.
+pub(in crate::kernel) fn use_threads(device: &str) -> io::Result<()> {
+    let sysfs = mount_sysfs()?;
+    fs::write(format!("/proc/self/fd/{}/class/net/{device}/threaded", sysfs.as_raw_fd()), "1")
+}
+
+/// Mounts the sysfs of the calling thread's network namespace, on no folder. /sys has only the host's interfaces.
+#[allow(unsafe_code, reason = "nix does not wrap fsopen, fsconfig and fsmount")]
+fn mount_sysfs() -> io::Result<OwnedFd> {
+    // SAFETY: the only pointers are a C string and null pointers. fsopen and fsmount return new descriptors, which
+    // nothing else owns.
+    unsafe {
+        let owned = |result| Errno::result(result).map(|fd: libc::c_long| OwnedFd::from_raw_fd(fd as RawFd));
+        let context = owned(libc::syscall(libc::SYS_fsopen, c"sysfs".as_ptr(), CLOSE_ON_EXEC))?;
+        Errno::result(libc::syscall(libc::SYS_fsconfig, context.as_raw_fd(), CREATE, null::<u8>(), null::<u8>(), 0))?;
+        Ok(owned(libc::syscall(libc::SYS_fsmount, context.as_raw_fd(), CLOSE_ON_EXEC, 0))?)
+    }
+}

@@ -1,0 +1,233 @@
+//! WireGuard tunnels between the nodes, and their keys; see docs/decisions/encryption.md.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use super::id::{NetworkId, NodeId};
+use super::log_index::LogIndex;
+use super::object::{Cluster, Network, Node};
+use super::state::State;
+use super::switch::{Devices, Switch};
+use super::time::Timestamp;
+
+/// Number of bytes that encryption adds to a VXLAN packet: a second IPv4 header 20, UDP 8, and WireGuard's header 16
+/// and tag 16 (WireGuard paper, section 5.4.6).
+pub const TUNNEL_OVERHEAD: u32 = 60;
+
+/// Advice for a host without WireGuard.
+pub const NO_TUNNEL_HINT: &str = "run `modprobe wireguard` on the host; if the module is missing, install a kernel with \
+                                  CONFIG_WIREGUARD, such as the standard kernel of Debian, Ubuntu, Fedora or RHEL 9";
+
+/// Rule of a cluster for the encryption of its networks.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum Encryption {
+    /// New networks are plain by default.
+    #[default]
+    Off,
+    /// New networks are encrypted by default.
+    Wanted,
+    /// The cluster refuses plain networks, and nodes without WireGuard.
+    Required,
+}
+
+/// Form in which a network's frames travel between the hosts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Transport {
+    /// VXLAN on the underlay.
+    Plain,
+    /// VXLAN inside WireGuard.
+    Encrypted,
+}
+
+/// X25519 public key (RFC 7748).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TunnelKey(pub [u8; 32]);
+
+/// Shows the key in Base64, as `wg` does.
+impl fmt::Display for TunnelKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&data_encoding::BASE64.encode(&self.0))
+    }
+}
+
+/// One of the two WireGuard devices of a node. Each key rotation switches all nodes to the other slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Slot {
+    /// The device on the node's tunnel port.
+    First,
+    /// The device on the next port.
+    Second,
+}
+
+/// A node's end of the tunnels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tunnel {
+    /// Host number of the node's address inside the tunnels, from 1; unique in the cluster.
+    pub number: u32,
+    /// Public key.
+    pub key: TunnelKey,
+    /// Public key that replaces `key` at the end of the current rotation.
+    pub next_key: Option<TunnelKey>,
+    /// UDP port of the first slot, 1 to 65534.
+    pub port: u16,
+    /// Address at which the other nodes reach the ports. `None`: the data address.
+    pub public_addr: Option<IpAddr>,
+}
+
+impl Tunnel {
+    /// Returns the node's address inside the tunnels, in 100.64.0.0/10 (RFC 6598). The address exists only in the
+    /// daemon's own namespace, so hosts and containers can use the same range.
+    pub fn address(&self) -> IpAddr {
+        Ipv4Addr::from_bits(Ipv4Addr::new(100, 64, 0, 0).to_bits().saturating_add(self.number)).into()
+    }
+
+    /// Returns the UDP port of a slot.
+    pub fn port_of(&self, slot: Slot) -> u16 {
+        self.port.saturating_add(slot as u16)
+    }
+
+    /// Returns the current key and the next key.
+    pub fn keys(&self) -> impl Iterator<Item = TunnelKey> + use<> {
+        std::iter::once(self.key).chain(self.next_key)
+    }
+}
+
+/// Rotations of a cluster's tunnel keys.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Rotations {
+    /// Number of rotations, including a rotation in progress.
+    pub generation: u32,
+    /// Rotation in progress. The first step waits for the new keys.
+    pub switch: Option<Switch>,
+    /// Start of the latest rotation of all keys.
+    pub latest: Option<Timestamp>,
+    /// Number of days between two rotations of all keys. `None`: only on request.
+    pub every_days: Option<u32>,
+}
+
+impl Rotations {
+    /// Returns the old and the new slot of the latest rotation.
+    fn old_and_new(&self) -> (Slot, Slot) {
+        if self.generation.is_multiple_of(2) { (Slot::Second, Slot::First) } else { (Slot::First, Slot::Second) }
+    }
+
+    /// Returns the WireGuard devices that each node has now.
+    pub fn slots(&self) -> Devices<Slot> {
+        let (old, new) = self.old_and_new();
+        Devices::of(self.switch.as_ref(), old, new)
+    }
+
+    /// Returns the key of a node's device in a slot.
+    pub fn key_of(&self, tunnel: &Tunnel, slot: Slot) -> TunnelKey {
+        tunnel.next_key.filter(|_| slot == self.old_and_new().1).unwrap_or(tunnel.key)
+    }
+}
+
+impl Cluster {
+    /// Returns whether the periodic rotation of all keys should begin.
+    pub fn is_rotation_due(&self, now: Timestamp) -> bool {
+        let Rotations { switch, latest, every_days, .. } = &self.rotations;
+        let age = now.since(latest.unwrap_or(self.created));
+        switch.is_none() && every_days.is_some_and(|days| age >= Duration::from_hours(24) * days)
+    }
+}
+
+impl Network {
+    /// Returns whether frames of the network take the tunnels, now or after the switch.
+    pub fn needs_tunnel(&self) -> bool {
+        self.encrypted || self.transports().has(Transport::Encrypted)
+    }
+
+    /// Returns the VXLAN devices that each node of the network has now.
+    pub fn transports(&self) -> Devices<Transport> {
+        let (plain, encrypted) = (Transport::Plain, Transport::Encrypted);
+        let (old, new) = if self.encrypted { (plain, encrypted) } else { (encrypted, plain) };
+        Devices::of(self.switch.as_ref(), old, new)
+    }
+}
+
+impl Node {
+    /// Returns whether all other nodes should reach the node's data address.
+    pub fn is_direct(&self) -> bool {
+        !self.behind_nat && self.tunnel.is_none_or(|tunnel| tunnel.public_addr.is_none())
+    }
+}
+
+impl State {
+    /// Returns the cluster's rule for encryption.
+    pub fn encryption(&self) -> Encryption {
+        self.cluster.as_ref().map(|cluster| cluster.encryption).unwrap_or_default()
+    }
+
+    /// Returns whether the nodes need their tunnels.
+    pub fn uses_tunnels(&self) -> bool {
+        self.encryption() != Encryption::Off || self.has_network_with(Transport::Encrypted)
+    }
+
+    /// Returns whether the hosts must exchange plain VXLAN packets.
+    pub fn uses_plain_vxlan(&self) -> bool {
+        !self.uses_tunnels() || self.has_network_with(Transport::Plain)
+    }
+
+    fn has_network_with(&self, transport: Transport) -> bool {
+        self.networks.values().any(|network| network.transports().has(transport))
+    }
+
+    /// Returns the nodes with WireGuard.
+    pub fn tunnels(&self) -> impl Iterator<Item = (&Node, &Tunnel)> {
+        self.nodes.values().filter_map(|node| Some((node, node.tunnel.as_ref()?)))
+    }
+
+    /// Returns the nodes that can run containers, and have reported no WireGuard.
+    pub fn nodes_without_tunnel(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(|node| !node.voter_only && node.tunnel.is_none())
+    }
+
+    /// Returns the nodes with an endpoint on a network. Stopped containers count, because a node can start such a
+    /// container without a majority.
+    pub fn nodes_of_network(&self, network: NetworkId) -> BTreeSet<NodeId> {
+        self.endpoints_of_network(network).map(|endpoint| endpoint.node).collect()
+    }
+
+    /// Returns the switches in progress, each with its network. The key rotation has no network.
+    pub fn switches(&self) -> impl Iterator<Item = (Option<&Network>, &Switch)> {
+        let rotation = self.cluster.iter().filter_map(|cluster| Some((None, cluster.rotations.switch.as_ref()?)));
+        rotation.chain(self.networks.values().filter_map(|network| Some((Some(network), network.switch.as_ref()?))))
+    }
+
+    /// Returns the switch of a network, or the key rotation.
+    pub fn switch_of(&self, network: Option<NetworkId>) -> Option<&Switch> {
+        self.switches().find(|(of, _)| of.map(|of| of.id) == network).map(|(_, switch)| switch)
+    }
+}
+
+/// Arguments of [`super::command::Command::ReportTunnel`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReportTunnel {
+    /// Node.
+    pub node: NodeId,
+    /// Keys, port and address. `number` is ignored: the cluster chooses the number.
+    pub tunnel: Tunnel,
+}
+
+/// Arguments of [`super::command::Command::ConfirmStep`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConfirmStep {
+    /// Node.
+    pub node: NodeId,
+    /// Network of the switch. `None`: the switch is the key rotation.
+    pub network: Option<NetworkId>,
+    /// Start of the step. The confirmation of an earlier step has no effect.
+    pub since: LogIndex,
+}
+
+/// Arguments of [`super::command::Command::RotateKeys`].
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct RotateKeys {
+    /// Nodes that need a new key.
+    pub nodes: BTreeSet<NodeId>,
+    /// Nodes that the rotation does not wait for.
+    pub skip: BTreeSet<NodeId>,
+}
