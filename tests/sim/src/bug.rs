@@ -19,4 +19,6 @@ pub(crate) enum Bug {
     /// A daemon reuses request ids after a restart, so that a new request looks like a retry and two containers get the
     /// same lease
     LeaseGivenTwice,
+    /// A switch to encrypted traffic skips a node, although no administrator has named the node
+    SwitchTooEarly,
 }

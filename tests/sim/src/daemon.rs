@@ -11,11 +11,14 @@ use parking_lot::Mutex;
 use pontoon_node::kernel::memory::Memory;
 use pontoon_node::plan::desired::{Names, desired};
 use pontoon_node::plan::diff::plan;
+use pontoon_node::plan::object::Key;
 use pontoon_node::reconcile::{self, StateSource};
 use pontoon_store::model::command::{AdmitNode, Command, CreateToken, FEATURE_LEVEL, Outcome, ReportNode};
+use pontoon_store::model::encryption::{Encryption, Rotations, Transport};
 use pontoon_store::model::hash::TokenHash;
 use pontoon_store::model::id::{ClusterId, EndpointId, FOUNDER, NodeId, RaftId};
-use pontoon_store::model::object::{Cluster, Family, Pool, Token, TokenRole};
+use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::model::object::{Cluster, Family, Network, Pool, Token, TokenRole};
 use pontoon_store::model::state::State;
 use pontoon_store::model::time::Timestamp;
 use pontoon_store::rt::sim::fs::{Disk, DiskImage};
@@ -30,6 +33,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::bug::Bug;
+use crate::encryption;
 use crate::memory::HostMemory;
 use crate::notes::Notes;
 use crate::secrets::{authority, cluster_key, document, token};
@@ -74,6 +78,7 @@ pub(crate) struct FolderCopy {
     disk: DiskImage,
     identity: Identity,
     record: Option<Vec<u8>>,
+    confirmed: LogIndex,
 }
 
 /// Simulated daemon, running or stopped.
@@ -95,6 +100,12 @@ pub(crate) struct Daemon {
     held: AtomicBool,
     up: Mutex<Option<(Run, StoreSlot)>>,
     memory: Arc<HostMemory>,
+    /// Start of the latest confirmed step of a switch, as a real daemon keeps it in the data folder.
+    confirmed: Mutex<LogIndex>,
+    /// Confirmed step that a restored copy of the folder has lost.
+    forgotten: Mutex<LogIndex>,
+    /// Index of the newest state that the reconcile loop has read.
+    planned: Arc<Mutex<LogIndex>>,
     /// Kernel of the host. Survives a restart of the daemon.
     kernel: Mutex<Arc<Mutex<Memory>>>,
 }
@@ -120,6 +131,7 @@ async fn remove_log() {
 struct Source {
     store: Store,
     node: NodeId,
+    planned: Arc<Mutex<LogIndex>>,
 }
 
 impl StateSource for Source {
@@ -132,7 +144,10 @@ impl StateSource for Source {
     }
 
     fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
-        look(&self.store.state(), &BTreeSet::new())
+        let state = self.store.state();
+        let latest = state.applied_index.max(*self.planned.lock());
+        *self.planned.lock() = latest;
+        look(&state, &BTreeSet::new())
     }
 }
 
@@ -160,6 +175,9 @@ impl Daemon {
             held: AtomicBool::default(),
             up: Mutex::default(),
             memory: Arc::default(),
+            confirmed: Mutex::default(),
+            forgotten: Mutex::default(),
+            planned: Arc::default(),
             kernel: Mutex::default(),
         }))
     }
@@ -255,13 +273,20 @@ impl Daemon {
     /// Copies the data folder from the disk. Returns `None` if the daemon is in no cluster.
     pub(crate) fn copy_folder(&self) -> Option<FolderCopy> {
         let identity = self.identity.lock().clone()?;
-        Some(FolderCopy { disk: self.host.disk.image(), identity, record: self.memory.read().ok()? })
+        Some(FolderCopy {
+            disk: self.host.disk.image(),
+            identity,
+            record: self.memory.read().ok()?,
+            confirmed: *self.confirmed.lock(),
+        })
     }
 
     /// Restores a copy of the data folder, and allows a held daemon to start.
     pub(crate) fn put_back(&self, copy: FolderCopy) {
         self.held.store(false, Ordering::Relaxed);
         self.host.disk.put_back(copy.disk);
+        let lost = std::mem::replace(&mut *self.confirmed.lock(), copy.confirmed).max(*self.forgotten.lock());
+        *self.forgotten.lock() = lost;
         *self.identity.lock() = Some(copy.identity);
         if self.settings.bug == Some(Bug::VoteWithOldDisk) {
             // Restore the old record too: a newer record would show that the disk is outdated.
@@ -318,10 +343,12 @@ impl Daemon {
                 authority: 1,
                 locked: false,
                 fast_path: true,
+                encryption: Encryption::Off,
+                rotations: Rotations::default(),
             };
             let node = AdmitNode { raft_id: Some(FOUNDER), ..this.admission() };
             let sealed_key = authority()?.seal(&cluster_key());
-            let found = Command::FoundCluster { cluster, node, sealed_key };
+            let found = Command::FoundCluster { cluster: cluster.into(), node, sealed_key };
             let Ok(Outcome::Node(node)) = store.propose(found, DEADLINE).await else {
                 return None;
             };
@@ -418,15 +445,17 @@ impl Daemon {
     /// Starts the tasks that a node runs beside its store. The tasks end when the node's role changes.
     fn work(self: &Arc<Self>, store: Store, slot: StoreSlot, node: NodeId) {
         let kernel = self.kernel.lock().clone();
-        let source = Arc::new(Source { store: store.clone(), node });
+        let source = Arc::new(Source { store: store.clone(), node, planned: self.planned.clone() });
         let task = TaskBoard::new(clock).task("reconcile");
         let (wake, stop) = (Arc::new(Notify::new()), CancellationToken::new());
         let (reconciler, run) = reconcile::new(kernel, Names::default(), source, store.applied(), wake, task);
+        let run = run.not_before(*self.confirmed.lock());
+        let duties = encryption::take_part(self.clone(), store.clone(), node, reconciler);
+        drop(spawn(stop.clone().run_until_cancelled_owned(duties)));
         let (opened, stopped) = (store.clone(), stop.clone());
         drop(spawn(async move {
             opened.recovered(DEADLINE).await;
             run.run(stopped).await;
-            drop(reconciler);
         }));
         let (reporting, stopped) = (store.clone(), stop.clone());
         drop(spawn(async move {
@@ -506,6 +535,24 @@ impl Daemon {
         Some(identity)
     }
 
+    /// Records that the daemon is about to confirm a step of a switch.
+    pub(crate) fn confirm(&self, since: LogIndex) {
+        let mut confirmed = self.confirmed.lock();
+        *confirmed = since.max(*confirmed);
+    }
+
+    /// Returns whether the kernel would send frames of a container in `state` by plain VXLAN. Excuses a daemon that has
+    /// seen a later state, and a daemon whose restored folder has lost a confirmation (docs/encryption.md).
+    pub(crate) fn sends_in_clear(&self, state: &State, network: &Network) -> bool {
+        if *self.planned.lock() > state.applied_index || *self.forgotten.lock() > *self.confirmed.lock() {
+            return false;
+        }
+        let kernel = self.kernel.lock().clone();
+        let objects = &kernel.lock().objects;
+        state.endpoints_of_network(network.id).any(|endpoint| objects.contains_key(&Key::Veth(false, endpoint.id)))
+            && objects.keys().any(|key| matches!(key, Key::Fdb(vni, Transport::Plain, _) if *vni == network.vni))
+    }
+
     /// Returns the number of steps that the kernel needs to match the daemon's copy of the state.
     pub(crate) fn steps_to_go(&self) -> Option<usize> {
         let (_, store) = self.up()?;
@@ -528,6 +575,8 @@ impl Daemon {
             voter_only: false,
             token: None,
             replaces: String::new(),
+            wireguard: true,
+            behind_nat: false,
         }
     }
 

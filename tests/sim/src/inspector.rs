@@ -13,6 +13,7 @@ use pontoon_store::rt::{Instant, now, sleep};
 use pontoon_store::{Logged, Probe, Store};
 
 use crate::daemon::Daemon;
+use crate::encryption;
 use crate::notes::Notes;
 
 /// Interval between checks.
@@ -50,6 +51,7 @@ impl Inspector {
             for daemon in &daemons {
                 if let Some((run, store)) = daemon.up() {
                     self.look(daemon.number, &run, &store, &notes);
+                    encryption::check(&store.state(), &daemons, &notes);
                     if store.observes() {
                         check_copy(daemon.number, &store, &daemons, &notes);
                     }

@@ -4,6 +4,7 @@
 mod bug;
 mod clients;
 mod daemon;
+mod encryption;
 mod inspector;
 mod linear;
 mod memory;

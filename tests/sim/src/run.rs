@@ -18,6 +18,7 @@ use pontoon_store::rt::{now, sleep, spawn, timeout};
 use crate::bug::Bug;
 use crate::clients::{Clients, REGISTERS};
 use crate::daemon::{DEADLINE, Daemon, Settings};
+use crate::encryption::administer;
 use crate::inspector::{Inspector, check_copy, check_objects};
 use crate::nemesis::{Nemesis, has_its_members};
 use crate::notes::Notes;
@@ -139,6 +140,7 @@ async fn play(plan: Plan, net: &Net, notes: Notes) -> anyhow::Result<()> {
     for follower in &followers {
         drop(spawn(follower.clone().run(daemons.clone(), SimRng::new(rng.below(u64::MAX)), last)));
     }
+    tasks.push(spawn(administer(daemons.clone(), notes.clone(), plan.bug, SimRng::new(rng.below(u64::MAX)), end)));
     let inspector = spawn(Inspector::default().run(daemons.clone(), notes.clone(), end));
     for task in tasks {
         task.await?;
@@ -247,6 +249,9 @@ async fn what_is_wrong(daemons: &[Arc<Daemon>], followers: &[Follower]) -> Optio
         return Some(format!("the membership is not what it should be: {}, nodes {voting:?}", describe(daemon)));
     }
     for (daemon, store) in &stores {
+        if let Some((_, switch)) = store.state().switches().next() {
+            return Some(format!("a switch does not end: {switch:?}"));
+        }
         match daemon.steps_to_go() {
             Some(0) => {}
             steps => return Some(format!("daemon {}: its kernel lacks {steps:?} steps", daemon.number)),

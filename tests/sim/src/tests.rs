@@ -71,3 +71,8 @@ fn a_gap_in_a_watch_is_found() {
 fn a_lease_that_is_given_twice_is_found() {
     expect_found(Bug::LeaseGivenTwice, &["was answered what", "or its MAC was given to"]);
 }
+
+#[test]
+fn traffic_in_clear_is_found() {
+    expect_found(Bug::SwitchTooEarly, &["in clear"]);
+}
