@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
+use pontoon_node::kernel::has_wireguard;
 use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, IMAGE, LAN_INTERFACE, Lab, Netns, Options, run_with};
 use pontoon_tests::{Section, wait_for};
 
@@ -49,6 +50,9 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
                 let [near, far] = without_docker(&bare, bridged, fast)?;
                 let groups = [near, far, with_docker(engines)?];
                 sections = vec![processor_time(&groups)?, throughput(&groups[1..])?];
+                if has_wireguard() {
+                    sections.push(encryption(fast)?);
+                }
                 Ok(())
             })
         })
@@ -80,6 +84,18 @@ fn without_docker(bare: &Lab, bridged: &mut Cluster, fast: &mut Cluster) -> Resu
         pontoon("Pontoon, fast path, hosts with NAT", fast, "egress", [2, 3])?,
     ];
     Ok([("one host", near), ("two hosts", far)])
+}
+
+/// Compares a plain and an encrypted network. The kernel's own threads encrypt, so only the wall clock shows the cost.
+fn encryption(cluster: &Cluster) -> Result<Section> {
+    let path = |name: &str, flag: &str| {
+        cluster.cli(0).run(&format!("network create {name} --internal {flag}"))?;
+        let (client, _) = cluster.attached(0, &format!("{name}-client"), name)?;
+        let (server, attached) = cluster.attached(1, &format!("{name}-server"), name)?;
+        Path::new(name, [client.netns, server.netns], attached.addresses[0])
+    };
+    let paths = vec![path("plain", "")?, path("encrypted", "--encrypted")?];
+    Ok(Section { title: "Cost of encryption", ..throughput(&[("two hosts", paths)])? })
 }
 
 fn with_docker(cluster: &mut Cluster) -> Result<Group> {
@@ -166,7 +182,7 @@ fn throughput(groups: &[Group]) -> Result<Section> {
     Ok(Section {
         title: "Throughput and latency",
         how: format!(
-            "The same paths, with iperf3 and sockperf for {} s each; medians of {WALL_CLOCK_ROUNDS} rounds in turn. \
+            "iperf3 and sockperf run for {} s on each path between two hosts; medians of {WALL_CLOCK_ROUNDS} rounds in turn. \
              Client and server have one processor each, and a loop of the lowest priority keeps each processor awake. \
              The latency is half of a round trip of 64 bytes over TCP.",
             wall_clock::SECONDS
