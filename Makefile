@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-docker test test-engines test-packages test-upgrade test-kernels sim soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean root
+.PHONY: help demo demo-docker test test-engines test-packages test-upgrade test-kernels test-tunnels sim soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean root
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -53,6 +53,10 @@ test-upgrade: root ## Test with daemons of an earlier commit (FROM=COMMIT): toge
 test-kernels: root ## Test on the kernels of Debian releases, in QEMU without KVM (KERNELS="bookworm trixie")
 	@tests/setup.sh kernels $(KERNELS)
 	@tests/kernels/run.sh $(KERNELS)
+
+test-tunnels: root ## Bad days of encrypted networks, on the same kernels
+	@tests/setup.sh kernels $(KERNELS)
+	@FILTER=tunnels:: LIMIT=2400 tests/kernels/run.sh $(KERNELS)
 
 sim: ## SEEDS=500 whole clusters in a simulated world in which much goes wrong (SEED=7: that one, told; BUG=stale-read: planted)
 	cargo run --quiet --locked $(SIM) -- \

@@ -19,7 +19,8 @@ image=(busybox:busybox-static iperf3:iperf3 sockperf:sockperf)
 test=("${demo[@]}" "${image[@]}" ethtool:ethtool strace:strace jq:jq ss:iproute2 xz:xz-utils
   setpriv:util-linux systemd-analyze:systemd docker-compose:docker-compose iptables:iptables debootstrap:debootstrap
   lintian:lintian objdump:binutils)
-emulator=(qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod xz:xz-utils jq:jq)
+emulator=(qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod xz:xz-utils jq:jq wg:wireguard-tools
+  iperf3:iperf3 ss:iproute2)
 faketime='/usr/lib/*/faketime/libfaketimeMT.so.1'
 
 die() { printf 'setup: %s\n' "$*" >&2; exit 1; }

@@ -1,11 +1,17 @@
 //! Tests on the kernels of Debian releases. `make test-kernels` boots each kernel in QEMU, and runs all tests of this
 //! module in the same boot (`tests/kernels/run.sh`).
 
-use anyhow::{Result, ensure};
-use pontoon_tests::lab::{Lab, Options, run_with};
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::{Background, Cluster, Options, Transfer, run_with};
+use pontoon_tests::{time_limit, wait_for};
 
 use crate::doctor::is_well;
 use crate::fast_path::takes;
+use crate::tunnels::forgery::forged_frame_arrives;
+use crate::tunnels::{OFF, ON, SOON, VNI, on_the_lan, on_three_hosts, reaches};
 
 #[test]
 fn containers_on_two_hosts_reach_each_other() -> Result<()> {
@@ -37,7 +43,61 @@ fn containers_on_two_hosts_reach_each_other() -> Result<()> {
 }
 
 #[test]
-fn the_kernel_has_wireguard() -> Result<()> {
-    let lab = Lab::new(1)?;
-    lab.hosts()[0].netns.ip("link add wg0 type wireguard")
+fn encryption_loses_nothing_and_leaks_nothing() -> Result<()> {
+    on_three_hosts("", |cluster, [(one, first), (two, second), (three, third)]| {
+        let cli = cluster.cli(0);
+        cli.run(&format!("network create safe --internal --encrypted --vni {}", VNI + 1))?;
+        cluster.attach(one, "safe", "")?;
+        let safe = cluster.attach(two, "safe", "")?;
+        reaches(one, &safe)?;
+        ensure!(forged_frame_arrives(cluster, one, first)?, "the forged frame is malformed");
+
+        let ping = cluster.pinger(one, second)?;
+        let mut transfer = Transfer::start(&two.netns, &three.netns, third.addresses[0])?;
+        for (command, in_clear) in [(ON, false), (OFF, true), (ON, false), ("node rotate-key --all", false)] {
+            cli.run(command)?;
+            let before = on_the_lan(cluster, VNI)?;
+            transfer.advances()?;
+            ensure!((on_the_lan(cluster, VNI)? > before) == in_clear, "after {command}");
+        }
+        println!("three switches and a rotation: {:?}", ping.lost_nothing(100)?);
+        drop(transfer);
+        let status = cluster.status(0)?;
+        ensure!(status["data_plane"]["last_drift"] == "" && status["data_plane"]["clear_packets"] == 0, "{status}");
+        takes(cluster, true, one, second.addresses[0])?;
+
+        let before = on_the_lan(cluster, VNI)?;
+        cluster.daemon(1).pause()?;
+        cluster.overlay(1).ip("link del pontoon_wg1")?;
+        two.netns.cannot_reach(first.addresses[0])?;
+        cluster.daemon(1).resume()?;
+        reaches(two, first)?;
+        ensure!([on_the_lan(cluster, VNI)?, on_the_lan(cluster, VNI + 1)?] == [before, 0]);
+
+        ensure!(!forged_frame_arrives(cluster, one, first)?);
+        let tunnel = &cli.run("node inspect h2")?["tunnels"][0];
+        ensure!(tunnel["clear_packets"] == 1 && tunnel["handshake_ms"] != 0 && tunnel["sent_bytes"] != 0, "{tunnel}");
+        removal_ends_the_tunnel(cluster)
+    })
+}
+
+/// Removes the third node, which keeps its key and its device. Measures the time from the log entry to the last answer.
+fn removal_ends_the_tunnel(cluster: &mut Cluster) -> Result<()> {
+    cluster.daemon(2).term()?;
+    let (output, to) = (cluster.file("answers"), "100.64.0.1");
+    let script = format!("exec ping -nD -i 0.02 {to} >{}", output.display());
+    let _ping = Background::start(cluster.overlay(2), "sh", &["-c", &script])?;
+    let last_answer = || -> Result<f64> {
+        let answers = fs::read_to_string(&output)?;
+        Ok(answers.rsplit(['[', ']']).nth(1).context("no answer")?.parse()?)
+    };
+    wait_for("an answer", SOON, last_answer)?;
+    cluster.cli(0).run("node rm h3 --force")?;
+    wait_for("the end of the tunnel", SOON, || cluster.overlay(2).cannot_reach(to.parse()?))?;
+    let audit = cluster.cli(0).run("audit")?;
+    let times = audit["audit"].as_array().into_iter().flatten().filter_map(|entry| entry["time_ms"].as_u64());
+    let took = last_answer()? - times.max().context("no audit log")? as f64 / 1000.0;
+    println!("last answer to a removed node: {took:.2} s after the log entry");
+    ensure!(took < time_limit(Duration::from_secs(1)).as_secs_f64());
+    Ok(())
 }

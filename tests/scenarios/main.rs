@@ -43,6 +43,7 @@ mod service;
 mod strangers;
 mod support;
 mod tokens;
+mod tunnels;
 mod upgrade;
 mod voters;
 mod watch;

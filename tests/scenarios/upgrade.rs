@@ -94,6 +94,9 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
         cluster.cli(0).run("network create n")?;
         let (c1, _) = cluster.attached(0, "c1", "n")?;
         write_everywhere(cluster, &c1, "joined")?;
+        cluster.cli(1).refuses("network set n --encrypted on", "FEATURE_LEVEL", &["h1"])?;
+        cluster.cli(0).refuses("network create e --encrypted", "FEATURE_LEVEL", &["is not encrypted"])?;
+        ensure!(cluster.status(1)?["warnings"].to_string().contains("all networks stay in clear"));
         // The remaining voter is first an old daemon, and then a new daemon.
         for (voter, others) in [("h1", "h2 h3"), ("h2", "h1")] {
             cluster.cli(0).run(&format!("node auto {voter}"))?;

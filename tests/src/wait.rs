@@ -12,8 +12,12 @@ const POLL: Duration = Duration::from_millis(20);
 /// Returns a time limit multiplied by `PONTOON_TIME_FACTOR`. The factor is 1 by default, and higher on an emulated
 /// machine (`tests/kernels/init`).
 pub fn time_limit(normal: Duration) -> Duration {
+    normal * time_factor()
+}
+
+pub(crate) fn time_factor() -> u32 {
     let factor = env::var("PONTOON_TIME_FACTOR").map(|factor| factor.parse().expect("the factor is a whole number"));
-    normal * factor.unwrap_or(1)
+    factor.unwrap_or(1)
 }
 
 /// Polls `look` until `look` succeeds.

@@ -1,6 +1,24 @@
-//! Changes of a network while Docker's containers run.
+//! MTU and encryption of networks with Docker's containers.
+
+use pontoon_node::kernel::has_wireguard;
 
 use super::*;
+
+/// The kernel of the test machine decides which half runs.
+#[test]
+fn swarms_option_encrypts_a_network_or_refuses_its_containers() -> Result<()> {
+    on_engines(&[EngineKind::Debian], |cluster| {
+        cluster.engine(0).docker(&format!("{CREATE} -o encrypted n"))?;
+        match run_on(cluster, 0, "n", "c1", "") {
+            Ok(_) => cluster.overlay(0).ip("link show vxe65536")?,
+            Err(error) => ensure!(!has_wireguard() && format!("{error:#}").contains("no WireGuard"), "{error:#}"),
+        }
+        let network = &cluster.cli(0).run("network inspect n")?["network"];
+        ensure!(network["encrypted"] == true && network["mtu"] == 1390, "{network}");
+        ensure!(cluster.overlay(0).ip("link show vx65536").is_err());
+        Ok(())
+    })
+}
 
 #[test]
 fn running_containers_follow_their_network() -> Result<()> {

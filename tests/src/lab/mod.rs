@@ -173,6 +173,11 @@ impl Lab {
         &self.hosts
     }
 
+    /// Returns the namespace of the LAN's bridge.
+    pub fn lan(&self) -> &Netns {
+        &self.lan
+    }
+
     /// Returns the router between the LAN and the outside host.
     pub fn router(&self) -> &Netns {
         &self.router

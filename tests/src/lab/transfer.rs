@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::Netns;
-use crate::wait_for;
+use crate::wait::{time_factor, wait_for};
 
 /// Time limit for a server to listen.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ impl Background {
     }
 }
 
-/// Endless transfer of 20 Mbit/s on one TCP connection. iperf3 never connects a second time.
+/// Endless transfer of 20 Mbit/s on one TCP connection, less on an emulated machine. iperf3 never connects a second time.
 #[derive(Debug)]
 pub struct Transfer {
     client: Background,
@@ -70,7 +70,8 @@ impl Transfer {
     /// iperf3 cannot be started.
     pub fn start(from: &Netns, to: &Netns, address: IpAddr) -> Result<Self> {
         let server = Background::serve(to, "5201", "iperf3", &["--server"])?;
-        let args = ["--client", &address.to_string(), "--time", "0", "--bitrate", "20M"];
+        let bitrate = (20_000_000 / time_factor()).to_string();
+        let args = ["--client", &address.to_string(), "--time", "0", "--bitrate", &bitrate];
         Ok(Self { client: Background::start(from, "iperf3", &args)?, _server: server, receiver: to.clone() })
     }
 
