@@ -31,8 +31,8 @@ const COUNTERS_AGE: Duration = Duration::from_secs(10);
 ///
 /// Bits 64 to 191 of a neighbour advertisement are its target address (RFC 4861, section 4.4).
 ///
-/// Chain `local` lets only probes (EtherType 0x88b5) reach the namespace itself. Otherwise a container could send a
-/// packet to the socket of the encrypted VXLAN devices, and so into any encrypted network.
+/// Chain `local` lets only probes (EtherType 0x88b5) reach a bridge itself. The namespace would otherwise answer ARP
+/// requests for its address inside the tunnels.
 const RULES: &str = r"
     counter forged_mac { }
     counter forged_arp { }
@@ -80,6 +80,20 @@ const RULES: &str = r"
     }
 ";
 
+/// Rules of a second table, of the family `inet`: only packets from the tunnels reach the namespace's sockets, and no
+/// packet is routed into a tunnel. Otherwise a container could reach the socket of the encrypted VXLAN devices, and so
+/// any encrypted network. The first table cannot prevent this: frames to the MAC of LLDP pass no hook of a bridge.
+const IP_RULES: &str = r#"
+    chain input {
+        type filter hook input priority -300; policy drop;
+        iifname "pontoon_wg*" accept
+    }
+    chain forward {
+        type filter hook forward priority -300; policy accept;
+        oifname "pontoon_wg*" drop
+    }
+"#;
+
 /// Table of the guard, with cached results of nft.
 pub(super) struct GuardTable {
     name: String,
@@ -97,6 +111,18 @@ impl GuardTable {
         Self { name, listed: None, known: None, ruleset: None, counters: None }
     }
 
+    /// Returns the script that deletes both tables, if the tables exist.
+    fn deletion(&self) -> String {
+        ["bridge", "inet"]
+            .map(|family| format!("add table {family} {0}\ndelete table {family} {0}\n", self.name))
+            .concat()
+    }
+
+    /// Returns the script that creates both tables.
+    fn creation(&self) -> String {
+        format!("table bridge {0} {{{RULES}}}\ntable inet {0} {{{IP_RULES}}}\n", self.name)
+    }
+
     /// Returns the reason why this host does not support the table, or `None` if the host supports the table. Tests the
     /// support once, in a temporary namespace.
     pub(super) fn refusal(&mut self) -> Option<String> {
@@ -104,7 +130,7 @@ impl GuardTable {
             let trial = || -> Result<Vec<Value>, KernelError> {
                 let unnamed = Namespace::unnamed();
                 let namespace = unnamed.map_err(|e| KernelError::netlink("create a network namespace")(e.into()))?;
-                let script = format!("table bridge {} {{{RULES}}}", self.name);
+                let script = self.creation();
                 let operation = "test our guard table";
                 if namespace.enter(|| nft(operation, &["-f", "-"], Some(&script)))?.is_none() {
                     let stderr = "this kernel has no nftables for bridges".to_owned();
@@ -118,9 +144,15 @@ impl GuardTable {
     }
 
     fn list(&self, namespace: &Namespace) -> Result<Option<Vec<Value>>, KernelError> {
-        let arguments = ["-j", "-s", "list", "table", "bridge", &self.name];
+        let arguments = ["-j", "-s", "list", "ruleset"];
         let answer = namespace.enter(|| nft("list our guard table", &arguments, None))?;
-        Ok(answer.and_then(|answer| answer["nftables"].as_array().cloned()))
+        let is_ours = |object: &&Value| {
+            let mut bodies = object.as_object().into_iter().flat_map(|kinds| kinds.values());
+            object["table"]["name"] == self.name || bodies.any(|body| body["table"] == self.name)
+        };
+        let ours: Vec<Value> =
+            answer.iter().flat_map(|answer| answer["nftables"].as_array()).flatten().filter(is_ours).cloned().collect();
+        Ok((!ours.is_empty()).then_some(ours))
     }
 
     fn generation(&mut self, namespace: &Namespace) -> Result<u32, KernelError> {
@@ -166,8 +198,7 @@ impl GuardTable {
                 commands(&mut script, "add", name, to.elements.difference(&from.elements));
             }
             None => {
-                script =
-                    format!("add table bridge {name}\ndelete table bridge {name}\ntable bridge {name} {{{RULES}}}\n");
+                script = self.deletion() + &self.creation();
                 commands(&mut script, "add", name, to.elements.iter());
             }
         }
@@ -184,10 +215,10 @@ impl GuardTable {
         Ok(())
     }
 
-    /// `nft delete table bridge NAME`
+    /// Deletes both tables.
     pub(super) fn remove(&mut self, namespace: &Namespace) -> Result<(), KernelError> {
         self.forget();
-        let script = format!("add table bridge {0}\ndelete table bridge {0}\n", self.name);
+        let script = self.deletion();
         namespace.enter(|| nft("delete our guard table", &["-f", "-"], Some(&script))).map(drop)
     }
 
@@ -211,7 +242,7 @@ impl GuardTable {
 
 /// Returns the table's objects in the order of nft, without elements and counters.
 fn rules(objects: &[Value]) -> Vec<Value> {
-    let ours = objects.iter().filter(|object| object.get("metainfo").is_none() && object.get("counter").is_none());
+    let ours = objects.iter().filter(|object| object.get("counter").is_none());
     let without_elements = |object: &Value| {
         let mut object = normal(object);
         for kind in ["set", "map"] {

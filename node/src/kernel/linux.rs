@@ -267,11 +267,20 @@ impl Linux {
         })
     }
 
+    /// Returns the netlink socket of our namespace, if the guard keeps the containers from the namespace's sockets.
+    fn guarded_overlay(&mut self) -> Result<&mut Netlink, KernelError> {
+        let overlay = self.overlay.as_mut().ok_or_else(|| KernelError::NoOverlay(self.names.netns.clone()))?;
+        if self.guard.observe(overlay)?.is_some_and(|guard| guard.altered.is_none()) {
+            return Ok(&mut overlay.netlink);
+        }
+        Err(KernelError::Impossible("an encrypted network needs the guard table, which is missing".to_owned()))
+    }
+
     pub(super) fn add_vxlan(&mut self, vxlan: &Vxlan) -> Result<(), KernelError> {
         let overlay = self.overlay()?.file.as_raw_fd();
         let result = match vxlan.transport {
             Transport::Plain => link::add_vxlan(&mut self.host, overlay, vxlan),
-            Transport::Encrypted => link::add_vxlan(&mut self.overlay()?.netlink, overlay, vxlan),
+            Transport::Encrypted => link::add_vxlan(self.guarded_overlay()?, overlay, vxlan),
         };
         result.map_err(|refusal| match refusal.errno {
             libc::EEXIST => {

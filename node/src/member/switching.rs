@@ -64,13 +64,9 @@ impl Switching {
         Self { passes: member.reconciler.status(), member, names, options, folder, next_search: Some(Instant::now()) }
     }
 
-    /// Returns whether this host can have tunnels.
+    /// Returns whether the kernel has WireGuard. An administrator may install the module at any time.
     async fn is_able(&mut self) -> bool {
-        let is_guarded = {
-            let status = self.passes.borrow_and_update();
-            status.first_pass_done && status.facts.unguarded.is_none()
-        };
-        if is_guarded && self.next_search.is_some_and(|due| due <= Instant::now()) {
+        if self.next_search.is_some_and(|due| due <= Instant::now()) {
             self.next_search = (!has_wireguard().await).then(|| Instant::now() + PERIOD);
         }
         self.next_search.is_none()
@@ -154,6 +150,7 @@ impl Periodic for Switching {
     const MAX_RETRY_DELAY: Duration = probe::PERIOD;
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
+        self.passes.borrow_and_update();
         if self.is_able().await {
             self.keep_keys().await?;
         }

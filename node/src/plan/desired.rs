@@ -165,14 +165,14 @@ pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> D
     desired.insert(Object::Namespace(OurNamespace::DESIRED));
     let (Some(node), Some(cluster)) = (state.nodes.get(&me), &state.cluster) else { return desired };
 
-    let has_tunnels = wireguard::add(&mut desired, state, cluster, node, facts);
+    wireguard::add(&mut desired, state, cluster, node);
     for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up()) {
         let Some(network) = state.networks.get(&endpoint.network) else { continue };
         add_endpoint(&mut desired, names, network, endpoint);
         add_egress(&mut desired, names, node, facts, endpoint);
     }
     for network in local_networks(state, me) {
-        add_network(&mut desired, state, network, (node, cluster), has_tunnels);
+        add_network(&mut desired, state, network, node, cluster);
     }
     add_probes(&mut desired, state, node, cluster);
     add_guard(&mut desired, state, names, node, facts);
@@ -198,15 +198,9 @@ fn device_mac(first: u8, vni: Vni, node: NodeId) -> Mac {
 
 /// Adds the bridge and the VXLAN devices of a network, and the entries of the remote endpoints. Only the sending device
 /// gets entries, so the other device of a switch cannot send.
-fn add_network(
-    desired: &mut Desired,
-    state: &State,
-    network: &Network,
-    (node, cluster): (&Node, &Cluster),
-    has_tunnels: bool,
-) {
+fn add_network(desired: &mut Desired, state: &State, network: &Network, node: &Node, cluster: &Cluster) {
     let (vni, transports) = (network.vni, network.transports());
-    let is_possible = |transport: &Transport| has_tunnels || *transport == Transport::Plain;
+    let is_possible = |transport: &Transport| wireguard::vtep(node, *transport).is_some();
     add_bridge(desired, vni, device_mac(0x0a, vni, node.id), network.mtu);
     for transport in transports.all().filter(is_possible) {
         add_vxlan(desired, (vni, transport, network.mtu), node, cluster);

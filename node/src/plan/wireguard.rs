@@ -15,7 +15,6 @@ use pontoon_store::model::time::Timestamp;
 
 use super::desired::Desired;
 use super::object::{Address, Object, Place};
-use super::observed::HostFacts;
 
 /// Interval of keepalive packets, in seconds, as recommended by wg(8). The packets keep NAT mappings open. A new peer
 /// with a keepalive also begins its handshake at once, before a container needs the tunnel.
@@ -152,10 +151,9 @@ fn endpoint(me: &Node, other: &Node, tunnel: &Tunnel) -> Option<IpAddr> {
     })
 }
 
-/// Adds the devices, a peer for each other node, and the routes. Returns false if the node gets no tunnels. Tunnels
-/// need the guard table, which keeps the containers away from the sockets of the namespace.
-pub(super) fn add(desired: &mut Desired, state: &State, cluster: &Cluster, me: &Node, facts: &HostFacts) -> bool {
-    let Some(own) = own(state, me.id).filter(|_| facts.unguarded.is_none()) else { return false };
+/// Adds the devices, a peer for each other node, and the routes.
+pub(super) fn add(desired: &mut Desired, state: &State, cluster: &Cluster, me: &Node) {
+    let Some(own) = own(state, me.id) else { return };
     // WireGuard pads packets up to the MTU, so a larger MTU could exceed a narrow path.
     let largest = state.networks.values().filter(|network| network.needs_tunnel()).map(|network| network.mtu).max();
     let mtu = largest.map_or(DEFAULT_MTU, |mtu| mtu + Family::V4.vxlan_overhead());
@@ -179,7 +177,6 @@ pub(super) fn add(desired: &mut Desired, state: &State, cluster: &Cluster, me: &
     for (_, tunnel) in peers(state, me.id) {
         desired.insert(Object::TunnelRoute(TunnelRoute { to: tunnel.address(), slot: rotations.slots().sending }));
     }
-    true
 }
 
 impl fmt::Display for WireGuard {

@@ -91,15 +91,16 @@ fn a_container_cannot_reach_the_socket_of_the_encrypted_devices() -> Result<()> 
         attacker.netns.ip("route add default dev eth0")?;
         let (socket, frame) = (attacker.netns.enter(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?, forged_frame(first)?);
         socket.set_broadcast(true)?;
-        let attack = || {
+        // A bridge hands frames to the MAC of LLDP to the IP stack, past its own hooks.
+        attacker.netns.ip("neighbour add 100.64.0.1 lladdr 01:80:c2:00:00:0e dev eth0")?;
+        let attacks = || {
             ["100.64.0.1", "255.255.255.255"]
-                .iter()
-                .try_for_each(|to| Ok(socket.send_to(&frame, (*to, 4789)).map(drop)?))
+                .map(|to| arrives(one, || Ok(socket.send_to(&frame, (to, 4789)).map(drop)?)).ok())
         };
-        ensure!(!arrives(one, attack)?);
+        ensure!(attacks() == [Some(false); 2]);
         cluster.daemon(0).kill9()?;
         shell(cluster.overlay(0), "nft flush ruleset")?;
-        ensure!(arrives(one, attack)?, "the attack fails without the guard, too");
+        ensure!(attacks() == [Some(true); 2], "an attack fails without the guard, too");
         Ok(())
     })
 }

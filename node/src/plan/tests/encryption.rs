@@ -122,13 +122,11 @@ fn a_rotation_replaces_the_routes_and_a_new_key_replaces_the_device() {
 
 #[test]
 fn a_node_without_tunnels_gets_no_plain_device_instead() {
-    let unguarded = HostFacts { unguarded: Some("no nft".into()), ..facts() };
     let mut lacking = encrypted(None);
     node_mut(&mut lacking, 1).tunnel = None;
-    for desired in [want(&lacking), desired(&encrypted(None), ME, &Names::default(), &unguarded)] {
-        assert!(!desired.objects.keys().any(|key| matches!(key, Key::Vxlan(vni, _) if vni.get() == 65_537)));
-        assert!(desired.notes[0].contains("this node has no tunnels"));
-    }
+    let wanted = want(&lacking);
+    assert!(!wanted.objects.keys().any(|key| matches!(key, Key::Vxlan(vni, _) if vni.get() == 65_537)));
+    assert!(wanted.notes[0].contains("this node has no tunnels"));
     assert!(desired(&lacking, NodeId(3), &Names::default(), &facts()).objects.contains_key(&Key::Guard));
     let named = ["vx7", "vxe7", "vxf7", "vx07"].map(|name| vxlan_named(name).map(|(_, transport)| transport));
     assert_eq!(named, [Some(Transport::Plain), Some(Transport::Encrypted), None, None]);
