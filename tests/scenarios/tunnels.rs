@@ -119,7 +119,7 @@ fn daemons_are_killed_at_each_step_of_a_switch_and_a_rotation() -> Result<()> {
 
 #[test]
 fn a_skipped_node_returns_from_a_reboot_without_a_plain_device() -> Result<()> {
-    on_three_hosts("", |cluster, [(one, first), (_, second), (three, _)]| {
+    on_three_hosts("", |cluster, [(one, first), (_, second), (three, third)]| {
         let key = key_of(cluster, "h3")?;
         let reboot = |cluster: &mut Cluster| {
             cluster.daemon(2).kill9()?;
@@ -128,14 +128,18 @@ fn a_skipped_node_returns_from_a_reboot_without_a_plain_device() -> Result<()> {
         reboot(cluster)?;
         cluster.cli(0).refuses(ON, "SWITCH_PENDING", &["h3", "in clear", "--force h3"])?;
         cluster.cli(0).run(&format!("{ON} --force h3"))?;
+        ensure!(cluster.status(0)?["warnings"].to_string().contains("has skipped node h3"));
         reaches(one, second)?;
         let before = on_the_lan(cluster, VNI)?;
         cluster.daemon(2).options_mut().args.push("--log-level=info,pontoon_node::reconcile=debug".to_owned());
         cluster.daemon(2).up()?;
         reaches(three, first)?;
+        shows(cluster, "network inspect n", "/network/switch", Value::Null)?;
+        let ping = cluster.pinger(one, third)?;
         reboot(cluster)?;
         cluster.daemon(2).up()?;
         reaches(three, first)?;
+        println!("a reboot: {} pings lost", ping.stop()?.lost());
         let log = fs::read_to_string(cluster.daemon(2).log())?;
         ensure!(log.contains("create VXLAN device vxe7 ") && !log.contains("create VXLAN device vx7 "));
         ensure!(on_the_lan(cluster, VNI)? == before && key_of(cluster, "h3")? == key);

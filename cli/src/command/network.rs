@@ -112,6 +112,15 @@ async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), F
     let kind = if args.encrypted.is_some() { Kind::WORK } else { Kind::WRITE };
     let waiting = format!("changing network {}", args.network);
     let answer = session.call(kind, &waiting, session.networks().configure_network(request)).await?;
+    if answer
+        .network
+        .as_ref()
+        .is_some_and(|network| network.encrypted && network.switch.iter().any(|switch| !switch.skipped.is_empty()))
+    {
+        output.warnings(&[
+            "containers on a skipped node send in clear until its daemon follows; see pontoon status".into()
+        ]);
+    }
     check_encrypted(args.encrypted, answer.network.as_ref())?;
     output.message(&answer, || line(answer.network.as_ref().map_or(&args.network, |network| &network.name)))
 }

@@ -76,7 +76,7 @@ async fn wait_for_switch(member: &Member, network: Option<NetworkId>) -> Result<
     loop {
         let (pending, is_stuck) = {
             let state = member.store().state();
-            let Some(switch) = state.switch_of(network) else { return Ok(()) };
+            let Some(switch) = state.switch_of(network).filter(|switch| !switch.is_overdue()) else { return Ok(()) };
             let is_down = |id| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Down);
             let network = network.and_then(|id| state.networks.get(&id));
             (doctor::switch(&state, network, switch), switch.waiting.iter().any(is_down))

@@ -64,7 +64,7 @@ pub struct Switch {
     pub since: LogIndex,
     /// Nodes that have not confirmed the step. Never empty in the state.
     pub waiting: BTreeSet<NodeId>,
-    /// Nodes that no step waits for.
+    /// Nodes that hold up no step.
     pub skipped: BTreeSet<NodeId>,
 }
 
@@ -79,8 +79,14 @@ impl Switch {
         Self { waiting: &self.waiting - nodes, skipped: &self.skipped | nodes, ..self }
     }
 
+    /// Returns whether only skipped nodes are missing.
+    pub fn is_overdue(&self) -> bool {
+        self.waiting.is_subset(&self.skipped)
+    }
+
     /// Stops waiting for a node in this step.
     pub(super) fn without(mut self, node: NodeId) -> Self {
+        self.skipped.remove(&node);
         self.waiting.remove(&node);
         self
     }

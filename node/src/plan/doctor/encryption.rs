@@ -63,6 +63,18 @@ pub fn switch(state: &State, network: Option<&Network>, switch: &Switch) -> Find
         }
     };
     let waiting = || switch.waiting.iter().filter_map(|id| state.nodes.get(id));
+    if switch.is_overdue() {
+        let skipped = names(waiting()).unwrap_or_default();
+        let evidence = format!("{subject} has skipped node {skipped}: containers there may still send in clear");
+        return Finding::warning(
+            Check::Encryption,
+            evidence,
+            "start pontoond there, or turn the host off and remove the node",
+        );
+    }
+    // A node that is down can also fail the tests of the awaited nodes.
+    let needed = network.map(|network| &state.nodes_of_network(network.id) - &switch.skipped).unwrap_or_default();
+    let needed = needed.union(&switch.waiting).filter_map(|id| state.nodes.get(id));
     let in_clear = network.is_some_and(|network| network.transports().sending == Transport::Plain);
     let evidence = format!(
         "{subject} waits for node {} at the step {}{}",
@@ -70,7 +82,7 @@ pub fn switch(state: &State, network: Option<&Network>, switch: &Switch) -> Find
         switch.step,
         if in_clear { ", with the traffic in clear" } else { "" }
     );
-    let cure = match names(waiting().filter(|node| node.state == NodeState::Down)) {
+    let cure = match names(needed.filter(|node| node.state == NodeState::Down)) {
         Some(down) => format!("start pontoond on {down}, or run pontoon {command} --force {}", down.replace(' ', "")),
         None => format!("run pontoon doctor there; to skip a node, run pontoon {command} --force NODE"),
     };

@@ -80,9 +80,18 @@ impl Changing<'_> {
                 require_tunnels(&format!("encrypt network {}", network.name), needed)?;
             }
             let step = switch.map_or(SwitchStep::Adding, |switch| switch.step.reversed());
-            switch = Some(Switch::at(step, self.entry_index, nodes.clone()));
+            switch = Some(Switch::at(step, self.entry_index, nodes));
         }
-        Ok(switch.and_then(|switch| switch.skipping(skip).advanced(self.entry_index, &nodes)))
+        Ok(switch.and_then(|switch| self.advance(switch.skipping(skip), network.id, encrypted)))
+    }
+
+    /// Advances the switch of a network. Skipped nodes may still send in clear, so an encryption stays at its last step
+    /// until these nodes have confirmed.
+    fn advance(&self, switch: Switch, network: NetworkId, encrypted: bool) -> Option<Switch> {
+        let nodes = self.state.nodes_of_network(network);
+        let skipped = &switch.skipped & &nodes;
+        let last = Switch { skipped: skipped.clone(), ..Switch::at(SwitchStep::Removing, self.entry_index, skipped) };
+        switch.advanced(self.entry_index, &nodes).or((encrypted && !last.waiting.is_empty()).then_some(last))
     }
 
     pub(super) fn report_tunnel(&mut self, ReportTunnel { node, tunnel }: ReportTunnel) -> Result<Outcome, Rejection> {
@@ -124,7 +133,7 @@ impl Changing<'_> {
         };
         let switch = switch.clone().without(node);
         if let Some(network) = network.and_then(|id| self.state.networks.get(&id)).cloned() {
-            let switch = switch.advanced(self.entry_index, &self.state.nodes_of_network(network.id));
+            let switch = self.advance(switch, network.id, network.encrypted);
             self.put_network(Network { switch, ..network });
         } else if let Some(cluster) = self.state.cluster.clone() {
             self.put_rotation(cluster, switch);

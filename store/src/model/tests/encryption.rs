@@ -112,7 +112,11 @@ fn a_skipped_or_removed_node_holds_up_no_switch() {
     let (mut world, web) = World::with_tunnels();
     world.ok(world.switches(&web, true, &[]));
     (0..2).for_each(|_| drop(world.ok(world.switches(&web, true, &[2]))));
-    assert_eq!(world.after(&[1, 1, 1], Some(web.id)), None);
+    for overdue in [false, false, true] {
+        world.after(&[1], Some(web.id));
+        assert_eq!(world.state.switch_of(Some(web.id)).unwrap().is_overdue(), overdue);
+    }
+    assert_eq!(world.after(&[2], Some(web.id)), None);
     world.ok(world.switches(&web, false, &[]));
     world.ok(world.rotates(&[2], &[]));
     assert_eq!(world.after(&[1], Some(web.id)), Some(SwitchStep::Adding));
@@ -168,6 +172,7 @@ fn the_rule_sets_the_defaults_and_refuses_plain_networks() {
     world.ok(world.switches(&web, true, &[]));
     world.refused(rule(Encryption::Required), Reason::EncryptionRequired, &["web, b, c"]);
     made.iter().chain([&web]).for_each(|network| drop(world.ok(world.switches(network, true, &[1, 2]))));
+    world.after(&[1, 2], Some(web.id));
     world.ok(rule(Encryption::Required));
     world.refused(Command::CreateNetwork(with("d", false)), Reason::EncryptionRequired, &["network d"]);
     world.refused(world.switches(&web, false, &[]), Reason::EncryptionRequired, &["encryption=wanted"]);
