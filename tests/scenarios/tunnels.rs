@@ -204,8 +204,13 @@ fn a_port_that_is_taken_or_closed_holds_up_the_switch_and_not_the_traffic() -> R
             "nft",
             &["table inet lab { chain input { type filter hook input priority 0; udp dport 51872 drop; }; }"],
         )?;
+        let taken = host.enter(|| Ok(UdpSocket::bind("0.0.0.0:51872")?))?;
         cluster.cli(0).run("node rotate-key --detach")?;
         finds(cluster, 0, "encryption", "warning", "h2", &["waits for a handshake"])?;
+        cluster.attached(1, "meanwhile", "n")?;
+        drop(taken);
+        cluster.cli(1).run("detach --name meanwhile")?;
+        finds(cluster, 1, "encryption", "warning", "h1", &["waits for a handshake"])?;
         host.run("nft", &["delete table inet lab"])?;
         shows(cluster, "status", "/cluster/key_rotation", Value::Null)?;
         ping.lost_nothing(100).map(drop)

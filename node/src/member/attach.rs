@@ -134,7 +134,8 @@ async fn carry_out(member: &Member, endpoint: &Endpoint, origin: Option<&Origin>
 /// Returns an error if the pass could not make the interfaces of an endpoint.
 pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) -> Result<(), DaemonError> {
     let vni = member.store().state().networks.get(&endpoint.network).map(|network| network.vni);
-    let Some(problem) = vni.and_then(|vni| report.problem_of(endpoint.id, vni, endpoint.egress.is_some())) else {
+    let problem = vni.and_then(|vni| report.problem_of(endpoint.id, vni, endpoint.egress.is_some()));
+    let Some(problem) = problem.or_else(|| report.tunnel_problem(&member.store().state(), endpoint)) else {
         return Ok(());
     };
     let place = endpoint.sandbox().map_or("its namespace", |sandbox| &sandbox.netns);

@@ -10,7 +10,7 @@ use pontoon_store::model::object::{Family, Sandbox};
 
 use super::fast_path::{Accelerator, Shortcut};
 use super::guard::Guard;
-use super::wireguard::{TunnelRoute, WireGuard, WireGuardPeer};
+use super::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, slot_named};
 
 /// Network namespace of an interface.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -431,8 +431,8 @@ pub enum Scope {
     Egress,
     /// Every endpoint of the node on this network.
     Network(Vni),
-    /// Every endpoint of the node on an encrypted network.
-    Tunnel,
+    /// Every endpoint of the node on an encrypted network, while the device of this slot sends.
+    Tunnel(Slot),
     /// A single endpoint.
     Endpoint(EndpointId),
     /// No endpoint: the bridge of this network takes over from the fast path.
@@ -539,8 +539,13 @@ impl Object {
             Self::Bridge(Bridge { purpose: BridgeUse::Overlay(vni), .. }) => Scope::Network(*vni),
             Self::Vxlan(v) => Scope::Network(v.vni),
             Self::Veth(v) => Scope::Endpoint(v.endpoint),
-            Self::WireGuard(_) | Self::WireGuardPeer(_) | Self::TunnelRoute(_) => Scope::Tunnel,
-            Self::Address(Address { place: Place::Overlay, .. }) => Scope::Tunnel,
+            Self::WireGuard(WireGuard { slot, .. }) | Self::TunnelRoute(TunnelRoute { slot, .. }) => {
+                Scope::Tunnel(*slot)
+            }
+            Self::WireGuardPeer(peer) => Scope::Tunnel(peer.slot),
+            Self::Address(Address { place: Place::Overlay, ifname, .. }) => {
+                slot_named(ifname).map_or(Scope::Egress, Scope::Tunnel)
+            }
             Self::Address(a) => of(a.endpoint),
             Self::SubnetRoute(c) => of(c.endpoint),
             Self::Route(r) => of(r.endpoint),

@@ -84,10 +84,11 @@ pub fn reached_steps(
     failed: &[Scope],
 ) -> Vec<(ConfirmStep, Option<Proof>)> {
     let has_next_key = state.nodes.get(&me).and_then(|node| node.tunnel?.next_key).is_some();
+    let sending = state.cluster.as_ref().map(|cluster| cluster.rotations.slots().sending);
     let is_reached = |network: Option<&Network>, switch: &Switch| {
         let blocks = |scope: &Scope| match scope {
             Scope::Node => true,
-            Scope::Tunnel => network.is_none_or(|network| network.encrypted),
+            Scope::Tunnel(slot) => network.is_none_or(|network| network.encrypted && Some(*slot) == sending),
             Scope::Network(vni) => network.is_some_and(|network| network.vni == *vni),
             Scope::Egress | Scope::Endpoint(_) | Scope::FastPath(_) => false,
         };

@@ -114,7 +114,6 @@ impl<K: Kernel> PassState<K> {
     fn carry_out(&mut self, desired: &Desired, observed: &Observed, requested: bool, now: Instant) -> PassReport {
         let steps = plan(desired, observed);
         let mut report = PassReport { index: desired.index, steps: steps.len(), ..PassReport::default() };
-        report.encrypted = desired.firewall().map(|firewall| firewall.encrypted_vnis.clone()).unwrap_or_default();
         if !self.status.first_pass_done {
             self.status.first_pass_steps =
                 steps.iter().filter(|step| step.object().kind() != Kind::FastPath).count() as u64;

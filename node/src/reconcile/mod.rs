@@ -13,8 +13,10 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{self, now, sleep, sleep_until, watch};
 use pontoon_store::tasks::Task;
@@ -108,8 +110,6 @@ pub struct PassReport {
     pub steps: usize,
     /// Failed steps.
     pub failures: Vec<StepFailure>,
-    /// Networks that depend on the tunnels.
-    pub encrypted: BTreeSet<u32>,
     /// Endpoints whose interfaces could not be removed from their networks, and the reasons.
     pub not_removed: BTreeMap<EndpointId, String>,
     /// Endpoints whose sandboxes are gone, and the evidence.
@@ -119,16 +119,25 @@ pub struct PassReport {
 }
 
 impl PassReport {
+    /// Returns the reason why the tunnels cannot carry the frames of an endpoint; `None` also on a plain network.
+    pub fn tunnel_problem(&self, state: &State, endpoint: &Endpoint) -> Option<String> {
+        state.networks.get(&endpoint.network).filter(|network| network.transports().sending == Transport::Encrypted)?;
+        if state.nodes.get(&endpoint.node)?.tunnel.is_none() {
+            return Some(KernelError::NoWireGuard.to_string());
+        }
+        let sending = Scope::Tunnel(state.cluster.as_ref()?.rotations.slots().sending);
+        self.failures.iter().find(|failure| failure.scope == sending).map(|failure| failure.error.to_string())
+    }
+
     /// Returns the first problem of an endpoint of this node on a network; `None` if the endpoint works.
     pub fn problem_of(&self, endpoint: EndpointId, network: Vni, has_egress: bool) -> Option<String> {
         let sandbox = self.vanished.get(&endpoint).or_else(|| self.hidden.get(&endpoint)).cloned();
         let concerns = |failure: &&StepFailure| match failure.scope {
             Scope::Node => true,
-            Scope::Tunnel => self.encrypted.contains(&network.get()),
             Scope::Egress => has_egress,
             Scope::Network(vni) => vni == network,
             Scope::Endpoint(id) => id == endpoint,
-            Scope::FastPath(_) => false,
+            Scope::FastPath(_) | Scope::Tunnel(_) => false,
         };
         sandbox.or_else(|| self.failures.iter().find(concerns).map(|failure| failure.error.to_string()))
     }

@@ -1,7 +1,7 @@
 //! Switches and key rotations on three nodes whose kernels follow the state at any pace.
 
 use pontoon_store::model::command::{Command, ConfigureNetwork};
-use pontoon_store::model::encryption::{ReportTunnel, RotateKeys, Tunnel, TunnelKey};
+use pontoon_store::model::encryption::{ReportTunnel, RotateKeys, Slot, Tunnel, TunnelKey};
 use pontoon_store::model::entry::{Entry, RequestId};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::switch::SwitchStep;
@@ -106,11 +106,13 @@ fn a_confirmation_needs_a_pass_without_failures_and_a_proof() {
     let mut off = on.clone();
     off.networks.values_mut().for_each(|network| network.encrypted = false);
     let [own, other] = [65_537, 9].map(|vni| Scope::Network(Vni::new(vni).unwrap()));
-    assert_eq!(proofs(&on, 7, &[other, Scope::Egress]), [Some(Proof::Tunnels([NodeId(2)].into()))]);
-    assert_eq!(proofs(&off, 7, &[Scope::Tunnel]), [Some(Proof::Plain([NodeId(2)].into()))]);
+    assert_eq!(proofs(&on, 7, &[other, Scope::Tunnel(Slot::Second)]), [Some(Proof::Tunnels([NodeId(2)].into()))]);
+    assert_eq!(proofs(&off, 7, &[Scope::Tunnel(Slot::First)]), [Some(Proof::Plain([NodeId(2)].into()))]);
     assert_eq!(proofs(&rotation, 7, &[own]), [Some(Proof::Handshakes)]);
     assert_eq!(proofs(&rotating(SwitchStep::Sending), 7, &[]), [None]);
-    for (state, failed) in [(&on, own), (&on, Scope::Tunnel), (&off, Scope::Node), (&rotation, Scope::Tunnel)] {
+    for (state, failed) in
+        [(&on, own), (&on, Scope::Tunnel(Slot::First)), (&off, Scope::Node), (&rotation, Scope::Tunnel(Slot::First))]
+    {
         assert_eq!(proofs(state, 7, &[failed]), []);
     }
     assert_eq!([proofs(&on, 6, &[]), proofs(&rotating(SwitchStep::Preparing), 7, &[])], [[], []]);
