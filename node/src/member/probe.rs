@@ -95,6 +95,15 @@ pub(crate) async fn one(member: &Member, names: &Names, node: NodeId) -> Result<
     Ok(answered.into_values().next())
 }
 
+/// Returns whether all these nodes answer. Without the probe network, no node can fail the test.
+///
+/// # Errors
+/// When this node has no probe bridge, or the bridge cannot send.
+pub(crate) async fn all_answer(member: &Member, names: &Names, nodes: &BTreeSet<NodeId>) -> Result<bool, KernelError> {
+    let Some(vni) = probe::vni(&member.store().state(), member.node()) else { return Ok(true) };
+    Ok(send(names, vni, member.node(), nodes.iter().copied().map(probe::mac).collect()).await?.len() == nodes.len())
+}
+
 async fn send(names: &Names, vni: Vni, me: NodeId, to: BTreeSet<Mac>) -> Result<BTreeMap<Mac, Duration>, KernelError> {
     let (names, me) = (names.clone(), probe::mac(me));
     let to = to.into_iter().map(|mac| (mac, 0)).collect();

@@ -104,10 +104,7 @@ impl Switching {
         Ok(match proof {
             None => true,
             Some(Proof::Tunnels(nodes)) => nodes.is_subset(&tunnels::ask(member, names).await?.answered),
-            Some(Proof::Plain(nodes)) => {
-                let can_probe = crate::plan::probe::vni(&member.store().state(), member.node()).is_some();
-                !can_probe || nodes.is_subset(&probe::round(member, names).await?.answered)
-            }
+            Some(Proof::Plain(nodes)) => probe::all_answer(member, names, &nodes).await?,
             Some(Proof::Handshakes) => {
                 let look = tunnels::ask(member, names).await?;
                 missing_handshakes(&member.store().state(), member.node(), &look).is_empty()

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_store::model::id::NodeId;
+use pontoon_store::rt::wall_clock;
 use tokio::task::spawn_blocking;
 
 use crate::error::DaemonError;
@@ -48,7 +49,7 @@ pub(crate) async fn ask(member: &Member, names: &Names) -> Result<TunnelLook, Da
         // Without its device, this node cannot send, and no peer answers.
         let answers = kernel::in_overlay(&names, || kernel::answered(from, &requests)).unwrap_or_default();
         let answered = answers.iter().filter(|(_, sizes)| !sizes.is_empty()).map(|(to, _)| peers[to]).collect();
-        kernel::tunnel_sessions(&names).map(|look| TunnelLook { answered, ..look })
+        kernel::tunnel_sessions(&names).map(|look| TunnelLook { time: wall_clock(), answered, ..look })
     });
     Ok(look.await.map_err(|error| DaemonError::bug(error.to_string()))??)
 }

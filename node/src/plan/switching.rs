@@ -108,18 +108,22 @@ pub fn reached_steps(
 fn proof(state: &State, me: NodeId, network: Option<&Network>, switch: &Switch) -> Proof {
     let Some(network) = network else { return Proof::Handshakes };
     let mut others = &state.nodes_of_network(network.id) - &switch.skipped;
-    others.remove(&me);
+    // Two nodes behind NAT may have no path at all.
+    let behind_nat = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.behind_nat);
+    others.retain(|other| *other != me && !(behind_nat(&me) && behind_nat(other)));
     if network.encrypted { Proof::Tunnels(others) } else { Proof::Plain(others) }
 }
 
-/// Returns the nodes that answer through the old device of a rotation, and have no handshake with the new device. Each
+/// Returns the nodes with a session on the old device of a rotation, and no handshake with the new device. Each
 /// node comes with the UDP port of its new device.
 pub fn missing_handshakes<'a>(state: &'a State, me: NodeId, look: &TunnelLook) -> Vec<(&'a Node, u16)> {
     let missing = |(node, tunnel): (&'a Node, &Tunnel)| {
         let cluster = state.cluster.as_ref()?;
         let switch = cluster.rotations.switch.as_ref().filter(|switch| switch.step == SwitchStep::Adding)?;
         let slot = cluster.rotations.slots().standby?;
-        let is_needed = look.answered.contains(&node.id) && !switch.skipped.contains(&node.id);
+        let old = look.session(cluster, cluster.rotations.slots().sending, tunnel);
+        let is_needed =
+            (look.answered.contains(&node.id) || old.is_live(look.time)) && !switch.skipped.contains(&node.id);
         (is_needed && look.session(cluster, slot, tunnel).handshake.is_none()).then(|| (node, tunnel.port_of(slot)))
     };
     peers(state, me).filter_map(missing).collect()

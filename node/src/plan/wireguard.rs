@@ -81,17 +81,23 @@ pub struct PeerSession {
 }
 
 impl PeerSession {
+    /// Returns whether the latest handshake is still valid.
+    pub fn is_live(&self, now: Timestamp) -> bool {
+        self.handshake.is_some_and(|time| now.since(time) < SESSION_LIFE)
+    }
+
     /// Returns the endpoint to compare with the desired endpoint. A peer with a live session may have roamed, so the
     /// `configured` endpoint then counts as present.
     pub fn observed_endpoint(&self, configured: Option<SocketAddr>, now: Timestamp) -> Option<SocketAddr> {
-        let is_live = self.handshake.is_some_and(|time| now.since(time) < SESSION_LIFE);
-        if is_live || configured.is_none() { configured } else { self.endpoint }
+        if self.is_live(now) || configured.is_none() { configured } else { self.endpoint }
     }
 }
 
 /// Result of a test of this node's tunnels.
 #[derive(Debug, Default, Clone)]
 pub struct TunnelLook {
+    /// Time of the test.
+    pub time: Timestamp,
     /// Nodes that have answered an echo request through the tunnel.
     pub answered: BTreeSet<NodeId>,
     /// Keys of this node's devices.

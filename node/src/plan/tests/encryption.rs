@@ -203,6 +203,7 @@ fn the_doctor_names_a_silent_tunnel_and_a_wrong_key() {
     let (mut state, key) = (rotating(SwitchStep::Adding), |n| fixtures::tunnel(n).key);
     let session = PeerSession { handshake: Some(Timestamp(0)), ..PeerSession::default() };
     let mut look = TunnelLook {
+        time: Timestamp(180_000),
         answered: [NodeId(2)].into(),
         keys: [(Slot::First, key(1)), (Slot::Second, key(9))].into(),
         sessions: [((Slot::First, key(3)), session)].into(),
@@ -220,6 +221,8 @@ fn the_doctor_names_a_silent_tunnel_and_a_wrong_key() {
     contain(&told(doctor::tunnel_keys(&state, ME, &look)), &["pontoon_wg1 has", "allow UDP port 51872 on node2"]);
     look.sessions.insert((Slot::Second, key(2)), session);
     assert_eq!(doctor::tunnel_keys(&state, ME, &look).len(), 1);
+    look.time = Timestamp(1);
+    assert_eq!(doctor::tunnel_keys(&state, ME, &look).len(), 2, "a lost echo request must not excuse node3");
     assert_eq!(
         [look, TunnelLook::default()].map(|look| doctor::clear_packets(&look).level),
         [Level::Warning, Level::Ok]

@@ -110,6 +110,11 @@ fn a_confirmation_needs_a_pass_without_failures_and_a_proof() {
     assert_eq!(proofs(&off, 7, &[Scope::Tunnel(Slot::First)]), [Some(Proof::Plain([NodeId(2)].into()))]);
     assert_eq!(proofs(&rotation, 7, &[own]), [Some(Proof::Handshakes)]);
     assert_eq!(proofs(&rotating(SwitchStep::Sending), 7, &[]), [None]);
+    let mut apart = on.clone();
+    for (behind_nat, needed) in [(1, [NodeId(2)].into()), (2, BTreeSet::new())] {
+        node_mut(&mut apart, behind_nat).behind_nat = true;
+        assert_eq!(proofs(&apart, 7, &[]), [Some(Proof::Tunnels(needed))]);
+    }
     for (state, failed) in
         [(&on, own), (&on, Scope::Tunnel(Slot::First)), (&off, Scope::Node), (&rotation, Scope::Tunnel(Slot::First))]
     {
