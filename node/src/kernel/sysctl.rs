@@ -135,7 +135,11 @@ pub(super) fn forbid_link_local_addresses() -> Result<(), KernelError> {
 /// Accepts packets on an interface although the route to their source takes another interface (RFC 3704, section 2.4):
 /// `sysctl -w net.ipv4.conf.NAME.rp_filter=2`. A new namespace inherits the strict mode of its host.
 pub(super) fn loosen_reverse_path(ifname: &str) -> Result<(), KernelError> {
-    let path = Path::new(ROOT).join("ipv4/conf").join(ifname).join("rp_filter");
+    let [all, path] = ["all", ifname].map(|name| Path::new(ROOT).join("ipv4/conf").join(name).join("rp_filter"));
+    // The kernel uses the larger of both values.
+    if [&all, &path].into_iter().flat_map(fs::read_to_string).max().is_none_or(|mode| mode.trim() != "1") {
+        return Ok(());
+    }
     fs::write(&path, "2").map_err(|source| KernelError::Sysctl { operation: "write", path, source })
 }
 
