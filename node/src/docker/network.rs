@@ -44,6 +44,14 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
         check_cluster(&member, options.get(CLUSTER_OPTION).map(option_text).as_deref())?;
         let network = network_of_option(&member, &option_text(id)).await?;
         check_same(&request, &network)?;
+        if options.get("encrypted").map(is_encrypted).transpose()? == Some(true) && !network.encrypted {
+            let hint = format!("run pontoon network set {} --encrypted on", network.name);
+            return Err(DaemonError::new(
+                Reason::EncryptionRequired,
+                format!("network {} is plain", network.name),
+                hint,
+            ));
+        }
         return report_made(&member, &network, request.network_id).await;
     }
     if let Some(network) = made_here(daemon, &member, &request) {
