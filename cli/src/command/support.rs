@@ -43,8 +43,15 @@ const HOST: [&str; 13] = [
 ];
 
 /// Programs that describe the namespace with the overlay bridges.
-const OVERLAY: [&str; 5] =
-    ["ip -details -statistics link", "ip neighbour", "bridge link", "bridge fdb", "nft list ruleset"];
+const OVERLAY: [&str; 7] = [
+    "ip -details -statistics link",
+    "ip address",
+    "ip route",
+    "ip neighbour",
+    "bridge link",
+    "bridge fdb",
+    "nft list ruleset",
+];
 
 /// Name of the namespace with the overlay bridges, if the daemon does not answer.
 const DEFAULT_NETNS: &str = "pontoon";
