@@ -5,8 +5,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
-filter=${FILTER:-kernels::}                       # part of the names of the scenarios
-limit=${LIMIT:-300}                               # for each kernel, in seconds
+filter=${FILTER:-kernels::,equal_those_of_wg}     # parts of the names of the scenarios
+limit=${LIMIT:-600}                               # for each kernel, in seconds
 
 # Makes the initramfs: busybox, the script `init`, and the modules that `init` needs for the guest's root folder.
 initramfs() {
@@ -25,6 +25,8 @@ initramfs() {
 }
 
 # Runs the tests on a kernel, and prints their output. The kernel's own messages are in the file `console`.
+# The guest's clock counts one nanosecond for each instruction, so a busy machine causes no timeouts in the guest. With
+# `norandmaps`, QEMU translates a program only once.
 boot() {
   local kernel=$1
   timeout "$limit" qemu-system-x86_64 -accel tcg -icount shift=0 -m 2048 -no-reboot -display none \

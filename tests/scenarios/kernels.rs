@@ -2,11 +2,10 @@
 //! module in the same boot (`tests/kernels/run.sh`).
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Background, Cluster, Options, Transfer, run_with};
-use pontoon_tests::{time_limit, wait_for};
+use pontoon_tests::wait_for;
 
 use crate::doctor::is_well;
 use crate::fast_path::takes;
@@ -98,6 +97,6 @@ fn removal_ends_the_tunnel(cluster: &mut Cluster) -> Result<()> {
     let times = audit["audit"].as_array().into_iter().flatten().filter_map(|entry| entry["time_ms"].as_u64());
     let took = last_answer()? - times.max().context("no audit log")? as f64 / 1000.0;
     println!("last answer to a removed node: {took:.2} s after the log entry");
-    ensure!(took < time_limit(Duration::from_secs(1)).as_secs_f64());
+    ensure!(took < 1.0);
     Ok(())
 }

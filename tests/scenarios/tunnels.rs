@@ -164,6 +164,7 @@ fn changes_by_hand_are_repaired_and_roaming_is_no_drift() -> Result<()> {
             "wg genkey | wg set pontoon_wg0 private-key /dev/stdin",
             &format!("{peer} allowed-ips 10.9.0.0/16"),
             "rmmod wireguard",
+            "date --set=-1hour; ip link del pontoon_wg0",
         ] {
             shell(&overlay, damage)?;
             reaches(one, second).with_context(|| damage.to_owned())?;
