@@ -252,7 +252,8 @@ fn a_host_without_wireguard_is_told_and_refused() -> Result<()> {
         cluster.cli(0).run("cluster set encryption=required")?;
         cluster.cli(0).run("network create n --internal")?;
         fs::create_dir_all("/run/modprobe.d")?;
-        let blocked = tempfile::Builder::new().suffix(".conf").tempfile_in("/run/modprobe.d")?;
+        // modprobe ignores hidden files.
+        let blocked = tempfile::Builder::new().prefix("lab").suffix(".conf").tempfile_in("/run/modprobe.d")?;
         fs::write(&blocked, "install wireguard /bin/false\n")?;
         shell(cluster.router(), "rmmod wireguard")?;
         cluster.cli(1).refuses(&cluster.join_line(1, 0), "NO_TUNNEL", &["modprobe wireguard"])?;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use pontoon_node::identity::TunnelFolder;
 use pontoon_node::kernel::{Kernel, Linux};
 use pontoon_node::plan::desired::{Names, desired};
-use pontoon_node::plan::diff::plan;
+use pontoon_node::plan::diff::{Step, plan};
 use pontoon_store::model::encryption::{Encryption, Tunnel, TunnelKey};
 use pontoon_store::model::fixtures;
 use pontoon_store::model::id::NodeId;
@@ -23,8 +23,10 @@ fn key(number: u32) -> TunnelKey {
 }
 
 /// Runs a scenario on one host. The scenario gets a function that makes a pass for a number of peers, and returns the
-/// number of steps.
-fn with_passes(scenario: impl FnOnce(&Netns, &mut dyn FnMut(u32) -> Result<usize>) -> Result<()> + Send) -> Result<()> {
+/// steps.
+fn with_passes(
+    scenario: impl FnOnce(&Netns, &mut dyn FnMut(u32) -> Result<Vec<Step>>) -> Result<()> + Send,
+) -> Result<()> {
     let lab = Lab::new(1)?;
     let (overlay, folder) = (lab.netns("overlay")?, TunnelFolder::of(lab.dir()));
     let (names, own) = (Names { netns: overlay.name().to_owned(), ..Names::default() }, folder.create()?);
@@ -42,7 +44,7 @@ fn with_passes(scenario: impl FnOnce(&Netns, &mut dyn FnMut(u32) -> Result<usize
             let wanted = desired(&state, NodeId(1), &names, &linux.facts(None)?);
             let steps = plan(&wanted, &linux.observe(&wanted)?);
             linux.execute(&steps).into_iter().try_for_each(|outcome| outcome.map(drop))?;
-            Ok(steps.len())
+            Ok(steps)
         })
     })
 }
@@ -60,18 +62,19 @@ fn the_requests_equal_those_of_wg() -> Result<()> {
         pass(0)?;
         shell(overlay, "ip link del pontoon_wg0; ip link add monitor up type nlmon")?;
         let ours = requests(overlay, || pass(1).and_then(|_| pass(0)).map(drop))?;
-        // The kernel shows a clamped key, so the key comes from our own request.
-        let private = ours.iter().find_map(|request| request.split_once("24000300")).context("no private key")?.1;
-        let (private, peer) = (data_encoding::BASE64.encode(&hex::decode(&private[..64])?), key(2));
+        // The kernel wipes the private key in a request, and so in the capture. A pass without steps proves that the
+        // device has our key.
+        let steps = pass(0)?;
+        ensure!(steps.is_empty(), "{steps:#?}");
+        let peer = key(2);
         let script = format!(
-            "echo {private} | wg set pontoon_wg0 private-key /dev/stdin listen-port 51871
+            "wg genkey | wg set pontoon_wg0 private-key /dev/stdin listen-port 51871
              wg set pontoon_wg0 peer {peer} endpoint 10.0.0.2:51871 persistent-keepalive 25 allowed-ips 100.64.0.2/32
              wg show pontoon_wg0 peers
              wg set pontoon_wg0 peer {peer} remove"
         );
         let theirs = requests(overlay, || shell(overlay, &script).map(drop))?;
         ensure!(ours.len() == 4 && ours == theirs, "ours: {ours:#?}, wg: {theirs:#?}");
-        ensure!(pass(0)? == 0);
         Ok(())
     })
 }
@@ -81,7 +84,7 @@ fn five_hundred_peers_are_set_and_read() -> Result<()> {
     with_passes(|overlay, pass| {
         pass(500)?;
         ensure!(shell(overlay, "wg show pontoon_wg0 peers")?.lines().count() == 500);
-        ensure!(pass(500)? == 0);
+        ensure!(pass(500)?.is_empty());
         Ok(())
     })
 }
