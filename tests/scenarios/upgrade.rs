@@ -97,6 +97,7 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
         cluster.cli(1).refuses("network set n --encrypted on", "FEATURE_LEVEL", &["h1"])?;
         cluster.cli(0).refuses("network create e --encrypted", "FEATURE_LEVEL", &["is not encrypted"])?;
         ensure!(cluster.status(1)?["warnings"].to_string().contains("all networks stay in clear"));
+        cluster.cli(0).run("cluster set voters=1")?;
         // The remaining voter is first an old daemon, and then a new daemon.
         for (voter, others) in [("h1", "h2 h3"), ("h2", "h1")] {
             cluster.cli(0).run(&format!("node auto {voter}"))?;
