@@ -101,7 +101,9 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
         // The remaining voter is first an old daemon, and then a new daemon.
         for (voter, others) in [("h1", "h2 h3"), ("h2", "h1")] {
             cluster.cli(0).run(&format!("node auto {voter}"))?;
-            cluster.cli(0).run(&format!("node demote {others}"))?;
+            for other in others.split(' ') {
+                wait_for("a successor", SOON, || cluster.cli(0).run(&format!("node demote {other}")))?;
+            }
             wait_roles(cluster, 0, [1, 0, 2])?;
             write_everywhere(cluster, &c1, &format!("{voter}-observed"))?;
         }
