@@ -264,7 +264,10 @@ fn a_host_without_wireguard_is_told_and_refused() -> Result<()> {
         cluster.cli(0).refuses(&one.attach_line("n", ""), "KERNEL", &["no WireGuard"])?;
         cluster.cli(1).refuses(&two.attach_line("n", ""), "NO_TUNNEL", &["h2"])?;
         drop(blocked);
+        // The daemon looks for the module twice a minute. Commands in a loop would slow the emulated clock down.
+        let keys = cluster.daemon(1).data_dir().join("tunnel");
+        wait_for("a key", 4 * SOON, || keys.exists().then_some(()).context("no folder"))?;
         wait_for("the module", SOON, || cluster.attach(&two, "n", ""))?;
-        reaches(&two, &cluster.attach(&one, "n", "")?)
+        reaches(&two, &wait_for("the first host", SOON, || cluster.attach(&one, "n", ""))?)
     })
 }
