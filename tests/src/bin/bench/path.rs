@@ -17,7 +17,7 @@ use crate::stats::{median, number, ratio};
 /// Number of measurements of the processor time on each path.
 const PROCESSOR_ROUNDS: usize = 21;
 /// Number of measurements with iperf3 and sockperf on each path.
-const WALL_CLOCK_ROUNDS: usize = 5;
+const WALL_CLOCK_ROUNDS: usize = 9;
 /// Timeout for the creation of a path.
 const READY: Duration = Duration::from_secs(20);
 
@@ -49,6 +49,7 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
             run_with(Options { engines: vec![EngineKind::Suite("trixie"); 2], ..two() }, |engines| {
                 let [near, far] = without_docker(&bare, bridged, fast)?;
                 let groups = [near, far, with_docker(engines)?];
+                [bare.lan(), bridged.lan(), fast.lan(), engines.lan()].into_iter().try_for_each(only_switch)?;
                 sections = vec![processor_time(&groups)?, throughput(&groups[1..])?];
                 if has_wireguard() {
                     sections.push(encryption(fast)?);
@@ -58,6 +59,11 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
         })
     })?;
     Ok(sections)
+}
+
+/// Keeps the frames of a lab's LAN away from iptables. The LAN stands for a switch, which costs the hosts nothing.
+fn only_switch(lan: &Netns) -> Result<()> {
+    lan.run("sysctl", &["--ignore", "--quiet", "net.bridge.bridge-nf-call-iptables=0"]).map(drop)
 }
 
 fn without_docker(bare: &Lab, bridged: &mut Cluster, fast: &mut Cluster) -> Result<[Group; 2]> {
@@ -170,7 +176,8 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
             "One thread has a socket at each end of a path, and sends and receives. The thread's processor time \
              covers the whole path on both hosts. VXLAN by hand: `ip` creates a VXLAN device and a bridge on hosts \
              without any firewall rule. Pontoon's network is internal; on the hosts with NAT the network has egress, so \
-             these hosts track connections. Swarm and Pontoon share the two Docker hosts. Nanoseconds, medians of \
+             these hosts track connections. Swarm and Pontoon share the two Docker hosts. The LAN of all paths is a \
+             bridge that does not call iptables. Nanoseconds, medians of \
              {PROCESSOR_ROUNDS} rounds in turn. A ratio compares with the first path on the same kind of hosts."
         ),
         header: vec!["", "path", "UDP, 64 bytes", "ratio", "UDP round trip", "ratio", "TCP, 64 KiB", "ratio"],
