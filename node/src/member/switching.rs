@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_store::model::command::{Command, ENCRYPTION};
-use pontoon_store::model::encryption::{ReportTunnel, RotateKeys, Tunnel};
+use pontoon_store::model::encryption::{ReportTunnel, RotateKeys};
 use pontoon_store::rt::{wall_clock, watch};
 use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::{Instant, timeout};
@@ -78,21 +78,16 @@ impl Switching {
     }
 
     async fn keep_keys(&self) -> Result<(), DaemonError> {
-        let (TunnelOptions { port, public_addr }, node) = (self.options, self.member.node());
+        let node = self.member.node();
         let create = || block_in_place(|| self.folder.create());
         while self.key_chore()?.is_some() {
             // An old replica could ask for the deletion of the current key.
             self.member.refresh().await?;
-            let tunnel = match self.key_chore()? {
-                None => break,
-                Some(KeyChore::Delete(key)) => {
-                    self.folder.delete(key)?;
-                    continue;
-                }
-                Some(KeyChore::Create(next_key)) => Tunnel { number: 0, key: create()?, next_key, port, public_addr },
-                Some(KeyChore::CreateNext(tunnel)) => Tunnel { next_key: Some(create()?), ..tunnel },
-                Some(KeyChore::Report(tunnel)) => tunnel,
-            };
+            let Some(chore) = self.key_chore()? else { break };
+            if let KeyChore::Delete(key) = chore {
+                self.folder.delete(key)?;
+            }
+            let Some(tunnel) = chore.tunnel(self.options, create)? else { continue };
             self.member.propose(Command::ReportTunnel(ReportTunnel { node, tunnel }), None).await?;
             info!(public = %tunnel.next_key.unwrap_or(tunnel.key), port = tunnel.port, "reported a tunnel key");
         }

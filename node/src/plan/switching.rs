@@ -36,6 +36,26 @@ pub enum KeyChore {
     Report(Tunnel),
 }
 
+impl KeyChore {
+    /// Returns the tunnel to report, if any. `create` creates a key, and returns the public half.
+    ///
+    /// # Errors
+    ///
+    /// The error of `create`.
+    pub fn tunnel<E>(
+        self,
+        TunnelOptions { port, public_addr }: TunnelOptions,
+        create: impl FnOnce() -> Result<TunnelKey, E>,
+    ) -> Result<Option<Tunnel>, E> {
+        Ok(match self {
+            Self::Delete(_) => None,
+            Self::Create(next_key) => Some(Tunnel { number: 0, key: create()?, next_key, port, public_addr }),
+            Self::CreateNext(tunnel) => Some(Tunnel { next_key: Some(create()?), ..tunnel }),
+            Self::Report(tunnel) => Some(tunnel),
+        })
+    }
+}
+
 /// Returns the next work on the keys of node `me`, which has WireGuard. `held`: keys whose private half is on disk.
 pub fn key_chore(state: &State, me: NodeId, held: &BTreeSet<TunnelKey>, options: TunnelOptions) -> Option<KeyChore> {
     let cluster = state.cluster.as_ref().filter(|cluster| cluster.feature_level >= ENCRYPTION)?;

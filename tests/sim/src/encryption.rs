@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_node::plan::switching::{KeyChore, TunnelOptions, key_chore, reached_steps};
+use pontoon_node::plan::switching::{TunnelOptions, key_chore, reached_steps};
 use pontoon_node::reconcile::Reconciler;
 use pontoon_store::Store;
 use pontoon_store::model::command::{Command, ConfigureNetwork};
@@ -40,14 +40,10 @@ pub(crate) async fn take_part(daemon: Arc<Daemon>, store: Store, node: NodeId, r
 }
 
 fn key_report(state: &State, node: NodeId) -> Option<Command> {
-    let options @ TunnelOptions { port, public_addr } = TunnelOptions { port: 51871, public_addr: None };
+    let options = TunnelOptions { port: 51871, public_addr: None };
     let held = state.nodes.get(&node)?.tunnel.iter().flat_map(Tunnel::keys).collect();
-    let key = TunnelKey([node.0, state.applied_index.0, 0, 0].map(u64::to_be_bytes).concat().try_into().ok()?);
-    let tunnel = match key_chore(state, node, &held, options)? {
-        KeyChore::Create(next_key) => Tunnel { number: 0, key, next_key, port, public_addr },
-        KeyChore::CreateNext(tunnel) => Tunnel { next_key: Some(key), ..tunnel },
-        KeyChore::Delete(_) | KeyChore::Report(_) => return None,
-    };
+    let key = [node.0, state.applied_index.0, 0, 0].map(u64::to_be_bytes).concat();
+    let tunnel = key_chore(state, node, &held, options)?.tunnel(options, || key.try_into().map(TunnelKey)).ok()??;
     Some(Command::ReportTunnel(ReportTunnel { node, tunnel }))
 }
 

@@ -133,6 +133,10 @@ fn a_node_holds_exactly_the_keys_of_the_state() {
     let known = Tunnel { next_key: Some(next), port: 1, public_addr: Some([192, 0, 2, 1].into()), ..own };
     node_mut(&mut state, 1).tunnel = Some(known);
     assert_eq!(chore(&state, &[next]), Some(KeyChore::Create(Some(next))));
+    assert_eq!(
+        KeyChore::CreateNext(own).tunnel(OPTIONS, || Ok::<_, ()>(next)),
+        Ok(Some(Tunnel { next_key: Some(next), ..own }))
+    );
     assert_eq!(chore(&state, &[own.key]), Some(KeyChore::CreateNext(known)));
     assert_eq!(chore(&state, &[own.key, next]), Some(KeyChore::Report(Tunnel { next_key: Some(next), ..own })));
 }
