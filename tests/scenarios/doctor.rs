@@ -107,6 +107,13 @@ fn run_cure(cluster: &Cluster, host: usize, command: &str) -> Result<()> {
 /// Waits for a failure of `check`, and runs the command of the cure. Unlike [`cures`], accepts that other checks report
 /// the fault too.
 fn cures_all(cluster: &Cluster, host: usize, check: &str, command: &str) -> Result<()> {
+    fails(cluster, host, check, command)?;
+    run_cure(cluster, host, command)?;
+    wait_for(&format!("all to be well after {command}"), SOON * 2, || Diagnosis::of(cluster, host)?.only(&["routes"]))
+}
+
+/// Waits for a failure of `check` with this command in the cure.
+pub(crate) fn fails(cluster: &Cluster, host: usize, check: &str, command: &str) -> Result<()> {
     wait_for(&format!("{check} to fail"), SOON, || {
         let found = Diagnosis::of(cluster, host)?.findings;
         let is = |found: &Value| {
@@ -114,9 +121,7 @@ fn cures_all(cluster: &Cluster, host: usize, check: &str, command: &str) -> Resu
         };
         ensure!(found.iter().any(is), "no {check} with the cure {command}: {found:#?}");
         Ok(())
-    })?;
-    run_cure(cluster, host, command)?;
-    wait_for(&format!("all to be well after {command}"), SOON * 2, || Diagnosis::of(cluster, host)?.only(&["routes"]))
+    })
 }
 
 /// Reports R3 and R9: for each of three faults, the doctor names the command that repairs the fault. The faults are a

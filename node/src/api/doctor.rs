@@ -317,8 +317,9 @@ fn of_host(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen, host:
     let docker = seen.engine.as_ref().is_some_and(|(engine, _)| engine.is_here(has_engine_networks(place)));
     let mut found = vxlan_port(port, underlay, place.map(|place| place.state), &host.holders, &host.devices);
     let runs = seen.engine.as_ref().is_some_and(|(engine, _)| matches!(engine, EngineLook::Answers { .. }));
-    match doctor::docker_rules(host).filter(|_| runs) {
-        Some(gone) => found.push(gone),
+    let gateway = seen.engine.as_ref().and_then(|(engine, _)| doctor::docker_gateway(engine, host.facts.forwarding4));
+    match gateway.or_else(|| doctor::docker_rules(host).filter(|_| runs)) {
+        Some(problem) => found.push(problem),
         None => found.extend(doctor::forwarding(host, &daemon.config.gateway_bridge, docker, place)),
     }
     if let Some(place) = place {

@@ -79,6 +79,20 @@ impl Engine {
         Ok((version.version.unwrap_or_default(), version.api_version.unwrap_or_default()))
     }
 
+    /// Returns the firewall backend, such as `nftables` or `iptables+firewalld`. `None` before version 28.1 (API 1.49).
+    pub(super) async fn firewall(&self) -> Result<Option<String>, EngineError> {
+        if !self.has_api(49) {
+            return Ok(None);
+        }
+        let info = self.0.info().await.map_err(failed("read the engine's firewall backend"))?;
+        Ok(info.firewall_backend.and_then(|backend| backend.driver))
+    }
+
+    /// Returns whether the engine has at least version 1.`minor` of the API.
+    fn has_api(&self, minor: usize) -> bool {
+        self.0.client_version().minor_version >= minor
+    }
+
     /// Lists the networks.
     pub(super) async fn networks(&self) -> Result<Vec<SeenNetwork>, EngineError> {
         let networks = self.0.list_networks(None::<ListNetworksOptions>).await.map_err(failed("list networks"))?;
@@ -201,7 +215,8 @@ impl Engine {
         seen: &SeenEngine,
         subnet: Option<IpNet>,
     ) -> Result<(), EngineError> {
-        if seen.networks.iter().any(|network| network.name == DOCKER_GATEWAY) {
+        let is_among = |networks: &[SeenNetwork]| networks.iter().any(|network| network.name == DOCKER_GATEWAY);
+        if is_among(&seen.networks) {
             return Ok(());
         }
         let options = [("name", DOCKER_GATEWAY), ("enable_icc", "false"), ("enable_ip_masquerade", "true")];
@@ -226,7 +241,7 @@ impl Engine {
         };
         match self.0.create_network(request).await {
             // The engine has created the bridge for a container in the meantime.
-            Err(Error::DockerResponseServerError { status_code: 409 | 403, .. }) => Ok(()),
+            Err(_) if is_among(&self.networks().await?) => Ok(()),
             result => result.map(drop).map_err(failed(format!("create {DOCKER_GATEWAY}"))),
         }
     }

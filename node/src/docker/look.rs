@@ -23,12 +23,13 @@ const ENGINE_PROGRAMS: [&str; 4] =
 /// Files that announce a plugin socket in another folder to engines (moby: pkg/plugins/discovery.go).
 const SPEC_FILES: [&str; 2] = ["/etc/docker/plugins/pontoon.spec", "/usr/lib/docker/plugins/pontoon.spec"];
 
-/// Requests the engine's version and networks.
+/// Requests the engine's version, firewall backend and networks.
 pub(crate) async fn engine(socket: &Path) -> EngineLook {
     let request = async {
         let engine = Engine::connect(socket).await?;
         let (version, api) = engine.version().await?;
-        Ok::<_, super::engine::EngineError>(EngineLook::Answers { version, api, networks: engine.networks().await? })
+        let (firewall, networks) = tokio::try_join!(engine.firewall(), engine.networks())?;
+        Ok::<_, super::engine::EngineError>(EngineLook::Answers { version, api, firewall, networks })
     };
     let why = match timeout(ENGINE_TIMEOUT, request).await {
         Ok(Ok(look)) => return look,

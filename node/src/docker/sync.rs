@@ -138,12 +138,13 @@ async fn session(sync: &EngineSync) -> Result<std::convert::Infallible, SyncErro
     sync.facts.set_version(&version);
     // The next pass of the reconcile loop reports the version.
     sync.member.reconciler.wake();
-    ensure_bridge(sync, &engine, &seen).await?;
+    let mut bridge = Some(Backoff::new(RETRY_DELAY, CHECK_INTERVAL));
     loop {
         applied.borrow_and_update();
         sync.task.begin();
         let begun = Instant::now();
-        let problems = settle(sync, &engine, &mut seen, &mut orphans, &mut failed_steps).await?;
+        let mut problems = Vec::from_iter(ensure_bridge(sync, &engine, &seen, &mut bridge).await);
+        problems.extend(settle(sync, &engine, &mut seen, &mut orphans, &mut failed_steps).await?);
         let failed = !problems.is_empty();
         sync.task.end(if failed { Err(SyncError::Problems(problems.join("; "))) } else { Ok(()) });
         // After a failed removal, the backoff determines the time of the next attempt.
@@ -152,7 +153,11 @@ async fn session(sync: &EngineSync) -> Result<std::convert::Infallible, SyncErro
             .map(|(orphan, since)| *since + grace(&sync.member.own, orphan))
             .filter(|due| *due > begun)
             .min();
-        let due = [due, failed_steps.due(), Some(Instant::now() + CHECK_INTERVAL)].into_iter().flatten().min();
+        let due =
+            [due, failed_steps.due(), bridge.as_ref().and_then(Backoff::due), Some(Instant::now() + CHECK_INTERVAL)]
+                .into_iter()
+                .flatten()
+                .min();
         let due =
             due.unwrap_or_else(Instant::now).max(Instant::now() + if failed { RETRY_DELAY } else { Duration::ZERO });
         tokio::select! {
@@ -323,10 +328,27 @@ async fn observe(
     Ok(engine.observe_after(before, look).await?.after(before, known))
 }
 
-async fn ensure_bridge(sync: &EngineSync, engine: &Engine, seen: &SeenEngine) -> Result<(), SyncError> {
+/// Creates `docker_gwbridge`, or returns the problem. `attempts` becomes `None` after the first success: an administrator
+/// may remove the bridge later, to create it with other settings.
+async fn ensure_bridge(
+    sync: &EngineSync,
+    engine: &Engine,
+    seen: &SeenEngine,
+    attempts: &mut Option<Backoff<()>>,
+) -> Option<String> {
+    let backoff = attempts.as_mut()?;
+    if let Some(problem) = backoff.waits(&(), Instant::now()) {
+        return Some(problem.to_string());
+    }
     let facts = sync.member.reconciler.status().borrow().facts.clone();
     let subnet = gateway_subnet(&sync.member.store().state(), &facts);
-    Ok(engine.ensure_gateway_bridge(seen, subnet).await?)
+    let Err(error) = engine.ensure_gateway_bridge(seen, subnet).await else {
+        *attempts = None;
+        return None;
+    };
+    warn!(%error, "containers can start only on internal networks");
+    backoff.failed((), error.to_string(), false, Instant::now());
+    Some(error.to_string())
 }
 
 /// Updates the set of containers that were created but have not started.

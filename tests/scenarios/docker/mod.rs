@@ -2,6 +2,7 @@
 
 mod churn;
 mod containers;
+mod gateway;
 mod leaving;
 mod minority;
 mod mtu;
@@ -12,6 +13,7 @@ mod refused;
 mod restarts;
 mod written;
 
+use std::fmt::Display;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -26,6 +28,9 @@ use super::environment::Environment;
 
 /// Time limit for actions that involve the engine and the cluster.
 const SOON: Duration = Duration::from_secs(10);
+
+/// The newest engine of the distribution. `make test-engines` prepares the engine and runs its tests.
+const NEWEST: EngineKind = EngineKind::Suite("sid");
 
 /// Runs a scenario on hosts with an engine each.
 fn on_engines(engines: &[EngineKind], scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
@@ -141,6 +146,11 @@ fn has(cluster: &Cluster, host: usize, container: &str, ifname: &str, words: &[&
     Ok(())
 }
 
+/// Waits until a ping from a container gets an answer.
+fn reaches(cluster: &Cluster, host: usize, container: &str, to: impl Display) -> Result<()> {
+    wait_for("an answer", SOON, || cluster.engine(host).exec(container, &format!("ping -c 1 -W 1 {to}"))).map(drop)
+}
+
 fn loses_nothing(cluster: &Cluster, host: usize, container: &str, to: IpAddr) -> Result<()> {
     let counted = cluster.engine(host).exec(container, &format!("ping -c 10 -i 0.05 -W 1 {to}"))?;
     ensure!(counted.contains("10 packets received, 0% packet loss"), "{container} to {to}: {counted}");
@@ -208,9 +218,7 @@ fn twelve_steps(cluster: &mut Cluster, expected: &Expected) -> Result<()> {
 
     let hosts: Vec<IpAddr> = cluster.hosts().iter().map(|host| host.address.into()).collect();
     for (host, container, other) in [(0, "centos1", 3), (1, "centos2", 2)] {
-        wait_for("the way to be up", SOON, || {
-            cluster.engine(host).exec(container, &format!("ping -c 1 -W 1 {OUTSIDE}"))
-        })?;
+        reaches(cluster, host, container, OUTSIDE)?;
         for to in [hosts[0], hosts[1], ROUTER.into(), OUTSIDE.into(), expected.overlay(other)] {
             loses_nothing(cluster, host, container, to)?;
         }
@@ -296,8 +304,7 @@ fn two_hosts_with_the_pool_routed_elsewhere_on_one() -> Result<()> {
     on_an_unusual_host(Environment::RoutedPool, &Expected { overlay: [100, 64, 0], ..USUAL })
 }
 
-/// Tests the newest engine of the distribution. `make test-engines` prepares the engine and runs the test.
 #[test]
 fn two_hosts_with_the_newest_engine() -> Result<()> {
-    on_engines(&[EngineKind::Suite("sid"), EngineKind::Suite("sid")], |cluster| twelve_steps(cluster, &USUAL))
+    on_engines(&[NEWEST; 2], |cluster| twelve_steps(cluster, &USUAL))
 }

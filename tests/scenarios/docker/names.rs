@@ -9,12 +9,12 @@ use anyhow::{Context, Result, bail, ensure};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use pontoon_tests::lab::dns::{ANSWERED, DnsClient, Resolver, question};
-use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, IMAGE, Options, ROUTER, run_with};
+use pontoon_tests::lab::{Cluster, DaemonOptions, IMAGE, Options, ROUTER, run_with};
 use pontoon_tests::wait_for;
 
 use super::super::metrics::scrape;
 use super::restarts::TWO;
-use super::{CREATE, Compose, SOON, appears, on_engines, run_on};
+use super::{CREATE, Compose, NEWEST, SOON, appears, on_engines, run_on};
 
 /// Name server on the host itself, such as dnsmasq.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -73,10 +73,9 @@ fn names_of_other_hosts_with_every_kind_of_resolver() -> Result<()> {
     on_engines(&TWO, every_kind_of_resolver)
 }
 
-/// Tests the newest engine of the distribution. `make test-engines` prepares the engine and runs the test.
 #[test]
 fn names_with_the_newest_engine() -> Result<()> {
-    on_engines(&[EngineKind::Suite("sid"), EngineKind::Suite("sid")], every_kind_of_resolver)
+    on_engines(&[NEWEST; 2], every_kind_of_resolver)
 }
 
 fn every_kind_of_resolver(cluster: &mut Cluster) -> Result<()> {

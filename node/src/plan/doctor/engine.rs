@@ -4,7 +4,8 @@ use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::Network;
 use pontoon_store::model::state::State;
 
-use super::{Check, Finding, count};
+use super::host::ENABLE_FORWARDING;
+use super::{Check, DOCKER_GATEWAY, Finding, count};
 use crate::plan::engine::SeenNetwork;
 
 /// Path at which engines look for the drivers (moby: pkg/plugins/discovery.go).
@@ -19,6 +20,8 @@ pub enum EngineLook {
         version: String,
         /// Newest API version of the engine.
         api: String,
+        /// Firewall backend. `None`: the engine is too old to name its backend, which is iptables.
+        firewall: Option<String>,
         /// Networks of the engine.
         networks: Vec<SeenNetwork>,
     },
@@ -46,8 +49,9 @@ impl EngineLook {
 pub fn engine(socket: &str, look: Option<&EngineLook>, used: bool) -> Finding {
     match look {
         None => Finding::ok(Check::Engine, "disabled (--docker off)"),
-        Some(EngineLook::Answers { version, api, .. }) => {
-            Finding::ok(Check::Engine, format!("Docker {version} (API {api}) answers at {socket}"))
+        Some(EngineLook::Answers { version, api, firewall, .. }) => {
+            let firewall = firewall.as_ref().map(|name| format!(", firewall {name}")).unwrap_or_default();
+            Finding::ok(Check::Engine, format!("Docker {version} (API {api}{firewall}) answers at {socket}"))
         }
         Some(look @ EngineLook::Silent { why, .. }) if !look.is_here(used) => {
             let evidence = format!("Docker is not installed: neither dockerd nor {socket} exists: {why}");
@@ -62,6 +66,23 @@ pub fn engine(socket: &str, look: Option<&EngineLook>, used: bool) -> Finding {
             Finding::failure(Check::Engine, format!("Docker does not answer at {socket}: {why}{program}"), cure)
         }
     }
+}
+
+/// Returns a failure if the engine lacks IPv4 forwarding for `docker_gwbridge`. With the backend nftables, Docker
+/// never enables forwarding, and refuses to create bridges without forwarding.
+pub fn docker_gateway(engine: &EngineLook, forwarding4: bool) -> Option<Finding> {
+    let EngineLook::Answers { firewall, networks, .. } = engine else { return None };
+    let is_nftables = firewall.as_ref().is_some_and(|name| name.starts_with("nftables"));
+    let is_missing = networks.iter().all(|network| network.name != DOCKER_GATEWAY);
+    let cause = if is_nftables { ", and Docker's firewall backend nftables does not set it" } else { "" };
+    let effect = if is_missing {
+        "Docker has no docker_gwbridge, so containers may fail to start"
+    } else {
+        "containers cannot connect to the outside"
+    };
+    let evidence = format!("net.ipv4.ip_forward is 0{cause}: {effect}");
+    let failure = Finding::failure(Check::Forwarding, evidence, ENABLE_FORWARDING).about(DOCKER_GATEWAY);
+    (!forwarding4 && (is_nftables || is_missing)).then_some(failure)
 }
 
 /// Observations of the drivers' socket.

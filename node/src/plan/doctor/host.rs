@@ -10,6 +10,10 @@ use super::cluster::{ClusterPlace, Greeting};
 use super::{Check, Finding, Level, Offload};
 use crate::plan::observed::{Forwarding6, HostFacts};
 
+/// Cure for a Docker host that does not forward IPv4.
+pub(super) const ENABLE_FORWARDING: &str =
+    "sysctl -w net.ipv4.ip_forward=1, and write the setting to a file in /etc/sysctl.d";
+
 /// Bridge through which Docker's containers on overlay networks connect to the outside.
 pub const DOCKER_GATEWAY: &str = "docker_gwbridge";
 
@@ -229,9 +233,8 @@ pub fn forwarding(look: &HostLook, gateway: &str, docker: bool, place: Option<&C
     let facts = &look.facts;
     let mut found = Vec::new();
     if docker && !facts.forwarding4 {
-        let cure = "sysctl -w net.ipv4.ip_forward=1, and write the setting to a file in /etc/sysctl.d";
         let evidence = "net.ipv4.ip_forward is 0: Docker's containers cannot connect to the outside";
-        found.push(Finding::warning(Check::Forwarding, evidence, cure));
+        found.push(Finding::warning(Check::Forwarding, evidence, ENABLE_FORWARDING));
     }
     if facts.gateway_taken {
         let evidence = format!(

@@ -17,7 +17,7 @@ mod vxlan;
 pub use address::{HostAddress, addresses};
 pub use cluster::{CLOCK_TOLERATED_MS, ClusterPlace, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
 pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
-pub use engine::{EngineLook, PluginLook, driver, engine};
+pub use engine::{EngineLook, PluginLook, docker_gateway, driver, engine};
 pub use host::{
     Chain, DOCKER_GATEWAY, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel,
     peer_port, vxlan_port,

@@ -178,7 +178,7 @@ fn seen(id: &str, ours: bool, made_for: Option<u64>) -> SeenNetwork {
 }
 
 fn answers(networks: Vec<SeenNetwork>) -> EngineLook {
-    EngineLook::Answers { version: "26.1.5".into(), api: "1.45".into(), networks }
+    EngineLook::Answers { version: "26.1.5".into(), api: "1.45".into(), firewall: None, networks }
 }
 
 #[test]
@@ -315,6 +315,20 @@ fn the_port_of_vxlan() {
 
 fn facts() -> HostFacts {
     HostFacts { underlay_mtu: 1500, forwarding4: true, ..HostFacts::default() }
+}
+
+#[test]
+fn an_engine_that_cannot_forward_is_a_failure() {
+    let ask = |firewall: &str, network: &str, forwards| {
+        let networks = vec![SeenNetwork { name: network.into(), ..SeenNetwork::default() }];
+        let (version, api, firewall) = ("29.7.2".into(), "1.55".into(), Some(firewall.into()));
+        Vec::from_iter(docker_gateway(&EngineLook::Answers { version, api, firewall, networks }, forwards))
+    };
+    let fails = |found: Vec<Finding>, words| reports_only(&found, Level::Failure, DOCKER_GATEWAY, words);
+    fails(ask("nftables+firewalld", DOCKER_GATEWAY, false), &["nftables", "outside"]);
+    fails(ask("iptables", "host", false), &["is 0: Docker has no docker_gwbridge"]);
+    assert_eq!(ask("iptables", DOCKER_GATEWAY, false), []);
+    assert_eq!(ask("nftables", "host", true), []);
 }
 
 #[test]
