@@ -31,6 +31,8 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_millis(500);
 const GENERIC: &str = "com.docker.network.generic";
 /// Option for the user's `--internal`.
 const INTERNAL: &str = "com.docker.network.internal";
+/// Option with the name of an interface. A plugin cannot set the name (moby: daemon/libnetwork/drivers/remote).
+const IFNAME: &str = "com.docker.network.endpoint.ifname";
 /// Alternative name of the option `mtu`, common to other drivers.
 const DRIVER_MTU: &str = "com.docker.network.driver.mtu";
 
@@ -234,6 +236,11 @@ pub(super) fn by_engine() -> Origin {
 /// endpoint. If the cluster still creates the endpoint later, pontoond removes the endpoint.
 pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
     let member = daemon.member()?;
+    if request.options.contains_key(IFNAME) {
+        let message = format!("Docker does not apply the option {IFNAME} to interfaces of the driver {DRIVER}");
+        let hint = "omit the option, or interface_name in a compose file; the interface gets a name such as eth0";
+        return Err(DaemonError::new(Reason::InvalidName, message, hint));
+    }
     let creating = member.own.begin_creating(&request.endpoint_id);
     let interface = make_endpoint(daemon, &member, request).await?;
     creating.created();
@@ -241,7 +248,7 @@ pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoi
 }
 
 async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
-    let wire::CreateEndpoint { network_id, endpoint_id, interface } = request;
+    let wire::CreateEndpoint { network_id, endpoint_id, interface, .. } = request;
     let network = member.store().state().network_of_engine(member.node(), &network_id).map(|network| network.id);
     let network = network.ok_or_else(|| unknown_network(&network_id))?;
     let addresses = [&interface.address, &interface.address_ipv6].into_iter().filter(|address| !address.is_empty());

@@ -101,6 +101,9 @@ pub(super) struct CreateEndpoint {
     pub(super) endpoint_id: String,
     #[serde(deserialize_with = "none_is_empty")]
     pub(super) interface: Interface,
+    /// User's `--driver-opt`, mixed with options of the engine.
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) options: BTreeMap<String, Value>,
 }
 
 /// `NetworkDriver.Join`, `Leave`, `DeleteEndpoint` and `EndpointOperInfo`.
