@@ -5,7 +5,7 @@ use std::error::Error;
 use prost::Message;
 
 /// Fields with enumerations, and their types. `-o json` prints names instead of numbers.
-const ENUM_FIELDS: [(&str, &str); 21] = [
+const ENUM_FIELDS: [(&str, &str); 22] = [
     ("pontoon.v1.Cluster.underlay", "AddressFamily"),
     ("pontoon.v1.Cluster.encryption", "Encryption"),
     ("pontoon.v1.Switch.step", "SwitchStep"),
@@ -16,6 +16,7 @@ const ENUM_FIELDS: [(&str, &str); 21] = [
     ("pontoon.v1.SetVoting.voting", "Voting"),
     ("pontoon.v1.SetVotingRequest.voting", "Voting"),
     ("pontoon.v1.Endpoint.state", "EndpointState"),
+    ("pontoon.v1.Service.health", "Health"),
     ("pontoon.v1.Lease.state", "LeaseState"),
     ("pontoon.v1.TaskStatus.state", "TaskState"),
     ("pontoon.v1.Finding.check", "Check"),

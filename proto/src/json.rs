@@ -44,5 +44,6 @@ short_names! {
     ObjectKind "OBJECT_KIND_",
     Voting "VOTING_",
     Encryption "ENCRYPTION_",
+    Health "HEALTH_",
     SwitchStep "SWITCH_STEP_",
 }

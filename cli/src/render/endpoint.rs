@@ -1,6 +1,6 @@
 //! Endpoints: `attach`, `detach`, and the containers in an `inspect`.
 
-use pontoon_proto::v1::{AttachResponse, DetachResponse, EndpointState, EndpointView};
+use pontoon_proto::v1::{AttachResponse, DetachResponse, Endpoint, EndpointState, EndpointView, Health};
 
 use super::{list, name, or_none, table};
 
@@ -27,11 +27,20 @@ pub(crate) fn detached(answer: &DetachResponse) -> String {
     lines.collect()
 }
 
+/// Formats the state with the health, such as `active (unhealthy)`.
+fn state(endpoint: &Endpoint) -> String {
+    let state = name::<EndpointState>(endpoint.state);
+    match endpoint.service.as_ref().filter(|service| service.health() != Health::Unspecified) {
+        Some(service) => format!("{state} ({})", name::<Health>(service.health)),
+        None => state,
+    }
+}
+
 /// Formats the containers of a network.
 pub(super) fn on_network(endpoints: &[EndpointView]) -> String {
     let rows = endpoints.iter().map(|view| {
         let endpoint = view.endpoint.clone().unwrap_or_default();
-        let (address, state) = (list(&endpoint.addresses), name::<EndpointState>(endpoint.state));
+        let (address, state) = (list(&endpoint.addresses), state(&endpoint));
         let ports = list(&endpoint.ports);
         [endpoint.name, address, endpoint.mac, view.node_name.clone(), view.vtep.clone(), state, ports]
     });
@@ -42,7 +51,7 @@ pub(super) fn on_network(endpoints: &[EndpointView]) -> String {
 pub(super) fn on_node(endpoints: &[EndpointView]) -> String {
     let rows = endpoints.iter().map(|view| {
         let endpoint = view.endpoint.clone().unwrap_or_default();
-        let (address, state) = (list(&endpoint.addresses), name::<EndpointState>(endpoint.state));
+        let (address, state) = (list(&endpoint.addresses), state(&endpoint));
         let netns = endpoint.sandbox.unwrap_or_default().netns;
         [endpoint.name, view.network_name.clone(), address, endpoint.mac, endpoint.ifname, state, or_none(&netns)]
     });

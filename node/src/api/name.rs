@@ -36,7 +36,7 @@ impl NameService for NameQueries {
         let directory = Directory::of_network(&state, network, &ended);
         let meant = match query.parse::<IpAddr>() {
             Ok(address) => directory.holder(address).map(|(endpoint, _)| endpoint).into_iter().collect(),
-            Err(_) => directory.called(&query),
+            Err(_) => directory.serving(&query),
         };
         if meant.is_empty() {
             let is_in_part = member.store().observes() && state.endpoints_of_network(network.id).next().is_none();

@@ -14,11 +14,12 @@ use futures::Stream;
 use ipnet::IpNet;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Labels, LeaseState, Network, Written, WrittenSubnet};
+use pontoon_store::model::service::{Health, Service};
 use pontoon_store::model::state::State;
 use thiserror::Error;
 use tracing::warn;
 
-use super::ports::published;
+use super::ports::{exposed, published};
 use super::{CLUSTER_LABEL, CLUSTER_OPTION, DRIVER, NETWORK_LABEL, NETWORK_OPTION};
 use crate::plan::desired::host_of;
 use crate::plan::doctor::DOCKER_GATEWAY;
@@ -368,6 +369,7 @@ fn container(found: bollard::models::ContainerSummary, networks: &[SeenNetwork])
     let names = found.names.unwrap_or_default();
     let name = names.iter().filter_map(|name| name.strip_prefix('/')).find(|name| is_name(name));
     use ContainerSummaryStateEnum::{CREATED, EMPTY, EXITED, PAUSED, RUNNING, STOPPING};
+    let ports = found.ports.unwrap_or_default();
     let stopped = [CREATED, EXITED];
     let runs = [RUNNING, PAUSED, STOPPING];
     SeenContainer {
@@ -376,8 +378,19 @@ fn container(found: bollard::models::ContainerSummary, networks: &[SeenNetwork])
         // A container without a known state counts as running, so that its endpoints are kept.
         idle: found.state.is_some_and(|state| state != EMPTY && !runs.contains(&state)),
         attachments: attachments.into_iter().map(attachment).collect(),
-        ports: published(found.ports.unwrap_or_default()),
+        service: Service { health: found.status.as_deref().and_then(health), ports: exposed(&ports) },
+        ports: published(ports),
         id,
+    }
+}
+
+/// Returns the health in a status such as `Up 3 minutes (healthy)`. Engines before version 29 list the health only there.
+fn health(status: &str) -> Option<Health> {
+    match status.rsplit_once(" (")?.1 {
+        "healthy)" => Some(Health::Healthy),
+        "health: starting)" => Some(Health::Starting),
+        "unhealthy)" | "Paused)" => Some(Health::Unhealthy),
+        _ => None,
     }
 }
 

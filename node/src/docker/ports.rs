@@ -1,6 +1,9 @@
-//! Text form of published ports.
+//! Exposed ports, and the text form of published ports.
 
-use bollard::models::PortSummary;
+use std::collections::BTreeSet;
+
+use bollard::models::{PortSummary, PortSummaryTypeEnum};
+use pontoon_store::model::service::{Protocol, Service};
 
 /// Maximum number of ports or port ranges in the text. The text is informational, and an engine can publish any number
 /// of ports.
@@ -8,6 +11,17 @@ const MAX_SHOWN_PORTS: usize = 64;
 
 /// Published port: address, protocol with a leading slash, public port and private port.
 type PublishedPort = (String, String, u16, u16);
+
+/// Returns the first [`Service::MAX_PORTS`] ports inside the container: TCP before UDP, and low numbers first.
+pub(super) fn exposed(ports: &[PortSummary]) -> BTreeSet<(Protocol, u16)> {
+    let inside = |port: &PortSummary| match port.typ? {
+        PortSummaryTypeEnum::TCP => Some((Protocol::Tcp, port.private_port)),
+        PortSummaryTypeEnum::UDP => Some((Protocol::Udp, port.private_port)),
+        _ => None,
+    };
+    let sorted: BTreeSet<_> = ports.iter().filter_map(inside).collect();
+    sorted.into_iter().take(Service::MAX_PORTS).collect()
+}
 
 /// Returns published ports like `docker ps`, with adjacent ports as a range. Beyond [`MAX_SHOWN_PORTS`] ranges, only
 /// the number of remaining ports is given.
@@ -51,7 +65,6 @@ fn text(((ip, kind, public, private), length): &(PublishedPort, u16)) -> String 
 
 #[cfg(test)]
 mod tests {
-    use bollard::models::PortSummaryTypeEnum;
     use pontoon_store::model::object::Endpoint;
 
     use super::*;

@@ -204,7 +204,9 @@ impl EngineEvents {
 fn look_for(event: &EventMessage, is_fresh: impl Fn(&str) -> bool) -> Option<CheckScope> {
     let action = event.action.as_deref().unwrap_or_default();
     if event.typ == Some(EventMessageTypeEnum::CONTAINER) {
-        return matches!(action, "create" | "start" | "die" | "destroy" | "rename").then_some(CheckScope::Containers);
+        let changes_health = action.starts_with("health_status") || matches!(action, "pause" | "unpause");
+        let matters = changes_health || matches!(action, "create" | "start" | "die" | "destroy" | "rename");
+        return matters.then_some(CheckScope::Containers);
     }
     if !matches!(action, "connect" | "disconnect") {
         return Some(CheckScope::Everything);
@@ -504,7 +506,7 @@ async fn execute(sync: &EngineSync, engine: &Engine, step: &EngineStep) -> Resul
         }
         // The cluster does not know yet that the endpoint is in use again. `report` must report the reuse first.
         EngineStep::Place { endpoint, .. } if sync.member.view().is_rebound(endpoint.id) => Ok(()),
-        EngineStep::Place { endpoint, name, container_id, aliases, ports } => {
+        EngineStep::Place { endpoint, name, container_id, aliases, ports, service } => {
             let Some((sandbox, ifname)) = placement(sync, engine, endpoint, container_id).await? else {
                 // The engine has not moved the interface yet. The start event triggers another check.
                 return Ok(());
@@ -518,6 +520,7 @@ async fn execute(sync: &EngineSync, engine: &Engine, step: &EngineStep) -> Resul
                 sandbox,
                 ifname,
                 ports: ports.clone(),
+                service: service.clone(),
             };
             Ok(propose(sync, Command::PlaceEndpoint(placed)).await?)
         }

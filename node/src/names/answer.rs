@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::{A, AAAA, PTR};
+use hickory_proto::rr::rdata::{A, AAAA, PTR, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use pontoon_store::model::id::NodeId;
@@ -100,7 +100,11 @@ pub(super) fn find(query: &Query, directory: &Directory<'_>, round_robin: &Round
     let wanted = query.message.queries[0].query_type();
     match query.subject.as_ref()? {
         Subject::Address(address) => directory.name_at(*address).map(|name| pointer(&name, wanted)),
-        Subject::Name(name) => match directory.called(name).as_slice() {
+        Subject::Name(name) if wanted == RecordType::SRV => {
+            let found: Vec<RData> = directory.services(name).into_iter().filter_map(service).collect();
+            (!found.is_empty() || !directory.called(name).is_empty()).then_some(found)
+        }
+        Subject::Name(name) => match directory.serving(name).as_slice() {
             [] => None,
             endpoints => Some(records(endpoints, wanted, round_robin)),
         },
@@ -116,7 +120,7 @@ pub(super) fn find_linked(
     me: NodeId,
     round_robin: &RoundRobin,
 ) -> Option<Vec<RData>> {
-    let endpoints = directory.called(container);
+    let endpoints = directory.serving(container);
     let is_local = endpoints.iter().any(|endpoint| endpoint.node == me && endpoint.engine_id.is_some());
     let found = !endpoints.is_empty() && !is_local;
     found.then(|| records(&endpoints, query.message.queries[0].query_type(), round_robin))
@@ -233,6 +237,14 @@ fn pointer(name: &str, wanted: RecordType) -> Vec<RData> {
     let wants = matches!(wanted, RecordType::PTR | RecordType::ANY);
     // A name with a label that is too long is not a valid DNS name.
     name.ok().filter(|_| wants).map(|name| RData::PTR(PTR(name))).into_iter().collect()
+}
+
+/// Returns an SRV record. The target is the container's short id, because containers on several hosts can share a name.
+fn service((endpoint, port): (&Endpoint, u16)) -> Option<RData> {
+    let target = Name::from_labels([Endpoint::short_id(endpoint.container_id.as_ref()?).as_bytes()]).ok()?;
+    // HAProxy sends nothing to a server with the weight 0.
+    let (priority, weight) = (0, 1);
+    Some(RData::SRV(SRV::new(priority, weight, port, target)))
 }
 
 fn records(endpoints: &[&Endpoint], wanted: RecordType, round_robin: &RoundRobin) -> Vec<RData> {

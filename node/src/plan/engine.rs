@@ -6,11 +6,12 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use pontoon_store::MAX_COMMAND_BYTES;
-use pontoon_store::model::command::{AS_WRITTEN, Command};
+use pontoon_store::model::command::{AS_WRITTEN, Command, SERVICES};
 use pontoon_store::model::id::{ClusterId, EndpointId, Epoch, NetworkId, NodeId};
 use pontoon_store::model::object::{
     Endpoint, EngineContainer, EngineNetwork, Labels, Lease, LeaseState, Network, PastHolder, Subnet, Written,
 };
+use pontoon_store::model::service::Service;
 use pontoon_store::model::state::State;
 
 use super::egress;
@@ -74,6 +75,8 @@ pub struct SeenContainer {
     pub attachments: Vec<SeenAttachment>,
     /// Published ports.
     pub ports: Vec<String>,
+    /// Health and exposed ports of the container.
+    pub service: Service,
 }
 
 /// Linked containers by alias, both in lower case. Only the container that has the links can resolve an alias.
@@ -177,6 +180,8 @@ pub enum EngineStep {
         aliases: Vec<String>,
         /// Published ports.
         ports: Vec<String>,
+        /// Health and exposed ports.
+        service: Service,
     },
     /// Removes the endpoint of a stopped container. The container is gone or runs on another endpoint, or the node
     /// keeps too many addresses of stopped containers.
@@ -307,7 +312,7 @@ impl EngineView<'_> {
                     id: here.id.clone(),
                     name: here.name.clone(),
                     labels: here.labels.clone(),
-                    written: self.knows_written().then(|| here.written.clone()),
+                    written: has_level(self.state, AS_WRITTEN).then(|| here.written.clone()),
                 }),
                 None if network.engine == Some(self.me) => {
                     plan.orphans.insert(Orphan::Network(network.id));
@@ -328,10 +333,6 @@ impl EngineView<'_> {
             None if known.is_some() => drop(plan.orphans.insert(Orphan::Lost(network.id))),
             None => self.plan_missing(plan, network),
         }
-    }
-
-    fn knows_written(&self) -> bool {
-        knows_written(self.state)
     }
 
     /// Plans a network that the engine lacks.
@@ -456,7 +457,9 @@ fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenE
             }
         };
         let aliases = usable_aliases(state, &attachment.aliases);
+        let service = if has_level(state, SERVICES) { container.service.clone() } else { Service::default() };
         let placed = endpoint.is_placed()
+            && endpoint.service == service
             && endpoint.name == name
             && endpoint.container_id.as_ref() == Some(&container.id)
             && endpoint.aliases == aliases
@@ -468,19 +471,20 @@ fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenE
                 container_id: container.id.clone(),
                 aliases,
                 ports: container.ports.clone(),
+                service,
             });
         }
     }
 }
 
-/// Returns whether every node supports names and network settings exactly as engines accept them.
-fn knows_written(state: &State) -> bool {
-    state.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= AS_WRITTEN)
+/// Returns whether every node supports a feature level.
+fn has_level(state: &State, level: u32) -> bool {
+    state.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= level)
 }
 
 /// Returns the aliases of a container that the cluster can store.
 fn usable_aliases(state: &State, aliases: &[String]) -> Vec<String> {
-    let every = knows_written(state);
+    let every = has_level(state, AS_WRITTEN);
     aliases.iter().filter(|alias| every || is_name(alias)).cloned().collect()
 }
 

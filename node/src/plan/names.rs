@@ -5,10 +5,23 @@ use std::net::IpAddr;
 
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_store::model::object::{Endpoint, Family, Network};
+use pontoon_store::model::service::{Health, Protocol};
 use pontoon_store::model::state::State;
 
 /// Minimum length of a container id that serves as a name, in digits. Engines show ids with this length.
 const SHORTEST_ID: usize = 12;
+
+/// Service names for SRV queries, with their ports (IANA's registry of service names, RFC 6335).
+const SERVICE_NAMES: [(&str, u16); 8] = [
+    ("http", 80),
+    ("https", 443),
+    ("mqtt", 1883),
+    ("mysql", 3306),
+    ("postgresql", 5432),
+    ("amqp", 5672),
+    ("redis", 6379),
+    ("mongodb", 27017),
+];
 
 /// Returns the endpoints in each network namespace of this node's engine, by the path of the namespace.
 pub fn placed(state: &State, me: NodeId) -> BTreeMap<&str, BTreeSet<EndpointId>> {
@@ -69,6 +82,24 @@ impl<'a> Directory<'a> {
         self.ever_called(name).into_iter().filter(|endpoint| self.runs(endpoint)).collect()
     }
 
+    /// Returns the containers for a DNS answer: the healthiest of [`Directory::called`].
+    pub fn serving(&self, name: &str) -> Vec<&'a Endpoint> {
+        healthiest(self.called(name))
+    }
+
+    /// Returns the containers and ports for an SRV query. `NAME` gives all ports, and `_SERVICE._PROTOCOL.NAME` gives
+    /// one port (RFC 2782).
+    pub fn services(&self, query: &str) -> Vec<(&'a Endpoint, u16)> {
+        let (wanted, name) = service_query(query).map_or((None, query), |(port, name)| (Some(port), name));
+        let ports = |endpoint: &Endpoint| -> BTreeSet<u16> {
+            let ports = endpoint.service.ports.iter().filter(|port| wanted.is_none_or(|wanted| **port == wanted));
+            ports.map(|(_, number)| *number).collect()
+        };
+        let offering = self.called(name).into_iter().filter(|endpoint| !ports(endpoint).is_empty()).collect();
+        let targets = |endpoint| ports(endpoint).into_iter().map(move |port| (endpoint, port));
+        healthiest(offering).into_iter().flat_map(targets).collect()
+    }
+
     /// Returns the containers with this name, including stopped containers. A container has a name, aliases, and the
     /// engine's id, which may be shortened. `.NETWORK` may follow each of these names. `name` is in lower case, without
     /// a final dot.
@@ -97,6 +128,27 @@ impl<'a> Directory<'a> {
     pub fn name_at(&self, address: IpAddr) -> Option<String> {
         let (endpoint, network) = self.holder(address).filter(|(endpoint, _)| endpoint.is_named())?;
         Some(format!("{}.{}", endpoint.name, network.name))
+    }
+}
+
+/// Keeps the containers with the best health. A container without a health check counts as healthy. If all checks fail,
+/// all containers stay: the check itself may be broken, or may need the name.
+fn healthiest(mut endpoints: Vec<&Endpoint>) -> Vec<&Endpoint> {
+    let health = |endpoint: &&Endpoint| endpoint.service.health.unwrap_or(Health::Healthy);
+    let best = endpoints.iter().map(health).min();
+    endpoints.retain(|endpoint| Some(health(endpoint)) == best);
+    endpoints
+}
+
+/// Splits `_SERVICE._PROTOCOL.NAME` into a port and the name. The service is a number or one of [`SERVICE_NAMES`].
+fn service_query(query: &str) -> Option<((Protocol, u16), &str)> {
+    let (service, rest) = query.strip_prefix('_')?.split_once('.')?;
+    let named = SERVICE_NAMES.iter().find(|(name, _)| *name == service).map(|(_, port)| *port);
+    let port = named.or(service.parse().ok())?;
+    match rest.split_once('.')? {
+        ("_tcp", name) => Some(((Protocol::Tcp, port), name)),
+        ("_udp", name) => Some(((Protocol::Udp, port), name)),
+        _ => None,
     }
 }
 

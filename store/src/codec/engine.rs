@@ -7,6 +7,7 @@ use crate::model::id::{EndpointId, Epoch, NetworkId, NodeId};
 
 use super::error::{ADDRESS, CodecError, MAC, PREFIX, parse_optional, required};
 use super::object::family;
+use super::service::{decode_service, encode_service};
 
 impl From<&ClaimSubnet> for v1::ClaimSubnet {
     fn from(wanted: &ClaimSubnet) -> Self {
@@ -71,6 +72,7 @@ impl From<&PlaceEndpoint> for v1::PlaceEndpoint {
             sandbox: Some((&placed.sandbox).into()),
             ifname: placed.ifname.clone(),
             ports: placed.ports.clone(),
+            service: encode_service(&placed.service),
         }
     }
 }
@@ -88,6 +90,7 @@ impl TryFrom<v1::PlaceEndpoint> for PlaceEndpoint {
             sandbox: required("place_endpoint", "sandbox", placed.sandbox)?.into(),
             ifname: placed.ifname,
             ports: placed.ports,
+            service: decode_service(placed.service)?,
         })
     }
 }

@@ -11,6 +11,7 @@ mod engine;
 mod error;
 mod mtu;
 mod object;
+mod service;
 mod stored;
 mod token;
 mod voting;

@@ -17,6 +17,7 @@ use crate::model::time::{Timestamp, millis};
 use super::encryption::{decode_rule, encode_rule};
 use super::error::{ADDRESS, CodecError, ENDPOINT_ADDRESS, MAC, PREFIX, invalid, parse, parse_optional, required};
 use super::mtu::{decode_paths, encode_paths};
+use super::service::{decode_service, encode_service};
 use super::voting::voting;
 
 impl From<&Cluster> for v1::Cluster {
@@ -380,6 +381,7 @@ impl From<&Endpoint> for v1::Endpoint {
             epoch: endpoint.epoch.0,
             engine_id: endpoint.engine_id.clone().unwrap_or_default(),
             ports: endpoint.ports.clone(),
+            service: encode_service(&endpoint.service),
         }
     }
 }
@@ -414,6 +416,7 @@ impl TryFrom<v1::Endpoint> for Endpoint {
             epoch: Epoch(endpoint.epoch),
             engine_id: filled(endpoint.engine_id),
             ports: endpoint.ports,
+            service: decode_service(endpoint.service)?,
         })
     }
 }

@@ -14,11 +14,12 @@ use super::object::{
     Claim, Cluster, Endpoint, EngineNetwork, Family, Labels, Lease, Network, Node, NodeState, Route, Sandbox, Token,
     TokenRole, Voting, Written,
 };
+use super::service::Service;
 use super::time::Timestamp;
 
 /// Highest feature level of this version. A command kind from a later version has a higher level, and is proposed only
 /// once every member reports that level.
-pub const FEATURE_LEVEL: u32 = 10;
+pub const FEATURE_LEVEL: u32 = 11;
 
 /// Lowest feature level with observers: nodes outside the Raft membership.
 pub const OBSERVERS: u32 = 4;
@@ -46,6 +47,9 @@ pub const PATHS: u32 = 9;
 
 /// Lowest feature level with encrypted networks, and with nodes behind NAT.
 pub const ENCRYPTION: u32 = 10;
+
+/// Lowest feature level with the health and the exposed ports of containers.
+pub const SERVICES: u32 = 11;
 
 /// A change of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -246,6 +250,7 @@ impl Command {
     /// Returns the feature level that every member must have before this command is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::PlaceEndpoint(placed) if !placed.service.is_empty() => SERVICES,
             Self::ReportTunnel(_)
             | Self::ConfirmStep(_)
             | Self::RotateKeys(_)
@@ -530,6 +535,8 @@ pub struct PlaceEndpoint {
     pub ifname: String,
     /// Ports that the engine publishes for the container.
     pub ports: Vec<String>,
+    /// Health and exposed ports of the container.
+    pub service: Service,
 }
 
 /// Arguments of [`Command::RebindEndpoint`].

@@ -11,6 +11,7 @@ use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, Vn
 use super::object::{
     Cluster, Endpoint, EndpointState, Family, Network, Node, NodeState, Pool, Sandbox, Subnet, Voting,
 };
+use super::service::Service;
 use super::time::Timestamp;
 
 /// Returns the settings of a new cluster.
@@ -138,6 +139,7 @@ pub fn endpoint(id: u64, network: NetworkId, node: NodeId, mac: Mac, addresses: 
         epoch: Epoch(1),
         engine_id: None,
         ports: Vec::new(),
+        service: Service::default(),
     }
 }
 

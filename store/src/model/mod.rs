@@ -6,6 +6,7 @@
 //! - [`hash`]: hashes of the state and of tokens
 //! - [`time`]: points in time
 //! - [`object`]: the objects
+//! - [`service`]: health and ports of a container
 //! - [`encryption`]: tunnels between the nodes, and their keys
 //! - [`switch`]: steps from old devices to new devices
 //! - [`command`]: commands and their outcomes
@@ -37,6 +38,7 @@ pub mod log_index;
 mod name;
 pub mod object;
 pub mod rejection;
+pub mod service;
 pub mod state;
 mod subnet;
 pub mod switch;

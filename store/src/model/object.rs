@@ -12,6 +12,7 @@ use super::command::OBSERVERS;
 use super::encryption::{Encryption, Rotations, Tunnel};
 use super::hash::TokenHash;
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
+use super::service::Service;
 use super::switch::Switch;
 use super::time::Timestamp;
 
@@ -397,6 +398,8 @@ pub struct Endpoint {
     pub engine_id: Option<String>,
     /// Ports that the engine publishes for the container.
     pub ports: Vec<String>,
+    /// Health and exposed ports of the container.
+    pub service: Service,
 }
 
 impl Endpoint {
@@ -429,9 +432,9 @@ impl Endpoint {
         self.state != EndpointState::Stopped
     }
 
-    /// Returns the endpoint without namespace, interface and ports.
+    /// Returns the endpoint without namespace, interface, ports and health.
     pub fn unplaced(self) -> Self {
-        Self { placement: None, ports: Vec::new(), ..self }
+        Self { placement: None, ports: Vec::new(), service: Service::default(), ..self }
     }
 
     /// Returns whether the interface is in the container's namespace, according to the cluster's state.

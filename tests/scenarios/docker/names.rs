@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use hickory_proto::op::ResponseCode;
-use hickory_proto::rr::RecordType;
+use hickory_proto::rr::{RData, RecordType};
 use pontoon_tests::lab::dns::{ANSWERED, DnsClient, Resolver, question};
 use pontoon_tests::lab::{Cluster, DaemonOptions, IMAGE, Options, ROUTER, run_with};
 use pontoon_tests::wait_for;
@@ -394,4 +394,62 @@ fn names_without_an_engine_and_of_both_families() -> Result<()> {
         cluster.cli(0).refuses("dns query plain --network dual", "NAME_NOT_FOUND", &["plain", "dual"])?;
         Ok(())
     })
+}
+
+#[test]
+fn names_follow_the_health_and_have_srv_records() -> Result<()> {
+    on_engines(&TWO, health_and_srv)
+}
+
+#[test]
+fn health_and_srv_with_the_newest_engine() -> Result<()> {
+    on_engines(&[NEWEST; 2], health_and_srv)
+}
+
+fn health_and_srv(cluster: &mut Cluster) -> Result<()> {
+    cluster.cli(0).run("network create app --wait")?;
+    let start = |host: usize| {
+        let check = "--health-cmd true</well --health-interval 300ms --health-retries 1 --health-start-period 1h";
+        run_on(cluster, host, "app", "web", &format!("{check} -p 8080:80 --expose 53/udp"))?;
+        address(cluster, host, "app", "web")
+    };
+    let both = [start(0)?, start(1)?];
+    run_on(cluster, 0, "app", "client", "")?;
+    let dns = dns_client(cluster, 0, "client")?;
+    for (host, command, health, expected) in [
+        (0, "exec web true", "starting", &both[..]),
+        (1, "exec web touch /well", "healthy", &both[1..]),
+        (0, "exec web touch /well", "healthy", &both),
+        (1, "exec web rm /well", "unhealthy", &both[..1]),
+        (0, "exec web rm /well", "unhealthy", &both),
+        (1, "exec web touch /well", "healthy", &both[1..]),
+        (1, "pause web", "unhealthy", &both),
+        (1, "unpause web", "healthy", &both[1..]),
+    ] {
+        cluster.engine(host).docker(command)?;
+        wait_for(health, SOON, || {
+            let shown = String::from_utf8(cluster.cli(0).command("network inspect app -o table")?.output()?.stdout)?;
+            let row = shown.lines().find(|line| line.contains(&both[host].to_string()));
+            ensure!(row.is_some_and(|row| row.contains(&format!("active ({health})"))), "{shown}");
+            Ok(())
+        })?;
+        resolves(&dns, "web", expected, SOON)?;
+        for (name, ports) in [("_http._tcp.web", &[80][..]), ("_53._udp.web.app", &[53]), ("web", &[53, 80])] {
+            let wanted = expected.iter().flat_map(|address| ports.iter().map(|port| (*address, *port)));
+            let found = services(&dns, name)?;
+            ensure!(found == wanted.collect(), "{name} after {command}: {found:?}");
+        }
+    }
+    Ok(())
+}
+
+/// Returns the addresses and ports behind the SRV records of a name.
+fn services(dns: &DnsClient, name: &str) -> Result<BTreeSet<(IpAddr, u16)>> {
+    let mut found = BTreeSet::new();
+    for record in dns.query(name, RecordType::SRV)?.answers {
+        let RData::SRV(service) = record.data else { bail!("{record:?}") };
+        let addresses = dns.addresses(service.target.to_string().trim_end_matches('.'))?;
+        found.extend(addresses.into_iter().map(|address| (address, service.port)));
+    }
+    Ok(found)
 }

@@ -147,6 +147,7 @@ impl World {
             sandbox: Sandbox { netns: format!("/run/docker/netns/{name}"), key: format!("{}-{name}", made.node.0) },
             ifname: "eth0".to_owned(),
             ports: Vec::new(),
+            service: Service::default(),
         })))
     }
 
@@ -217,7 +218,15 @@ fn container(name: &str, on: &[(&str, &str)]) -> SeenContainer {
     };
     let (id, stopped) = (format!("{name}-id"), on.iter().all(|(_, endpoint)| endpoint.is_empty()));
     let attachments = on.iter().map(attachment).collect();
-    SeenContainer { id, name: name.to_owned(), stopped, idle: stopped, attachments, ports: Vec::new() }
+    SeenContainer {
+        id,
+        name: name.to_owned(),
+        stopped,
+        idle: stopped,
+        attachments,
+        ports: Vec::new(),
+        service: Service::default(),
+    }
 }
 
 /// Returns the texts of the steps, then the problems.
@@ -411,6 +420,20 @@ fn more_containers_than_the_cluster_keeps_are_reported_up_to_the_bound() {
 }
 
 #[test]
+fn health_is_reported_once_all_nodes_support_health() {
+    let mut world = World::new();
+    let web = world.network("web");
+    world.reported(world.me, &web, "w", &["c1"]);
+    world.runs(world.me, &web, "c1");
+    let mut sick = container("c1", &[("w", "c1-ep")]);
+    sick.service.health = Some(pontoon_store::model::service::Health::Unhealthy);
+    for (level, steps) in [(SERVICES - 1, 0), (SERVICES, 1)] {
+        world.state.cluster.as_mut().unwrap().feature_level = level;
+        assert_eq!(world.planned(vec![of_cluster("w", &web)], vec![sick.clone()]).steps.len(), steps);
+    }
+}
+
+#[test]
 fn endpoints_are_placed_renamed_and_missed() {
     let mut world = World::new();
     let web = world.network("web");
@@ -425,6 +448,7 @@ fn endpoints_are_placed_renamed_and_missed() {
         container_id: "c1-id".to_owned(),
         aliases: aliases.iter().map(|&alias| alias.to_owned()).collect(),
         ports: Vec::new(),
+        service: Service::default(),
     };
     assert_eq!(world.planned(seen.clone(), running.clone()).steps, [place(&made, "c1", &[])]);
     world.ends(&made);

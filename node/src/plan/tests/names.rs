@@ -2,6 +2,7 @@
 
 use pontoon_store::model::id::{Epoch, NetworkId};
 use pontoon_store::model::object::{Lease, LeaseState};
+use pontoon_store::model::service::{Health, Protocol, Service};
 
 use super::*;
 use crate::plan::names::{Directory, addresses, aliases, placed};
@@ -54,4 +55,52 @@ fn a_name_and_an_address_resolve_until_the_container_ends() {
     };
     assert_eq!(resolve([].into()), (vec![address], Some("c12.net1".into())));
     assert_eq!(resolve([id].into()), (vec![], None));
+}
+
+/// Returns a state with containers that share the alias `web`. The ids of their endpoints begin at 1.
+fn replicas(services: impl IntoIterator<Item = Service>) -> State {
+    let net = network(1, false, false);
+    let replica = |(id, service)| Endpoint { service, aliases: vec!["web".into()], ..endpoint(id, &net, 1, id, None) };
+    state(vec![net.clone()], (1..).zip(services).map(replica).collect())
+}
+
+#[test]
+fn a_name_leads_to_its_healthiest_containers() {
+    let [healthy, starting, unhealthy] = [Health::Healthy, Health::Starting, Health::Unhealthy].map(Some);
+    for (health, expected) in [
+        ([healthy, unhealthy, None], &[1, 3][..]),
+        ([starting, healthy, unhealthy], &[2]),
+        ([unhealthy, unhealthy, starting], &[3]),
+        ([unhealthy; 3], &[1, 2, 3]),
+    ] {
+        let (state, ended) = (replicas(health.map(|health| Service { health, ports: [].into() })), BTreeSet::new());
+        let found = Directory::of_container(&state, &[EndpointId(1)].into(), &ended).serving("web");
+        assert_eq!(found.iter().map(|endpoint| endpoint.id.0).collect::<Vec<_>>(), expected, "{health:?}");
+    }
+}
+
+#[test]
+fn a_service_query_selects_ports() {
+    use Protocol::{Tcp, Udp};
+    let ended = BTreeSet::new();
+    let state = replicas([
+        Service { health: None, ports: [(Tcp, 53), (Tcp, 80), (Udp, 53)].into() },
+        Service { health: Some(Health::Unhealthy), ports: [(Tcp, 80), (Tcp, 81)].into() },
+    ]);
+    for (query, expected) in [
+        ("web", &[(1, 53), (1, 80)][..]),
+        ("_http._tcp.web.net1", &[(1, 80)]),
+        ("_53._udp.web", &[(1, 53)]),
+        ("_81._tcp.web", &[(2, 81)]),
+        ("_80._udp.web", &[]),
+        ("_80._sctp.web", &[]),
+        ("_matrix._tcp.web", &[]),
+    ] {
+        let found = Directory::of_container(&state, &[EndpointId(1)].into(), &ended).services(query);
+        assert_eq!(
+            found.iter().map(|(endpoint, port)| (endpoint.id.0, *port)).collect::<Vec<_>>(),
+            expected,
+            "{query}"
+        );
+    }
 }

@@ -25,6 +25,7 @@ use crate::model::log_index::LogIndex;
 use crate::model::object::{
     Cluster, EngineContainer, EngineNetwork, Family, LeaseState, NodeState, Route, Sandbox, TokenRole, Voting,
 };
+use crate::model::service::{Health, Protocol, Service};
 use crate::model::state::State;
 use crate::model::tests::{ip, named, on, report};
 use crate::model::time::Timestamp;
@@ -41,6 +42,12 @@ struct Dice {
     /// Requesting node. `again`: 0 for a new request, or the distance to the earlier request that is repeated.
     node: u64,
     again: u64,
+}
+
+fn service(choice: u8) -> Service {
+    let choice = usize::from(choice);
+    let health = [Health::Healthy, Health::Starting, Health::Unhealthy].get(choice % 4).copied();
+    Service { health, ports: [(Protocol::Tcp, 80), (Protocol::Udp, 53)].into_iter().take(choice % 3).collect() }
 }
 
 fn dice() -> impl Strategy<Value = Dice> {
@@ -200,6 +207,7 @@ fn of_engines(state: &State, dice: &Dice, node: NodeId) -> Command {
                 sandbox: Sandbox { netns: format!("/run/netns/s{}", c % 7), key: format!("s{}", c % 7) },
                 ifname: format!("eth{}", c % 2),
                 ports: (0..a % 2).map(|n| format!("0.0.0.0:808{n}->80/tcp")).collect(),
+                service: service(c),
             })
         }
     }

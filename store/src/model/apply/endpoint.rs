@@ -7,6 +7,7 @@ use crate::model::id::{EndpointId, Epoch, NetworkId, NodeId};
 use crate::model::name;
 use crate::model::object::{Endpoint, EndpointState, Lease, LeaseState, Network, Node, PastHolder, Placement, Sandbox};
 use crate::model::rejection::{Reason, Rejection};
+use crate::model::service::Service;
 
 use super::Changing;
 use super::address::Requester;
@@ -79,6 +80,7 @@ impl Changing<'_> {
             epoch: Epoch::at(self.entry_index),
             engine_id: wanted.engine_id.clone(),
             ports: Vec::new(),
+            service: Service::default(),
         })
     }
 

@@ -12,6 +12,7 @@ use crate::model::object::{
     Written,
 };
 use crate::model::rejection::{Reason, Rejection};
+use crate::model::service::Service;
 
 use super::Changing;
 use super::address::Requester;
@@ -216,9 +217,9 @@ impl Changing<'_> {
         self.check_not_on(network, node.id, &placed.sandbox, Some(endpoint.id))?;
         self.check_ifname_free(&endpoint, placed)?;
         former.into_iter().for_each(|former| self.put_with_leases(former));
-        let PlaceEndpoint { name, container_id, aliases, sandbox, ifname, ports, .. } = placed.clone();
+        let PlaceEndpoint { name, container_id, aliases, sandbox, ifname, ports, service, .. } = placed.clone();
         let (container_id, placement) = (Some(container_id), Some(Placement { sandbox, ifname }));
-        let outcome = self.activate(Endpoint { name, container_id, aliases, placement, ports, ..endpoint });
+        let outcome = self.activate(Endpoint { name, container_id, aliases, placement, ports, service, ..endpoint });
         handed.into_iter().for_each(|handed| self.put_with_leases(handed));
         Ok(outcome)
     }
@@ -306,9 +307,12 @@ pub(super) fn check_named(network: &Network) -> Result<(), Rejection> {
 }
 
 fn check_ports(placed: &PlaceEndpoint) -> Result<(), Rejection> {
-    if placed.ports.len() > Endpoint::MAX_PORTS {
-        let message = format!("container {} publishes {} ports", placed.name, placed.ports.len());
-        return Err(Rejection::new(Reason::TooLarge, message, format!("report {} at most", Endpoint::MAX_PORTS)));
+    let published = ("publishes", placed.ports.len(), Endpoint::MAX_PORTS);
+    for (verb, count, most) in [published, ("exposes", placed.service.ports.len(), Service::MAX_PORTS)] {
+        if count > most {
+            let message = format!("container {} {verb} {count} ports", placed.name);
+            return Err(Rejection::new(Reason::TooLarge, message, format!("report {most} at most")));
+        }
     }
     placed.ports.iter().try_for_each(|port| name::check_text("port", port, MAX_PORT))
 }

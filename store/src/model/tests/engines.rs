@@ -11,6 +11,7 @@ use crate::model::object::{
     Sandbox, Written, WrittenSubnet,
 };
 use crate::model::rejection::Reason;
+use crate::model::service::Service;
 
 use super::{World, ip, named, on, with_subnets};
 
@@ -87,6 +88,7 @@ impl World {
             sandbox: Sandbox { netns: format!("/run/docker/netns/{name}"), key: name.to_owned() },
             ifname: "eth0".to_owned(),
             ports: vec!["0.0.0.0:8080->80/tcp".to_owned()],
+            service: Service::default(),
         }
     }
 
@@ -216,6 +218,7 @@ fn containers_that_have_swapped_names_are_known_by_them() {
         sandbox: endpoint.sandbox().unwrap().clone(),
         ifname: "eth0".to_owned(),
         ports: Vec::new(),
+        service: Service::default(),
     };
     world.ok(Command::PlaceEndpoint(placing(&first, "c2")));
     let unnamed = &world.state.endpoints[&second.id];

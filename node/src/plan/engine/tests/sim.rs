@@ -407,7 +407,7 @@ impl Sim {
             EngineStep::Reconnect { name, container_id, .. } => self.reconnect(&name, &container_id),
             EngineStep::Report(known) => self.propose(Command::ReportEngineNetwork(known)),
             EngineStep::Forget { endpoint, epoch, .. } => self.propose(Command::RemoveEndpoint { endpoint, epoch }),
-            EngineStep::Place { endpoint, name, container_id, aliases, ports } => {
+            EngineStep::Place { endpoint, name, container_id, aliases, ports, service } => {
                 let runs = |c: &&Container| c.id == container_id;
                 let container = self.containers.iter().find(runs).expect("a container of the engine").clone();
                 let running = container.places.iter().filter_map(|place| place.running.as_ref());
@@ -424,6 +424,7 @@ impl Sim {
                     sandbox,
                     ifname,
                     ports,
+                    service,
                 };
                 self.propose(Command::PlaceEndpoint(placed))
             }
