@@ -21,8 +21,7 @@ use tracing::warn;
 
 use super::ports::{exposed, published};
 use super::{CLUSTER_LABEL, CLUSTER_OPTION, DRIVER, NETWORK_LABEL, NETWORK_OPTION};
-use crate::plan::desired::host_of;
-use crate::plan::doctor::DOCKER_GATEWAY;
+use crate::plan::egress::{DOCKER_GATEWAY, host_of};
 use crate::plan::engine::{Links, SeenAttachment, SeenContainer, SeenEngine, SeenNetwork, is_name};
 
 /// Timeout of a request, in seconds. The engine may be busy starting many containers.

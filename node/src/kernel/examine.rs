@@ -18,7 +18,8 @@ use super::netns::Namespace;
 use super::socket::Netlink;
 use super::{Kernel, Linux, address, dns_redirect, offloads, ports};
 use crate::plan::desired::{Names, bridge_name, vxlan_name};
-use crate::plan::doctor::{DOCKER_GATEWAY, Feature, FeatureTest, HostLook, VxlanDevice};
+use crate::plan::doctor::{Feature, FeatureTest, HostLook, VxlanDevice};
+use crate::plan::egress::DOCKER_GATEWAY;
 use crate::plan::object::{Bridge, BridgeUse, Firewall, Ipv6, Peer, Port, Tunnel, Vxlan};
 
 /// MTU of the interfaces in a trial.

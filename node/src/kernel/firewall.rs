@@ -224,13 +224,25 @@ fn elements(listed: &[Value], set: &str) -> Vec<String> {
     elements.filter_map(|e| e.as_str().map(str::to_owned)).collect()
 }
 
-/// Returns our rules in Docker's chain for user rules, or `None` if Docker has no such chain.
-pub(super) fn docker_rules(mark: &str) -> Result<Option<Vec<Value>>, KernelError> {
-    let arguments = ["-j", "list", "chain", "ip", "filter", "DOCKER-USER"];
+/// Our rules in Docker's chains for user rules, by the family of the chain: `ip` or `ip6`.
+pub(super) type DockerRules = BTreeMap<&'static str, Vec<Value>>;
+
+/// Returns our rules in Docker's chains. A missing chain has no entry. Most hosts have no rule of ours for IPv4, and then
+/// the chain for IPv6 is not listed: each listing starts a process.
+pub(super) fn docker_rules(mark: &str) -> Result<DockerRules, KernelError> {
+    let mut chains = DockerRules::from_iter(docker_chain("ip", mark)?);
+    if chains.values().any(|rules| !rules.is_empty()) {
+        chains.extend(docker_chain("ip6", mark)?);
+    }
+    Ok(chains)
+}
+
+fn docker_chain(family: &'static str, mark: &str) -> Result<Option<(&'static str, Vec<Value>)>, KernelError> {
+    let arguments = ["-j", "list", "chain", family, "filter", "DOCKER-USER"];
     let Some(answer) = nft("list Docker's chain", &arguments, None)? else { return Ok(None) };
     let objects = answer["nftables"].as_array().into_iter().flatten();
     let rules = objects.filter_map(|o| o.get("rule")).filter(|r| r["comment"] == mark);
-    Ok(Some(rules.cloned().collect()))
+    Ok(Some((family, rules.cloned().collect())))
 }
 
 fn wanted_docker_rules(gateway: &str) -> [Vec<Value>; 2] {
@@ -252,22 +264,23 @@ pub(super) fn docker_rules_complete(rules: &[Value], gateway: &str, shown: Optio
     rules.len() == wanted.len() && wanted.iter().all(|w| rules.iter().any(|r| is(r, w)))
 }
 
-/// Replaces our rules at the beginning of Docker's chain: `nft insert rule ip filter DOCKER-USER iifname GW accept
+/// Replaces our rules at the beginning of Docker's chains: `nft insert rule ip filter DOCKER-USER iifname GW accept
 /// comment MARK`, and likewise with `oifname`. An accept here ends only Docker's chain. Our own table still filters
 /// packets to the gateway bridge.
 pub(super) fn write_docker_rules(mark: &str, gateway: Option<&str>) -> Result<(), KernelError> {
-    let Some(old) = docker_rules(mark)? else { return Ok(()) };
-    let at = |extra: Value| {
-        let mut rule = json!({ "family": "ip", "table": "filter", "chain": "DOCKER-USER" });
-        if let (Some(rule), Value::Object(extra)) = (rule.as_object_mut(), extra) {
-            rule.extend(extra);
+    let mut commands = Vec::new();
+    for (family, old) in docker_chain("ip", mark)?.into_iter().chain(docker_chain("ip6", mark)?) {
+        let at = |extra: Value| {
+            let mut rule = json!({ "family": family, "table": "filter", "chain": "DOCKER-USER" });
+            if let (Some(rule), Value::Object(extra)) = (rule.as_object_mut(), extra) {
+                rule.extend(extra);
+            }
+            json!({ "rule": rule })
+        };
+        commands.extend(old.iter().map(|rule| json!({ "delete": at(json!({ "handle": rule["handle"] })) })));
+        for expressions in gateway.map(wanted_docker_rules).into_iter().flatten() {
+            commands.push(json!({ "insert": at(json!({ "expr": expressions, "comment": mark })) }));
         }
-        json!({ "rule": rule })
-    };
-    let mut commands: Vec<Value> =
-        old.iter().map(|rule| json!({ "delete": at(json!({ "handle": rule["handle"] })) })).collect();
-    for expressions in gateway.map(wanted_docker_rules).into_iter().flatten() {
-        commands.push(json!({ "insert": at(json!({ "expr": expressions, "comment": mark })) }));
     }
     if commands.is_empty() { Ok(()) } else { run("write our rules in DOCKER-USER", commands) }
 }

@@ -67,8 +67,8 @@ pub struct Linux {
 struct Rules {
     /// Our table. `None` if the table does not exist.
     table: Option<Vec<Value>>,
-    /// Our rules in Docker's chain. `None` if the chain does not exist.
-    docker: Option<Vec<Value>>,
+    /// Our rules in Docker's chains.
+    docker: firewall::DockerRules,
 }
 
 impl fmt::Debug for Linux {
@@ -234,7 +234,7 @@ impl Linux {
     pub(super) fn write_docker_rules(&mut self, gateway: Option<&str>) -> Result<(), KernelError> {
         let mark = self.names.mark();
         firewall::write_docker_rules(&mark, gateway)?;
-        let shown = firewall::docker_rules(&mark)?;
+        let shown = firewall::docker_rules(&mark)?.remove("ip");
         self.docker = shown.filter(|_| gateway.is_some()).map(|rules| firewall::expressions(&rules));
         Ok(())
     }
@@ -331,7 +331,7 @@ impl Kernel for Linux {
     fn facts(&mut self, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError> {
         let rules = self.rules()?;
         self.opened.extend(firewall::opened(rules.table.as_deref().unwrap_or_default()));
-        let facts = facts::gather(&mut self.host, &self.names, self.opened.clone(), rules.docker.is_some(), vtep)?;
+        let facts = facts::gather(&mut self.host, &self.names, self.opened.clone(), !rules.docker.is_empty(), vtep)?;
         self.adopt()?;
         let unguarded = self.guard.refusal();
         let overlay = self.overlay.as_ref().filter(|_| unguarded.is_none());
@@ -367,9 +367,12 @@ impl Kernel for Linux {
             self.in_force = seen.altered.is_none().then(|| seen.clone());
             observer.insert(Object::Firewall(Box::new(seen)));
         }
-        if let Some(docker) = rules.docker.as_deref().filter(|rules| !rules.is_empty()) {
+        if rules.docker.values().any(|rules| !rules.is_empty()) {
             let gateway = self.names.gateway.clone();
-            let complete = firewall::docker_rules_complete(docker, &gateway, self.docker.as_deref());
+            let complete = rules
+                .docker
+                .values()
+                .all(|rules| firewall::docker_rules_complete(rules, &gateway, self.docker.as_deref()));
             observer.insert(Object::DockerUser(DockerUser { gateway, complete }));
         }
         let wanted = desired.objects.keys().filter_map(|key| match key {

@@ -23,7 +23,7 @@ use crate::kernel;
 use crate::member::objects;
 use crate::member::{Member, WRITE_DEADLINE};
 use crate::periodic::{PERIOD, Periodic, changed};
-use crate::plan::desired::host_of;
+use crate::plan::egress::host_of;
 use crate::reconcile::{DataPlaneStatus, PassReport};
 
 /// Request to attach a network namespace.

@@ -1,7 +1,7 @@
 //! Objects that the cluster's state requires in this node's kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use pontoon_store::model::encryption::Transport;
@@ -10,6 +10,7 @@ use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{Cluster, Endpoint, Family, Network, Node, Placement, Sandbox};
 use pontoon_store::model::state::State;
 
+use super::egress::{self, Egress, host_of};
 use super::guard::guard;
 use super::object::{
     Address, Bridge, BridgeUse, DockerUser, Fdb, Firewall, Forwarding, Ipv6, Key, Neighbour, Object, OurNamespace,
@@ -169,14 +170,18 @@ pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> D
     for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up()) {
         let Some(network) = state.networks.get(&endpoint.network) else { continue };
         add_endpoint(&mut desired, names, network, endpoint);
-        add_egress(&mut desired, names, node, facts, endpoint);
+    }
+    let mut gateway_subnets = BTreeSet::new();
+    for egress in egress::interfaces(state, node, facts) {
+        add_egress(&mut desired, names, facts, &egress);
+        gateway_subnets.extend(egress.addresses.into_keys());
     }
     for network in local_networks(state, me) {
         add_network(&mut desired, state, network, node, cluster);
     }
     add_probes(&mut desired, state, node, cluster);
     add_guard(&mut desired, state, names, node, facts);
-    add_host(&mut desired, state, names, node, facts);
+    add_host(&mut desired, state, names, node, facts, &gateway_subnets);
     fast_path::add(&mut desired, state, me, names, facts);
     desired
 }
@@ -331,40 +336,17 @@ fn broadcast(subnet: IpNet) -> Option<Ipv4Addr> {
     }
 }
 
-/// Returns the host address with this number in a subnet. `None`: the subnet is too small.
-pub fn host_of(subnet: IpNet, number: u32) -> Option<IpAddr> {
-    let address = match subnet {
-        IpNet::V4(subnet) => IpAddr::V4(Ipv4Addr::from(u32::from(subnet.network()).checked_add(number)?)),
-        IpNet::V6(subnet) => IpAddr::V6(Ipv6Addr::from(u128::from(subnet.network()).checked_add(u128::from(number))?)),
-    };
-    subnet.contains(&address).then_some(address)
-}
-
-fn add_egress(desired: &mut Desired, names: &Names, node: &Node, facts: &HostFacts, endpoint: &Endpoint) {
-    let (Some(egress), Some(sandbox)) = (&endpoint.egress, endpoint.sandbox()) else { return };
-    let placement = Placement { sandbox: sandbox.clone(), ifname: egress.ifname.clone() };
-    let hosts = |number: u32| node.egress_subnets.iter().filter_map(move |s| Some((*s, host_of(*s, number)?)));
-    let v4 = hosts(egress.host).find_map(|(_, a)| match a {
-        IpAddr::V4(a) => Some(a),
-        IpAddr::V6(_) => None,
-    });
-    // Without an IPv4 subnet, the MAC is derived from Docker's default subnet. The MAC is unique on the bridge in any
-    // case.
-    let mac = Mac::of_ipv4(v4.unwrap_or_else(|| Ipv4Addr::from(0xac12_0000_u32.wrapping_add(egress.host))));
-    if node.egress_subnets.is_empty() {
-        return;
-    }
-    let mtu = gateway_mtu(facts);
-    let addresses: BTreeSet<IpAddr> = hosts(egress.host)
-        .map(|(_, address)| address)
-        .filter(|address| address.is_ipv4() || mtu >= MIN_MTU_V6)
-        .collect();
+fn add_egress(desired: &mut Desired, names: &Names, facts: &HostFacts, egress: &Egress) {
+    let Egress { endpoint, mac, ref placement, .. } = *egress;
+    let (sandbox, mtu) = (&placement.sandbox, gateway_mtu(facts));
+    let addresses: BTreeSet<IpAddr> =
+        egress.addresses.values().copied().filter(|address| address.is_ipv4() || mtu >= MIN_MTU_V6).collect();
     desired.insert(Object::Veth(Box::new(Veth {
-        endpoint: endpoint.id,
+        endpoint,
         network: None,
         sandbox: Some(sandbox.clone()),
         port: Port {
-            name: names.port(true, endpoint.id),
+            name: names.port(true, endpoint),
             bridge: Some(names.gateway.clone()),
             isolated: true,
             learning: false,
@@ -373,18 +355,18 @@ fn add_egress(desired: &mut Desired, names: &Names, node: &Node, facts: &HostFac
             silent: true,
             up: true,
         },
-        peer: Some(Peer { ifname: egress.ifname.clone(), mac, mtu, up: true, ipv6: ipv6(addresses.iter(), mtu) }),
+        peer: Some(Peer { ifname: placement.ifname.clone(), mac, mtu, up: true, ipv6: ipv6(addresses.iter(), mtu) }),
         offer: None,
     })));
     desired.insert(Object::Station(Station {
-        endpoint: endpoint.id,
+        endpoint,
         sandbox: Some(sandbox.clone()),
-        port: names.port(true, endpoint.id),
+        port: names.port(true, endpoint),
         mac: Some(mac),
         addresses,
     }));
-    for (subnet, address) in hosts(egress.host) {
-        if let Some(address) = address_of(endpoint.id, &placement, address, subnet) {
+    for (&subnet, &address) in &egress.addresses {
+        if let Some(address) = address_of(endpoint, placement, address, subnet) {
             add_address(desired, address, mtu);
         }
         if address.is_ipv6() && mtu < MIN_MTU_V6 {
@@ -394,11 +376,11 @@ fn add_egress(desired: &mut Desired, names: &Names, node: &Node, facts: &HostFac
         desired.insert(Object::Route(Route {
             sandbox: sandbox.clone(),
             family,
-            metric: Route::metric_of(family),
-            ifname: egress.ifname.clone(),
+            metric: Route::metric_of(family) + egress.added_metric,
+            ifname: placement.ifname.clone(),
             gateway: host_of(subnet, 1),
             foreign: false,
-            endpoint: Some(endpoint.id),
+            endpoint: Some(endpoint),
         }));
     }
 }
@@ -451,8 +433,16 @@ fn add_guard(desired: &mut Desired, state: &State, names: &Names, node: &Node, f
     }
 }
 
-/// Adds the objects in the host's namespace: the gateway bridge, the firewall and forwarding.
-fn add_host(desired: &mut Desired, state: &State, names: &Names, node: &Node, facts: &HostFacts) {
+/// Adds the objects in the host's namespace: the gateway bridge, the firewall and forwarding. `subnets`: the subnets
+/// of the gateway bridge that containers use.
+fn add_host(
+    desired: &mut Desired,
+    state: &State,
+    names: &Names,
+    node: &Node,
+    facts: &HostFacts,
+    subnets: &BTreeSet<IpNet>,
+) {
     let local: BTreeSet<NetworkId> = local_networks(state, node.id).map(|network| network.id).collect();
     let egress = desired.objects.keys().any(|k| matches!(k, Key::Veth(true, _)));
     // An engine may start a container at any moment on any of its networks. The rules must exist before the start.
@@ -478,17 +468,17 @@ fn add_host(desired: &mut Desired, state: &State, names: &Names, node: &Node, fa
         altered: None,
     };
     if egress {
-        add_gateway(desired, names, node, facts);
+        add_gateway(desired, names, subnets, facts);
     }
     // If a foreign interface has the bridge's name, no rule may affect that interface.
     if egress && !facts.gateway_taken {
         firewall.inside.insert(names.gateway.clone());
-        firewall.egress = node.egress_subnets.iter().copied().collect();
-        firewall.opened = opened(desired, names, node, facts);
+        firewall.egress = subnets.clone();
+        firewall.opened = opened(desired, names, subnets, facts);
         for (family, ifname) in &firewall.opened {
             desired.insert(Object::Forwarding(Forwarding { family: *family, ifname: ifname.clone() }));
         }
-        if facts.forwarding4 && node.egress_subnets.iter().any(|subnet| subnet.addr().is_ipv4()) {
+        if facts.forwarding4 && subnets.iter().any(|subnet| subnet.addr().is_ipv4()) {
             // On a host that forwards IPv4, the kernel enables forwarding on each new interface. The gateway bridge
             // must keep this setting.
             desired.insert(Object::Forwarding(Forwarding { family: Family::V4, ifname: names.gateway.clone() }));
@@ -506,9 +496,14 @@ fn add_host(desired: &mut Desired, state: &State, names: &Names, node: &Node, fa
 
 /// Returns the interfaces on which the daemon must enable forwarding, because the host as a whole does not forward.
 /// Adds a note if the kernel cannot forward IPv6 on single interfaces.
-fn opened(desired: &mut Desired, names: &Names, node: &Node, facts: &HostFacts) -> BTreeSet<(Family, String)> {
+fn opened(
+    desired: &mut Desired,
+    names: &Names,
+    subnets: &BTreeSet<IpNet>,
+    facts: &HostFacts,
+) -> BTreeSet<(Family, String)> {
     let mut opened = BTreeSet::new();
-    for family in node.egress_subnets.iter().map(|s| Family::of(s.addr())) {
+    for family in subnets.iter().map(|s| Family::of(s.addr())) {
         let per_interface = match family {
             Family::V4 => !facts.forwarding4,
             Family::V6 => facts.forwarding6 == Forwarding6::PerInterface,
@@ -528,9 +523,9 @@ fn opened(desired: &mut Desired, names: &Names, node: &Node, facts: &HostFacts) 
     opened
 }
 
-fn add_gateway(desired: &mut Desired, names: &Names, node: &Node, facts: &HostFacts) {
+fn add_gateway(desired: &mut Desired, names: &Names, subnets: &BTreeSet<IpNet>, facts: &HostFacts) {
     let mut mac = Mac::of_ipv4(Ipv4Addr::new(172, 18, 0, 1));
-    for subnet in &node.egress_subnets {
+    for subnet in subnets {
         let Some(address) = host_of(*subnet, 1) else { continue };
         if let IpAddr::V4(v4) = address {
             mac = Mac::of_ipv4(v4);

@@ -6,7 +6,7 @@
 //! - [`observed`]: objects present in the kernel
 //! - [`diff`]: steps from the observed to the desired objects
 //! - [`drift`]: repairs of changes by other programs
-//! - [`egress`]: subnets of the gateway bridge
+//! - [`egress`]: subnets and interfaces of the gateway bridge
 //! - [`fast_path`]: forwarding past the bridges
 //! - [`wireguard`]: tunnels of the encrypted networks
 //! - [`switching`]: tunnel keys of this node, and its confirmations in switches

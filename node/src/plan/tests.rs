@@ -61,7 +61,7 @@ pub(crate) fn network(id: u64, ipv6: bool, internal: bool) -> Network {
 fn endpoint(id: u64, network: &Network, node: u64, place: u64, egress: Option<u32>) -> Endpoint {
     let number = u32::try_from(id % 250).unwrap() + 2;
     let addresses: Vec<IpAddr> =
-        network.subnets.iter().filter_map(|s| super::desired::host_of(s.cidr, number)).collect();
+        network.subnets.iter().filter_map(|s| super::egress::host_of(s.cidr, number)).collect();
     let mac = match addresses[0] {
         IpAddr::V4(a) => Mac::of_ipv4(a),
         IpAddr::V6(_) => unreachable!("the first subnet is IPv4"),

@@ -3,6 +3,7 @@
 mod churn;
 mod containers;
 mod gateway;
+mod ipv6;
 mod leaving;
 mod minority;
 mod mtu;

@@ -5,7 +5,8 @@ use pontoon_store::model::object::Network;
 use pontoon_store::model::state::State;
 
 use super::host::ENABLE_FORWARDING;
-use super::{Check, DOCKER_GATEWAY, Finding, count};
+use super::{Check, Finding, count};
+use crate::plan::egress::DOCKER_GATEWAY;
 use crate::plan::engine::SeenNetwork;
 
 /// Path at which engines look for the drivers (moby: pkg/plugins/discovery.go).

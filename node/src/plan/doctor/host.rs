@@ -8,14 +8,12 @@ use pontoon_store::model::state::State;
 
 use super::cluster::{ClusterPlace, Greeting};
 use super::{Check, Finding, Level, Offload};
+use crate::plan::egress::{DOCKER_GATEWAY, lacking_ipv6};
 use crate::plan::observed::{Forwarding6, HostFacts};
 
 /// Cure for a Docker host that does not forward IPv4.
 pub(super) const ENABLE_FORWARDING: &str =
     "sysctl -w net.ipv4.ip_forward=1, and write the setting to a file in /etc/sysctl.d";
-
-/// Bridge through which Docker's containers on overlay networks connect to the outside.
-pub const DOCKER_GATEWAY: &str = "docker_gwbridge";
 
 /// A feature that the daemon needs from the kernel or from a tool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -262,7 +260,8 @@ pub fn forwarding(look: &HostLook, gateway: &str, docker: bool, place: Option<&C
     }
     found.extend(legacy_filter(look, bridge, docker));
     let dual = place.is_some_and(|place| has_ipv6_way_out(place.state, place.me));
-    if !docker && dual && facts.forwarding6 == Forwarding6::Off {
+    let lacks = place.is_some_and(|place| !lacking_ipv6(place.state, place.me, facts).is_empty());
+    if (lacks || !docker && dual) && facts.forwarding6 == Forwarding6::Off {
         let evidence = "net.ipv6.conf.all.forwarding is 0, and this kernel cannot forward IPv6 for single interfaces: \
                         containers cannot connect to the outside over IPv6";
         let cure = "sysctl -w net.ipv6.conf.all.forwarding=1, or use Linux 6.17 or later";

@@ -19,8 +19,8 @@ pub use cluster::{CLOCK_TOLERATED_MS, ClusterPlace, Greeting, MAX_SKEW_MS, clock
 pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineLook, PluginLook, docker_gateway, driver, engine};
 pub use host::{
-    Chain, DOCKER_GATEWAY, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel,
-    peer_port, vxlan_port,
+    Chain, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel, peer_port,
+    vxlan_port,
 };
 pub use loops::{reconcile, tasks};
 pub use network::{mtu, routes};

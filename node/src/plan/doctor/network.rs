@@ -5,9 +5,8 @@ use pontoon_store::model::object::{Endpoint, Network, NodeState, Route};
 use pontoon_store::model::state::State;
 
 use super::cluster::ClusterPlace;
-use super::host::DOCKER_GATEWAY;
 use super::{Check, Finding, count};
-use crate::plan::egress::overlaps;
+use crate::plan::egress::{DOCKER_GATEWAY, overlaps};
 use crate::plan::observed::HostFacts;
 
 /// Checks whether the networks' packets fit through the underlay of this node and of all ready nodes.

@@ -14,6 +14,7 @@ use pontoon_store::model::time::Timestamp;
 use pontoon_store::tasks::{TaskReport, TaskState};
 
 use super::*;
+use crate::plan::egress::DOCKER_GATEWAY;
 use crate::plan::engine::SeenNetwork;
 use crate::plan::observed::HostFacts;
 use crate::plan::tests;
@@ -433,6 +434,8 @@ fn ipv6_leaves_only_where_it_is_forwarded() {
     reports_only(&ask(&state, true), Level::Ok, "", &[]);
     state.endpoints.values_mut().for_each(|endpoint| endpoint.egress = None);
     reports_only(&ask(&state, false), Level::Ok, "", &[]);
+    state.endpoints.values_mut().for_each(|endpoint| endpoint.engine_id = Some(endpoint.name.clone()));
+    reports_only(&ask(&state, true), Level::Warning, "", &["IPv6"]);
 }
 
 #[test]

@@ -37,3 +37,39 @@ fn each_node_has_an_ipv6_subnet_at_the_end_of_the_pool() {
     assert_eq!(egress::choose6(pool, NodeId(1)), "fd00:1234:5678:7ffe::/64".parse().unwrap());
     assert_eq!(egress::choose6(pool, NodeId(2)), "fd00:1234:5678:7ffd::/64".parse().unwrap());
 }
+
+#[test]
+fn a_container_of_the_engine_gets_one_ipv6_interface_if_docker_gives_none() {
+    let networks =
+        vec![network(1, true, false), network(2, true, false), network(3, true, true), network(4, false, false)];
+    let of_engine = |(id, net, place): (u64, usize, u64)| Endpoint {
+        engine_id: Some(format!("e{id}")),
+        ..endpoint(id, &networks[net], 1, place, None)
+    };
+    let state = state(networks.clone(), [(1, 0, 1), (2, 1, 1), (3, 2, 2), (4, 3, 2)].map(of_engine).to_vec());
+    let wanted = want(&state);
+    settle(&mut Memory::default(), &wanted);
+    assert_eq!(wanted.firewall().unwrap().egress, ["fd00:1:2:3::/64".parse().unwrap()].into());
+    assert!(wanted.objects.contains_key(&Key::Route(
+        sandbox(1),
+        Family::V6,
+        2048,
+        "pontoon6".into(),
+        "fd00:1:2:3::1".parse().ok()
+    )));
+
+    let addresses = |facts: HostFacts| {
+        let interfaces = egress::interfaces(&state, &state.nodes[&ME], &facts);
+        interfaces.iter().flat_map(|egress| egress.addresses.values().map(ToString::to_string)).collect::<Vec<_>>()
+    };
+    let routed = |to: &str, device: &str| HostFacts {
+        routes: vec![HostRoute { destination: to.parse().unwrap(), device: device.into() }],
+        ..facts()
+    };
+    for facts in [routed("172.19.0.0/16", "docker_gwbridge"), routed("fd09::/64", "ens33")] {
+        assert_eq!(addresses(facts), ["fd00:1:2:3:0:1200:0:1"]);
+    }
+    assert!(addresses(routed("fd09::/64", "docker_gwbridge")).is_empty());
+    assert!(addresses(HostFacts { forwarding6: Forwarding6::Off, ..facts() }).is_empty());
+    assert!(addresses(HostFacts { gateway_taken: true, ..facts() }).is_empty());
+}
