@@ -257,6 +257,9 @@ pub(crate) struct CreateArgs {
     /// Label; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub(crate) labels: Vec<Pair>,
+    /// Add an IPv4 subnet; false needs --ipv6, and Docker 28 or later on each Docker host
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", hide_possible_values = true, action = clap::ArgAction::Set)]
+    pub(crate) ipv4: bool,
     /// Add an IPv6 subnet
     #[arg(long)]
     pub(crate) ipv6: bool,

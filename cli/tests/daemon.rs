@@ -74,6 +74,7 @@ fn create_prints_the_name_and_passes_everything_on() {
         internal: true,
         labels: [("a".into(), "b".into())].into(),
         ipv6: true,
+        no_ipv4: false,
         force: true,
         wait: true,
     };

@@ -67,7 +67,7 @@ const VALID: &[&str] = &[
     "pontoon network create my-overlay",
     "pontoon network create n --subnet 10.1.0.0/24 --subnet fd00::/64 --gateway 10.1.0.1 --ip-range 10.1.0.128/25",
     "pontoon network create n --reserve db=10.0.0.9 --reserve web=10.0.0.10 --mtu 1400 --vni 70000 --internal",
-    "pontoon network create n --label a=b --label c= --ipv6 --force",
+    "pontoon network create n --label a=b --label c= --ipv6 --ipv4=false --force",
     "pontoon network ls --quiet",
     "pontoon network ls --filter label=a -f label=b=c",
     "pontoon node ls -f state=older-disk --filter label=rack=a",

@@ -41,6 +41,7 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         internal: args.internal,
         labels: map(&args.labels),
         ipv6: args.ipv6,
+        no_ipv4: !args.ipv4,
         force: args.force,
         wait: args.wait,
         encrypted: args.encrypted,

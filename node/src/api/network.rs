@@ -219,6 +219,7 @@ fn parse_create(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, Daem
         internal: request.internal,
         labels: request.labels,
         ipv6: request.ipv6,
+        no_ipv4: request.no_ipv4,
         force: request.force,
         engine: None,
         encrypted: request.encrypted,

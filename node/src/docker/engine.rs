@@ -161,7 +161,7 @@ impl Engine {
         let all = ListContainersOptions { all: true, ..ListContainersOptions::default() };
         let containers = self.0.list_containers(Some(all)).await.map_err(failed("list containers"))?;
         let containers = containers.into_iter().map(|found| container(found, &networks)).collect();
-        Ok(SeenEngine { networks, containers, ..SeenEngine::default() })
+        Ok(SeenEngine { networks, containers, needs_ipv4: !self.has_api(48), ..SeenEngine::default() })
     }
 
     /// Connects a stopped container again, after its network was removed and created again. The container keeps its
@@ -269,6 +269,7 @@ pub(super) fn request(state: &State, wanted: &Network) -> NetworkCreateRequest {
         driver: Some(DRIVER.to_owned()),
         internal: Some(wanted.internal),
         attachable: written.map(|written| written.attachable),
+        enable_ipv4: Some(wanted.subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv4())),
         enable_ipv6: Some(wanted.subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv6())),
         ipam: Some(Ipam {
             driver: Some(DRIVER.to_owned()),

@@ -67,7 +67,7 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
 
 /// Returns the network that this daemon is creating in the engine, if the request belongs to this network.
 fn made_here(daemon: &Daemon, member: &Member, request: &wire::CreateNetwork) -> Option<Network> {
-    let first = request.ipv4_data.first().and_then(|data| parse_cidr(&data.pool).ok())?;
+    let first = request.subnets().next().and_then(|data| parse_cidr(&data.pool).ok())?;
     let network = member.store().state().network_with_subnet(first).cloned()?;
     let is_making = daemon.engine.networks.is_creating(network.id) && check_same(request, &network).is_ok();
     is_making.then_some(network)
@@ -87,19 +87,21 @@ async fn report_made(member: &Member, network: &Network, id: String) -> Result<(
 /// Returns an error unless the request uses Pontoon's IPAM driver. Another IPAM driver would assign addresses that the
 /// cluster does not know.
 fn check_ipam(request: &wire::CreateNetwork) -> Result<(), DaemonError> {
-    let mut data = request.ipv4_data.iter().chain(&request.ipv6_data);
-    if !request.ipv4_data.is_empty() && data.all(|data| data.address_space == DRIVER) {
+    if request.subnets().next().is_some() && request.subnets().all(|data| data.address_space == DRIVER) {
         return Ok(());
     }
-    let v6 = if request.ipv6_data.is_empty() { "" } else { "--ipv6 " };
-    let message = "the network driver pontoon needs the IPAM driver pontoon, and an IPv4 subnet";
-    let hint = format!("docker network create -d {DRIVER} --ipam-driver {DRIVER} {v6}NAME");
+    let families = match (request.ipv4_data.is_empty(), request.ipv6_data.is_empty()) {
+        (_, true) => "",
+        (false, false) => "--ipv6 ",
+        (true, false) => "--ipv4=false --ipv6 ",
+    };
+    let message = "the network driver pontoon needs the IPAM driver pontoon, and a subnet";
+    let hint = format!("docker network create -d {DRIVER} --ipam-driver {DRIVER} {families}NAME");
     Err(DaemonError::new(Reason::InvalidSubnet, message, hint))
 }
 
 fn check_same(request: &wire::CreateNetwork, network: &Network) -> Result<(), DaemonError> {
-    let data = request.ipv4_data.iter().chain(&request.ipv6_data);
-    let requested = data.map(|data| parse_cidr(&data.pool)).collect::<Result<Vec<_>, _>>()?;
+    let requested = request.subnets().map(|data| parse_cidr(&data.pool)).collect::<Result<Vec<_>, _>>()?;
     let has: Vec<_> = network.subnets.iter().map(|subnet| subnet.cidr).collect();
     if requested == has {
         return Ok(());
@@ -123,17 +125,17 @@ fn wanted_network(
         let message = format!("{vni} is not a valid VNI");
         Vni::new(vni).ok_or_else(|| DaemonError::new(Reason::InvalidName, message, "use a number from 1 to 16777215"))
     });
-    let data = || request.ipv4_data.iter().chain(&request.ipv6_data);
-    let reservations = data().flat_map(|data| &data.aux_addresses);
+    let reservations = request.subnets().flat_map(|data| &data.aux_addresses);
     let reservations = reservations.map(|(name, at)| Ok((name.clone(), parse_address(&option_text(at))?)));
     Ok(CreateNetwork {
         name: Endpoint::short_id(&request.network_id),
-        subnets: data().map(wanted_subnet).collect::<Result<_, _>>()?,
+        subnets: request.subnets().map(wanted_subnet).collect::<Result<_, _>>()?,
         mtu: number("mtu")?.map_or_else(|| number(DRIVER_MTU), |mtu| Ok(Some(mtu)))?,
         vni: vni.transpose()?,
         internal: request.options.get(INTERNAL).and_then(Value::as_bool).unwrap_or(false),
         encrypted: options.get("encrypted").map(is_encrypted).transpose()?,
         ipv6: !request.ipv6_data.is_empty(),
+        no_ipv4: request.ipv4_data.is_empty(),
         reservations: reservations.collect::<Result<_, DaemonError>>()?,
         engine: Some(EngineRef { node: member.node(), id: request.network_id.clone() }),
         ..CreateNetwork::default()

@@ -68,6 +68,13 @@ pub(super) struct CreateNetwork {
     pub(super) ipv6_data: Vec<IpamData>,
 }
 
+impl CreateNetwork {
+    /// Returns the subnets, IPv4 first.
+    pub(super) fn subnets(&self) -> impl Iterator<Item = &IpamData> {
+        self.ipv4_data.iter().chain(&self.ipv6_data)
+    }
+}
+
 /// `NetworkDriver.DeleteNetwork`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

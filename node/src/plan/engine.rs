@@ -111,6 +111,8 @@ pub struct SeenEngine {
     /// The engine's ids of endpoints whose aliases and links the engine did not return. The next observation requests
     /// the aliases and links again.
     pub unanswered: BTreeSet<String>,
+    /// True if each network of the engine needs an IPv4 subnet: before version 28 (API 1.48).
+    pub needs_ipv4: bool,
 }
 
 impl SeenEngine {
@@ -344,6 +346,9 @@ impl EngineView<'_> {
                  the same name: remove or rename one of the two networks",
                 network.name
             ));
+        } else if self.seen.needs_ipv4 && network.subnets.iter().all(|subnet| subnet.cidr.addr().is_ipv6()) {
+            plan.problems
+                .push(format!("network {} has no IPv4: upgrade this host to Docker 28 or later", network.name));
         } else if in_the_way().all(|net| self.can_go(net)) {
             plan.steps.push(EngineStep::Create(network.clone()));
         }

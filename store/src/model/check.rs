@@ -82,7 +82,7 @@ impl State {
             }
             let families = network.subnets.iter().map(|subnet| subnet.cidr.addr().is_ipv4());
             let families: Vec<bool> = families.collect();
-            let right = matches!(families.as_slice(), [true] | [true, false]);
+            let right = matches!(families.as_slice(), [_] | [true, false]);
             found.unless(right, || format!("network {} has wrong subnets", network.name));
         }
     }

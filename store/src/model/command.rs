@@ -51,6 +51,9 @@ pub const ENCRYPTION: u32 = 10;
 /// Lowest feature level with the health and the exposed ports of containers.
 pub const SERVICES: u32 = 11;
 
+/// Lowest feature level with networks without IPv4.
+pub const IPV6_ONLY: u32 = 11;
+
 /// A change of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -250,6 +253,7 @@ impl Command {
     /// Returns the feature level that every member must have before this command is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::CreateNetwork(CreateNetwork { no_ipv4: true, .. }) => IPV6_ONLY,
             Self::PlaceEndpoint(placed) if !placed.service.is_empty() => SERVICES,
             Self::ReportTunnel(_)
             | Self::ConfirmStep(_)
@@ -412,8 +416,10 @@ pub struct CreateNetwork {
     pub internal: bool,
     /// Labels.
     pub labels: Labels,
-    /// True for a network with an IPv6 subnet besides the IPv4 subnet.
+    /// True for a network with an IPv6 subnet.
     pub ipv6: bool,
+    /// True for a network without an IPv4 subnet. Needs `ipv6`.
+    pub no_ipv4: bool,
     /// Reserved addresses, each with the name of the container that may use the address.
     pub reservations: Vec<(String, IpAddr)>,
     /// True to allow a subnet that overlaps a route of a ready node.

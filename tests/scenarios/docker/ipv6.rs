@@ -1,7 +1,7 @@
 //! IPv6 between containers and the outside.
 
 use anyhow::{Result, ensure};
-use pontoon_tests::lab::{Cluster, OUTSIDE, OUTSIDE6};
+use pontoon_tests::lab::{Cluster, OUTSIDE, OUTSIDE6, Options, run_with};
 use pontoon_tests::wait_for;
 
 use super::restarts::TWO;
@@ -39,25 +39,25 @@ fn through_our_bridge(cluster: &Cluster, host: usize) -> Result<()> {
             Ok(())
         })
     };
-    run_on(cluster, host, "dual", "c", "")?;
-    reaches(cluster, host, "c", OUTSIDE6)?;
-    reaches(cluster, host, "c", OUTSIDE)?;
+    run_on(cluster, host, "dual", "c1", "")?;
+    reaches(cluster, host, "c1", OUTSIDE6)?;
+    reaches(cluster, host, "c1", OUTSIDE)?;
     is_well(cluster, host)?;
-    engine.docker("network connect inner c")?;
-    engine.docker("network disconnect dual c")?;
+    engine.docker("network connect inner c1")?;
+    engine.docker("network disconnect dual c1")?;
     is_closed()?;
-    engine.refuses(&format!("exec c ping -c 1 {OUTSIDE6}"), &["unreachable"])?;
+    engine.refuses(&format!("exec c1 ping -c 1 {OUTSIDE6}"), &["unreachable"])?;
 
     // With its first IPv6 bridge, an engine enables forwarding. Since version 27, the engine also drops foreign packets.
     engine.docker("network create --ipv6 --subnet fd00:b::/64 local")?;
     let closing = "ip6tables -P FORWARD DROP; ! ip6tables -N DOCKER-USER || ip6tables -A FORWARD -j DOCKER-USER";
     netns.run("sh", &["-ec", closing])?;
-    engine.docker("network connect dual c")?;
-    reaches(cluster, host, "c", OUTSIDE6)?;
-    engine.docker("network connect local c")?;
-    let route = engine.exec("c", &format!("ip route get {OUTSIDE6}"))?;
+    engine.docker("network connect dual c1")?;
+    reaches(cluster, host, "c1", OUTSIDE6)?;
+    engine.docker("network connect local c1")?;
+    let route = engine.exec("c1", &format!("ip route get {OUTSIDE6}"))?;
     ensure!(route.contains("via fd00:b::1"), "{route}");
-    engine.docker("rm -f c")?;
+    engine.docker("rm -f c1")?;
     is_closed()?;
     netns.run("ip6tables", &["-P", "FORWARD", "ACCEPT"]).map(drop)
 }
@@ -75,4 +75,50 @@ fn through_dockers_bridge(cluster: &Cluster, host: usize) -> Result<()> {
     reaches(cluster, host, &container, OUTSIDE6)?;
     ensure!(!engine.exec(&container, "ip link")?.contains("pontoon6"));
     Ok(())
+}
+
+#[test]
+fn a_network_without_ipv4_on_the_newest_engine() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
+        cluster
+            .engine(0)
+            .refuses("network create -d pontoon --ipv4=false --ipv6 six", &["pontoon --ipv4=false --ipv6"])?;
+        cluster.engine(0).docker(&format!("{CREATE} --ipv4=false --ipv6 six"))?;
+        appears(cluster, 1, "six")?;
+        for (host, name) in [(0, "c0"), (1, "c1")] {
+            run_on(cluster, host, "six", name, "")?;
+            ensure!(cluster.engine(host).exec(name, "ip -4 addr show eth0")?.is_empty());
+            reaches(cluster, host, name, OUTSIDE6)?;
+        }
+        cluster.engine(1).docker("restart c1")?;
+        reaches(cluster, 0, "c0", "c1")?;
+        reaches(cluster, 1, "c1", OUTSIDE6)?;
+        is_well(cluster, 1).map(drop)
+    })
+}
+
+#[test]
+fn a_network_without_ipv4_needs_no_engine() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("network create six --ipv4=false --ipv6")?;
+        let ((first, _), (_, second)) = (cluster.attached(0, "c0", "six")?, cluster.attached(1, "c1", "six")?);
+        ensure!(second.addresses[0].is_ipv6());
+        cluster.pinger(&first, &second)?.lost_nothing(10).map(drop)
+    })
+}
+
+#[test]
+fn an_old_engine_is_told_of_a_network_without_ipv4() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        cluster.cli(0).run("network create six --ipv4=false --ipv6")?;
+        cluster.cli(0).run("network create later --wait")?;
+        for host in [0, 1] {
+            wait_for("the advice", SOON, || {
+                ensure!(cluster.status(host)?.to_string().contains("network six has no IPv4: upgrade"));
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })
 }

@@ -434,6 +434,23 @@ fn health_is_reported_once_all_nodes_support_health() {
 }
 
 #[test]
+fn an_old_engine_gets_no_network_without_ipv4() {
+    let mut world = World::new();
+    for (name, no_ipv4) in [("six", true), ("dual", false)] {
+        world.ok(Command::CreateNetwork(CreateNetwork {
+            name: name.into(),
+            ipv6: true,
+            no_ipv4,
+            ..CreateNetwork::default()
+        }));
+    }
+    for (needs_ipv4, expected) in [(false, (2, 0)), (true, (1, 1))] {
+        let plan = plan(&world.state, world.me, &SeenEngine { needs_ipv4, ..SeenEngine::default() });
+        assert_eq!((plan.steps.len(), plan.problems.len()), expected);
+    }
+}
+
+#[test]
 fn endpoints_are_placed_renamed_and_missed() {
     let mut world = World::new();
     let web = world.network("web");

@@ -57,6 +57,7 @@ fn full_network() -> CreateNetwork {
         internal: true,
         labels: [("k".to_owned(), "v".to_owned())].into(),
         ipv6: true,
+        no_ipv4: true,
         reservations: vec![("c".to_owned(), ip("10.1.0.7"))],
         force: true,
         ..named("net")

@@ -88,6 +88,7 @@ fn network(dice: &Dice) -> CreateNetwork {
         vni: Vni::new(if c % 6 == 2 { 65_536 + u32::from(b % 3) } else { 0 }),
         internal: a % 4 == 1,
         ipv6: c % 2 == 0,
+        no_ipv4: c % 8 == 6,
         reservations: if c % 5 == 0 { vec![(format!("c{}", b % 4), ip("10.0.0.5"))] } else { Vec::new() },
         force: b % 4 == 0,
         ..named(&format!("net{}", a % 4))

@@ -23,11 +23,12 @@ impl Changing<'_> {
             let engine_of = wanted.engine_id.is_some().then_some(wanted.node);
             return self.check_mac(&wanted.name, network, mac, engine_of).map(|()| mac);
         }
-        let v4 = addresses.iter().find_map(|address| match address {
-            IpAddr::V4(v4) => Some(*v4),
-            IpAddr::V6(_) => None,
+        // The last four bytes of the first address. A network with IPv4 has its IPv4 subnet first.
+        let [.., a, b, c, d] = addresses.first().map_or([0; 16], |address| match address {
+            IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
+            IpAddr::V6(address) => address.octets(),
         });
-        let usual = Mac::of_ipv4(v4.unwrap_or(std::net::Ipv4Addr::UNSPECIFIED));
+        let usual = Mac::of_ipv4([a, b, c, d].into());
         // A user may have chosen the usual MAC for another container. The alternatives differ in the second byte.
         let [first, second, rest @ ..] = usual.bytes();
         let others = (1..=u8::MAX).filter_map(|step| {

@@ -23,7 +23,7 @@ struct OccupiedPrefix<'a> {
 }
 
 impl Changing<'_> {
-    /// Chooses the subnets of a new network: an IPv4 subnet and, on request, an IPv6 subnet.
+    /// Chooses the subnets of a new network: one for each wanted family, IPv4 first.
     pub(super) fn choose_subnets(&self, wanted: &CreateNetwork) -> Result<Vec<Subnet>, Rejection> {
         let (mut v4, mut v6) = (None, None);
         for requested in &wanted.subnets {
@@ -44,11 +44,18 @@ impl Changing<'_> {
             let message = format!("{} cannot have {}: IPv6 was not asked for", wanted.shown(), subnet.cidr);
             return Err(Rejection::new(Reason::InvalidSubnet, message, "add --ipv6"));
         }
+        if wanted.no_ipv4 && (v4.is_some() || !wanted.ipv6) {
+            let message = format!("{} has no IPv4, and so needs an IPv6 subnet and no other", wanted.shown());
+            let hint = "omit --ipv4=false, or use --ipv6 without an IPv4 subnet";
+            return Err(Rejection::new(Reason::InvalidSubnet, message, hint));
+        }
         for subnet in [v4, v6].into_iter().flatten() {
             self.check_conflicts(wanted, subnet.cidr)?;
         }
-        let v4 = v4.map_or_else(|| self.free_subnet(wanted, Family::V4), Ok)?;
-        let mut subnets = vec![v4];
+        let mut subnets = Vec::new();
+        if !wanted.no_ipv4 {
+            subnets.push(v4.map_or_else(|| self.free_subnet(wanted, Family::V4), Ok)?);
+        }
         if wanted.ipv6 {
             subnets.push(v6.map_or_else(|| self.free_subnet(wanted, Family::V6), Ok)?);
         }

@@ -301,3 +301,16 @@ fn names_and_labels_that_an_engine_takes_are_taken() {
     let mut world = world.at_level(AS_WRITTEN - 1);
     world.refused(Command::CreateNetwork(named("My Net 2")), Reason::InvalidName, &["My Net 2"]);
 }
+
+#[test]
+fn a_network_can_have_only_ipv6() {
+    let mut world = World::founded();
+    let wanted = |subnets, ipv6| CreateNetwork { no_ipv4: true, ipv6, ..with_subnets("six", subnets) };
+    for wrong in [wanted(&[], false), wanted(&["10.9.0.0/24"], true)].map(Command::CreateNetwork) {
+        assert_eq!(wrong.feature_level(), 11);
+        world.refused(wrong, Reason::InvalidSubnet, &["six", "no IPv4"]);
+    }
+    let six = world.network(wanted(&["fd06::/64"], true));
+    let endpoint = world.endpoint(world.container(&six, 1, "c1"));
+    assert_eq!((endpoint.addresses, endpoint.mac.to_string()), (vec![ip("fd06::2")], "02:42:00:00:00:02".into()));
+}
