@@ -11,6 +11,9 @@ use crate::plan::object::Firewall;
 /// bits. The VNI has 24 bits (RFC 7348, section 5).
 const VNI_OFFSET: u32 = 96;
 
+/// Room in a set beyond its elements. Spare buckets keep the chains of a small hash table short.
+const SPARE_ELEMENTS: usize = 16;
+
 /// Address families: suffix of the set names, address type, protocol in a rule, and value of `meta nfproto`.
 const FAMILIES: [(Family, &str, &str, &str, &str); 2] =
     [(Family::V4, "4", "ipv4_addr", "ip", "ipv4"), (Family::V6, "6", "ipv6_addr", "ip6", "ipv6")];
@@ -73,6 +76,8 @@ impl Writer<'_> {
         let mut set = json!({ "family": "inet", "name": name, "table": self.table, "type": kind });
         let elements: Vec<Value> = elements.into_iter().collect();
         if !elements.is_empty() {
+            // For a set with a size, the kernel chooses a hash table that cannot grow, and has faster lookups.
+            set["size"] = json!(elements.len() + SPARE_ELEMENTS);
             set["elem"] = json!(elements);
         }
         self.objects.push(json!({ "set": set }));
