@@ -11,13 +11,16 @@ use pontoon_node::kernel::has_wireguard;
 use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, IMAGE, LAN_INTERFACE, Lab, Netns, Options, run_with};
 use pontoon_tests::{Section, wait_for};
 
+use self::wall_clock::{awake, latency, tcp, udp};
 use crate::docker::swarm;
 use crate::stats::{median, number, ratio};
 
 /// Number of measurements of the processor time on each path.
 const PROCESSOR_ROUNDS: usize = 21;
-/// Number of measurements with iperf3 and sockperf on each path.
-const WALL_CLOCK_ROUNDS: usize = 9;
+/// Number of measurements with iperf3 on each path.
+const THROUGHPUT_ROUNDS: usize = 21;
+/// Number of measurements with sockperf on each path.
+const LATENCY_ROUNDS: usize = 5;
 /// Timeout for the creation of a path.
 const READY: Duration = Duration::from_secs(20);
 
@@ -153,20 +156,28 @@ fn with_addresses(name: &str, ends: [Netns; 2]) -> Result<Path> {
     Path::new(name, ends, [10, 99, 0, 2].into())
 }
 
-/// Measures the paths of each group in turn. Returns a row for each path: the medians, each with its ratio.
-fn rows(groups: &[Group], rounds: usize, measure: fn(&Path) -> Result<[f64; 3]>) -> Result<Vec<Vec<String>>> {
-    let mut rows = Vec::new();
+/// Number of rounds, and a function that measures some figures of a path.
+type Measurement = (usize, fn(&Path) -> Result<Vec<f64>>);
+
+/// Returns a row for each path: the medians, each with its ratio. The paths of a group take turns in each measurement,
+/// so that a change of the machine's speed affects all paths.
+fn rows(groups: &[Group], measurements: &[Measurement]) -> Result<Vec<Vec<String>>> {
+    let mut all = Vec::new();
     for (group, paths) in groups {
-        let round = |_| paths.iter().map(measure).collect::<Result<Vec<_>>>();
-        let rounds = (0..rounds).map(round).collect::<Result<Vec<_>>>()?;
-        let of =
-            |path: usize, figure: usize| median(&rounds.iter().map(|round| round[path][figure]).collect::<Vec<_>>());
-        for (at, path) in paths.iter().enumerate() {
-            let figures = (0..3).flat_map(|figure| [number(of(at, figure)), ratio(of(at, figure), of(0, figure))]);
-            rows.push([(*group).to_owned(), path.name.clone()].into_iter().chain(figures).collect());
+        let mut rows: Vec<_> = paths.iter().map(|path| vec![(*group).to_owned(), path.name.clone()]).collect();
+        for (rounds, measure) in measurements {
+            let round = |_| paths.iter().map(measure).collect::<Result<Vec<_>>>();
+            let rounds = (0..*rounds).map(round).collect::<Result<Vec<_>>>()?;
+            for figure in 0..rounds[0][0].len() {
+                let of = |path: usize| median(&rounds.iter().map(|round| round[path][figure]).collect::<Vec<_>>());
+                for (path, row) in rows.iter_mut().enumerate() {
+                    row.extend([number(of(path)), ratio(of(path), of(0))]);
+                }
+            }
         }
+        all.extend(rows);
     }
-    Ok(rows)
+    Ok(all)
 }
 
 fn processor_time(groups: &[Group]) -> Result<Section> {
@@ -181,7 +192,7 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
              {PROCESSOR_ROUNDS} rounds in turn. A ratio compares with the first path on the same kind of hosts."
         ),
         header: vec!["", "path", "UDP, 64 bytes", "ratio", "UDP round trip", "ratio", "TCP, 64 KiB", "ratio"],
-        rows: rows(groups, PROCESSOR_ROUNDS, processor::measure)?,
+        rows: rows(groups, &[(PROCESSOR_ROUNDS, |path| processor::measure(path).map(Vec::from))])?,
     })
 }
 
@@ -189,7 +200,8 @@ fn throughput(groups: &[Group]) -> Result<Section> {
     Ok(Section {
         title: "Throughput and latency",
         how: format!(
-            "iperf3 and sockperf run for {} s on each path between two hosts; medians of {WALL_CLOCK_ROUNDS} rounds in turn. \
+            "iperf3 and sockperf run for {} s on each path between two hosts; medians of {THROUGHPUT_ROUNDS} rounds in \
+             turn, and of {LATENCY_ROUNDS} for the latency. \
              Client and server have one processor each, and a loop of the lowest priority keeps each processor awake. \
              The latency is half of a round trip of 64 bytes over TCP.",
             wall_clock::SECONDS
@@ -204,6 +216,13 @@ fn throughput(groups: &[Group]) -> Result<Section> {
             "TCP, Gbit/s",
             "ratio",
         ],
-        rows: rows(groups, WALL_CLOCK_ROUNDS, wall_clock::measure)?,
+        rows: rows(
+            groups,
+            &[
+                (THROUGHPUT_ROUNDS, |path| awake(path, udp)),
+                (LATENCY_ROUNDS, |path| awake(path, latency)),
+                (THROUGHPUT_ROUNDS, |path| awake(path, tcp)),
+            ],
+        )?,
     })
 }

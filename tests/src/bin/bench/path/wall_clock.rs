@@ -15,8 +15,8 @@ const SOCKPERF: &str = "11111";
 /// Payload of a small packet, in bytes.
 const SMALL: &str = "64";
 
-/// Returns UDP packets per second, the latency in microseconds, and TCP in Gbit/s.
-pub(super) fn measure(path: &Path) -> Result<[f64; 3]> {
+/// Measures one figure while both processors are awake.
+pub(super) fn awake(path: &Path, measure: fn(&Path) -> Result<f64>) -> Result<Vec<f64>> {
     // These loops run only while a processor would sleep. Waking a processor takes longer than a packet's whole path.
     let awake = |cpu: usize| {
         Background::start(
@@ -26,18 +26,18 @@ pub(super) fn measure(path: &Path) -> Result<[f64; 3]> {
         )
     };
     let _loops = [awake(0)?, awake(1)?];
-    Ok([udp(path)?, latency(path)?, tcp(path)?])
+    Ok(vec![measure(path)?])
 }
 
 /// Returns the TCP throughput at the receiver, in Gbit/s.
-fn tcp(path: &Path) -> Result<f64> {
+pub(super) fn tcp(path: &Path) -> Result<f64> {
     let answer = iperf(path, &[])?;
     let bits = answer["end"]["sum_received"]["bits_per_second"].as_f64();
     Ok(bits.with_context(|| format!("iperf3 printed {answer}"))? / 1e9)
 }
 
 /// Returns the rate of received UDP packets, per second.
-fn udp(path: &Path) -> Result<f64> {
+pub(super) fn udp(path: &Path) -> Result<f64> {
     let answer = iperf(path, &["--udp", "--length", SMALL, "--bitrate", "0"])?;
     let sum = &answer["end"]["sum"];
     let field = |name: &str| sum[name].as_f64().with_context(|| format!("iperf3 printed no {name}: {sum}"));
@@ -53,7 +53,7 @@ fn iperf(path: &Path, args: &[&str]) -> Result<Value> {
 }
 
 /// Returns the median latency in one direction, in microseconds.
-fn latency(path: &Path) -> Result<f64> {
+pub(super) fn latency(path: &Path) -> Result<f64> {
     let address = path.address.to_string();
     let place = ["--tcp", "--ip", &address, "--port", SOCKPERF];
     let server = [&["-c", "1", "sockperf", "server"][..], &place].concat();
