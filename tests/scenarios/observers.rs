@@ -213,3 +213,25 @@ fn an_observer_takes_the_place_of_a_learner() -> Result<()> {
         way.lost_nothing(50).map(drop)
     })
 }
+
+/// The observer saw no change for five seconds, and its writes ended with `NOT_HEARD`.
+#[test]
+fn an_observer_leaves_a_member_that_retires() -> Result<()> {
+    run_with(hosts(3), |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("cluster set voters=1")?;
+        for (node, removals) in [("h3", 1), ("h2", 2)] {
+            cluster.cli(0).run(&format!("node demote {node}"))?;
+            let log = cluster.daemon(0).log();
+            wait_for("the removal from Raft", CHANGE, || {
+                ensure!(std::fs::read_to_string(&log)?.matches("step=Remove").count() >= removals);
+                Ok(())
+            })?;
+            cluster.cli(0).run(&format!("network create after-{node}"))?;
+            let applied = |host| cluster.status(host)?["applied_index"].as_u64().context("no index");
+            let index = applied(0)?;
+            wait_for("the entry", Duration::from_secs(3), || (applied(2)? >= index).then_some(()).context("behind"))?;
+        }
+        Ok(())
+    })
+}

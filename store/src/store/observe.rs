@@ -213,7 +213,8 @@ impl Store {
         members
     }
 
-    /// Follows a member until the connection ends or fails.
+    /// Follows a member until the connection ends or fails, or until the member retires. A retired member keeps the
+    /// connection for some seconds, but gets no more entries.
     async fn follow_at(&self, observing: &Observing, member: u64, peer: &Peer, anew: bool) -> Result<(), FollowError> {
         let request = self.follow_request(anew);
         let mut client =
@@ -222,7 +223,9 @@ impl Store {
         self.0.channels.note(&answer);
         let mut events = answer?.into_inner().ready_chunks(MAX_BATCH);
         let mut coming = Coming::default();
+        let is_known = || self.state().nodes.values().any(|node| node.raft_id.0 == member);
         while let Some(chunk) = events.next().await {
+            let was_known = is_known();
             let mut batch = Vec::new();
             let mut failed = None;
             for event in chunk {
@@ -236,6 +239,9 @@ impl Store {
             }
             if let Some(status) = failed {
                 return Err(status.into());
+            }
+            if was_known && !is_known() {
+                break;
             }
         }
         Ok(())
