@@ -84,9 +84,8 @@ audit: ## Known weaknesses of what is built in, from the RustSec database, which
 	cargo deny --workspace check advisories
 
 # Two minutes of the soak are enough for a leak that is quick; they come last, because they need the machine to themselves.
-check: lint test docs ## Everything that must hold before a change goes in: lint, test, docs, sim, an older kernel and a short soak
+check: lint test docs ## Everything that must hold before a change goes in: lint, test, docs, an older kernel and a short soak
 	@$(MAKE) --no-print-directory test-kernels KERNELS=bookworm
-	@$(MAKE) --no-print-directory sim SEEDS=50
 	@$(MAKE) --no-print-directory soak MINUTES=2
 
 # The same compiler makes the same bytes. No debug information: it would name folders.

@@ -1,5 +1,6 @@
-//! Tests of the simulation: equal seeds give equal runs, and planted bugs are found.
+//! Tests of the simulation: equal seeds give equal runs, 50 seeds pass, and planted bugs are found.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::bug::Bug;
@@ -23,6 +24,23 @@ fn expect_found(bug: Bug, signs: &[&str]) {
     });
     let Some((seed, violation)) = found else { panic!("{bug:?} is not found within {RUNS} runs") };
     println!("{bug:?} is found by seed {seed}: {violation}");
+}
+
+fn expect_no_violation(seeds: RangeInclusive<u64>) {
+    for seed in seeds {
+        let violations = run(plan(seed)).violations;
+        assert!(violations.is_empty(), "{violations:#?}\nagain: make sim SEED={seed}");
+    }
+}
+
+#[test]
+fn seeds_1_to_25_violate_nothing() {
+    expect_no_violation(1..=25);
+}
+
+#[test]
+fn seeds_26_to_50_violate_nothing() {
+    expect_no_violation(26..=50);
 }
 
 #[test]
