@@ -9,7 +9,7 @@ set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")  # kept between runs, and gone with `cargo clean`
-tools=$target/tools                               # where cargo-deny, mdBook and nfpm go
+tools=$target/tools                               # where mdBook and nfpm go
 engines=$target/engines                           # Docker Engines of other Debian releases, a root folder each
 kernels=$target/kernels                           # kernels of Debian releases, a folder each with modules
 
@@ -179,10 +179,9 @@ nextest() {
 
 # The advisory database is fetched from elsewhere and is no part of this check, so neither is the code for it.
 deny() {
-  is_there cargo-deny || [[ -x $tools/bin/cargo-deny ]] && return
+  cargo deny --version >/dev/null 2>&1 && return
   printf 'setup: building cargo-deny, once (some minutes)\n'
-  cargo install --locked --quiet --debug --no-default-features --root "$tools" --target-dir "$tools/build" cargo-deny
-  rm -rf "$tools/build"
+  cargo install --locked --quiet --debug --no-default-features cargo-deny
 }
 
 # Another version creates other mutants than those in tests/mutants/missed.txt.
