@@ -1,6 +1,7 @@
 //! Answers of a daemon at the plugin socket. The scenarios send the requests instead of an engine: valid and invalid
 //! requests, in any order.
 
+mod captured;
 mod fuzz;
 mod overlay;
 
