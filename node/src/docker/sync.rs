@@ -40,6 +40,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay after an event to collect further events.
 const DEBOUNCE: Duration = Duration::from_millis(15);
+/// Time after which the engine is checked again for an orphan. The engine sends the event of `docker network connect`
+/// before its container list has the endpoint (moby: `ConnectToNetwork`), and sends no further event.
+const SECOND_LOOK: Duration = Duration::from_secs(2);
 /// Time before an orphan is removed: the engine may still be creating or removing the object.
 const ORPHAN_GRACE: Duration = Duration::from_secs(20);
 /// Backoff key of `report`, which reports containers to the cluster.
@@ -150,7 +153,7 @@ async fn session(sync: &EngineSync) -> Result<std::convert::Infallible, SyncErro
         // After a failed removal, the backoff determines the time of the next attempt.
         let due = orphans
             .iter()
-            .map(|(orphan, since)| *since + grace(&sync.member.own, orphan))
+            .flat_map(|(orphan, since)| [SECOND_LOOK, grace(&sync.member.own, orphan)].map(|delay| *since + delay))
             .filter(|due| *due > begun)
             .min();
         let due =
