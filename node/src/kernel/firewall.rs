@@ -38,6 +38,8 @@ pub(super) fn nft(operation: &str, arguments: &[&str], input: Option<&str>) -> R
         return Ok(None);
     }
     let stderr = stderr.lines().take(3).collect::<Vec<_>>().join(" ");
+    // nft 1.0.6 crashes without a message on some sets that a newer nft has written.
+    let stderr = if stderr.is_empty() { format!("nft has ended with {}", output.status) } else { stderr };
     Err(KernelError::Nft { operation: operation.to_owned(), stderr })
 }
 
