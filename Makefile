@@ -11,7 +11,8 @@ BIN ?=
 SEEDS ?= 500
 MINUTES ?= 60
 KERNELS ?= bookworm trixie
-FROM ?= 52c9105b440c
+# Commit of the last release, 0.2.0.
+FROM ?= 60023864a014
 SIM := --package pontoon-sim --features sim --config tests/sim/profile.toml
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 BUILT := $(or $(BIN),$(TARGET)/release)
@@ -45,10 +46,10 @@ test-packages: root ## Install, upgrade and remove the packages on Debian 12 (ma
 	@tests/setup.sh debian-12
 	cargo nextest run --locked --package pontoon-tests --ignore-default-filter -E 'test(/on_debian_12/)'
 
-test-upgrade: root ## Test with daemons of an earlier commit (FROM=COMMIT): together in clusters, and their files
+test-upgrade: root ## Test with daemons of the last release (or FROM=COMMIT): together in clusters, and their files
 	@tests/setup.sh test
 	tests/old.sh $(FROM)
-	cargo nextest run --locked --workspace --ignore-default-filter -E 'test(/^upgrade::/)'
+	cargo nextest run --locked --workspace --ignore-default-filter --test-threads 1 -E 'test(/old_daemon/)'
 
 test-kernels: root ## Test on the kernels of Debian releases, in QEMU without KVM (KERNELS="bookworm trixie")
 	@tests/setup.sh kernels $(KERNELS)
@@ -84,8 +85,9 @@ audit: ## Known weaknesses of what is built in, from the RustSec database, which
 	cargo deny --workspace check advisories
 
 # Two minutes of the soak are enough for a leak that is quick; they come last, because they need the machine to themselves.
-check: lint test docs ## Everything that must hold before a change goes in: lint, test, docs, an older kernel and a short soak
+check: lint test docs ## Everything that must hold before a change goes in: lint, test, docs, an older kernel, an upgrade and a short soak
 	@$(MAKE) --no-print-directory test-kernels KERNELS=bookworm
+	@$(MAKE) --no-print-directory test-upgrade
 	@$(MAKE) --no-print-directory soak MINUTES=2
 
 # The same compiler makes the same bytes. No debug information: it would name folders.

@@ -16,7 +16,7 @@ if [[ ! -e $built ]]; then
   git archive "$commit" | tar -xm -C "$tree"
   # Cargo takes the crates of two commits for the same crates, unless their profiles differ. The dependencies are shared.
   apart=()
-  for package in proto store node; do apart+=(--config "profile.dev.package.pontoon-$package.opt-level=1"); done
+  for package in proto store node; do apart+=(--config "profile.dev.package.pontoon-$package.debug=false"); done
   cargo build --locked --manifest-path "$tree/Cargo.toml" --target-dir "$target" \
     --workspace --bin pontoond "${apart[@]}"
   mv "$target/debug/pontoond" "$built"

@@ -1,6 +1,6 @@
 //! Old and new daemons in one cluster, and new daemons with the files of old daemons.
 //!
-//! `make test-upgrade` builds the daemon of an earlier commit and runs all these tests. Every other run has only the
+//! `make test-upgrade` builds the daemon of the last release, and runs the tests that need it. `make test` runs the
 //! test with recorded files.
 
 use std::fs;
@@ -21,9 +21,9 @@ const SOON: Duration = Duration::from_secs(20);
 /// Daemon of an earlier commit, in the folder of the current programs.
 const OLD: &str = "pontoond-old";
 
-/// Archive from [`write_files`] with the daemon of commit 52c9105b440c. `make test-upgrade RECORD=1` writes a new
-/// archive. The keys in the archive belong to no other cluster.
-const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/upgrade/recorded.tar.xz");
+/// Folder with archives from [`write_files`]: one for each release, and one for an earlier commit.
+/// `make test-upgrade RECORD=NAME` adds an archive. The keys in the archives belong to no other cluster.
+const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/upgrade");
 
 fn old_daemons(hosts: usize) -> Options {
     Options { hosts, daemon: DaemonOptions { program: Some(OLD), ..DaemonOptions::default() }, ..Options::default() }
@@ -116,15 +116,19 @@ fn files_of_an_old_daemon_are_read() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let archive = dir.path().join("archive");
     write_files(&archive)?;
-    if std::env::var_os("RECORD").is_some() {
-        fs::copy(&archive, RECORDED)?;
+    if let Ok(name) = std::env::var("RECORD") {
+        fs::copy(&archive, format!("{RECORDED}/{name}.tar.xz"))?;
     }
     read_files(&archive)
 }
 
 #[test]
 fn recorded_files_are_read() -> Result<()> {
-    read_files(Path::new(RECORDED))
+    for entry in fs::read_dir(RECORDED)? {
+        let archive = entry?.path();
+        read_files(&archive).with_context(|| archive.display().to_string())?;
+    }
+    Ok(())
 }
 
 /// Writes an archive with the data folder and a backup of an old daemon, and with the cluster's objects. The folder
