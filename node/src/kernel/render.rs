@@ -145,7 +145,9 @@ impl Writer<'_> {
 ///     }
 ///     chain forward { type filter hook forward priority filter; policy accept;
 ///         udp dport PORT ip daddr @members4 ip saddr != @members4 @th,96,24 { CLUSTER_VNIS } drop    # likewise ip6
-///         iifname GW oifname GW drop                                           # these four rules with a SUBNET only
+///         iifname GW oifname GW drop                                           # these six rules with a SUBNET only
+///         iifname GW ct status dnat accept
+///         iifname GW oifname @inside meta nfproto ipv6 drop
 ///         iifname GW accept
 ///         oifname GW ct state established,related accept
 ///         oifname GW drop
@@ -270,6 +272,11 @@ fn write_forwarded(writer: &mut Writer<'_>, firewall: &Firewall) {
         let from = || meta("iifname", "==", &firewall.gateway);
         let to = || meta("oifname", "==", &firewall.gateway);
         writer.rule("forward", [from(), to(), drop()]);
+        // Our rules in Docker's chain skip Docker's isolation of its bridges. Only published ports stay open.
+        let published = matches("in", json!({ "ct": { "key": "status" } }), json!("dnat"));
+        writer.rule("forward", [from(), published, accept()]);
+        let inside = meta("oifname", "==", "@inside");
+        writer.rule("forward", [from(), inside, meta("nfproto", "==", "ipv6"), drop()]);
         writer.rule("forward", [from(), accept()]);
         writer.rule("forward", [to(), state(&["established", "related"]), accept()]);
         writer.rule("forward", [to(), drop()]);

@@ -54,10 +54,13 @@ fn through_our_bridge(cluster: &Cluster, host: usize) -> Result<()> {
     netns.run("sh", &["-ec", closing])?;
     engine.docker("network connect dual c1")?;
     reaches(cluster, host, "c1", OUTSIDE6)?;
+    run_on(cluster, host, "local", "private", "--ip6 fd00:b::9")?;
+    wait_for("the private container", SOON, || netns.reaches("fd00:b::9".parse()?, 1))?;
+    engine.refuses("exec c1 ping -c 1 -W 1 fd00:b::9", &[])?;
     engine.docker("network connect local c1")?;
     let route = engine.exec("c1", &format!("ip route get {OUTSIDE6}"))?;
     ensure!(route.contains("via fd00:b::1"), "{route}");
-    engine.docker("rm -f c1")?;
+    engine.docker("rm -f c1 private")?;
     is_closed()?;
     netns.run("ip6tables", &["-P", "FORWARD", "ACCEPT"]).map(drop)
 }
@@ -89,6 +92,7 @@ fn a_network_without_ipv4_on_the_newest_engine() -> Result<()> {
             run_on(cluster, host, "six", name, "")?;
             ensure!(cluster.engine(host).exec(name, "ip -4 addr show eth0")?.is_empty());
             reaches(cluster, host, name, OUTSIDE6)?;
+            reaches(cluster, host, name, OUTSIDE)?;
         }
         cluster.engine(1).docker("restart c1")?;
         reaches(cluster, 0, "c0", "c1")?;

@@ -22,6 +22,7 @@ struct Packet {
     routed: bool,
     of_process: bool,
     established: bool,
+    published: bool,
 }
 
 impl Packet {
@@ -39,6 +40,7 @@ impl Packet {
             (json!({ "meta": { "key": "nfproto" } }), json!(nfproto)),
             (json!({ "meta": { "key": "skuid" } }), json!(self.of_process.then_some(1000))),
             (json!({ "fib": { "result": "oif", "flags": ["saddr", "iif"] } }), json!(self.routed)),
+            (json!({ "ct": { "key": "status" } }), json!(self.published.then_some("dnat"))),
             (json!({ "ct": { "key": "state" } }), json!(if self.established { "established" } else { "new" })),
         ];
         known.into_iter().find(|(name, value)| name == left && !value.is_null()).map(|(_, value)| value)
@@ -101,12 +103,13 @@ prop_compose! {
 
 prop_compose! {
     fn any_packet()(
-        [v6, routed, of_process, established, other_port, reserved] in any::<[bool; 6]>(),
+        [v6, routed, of_process, established, published, other_port, reserved] in any::<[bool; 7]>(),
         [from, to, vni] in [1..4_u8, 1..4, 1..4],
         interfaces in prop::array::uniform2(prop::sample::select(vec!["eth0", "docker0", "gw"])),
     ) -> Packet {
         let (from, to, port) = (address(v6, from), address(v6, to), PORT + u16::from(other_port));
-        Packet { from, to, port, vni: vni.into(), reserved: reserved.into(), interfaces, routed, of_process, established }
+        let (vni, reserved) = (vni.into(), reserved.into());
+        Packet { from, to, port, vni, reserved, interfaces, routed, of_process, established, published }
     }
 }
 
@@ -117,7 +120,9 @@ fn intended(firewall: &Firewall, packet: &Packet) -> [&'static str; 3] {
     let [from_member, to_member] = [packet.from, packet.to].map(|address| firewall.members.contains(&address));
     let forged = vxlan && firewall.inside.contains(incoming) || ours && !packet.routed || local && !from_member;
     let unasked = match [incoming, outgoing].map(|name| name == "gw" && !firewall.egress.is_empty()) {
-        [true, to_gateway] => to_gateway,
+        [true, to_gateway] => {
+            to_gateway || packet.to.is_ipv6() && firewall.inside.contains(outgoing) && !packet.published
+        }
         [false, true] => !packet.established,
         [false, false] => !packet.established && firewall.opened.contains(&(Family::of(packet.from), incoming.into())),
     };
