@@ -287,7 +287,7 @@ pub(super) fn write_docker_rules(mark: &str, gateway: Option<&str>) -> Result<()
     if commands.is_empty() { Ok(()) } else { run("write our rules in DOCKER-USER", commands) }
 }
 
-/// Returns foreign chains for forwarded IPv4 packets with the policy `drop`, and whether Docker has chains of its own.
+/// Returns foreign chains for forwarded packets with the policy `drop`, and whether Docker has chains of its own.
 /// Each chain lists the gateway bridges that its table's rules name. Runs `nft -j list chains`, and `nft -j list table
 /// …` for each chain.
 pub(super) fn chains(own: &str, gateways: &[&str]) -> Result<(Vec<Chain>, bool), KernelError> {
@@ -298,7 +298,7 @@ pub(super) fn chains(own: &str, gateways: &[&str]) -> Result<(Vec<Chain>, bool),
         let [family, table, name] = ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
         // Chains of Docker with iptables, and with the nftables backend of Docker 29.
         docker |= family == "ip" && matches!((table, name), ("nat", "DOCKER") | ("docker-bridges", _));
-        let closed = chain["hook"] == "forward" && chain["policy"] == "drop" && ["ip", "inet"].contains(&family);
+        let closed = chain["hook"] == "forward" && chain["policy"] == "drop" && ["ip", "ip6", "inet"].contains(&family);
         if !closed || table == own {
             continue;
         }

@@ -237,40 +237,54 @@ pub fn forwarding(look: &HostLook, gateway: &str, docker: bool, place: Option<&C
     if facts.gateway_taken {
         let evidence = format!(
             "interface {gateway} exists, but does not belong to Pontoon: containers attached with pontoon attach \
-             cannot connect to the outside"
+             cannot connect to the outside, and Docker's containers cannot over IPv6"
         );
         let cure = "remove or rename the interface, or start pontoond with another --gateway-bridge";
         let finding = Finding::failure(Check::Forwarding, evidence, cure).about(gateway);
-        // With Docker, this is only a warning: Docker's containers do not use the gateway bridge.
+        // With Docker, this is only a warning: Docker's containers use the gateway bridge only for IPv6.
         found.push(if docker { Finding { level: Level::Warning, ..finding } } else { finding });
     }
     let bridge = if docker { DOCKER_GATEWAY } else { gateway };
-    // Docker's own chain accepts traffic of Docker's bridges. The daemon's rules in DOCKER-USER accept traffic of the
-    // gateway bridge.
-    let dockers = |chain: &&Chain| facts.docker_user && chain.name == "ip filter FORWARD";
-    let closed = |chain: &&Chain| !dockers(chain) && !chain.gateways.iter().any(|name| name == bridge);
-    for chain in look.chains.iter().filter(closed) {
-        let evidence = format!(
-            "chain {} drops forwarded packets, and no rule names {bridge}: containers may be unable to connect to the \
-             outside",
-            chain.name
-        );
-        let cure = format!("accept packets from {bridge} and the answers to them: {}", opening(&chain.name, bridge));
-        found.push(Finding::warning(Check::Forwarding, evidence, cure).about(&chain.name));
-    }
+    found.extend(closed_chains(look, bridge, Family::V4));
     found.extend(legacy_filter(look, bridge, docker));
     let dual = place.is_some_and(|place| has_ipv6_way_out(place.state, place.me));
     let lacks = place.is_some_and(|place| !lacking_ipv6(place.state, place.me, facts).is_empty());
-    if (lacks || !docker && dual) && facts.forwarding6 == Forwarding6::Off {
+    let needs_ipv6 = lacks || !docker && dual;
+    if needs_ipv6 {
+        let more: Vec<_> = closed_chains(look, gateway, Family::V6).filter(|chain| !found.contains(chain)).collect();
+        found.extend(more);
+    }
+    if needs_ipv6 && facts.forwarding6 == Forwarding6::Off {
         let evidence = "net.ipv6.conf.all.forwarding is 0, and this kernel cannot forward IPv6 for single interfaces: \
                         containers cannot connect to the outside over IPv6";
-        let cure = "sysctl -w net.ipv6.conf.all.forwarding=1, or use Linux 6.17 or later";
+        let cure = "sysctl -w net.ipv6.conf.all.forwarding=1, or use Linux 6.17 or later; if this host gets its routes \
+                    from router advertisements, first set net.ipv6.conf.INTERFACE.accept_ra=2";
         found.push(Finding::warning(Check::Forwarding, evidence, cure));
     }
     if found.is_empty() {
         found.push(Finding::ok(Check::Forwarding, forwards(facts, docker)));
     }
     found
+}
+
+/// Warns of each chain that drops a bridge's packets of this family.
+fn closed_chains(look: &HostLook, bridge: &str, family: Family) -> impl Iterator<Item = Finding> {
+    // Docker's own chain accepts traffic of Docker's bridges. The daemon's rules in DOCKER-USER accept traffic of the
+    // gateway bridge.
+    let is_dockers = |chain: &Chain| look.facts.docker_user && chain.name == "ip filter FORWARD";
+    let other_family = if family == Family::V4 { "ip6 " } else { "ip " };
+    let closed = move |chain: &&Chain| {
+        !chain.name.starts_with(other_family) && !is_dockers(chain) && !chain.gateways.iter().any(|name| name == bridge)
+    };
+    look.chains.iter().filter(closed).map(move |chain| {
+        let evidence = format!(
+            "chain {} drops forwarded packets, and no rule names {bridge}: containers may be unable to connect to the \
+             outside",
+            chain.name
+        );
+        let cure = format!("accept packets from {bridge} and the answers to them: {}", opening(&chain.name, bridge));
+        Finding::warning(Check::Forwarding, evidence, cure).about(&chain.name)
+    })
 }
 
 /// Warns of rules of iptables-legacy that may drop packets from containers to the outside.

@@ -439,6 +439,17 @@ fn ipv6_leaves_only_where_it_is_forwarded() {
 }
 
 #[test]
+fn chains_for_ipv6_count_only_if_a_container_needs_them() {
+    let chains = ["ip t c", "inet t c", "ip6 t c"].map(|name| Chain { name: name.into(), gateways: vec![] }).to_vec();
+    let facts = HostFacts { forwarding6: crate::plan::observed::Forwarding6::On, ..facts() };
+    let look = HostLook { facts, chains, ..HostLook::default() };
+    let subjects = |found: Vec<Finding>| found.into_iter().map(|finding| finding.subject).collect::<Vec<_>>();
+    assert_eq!(subjects(forwarding(&look, "gw", false, None)), ["ip t c", "inet t c"]);
+    let found = at(&tests::small_state(), &[1], |place| forwarding(&look, "gw", false, Some(place)));
+    assert_eq!(subjects(found), ["ip t c", "inet t c", "ip6 t c"]);
+}
+
+#[test]
 fn ways_to_other_nodes() {
     let mut state = state();
     let address = state.nodes[&OTHER].data_addr;
