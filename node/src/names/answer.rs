@@ -1,5 +1,6 @@
 //! Parses DNS queries and builds responses.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -101,7 +102,11 @@ pub(super) fn find(query: &Query, directory: &Directory<'_>, round_robin: &Round
     match query.subject.as_ref()? {
         Subject::Address(address) => directory.name_at(*address).map(|name| pointer(&name, wanted)),
         Subject::Name(name) if wanted == RecordType::SRV => {
-            let found: Vec<RData> = directory.services(name).into_iter().filter_map(service).collect();
+            // A container on two networks of the client has two endpoints.
+            let target =
+                |(endpoint, port): (&Endpoint, u16)| Some((Endpoint::short_id(endpoint.container_id.as_ref()?), port));
+            let targets: BTreeSet<_> = directory.services(name).into_iter().filter_map(target).collect();
+            let found: Vec<RData> = targets.into_iter().filter_map(service).collect();
             (!found.is_empty() || !directory.called(name).is_empty()).then_some(found)
         }
         Subject::Name(name) => match directory.serving(name).as_slice() {
@@ -121,7 +126,8 @@ pub(super) fn find_linked(
     round_robin: &RoundRobin,
 ) -> Option<Vec<RData>> {
     let endpoints = directory.serving(container);
-    let is_local = endpoints.iter().any(|endpoint| endpoint.node == me && endpoint.engine_id.is_some());
+    let is_local =
+        directory.called(container).iter().any(|endpoint| endpoint.node == me && endpoint.engine_id.is_some());
     let found = !endpoints.is_empty() && !is_local;
     found.then(|| records(&endpoints, query.message.queries[0].query_type(), round_robin))
 }
@@ -240,8 +246,8 @@ fn pointer(name: &str, wanted: RecordType) -> Vec<RData> {
 }
 
 /// Returns an SRV record. The target is the container's short id, because containers on several hosts can share a name.
-fn service((endpoint, port): (&Endpoint, u16)) -> Option<RData> {
-    let target = Name::from_labels([Endpoint::short_id(endpoint.container_id.as_ref()?).as_bytes()]).ok()?;
+fn service((short_id, port): (String, u16)) -> Option<RData> {
+    let target = Name::from_labels([short_id.as_bytes()]).ok()?;
     // HAProxy sends nothing to a server with the weight 0.
     let (priority, weight) = (0, 1);
     Some(RData::SRV(SRV::new(priority, weight, port, target)))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
-use pontoon_store::model::object::{Endpoint, Family, Network};
+use pontoon_store::model::object::{Endpoint, Family, Network, NodeState};
 use pontoon_store::model::service::{Health, Protocol};
 use pontoon_store::model::state::State;
 
@@ -84,7 +84,19 @@ impl<'a> Directory<'a> {
 
     /// Returns the containers for a DNS answer: the healthiest of [`Directory::called`].
     pub fn serving(&self, name: &str) -> Vec<&'a Endpoint> {
-        healthiest(self.called(name))
+        self.healthiest(self.called(name))
+    }
+
+    /// Leaves out each container for which a healthier container exists on a node that is not down. A container without
+    /// a health check counts as healthy. If all checks fail, all containers stay: the check itself may be broken.
+    fn healthiest(&self, mut endpoints: Vec<&'a Endpoint>) -> Vec<&'a Endpoint> {
+        let health = |endpoint: &&Endpoint| endpoint.service.health.unwrap_or(Health::Healthy);
+        let is_alive = |endpoint: &&&Endpoint| {
+            self.state.nodes.get(&endpoint.node).is_some_and(|node| node.state != NodeState::Down)
+        };
+        let best = endpoints.iter().filter(is_alive).map(health).min().unwrap_or(Health::Unhealthy);
+        endpoints.retain(|endpoint| health(endpoint) <= best);
+        endpoints
     }
 
     /// Returns the containers and ports for an SRV query. `NAME` gives all ports, and `_SERVICE._PROTOCOL.NAME` gives
@@ -97,7 +109,7 @@ impl<'a> Directory<'a> {
         };
         let offering = self.called(name).into_iter().filter(|endpoint| !ports(endpoint).is_empty()).collect();
         let targets = |endpoint| ports(endpoint).into_iter().map(move |port| (endpoint, port));
-        healthiest(offering).into_iter().flat_map(targets).collect()
+        self.healthiest(offering).into_iter().flat_map(targets).collect()
     }
 
     /// Returns the containers with this name, including stopped containers. A container has a name, aliases, and the
@@ -129,15 +141,6 @@ impl<'a> Directory<'a> {
         let (endpoint, network) = self.holder(address).filter(|(endpoint, _)| endpoint.is_named())?;
         Some(format!("{}.{}", endpoint.name, network.name))
     }
-}
-
-/// Keeps the containers with the best health. A container without a health check counts as healthy. If all checks fail,
-/// all containers stay: the check itself may be broken, or may need the name.
-fn healthiest(mut endpoints: Vec<&Endpoint>) -> Vec<&Endpoint> {
-    let health = |endpoint: &&Endpoint| endpoint.service.health.unwrap_or(Health::Healthy);
-    let best = endpoints.iter().map(health).min();
-    endpoints.retain(|endpoint| Some(health(endpoint)) == best);
-    endpoints
 }
 
 /// Splits `_SERVICE._PROTOCOL.NAME` into a port and the name. The service is a number or one of [`SERVICE_NAMES`].

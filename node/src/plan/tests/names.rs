@@ -1,7 +1,7 @@
 //! Tests of the names of containers.
 
 use pontoon_store::model::id::{Epoch, NetworkId};
-use pontoon_store::model::object::{Lease, LeaseState};
+use pontoon_store::model::object::{Lease, LeaseState, NodeState};
 use pontoon_store::model::service::{Health, Protocol, Service};
 
 use super::*;
@@ -103,4 +103,12 @@ fn a_service_query_selects_ports() {
             "{query}"
         );
     }
+}
+
+#[test]
+fn a_container_on_a_node_that_is_down_hides_no_other() {
+    let mut state = replicas([None, Some(Health::Starting)].map(|health| Service { health, ports: [].into() }));
+    state.endpoints.get_mut(&EndpointId(1)).unwrap().node = NodeId(2);
+    state.nodes.get_mut(&NodeId(2)).unwrap().state = NodeState::Down;
+    assert_eq!(Directory::of_container(&state, &[EndpointId(2)].into(), &BTreeSet::new()).serving("web").len(), 2);
 }
