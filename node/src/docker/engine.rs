@@ -76,6 +76,12 @@ impl Engine {
     /// Returns the version of the engine, and the newest version of its API.
     pub(super) async fn version(&self) -> Result<(String, String), EngineError> {
         let version = self.0.version().await.map_err(failed("read the engine's version"))?;
+        // The package podman-docker links Docker's socket to Podman's.
+        if version.components.iter().flatten().any(|component| component.name.starts_with("Podman")) {
+            let why = "the socket belongs to Podman, which has no network plugins of Docker; start pontoond with \
+                       --docker off, and use pontoon attach";
+            return Err(failed("use the engine")(std::io::Error::other(why).into()));
+        }
         Ok((version.version.unwrap_or_default(), version.api_version.unwrap_or_default()))
     }
 
@@ -457,6 +463,18 @@ mod tests {
         assert_eq!(links_of(Some(links)), known.into());
         let many = (0..Endpoint::MAX_ALIASES + 8).map(|n| format!("alias{n:03}")).collect();
         assert_eq!(aliases_of("0123456789abcdef", Some(many)).len(), Endpoint::MAX_ALIASES);
+    }
+
+    #[tokio::test]
+    async fn podman_is_not_taken_for_docker() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("docker.sock");
+        let answer =
+            async || r#"{"ApiVersion": "1.41", "Components": [{"Name": "Podman Engine", "Version": "4.3.1"}]}"#;
+        let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
+        let error = Engine::connect(&socket).await.unwrap().version().await.unwrap_err();
+        assert!(error.to_string().contains("belongs to Podman"), "{error}");
     }
 
     fn texts(pairs: &[(&str, &str)]) -> HashMap<String, String> {
