@@ -21,6 +21,16 @@ get() {
     esac || fail "cannot get $from/$1"
 }
 
+# Installs the tarball, and does the work of a package's scripts.
+unpack() {
+    tar -xzf "$1" -C /usr/local --strip-components=1 --no-overwrite-dir
+    getent group pontoon >/dev/null || groupadd --system pontoon
+    if [ -d /run/systemd/system ]; then
+        systemctl daemon-reload
+        systemctl try-restart pontoond
+    fi
+}
+
 # A function, so that the shell has read the whole script before the first command runs.
 main() {
     [ "$(id -u)" = 0 ] || fail "only root can install Pontoon: use sudo"
@@ -51,11 +61,13 @@ main() {
     case $file in
         *.deb) DEBIAN_FRONTEND=noninteractive apt-get install -y "./$file" ;;
         *.rpm) if command -v dnf >/dev/null; then dnf install -y "./$file"; else zypper install -y --allow-unsigned-rpm "./$file"; fi ;;
-        *) tar -xzf "$file" -C /usr/local --strip-components=1 && systemd-sysusers ;;
+        *) unpack "$file" ;;
     esac
     if [ -d /run/systemd/system ]; then
         systemctl daemon-reload
         systemctl enable --quiet --now pontoond
+    else
+        echo "This host does not run systemd: start pontoond before Docker, with your own supervisor."
     fi
     echo
     pontoon --version
