@@ -121,6 +121,32 @@ fn try_rpm(machine: &Machine) -> Result<()> {
     machine.run(&format!("{rpm} --erase pontoon && {removed}")).map(drop)
 }
 
+/// Installs and upgrades the tarball on a host without a package manager. Then installs the package beside it.
+fn try_tarball(machine: &Machine) -> Result<()> {
+    let install = "PONTOON_FROM=/release sh /release/install.sh";
+    machine.run("mv /usr/bin/apt-get /release")?;
+    let output = machine.run(&format!("unshare --mount sh -ec 'mount -t tmpfs tmpfs /run; {install}'"))?;
+    ensure!(output.contains("does not run systemd"), "{output}");
+    let process = || machine.run(&format!("{install}; systemctl show --property MainPID pontoond"));
+    ensure!(process()? != process()?, "the upgrade has not restarted the daemon");
+    let output = machine.run("dpkg --install /release/next.deb 2>&1")?;
+    ensure!(output.contains("another Pontoon"), "{output}");
+    Ok(())
+}
+
+/// Upgrades on a full disk, and with a stopped daemon while Docker has a request. Purges while a container runs.
+fn bad_days(machine: &Machine) -> Result<()> {
+    let full = "mount -t tmpfs -o size=4k tmpfs /usr/share/doc/pontoon; ! dpkg --install /release/next.deb 2>&1";
+    let output = machine.run(&format!("unshare --mount sh -ec '{full}'; pontoon status --wait; dpkg --audit"))?;
+    ensure!(output.contains("No space left"), "{output}");
+    machine.run("systemctl stop pontoond; dpkg --install /release/next.deb; pontoon status --wait")?;
+    machine.run(
+        "systemctl stop pontoond; dpkg --unpack /release/next.deb
+        docker network create -d pontoon --ipam-driver pontoon meanwhile; dpkg --configure pontoon",
+    )?;
+    machine.run("apt-get purge -y pontoon; docker exec web true").map(drop)
+}
+
 /// Returns the files, users and kernel objects of Pontoon on a host.
 fn leftovers(lab: &Lab, machine: &Machine, host: usize) -> Result<String> {
     let files = machine.run(
@@ -169,7 +195,14 @@ fn life_of_a_package(suite: &str) -> Result<()> {
     ensure!(left.is_empty(), "{left}");
     let nodes = machines[0].run("pontoon node ls --quiet")?;
     ensure!(nodes.lines().count() == 1, "the other host is still in the cluster: {nodes}");
-    try_rpm(&machines[1])
+    try_rpm(&machines[1])?;
+    try_tarball(&machines[1])?;
+    bad_days(&machines[0])?;
+    // Docker cannot remove a network that has a container.
+    let (left, network) =
+        (leftovers(&lab, &machines[0], 0)?, machines[0].run("docker network ls -qf name=my-overlay")?);
+    ensure!(left == network, "{left}");
+    Ok(())
 }
 
 #[test]

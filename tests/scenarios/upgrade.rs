@@ -112,6 +112,22 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
 }
 
 #[test]
+fn an_old_daemon_refuses_the_folder_of_a_newer_cluster() -> Result<()> {
+    run_with(Options { hosts: 1, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        let created = cluster.cli(0).run("network create six --ipv4=false --ipv6")?;
+        cluster.daemon(0).term()?;
+        cluster.daemon(0).options_mut().program = Some(OLD);
+        let error = cluster.daemon(0).up().err().context("the old daemon runs")?;
+        ensure!(format!("{error:#}").contains("newer"), "{error:#}");
+        cluster.daemon(0).options_mut().program = None;
+        cluster.daemon(0).up()?;
+        ensure!(cluster.cli(0).run("network inspect six")?["network"] == created["network"]);
+        Ok(())
+    })
+}
+
+#[test]
 fn files_of_an_old_daemon_are_read() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let archive = dir.path().join("archive");
