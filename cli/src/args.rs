@@ -98,9 +98,9 @@ pub(crate) struct Global {
 pub(crate) enum Format {
     /// Text for people
     Table,
-    /// Answers of the daemon as JSON
+    /// JSON, for scripts
     Json,
-    /// Answers of the daemon as YAML
+    /// YAML, for scripts
     Yaml,
 }
 
@@ -121,14 +121,14 @@ pub(crate) enum Command {
     Recover(RecoverArgs),
     /// Show whether all is well, and the state of this daemon and its cluster
     Status(StatusArgs),
-    /// Show the versions of this command, the daemon and the nodes
+    /// Show the versions of pontoon, pontoond and all nodes
     Version,
     /// Plan the upgrade of the nodes
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
     /// Find problems on this host and in its cluster, and suggest solutions
     Doctor,
-    /// Test the path to a node or a container: way, time and packet size
+    /// Test the path to a node or a container; show its kind, the round-trip time and the largest packet
     Ping(PingArgs),
     /// Collect information for a problem report
     #[command(subcommand)]
@@ -165,7 +165,7 @@ pub(crate) enum Command {
     Attach(AttachArgs),
     /// Disconnect a network namespace of this host from its networks
     Detach(DetachArgs),
-    /// Print the completion script of a shell
+    /// Print the completion script for a shell, as in: `source <(pontoon completion bash)`
     Completion {
         /// Name of the shell
         shell: Shell,
@@ -186,7 +186,7 @@ pub(crate) enum UpgradeCommand {
 /// Options of commands that read the replicated state.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct ReadArgs {
-    /// Read this node's own replica, without a request to the leader
+    /// Read this node's copy of the state: needs no leader, but may be out of date
     #[arg(long)]
     pub(crate) stale: bool,
 }
@@ -230,13 +230,13 @@ pub(crate) enum NetworkCommand {
 pub(crate) struct CreateArgs {
     /// Name of the network: up to 255 bytes, without control characters
     pub(crate) name: String,
-    /// Subnet; once per address family [default: the lowest free subnet of the cluster's pools]
+    /// Subnet; once for IPv4 and once for IPv6 [default: the lowest free subnet of the cluster's pools]
     #[arg(long = "subnet", value_name = "CIDR")]
     pub(crate) subnets: Vec<String>,
-    /// Gateway address; once per address family [default: the first address of the subnet]
+    /// Gateway address; once for IPv4 and once for IPv6 [default: the first address of the subnet]
     #[arg(long = "gateway", value_name = "IP")]
     pub(crate) gateways: Vec<String>,
-    /// Part of the subnet for container addresses; once per address family [default: the whole subnet]
+    /// Part of the subnet for container addresses; once for IPv4 and once for IPv6 [default: the whole subnet]
     #[arg(long = "ip-range", value_name = "CIDR")]
     pub(crate) ip_ranges: Vec<String>,
     /// Address to reserve for the container with this name; may be repeated
@@ -248,7 +248,7 @@ pub(crate) struct CreateArgs {
     /// VXLAN network identifier [default: the lowest free one from 65536]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) vni: Option<u32>,
-    /// Encrypt the traffic between hosts [default: off if the cluster has the setting encryption=off, else on]
+    /// Encrypt the traffic between hosts [default: the cluster's encryption setting, at first off]
     #[arg(long, value_name = "on|off", num_args = 0..=1, require_equals = true, default_missing_value = "on", value_parser = on_off)]
     pub(crate) encrypted: Option<bool>,
     /// Block external traffic: containers reach only each other
@@ -257,7 +257,7 @@ pub(crate) struct CreateArgs {
     /// Label; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub(crate) labels: Vec<Pair>,
-    /// Add an IPv4 subnet; false needs --ipv6, and Docker 28 or later on each Docker host
+    /// Use --ipv4=false with --ipv6 for a network without IPv4 (Docker 28 or later)
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", hide_possible_values = true, action = clap::ArgAction::Set)]
     pub(crate) ipv4: bool,
     /// Add an IPv6 subnet
@@ -316,7 +316,7 @@ fn mtu(text: &str) -> Result<u32, &'static str> {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
-    /// List leases; free leases only with --state free
+    /// List the addresses of containers; --state free lists released addresses
     #[command(visible_alias = "list")]
     Ls {
         /// Name or id of a network, to list only its leases
@@ -372,9 +372,9 @@ pub(crate) struct PingArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SupportCommand {
-    /// Write logs, state and network settings of this host to one text file, without keys and tokens
+    /// Write one file for a bug report, with logs, names, addresses and network settings, but without keys and tokens
     Bundle {
-        /// Output file; - is the standard output [default: pontoon-support-TIME.txt]
+        /// Output file; use - for the standard output [default: pontoon-support-TIME.txt]
         file: Option<PathBuf>,
     },
 }
@@ -479,7 +479,7 @@ pub(crate) struct AttachArgs {
     /// Name of the container [default: the last part of PATH, or pid-PID]
     #[arg(long, value_name = "CONTAINER")]
     pub(crate) name: Option<String>,
-    /// IP address; once per address family [default: the lowest free address]
+    /// IP address; once for IPv4 and once for IPv6 [default: the lowest free address]
     #[arg(long = "ip", value_name = "IP")]
     pub(crate) addresses: Vec<String>,
     /// MAC address [default: 02:42 and the four bytes of the IPv4 address]

@@ -74,7 +74,7 @@ pub(crate) struct JoinArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// Output file; - is the standard output
+    /// Output file; use - for the standard output
     pub(crate) file: PathBuf,
     /// Write this node's own replica, without a request to the leader
     #[arg(long)]
@@ -124,7 +124,7 @@ pub(crate) struct StatusArgs {
     /// Show the background tasks of the daemon, too
     #[arg(short, long)]
     pub(crate) verbose: bool,
-    /// Wait until this node works: its daemon runs, the cluster has a leader, and the networks of this host are ready
+    /// Wait up to --timeout until the daemon runs, the cluster has a leader, and the networks of this host are ready
     #[arg(short, long)]
     pub(crate) wait: bool,
 }

@@ -12,7 +12,7 @@ pub(crate) enum NodeCommand {
     /// List nodes
     #[command(visible_alias = "list")]
     Ls {
-        /// List only nodes with this state or label: state=STATE, label=KEY or label=KEY=VALUE; may be repeated
+        /// List only nodes with this state or label: state=ready, state=down, label=KEY, label=KEY=VALUE; may be repeated
         #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::NODES))]
         filters: Vec<Pair>,
         /// Print only names
