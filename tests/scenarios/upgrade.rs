@@ -112,17 +112,20 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
 }
 
 #[test]
-fn an_old_daemon_refuses_the_folder_of_a_newer_cluster() -> Result<()> {
-    run_with(Options { hosts: 1, ..Options::default() }, |cluster| {
+fn an_old_daemon_refuses_the_folder_after_an_upgrade() -> Result<()> {
+    run_with(old_daemons(1), |cluster| {
         cluster.form()?;
-        let created = cluster.cli(0).run("network create six --ipv4=false --ipv6")?;
+        let created = cluster.cli(0).run("network create n")?;
+        cluster.daemon(0).term()?;
+        cluster.daemon(0).options_mut().program = None;
+        cluster.daemon(0).up()?;
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().program = Some(OLD);
         let error = cluster.daemon(0).up().err().context("the old daemon runs")?;
-        ensure!(format!("{error:#}").contains("newer"), "{error:#}");
+        ensure!(format!("{error:#}").contains("supports only format"), "{error:#}");
         cluster.daemon(0).options_mut().program = None;
         cluster.daemon(0).up()?;
-        ensure!(cluster.cli(0).run("network inspect six")?["network"] == created["network"]);
+        ensure!(cluster.cli(0).run("network inspect n")?["network"] == created["network"]);
         Ok(())
     })
 }

@@ -63,8 +63,9 @@ const TUNNEL: &str = "tunnel";
 /// Name of the journal file.
 const JOURNAL: &str = "journal";
 
-/// Version of the data folder's format. A newer format is refused.
-const FORMAT: u32 = 1;
+/// Version of the data folder's format. A newer format is refused. Each release with a new feature level needs a new
+/// number: an older daemon would ignore the fields that it does not know, and would send an encrypted network in clear.
+const FORMAT: u32 = 2;
 
 /// Ids and role of this daemon in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -158,6 +159,9 @@ impl DataDir {
         let next = path.join(NEXT_CLUSTER_KEY);
         let recovering = record.recovering && next.exists();
         let cluster_key = read_cluster_key(&if recovering { next } else { path.join(CLUSTER_KEY) })?;
+        if identity.is_some_and(|file| file.format < FORMAT) {
+            write_record(path, &key, &record)?;
+        }
         Ok(Self { path: path.into(), key, cluster_key: cluster_key.into(), record, _lock: lock })
     }
 
