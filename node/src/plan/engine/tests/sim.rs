@@ -301,7 +301,9 @@ impl Sim {
         }
         let none = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
         let waiting = Waiting { state: &self.world.state, me, ended: &none.0, given_up: &none.1, handed: &none.2 };
-        if let Some(had) = waiting.likeliest(network, Family::V4).cloned() {
+        // The driver refuses each endpoint on an unknown network, also a stopped endpoint.
+        let known = self.world.state.network_of_engine(me, &net.id).is_some_and(|known| known.id == network);
+        if let Some(had) = waiting.likeliest(network, Family::V4).cloned().filter(|_| known) {
             let engine_id = endpoint.to_owned();
             let rebound = RebindEndpoint { endpoint: had.id, epoch: had.epoch, engine_id, mac: None };
             self.world.ok(Command::RebindEndpoint(rebound));
@@ -309,7 +311,6 @@ impl Sim {
         }
         let name = likeliest(&self.world.state, me, network).unwrap_or_default();
         let lease = self.world.hold(me, network, None, &name).ok()?;
-        let known = self.world.state.network_of_engine(me, &net.id).is_some_and(|known| known.id == network);
         if known && self.world.endpoint(me, network, lease.address, endpoint).is_ok() {
             return Some(());
         }
