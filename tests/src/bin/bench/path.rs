@@ -11,16 +11,16 @@ use pontoon_node::kernel::has_wireguard;
 use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, IMAGE, LAN_INTERFACE, Lab, Netns, Options, run_with};
 use pontoon_tests::{Section, wait_for};
 
-use self::wall_clock::{awake, latency, tcp, udp};
+use self::wall_clock::{BYTES, PACKETS, awake, latency, tcp, udp};
 use crate::docker::swarm;
 use crate::stats::{median, number, ratio};
 
 /// Number of measurements of the processor time on each path.
 const PROCESSOR_ROUNDS: usize = 21;
 /// Number of measurements with iperf3 on each path.
-const THROUGHPUT_ROUNDS: usize = 21;
+const THROUGHPUT_ROUNDS: usize = 61;
 /// Number of measurements with sockperf on each path.
-const LATENCY_ROUNDS: usize = 5;
+const LATENCY_ROUNDS: usize = 3;
 /// Timeout for the creation of a path.
 const READY: Duration = Duration::from_secs(20);
 
@@ -171,7 +171,8 @@ fn rows(groups: &[Group], measurements: &[Measurement]) -> Result<Vec<Vec<String
             for figure in 0..rounds[0][0].len() {
                 let of = |path: usize| median(&rounds.iter().map(|round| round[path][figure]).collect::<Vec<_>>());
                 for (path, row) in rows.iter_mut().enumerate() {
-                    row.extend([number(of(path)), ratio(of(path), of(0))]);
+                    let ratios: Vec<_> = rounds.iter().map(|round| round[path][figure] / round[0][figure]).collect();
+                    row.extend([number(of(path)), ratio(median(&ratios), 1.0)]);
                 }
             }
         }
@@ -189,7 +190,8 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
              without any firewall rule. Pontoon's network is internal; on the hosts with NAT the network has egress, so \
              these hosts track connections. Swarm and Pontoon share the two Docker hosts. The LAN of all paths is a \
              bridge that does not call iptables. Nanoseconds, medians of \
-             {PROCESSOR_ROUNDS} rounds in turn. A ratio compares with the first path on the same kind of hosts."
+             {PROCESSOR_ROUNDS} rounds in turn. A ratio compares with the first path on the same kind of hosts, \
+             and is the median of the ratios within the rounds."
         ),
         header: vec!["", "path", "UDP, 64 bytes", "ratio", "UDP round trip", "ratio", "TCP, 64 KiB", "ratio"],
         rows: rows(groups, &[(PROCESSOR_ROUNDS, |path| processor::measure(path).map(Vec::from))])?,
@@ -200,7 +202,8 @@ fn throughput(groups: &[Group]) -> Result<Section> {
     Ok(Section {
         title: "Throughput and latency",
         how: format!(
-            "iperf3 and sockperf run for {} s on each path between two hosts; medians of {THROUGHPUT_ROUNDS} rounds in \
+            "On each path between two hosts, iperf3 sends {PACKETS} packets or {BYTES} bytes, and sockperf runs for \
+             {} s; medians of {THROUGHPUT_ROUNDS} rounds in \
              turn, and of {LATENCY_ROUNDS} for the latency. \
              Client and server have one processor each, and a loop of the lowest priority keeps each processor awake. \
              The latency is half of a round trip of 64 bytes over TCP.",

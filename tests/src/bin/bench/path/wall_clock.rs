@@ -6,7 +6,12 @@ use serde_json::Value;
 
 use super::Path;
 
-/// Duration of a measurement, in seconds.
+/// Number of packets in a measurement of UDP. The measurement is short, because the speed of a shared machine changes
+/// from second to second.
+pub(super) const PACKETS: &str = "5000";
+/// Number of bytes in a measurement of TCP.
+pub(super) const BYTES: &str = "128M";
+/// Duration of a measurement of the latency, in seconds.
 pub(super) const SECONDS: &str = "1";
 /// Port of iperf3.
 const IPERF: &str = "5201";
@@ -31,14 +36,14 @@ pub(super) fn awake(path: &Path, measure: fn(&Path) -> Result<f64>) -> Result<Ve
 
 /// Returns the TCP throughput at the receiver, in Gbit/s.
 pub(super) fn tcp(path: &Path) -> Result<f64> {
-    let answer = iperf(path, &[])?;
+    let answer = iperf(path, &["--bytes", BYTES])?;
     let bits = answer["end"]["sum_received"]["bits_per_second"].as_f64();
     Ok(bits.with_context(|| format!("iperf3 printed {answer}"))? / 1e9)
 }
 
 /// Returns the rate of received UDP packets, per second.
 pub(super) fn udp(path: &Path) -> Result<f64> {
-    let answer = iperf(path, &["--udp", "--length", SMALL, "--bitrate", "0"])?;
+    let answer = iperf(path, &["--udp", "--length", SMALL, "--bitrate", "0", "--blockcount", PACKETS])?;
     let sum = &answer["end"]["sum"];
     let field = |name: &str| sum[name].as_f64().with_context(|| format!("iperf3 printed no {name}: {sum}"));
     Ok((field("packets")? - field("lost_packets")?) / field("seconds")?)
@@ -47,7 +52,7 @@ pub(super) fn udp(path: &Path) -> Result<f64> {
 fn iperf(path: &Path, args: &[&str]) -> Result<Value> {
     let _server = Background::serve(&path.server, IPERF, "iperf3", &["--server", "--port", IPERF])?;
     let address = path.address.to_string();
-    let all = ["--client", &address, "--port", IPERF, "--time", SECONDS, "--affinity", "0,1", "--json"];
+    let all = ["--client", &address, "--port", IPERF, "--affinity", "0,1", "--json"];
     let text = path.client.run("iperf3", &[&all, args].concat())?;
     serde_json::from_str(&text).with_context(|| format!("iperf3 printed {text:?}"))
 }
