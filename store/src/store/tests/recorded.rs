@@ -11,15 +11,21 @@ use crate::raft::confirmations::Confirmations;
 use crate::raft::log_store::LogStore;
 use crate::raft::types::Payload;
 
-/// Archive with the data folder of an earlier daemon. `tests/scenarios/upgrade.rs` describes the archive.
-const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/scenarios/upgrade/recorded.tar.xz");
+/// Archives with the data folders of earlier daemons. `tests/scenarios/upgrade.rs` describes the archives.
+const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/scenarios/upgrade");
+
+#[test]
+fn recorded_files_are_read() {
+    for archive in std::fs::read_dir(RECORDED).unwrap() {
+        read_archive(archive.unwrap().path().to_str().unwrap());
+    }
+}
 
 /// The data folder holds the state twice: in sled, and as a snapshot with a log. Both must give the same state. The
 /// snapshot and each log entry must be encoded to the recorded bytes again.
-#[test]
-fn recorded_files_are_read() {
+fn read_archive(archive: &str) {
     let dir = TempDir::new().unwrap();
-    let unpacked = Process::new("tar").args(["-xJf", RECORDED, "-C"]).arg(dir.path()).arg("./data/store").status();
+    let unpacked = Process::new("tar").args(["-xJf", archive, "-C"]).arg(dir.path()).arg("./data/store").status();
     assert!(unpacked.unwrap().success());
     let dir = dir.path().join("data/store");
 
