@@ -31,6 +31,7 @@ fn without_the_bridge(engine: EngineKind) -> Result<()> {
         let cure = "sysctl -w net.ipv4.ip_forward=1";
         fails(cluster, 0, "forwarding", cure)?;
         host.run("sh", &["-ec", &format!("{cure}; ip link del docker_gwbridge")])?;
+        wait_for("the next attempt", 4 * SOON, || cluster.engine(0).docker("network inspect docker_gwbridge"))?;
         is_well(cluster, 0)?;
         run_on(cluster, 0, "outer", "c2", "")?;
         reaches(cluster, 0, "c2", OUTSIDE)
