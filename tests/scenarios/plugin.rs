@@ -360,11 +360,11 @@ fn networks_that_are_not_made() -> Result<()> {
         foreign["IPv4Data"][0]["AddressSpace"] = json!("LocalDefault");
         plugin.refuses(create, &foreign, &[hint])?;
         plugin.refuses(create, &json!({ "NetworkID": wanted.engine_id, "IPv4Data": null }), &[hint])?;
-        let v6 = json!([{ "AddressSpace": "pontoon", "Pool": "fd00:9::/64", "Gateway": "fd00:9::1/64" }]);
+        let v6 = json!([{ "AddressSpace": "LocalDefault", "Pool": "fd00:9::/64", "Gateway": "fd00:9::1/64" }]);
         plugin.refuses(
             create,
             &json!({ "NetworkID": "a", "IPv6Data": v6 }),
-            &[&hint.replace("NAME", "--ipv6 NAME")],
+            &[&hint.replace("NAME", "--ipv4=false --ipv6 NAME")],
         )?;
 
         let table = [
