@@ -121,8 +121,8 @@ fn an_old_daemon_refuses_the_folder_after_an_upgrade() -> Result<()> {
         cluster.daemon(0).up()?;
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().program = Some(OLD);
-        let error = cluster.daemon(0).up().err().context("the old daemon runs")?;
-        ensure!(format!("{error:#}").contains("supports only format"), "{error:#}");
+        let error = cluster.daemon(0).fails_to_start()?;
+        ensure!(error.contains("supports only format"), "{error}");
         cluster.daemon(0).options_mut().program = None;
         cluster.daemon(0).up()?;
         ensure!(cluster.cli(0).run("network inspect n")?["network"] == created["network"]);
