@@ -1,6 +1,8 @@
 //! Options of the daemon. A flag has priority over an environment variable, the environment variable over the
 //! configuration file, and the file over the default.
 
+pub mod manual;
+
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

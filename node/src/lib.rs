@@ -1,7 +1,7 @@
 //! The Pontoon daemon. It keeps a replica of the cluster's state, configures the host's kernel accordingly, and serves
 //! the administrator.
 //!
-//! - [`config`], [`manual`], [`identity`]: options, their manual pages, and the data folder
+//! - [`config`], [`identity`]: options, their manual pages, and the data folder
 //! - [`daemon`], [`lifecycle`], [`member`]: the daemon, its way into and out of a cluster, and its work as a member
 //! - [`serve`], [`api`]: listeners and the admin API
 //! - [`plan`]: pure functions that compute the desired kernel configuration and the steps towards it
@@ -28,7 +28,6 @@ pub mod identity;
 pub mod kernel;
 pub mod lifecycle;
 pub mod log;
-pub mod manual;
 pub mod member;
 mod names;
 mod periodic;

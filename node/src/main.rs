@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use pontoon_node::config::{self, CommandLine};
-use pontoon_node::{log, manual};
+use pontoon_node::config::{self, CommandLine, manual};
+use pontoon_node::log;
 
 fn main() -> ExitCode {
     match start() {

@@ -29,7 +29,6 @@ const HOUSES: [(&str, &[&str]); 2] = [
             "error",
             "kernel",
             "log",
-            "manual",
             "config",
             "plan",
             "identity",

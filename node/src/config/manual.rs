@@ -8,7 +8,7 @@ use clap::{Args, Command, CommandFactory};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, italic, roman};
 
-use crate::config::{CommandLine, DEFAULT_FILE, Options};
+use super::{CommandLine, DEFAULT_FILE, Options};
 
 const ABOUT: &str = "pontoond connects the containers of this host with the containers of other hosts. A new daemon \
                      belongs to no cluster: pontoon init creates a cluster, and pontoon join adds the host to a \
