@@ -136,20 +136,15 @@ fn a_containers_default_route() -> Result<()> {
 fn the_firewall_rules() -> Result<()> {
     drift(Environment::Plain, "the nftables table", |cluster, _| {
         let host = &cluster.hosts()[0].netns;
-        let before = host.run("nft", &["list", "ruleset"])?;
+        let before = host.ruleset()?;
         ensure!(!before.is_empty(), "there are no rules");
         host.run("nft", &["flush", "ruleset"])?;
         wait_for("the rules", REPAIR, || {
-            let now = host.run("nft", &["list", "ruleset"])?;
-            ensure!(without_counters(&now) == without_counters(&before), "before: {before}\nnow: {now}");
+            let now = host.ruleset()?;
+            ensure!(now == before, "before: {before}\nnow: {now}");
             Ok(())
         })
     })
-}
-
-fn without_counters(rules: &str) -> String {
-    let words = rules.split_whitespace().filter(|word| word.parse::<u64>().is_err());
-    words.collect::<Vec<_>>().join(" ")
 }
 
 #[test]

@@ -58,7 +58,9 @@ fn run(operation: &str, commands: Vec<Value>) -> Result<(), KernelError> {
 pub(super) fn normal(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
-            let entries = map.iter().filter(|(key, _)| *key != "handle");
+            // Packets fill a set with a timeout, and the versions of nft list different flags for such a set.
+            let ignored: &[&str] = if map.contains_key("timeout") { &["handle", "elem", "flags"] } else { &["handle"] };
+            let entries = map.iter().filter(|(key, _)| !ignored.contains(&key.as_str()));
             let entries = entries.map(|(key, value)| {
                 let mut value = normal(value);
                 if let (true, Value::Array(items)) = (matches!(key.as_str(), "elem" | "set" | "right"), &mut value) {

@@ -14,6 +14,14 @@ const VNI_OFFSET: u32 = 96;
 /// Room in a set beyond its elements. Spare buckets keep the chains of a small hash table short.
 const SPARE_ELEMENTS: usize = 16;
 
+/// Maximum number of VNIs that get a rule each. A few comparisons take less time than a lookup in a set.
+const MAX_COMPARED_VNIS: usize = 4;
+
+/// Lifetime of an element in the sets of verified senders, in seconds. A changed route takes effect after this time.
+const VERIFIED_SECONDS: u32 = 1;
+/// Room for each member in the sets of verified senders. Expired elements count until the kernel collects them.
+const VERIFIED_PER_MEMBER: usize = 4;
+
 /// Address families: suffix of the set names, address type, protocol in a rule, and value of `meta nfproto`.
 const FAMILIES: [(Family, &str, &str, &str, &str); 2] =
     [(Family::V4, "4", "ipv4_addr", "ip", "ipv4"), (Family::V6, "6", "ipv6_addr", "ip6", "ipv6")];
@@ -57,6 +65,14 @@ fn usual_vni(vnis: &BTreeSet<u32>) -> Value {
     vni_field("==", 32, vnis.iter().map(|vni| vni << 8).collect())
 }
 
+/// Returns expressions that together match the same packets as [`usual_vni`]. Each expression needs a rule.
+fn quick_vnis(vnis: &BTreeSet<u32>) -> Vec<Value> {
+    if vnis.len() > MAX_COMPARED_VNIS {
+        return vec![usual_vni(vnis)];
+    }
+    vnis.iter().map(|vni| usual_vni(&[*vni].into())).collect()
+}
+
 fn vni_field(op: &str, bits: u32, vnis: Vec<u32>) -> Value {
     let right = match *vnis.as_slice() {
         [one] => json!(one),
@@ -81,6 +97,14 @@ impl Writer<'_> {
             set["elem"] = json!(elements);
         }
         self.objects.push(json!({ "set": set }));
+    }
+
+    /// Adds a set that the rules fill.
+    fn dynamic_set(&mut self, name: &str, kind: Value, size: usize) {
+        self.objects.push(json!({ "set": {
+            "family": "inet", "name": name, "table": self.table, "type": kind, "size": size, "flags": ["timeout"],
+            "timeout": VERIFIED_SECONDS
+        } }));
     }
 
     fn base(&mut self, name: &str, kind: &str, hook: &str, priority: i32) {
@@ -112,20 +136,21 @@ impl Writer<'_> {
 ///     set opened4 { type ifname; elements = { … } }          # interfaces with forwarding enabled by us; opened6 likewise
 ///     set peers4 { type ipv4_addr . inet_service; elements = { … } }     # peer ports of the members; peers6 likewise
 ///     set inside { type ifname; elements = { … } }           # bridges with containers
+///     set verified4 { type ipv4_addr . iface_index; timeout 1s }         # filled by packets; or verified6
 ///     chain vtep {    type filter hook prerouting priority raw; policy accept;
-///         udp dport PORT @th,96,32 { VNIS << 8 } ip saddr @members4 iifname != @inside \
-///             fib saddr . iif oif exists notrack accept                        # with VNIS only; or ip6
 ///         udp dport PORT goto vxlan
 ///         iifname @inside tcp dport PEER_PORT fib daddr type local drop
 ///         iifname @inside ip daddr . tcp dport @peers4 drop                    # likewise ip6
 ///     }
 ///     chain vxlan {
+///         @th,96,32 { VNIS << 8 } ip saddr . iif @verified4 notrack accept     # with VNIS only; or ip6
 ///         iifname @inside drop
 ///         @th,96,24 { ENCRYPTED_VNIS } goto clear_in                           # with ENCRYPTED_VNIS only
 ///         @th,96,24 != { CLUSTER_VNIS } return
 ///         fib saddr . iif oif missing drop
 ///         @th,96,24 != { VNIS } return                                         # from here on with VNIS only
 ///         ip saddr != @members4 drop                                           # likewise ip6
+///         @th,96,32 { VNIS << 8 } notrack add @verified4 { ip saddr . iif }    # or ip6
 ///     }
 ///     chain vtep_out { type filter hook output priority raw; policy accept;
 ///         udp dport PORT goto vxlan_out
@@ -133,7 +158,7 @@ impl Writer<'_> {
 ///     chain vxlan_out {
 ///         @th,96,24 { ENCRYPTED_VNIS } goto clear_out                          # with ENCRYPTED_VNIS only
 ///         meta skuid 0-4294967295 goto from_process
-///         @th,96,32 { VNIS << 8 } notrack                                      # with VNIS only
+///         @th,96,32 { VNIS << 8 } notrack accept                               # with VNIS only
 ///     }
 ///     chain clear_in {                                                         # likewise clear_out, with daddr
 ///         ip saddr MEMBER counter drop                                         # for each member
@@ -191,17 +216,15 @@ fn write_incoming(writer: &mut Writer<'_>, firewall: &Firewall) {
     writer.base("vtep", "filter", "prerouting", -300);
     writer.chain("vxlan");
     let port = |protocol: &str, port: u16| matches("==", payload(protocol, "dport"), json!(port));
-    // The first rule accepts the usual packet with the fewest lookups (docs/decisions/fast-path.md).
-    for (family, suffix, _, protocol, _) in FAMILIES {
-        if !firewall.vnis.is_empty() && firewall.members.iter().any(|member| Family::of(*member) == family) {
-            let member = matches("==", payload(protocol, "saddr"), json!(format!("@members{suffix}")));
-            let mut rule = vec![port("udp", firewall.vxlan_port), usual_vni(&firewall.vnis), member];
-            rule.extend((!firewall.inside.is_empty()).then(|| meta("iifname", "!=", "@inside")));
-            rule.extend([fib("oif", &["saddr", "iif"], json!(true)), verdict("notrack"), verdict("accept")]);
-            writer.rule("vtep", rule);
+    writer.rule("vtep", [port("udp", firewall.vxlan_port), go_to("vxlan")]);
+    // The first rules accept the usual packet with the fewest lookups (docs/decisions/fast-path.md).
+    let verified = write_verified(writer, firewall);
+    for (sender, set) in &verified {
+        for vni in quick_vnis(&firewall.vnis) {
+            let known = matches("==", sender.clone(), json!(set));
+            writer.rule("vxlan", [vni, known, verdict("notrack"), verdict("accept")]);
         }
     }
-    writer.rule("vtep", [port("udp", firewall.vxlan_port), go_to("vxlan")]);
     let local = fib("type", &["daddr"], json!("local"));
     writer.rule("vtep", [inside(), port("tcp", firewall.peer_port), local, drop()]);
     for (_, suffix, _, protocol, _) in FAMILIES {
@@ -220,6 +243,25 @@ fn write_incoming(writer: &mut Writer<'_>, firewall: &Firewall) {
         let stranger = matches("!=", payload(protocol, "saddr"), json!(format!("@members{suffix}")));
         writer.rule("vxlan", [stranger, drop()]);
     }
+    for (sender, set) in verified {
+        let add = json!({ "set": { "op": "add", "elem": sender, "set": set } });
+        writer.rule("vxlan", [usual_vni(&firewall.vnis), verdict("notrack"), add]);
+    }
+}
+
+/// Writes the sets of the senders that have recently passed all checks. Returns the key and the name of each set.
+fn write_verified(writer: &mut Writer<'_>, firewall: &Firewall) -> Vec<(Value, String)> {
+    let mut sets = Vec::new();
+    for (family, suffix, kind, protocol, _) in FAMILIES {
+        let members = firewall.members.iter().filter(|member| Family::of(**member) == family).count();
+        if members > 0 && !firewall.vnis.is_empty() {
+            let name = format!("verified{suffix}");
+            writer.dynamic_set(&name, json!([kind, "iface_index"]), members * VERIFIED_PER_MEMBER + SPARE_ELEMENTS);
+            let sender = json!({ "concat": [payload(protocol, "saddr"), { "meta": { "key": "iif" } }] });
+            sets.push((sender, format!("@{name}")));
+        }
+    }
+    sets
 }
 
 /// Writes the rules for VXLAN packets that this host sends. Drops every packet that a process has sent, also to a
@@ -235,8 +277,8 @@ fn write_outgoing(writer: &mut Writer<'_>, firewall: &Firewall) {
     write_clear(writer, firewall, ["vxlan_out", "clear_out", "daddr"]);
     let user = matches("==", json!({ "meta": { "key": "skuid" } }), json!({ "range": [0, u32::MAX] }));
     writer.rule("vxlan_out", [user, go_to("from_process")]);
-    if !firewall.vnis.is_empty() {
-        writer.rule("vxlan_out", [usual_vni(&firewall.vnis), verdict("notrack")]);
+    for vni in quick_vnis(&firewall.vnis) {
+        writer.rule("vxlan_out", [vni, verdict("notrack"), verdict("accept")]);
     }
     writer.rule("from_process", [vni("!=", firewall.cluster_vnis.iter().copied()), verdict("return")]);
     writer.rule("from_process", [verdict("drop")]);

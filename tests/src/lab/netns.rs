@@ -118,6 +118,16 @@ impl Netns {
         self.run("ip", &arguments.split_whitespace().collect::<Vec<_>>()).map(drop)
     }
 
+    /// Returns the firewall rules, without the counters and the sets that packets fill.
+    ///
+    /// # Errors
+    ///
+    /// nft fails.
+    pub fn ruleset(&self) -> Result<String> {
+        let all = self.run("nft", &["--stateless", "list", "ruleset"])?;
+        Ok(all.split_inclusive("\n\n").filter(|block| !block.contains("set verified")).collect())
+    }
+
     /// Removes the namespace, as a container engine does after the end of a container.
     ///
     /// # Errors

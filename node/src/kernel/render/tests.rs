@@ -20,6 +20,8 @@ struct Packet {
     interfaces: [&'static str; 2],
     /// True if the route to the source leads through the incoming interface.
     routed: bool,
+    /// True if an earlier packet has come from the same address on the same interface.
+    repeated: bool,
     of_process: bool,
     established: bool,
     published: bool,
@@ -46,7 +48,16 @@ impl Packet {
         known.into_iter().find(|(name, value)| name == left && !value.is_null()).map(|(_, value)| value)
     }
 
+    fn verified_set(&self) -> &'static str {
+        if self.from.is_ipv4() { "@verified4" } else { "@verified6" }
+    }
+
     fn matches(&self, table: &[Value], test: &Value) -> bool {
+        if test["right"] == self.verified_set() {
+            // The set has the sender if a packet of any network has reached the rule that adds senders.
+            let adds = |vni| Packet { vni, reserved: 0, repeated: false, ..*self }.run(table, "vtep") == "add";
+            return self.repeated && (1..4).any(adds);
+        }
         let (Some(value), right) = (self.value(&test["left"]), &test["right"]) else { return false };
         let has = |list: &Value| list.as_array().is_some_and(|list| list.contains(&value));
         let found = match (right.as_str().and_then(|text| text.strip_prefix('@')), right.get("range")) {
@@ -57,7 +68,7 @@ impl Packet {
         found != (test["op"] == "!=")
     }
 
-    /// Returns `drop`, `notrack` or `accept`.
+    /// Returns `drop`, `notrack` or `accept`; `add` for an untracked packet that verifies its sender.
     fn run(&self, table: &[Value], chain: &str) -> &'static str {
         let mut passed = "accept";
         for rule in table.iter().map(|object| &object["rule"]).filter(|rule| rule["chain"] == chain) {
@@ -67,6 +78,7 @@ impl Packet {
                     "match" => break,
                     "counter" => {}
                     "notrack" => passed = "notrack",
+                    "set" if argument["set"] == self.verified_set() && passed == "notrack" => passed = "add",
                     "goto" => return self.run(table, argument["target"].as_str().unwrap()),
                     "accept" | "return" => return passed,
                     "drop" => return "drop",
@@ -83,11 +95,11 @@ fn address(v6: bool, number: u8) -> IpAddr {
 }
 
 prop_compose! {
-    fn any_firewall()([v6, inside, egress, opened, encrypted] in any::<[bool; 5]>(), local in 0..3_u32, remote in 0..2_u32) -> Firewall {
+    fn any_firewall()([v6, inside, egress, opened, encrypted] in any::<[bool; 5]>(), local in 0..3_u32, remote in 0..2_u32, many in 0..5_u32) -> Firewall {
         Firewall {
             vxlan_port: PORT,
-            vnis: (1..=local).collect(),
-            cluster_vnis: (1..=(local + remote).max(1)).chain(encrypted.then_some(3)).collect(),
+            vnis: (1..=local).chain(10..10 + many).collect(),
+            cluster_vnis: (1..=(local + remote).max(1)).chain(10..10 + many).chain(encrypted.then_some(3)).collect(),
             encrypted_vnis: encrypted.then_some(3).into_iter().collect(),
             members: [address(v6, 1), address(v6, 2)].into(),
             inside: inside.then(|| "docker0".to_owned()).into_iter().collect(),
@@ -103,13 +115,13 @@ prop_compose! {
 
 prop_compose! {
     fn any_packet()(
-        [v6, routed, of_process, established, published, other_port, reserved] in any::<[bool; 7]>(),
+        [v6, routed, repeated, of_process, established, published, other_port, reserved] in any::<[bool; 8]>(),
         [from, to, vni] in [1..4_u8, 1..4, 1..4],
         interfaces in prop::array::uniform2(prop::sample::select(vec!["eth0", "docker0", "gw"])),
     ) -> Packet {
         let (from, to, port) = (address(v6, from), address(v6, to), PORT + u16::from(other_port));
         let (vni, reserved) = (vni.into(), reserved.into());
-        Packet { from, to, port, vni, reserved, interfaces, routed, of_process, established, published }
+        Packet { from, to, port, vni, reserved, interfaces, routed, repeated, of_process, established, published }
     }
 }
 
@@ -141,7 +153,7 @@ proptest! {
     fn every_table_filters_as_intended(firewall in any_firewall(), packets in prop::collection::vec(any_packet(), 8)) {
         let table = render("t", &firewall);
         for packet in packets {
-            let results = ["vtep", "vtep_out", "forward"].map(|chain| packet.run(&table, chain));
+            let results = ["vtep", "vtep_out", "forward"].map(|chain| packet.run(&table, chain).replace("add", "notrack"));
             prop_assert_eq!(results, intended(&firewall, &packet), "{:?}", packet);
         }
     }

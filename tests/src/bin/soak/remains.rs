@@ -96,17 +96,17 @@ impl Kernel {
 }
 
 /// Commands that list the objects of [`Kernel`]. The output contains no counters and no times.
-const LOOKS: [(&str, &str); 5] = [
+const LOOKS: [(&str, &str); 4] = [
     ("ip", "-brief link show"),
     ("ip", "-brief address show"),
     ("ip", "route show table all"),
     ("ip", "neighbour show nud permanent"),
-    ("nft", "--stateless list ruleset"),
 ];
 
 fn lines(netns: &Netns) -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
     if netns.path().exists() {
+        lines.extend(netns.ruleset()?.lines().map(|line| format!("nft: {}", line.trim())));
         for (program, arguments) in LOOKS {
             let text = netns.run(program, &arguments.split_whitespace().collect::<Vec<_>>())?;
             // The LAN interface belongs to the lab, and gets its link-local address with a delay of some seconds.
