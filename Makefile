@@ -42,9 +42,9 @@ test-engines: root ## The steps of the Docker scenario, and names, on the newest
 	@tests/setup.sh engines
 	cargo nextest run --locked --package pontoon-tests --ignore-default-filter --no-capture -E 'test(/newest_engine/)'
 
-test-packages: root ## Install, upgrade and remove the packages on Debian 12 (make test does so on Debian 13)
-	@tests/setup.sh debian-12
-	cargo nextest run --locked --package pontoon-tests --ignore-default-filter -E 'test(/on_debian_12/)'
+test-packages: root ## Install, upgrade and remove the packages on Debian 12 and with dnf (make test does so on Debian 13)
+	@tests/setup.sh distributions
+	cargo nextest run --locked --package pontoon-tests --ignore-default-filter -E 'test(/on_debian_12|with_dnf/)'
 
 test-upgrade: root ## Test with daemons of the last release (or FROM=COMMIT): together in clusters, and their files
 	@tests/setup.sh test

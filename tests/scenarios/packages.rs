@@ -1,12 +1,14 @@
 //! The packages on hosts that boot Debian: installation as in README.md, upgrade, removal.
 
 use std::fs;
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Lab, Machine, Pinger, program, setup_path};
+use pontoon_tests::wait_for;
 
 /// Time limit for all commands in the section "Connect two hosts" of README.md.
 const README_LIMIT: Duration = Duration::from_secs(60);
@@ -23,11 +25,27 @@ done
 cat "$file" >"${out:-/proc/self/fd/1}"
 "#;
 
-/// Builds the packages with the programs of this test.
-fn build(release: &Path) -> Result<()> {
+/// Installs the Debian package again, with a higher version.
+const UPGRADE_DEB: &str = "cd /release
+    dpkg-deb --raw-extract pontoon_*.deb next
+    sed -i 's/^Version: .*/Version: 999/' next/DEBIAN/control
+    dpkg-deb -Zgzip -z1 --build next next.deb
+    apt-get install -y ./next.deb";
+
+/// Description of an RPM package for nfpm. The package tells `dnf` about the software of the host.
+const BASE_SYSTEM: &str = "{ name: base, arch: all, version: '1', \
+    provides: ['glibc = 2.41', libgcc, nftables, systemd, /bin/sh, system-release] }";
+
+/// Gives a host the habits of Fedora: no tools of Debian, and no service is enabled by its installation.
+const LIKE_FEDORA: &str = "rm /usr/bin/apt* /usr/bin/dpkg* /usr/bin/deb-systemd-*
+    echo 'disable *' >/usr/lib/systemd/system-preset/99-default-disable.preset
+    rpm --install /release/base.rpm";
+
+/// Builds the packages with the programs of this test. `number` counts the packagings of the version.
+fn build(release: &Path, number: &str) -> Result<()> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/build.sh");
     let bin = program("pontoond")?.parent().context("no folder")?.to_owned();
-    let output = Command::new(script).env("BIN", bin).env("OUT", release).output()?;
+    let output = Command::new(script).env("BIN", bin).env("OUT", release).env("RELEASE", number).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
@@ -37,7 +55,7 @@ fn build(release: &Path) -> Result<()> {
 fn lintian_finds_no_errors() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let release = folder.path().join("release");
-    build(&release)?;
+    build(&release, "1")?;
     let packages = fs::read_dir(&release)?.filter_map(|file| Some(file.ok()?.path()));
     let package = packages.filter(|path| path.extension().is_some_and(|end| end == "deb"));
     let output = Command::new("lintian").args(["--fail-on", "error"]).args(package).output()?;
@@ -45,15 +63,21 @@ fn lintian_finds_no_errors() -> Result<()> {
     Ok(())
 }
 
-/// Gives the host the files of the release, and the images of README.md.
-fn prepare(machine: &Machine, release: &Path) -> Result<()> {
+/// Gives the host the files of a release.
+fn publish(machine: &Machine, release: &Path) -> Result<()> {
     let folder = machine.path("release");
-    fs::create_dir(&folder)?;
+    fs::create_dir_all(&folder)?;
     for file in fs::read_dir(release)? {
         let file = file?;
         fs::copy(file.path(), folder.join(file.file_name()))?;
     }
-    fs::copy(setup_path("image.tar"), folder.join("image.tar"))?;
+    Ok(())
+}
+
+/// Gives the host the files of the release, and the images of README.md.
+fn prepare(machine: &Machine, release: &Path) -> Result<()> {
+    publish(machine, release)?;
+    fs::copy(setup_path("image.tar"), machine.path("release/image.tar"))?;
     fs::write(machine.path("usr/local/bin/curl"), CURL)?;
     machine.run("chmod +x /usr/local/bin/curl; docker load --quiet --input /release/image.tar")?;
     machine.run("docker tag pontoon-test nginx; docker tag pontoon-test busybox").map(drop)
@@ -94,20 +118,31 @@ fn check_service(machine: &Machine) -> Result<()> {
 }
 
 /// Installs a newer package, and checks that the daemon restarts once and that Docker's socket stays open.
-fn upgrade(machine: &Machine) -> Result<()> {
+fn upgrade(machine: &Machine, command: &str) -> Result<()> {
     let state = "stat --format %i /run/docker/plugins/pontoon.sock; systemctl show --property NRestarts pontoond";
     let before = machine.run(state)?;
-    machine.run(
-        "cd /release
-        dpkg-deb --raw-extract pontoon_*.deb next
-        sed -i 's/^Version: .*/Version: 999/' next/DEBIAN/control
-        dpkg-deb -Zgzip -z1 --build next next.deb
-        apt-get install -y ./next.deb",
-    )?;
+    machine.run(command)?;
     ensure!(machine.run(state)? == before, "the socket of Docker's requests was closed, or the daemon has crashed");
     let starts = machine.run("journalctl --unit pontoond --output cat --grep 'pontoond starts' | wc -l")?;
     ensure!(starts.trim() == "2", "the daemon has started {} times", starts.trim());
     Ok(())
+}
+
+/// Upgrades a host that the cluster has admitted, and that still waits for the state. Then purges the package.
+fn upgrade_during_join(member: &Machine, newcomer: &Machine) -> Result<()> {
+    let output = member.run("pontoon token create")?;
+    let token = output.split_whitespace().find(|word| word.starts_with("PTN1-")).context("no token")?;
+    // Only the first connection passes, with which the member checks the newcomer's address.
+    newcomer.run(&format!(
+        "dpkg --install /release/pontoon_*.deb
+        nft 'add table ip hold; add chain ip hold calls {{ type filter hook input priority 0; }}'
+        nft add rule ip hold calls tcp dport 7300 tcp flags syn limit rate over 1/hour burst 1 packets drop
+        systemd-run --unit join pontoon join {token}"
+    ))?;
+    wait_for("the admission", README_LIMIT, || newcomer.run("test -d /var/lib/pontoon/store"))?;
+    newcomer.run("systemctl is-active join; dpkg --install /release/next.deb; nft delete table ip hold")?;
+    wait_for("the cluster's network", README_LIMIT, || newcomer.run("docker network inspect my-overlay"))?;
+    newcomer.run("pontoon status --wait; apt-get purge -y pontoon").map(drop)
 }
 
 /// Installs the RPM package, checks the service, and removes the package again. `rpm` does not know Debian's packages,
@@ -162,15 +197,10 @@ fn leftovers(lab: &Lab, machine: &Machine, host: usize) -> Result<String> {
     Ok(files + &ours.collect::<String>())
 }
 
-/// Follows README.md on two hosts, then upgrades and removes the package while a container pings the other host.
-fn life_of_a_package(suite: &str) -> Result<()> {
-    let lab = Lab::new(2)?;
-    let release = lab.dir().join("release");
-    build(&release)?;
-    let machines = lab.hosts().iter().map(|host| Machine::boot(&lab, host, suite)).collect::<Result<Vec<_>>>()?;
-    machines.iter().try_for_each(|machine| prepare(machine, &release))?;
+/// Follows README.md, and starts the container `db` on the second host. Returns the address of `db`.
+fn install(machines: &[Machine]) -> Result<IpAddr> {
     let start = Instant::now();
-    follow_readme(&machines)?;
+    follow_readme(machines)?;
     let took = start.elapsed();
     println!("the commands of README.md took {took:?}");
     ensure!(took < README_LIMIT, "the commands of README.md took {took:?}");
@@ -178,12 +208,22 @@ fn life_of_a_package(suite: &str) -> Result<()> {
 
     machines[1].run("docker run --detach --net my-overlay --name db busybox")?;
     let address = "docker inspect --format '{{(index .NetworkSettings.Networks \"my-overlay\").IPAddress}}' db";
-    let address = machines[1].run(address)?.trim().parse()?;
+    Ok(machines[1].run(address)?.trim().parse()?)
+}
+
+/// Follows README.md on two hosts, then upgrades and removes the package while a container pings the other host.
+fn life_of_a_package(suite: &str) -> Result<()> {
+    let lab = Lab::new(2)?;
+    let release = lab.dir().join("release");
+    build(&release, "1")?;
+    let machines = lab.hosts().iter().map(|host| Machine::boot(&lab, host, suite)).collect::<Result<Vec<_>>>()?;
+    machines.iter().try_for_each(|machine| prepare(machine, &release))?;
+    let address = install(&machines)?;
     let web = machines[0].container("web")?;
     let ping = |name: &str| Pinger::start(&web, address, lab.dir().join(name));
 
     let pinger = ping("upgrade")?;
-    machines.iter().try_for_each(upgrade)?;
+    machines.iter().try_for_each(|machine| upgrade(machine, UPGRADE_DEB))?;
     pinger.lost_nothing(100)?;
 
     let pinger = ping("removal")?;
@@ -195,6 +235,7 @@ fn life_of_a_package(suite: &str) -> Result<()> {
     ensure!(left.is_empty(), "{left}");
     let nodes = machines[0].run("pontoon node ls --quiet")?;
     ensure!(nodes.lines().count() == 1, "the other host is still in the cluster: {nodes}");
+    upgrade_during_join(&machines[0], &machines[1])?;
     try_rpm(&machines[1])?;
     try_tarball(&machines[1])?;
     bad_days(&machines[0])?;
@@ -214,4 +255,39 @@ fn packages_work_on_debian_13() -> Result<()> {
 #[test]
 fn packages_work_on_debian_12() -> Result<()> {
     life_of_a_package("bookworm")
+}
+
+/// `make test-packages` runs this test.
+#[test]
+fn packages_work_with_dnf() -> Result<()> {
+    let lab = Lab::new(2)?;
+    let release = lab.dir().join("release");
+    build(&release, "1")?;
+    fs::write(release.join("nfpm.yaml"), BASE_SYSTEM)?;
+    let mut nfpm = Command::new(setup_path("../tools/bin/nfpm"));
+    ensure!(nfpm.args(["package", "--target", "base.rpm"]).current_dir(&release).status()?.success());
+    let machines = lab.hosts().iter().map(|host| Machine::boot(&lab, host, "dnf")).collect::<Result<Vec<_>>>()?;
+    for machine in &machines {
+        prepare(machine, &release)?;
+        machine.run(LIKE_FEDORA)?;
+    }
+    let address = install(&machines)?;
+
+    build(&release, "2")?;
+    let pinger = Pinger::start(&machines[0].container("web")?, address, lab.dir().join("upgrade"))?;
+    for machine in &machines {
+        publish(machine, &release)?;
+        upgrade(machine, "sh /release/install.sh; systemctl is-enabled pontoond")?;
+    }
+    pinger.lost_nothing(100)?;
+
+    let manual = include_str!("../../docs/install.md");
+    let removal = manual.lines().filter_map(|line| line.strip_prefix("# ")).find(|line| line.contains("dnf remove"));
+    machines[1].run("docker rm --force db")?;
+    let is_gone = || machines[1].run("! pontoon network inspect my-overlay -o json | grep '\"db\"'");
+    wait_for("the end of the endpoint", README_LIMIT, is_gone)?;
+    machines[1].run(removal.context("docs/install.md has no removal")?)?;
+    let left = leftovers(&lab, &machines[1], 1)?;
+    ensure!(left.is_empty(), "{left}");
+    Ok(())
 }
