@@ -187,8 +187,8 @@ fn watchers_are_counted() -> Result<()> {
         ensure!(metrics.get("pontoon_watch_events_total")? > 0.0, "it was sent nothing");
         drop(watcher);
         wait_for("the watcher to be gone", DEADLINE, || scrape(cluster, 0)?.is("pontoon_watchers", 0.0))?;
-        // A restarted daemon no longer has the changes from before the restart.
-        cluster.daemon(0).kill9()?;
+        // A restarted daemon no longer has the changes from before a clean stop.
+        cluster.daemon(0).term()?;
         cluster.daemon(0).up()?;
         wait_for("the daemon to know its log again", DEADLINE, || cluster.cli(0).run("network create web"))?;
         scrape(cluster, 0)?.is("pontoon_watch_compacted_total", 0.0)?;

@@ -7,5 +7,6 @@ pub(crate) mod marker;
 mod memory_sled;
 pub(crate) mod snapshot;
 pub(crate) mod state;
+pub(crate) mod unwritten;
 pub(crate) mod wal;
 pub(crate) mod witness;

@@ -1,7 +1,7 @@
 //! Copy of the cluster's state in sled. The copy is one tree with all objects, the last log id, the membership and the
-//! hash of the state. Each apply writes one batch.
+//! hash of the state. One batch has the changes of many entries.
 //!
-//! No write to sled waits for a sync. After a power failure, the copy may be old or damaged. The log brings an old copy
+//! No answer waits for sled. After a power failure, the copy may be old or damaged. The log brings an old copy
 //! up to date. The store rebuilds a damaged copy from a snapshot and the log. If the disk has no space for sled, the
 //! state is only in memory.
 
@@ -29,7 +29,7 @@ use crate::rt::{Instant, fs, now};
 /// Key of the metadata. The keys of objects begin with 1 or more.
 const META: &[u8] = &[0];
 /// Size of sled's cache. The state is in memory as well, so sled is rarely read.
-const CACHE_BYTES: u64 = 16 << 20;
+const CACHE_BYTES: u64 = 1 << 20;
 
 /// Free bytes required to open sled: sled fails in the middle of an operation when the disk is full.
 const MIN_FREE_TO_OPEN: u64 = 16 << 20;
@@ -47,6 +47,17 @@ pub(crate) struct StateMeta {
     pub(crate) clock: Timestamp,
     /// Hash of the state: [`State::hash`].
     pub(crate) hash: StateHash,
+}
+
+/// Changes that sled takes together.
+#[derive(Debug)]
+pub(crate) struct StateBatch {
+    /// Key and value of each object. `None` removes the object.
+    pub(crate) rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// True if the rows replace all objects.
+    pub(crate) is_whole: bool,
+    /// Metadata of the state after the batch.
+    pub(crate) meta: StateMeta,
 }
 
 /// State database: sled, or memory while sled cannot be opened.
@@ -151,50 +162,13 @@ impl StateDb {
         Arc::clone(&self.in_memory)
     }
 
-    /// Writes the objects changed by an apply, and updates `meta.hash`.
-    pub(crate) fn apply(
-        &self,
-        state: &State,
-        changes: impl IntoIterator<Item = Change>,
-        meta: &mut StateMeta,
-    ) -> Result<(), StateError> {
-        self.write(state, meta, |sled, meta| sled.apply(state, changes, meta))
-    }
-
-    /// Replaces the whole state, and updates `meta.hash`.
-    pub(crate) fn replace(&self, state: &State, meta: &mut StateMeta) -> Result<(), StateError> {
-        self.write(state, meta, |sled, meta| sled.replace(state, meta))
-    }
-
-    /// Writes sled's buffers to the operating system, so that the next start has fewer log entries to apply.
-    pub(crate) fn flush(&self) -> Result<(), StateError> {
-        match &*self.place.lock() {
-            StateStorage::Sled(sled) => sled.db.flush().map(drop).map_err(|source| self.error("flush", source)),
-            StateStorage::Memory { .. } => Ok(()),
-        }
-    }
-
-    /// Writes to sled. If the disk is full, keeps the state in memory until there is space.
-    fn write(
-        &self,
-        state: &State,
-        meta: &mut StateMeta,
-        write: impl FnOnce(&Sled, &mut StateMeta) -> Result<(), sled::Error>,
-    ) -> Result<(), StateError> {
+    /// Writes and flushes a batch. If the disk is full, drops all batches until [`Self::resume`] succeeds.
+    pub(crate) fn write(&self, batch: StateBatch) -> Result<(), StateError> {
         let mut place = self.place.lock();
-        let again = self.try_again(&mut place);
-        let written = match &*place {
-            StateStorage::Sled(sled) if again => sled.replace(state, meta),
-            StateStorage::Sled(sled) => write(sled, meta),
-            StateStorage::Memory { .. } => {
-                meta.hash = state.hash();
-                Ok(())
-            }
-        };
-        match written {
+        let StateStorage::Sled(sled) = &*place else { return Ok(()) };
+        match sled.write(batch) {
             Err(error) if is_full(&error) => {
                 tracing::warn!("the disk is full: pontoond keeps the state in memory");
-                meta.hash = state.hash();
                 *place = StateStorage::Memory { retry: now() + RETRY_DELAY };
             }
             written => written.map_err(|source| self.error("write", source))?,
@@ -204,8 +178,9 @@ impl StateDb {
     }
 
     /// Opens sled if the state is only in memory and the disk has space again. Returns true if sled was opened. The
-    /// copy in sled is then outdated.
-    fn try_again(&self, place: &mut StateStorage) -> bool {
+    /// copy in sled is then outdated, and the next batch must have all objects.
+    pub(crate) fn resume(&self) -> bool {
+        let place = &mut *self.place.lock();
         if !matches!(place, StateStorage::Memory { retry } if now() >= *retry && has_free(&self.dir, MIN_FREE_TO_RESUME))
         {
             return false;
@@ -277,49 +252,22 @@ impl Sled {
         Ok((Self { tree, db }, state, meta))
     }
 
-    fn apply(
-        &self,
-        state: &State,
-        changes: impl IntoIterator<Item = Change>,
-        meta: &mut StateMeta,
-    ) -> Result<(), sled::Error> {
+    fn write(&self, StateBatch { rows, is_whole, meta }: StateBatch) -> Result<(), sled::Error> {
         let mut batch = sled::Batch::default();
-        let (texts, mut has_new_settings) = (state.hashes_texts(), false);
-        for change in changes {
-            has_new_settings |= change == Change::Cluster;
-            let key = change.key();
-            if let Some(old) = self.tree.get(&key)? {
-                meta.hash -= object_hash(&key, &old, texts);
+        if is_whole {
+            for key in self.tree.iter().keys() {
+                batch.remove(key?);
             }
-            match state.object_bytes(&change) {
-                Some(value) => {
-                    meta.hash += object_hash(&key, &value, texts);
-                    batch.insert(key, value);
-                }
+        }
+        for (key, value) in rows {
+            match value {
+                Some(value) => batch.insert(key, value),
                 None => batch.remove(key),
             }
         }
-        if has_new_settings {
-            // A new feature level can change the hash of every object.
-            meta.hash = state.hash();
-        }
         batch.insert(META, meta.encode());
-        self.tree.apply_batch(batch)
-    }
-
-    fn replace(&self, state: &State, meta: &mut StateMeta) -> Result<(), sled::Error> {
-        let mut batch = sled::Batch::default();
-        for key in self.tree.iter().keys() {
-            batch.remove(key?);
-        }
-        for change in state.objects() {
-            if let Some(value) = state.object_bytes(&change) {
-                batch.insert(change.key(), value);
-            }
-        }
-        meta.hash = state.hash();
-        batch.insert(META, meta.encode());
-        self.tree.apply_batch(batch)
+        self.tree.apply_batch(batch)?;
+        self.db.flush().map(drop)
     }
 }
 
@@ -431,6 +379,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
+    use crate::disk::unwritten::Unwritten;
     use crate::model::admin::{Audited, Origin};
     use crate::model::command::WORDED_FREELY;
     use crate::model::fixtures::settings;
@@ -479,15 +428,18 @@ mod tests {
     fn the_hash_on_disk_follows_the_feature_level() {
         let dir = TempDir::new().unwrap();
         let path = dir.path().join("state");
-        let (db, mut state, mut meta) = StateDb::open(&path).unwrap();
+        let (db, mut state, _) = StateDb::open(&path).unwrap();
+        let mut unwritten = Unwritten::none(&state);
         let origin = Origin { who: "alice".into(), from: "192.0.2.7".into() };
         let audited =
             Audited { index: LogIndex(1), time: Timestamp(2), node: NodeId(1), origin, what: "made a network".into() };
         state.audit.insert(LogIndex(1), audited);
+        unwritten.record(&state, [Change::Audited(LogIndex(1))]);
         for feature_level in [WORDED_FREELY - 1, WORDED_FREELY] {
             state.cluster = Some(Cluster { feature_level, ..settings() });
-            db.apply(&state, [Change::Audited(LogIndex(1)), Change::Cluster], &mut meta).unwrap();
-            assert_eq!(meta.hash, state.hash());
+            unwritten.record(&state, [Change::Cluster]);
+            assert_eq!(unwritten.hash(), state.hash());
+            db.write(unwritten.take(&state, v1::SnapshotHeader::default(), false)).unwrap();
         }
         drop(db);
         assert_eq!(StateDb::open(&path).unwrap().2.hash, state.hash());

@@ -86,6 +86,13 @@ impl LogStore {
         let _ = receiver.await;
     }
 
+    /// Waits until the disk has an entry of the log, or a snapshot with the entry.
+    pub(super) async fn wait_synced(&self, index: LogIndex) {
+        if self.confirmations.own().index < index {
+            self.drain().await;
+        }
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, Memory> {
         self.memory.read()
     }

@@ -20,3 +20,4 @@ pub(crate) mod status;
 #[cfg(test)]
 mod suite;
 pub(crate) mod types;
+mod write_behind;

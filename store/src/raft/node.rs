@@ -222,16 +222,13 @@ impl RaftNode {
         self.raft.runtime_config().elect(may_lead);
     }
 
-    /// Writes the buffers of the state database to the operating system. Does nothing if Raft has ended.
+    /// Writes all applied entries to sled. Does nothing if Raft has ended.
     ///
     /// # Errors
     ///
     /// The write fails.
     pub(crate) async fn flush(&self) -> io::Result<()> {
-        let flush = self.raft.with_state_machine(|machine| {
-            let flushed = machine.flush();
-            Box::pin(async move { flushed })
-        });
+        let flush = self.raft.with_state_machine(|machine| Box::pin(machine.flush()));
         flush.await.unwrap_or(Ok(()))
     }
 

@@ -12,11 +12,14 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use super::convert;
 use super::guard::{StateGuard, check_not_looking};
+use super::log_store::LogStore;
 use super::types::{Answer, LogEntry, LogId, Payload, SnapshotMeta, StoredMembership, Types, index_of};
+use super::write_behind::WriteBehind;
 use crate::change_log::ChangeLog;
 use crate::codec;
 use crate::disk::snapshot::{self, SnapshotDir, SnapshotFile};
 use crate::disk::state::{StateDb, StateMeta};
+use crate::disk::unwritten::Unwritten;
 use crate::model::agreement::IndexedHash;
 use crate::model::apply::Change;
 use crate::model::hash::StateHash;
@@ -26,7 +29,7 @@ use crate::rt::{self, watch};
 
 /// Maximum number of earlier hashes. In a busy cluster, the hashes cover some tenths of a second.
 const MAX_EARLIER_HASHES: usize = 512;
-/// Maximum number of entries in one batch on disk.
+/// Maximum number of entries that are applied under one lock of the state.
 const BATCH_ENTRIES: usize = 512;
 
 type SnapshotOf = Snapshot<super::types::LeaderId, u64, super::types::Peer, SnapshotFile>;
@@ -156,11 +159,8 @@ impl SharedState {
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     shared: Arc<SharedState>,
-    db: StateDb,
+    disk: Arc<WriteBehind>,
     snapshots: SnapshotDir,
-    applied: Option<LogId>,
-    membership: StoredMembership,
-    hash: StateHash,
 }
 
 impl StateMachine {
@@ -171,6 +171,7 @@ impl StateMachine {
     /// The metadata of the state cannot be decoded.
     pub(crate) fn new(
         (db, state, meta): (StateDb, State, StateMeta),
+        log: LogStore,
         snapshots: SnapshotDir,
         current: Option<(SnapshotMeta, SnapshotFile)>,
     ) -> Result<Self, io::Error> {
@@ -179,14 +180,8 @@ impl StateMachine {
             None => SnapshotMeta::default(),
             Some(_) => convert::snapshot_in(&meta.applied).map_err(io::Error::other)?,
         };
-        Ok(Self {
-            shared: Arc::new(SharedState::new(state, meta.hash, current, db.in_memory())),
-            db,
-            snapshots,
-            applied: applied.last_log_id,
-            membership: applied.last_membership,
-            hash: meta.hash,
-        })
+        let shared = Arc::new(SharedState::new(state, meta.hash, current, db.in_memory()));
+        Ok(Self { disk: WriteBehind::start(db, log, Arc::clone(&shared), applied), shared, snapshots })
     }
 
     pub(crate) fn shared(&self) -> Arc<SharedState> {
@@ -195,27 +190,30 @@ impl StateMachine {
 
     /// Returns the last applied entry.
     pub(crate) fn applied(&self) -> Option<LogId> {
-        self.applied
+        self.disk.pending().applied.last_log_id
     }
 
-    /// Writes the buffers of the state database to the operating system.
-    pub(crate) fn flush(&self) -> Result<(), io::Error> {
-        self.db.flush().map_err(io::Error::other)
+    /// Writes all applied entries to sled.
+    pub(crate) async fn flush(&self) -> Result<(), io::Error> {
+        self.disk.write().await
     }
 
     fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
+        self.disk.pending().applied.clone()
     }
 
-    /// Applies entries, writes the changes to disk, and then sends the answers.
-    fn apply_batch(&mut self, batch: Vec<EntryResponder<Types>>) -> Result<(), io::Error> {
+    /// Applies entries in memory, and sends the answers.
+    fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> Result<(), io::Error> {
+        if let Some(reason) = self.shared.view().stopped.clone() {
+            return Err(io::Error::other(reason));
+        }
         let mut answers = Vec::with_capacity(batch.len());
         let mut changes = BTreeSet::new();
         let mut failed = None;
-        let shared = Arc::clone(&self.shared);
-        let mut state = shared.write();
+        let (mut pending, mut state) = (self.disk.pending(), self.shared.write());
         for (entry, responder) in batch {
-            match self.apply_one(&mut state, &entry, &mut changes) {
+            pending.count_entry();
+            match self.apply_one(&mut state, &mut pending.applied, &entry, &mut changes) {
                 Ok(answer) => answers.extend(responder.map(|responder| (responder, answer))),
                 Err(error) => {
                     failed = Some(error);
@@ -226,15 +224,11 @@ impl StateMachine {
         // Changes are published under the state's lock and before watchers wake, so that the state and the changes have
         // the same index.
         self.shared.publish_changes(&state, &changes);
-        // The state is final now. Readers need not wait for the slow write to disk.
         let state = RwLockWriteGuard::downgrade(state);
-        let described = convert::snapshot_out(None, &self.meta(), 0);
-        let mut meta = StateMeta { applied: described, clock: state.clock, hash: self.hash };
-        self.db.apply(&state, changes, &mut meta).map_err(io::Error::other)?;
-        let index = state.applied_index;
-        drop(state);
-        self.hash = meta.hash;
-        self.shared.view().advance(index, meta.hash);
+        pending.objects.record(&state, changes);
+        let (index, hash) = (state.applied_index, pending.objects.hash());
+        drop((state, pending));
+        self.shared.view().advance(index, hash);
         self.shared.notify_applied(index);
         for (responder, answer) in answers {
             responder.send(answer);
@@ -243,8 +237,9 @@ impl StateMachine {
     }
 
     fn apply_one(
-        &mut self,
+        &self,
         state: &mut State,
+        applied: &mut SnapshotMeta,
         entry: &LogEntry,
         changes: &mut BTreeSet<Change>,
     ) -> Result<Answer, io::Error> {
@@ -252,7 +247,7 @@ impl StateMachine {
         let answer = match &entry.payload {
             Payload::Blank => None,
             Payload::Membership(membership) => {
-                self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                applied.last_membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 None
             }
             Payload::Normal(data) => {
@@ -267,7 +262,7 @@ impl StateMachine {
             }
         };
         state.applied_index = index;
-        self.applied = Some(entry.log_id);
+        applied.last_log_id = Some(entry.log_id);
         Ok(answer)
     }
 }
@@ -277,7 +272,7 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok((self.applied, self.membership.clone()))
+        Ok((self.applied(), self.meta().last_membership))
     }
 
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
@@ -294,39 +289,37 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let state = self.shared.state().clone();
         let (meta, snapshots, shared) = (self.meta(), self.snapshots.clone(), self.shared());
-        SnapshotBuilder { state: Some(state), meta, snapshots, shared }
+        SnapshotBuilder { state: Some(state), meta, snapshots, shared, disk: Arc::clone(&self.disk) }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
         let path = snapshot.path.clone();
-        let read = move || -> Result<State, io::Error> {
+        let read = move || -> Result<_, io::Error> {
             let (_, _, data) = snapshot::read(&path).map_err(io::Error::other)?;
-            codec::decode_snapshot(&data).map_err(io::Error::other)
+            let state = codec::decode_snapshot(&data).map_err(io::Error::other)?;
+            Ok((Unwritten::all(&state), state))
         };
-        let mut state = rt::spawn_blocking(read).await.map_err(io::Error::other)??;
+        let (objects, mut state) = rt::spawn_blocking(read).await.map_err(io::Error::other)??;
         // The state must have the same index as the last entry in Raft's metadata.
         state.applied_index = index_of(meta.last_log_id);
         let header = convert::snapshot_out(None, meta, snapshot.data_bytes);
         let stored = self.snapshots.keep(snapshot, &header).map_err(io::Error::other)?;
         rt::settle().await;
-        let mut described = StateMeta { applied: header, clock: state.clock, hash: StateHash::default() };
-        self.db.replace(&state, &mut described).map_err(io::Error::other)?;
-        self.applied = meta.last_log_id;
-        self.membership = meta.last_membership.clone();
-        self.hash = described.hash;
-        let index = state.applied_index;
+        let (index, hash) = (state.applied_index, objects.hash());
         {
-            let mut shared = self.shared.write();
+            let (mut pending, mut shared) = (self.disk.pending(), self.shared.write());
+            (pending.objects, pending.applied) = (objects, meta.clone());
+            pending.count_entry();
             *shared = state;
             self.shared.restart_watchers(index);
         }
         {
             let mut view = self.shared.view();
-            view.advance(index, described.hash);
+            view.advance(index, hash);
             view.snapshot = Some((meta.clone(), stored));
         }
         self.shared.notify_applied(index);
-        Ok(())
+        self.flush().await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf>, io::Error> {
@@ -339,6 +332,7 @@ impl RaftStateMachine<Types> for StateMachine {
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
     state: Option<State>,
+    disk: Arc<WriteBehind>,
     meta: SnapshotMeta,
     snapshots: SnapshotDir,
     shared: Arc<SharedState>,
@@ -349,6 +343,8 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf, io::Error> {
         let state = self.state.take().ok_or_else(|| io::Error::other("this snapshot is built already"))?;
+        // Raft purges the log after a snapshot. With a damaged snapshot, only sled has the purged entries.
+        self.disk.write().await?;
         let (meta, snapshots) = (self.meta.clone(), self.snapshots.clone());
         let build = move || {
             let data = codec::encode_snapshot(&state);

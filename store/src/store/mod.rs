@@ -340,9 +340,8 @@ impl Store {
             }
         }
         self.resign().await;
-        match &self.0.part {
-            Part::Member(consensus) => consensus.end().await,
-            Part::Observer(observing) => observing.end().await,
+        if let Some(consensus) = self.consensus() {
+            consensus.end().await;
         }
         self.0.ended.cancel();
         if let Part::Member(consensus) = &self.0.part {

@@ -18,7 +18,7 @@ use tonic::Status;
 use super::open::when_free;
 use super::periodic::{Periodic, repeat};
 use super::replica::{Replica, ReplicaError};
-use super::{END_STEP, Level, OpenError, Part, Store, StoreOptions, disk_space, hearing};
+use super::{Level, OpenError, Part, Store, StoreOptions, disk_space, hearing};
 use crate::disk::marker;
 use crate::disk::state::{StateDb, StateError};
 use crate::model::object::{Node, NodeState};
@@ -93,15 +93,6 @@ impl Observing {
     /// Triggers an early heartbeat, because the known leader or membership seems outdated.
     pub(super) fn doubt(&self) {
         self.ask.notify_one();
-    }
-
-    /// Flushes the copy of the state to disk.
-    pub(super) async fn end(&self) {
-        let copy = Arc::clone(&self.copy);
-        let flushed = timeout(END_STEP, rt::spawn_blocking(move || copy.flush())).await;
-        if !matches!(flushed, Ok(Ok(Ok(())))) {
-            tracing::warn!("cannot flush the replica: pontoond fetches the latest changes again after a restart");
-        }
     }
 
     pub(super) fn take_status(&self, answer: v1::AttendResponse) -> Option<()> {

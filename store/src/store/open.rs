@@ -208,7 +208,7 @@ fn open_disk(options: &StoreOptions) -> Result<OpenedFolder, OpenError> {
     let standing = standing_of(options, &confirmations, is_new)?;
     let current = cover(&state, &log, &snapshots, current)?;
     let snapshot_index = index_of(current.as_ref().and_then(|(meta, _)| meta.last_log_id));
-    let machine = StateMachine::new(state, snapshots.clone(), current);
+    let machine = StateMachine::new(state, log.clone(), snapshots.clone(), current);
     let machine = machine.map_err(|error| OpenError::disk("state")(error.into()))?;
     let applied = index_of(machine.applied()).max(snapshot_index);
     let purged = index_of(log.purged());
@@ -230,9 +230,9 @@ fn standing_of(options: &StoreOptions, confirmations: &Confirmations, is_new: bo
     Ok(standing)
 }
 
-/// Writes the state to a snapshot if the state is ahead of the log. A leader can apply an entry before its own disk has
-/// the entry. After a crash, the state of such a leader can be ahead of its log, and Raft continues the log after the
-/// state. The state itself is never synced, so a snapshot must contain the earlier entries.
+/// Writes the state to a snapshot if the state is ahead of the log. The end of the log may be damaged, and version 0.2.0
+/// could write an entry to sled first. Raft continues the log after the state, so a snapshot must contain the earlier
+/// entries.
 fn cover(
     (_, state, meta): &(StateDb, State, StateMeta),
     log: &LogStore,

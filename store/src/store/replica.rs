@@ -11,6 +11,7 @@ use thiserror::Error;
 
 use crate::codec::CodecError;
 use crate::disk::state::{StateDb, StateError, StateMeta};
+use crate::disk::unwritten::Unwritten;
 use crate::model::hash::StateHash;
 use crate::model::id::NodeId;
 use crate::model::log_index::LogIndex;
@@ -29,7 +30,7 @@ pub(super) struct Replica {
 #[derive(Debug)]
 struct ReplicaOnDisk {
     db: StateDb,
-    meta: StateMeta,
+    unwritten: Unwritten,
     /// True if the disk lacks changes, because the disk was full or a write failed.
     is_behind: bool,
 }
@@ -40,12 +41,6 @@ pub(super) enum ReplicaError {
     /// A later version has written the object.
     #[error("this version of pontoond does not know an object: upgrade pontoond on this node")]
     Object(#[from] CodecError),
-    /// The write to disk failed. The change is in memory only.
-    #[error("cannot write the replica")]
-    Disk(#[from] StateError),
-    /// The disk is full. The change is in memory only.
-    #[error("the replica is only in memory, because the disk of the data folder is full")]
-    Full,
     /// The member is behind this observer, and has sent an older snapshot.
     #[error("the state of the member ends at index {sent}, but this node already has index {known}")]
     Older {
@@ -63,7 +58,7 @@ impl Replica {
     /// Opens the copy with the state from the disk, or with the seed if the seed is newer. Also returns the membership
     /// from the disk.
     pub(super) fn new(
-        (db, state, mut meta): (StateDb, State, StateMeta),
+        (db, state, meta): (StateDb, State, StateMeta),
         seed: Option<State>,
     ) -> Result<OpenedReplica, StateError> {
         let known = meta.applied.membership.clone().map(|known| (known, meta.applied.membership_log_id));
@@ -74,15 +69,14 @@ impl Replica {
                 seed.sessions.clear();
                 seed.sealed_key.clear();
                 seed.audit.clear();
-                describe(&mut meta, &seed);
-                db.replace(&seed, &mut meta)?;
-                db.flush()?;
+                db.write(Unwritten::all(&seed).take(&seed, at_index_of(&seed, meta.applied), true))?;
                 seed
             }
             None => state,
         };
+        let unwritten = Unwritten::none(&state);
         let shared = Arc::new(SharedState::new(state, StateHash::default(), None, db.in_memory()));
-        let disk = Mutex::new(ReplicaOnDisk { db, meta, is_behind: false });
+        let disk = Mutex::new(ReplicaOnDisk { db, unwritten, is_behind: false });
         Ok((Arc::new(Self { shared: Arc::clone(&shared), disk }), shared, known))
     }
 
@@ -96,41 +90,23 @@ impl Replica {
         full: bool,
     ) -> Result<(), ReplicaError> {
         let mut disk = self.disk.lock();
-        disk.meta.applied = header;
-        let (before, was_behind) = (self.shared.state().applied_index, disk.is_behind);
-        let mut taken = Ok(());
-        for event in batch {
-            taken = self.take_one(&mut disk, event, node, full);
-            if matches!(taken, Err(ReplicaError::Object(_) | ReplicaError::Older { .. })) {
-                break;
-            }
-        }
-        if !disk.is_behind
-            && taken.is_ok()
-            && let Err(error) = disk.db.flush()
-        {
-            disk.is_behind = true;
-            taken = Err(error.into());
+        let before = self.shared.state().applied_index;
+        // Progress alone is not written: the next change writes the index.
+        let has_changes = batch.iter().any(|event| !matches!(event, Event::Progress(_)));
+        let taken = batch.into_iter().try_for_each(|event| self.take_one(&mut disk.unwritten, event, node));
+        if has_changes {
+            disk.write(&self.shared, header, full);
         }
         let index = self.shared.state().applied_index;
         if index != before {
             self.shared.view().advance(index, StateHash::default());
             self.shared.notify_applied(index);
         }
-        match taken {
-            // The observer continues in memory, and writes the copy as soon as the disk allows.
-            Err(error @ (ReplicaError::Disk(_) | ReplicaError::Full)) => {
-                if !was_behind {
-                    tracing::warn!(error = crate::error_chain(&error), "continuing in memory");
-                }
-                Ok(())
-            }
-            taken => taken,
-        }
+        taken
     }
 
-    fn take_one(&self, disk: &mut ReplicaOnDisk, event: Event, node: NodeId, full: bool) -> Result<(), ReplicaError> {
-        let (state, changes) = match event {
+    fn take_one(&self, unwritten: &mut Unwritten, event: Event, node: NodeId) -> Result<(), ReplicaError> {
+        match event {
             Event::Snapshot(whole) => {
                 let known = self.shared.state().applied_index;
                 let sent = LogIndex(whole.index);
@@ -141,7 +117,7 @@ impl Replica {
                 let mut state = self.shared.write();
                 *state = new;
                 self.shared.restart_watchers(sent);
-                (RwLockWriteGuard::downgrade(state), None)
+                *unwritten = Unwritten::all(&RwLockWriteGuard::downgrade(state));
             }
             Event::Changes(changes) => {
                 let mut state = self.shared.write();
@@ -151,37 +127,38 @@ impl Replica {
                 changed.extend(state.forget(node, &left));
                 let state = RwLockWriteGuard::downgrade(state);
                 self.shared.publish_changes(&state, &changed);
-                (state, Some(changed))
+                unwritten.record(&state, changed);
             }
             Event::Progress(progress) => {
                 let mut state = self.shared.write();
                 state.pass(LogIndex(progress.index), Timestamp(progress.time_ms));
                 let state = RwLockWriteGuard::downgrade(state);
                 self.shared.change_log().add(&state, &BTreeSet::new());
-                // The next change writes the index to disk.
-                return Ok(());
             }
-        };
-        describe(&mut disk.meta, &state);
-        if full {
-            disk.is_behind = true;
-            return Err(ReplicaError::Full);
         }
-        let written = match changes.filter(|_| !disk.is_behind) {
-            Some(changes) => disk.db.apply(&state, changes, &mut disk.meta),
-            None => disk.db.replace(&state, &mut disk.meta),
-        };
-        disk.is_behind = written.is_err();
-        Ok(written?)
-    }
-
-    /// Flushes the copy to disk.
-    pub(super) fn flush(&self) -> Result<(), StateError> {
-        self.disk.lock().db.flush()
+        Ok(())
     }
 }
 
-fn describe(meta: &mut StateMeta, state: &State) {
-    meta.clock = state.clock;
-    meta.applied.last_log_id = Some(v1::LogId { leader: None, index: state.applied_index.0 });
+impl ReplicaOnDisk {
+    /// Writes the unwritten changes. After a failure, the observer continues in memory, and writes the whole copy as soon
+    /// as the disk allows.
+    fn write(&mut self, shared: &SharedState, header: v1::SnapshotHeader, full: bool) {
+        let written = if full {
+            Err("the disk of the data folder is full".to_owned())
+        } else {
+            let (is_outdated, state) = (self.db.resume() || self.is_behind, shared.state());
+            let batch = self.unwritten.take(&state, at_index_of(&state, header), is_outdated);
+            drop(state);
+            self.db.write(batch).map_err(|error| crate::error_chain(&error))
+        };
+        if let (Err(error), false) = (&written, self.is_behind) {
+            tracing::warn!(error, "cannot write the replica: continuing in memory");
+        }
+        self.is_behind = written.is_err();
+    }
+}
+
+fn at_index_of(state: &State, header: v1::SnapshotHeader) -> v1::SnapshotHeader {
+    v1::SnapshotHeader { last_log_id: Some(v1::LogId { leader: None, index: state.applied_index.0 }), ..header }
 }

@@ -12,7 +12,7 @@ async fn astray(daemons: &mut [Daemon], which: usize) -> String {
     for daemon in daemons.iter() {
         daemon.store().wait_applied(index).await;
     }
-    let id = daemons[which].kill().await;
+    let id = daemons[which].flush_and_kill().await;
     lose_an_object(&daemons[which].dir.path().join("state"), true);
     daemons[which].restart(id).await;
     // All members have applied the same entries now, in different batches.

@@ -120,7 +120,7 @@ async fn a_state_that_is_ahead_of_its_log_goes_into_a_snapshot() {
     daemon.found().await;
     daemon.create("last").await.unwrap();
     let last = daemon.store().status().last_index;
-    let id = daemon.kill().await;
+    let id = daemon.flush_and_kill().await;
     let identity = Identity { cluster: CLUSTER, raft_id: id };
     let options = WalOptions { dir: daemon.dir.path().join("log"), identity, segment_bytes: 64 << 10 };
     // The previous owner may still be closing the log.

@@ -275,6 +275,12 @@ impl Daemon {
         id
     }
 
+    /// Kills the daemon at a moment when sled has the whole state.
+    async fn flush_and_kill(&mut self) -> RaftId {
+        self.store().in_raft().unwrap().raft.flush().await.unwrap();
+        self.kill().await
+    }
+
     /// Stops the server, and returns once the port is free.
     async fn free_port(&mut self) {
         self.stop = None;

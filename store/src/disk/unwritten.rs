@@ -1,0 +1,117 @@
+//! Changes of the state that sled does not have yet, and the hash of the state.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use pontoon_proto::v1;
+
+use super::state::{StateBatch, StateMeta};
+use crate::codec::object_hash;
+use crate::model::apply::Change;
+use crate::model::hash::StateHash;
+use crate::model::state::State;
+
+/// Collector of changes. An object that changes many times is written once.
+#[derive(Debug, Default)]
+pub(crate) struct Unwritten {
+    /// Hash of each object of the state.
+    hashes: BTreeMap<Change, StateHash>,
+    /// Sum of `hashes`.
+    hash: StateHash,
+    /// Changed objects. The value is true if sled has an earlier version of the object.
+    changed: BTreeMap<Change, bool>,
+    /// True if the next batch must replace all objects.
+    is_whole: bool,
+}
+
+impl Unwritten {
+    /// Begins with a state that sled has.
+    pub(crate) fn none(state: &State) -> Self {
+        let mut unwritten = Self::default();
+        unwritten.hash_all(state);
+        unwritten
+    }
+
+    /// Begins with a state that replaces the state in sled.
+    pub(crate) fn all(state: &State) -> Self {
+        Self { is_whole: true, ..Self::none(state) }
+    }
+
+    /// Returns [`State::hash`] of the latest recorded state.
+    pub(crate) fn hash(&self) -> StateHash {
+        self.hash
+    }
+
+    /// Records the changes that have led to a state.
+    pub(crate) fn record(&mut self, state: &State, changes: impl IntoIterator<Item = Change>) {
+        let mut has_new_settings = false;
+        for change in changes {
+            has_new_settings |= change == Change::Cluster;
+            let existed = self.hash_one(state, change);
+            if !*self.changed.entry(change).or_insert(existed) && !self.hashes.contains_key(&change) {
+                self.changed.remove(&change);
+            }
+        }
+        if has_new_settings {
+            // A new feature level can change the hash of every object.
+            self.hash_all(state);
+        }
+    }
+
+    /// Returns the batch that brings sled to the latest recorded state, and forgets the changes. With `whole`, the batch
+    /// has all objects.
+    pub(crate) fn take(&mut self, state: &State, applied: v1::SnapshotHeader, whole: bool) -> StateBatch {
+        let (changed, is_whole) = (take(&mut self.changed), take(&mut self.is_whole) || whole);
+        let row = |change: Change| (change.key(), state.object_bytes(&change));
+        let rows = if is_whole { state.objects().map(row).collect() } else { changed.into_keys().map(row).collect() };
+        StateBatch { rows, is_whole, meta: StateMeta { applied, clock: state.clock, hash: self.hash } }
+    }
+
+    fn hash_all(&mut self, state: &State) {
+        for object in state.objects() {
+            self.hash_one(state, object);
+        }
+    }
+
+    /// Updates the hash of an object. Returns whether the object had a hash before.
+    fn hash_one(&mut self, state: &State, object: Change) -> bool {
+        let old = match state.object_bytes(&object) {
+            Some(bytes) => {
+                let hash = object_hash(&object.key(), &bytes, state.hashes_texts());
+                self.hash += hash;
+                self.hashes.insert(object, hash)
+            }
+            None => self.hashes.remove(&object),
+        };
+        self.hash -= old.unwrap_or_default();
+        old.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Each step sets or deletes an object, and may write a batch.
+        #[test]
+        fn batches_have_each_change_that_sled_lacks(steps in prop::collection::vec((0..3_usize, any::<bool>()), 1..20)) {
+            let (mut state, mut stored) = (State::empty(), None);
+            let mut unwritten = Unwritten::none(&state);
+            for (length, writes) in steps {
+                state.sealed_key = vec![7; length];
+                unwritten.record(&state, [Change::SealedKey]);
+                prop_assert_eq!(unwritten.hash(), state.hash());
+                if writes {
+                    for (_, row) in unwritten.take(&state, Default::default(), false).rows {
+                        prop_assert!(row.is_some() || stored.is_some(), "removal of an object that sled never had");
+                        stored = row;
+                    }
+                    prop_assert_eq!(&stored, &state.object_bytes(&Change::SealedKey));
+                }
+            }
+        }
+    }
+}
