@@ -9,14 +9,42 @@ use prost::Message;
 use thiserror::Error;
 
 use crate::model::apply::Change;
+use crate::model::id::NetworkId;
 use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::model::time::Timestamp;
 
-/// Maximum encoded bytes of kept objects. The latest change is kept regardless of size.
-const MAX_BYTES: usize = 16 << 20;
-/// Approximate size of a change without its object, in bytes.
-const CHANGE_BYTES: usize = 64;
+/// Maximum bytes of kept changes. The latest change is kept regardless of size.
+const MAX_BYTES: usize = 4 << 20;
+/// Approximate size of a change without its object, in bytes, with the allocator's share.
+const CHANGE_BYTES: usize = 128;
+
+/// Object after a change. The object is encoded, because a decoded object with many short texts is ten times as large.
+#[derive(Debug, Clone, PartialEq)]
+pub struct KeptObject {
+    /// Network of an endpoint.
+    pub(crate) network: Option<NetworkId>,
+    bytes: Box<[u8]>,
+}
+
+impl KeptObject {
+    fn of(object: &v1::Object) -> Self {
+        Self { network: network_of_endpoint(object), bytes: object.encode_to_vec().into() }
+    }
+
+    /// Returns the object.
+    pub fn decode(&self) -> v1::Object {
+        v1::Object::decode(&*self.bytes).expect("this process has encoded the object")
+    }
+}
+
+/// Returns the network of an object that is an endpoint.
+pub(crate) fn network_of_endpoint(object: &v1::Object) -> Option<NetworkId> {
+    match &object.object {
+        Some(v1::object::Object::Endpoint(endpoint)) => Some(NetworkId(endpoint.network)),
+        _ => None,
+    }
+}
 
 /// Changes of one applied batch of log entries.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,7 +54,7 @@ pub struct Changes {
     /// Time of the last entry.
     pub time: Timestamp,
     /// Changed objects at this index, without duplicates. `None`: the object was deleted.
-    pub objects: Vec<(Change, Option<v1::Object>)>,
+    pub objects: Vec<(Change, Option<KeptObject>)>,
 }
 
 /// Error for a watcher that needs changes that are no longer in memory.
@@ -65,7 +93,9 @@ impl ChangeLog {
     pub(crate) fn add(&mut self, state: &State, changes: &BTreeSet<Change>) {
         self.latest = state.applied_index;
         let watched = changes.iter().filter(|change| !matches!(change, Change::Answer(..)));
-        let objects: Vec<_> = watched.map(|change| (*change, state.watched(change))).collect();
+        let mut objects: Vec<_> =
+            watched.map(|change| (*change, state.watched(change).as_ref().map(KeptObject::of))).collect();
+        objects.shrink_to_fit();
         if objects.is_empty() {
             return;
         }
@@ -98,7 +128,7 @@ impl ChangeLog {
 }
 
 fn size(changes: &Changes) -> usize {
-    let object = |object: &Option<v1::Object>| CHANGE_BYTES + object.as_ref().map_or(0, Message::encoded_len);
+    let object = |object: &Option<KeptObject>| CHANGE_BYTES + object.as_ref().map_or(0, |object| object.bytes.len());
     changes.objects.iter().map(|(_, changed)| object(changed)).sum()
 }
 

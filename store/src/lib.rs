@@ -24,7 +24,7 @@ use std::path::Path;
 
 use model::id::{ClusterId, RaftId};
 
-pub use change_log::{Changes, Compacted};
+pub use change_log::{Changes, Compacted, KeptObject};
 pub use disk::durable::write_durably;
 pub use disk::witness::Witness;
 pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, hello};

@@ -12,13 +12,13 @@ use std::time::Duration;
 use futures::Stream;
 use futures::stream::unfold;
 use pontoon_proto::v1::watch_response::Event;
-use pontoon_proto::v1::{self, ObjectKind, object};
+use pontoon_proto::v1::{self, ObjectKind};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 
-use crate::change_log::Changes;
+use crate::change_log::{Changes, network_of_endpoint};
 use crate::model::apply::Change;
 use crate::model::id::NetworkId;
 use crate::model::log_index::LogIndex;
@@ -86,11 +86,8 @@ impl Interest {
 
     /// Returns whether the watcher wants a change. `object` is `None` if the object was deleted. The filter for
     /// networks applies only to objects whose network is known.
-    fn takes(&self, change: &Change, key: &v1::ObjectKey, object: Option<&v1::Object>) -> bool {
-        let network = match object.and_then(|object| object.object.as_ref()) {
-            Some(object::Object::Endpoint(endpoint)) => Some(NetworkId(endpoint.network)),
-            _ => change.network(),
-        };
+    fn takes(&self, change: &Change, key: &v1::ObjectKey, network_of_endpoint: Option<NetworkId>) -> bool {
+        let network = network_of_endpoint.or(change.network());
         let is_meant = network.is_none_or(|id| self.networks.is_empty() || self.networks.contains(&id));
         is_meant && (self.kinds.is_empty() || self.kinds.contains(&key.kind))
     }
@@ -213,7 +210,7 @@ impl Watcher {
         };
         let (index, whole) = {
             let state = store.state();
-            let takes = |change: &Change, key: &_, object: &_| interest.takes(change, key, Some(object));
+            let takes = |change: &Change, key: &_, object: &_| interest.takes(change, key, network_of_endpoint(object));
             let whole = turn.map(|turn| turn.keep(snapshot(&state, takes)));
             (if whole.is_some() { state.applied_index } else { from_index }, whole)
         };
@@ -304,9 +301,10 @@ fn wanted(changes: &Changes, interest: &Interest) -> Option<Event> {
     let Changes { index, time, objects } = changes;
     let mut sent = v1::WatchChanges { index: index.0, time_ms: time.0, ..v1::WatchChanges::default() };
     for (change, object) in objects {
-        let Some(key) = change.watched().filter(|key| interest.takes(change, key, object.as_ref())) else { continue };
+        let network = object.as_ref().and_then(|object| object.network);
+        let Some(key) = change.watched().filter(|key| interest.takes(change, key, network)) else { continue };
         match object {
-            Some(object) => sent.put.push(object.clone()),
+            Some(object) => sent.put.push(object.decode()),
             None => sent.deleted.push(key),
         }
     }
@@ -335,7 +333,7 @@ mod tests {
     }
 
     fn sent(state: &State, interest: &Interest) -> Vec<v1::Object> {
-        let events = snapshot(state, |change, key, object| interest.takes(change, key, Some(object)));
+        let events = snapshot(state, |change, key, object| interest.takes(change, key, network_of_endpoint(object)));
         let objects = |event| match event {
             Event::Snapshot(part) => part.objects,
             other => panic!("{other:?}"),
@@ -351,7 +349,7 @@ mod tests {
         assert_eq!(all.len(), watched);
         let network = state.network_named("web").unwrap();
         let of_network = |object: &v1::Object| match object.object.as_ref().unwrap() {
-            object::Object::Endpoint(endpoint) => endpoint.network == network.id.0,
+            v1::object::Object::Endpoint(endpoint) => endpoint.network == network.id.0,
             other => panic!("{other:?}"),
         };
         let some = sent(&state, &interest(&state, &[&network.name], &[ObjectKind::Endpoint]).unwrap());

@@ -16,7 +16,7 @@ use crate::client::{Node, Tries, answer, paced};
 const PACE: Duration = Duration::from_millis(60);
 
 /// Length of a label's value, in bytes. Each write adds the whole node, with six such labels, to the daemon's buffer of
-/// recent changes (store/src/change_log.rs). The buffer of 16 MiB is therefore full soon.
+/// recent changes (store/src/change_log.rs). The buffer of 4 MiB is therefore full soon.
 const VALUE: usize = 400;
 
 /// A client with two labels on its node.
