@@ -99,7 +99,7 @@ impl NodeService for Nodes {
             member.propose_until(end, Command::LabelNode { node, set, remove }, origin.as_ref()).await
         };
         match member.write_named(&request.node, write).await? {
-            Outcome::Node(node) => Ok(Response::new(v1::LabelNodeResponse { node: Some((&node).into()) })),
+            Outcome::Node(node) => Ok(Response::new(v1::LabelNodeResponse { node: Some(node.into()) })),
             other => Err(DaemonError::unexpected(&other).into()),
         }
     }

@@ -1,6 +1,8 @@
 //! Objects.
 
+use std::mem;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -136,6 +138,14 @@ pub(super) fn node_state(what: &'static str, state: i32) -> Result<NodeState, Co
     }
 }
 
+impl From<Node> for v1::Node {
+    /// Moves the labels, unless another copy of the node shares the labels.
+    fn from(mut node: Node) -> Self {
+        let labels = Arc::unwrap_or_clone(mem::take(&mut node.labels));
+        Self { labels, ..Self::from(&node) }
+    }
+}
+
 impl From<&Node> for v1::Node {
     fn from(node: &Node) -> Self {
         Self {
@@ -145,7 +155,7 @@ impl From<&Node> for v1::Node {
             advertise: node.advertise.to_string(),
             data_addr: node.data_addr.to_string(),
             public_key: node.public_key.to_vec(),
-            labels: node.labels.clone(),
+            labels: (*node.labels).clone(),
             version: node.version.clone(),
             feature_level: node.feature_level,
             state: v1::NodeState::from(node.state).into(),
@@ -179,7 +189,7 @@ impl TryFrom<v1::Node> for Node {
             advertise: parse(WHAT, "advertise", &node.advertise, ENDPOINT_ADDRESS)?,
             data_addr: parse(WHAT, "data_addr", &node.data_addr, ADDRESS)?,
             public_key: public_key(WHAT, &node.public_key)?,
-            labels: node.labels,
+            labels: node.labels.into(),
             version: node.version,
             feature_level: node.feature_level,
             state: node_state(WHAT, node.state)?,

@@ -80,7 +80,7 @@ pub fn node(id: NodeId, address: IpAddr) -> Node {
         advertise: SocketAddr::new(address, 7300),
         data_addr: address,
         public_key: [0; 32],
-        labels: BTreeMap::new(),
+        labels: BTreeMap::new().into(),
         version: String::new(),
         feature_level: 1,
         state: NodeState::Ready,

@@ -133,9 +133,7 @@ pub(super) fn check_text(what: &str, text: &str, max: usize) -> Result<(), Rejec
 /// Checks the labels of an object. `what` is the object's name for messages, such as `network "web"`.
 pub(super) fn check_labels(what: &str, labels: &Labels) -> Result<(), Rejection> {
     let refuse = |message: String, hint: String| Err(Rejection::new(Reason::InvalidLabel, message, hint));
-    if labels.len() > MAX_LABELS {
-        return refuse(format!("{what} would have {} labels", labels.len()), format!("use {MAX_LABELS} at most"));
-    }
+    check_label_count(what, labels.len())?;
     for (key, value) in labels {
         if key.is_empty() || key.len() > MAX_LABEL_KEY || key.chars().any(|c| c.is_control() || c == '=') {
             let hint = format!("use a key of 1 to {MAX_LABEL_KEY} bytes without = and control characters");
@@ -145,6 +143,15 @@ pub(super) fn check_labels(what: &str, labels: &Labels) -> Result<(), Rejection>
             let hint = format!("use a value of up to {MAX_LABEL_VALUE} bytes without control characters");
             return refuse(format!("label {} of {what} cannot have the value {}", shown(key), shown(value)), hint);
         }
+    }
+    Ok(())
+}
+
+/// Checks the number of an object's labels.
+pub(super) fn check_label_count(what: &str, count: usize) -> Result<(), Rejection> {
+    if count > MAX_LABELS {
+        let message = format!("{what} would have {count} labels");
+        return Err(Rejection::new(Reason::InvalidLabel, message, format!("use {MAX_LABELS} at most")));
     }
     Ok(())
 }

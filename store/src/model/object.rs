@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -195,8 +196,8 @@ pub struct Node {
     pub data_addr: IpAddr,
     /// Ed25519 public key.
     pub public_key: [u8; 32],
-    /// User-defined labels.
-    pub labels: Labels,
+    /// User-defined labels. Copies of the node share the labels.
+    pub labels: Arc<Labels>,
     /// Version of the daemon.
     pub version: String,
     /// Highest feature level that the daemon knows.

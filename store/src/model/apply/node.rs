@@ -1,7 +1,9 @@
 //! Node admission, reports, labels and removal.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 
@@ -160,7 +162,7 @@ impl Changing<'_> {
             advertise: admit.advertise,
             data_addr: admit.data_addr,
             public_key: admit.public_key,
-            labels: Labels::new(),
+            labels: Arc::default(),
             version: admit.version.clone(),
             feature_level: admit.feature_level,
             state: NodeState::Joining,
@@ -311,15 +313,22 @@ impl Changing<'_> {
     }
 
     pub(super) fn label_node(&mut self, id: NodeId, set: &Labels, remove: &[String]) -> Result<Outcome, Rejection> {
-        let old = self.node(id)?;
-        let mut node = old.clone();
-        node.labels.retain(|key, _| !remove.contains(key));
-        node.labels.extend(set.clone());
-        name::check_labels(&format!("node {}", node.name), &node.labels)?;
-        if node != *old {
-            self.put_node(node.clone());
+        let node = self.node(id)?;
+        let (old, what) = (&node.labels, format!("node {}", node.name));
+        let removed: BTreeSet<_> =
+            remove.iter().filter(|key| old.contains_key(*key) && !set.contains_key(*key)).collect();
+        let added = set.keys().filter(|key| !old.contains_key(*key)).count();
+        name::check_label_count(&what, old.len() - removed.len() + added)?;
+        name::check_labels(&what, set)?;
+        if !removed.is_empty() || set.iter().any(|(key, value)| old.get(key) != Some(value)) {
+            self.change(Change::Node(id), |state| {
+                let Some(node) = state.nodes.get_mut(&id) else { return };
+                let labels = Arc::make_mut(&mut node.labels);
+                labels.retain(|key, _| !removed.contains(key));
+                labels.extend(set.clone());
+            });
         }
-        Ok(Outcome::Node(node))
+        self.node(id).cloned().map(Outcome::Node)
     }
 
     /// Sets the voting preference. The leader then adjusts the voters as soon as possible.

@@ -235,7 +235,7 @@ fn labels_are_set_and_removed() {
     };
     world.ok(label(&[("a", "1"), ("b", "2")], &[]));
     world.ok(label(&[("c", "3")], &["a", "none"]));
-    assert_eq!(world.node(1).labels.into_keys().collect::<Vec<_>>(), ["b", "c"]);
+    assert_eq!(world.node(1).labels.keys().collect::<Vec<_>>(), ["b", "c"]);
     world.refused(label(&[("", "x")], &[]), Reason::InvalidLabel, &["node n1"]);
     let gone = Command::LabelNode { node: NodeId(99), set: [].into(), remove: vec![] };
     world.refused(gone, Reason::NodeNotFound, &["99"]);
