@@ -72,8 +72,9 @@ impl v1::raft_server::Raft for Service {
         // The stream can outlive the store. A stream that held the store would keep the data folder open.
         let (channels, disk_space, gate) =
             (store.channels().clone(), store.disk_space_watch().clone(), store.in_raft()?.gate.clone());
+        let on_break = store.in_raft()?.raft.on_break();
         let requests = request.into_inner().map(move |message| {
-            let message = message?;
+            let message = message.inspect_err(|_| on_break())?;
             let vote = convert::elected_in(message.vote.as_ref().and_then(|vote| vote.leader.as_ref()));
             gate.append(vote, &message.confirmed)?;
             channels.note_leader();

@@ -182,6 +182,12 @@ impl Channels {
         self.standing().heard.map(|heard| rt::now() - heard)
     }
 
+    /// Returns whether a new connection to a member fails.
+    pub(super) async fn is_refused_by(&self, peer: &Peer) -> bool {
+        let Ok(address) = peer.address.parse() else { return false };
+        greet(&self.key, address).await.is_err()
+    }
+
     /// Closes all connections. After an address change of this host, the old connections no longer work.
     pub(crate) fn close(&self) {
         self.open.lock().clear();

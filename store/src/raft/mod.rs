@@ -19,5 +19,6 @@ pub(crate) mod state_machine;
 pub(crate) mod status;
 #[cfg(test)]
 mod suite;
+pub(crate) mod timers;
 pub(crate) mod types;
 mod write_behind;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::future::ready;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,6 +14,8 @@ use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, Raft, ReadPolicy, Snapshot};
 use pontoon_proto::v1;
 use thiserror::Error;
+use tokio::sync::Notify;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
 use super::arrival::SnapshotArrival;
@@ -23,6 +26,7 @@ use super::log_store::LogStore;
 use super::network::ClientFactory;
 use super::settings::RaftSettings;
 use super::state_machine::StateMachine;
+use super::timers::{Cadence, Signals, Timers};
 use super::types::{EntryBytes, LeaderId, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Types, Vote};
 use crate::codec::encode_snapshot;
 use crate::disk::snapshot::{SnapshotDir, SnapshotError};
@@ -32,7 +36,7 @@ use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
 use crate::model::rejection::Rejection;
 use crate::model::state::State;
-use crate::rt::{fs, spawn_blocking};
+use crate::rt::{fs, spawn, spawn_blocking};
 
 /// Opened storage of a member.
 pub(crate) struct Storage {
@@ -53,6 +57,11 @@ pub(crate) struct RaftNode {
     pub(super) confirmations: Confirmations,
     /// Maximum time without a leader before a member stands for election.
     pub(super) election_max: Duration,
+    /// Beat of the heartbeats.
+    pub(crate) cadence: Cadence,
+    signals: Arc<Signals>,
+    /// Ends the timers, which would keep Raft alive.
+    _timers: DropGuard,
 }
 
 /// Raft has stopped, or refuses a request. The text contains the causes.
@@ -99,15 +108,24 @@ impl RaftNode {
     ) -> Result<Self, RaftFailure> {
         let Storage { log, machine, snapshots, confirmations } = storage;
         let config = settings.config().map_err(|error| RaftFailure::new(&error))?;
-        let network = ClientFactory::new(channels, confirmations.clone());
+        let network = ClientFactory::new(channels.clone(), confirmations.clone());
         let raft = Raft::new(settings.raft_id.0, Arc::new(config), network, log.clone(), machine).await;
+        let raft = raft.map_err(|error| RaftFailure::new(&error))?;
+        let signals = Arc::new(Signals { may_lead: settings.may_lead.into(), broken: Notify::new() });
+        let (timing, cadence, end) =
+            (settings.timing, Cadence::new(settings.timing.heartbeat), CancellationToken::new());
+        let timers = Timers { raft: raft.clone(), channels, timing, cadence, signals: Arc::clone(&signals) };
+        drop(spawn(end.clone().run_until_cancelled_owned(timers.run())));
         Ok(Self {
-            raft: raft.map_err(|error| RaftFailure::new(&error))?,
+            raft,
             log,
             snapshots,
             arrival: SnapshotArrival::default(),
             confirmations,
-            election_max: settings.timing.election_max,
+            election_max: timing.election_max,
+            cadence,
+            signals,
+            _timers: end.drop_guard(),
         })
     }
 
@@ -219,7 +237,14 @@ impl RaftNode {
 
     /// Allows or forbids this member to stand for election.
     pub(crate) fn let_lead(&self, may_lead: bool) {
+        self.signals.may_lead.store(may_lead, Ordering::Relaxed);
         self.raft.runtime_config().elect(may_lead);
+    }
+
+    /// Returns a function that reports a broken connection from a leader.
+    pub(crate) fn on_break(&self) -> impl Fn() + Send + use<> {
+        let signals = Arc::clone(&self.signals);
+        move || signals.broken.notify_waiters()
     }
 
     /// Writes all applied entries to sled. Does nothing if Raft has ended.

@@ -14,22 +14,22 @@ const INSTALL_SNAPSHOT_MS: u64 = 60_000;
 pub struct Timing {
     /// Time between heartbeats.
     pub heartbeat: Duration,
-    /// Minimum time without a leader before a member stands for election.
+    /// Minimum time after a failed election before a member stands again.
     pub election_min: Duration,
-    /// Maximum time without a leader before a member stands for election. A leader without contact to a majority for
-    /// this long takes no more writes.
+    /// Lease of a leader, and maximum time after a failed election. After this time without contact, the followers elect
+    /// another leader, and the old leader takes no more writes.
     pub election_max: Duration,
     /// Time without contact after which the leader marks a node `Down`.
     pub down_after: Duration,
 }
 
 impl Default for Timing {
-    /// Returns the timing for a local network and SSDs. The death of a leader interrupts writes for about a second.
+    /// Returns the timing for a local network and SSDs. A silent leader interrupts writes for about half a second.
     fn default() -> Self {
         Self {
-            heartbeat: Duration::from_millis(100),
+            heartbeat: Duration::from_millis(200),
             election_min: Duration::from_millis(300),
-            election_max: Duration::from_millis(600),
+            election_max: Duration::from_millis(540),
             down_after: Duration::from_secs(3),
         }
     }
@@ -63,6 +63,8 @@ impl RaftSettings {
         let config = Config {
             cluster_name: self.cluster.to_string(),
             heartbeat_interval: millis(self.timing.heartbeat),
+            // An answer to entries replaces the answer to a heartbeat.
+            heartbeat_min_interval: Some(millis(self.timing.heartbeat / 4)),
             election_timeout_min: millis(self.timing.election_min),
             election_timeout_max: millis(self.timing.election_max),
             enable_elect: self.may_lead,

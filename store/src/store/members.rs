@@ -25,7 +25,7 @@ use crate::raft::types::{Peer, StoredMembership};
 use crate::rt::{Instant, JoinHandle, now, sleep, timeout, timeout_at};
 use crate::tasks::Task;
 
-/// Interval between two checks.
+/// Interval between two checks, which is rounded to the nearest heartbeat.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without contact to a leader after which a node asks whether it is still a member.
 const LONELY_AGE: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Store;
 use super::members::upgrade;
-use crate::rt::{self, JoinHandle, sleep};
+use crate::rt::{self, JoinHandle, now, sleep_until};
 
 /// Periodic task of a store.
 pub(super) trait Periodic: Send + 'static {
@@ -21,8 +21,9 @@ pub(super) fn repeat(store: &Store, mut task: impl Periodic) -> JoinHandle<()> {
         loop {
             let Some(store) = upgrade(&weak) else { return };
             let Some(pause) = task.run(&store).await else { return };
+            let due = store.consensus().map_or_else(|| now() + pause, |consensus| consensus.raft.cadence.after(pause));
             drop(store);
-            if ending.run_until_cancelled(sleep(pause)).await.is_none() {
+            if ending.run_until_cancelled(sleep_until(due)).await.is_none() {
                 return;
             }
         }

@@ -1,0 +1,147 @@
+//! Timers of Raft: the heartbeats of a leader, and a follower's watch over its leader (docs/decisions/failover.md).
+//!
+//! openraft's own timer wakes five times for each heartbeat. That timer runs only while the member has no leader.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::raft::TransferLeaderRequest;
+use openraft::{Raft, ServerState};
+use tokio::sync::Notify;
+
+use super::channel::Channels;
+use super::settings::Timing;
+use super::state_machine::StateMachine;
+use super::types::Types;
+use crate::rt::{Instant, now, sleep, sleep_until, timeout};
+
+/// Time for the other voters to notice the loss of the leader, too.
+const FIRST_TURN: Duration = Duration::from_millis(10);
+/// Time between the pre-votes of two voters. An election on a local network takes less.
+const TURN: Duration = Duration::from_millis(50);
+/// Number of pre-votes of each voter, before only openraft's random timeouts remain.
+const ROUNDS: usize = 2;
+
+/// Common beat of a member's periodic work, so that the process wakes once for all tasks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Cadence {
+    start: Instant,
+    period: Duration,
+}
+
+impl Cadence {
+    pub(super) fn new(period: Duration) -> Self {
+        Self { start: now(), period }
+    }
+
+    /// Returns the beat that is nearest to the end of a pause. A pause of up to half a period keeps its length.
+    pub(crate) fn after(self, pause: Duration) -> Instant {
+        if pause <= self.period / 2 {
+            return now() + pause;
+        }
+        let latest = now() - self.start + pause + self.period / 2;
+        self.start + (latest - Duration::from_nanos_u128(latest.as_nanos() % self.period.as_nanos()))
+    }
+}
+
+/// Inputs of the timers.
+#[derive(Debug)]
+pub(super) struct Signals {
+    /// True if the member may stand for election.
+    pub(super) may_lead: AtomicBool,
+    /// Notified when a connection from a leader breaks.
+    pub(super) broken: Notify,
+}
+
+/// Task that runs the timers.
+pub(super) struct Timers {
+    pub(super) raft: Raft<Types, StateMachine>,
+    pub(super) channels: Channels,
+    pub(super) timing: Timing,
+    pub(super) cadence: Cadence,
+    pub(super) signals: Arc<Signals>,
+}
+
+impl Timers {
+    /// Runs until Raft ends. Starts again after each change of the vote, the role or the membership.
+    pub(super) async fn run(self) {
+        let mut metrics = self.raft.server_metrics();
+        loop {
+            let server = metrics.borrow_and_update().clone();
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => if changed.is_err() { return },
+                () = self.step(&server) => {}
+            }
+        }
+    }
+
+    async fn step(&self, server: &RaftServerMetrics<Types>) {
+        let leads = server.state == ServerState::Leader;
+        let leader = server.current_leader.filter(|leader| *leader != server.id);
+        self.raft.runtime_config().tick(!leads && leader.is_none());
+        match leader {
+            Some(leader) => self.follow(server, leader).await,
+            None if leads => {
+                sleep_until(self.cadence.after(self.timing.heartbeat)).await;
+                // Fails only after the end of Raft, as do the other calls of this task.
+                let _ = self.raft.trigger().heartbeat().await;
+            }
+            None => pending().await,
+        }
+    }
+
+    /// Waits for the loss of the leader, and then stands for election. Returns when the same leader is back.
+    async fn follow(&self, server: &RaftServerMetrics<Types>, leader: u64) {
+        tokio::select! {
+            biased;
+            () = self.silent() => {}
+            () = self.dead(server, leader) => {
+                tracing::info!(leader, "the process of the leader has ended");
+                // A handover to another member only ends the lease, during which this member refuses all votes.
+                let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(server.vote, leader, None)).await;
+            }
+        }
+        self.raft.runtime_config().tick(true);
+        let lost = now();
+        let is_back = || self.channels.silence().is_some_and(|silence| silence < now() - lost);
+        let voters: Vec<u64> = server.membership_config.voter_ids().filter(|id| *id != leader).collect();
+        sleep(FIRST_TURN).await;
+        for voter in voters.repeat(ROUNDS) {
+            if is_back() {
+                return;
+            }
+            if voter == server.id && self.signals.may_lead.load(Ordering::Relaxed) {
+                let _ = self.raft.trigger().elect(true).await;
+            }
+            sleep(TURN).await;
+        }
+        while !is_back() {
+            sleep_until(self.cadence.after(self.timing.heartbeat)).await;
+        }
+    }
+
+    /// Waits until the leader has been silent for its whole lease.
+    async fn silent(&self) {
+        let mut rest = self.timing.election_max;
+        while !rest.is_zero() {
+            sleep(rest).await;
+            rest = self.timing.election_max.saturating_sub(self.channels.silence().unwrap_or(Duration::MAX));
+        }
+    }
+
+    /// Waits until a connection from the leader breaks, and the leader's host then refuses a new connection.
+    async fn dead(&self, server: &RaftServerMetrics<Types>, leader: u64) {
+        let Some(peer) = server.membership_config.get_node(&leader) else { return pending().await };
+        loop {
+            self.signals.broken.notified().await;
+            if matches!(timeout(self.timing.heartbeat, self.channels.is_refused_by(peer)).await, Ok(true)) {
+                return;
+            }
+        }
+    }
+}
