@@ -1,6 +1,7 @@
 //! Server side of the calls between members.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use crate::model::id::{NodeId, RaftId};
 use crate::model::log_index::LogIndex;
 use crate::model::object::Voting;
 use crate::model::rejection::{Reason, Rejection};
+use crate::model::state::Session;
 use crate::model::time::Timestamp;
 use crate::port::StoreSlot;
 use crate::port::refusals::RefusalReason;
@@ -26,7 +28,7 @@ use crate::raft::channel::{CALL_BACK_TIMEOUT, answers_at};
 use crate::raft::channel::{Caller, shown};
 use crate::raft::convert;
 use crate::status::{ADVERTISE_UNREACHABLE, NO_QUORUM, UNKNOWN_OUTCOME, rejected, with_reason};
-use crate::store::{CertifyError, Level, ProposeError, Proposed, ReadError, Store, hash_out};
+use crate::store::{CertifyError, Level, ProposeError, Proposed, ReadError, Store, hash_out, was_not_sent};
 use crate::tls::{NodeKey, PresentedChain};
 use crate::watch::{EventSource, ObserverEvents, Watcher};
 
@@ -61,6 +63,52 @@ impl Service {
         }
         Ok(store)
     }
+
+    /// Proposes the command of another node. Checks the caller for each command, because a stream can outlive the
+    /// caller's membership.
+    async fn propose_for(
+        &self,
+        call: &Request<()>,
+        message: v1::ProposeRequest,
+    ) -> Result<v1::ProposeResponse, Status> {
+        let store = self.slot.current_member(call).await?;
+        let caller = shown(call)?.certified().ok().map(|certified| certified.node);
+        let id = message.request.ok_or_else(|| Status::invalid_argument("the request has no id"))?;
+        let request = RequestId { node: NodeId(id.node), run: id.run, seq: id.seq };
+        let command = message.command.ok_or_else(|| Status::invalid_argument("the request has no command"))?;
+        let command = Command::try_from(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Some(author) = command.author().filter(|author| Some(*author) != caller) {
+            return Err(Status::invalid_argument(format!("only node {author} itself may propose this command")));
+        }
+        let entry = Entry {
+            time: Timestamp(0),
+            request,
+            command,
+            origin: message.origin.map(Into::into),
+            settled: LogIndex::ZERO,
+        };
+        match store.propose_here(entry, &AtomicBool::new(!message.first_try)).await {
+            Proposed::Done { index, result } => {
+                let result = match &*result {
+                    Ok(outcome) => v1::response::Result::Outcome(outcome.into()),
+                    Err(rejection) => v1::response::Result::Rejection(rejection.into()),
+                };
+                let response = Some(v1::Response { result: Some(result) });
+                Ok(v1::ProposeResponse { index: index.0, response })
+            }
+            Proposed::NotLeader => Err(not_leader()),
+            Proposed::DiskFull(reason) => Err(Status::resource_exhausted(reason)),
+            Proposed::Unknown => Err(Status::unknown("leadership was lost before the command was committed")),
+            Proposed::NotUnderstood(reason) => Err(Status::invalid_argument(reason)),
+            Proposed::Stopped(reason) => Err(Status::unavailable(reason)),
+        }
+    }
+}
+
+/// Separates the description of a call from its message.
+fn split<T>(request: Request<T>) -> (Request<()>, T) {
+    let (metadata, extensions, message) = request.into_parts();
+    (Request::from_parts(metadata, extensions, ()), message)
 }
 
 #[tonic::async_trait]
@@ -138,38 +186,29 @@ impl v1::raft_server::Raft for Service {
 #[tonic::async_trait]
 impl v1::peer_server::Peer for Service {
     async fn propose(&self, request: Request<v1::ProposeRequest>) -> RpcResult<v1::ProposeResponse> {
-        let store = self.slot.current_member(&request).await?;
-        let caller = shown(&request)?.certified().ok().map(|certified| certified.node);
-        let message = request.into_inner();
-        let id = message.request.ok_or_else(|| Status::invalid_argument("the request has no id"))?;
-        let request = RequestId { node: NodeId(id.node), run: id.run, seq: id.seq };
-        let command = message.command.ok_or_else(|| Status::invalid_argument("the request has no command"))?;
-        let command = Command::try_from(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if let Some(author) = command.author().filter(|author| Some(*author) != caller) {
-            return Err(Status::invalid_argument(format!("only node {author} itself may propose this command")));
-        }
-        let entry = Entry {
-            time: Timestamp(0),
-            request,
-            command,
-            origin: message.origin.map(Into::into),
-            settled: LogIndex::ZERO,
-        };
-        match store.propose_here(entry, &AtomicBool::new(!message.first_try)).await {
-            Proposed::Done { index, result } => {
-                let result = match &*result {
-                    Ok(outcome) => v1::response::Result::Outcome(outcome.into()),
-                    Err(rejection) => v1::response::Result::Rejection(rejection.into()),
-                };
-                let response = Some(v1::Response { result: Some(result) });
-                Ok(Response::new(v1::ProposeResponse { index: index.0, response }))
+        let (call, message) = split(request);
+        self.propose_for(&call, message).await.map(Response::new)
+    }
+
+    type ForwardStream = BoxStream<'static, Result<v1::ForwardResponse, Status>>;
+
+    async fn forward(&self, request: Request<Streaming<v1::ForwardRequest>>) -> RpcResult<Self::ForwardStream> {
+        let (call, requests) = split(request);
+        let ended = self.slot.current_member(&call).await?.ended();
+        let shared = Arc::new((self.clone(), call));
+        let answers = requests.map(move |request| {
+            let shared = Arc::clone(&shared);
+            async move {
+                let ((service, call), v1::ForwardRequest { number, proposal }) = (&*shared, request?);
+                let answer = service.propose_for(call, proposal.unwrap_or_default()).await;
+                Ok(v1::ForwardResponse {
+                    number,
+                    refused: answer.as_ref().is_err_and(was_not_sent),
+                    answer: answer.ok(),
+                })
             }
-            Proposed::NotLeader => Err(not_leader()),
-            Proposed::DiskFull(reason) => Err(Status::resource_exhausted(reason)),
-            Proposed::Unknown => Err(Status::unknown("leadership was lost before the command was committed")),
-            Proposed::NotUnderstood(reason) => Err(Status::invalid_argument(reason)),
-            Proposed::Stopped(reason) => Err(Status::unavailable(reason)),
-        }
+        });
+        Ok(Response::new(answers.buffer_unordered(Session::MAX_ANSWERS).take_until(ended).boxed()))
     }
 
     type FollowStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;

@@ -6,6 +6,7 @@ mod agreement;
 mod certify;
 mod consensus;
 mod disk_space;
+mod forward;
 mod gate;
 mod hearing;
 mod heartbeat;
@@ -66,6 +67,7 @@ pub use certify::CertifyError;
 pub(crate) use consensus::Consensus;
 pub(crate) use disk_space::DiskSpaceWatch;
 pub use disk_space::{DiskSpace, Level};
+use forward::Forwarder;
 pub use gate::Standing;
 use hearing::Hearing;
 pub use hearing::Standstill;
@@ -75,8 +77,8 @@ pub(crate) use observe::Coming;
 use observe::Observing;
 pub(crate) use open::LOG_FOLDER;
 pub use open::OpenError;
-pub(crate) use propose::Proposed;
 pub use propose::{MissingVoter, ProposeError};
+pub(crate) use propose::{Proposed, was_not_sent};
 pub use reached::ReachError;
 pub use read::ReadError;
 use settled::Settled;
@@ -168,6 +170,7 @@ struct Inner {
     shared: Arc<SharedState>,
     disk_space: DiskSpaceWatch,
     channels: Channels,
+    forwarder: Forwarder,
     heartbeats: Heartbeats,
     settled: Settled,
     hearing: Hearing,

@@ -12,6 +12,7 @@ use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
 use super::consensus::Consensus;
+use super::forward::Forwarder;
 use super::gate::{self, Gate, Standing};
 use super::heartbeat::Heartbeats;
 use super::settled::Settled;
@@ -156,6 +157,7 @@ impl Store {
             shared,
             disk_space: DiskSpaceWatch::default(),
             channels,
+            forwarder: Forwarder::default(),
             heartbeats: Heartbeats::default(),
             settled: Settled::default(),
             hearing: Hearing::new(),

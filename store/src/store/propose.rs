@@ -247,15 +247,15 @@ impl Store {
         }
         let membership = self.membership();
         let Some(node) = membership.get_node(&leader) else { return Proposed::NotLeader };
-        let Ok(mut client) = self.0.channels.peer(leader, node) else { return Proposed::NotLeader };
+        let Ok(client) = self.0.channels.peer(leader, node) else { return Proposed::NotLeader };
         let before = open.swap(true, Ordering::Relaxed);
-        let message = v1::ProposeRequest {
+        let message = || v1::ProposeRequest {
             request: Some(entry.request.into()),
             command: Some((&entry.command).into()),
             origin: entry.origin.as_ref().map(Into::into),
             first_try: !before,
         };
-        let call = client.propose(self.0.channels.request(leader, message));
+        let call = self.0.forwarder.propose(&self.0.channels, (leader, client), message);
         let answered = tokio::select! {
             biased;
             answered = call => answered,
@@ -264,7 +264,7 @@ impl Store {
         };
         self.0.channels.note(&answered);
         match answered {
-            Ok(response) => decode_proposed(response.into_inner()).unwrap_or(Proposed::Unknown),
+            Ok(response) => decode_proposed(response).unwrap_or(Proposed::Unknown),
             Err(status) => {
                 if was_not_sent(&status) {
                     open.store(before, Ordering::Relaxed);
@@ -402,7 +402,7 @@ pub(super) fn decode_proposed(response: v1::ProposeResponse) -> Result<Proposed,
 }
 
 /// Returns whether a call certainly had no effect: the call was refused before a write, or no connection was made.
-pub(super) fn was_not_sent(status: &Status) -> bool {
+pub(crate) fn was_not_sent(status: &Status) -> bool {
     use Code::{
         Aborted, FailedPrecondition, InvalidArgument, PermissionDenied, ResourceExhausted, Unauthenticated,
         Unimplemented,

@@ -65,6 +65,7 @@ impl Store {
             return looked.map_err(|reason| ReachError::Unreachable { from: "this host".to_owned(), address, reason });
         }
         self.0.channels.close();
+        self.0.forwarder.close();
         let mut reason = String::new();
         for (id, peer) in others {
             match self.ask_to_call_back(id, &peer, address).await {
