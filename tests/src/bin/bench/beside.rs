@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use pontoon_tests::lab::{Cluster, run};
+use pontoon_tests::lab::{Cluster, Lab, run};
 use tokio::runtime::Runtime;
 
 use crate::etcd::Etcd;
@@ -26,7 +26,7 @@ impl Times {
         runtime: &Runtime,
         (runs, every): (usize, usize),
         ours: impl Fn(&mut Cluster, &Runtime) -> Result<Duration>,
-        theirs: impl Fn(&mut Etcd, &Runtime) -> Result<Duration>,
+        theirs: impl Fn(&Lab, &mut Etcd, &Runtime) -> Result<Duration>,
     ) -> Result<Self> {
         let mut times = Self::default();
         run(|cluster| {
@@ -34,7 +34,8 @@ impl Times {
             for number in 0..runs {
                 times.ours.push(ours(cluster, runtime).with_context(|| format!("run {}", number + 1))?);
                 if number % every == 0 {
-                    let taken = theirs(&mut etcd, runtime).with_context(|| format!("etcd, run {}", number + 1))?;
+                    let taken =
+                        theirs(cluster, &mut etcd, runtime).with_context(|| format!("etcd, run {}", number + 1))?;
                     times.theirs.push(taken);
                 }
             }

@@ -1,9 +1,10 @@
-//! Time from the leader's SIGKILL to the next committed write, compared with etcd.
+//! Time from the loss of the leader to the next committed write, compared with etcd.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use pontoon_tests::lab::Cluster;
+use pontoon_tests::lab::{Cluster, Lab};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -24,7 +25,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Runs the benchmark and returns the results.
 pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
-    let times = Times::take(runtime, (RUNS, EVERY), kill_leader, kill_etcd_leader)?;
+    let times = Times::take(runtime, (RUNS, EVERY), kill_leader, |_, etcd, runtime| kill_etcd_leader(etcd, runtime))?;
     Ok(Section {
         title: "Time from the leader's SIGKILL to the next committed write",
         how: format!(
@@ -41,13 +42,7 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
 
 fn kill_leader(cluster: &mut Cluster, runtime: &Runtime) -> Result<Duration> {
     let leader = cluster.leader()?;
-    let survivors = cluster.daemons().iter().enumerate().filter(|(host, _)| *host != leader);
-    let sockets: Vec<_> = survivors.map(|(_, daemon)| daemon.socket()).collect();
-    let mut writers = Vec::new();
-    for socket in &sockets {
-        writers.push(runtime.block_on(Writer::label(socket, 0))?);
-    }
-    runtime.block_on(warm(&mut writers))?;
+    let writers = our_writers(cluster, leader, runtime)?;
     let killed = Instant::now();
     cluster.daemon(leader).kill9()?;
     let gap = runtime.block_on(first_answer(&writers, killed))?;
@@ -59,11 +54,7 @@ fn kill_leader(cluster: &mut Cluster, runtime: &Runtime) -> Result<Duration> {
 
 fn kill_etcd_leader(etcd: &mut Etcd, runtime: &Runtime) -> Result<Duration> {
     let leader = etcd.wait_agreed(runtime)?;
-    let mut writers = Vec::new();
-    for host in (0..3).filter(|host| *host != leader) {
-        writers.push(runtime.block_on(Writer::put(&etcd.socket(host), 0))?);
-    }
-    runtime.block_on(warm(&mut writers))?;
+    let writers = their_writers(etcd, leader, runtime)?;
     let killed = Instant::now();
     etcd.kill9(leader)?;
     let gap = runtime.block_on(first_answer(&writers, killed))?;
@@ -71,12 +62,51 @@ fn kill_etcd_leader(etcd: &mut Etcd, runtime: &Runtime) -> Result<Duration> {
     Ok(gap)
 }
 
-/// Sends a write through each writer, so that all connections exist before the kill.
-async fn warm(writers: &mut [Writer]) -> Result<()> {
-    for writer in writers {
-        writer.write(0).await.context("before the kill")?;
+/// Runs the benchmark for a leader that becomes silent, and returns the results.
+pub(crate) fn measure_cut(runtime: &Runtime) -> Result<Section> {
+    let ours = |cluster: &mut Cluster, runtime: &Runtime| {
+        let leader = cluster.leader()?;
+        let writers = our_writers(cluster, leader, runtime)?;
+        let gap = cut(cluster, leader, &writers, runtime)?;
+        cluster.wait_same_state().map(|()| gap)
+    };
+    let theirs = |lab: &Lab, etcd: &mut Etcd, runtime: &Runtime| {
+        let leader = etcd.wait_agreed(runtime)?;
+        cut(lab, leader, &their_writers(etcd, leader, runtime)?, runtime)
+    };
+    Ok(Section {
+        title: "Time from a silent cut of the leader to the next committed write",
+        how: "As after SIGKILL, but the leader's host loses its link directly after a write.".to_owned(),
+        header: HEADER.to_vec(),
+        rows: Times::take(runtime, (RUNS, EVERY), ours, theirs)?.rows(),
+    })
+}
+
+fn cut(lab: &Lab, leader: usize, writers: &[Writer], runtime: &Runtime) -> Result<Duration> {
+    let start = Instant::now();
+    lab.cut(leader)?;
+    let gap = runtime.block_on(first_answer(writers, start))?;
+    lab.heal(leader).map(|()| gap)
+}
+
+fn our_writers(cluster: &mut Cluster, leader: usize, runtime: &Runtime) -> Result<Vec<Writer>> {
+    let sockets: Vec<PathBuf> = cluster.daemons().iter().map(|daemon| daemon.socket()).collect();
+    runtime.block_on(warm(leader, async |host| Writer::label(&sockets[host], 0).await))
+}
+
+fn their_writers(etcd: &Etcd, leader: usize, runtime: &Runtime) -> Result<Vec<Writer>> {
+    runtime.block_on(warm(leader, async |host| Writer::put(&etcd.socket(host), 0).await))
+}
+
+/// Returns a writer for each follower. Each writer has sent a write, so that all connections exist.
+async fn warm(leader: usize, connect: impl AsyncFn(usize) -> Result<Writer>) -> Result<Vec<Writer>> {
+    let mut writers = Vec::new();
+    for host in (0..3).filter(|host| *host != leader) {
+        let mut writer = connect(host).await?;
+        writer.write(0).await.context("before the loss of the leader")?;
+        writers.push(writer);
     }
-    Ok(())
+    Ok(writers)
 }
 
 /// Starts a write at every interval until a write succeeds. Returns the time since `killed`. A single write could go to

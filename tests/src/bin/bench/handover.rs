@@ -30,7 +30,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Runs the benchmark and returns the results.
 pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
-    let times = Times::take(runtime, (RUNS, EVERY), stop_leader, stop_etcd_leader)?;
+    let times = Times::take(runtime, (RUNS, EVERY), stop_leader, |_, etcd, runtime| stop_etcd_leader(etcd, runtime))?;
     Ok(Section {
         title: "Longest time without a committed write while the leader stops",
         how: format!(

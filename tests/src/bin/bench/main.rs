@@ -21,6 +21,7 @@ mod report;
 mod scale;
 mod stats;
 mod tls;
+mod usage;
 mod writer;
 mod writes;
 
@@ -47,7 +48,7 @@ struct CommandLine {
 enum Part {
     /// Committed writes, compared with etcd
     Writes,
-    /// Interruption of writes after a SIGKILL and a SIGTERM of the leader, compared with etcd
+    /// Interruption of writes after a SIGKILL, a silent cut and a SIGTERM of the leader, compared with etcd
     Failover,
     /// Catch-up of a member after 100,000 missed entries or the loss of its disk, and writes meanwhile
     CatchUp,
@@ -57,7 +58,7 @@ enum Part {
     Path,
     /// Kernel setup for 10,000 remote endpoints, compared with `bridge -batch`, `ip -batch` and rtnetlink
     Program,
-    /// Idle memory, compared with etcd
+    /// Memory and idle processor time, compared with etcd
     Memory,
     /// Resolution of container names, compared with Docker's resolver, and the delay for new names
     Names,
@@ -79,7 +80,9 @@ fn main() -> Result<()> {
     for part in parts {
         let measured = match part {
             Part::Writes => vec![writes::measure(&runtime)?],
-            Part::Failover => vec![failover::measure(&runtime)?, handover::measure(&runtime)?],
+            Part::Failover => {
+                vec![failover::measure(&runtime)?, failover::measure_cut(&runtime)?, handover::measure(&runtime)?]
+            }
             Part::CatchUp => vec![catch_up::measure(&runtime)?],
             Part::Tls => vec![tls::measure(&runtime)?],
             Part::Path => path::measure()?,

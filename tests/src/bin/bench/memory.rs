@@ -1,7 +1,8 @@
-//! Memory of an idle daemon, compared with an etcd member.
+//! Memory and processor time of an idle daemon, compared with an etcd member.
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
@@ -10,27 +11,33 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::etcd::Etcd;
-use crate::stats::{number, ratio};
+use crate::stats::{number, per_second, ratio};
+use crate::usage::Usage;
 use crate::writer::{VALUE_BYTES, Writer};
-use pontoon_tests::Section;
+use pontoon_tests::{Section, elapse};
 
 /// Number of networks.
 const NETWORKS: usize = 10;
 /// Number of endpoints, two on each network.
 const ENDPOINTS: usize = 20;
 
-/// Number of clients that write before the second measurement.
+/// Number of clients that write before each further measurement.
 const CLIENTS: usize = 32;
 /// Number of writes per client.
-const WRITES: u64 = 300;
+const WRITES: u64 = 1563;
+
+/// Time before the idle measurement, in which spare threads end.
+const CALM: Duration = Duration::from_secs(12);
+/// Duration of the idle measurement. The slowest periodic tasks run once in this time.
+const IDLE: Duration = Duration::from_secs(30);
 
 /// Memory of a process, in MB.
 #[derive(Debug, Clone, Copy)]
 struct Memory {
     /// Resident set size, including shared pages such as the program text of all daemons.
     rss: f64,
-    /// Proportional set size: a page that three processes share counts as a third.
-    pss: f64,
+    /// Anonymous memory: heap, stacks and other changed pages.
+    private: f64,
 }
 
 /// Runs the benchmark and returns the results.
@@ -40,41 +47,71 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
         let etcd = Etcd::start(cluster, runtime)?;
         populate(cluster)?;
         runtime.block_on(populate_etcd(&etcd))?;
-        rows.extend(look(cluster, &etcd, "idle", runtime)?);
+        elapse(CALM);
+        let pairs = pairs(cluster, &etcd, runtime)?;
+        rows.extend(idle(&pairs)?);
+        rows.extend(look(&pairs, "idle")?);
         let daemons = cluster.daemons().iter().map(|daemon| daemon.socket()).collect::<Vec<_>>();
         let members = (0..3).map(|host| etcd.socket(host)).collect::<Vec<_>>();
-        runtime.block_on(write_many(&daemons, &members))?;
-        cluster.wait_same_state()?;
-        rows.extend(look(cluster, &etcd, "after the writes", runtime)?);
+        for round in 1..=3 {
+            runtime.block_on(write_many(&daemons, &members))?;
+            cluster.wait_same_state()?;
+            rows.extend(look(&pairs[..1], &format!("after {} writes", round * CLIENTS as u64 * WRITES))?);
+        }
         Ok(())
     })?;
     Ok(Section {
         title: "Idle memory",
         how: format!(
             "Three nodes with {NETWORKS} networks and {ENDPOINTS} endpoints, without load. etcd has the same number \
-             of keys. The second measurement comes after {} writes (labels, and values of {VALUE_BYTES} bytes). \
-             \"Resident\" is VmRSS. \"Its share\" divides shared pages among their users (Pss). MB. Docker's classic \
+             of keys. The idle time is {} s. The writes are labels, and values of {VALUE_BYTES} bytes. \
+             \"Resident\" is VmRSS. \"Private\" omits the pages of files, such as the program. Docker's classic \
              overlay needs the memory of etcd and of dockerd: 90-106 MB more (measured elsewhere, with Docker 20.10).",
-            CLIENTS as u64 * WRITES
+            IDLE.as_secs()
         ),
         header: vec!["", "pontoond", "etcd", "ratio"],
         rows,
     })
 }
 
-/// Returns the rows for the leaders and for one follower of each cluster.
-fn look(cluster: &mut Cluster, etcd: &Etcd, when: &str, runtime: &Runtime) -> Result<Vec<Vec<String>>> {
-    let (our_leader, their_leader) = (cluster.leader()?, etcd.wait_agreed(runtime)?);
-    let (our_follower, their_follower) = ((our_leader + 1) % 3, (their_leader + 1) % 3);
+/// Role, and the processes of Pontoon and of etcd that have the role.
+type Pair = (&'static str, [Pid; 2]);
+
+fn pairs(cluster: &mut Cluster, etcd: &Etcd, runtime: &Runtime) -> Result<[Pair; 2]> {
+    let (ours, theirs) = (cluster.leader()?, etcd.wait_agreed(runtime)?);
+    let mut after = |offset: usize| {
+        let both = cluster.daemon((ours + offset) % 3).pid().zip(etcd.pid((theirs + offset) % 3));
+        both.map(<[Pid; 2]>::from).context("a server does not run")
+    };
+    Ok([("leader", after(0)?), ("follower", after(1)?)])
+}
+
+fn row(name: String, [ours, theirs]: [f64; 2]) -> Vec<String> {
+    vec![name, number(ours), number(theirs), ratio(ours, theirs)]
+}
+
+/// Returns the rows with the processor time and the wake-ups.
+fn idle(pairs: &[Pair]) -> Result<Vec<Vec<String>>> {
+    let read = |[ours, theirs]: [Pid; 2]| Ok([Usage::of(&[ours])?, Usage::of(&[theirs])?]);
+    let before = pairs.iter().map(|(_, processes)| read(*processes)).collect::<Result<Vec<_>>>()?;
+    elapse(IDLE);
     let mut rows = Vec::new();
-    for (what, ours, theirs) in [("leader", our_leader, their_leader), ("follower", our_follower, their_follower)] {
-        let ours = Memory::of(cluster.daemon(ours).pid().context("pontoond does not run")?)?;
-        let theirs = Memory::of(etcd.pid(theirs).context("etcd does not run")?)?;
-        let row = |kind: &str, ours: f64, theirs: f64| {
-            vec![format!("{when}: {what}, {kind}"), number(ours), number(theirs), ratio(ours, theirs)]
-        };
-        rows.push(row("resident", ours.rss, theirs.rss));
-        rows.push(row("its share", ours.pss, theirs.pss));
+    for ((role, processes), before) in pairs.iter().zip(before) {
+        let after = read(*processes)?;
+        let used = [0, 1].map(|side| after[side] - before[side]);
+        rows.push(row(format!("idle: {role}, % of a core"), used.map(|used| used.time.div_duration_f64(IDLE) * 100.0)));
+        rows.push(row(format!("idle: {role}, wake-ups/s"), used.map(|used| per_second(used.wake_ups, IDLE))));
+    }
+    Ok(rows)
+}
+
+/// Returns the rows with the memory.
+fn look(pairs: &[Pair], when: &str) -> Result<Vec<Vec<String>>> {
+    let mut rows = Vec::new();
+    for (role, [ours, theirs]) in pairs {
+        let memory = [Memory::of(*ours)?, Memory::of(*theirs)?];
+        rows.push(row(format!("{when}: {role}, resident MB"), memory.map(|memory| memory.rss)));
+        rows.push(row(format!("{when}: {role}, private MB"), memory.map(|memory| memory.private)));
     }
     Ok(rows)
 }
@@ -111,7 +148,7 @@ impl Memory {
             let kib: f64 = line.with_context(|| format!("{path} has no {name}"))?.trim().parse()?;
             Ok(kib * 1024.0 / 1e6)
         };
-        Ok(Self { rss: field("Rss:")?, pss: field("Pss:")? })
+        Ok(Self { rss: field("Rss:")?, private: field("Anonymous:")? })
     }
 }
 

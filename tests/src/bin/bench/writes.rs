@@ -4,21 +4,23 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use nix::unistd::Pid;
 use pontoon_tests::lab::{Cluster, run};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::etcd::Etcd;
 use crate::stats::{ms, number, per_second, percentile, ratio};
+use crate::usage::Usage;
 use crate::writer::{VALUE_BYTES, Writer};
 use pontoon_tests::Section;
 
 /// Numbers of clients.
 const CLIENTS: [usize; 3] = [1, 16, 64];
 /// Number of measurements per candidate. The candidates alternate.
-const ROUNDS: usize = 2;
+const ROUNDS: usize = 3;
 /// Duration of a measurement.
-const MEASUREMENT: Duration = Duration::from_millis(1500);
+const MEASUREMENT: Duration = Duration::from_secs(1);
 
 /// A kind of write, and the servers that receive the writes.
 struct Candidate {
@@ -39,6 +41,8 @@ enum What {
 struct Load {
     latencies: Vec<Duration>,
     elapsed: Duration,
+    /// Usage of the three servers.
+    usage: Usage,
 }
 
 impl Load {
@@ -46,15 +50,18 @@ impl Load {
         self.latencies.extend(other.latencies);
         self.latencies.sort_unstable();
         self.elapsed += other.elapsed;
+        self.usage += other.usage;
     }
 
     fn per_second(&self) -> f64 {
         per_second(self.latencies.len() as u64, self.elapsed)
     }
 
-    fn cells(&self) -> [String; 3] {
+    fn cells(&self) -> [String; 5] {
         let percentile = |percent| number(ms(percentile(&self.latencies, percent)));
-        [number(self.per_second()), percentile(50), percentile(99)]
+        let each = |total: f64| number(total / self.latencies.len() as f64);
+        let (time, wake_ups) = (each(self.usage.time.as_secs_f64() * 1e6), each(self.usage.wake_ups as f64));
+        [number(self.per_second()), percentile(50), percentile(99), time, wake_ups]
     }
 }
 
@@ -74,7 +81,9 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
             "Three nodes, each with a pontoond and an etcd member with default settings. All of them sync to one \
              disk. Each client has its own connection (gRPC over the unix socket), and sends one write at a time. \
              \"label\" is `node label` with a short value. \"network\" is `network create` and `network rm` in turn; \
-             each command counts. etcd gets puts of {VALUE_BYTES} bytes. {ROUNDS} turns of {} s each.",
+             each command counts. etcd gets puts of {VALUE_BYTES} bytes. {ROUNDS} turns of {} s each. \
+             \"µs\" is the processor time of all three servers for one write, and \"wake-ups\" counts their voluntary \
+             context switches.",
             MEASUREMENT.as_secs_f64()
         ),
         header: vec![
@@ -84,9 +93,13 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
             "writes/s",
             "p50 ms",
             "p99 ms",
+            "µs",
+            "wake-ups",
             "etcd writes/s",
             "etcd p50",
             "etcd p99",
+            "etcd µs",
+            "etcd wake-ups",
             "ratio",
         ],
         rows,
@@ -103,16 +116,20 @@ fn with_clients(clients: usize, cluster: &mut Cluster, etcd: &Etcd, runtime: &Ru
     let mut candidates = [
         candidate(What::Label, daemons.clone()),
         candidate(What::Put, members),
-        candidate(What::Label, our_leader),
+        candidate(What::Label, our_leader.clone()),
         candidate(What::Put, their_leader),
         candidate(What::Network, daemons),
+        candidate(What::Network, our_leader),
     ];
+    let ours: Vec<Pid> = cluster.daemons().iter().filter_map(|daemon| daemon.pid()).collect();
+    let theirs: Vec<Pid> = (0..ours.len()).filter_map(|host| etcd.pid(host)).collect();
     for _ in 0..ROUNDS {
         for candidate in &mut candidates {
-            candidate.seen.add(runtime.block_on(load(candidate, clients))?);
+            let servers = if matches!(candidate.what, What::Put) { &theirs } else { &ours };
+            candidate.seen.add(runtime.block_on(load(candidate, clients, servers))?);
         }
     }
-    let [label, put, leader_label, leader_put, network] = &candidates.map(|candidate| candidate.seen);
+    let [label, put, leader_label, leader_put, network, leader_network] = &candidates.map(|candidate| candidate.seen);
     let row = |through: &str, write: &str, ours: &Load, theirs: &Load| {
         let mut row = vec![clients.to_string(), through.to_owned(), write.to_owned()];
         row.extend(ours.cells());
@@ -124,11 +141,12 @@ fn with_clients(clients: usize, cluster: &mut Cluster, etcd: &Etcd, runtime: &Ru
         row("all nodes", "label", label, put),
         row("the leader", "label", leader_label, leader_put),
         row("all nodes", "network", network, put),
+        row("the leader", "network", leader_network, leader_put),
     ])
 }
 
 /// Runs clients for one measurement, distributed over the servers.
-async fn load(candidate: &Candidate, clients: usize) -> Result<Load> {
+async fn load(candidate: &Candidate, clients: usize, servers: &[Pid]) -> Result<Load> {
     let mut writers = Vec::new();
     for client in 0..clients {
         let socket = &candidate.sockets[client % candidate.sockets.len()];
@@ -144,14 +162,14 @@ async fn load(candidate: &Candidate, clients: usize) -> Result<Load> {
         }
         writers.push(writer);
     }
-    let start = Instant::now();
+    let (before, start) = (Usage::of(servers)?, Instant::now());
     let mut tasks: JoinSet<Result<Vec<Duration>>> =
         writers.into_iter().map(|writer| write_until(writer, start + MEASUREMENT)).collect();
     let mut latencies = Vec::new();
     while let Some(task) = tasks.join_next().await {
         latencies.extend(task??);
     }
-    Ok(Load { latencies, elapsed: start.elapsed() })
+    Ok(Load { latencies, elapsed: start.elapsed(), usage: Usage::of(servers)? - before })
 }
 
 /// Writes until `end`. Returns the latency of every write.
