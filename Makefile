@@ -8,6 +8,10 @@ SHELL := /bin/bash
 PREFIX ?= /usr/local
 DESTDIR ?=
 BIN ?=
+# Rust target of the programs, if not this machine's. For another architecture, set STRIP, and RUN for an emulator.
+TRIPLE ?=
+STRIP ?= strip
+RUN ?=
 SEEDS ?= 500
 MINUTES ?= 60
 KERNELS ?= bookworm trixie
@@ -15,7 +19,7 @@ KERNELS ?= bookworm trixie
 FROM ?= 60023864a014
 SIM := --package pontoon-sim --features sim --config tests/sim/profile.toml
 TARGET := $(or $(CARGO_TARGET_DIR),target)
-BUILT := $(or $(BIN),$(TARGET)/release)
+BUILT := $(or $(BIN),$(TARGET)/$(TRIPLE:%=%/)release)
 export PATH := $(PATH):$(abspath $(TARGET))/tools/bin:/usr/sbin:/sbin
 
 help: ## List the targets
@@ -116,20 +120,20 @@ docs: ## Build the documentation site in target/site
 
 programs: # Release builds name no folder of this machine, so that other machines can build the same bytes.
 	RUSTFLAGS="--remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=/cargo --remap-path-prefix=$(CURDIR)=/pontoon" \
-	  cargo build --locked --release --package pontoon-node --package pontoon-cli --bins
+	  cargo build --locked --release $(TRIPLE:%=--target %) --package pontoon-node --package pontoon-cli --bins
 
 install: $(if $(BIN),,programs) ## Build for release and install: PREFIX=/usr/local, DESTDIR= for packagers, BIN=FOLDER with built programs
-	install -D --strip -m 755 -t $(DESTDIR)$(PREFIX)/bin $(BUILT)/pontoond $(BUILT)/pontoon
+	install -D --strip --strip-program=$(STRIP) -m 755 -t $(DESTDIR)$(PREFIX)/bin $(BUILT)/pontoond $(BUILT)/pontoon
 	sed 's|/usr/local/bin|$(PREFIX)/bin|' packaging/pontoond.service | install -D -m 644 /dev/stdin $(DESTDIR)$(PREFIX)/lib/systemd/system/pontoond.service
 	install -D -m 644 packaging/pontoond-docker.socket $(DESTDIR)$(PREFIX)/lib/systemd/system/pontoond-docker.socket
 	install -D -m 644 packaging/pontoon.sysusers $(DESTDIR)$(PREFIX)/lib/sysusers.d/pontoon.conf
-	$(BUILT)/pontoon completion bash | install -D -m 644 /dev/stdin $(DESTDIR)$(PREFIX)/share/bash-completion/completions/pontoon
-	$(BUILT)/pontoon completion zsh | install -D -m 644 /dev/stdin $(DESTDIR)$(PREFIX)/share/zsh/site-functions/_pontoon
-	$(BUILT)/pontoon completion fish | install -D -m 644 /dev/stdin $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/pontoon.fish
-	$(BUILT)/pontoon man $(DESTDIR)$(PREFIX)/share/man/man1
-	$(BUILT)/pontoond --man $(DESTDIR)$(PREFIX)/share/man
+	$(RUN) $(BUILT)/pontoon completion bash | install -D -m 644 /dev/stdin $(DESTDIR)$(PREFIX)/share/bash-completion/completions/pontoon
+	$(RUN) $(BUILT)/pontoon completion zsh | install -D -m 644 /dev/stdin $(DESTDIR)$(PREFIX)/share/zsh/site-functions/_pontoon
+	$(RUN) $(BUILT)/pontoon completion fish | install -D -m 644 /dev/stdin $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/pontoon.fish
+	$(RUN) $(BUILT)/pontoon man $(DESTDIR)$(PREFIX)/share/man/man1
+	$(RUN) $(BUILT)/pontoond --man $(DESTDIR)$(PREFIX)/share/man
 
-packages: ## Build deb, rpm, tarball, bill of materials and checksums in target/packages (BIN=FOLDER with built programs)
+packages: ## Build deb, rpm, tarball, bill of materials and checksums in target/packages (BIN=FOLDER with built programs, TRIPLE=RUST-TARGET)
 	@tests/setup.sh packages
 	@BIN=$(BIN) packaging/build.sh
 

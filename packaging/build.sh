@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Builds the packages for this machine's architecture in target/packages: deb, rpm, tarball, bill of materials and
+# Builds the packages in target/packages: deb, rpm, tarball, bill of materials and
 # checksums. Two builds of a commit give the same bytes. Environment:
 #   BIN      folder with built programs; not set: a release build
+#   TRIPLE   Rust target; not set: this machine's. Static programs get only a tarball
 #   OUT      folder for the packages, target/packages by default
 #   RELEASE  number of the packaging of this version, 1 by default
 set -euo pipefail
@@ -13,19 +14,22 @@ PATH=$PATH:$(realpath -m "$target/tools/bin")
 
 if [[ -z ${BIN:-} ]]; then
   make --no-print-directory programs
-  BIN=$target/release
+  BIN=$target/${TRIPLE:+$TRIPLE/}release
 fi
-case $(uname -m) in
+triple=${TRIPLE:-$(rustc -vV | sed -n 's/^host: //p')}
+case ${triple%%-*} in
   x86_64) ARCH=amd64 ;;
   aarch64) ARCH=arm64 ;;
-  *) echo "There are no packages for $(uname -m): use make install." >&2; exit 1 ;;
+  *) echo "There are no packages for $triple: use make install." >&2; exit 1 ;;
 esac
-metadata=$(cargo metadata --format-version 1 --locked --filter-platform "$(rustc -vV | sed -n 's/^host: //p')")
+metadata=$(cargo metadata --format-version 1 --locked --filter-platform "$triple")
 components=$(jq -f packaging/components.jq <<<"$metadata")
 VERSION=$(jq -r '.[] | select(.name == "pontoon-node").version' <<<"$components")
 RELEASE=${RELEASE:-1}
 # The newest version of the C library that a program asks for.
-GLIBC=$(objdump -T "$BIN/pontoon" "$BIN/pontoond" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | sed -n '$s/GLIBC_//p')
+GLIBC=$(readelf --version-info "$BIN/pontoon" "$BIN/pontoond" | sed -n 's/.*Name: GLIBC_\([0-9.]*\).*/\1/p' | sort -V | tail -1)
+formats=(deb rpm) flavour=
+[[ -n $GLIBC ]] || formats=() flavour=-static
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 STAGE=$(realpath -m "$out/stage")
 export ARCH BIN GLIBC RELEASE SOURCE_DATE_EPOCH STAGE VERSION
@@ -74,8 +78,8 @@ cp LICENSE-* packaging/pontoon.toml "$STAGE"/doc/* "$STAGE/$tree/share/doc/ponto
 
 find "$STAGE" -exec touch --no-dereference --date="@$SOURCE_DATE_EPOCH" {} +
 tar -C "$STAGE" --sort=name --owner=0 --group=0 --numeric-owner -c "$tree" |
-  gzip -9 --no-name >"$out/pontoon-$VERSION-linux-$ARCH.tar.gz"
-for format in deb rpm; do nfpm package --config packaging/nfpm.yaml --packager "$format" --target "$out" >/dev/null; done
+  gzip -9 --no-name >"$out/pontoon-$VERSION$flavour-linux-$ARCH.tar.gz"
+for format in "${formats[@]}"; do nfpm package --config packaging/nfpm.yaml --packager "$format" --target "$out" >/dev/null; done
 jq --arg version "$VERSION" --arg time "$(date --utc --date="@$SOURCE_DATE_EPOCH" +%FT%TZ)" -f packaging/sbom.jq \
   <<<"$components" >"$out/pontoon-$VERSION.cdx.json"
 cp packaging/install.sh "$out"

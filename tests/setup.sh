@@ -248,7 +248,7 @@ case ${1:-} in
     for suite in "${@:2}"; do keep "$kernels/$suite" kernel "$suite"; done
     ;;
   bench) packages "${test[@]}"; docker; keep "$engines/trixie" suite trixie; keep "$engines/image.tar" image; etcd ;;
-  packages) packages jq:jq objdump:binutils lintian:lintian; nfpm ;;
+  packages) packages jq:jq readelf:binutils lintian:lintian; nfpm ;;
   check) packages clang-14:clang-14 /usr/include/linux/bpf.h:linux-libc-dev; deny ;;
   docs) mdbook ;;
   mutants) mutants ;;
