@@ -5,6 +5,7 @@ pub(crate) mod durable;
 pub(crate) mod marker;
 #[cfg(feature = "sim")]
 mod memory_sled;
+mod pages;
 pub(crate) mod snapshot;
 pub(crate) mod state;
 pub(crate) mod unwritten;

@@ -5,6 +5,7 @@
 //! up to date. The store rebuilds a damaged copy from a snapshot and the log. If the disk has no space for sled, the
 //! state is only in memory.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use thiserror::Error;
 
 #[cfg(feature = "sim")]
 use super::memory_sled as sled;
+use super::pages::{Page, objects_of, place_of};
 use crate::codec::{CodecError, object_hash, stored_hash_has_texts};
 use crate::model::apply::Change;
 use crate::model::hash::StateHash;
@@ -128,6 +130,8 @@ enum UnusableState {
     Object(#[from] CodecError),
     #[error("the metadata cannot be decoded")]
     Meta,
+    #[error("a page cannot be decoded")]
+    Page,
     #[error("the hash is {found}, but should be {expected}")]
     Hash { found: StateHash, expected: StateHash },
 }
@@ -239,7 +243,12 @@ impl Sled {
             Some(bytes) => StateMeta::decode(&bytes).ok_or(UnusableState::Meta)?,
             None => StateMeta::default(),
         };
-        let objects = tree.range(vec![1_u8]..).collect::<Result<Vec<_>, _>>()?;
+        let (mut objects, mut lacks_pages) = (Vec::new(), false);
+        for row in tree.range(vec![1_u8]..) {
+            let (key, value) = row?;
+            lacks_pages |= place_of(&key).is_some();
+            objects.extend(objects_of(&key, &value).ok_or(UnusableState::Page)?);
+        }
         let cluster = objects.iter().find(|(key, _)| **key == *Change::Cluster.key()).map(|(_, value)| &**value);
         let texts = stored_hash_has_texts(cluster);
         let hashes = objects.iter().map(|(key, value)| object_hash(key, value, texts));
@@ -248,8 +257,14 @@ impl Sled {
             return Err(UnusableState::Hash { found, expected: meta.hash });
         }
         let index = meta.applied.last_log_id.as_ref().map_or(0, |id| id.index);
-        let state = State::from_objects(objects, LogIndex(index), meta.clock)?;
-        Ok((Self { tree, db }, state, meta))
+        let state = State::from_objects(objects.iter().map(|(key, value)| (key, value)), LogIndex(index), meta.clock)?;
+        let sled = Self { tree, db };
+        if lacks_pages {
+            // Version 0.2.0 had a row for each object.
+            let rows = objects.into_iter().map(|(key, value)| (key, Some(value))).collect();
+            sled.write(StateBatch { rows, is_whole: true, meta: meta.clone() })?;
+        }
+        Ok((sled, state, meta))
     }
 
     fn write(&self, StateBatch { rows, is_whole, meta }: StateBatch) -> Result<(), sled::Error> {
@@ -259,11 +274,22 @@ impl Sled {
                 batch.remove(key?);
             }
         }
+        let mut pages = BTreeMap::<_, Vec<_>>::new();
         for (key, value) in rows {
-            match value {
-                Some(value) => batch.insert(key, value),
-                None => batch.remove(key),
+            match (place_of(&key), value) {
+                (Some((page, place)), value) => pages.entry(page).or_default().push((place, value)),
+                (None, Some(value)) => batch.insert(key, value),
+                (None, None) => batch.remove(key),
             }
+        }
+        for (key, changes) in pages {
+            let old = if is_whole { None } else { self.tree.get(&key)? };
+            let mut page = Page::decode(old.as_deref().unwrap_or_default()).map_err(io::Error::other)?;
+            for (place, value) in changes {
+                page.objects.remove(&place);
+                page.objects.extend(value.map(|value| (place, value)));
+            }
+            if page.objects.is_empty() { batch.remove(key) } else { batch.insert(key, page.encode_to_vec()) }
         }
         batch.insert(META, meta.encode());
         self.tree.apply_batch(batch)?;
@@ -444,6 +470,24 @@ mod tests {
         drop(db);
         assert_eq!(StateDb::open(&path).unwrap().2.hash, state.hash());
         assert!(!dir.path().join("state.bad-1").exists());
+    }
+
+    #[test]
+    fn the_audit_log_needs_few_rows_and_survives_a_restart() {
+        let dir = TempDir::new().unwrap();
+        let (sled, mut state, _) = Sled::open(&dir.path().join("state")).unwrap();
+        let mut unwritten = Unwritten::none(&state);
+        for index in (100..600).map(LogIndex) {
+            let (origin, oldest) = (Origin { who: "bob".into(), from: "here".into() }, LogIndex(index.0 - 100));
+            state.audit.insert(index, Audited { index, time: Timestamp(2), node: NodeId(1), origin, what: "x".into() });
+            state.audit.remove(&oldest);
+            unwritten.record(&state, [index, oldest].map(Change::Audited));
+            if index.0 % 50 == 49 {
+                sled.write(unwritten.take(&state, v1::SnapshotHeader::default(), false)).unwrap();
+            }
+        }
+        assert_eq!(sled.tree.range(vec![1_u8]..).count(), 3);
+        assert_eq!(Sled::load(sled.db).unwrap().1.audit, state.audit);
     }
 
     /// A8: sled reported a full disk without an error number. The store took the error for damage, and moved the state
