@@ -5,6 +5,7 @@ pub(crate) mod arrival;
 pub(crate) mod channel;
 pub(crate) mod confirmations;
 pub(crate) mod convert;
+mod groups;
 pub(crate) mod guard;
 mod handover;
 #[cfg(not(feature = "sim"))]

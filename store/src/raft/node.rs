@@ -14,7 +14,7 @@ use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, Raft, ReadPolicy, Snapshot};
 use pontoon_proto::v1;
 use thiserror::Error;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
@@ -22,6 +22,7 @@ use super::arrival::SnapshotArrival;
 use super::channel::Channels;
 use super::confirmations::Confirmations;
 use super::convert;
+use super::groups;
 use super::log_store::LogStore;
 use super::network::ClientFactory;
 use super::settings::RaftSettings;
@@ -60,6 +61,8 @@ pub(crate) struct RaftNode {
     /// Beat of the heartbeats.
     pub(crate) cadence: Cadence,
     signals: Arc<Signals>,
+    /// Writes that wait for their group. Each node limits the number of its open requests.
+    writes: mpsc::UnboundedSender<groups::Write>,
     /// Ends the timers, which would keep Raft alive.
     _timers: DropGuard,
 }
@@ -116,8 +119,11 @@ impl RaftNode {
             (settings.timing, Cadence::new(settings.timing.heartbeat), CancellationToken::new());
         let timers = Timers { raft: raft.clone(), channels, timing, cadence, signals: Arc::clone(&signals) };
         drop(spawn(end.clone().run_until_cancelled_owned(timers.run())));
+        let (writes, queue) = mpsc::unbounded_channel();
+        drop(spawn(groups::commit(raft.clone(), queue)));
         Ok(Self {
             raft,
+            writes,
             log,
             snapshots,
             arrival: SnapshotArrival::default(),
@@ -178,14 +184,17 @@ impl RaftNode {
     ///
     /// See [`WriteError`].
     pub(crate) async fn write(&self, entry: Vec<u8>) -> Result<(LogIndex, Result<Outcome, Rejection>), WriteError> {
-        match self.raft.client_write(EntryBytes(entry.into())).await {
-            Ok(response) => {
+        let (caller, result) = oneshot::channel();
+        // After the end of Raft, the refused write is dropped, which closes `result`.
+        let _ = self.writes.send((EntryBytes(entry.into()), caller));
+        match result.await {
+            Ok(Ok(response)) => {
                 let index = LogIndex(response.log_id.index);
-                response.data.map(|result| (index, result)).ok_or(WriteError::Unknown)
+                response.response.map(|result| (index, result)).ok_or(WriteError::Unknown)
             }
-            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(WriteError::Unknown),
-            Err(RaftError::APIError(_)) => Err(WriteError::NotLeader),
-            Err(RaftError::Fatal(error)) => Err(WriteError::Stopped(RaftFailure::new(&error))),
+            Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(WriteError::Unknown),
+            Ok(Err(_)) => Err(WriteError::NotLeader),
+            Err(_) => Err(WriteError::Stopped(RaftFailure("Raft has stopped".to_owned()))),
         }
     }
 
