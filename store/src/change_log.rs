@@ -109,6 +109,11 @@ impl ChangeLog {
         }
     }
 
+    /// Returns the size of the kept changes, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Removes all changes. Called when another state has replaced the state.
     pub(crate) fn restart(&mut self, index: LogIndex) {
         *self = Self::bounded(index, self.max_bytes);

@@ -37,6 +37,8 @@ struct Memory {
     committed: Option<LogId>,
     purged: Option<LogId>,
     entries: BTreeMap<u64, LogEntry>,
+    /// Size of `entries`.
+    bytes: usize,
 }
 
 impl LogStore {
@@ -50,12 +52,13 @@ impl LogStore {
             vote: recovered.vote.as_deref().map(decode_vote).transpose()?,
             committed: recovered.committed.as_deref().map(decode_log_id).transpose()?,
             purged: recovered.purged.map(|(_, bytes)| decode_log_id(&bytes)).transpose()?,
-            entries: BTreeMap::new(),
+            ..Memory::default()
         };
         for (index, bytes) in recovered.entries {
             let entry = v1::LogEntry::decode(bytes).map_err(io::Error::other)?;
             memory.entries.insert(index, convert::entry_in(entry).map_err(io::Error::other)?);
         }
+        memory.count_bytes();
         if let Some(vote) = &memory.vote {
             confirmations.note_vote(vote);
         }
@@ -71,6 +74,21 @@ impl LogStore {
     /// Returns the id of the last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.read().purged
+    }
+
+    /// Returns the approximate size of the entries in memory, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.read().bytes
+    }
+
+    /// Returns the index of the latest entry that is not among the last `bytes` bytes of the log.
+    pub(super) fn index_before(&self, mut bytes: usize) -> Option<u64> {
+        let memory = self.read();
+        let is_beyond = |entry: &&LogEntry| {
+            bytes = bytes.saturating_sub(size_of(entry));
+            bytes == 0
+        };
+        memory.entries.values().rev().find(is_beyond).map(|entry| entry.log_id.index)
     }
 
     /// Returns the entries from an index on.
@@ -122,6 +140,10 @@ impl LogStore {
 }
 
 impl Memory {
+    fn count_bytes(&mut self) {
+        self.bytes = self.entries.values().map(size_of).sum();
+    }
+
     fn last(&self) -> Option<LogId> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
@@ -200,6 +222,7 @@ impl RaftLogStorage<Types> for LogStore {
             for entry in entries {
                 last = Some(entry.log_id);
                 writes.push(Write::Entry(entry.log_id.index, encode(&convert::entry_out(&entry))));
+                memory.bytes += size_of(&entry);
                 memory.entries.insert(entry.log_id.index, entry);
             }
         }
@@ -219,6 +242,7 @@ impl RaftLogStorage<Types> for LogStore {
         let last = {
             let mut memory = self.change();
             memory.entries.split_off(&from);
+            memory.count_bytes();
             memory.last()
         };
         // The confirmations must never name an entry that the disk lacks. An earlier append may finish during the
@@ -233,6 +257,7 @@ impl RaftLogStorage<Types> for LogStore {
             let mut memory = self.change();
             memory.entries = memory.entries.split_off(&(log_id.index + 1));
             memory.purged = Some(log_id);
+            memory.count_bytes();
         }
         let write = Write::Purge(log_id.index, encode(&convert::log_id_out(&log_id)));
         self.write(write, move |confirmations| confirmations.note_covered(Some(&log_id))).await

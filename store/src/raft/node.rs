@@ -28,7 +28,9 @@ use super::network::ClientFactory;
 use super::settings::RaftSettings;
 use super::state_machine::StateMachine;
 use super::timers::{Cadence, Signals, Timers};
-use super::types::{EntryBytes, LeaderId, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Types, Vote};
+use super::types::{
+    EntryBytes, LeaderId, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Types, Vote, index_of,
+};
 use crate::codec::encode_snapshot;
 use crate::disk::snapshot::{SnapshotDir, SnapshotError};
 use crate::error_chain;
@@ -38,6 +40,10 @@ use crate::model::log_index::LogIndex;
 use crate::model::rejection::Rejection;
 use crate::model::state::State;
 use crate::rt::{fs, spawn, spawn_blocking};
+
+/// Size of the log in bytes above which a member takes a snapshot early. Usual entries have some hundred bytes, and reach
+/// the limit of their number first.
+const MAX_LOG_BYTES: usize = 8 << 20;
 
 /// Opened storage of a member.
 pub(crate) struct Storage {
@@ -242,6 +248,20 @@ impl RaftNode {
 
     async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<(), RaftFailure> {
         changed(self.raft.change_membership(change, true).await)
+    }
+
+    /// Takes one step to shorten a log with large entries: a snapshot, and then a purge of all but a quarter of the limit.
+    pub(crate) async fn limit_log(&self) {
+        if self.log.bytes() <= MAX_LOG_BYTES {
+            return;
+        }
+        let Some(last) = self.log.index_before(MAX_LOG_BYTES / 4) else { return };
+        let status = self.status();
+        // Both calls fail only after the end of Raft. Raft purges no entry after the snapshot.
+        let _ = self.raft.trigger().purge_log(last).await;
+        if status.snapshot_index < index_of(status.applied).min(LogIndex(last)) {
+            let _ = self.raft.trigger().snapshot().await;
+        }
     }
 
     /// Allows or forbids this member to stand for election.

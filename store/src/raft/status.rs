@@ -24,6 +24,8 @@ pub(crate) struct RaftStatus {
     pub(crate) committed: Option<LogId>,
     /// Last applied entry.
     pub(crate) applied: Option<LogId>,
+    /// Index of the last entry in the latest snapshot.
+    pub(crate) snapshot_index: LogIndex,
     /// Index up to which the log is purged.
     pub(crate) purged_index: LogIndex,
     /// Latest membership, committed or not.
@@ -46,6 +48,7 @@ impl RaftStatus {
             last_index: LogIndex(metrics.last_log_index.unwrap_or(0)),
             committed: metrics.cluster_committed.max(metrics.local_committed),
             applied: metrics.last_applied,
+            snapshot_index: index_of(metrics.snapshot),
             purged_index: index_of(metrics.purged),
             membership: Arc::clone(&metrics.membership_config),
             committed_membership: Arc::clone(&metrics.committed_membership_config),

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::gate::Gate;
-use super::{END_STEP, voting};
+use super::periodic::Periodic;
+use super::{END_STEP, Store, voting};
 use crate::disk::wal::Wal;
 use crate::raft::node::RaftNode;
 use crate::rt::timeout;
@@ -41,5 +43,15 @@ impl Consensus {
         if timeout(END_STEP, self.raft.shutdown()).await.is_err() {
             tracing::warn!("Raft did not stop in time");
         }
+    }
+}
+
+/// Task that limits the size of the log.
+pub(super) struct LogLimit;
+
+impl Periodic for LogLimit {
+    async fn run(&mut self, store: &Store) -> Option<Duration> {
+        store.consensus()?.raft.limit_log().await;
+        Some(Duration::from_secs(1))
     }
 }

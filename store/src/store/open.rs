@@ -11,10 +11,11 @@ use pontoon_proto::v1;
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
-use super::consensus::Consensus;
+use super::consensus::{Consensus, LogLimit};
 use super::forward::Forwarder;
 use super::gate::{self, Gate, Standing};
 use super::heartbeat::Heartbeats;
+use super::periodic::repeat;
 use super::settled::Settled;
 use super::standing;
 use super::{DiskSpaceWatch, Hearing, Inner, Part, Store, StoreOptions, agreement, disk_space, hearing, members};
@@ -145,6 +146,7 @@ impl Store {
             hearing::spawn(&store),
             disk_space::spawn(&store),
             standing::spawn(&store),
+            repeat(&store, LogLimit),
         ]);
         *store.0.tasks.lock().await = tasks;
         Ok(store)

@@ -63,6 +63,10 @@ pub struct StoreStatus {
     pub log_syncs: u64,
     /// Number of entries written to the log since the store was opened.
     pub log_entries: u64,
+    /// Size of the log entries in memory, in bytes.
+    pub log_bytes: u64,
+    /// Size of the recent changes for watchers, in bytes.
+    pub change_bytes: u64,
     /// Number of lost voters that this member has replaced, as the leader, since the store was opened.
     pub replaced_voters: u64,
 }
@@ -108,6 +112,7 @@ impl Store {
             };
             (RaftId(*id), member)
         };
+        let change_bytes = self.0.shared.change_log().bytes() as u64;
         StoreStatus {
             raft_id: self.id(),
             term: status.term,
@@ -134,6 +139,8 @@ impl Store {
             log_groups: counts.groups,
             log_syncs: counts.syncs,
             log_entries: counts.entries,
+            log_bytes: self.consensus().map_or(0, |consensus| consensus.raft.log.bytes() as u64),
+            change_bytes,
             replaced_voters: replaced,
         }
     }

@@ -42,6 +42,8 @@ pub(super) struct MemberData {
     pub(super) snapshot_index: LogIndex,
     /// Number of entries written to the log.
     pub(super) log_entries: u64,
+    /// Name and size in bytes of each table in memory.
+    pub(super) table_bytes: Vec<(&'static str, u64)>,
     /// Number of unreachable voters that this node has replaced while leading.
     pub(super) replaced_voters: u64,
     /// Durations of log syncs, in seconds.
@@ -194,6 +196,8 @@ impl Board {
             self.0.register("pontoon_wal_sync_seconds", help, seconds.clone());
         }
         self.counter("pontoon_wal_entries", "Entries written to the write-ahead log", member.log_entries);
+        let tables = member.table_bytes.iter().map(|(name, bytes)| (vec![("table", (*name).to_owned())], *bytes));
+        self.gauges("pontoon_table_bytes", "Size of a table in memory", tables.collect::<Vec<_>>());
         let help = "Writes of this node that the cluster has rejected, by reason";
         let label = |(reason, count): (&Reason, &u64)| (vec![("reason", reason.to_string())], *count);
         self.counters("pontoon_refused_writes", help, member.refused.iter().map(label));

@@ -95,6 +95,7 @@ fn three_nodes() -> MetricsData {
             data_plane,
             snapshot_index: LogIndex(100),
             log_entries: 60,
+            table_bytes: vec![("log", 4096)],
             replaced_voters: 1,
             log_sync_seconds: Some(log_sync_seconds),
             refused: [(Reason::NetworkNameTaken, 3)].into(),
@@ -146,6 +147,7 @@ fn a_leader_tells_all() {
     }
     // R1: repeated rejections of the same write went unnoticed.
     has(&text, &["pontoon_refused_writes_total{reason=\"NETWORK_NAME_TAKEN\"} 3"]);
+    has(&text, &["pontoon_table_bytes{table=\"log\"} 4096"]);
     has(&text, &["pontoon_wal_entries_total 60", "pontoon_watchers 2", "pontoon_watch_events_total 9"]);
     has(&text, &["pontoon_watch_compacted_total 1", "pontoon_warnings 1", "pontoon_engine_connected 1"]);
     has(&text, &["pontoon_tasks{state=\"idle\"} 2", "pontoon_tasks{state=\"failing\"} 1"]);

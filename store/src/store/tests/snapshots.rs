@@ -66,3 +66,16 @@ async fn a_snapshot_that_is_cut_off_again_and_again_goes_on_where_it_was() {
     let cuts = cuts.load(Ordering::Relaxed);
     assert!(cuts >= 4, "{cuts} connections were cut, for a snapshot of {size} bytes");
 }
+
+/// Only the number of entries limited the log, so that large entries could fill gigabytes of memory.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_of_large_entries_is_shortened_early() {
+    let daemon = Daemon::start(1).await;
+    daemon.found().await;
+    let store = daemon.store();
+    for _ in 0..50 {
+        let command = Command::LabelNode { node: store.node(), set: [].into(), remove: vec!["x".repeat(200_000)] };
+        store.propose(command, Duration::from_secs(10)).await.unwrap();
+    }
+    until("a short log", || store.status().log_bytes < 4 << 20).await;
+}
