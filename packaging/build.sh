@@ -39,7 +39,7 @@ notices() {
   local crate folder file digest
   local -A crates=() texts=()
   while IFS=$'\t' read -r crate folder; do
-    for file in "$folder"/{LICENSE,LICENCE,COPYING,COPYRIGHT,NOTICE,UNLICENSE}*; do
+    for file in "$folder"/{LICENSE,LICENCE,COPYING,COPYRIGHT,NOTICE,UNLICENSE,jemalloc/COPYING}*; do
       [[ -f $file ]] || continue
       digest=$(sha256sum <"$file" | cut -d' ' -f1)
       crates[$digest]+=$crate$'\n'

@@ -6,6 +6,14 @@ use clap::Parser;
 use pontoon_node::config::{self, CommandLine, manual};
 use pontoon_node::log;
 
+/// The allocator, chosen in docs/decisions/memory.md.
+#[cfg(feature = "jemalloc")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Maximum number of threads for asynchronous tasks.
+const MAX_WORKERS: usize = 4;
+
 fn main() -> ExitCode {
     match start() {
         Ok(()) => ExitCode::SUCCESS,
@@ -26,7 +34,10 @@ fn start() -> Result<(), String> {
     let config = config::load(command_line).map_err(|error| error.to_string())?;
     log::start(&config)?;
     end_on_panic();
+    // Workers wake each other for most tasks. The threads for the disk and for the kernel need processors, too.
+    let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, MAX_WORKERS));
     let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(workers)
         .enable_all()
         .build()
         .map_err(|error| format!("cannot start the threads: {error}"))?;
