@@ -106,6 +106,10 @@ impl LogStore {
 
     /// Waits until the disk has an entry of the log, or a snapshot with the entry.
     pub(super) async fn wait_synced(&self, index: LogIndex) {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::Flaw::StateAheadOfLog.is_planted() {
+            return;
+        }
         if self.confirmations.own().index < index {
             self.drain().await;
         }

@@ -29,6 +29,8 @@ pub struct Probe {
     pub leads: bool,
     /// Index up to which the member's log is committed.
     pub committed: LogIndex,
+    /// Index up to which the member's log is synced.
+    pub synced: LogIndex,
     /// Entries of the log, by index.
     pub log: Vec<(LogIndex, Logged)>,
 }
@@ -51,6 +53,7 @@ impl RaftNode {
             term: metrics.current_term,
             leads: metrics.state.is_leader(),
             committed: index_of(metrics.local_committed),
+            synced: self.confirmations.own().index,
             log: self.log.entries_from(LogIndex(from)).iter().map(|(index, entry)| (*index, logged(entry))).collect(),
         }
     }

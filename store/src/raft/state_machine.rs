@@ -57,6 +57,8 @@ pub(crate) struct MachineStatus {
     /// Hashes of earlier states, oldest first. Members apply entries in batches of different sizes, and can only
     /// compare hashes of the same index.
     earlier: VecDeque<IndexedHash>,
+    /// Index of the latest state that sled has got since the store was opened.
+    pub(crate) stored: LogIndex,
     /// Latest snapshot.
     pub(crate) snapshot: Option<(SnapshotMeta, SnapshotFile)>,
     /// Reason why entries are no longer applied.

@@ -82,6 +82,7 @@ impl WriteBehind {
         let Some((index, batch)) = taken else { return Ok(()) };
         // Two other voters can commit an entry before this member's own disk has the entry.
         self.log.wait_synced(index).await;
+        self.shared.view().stored = index;
         let writer = Arc::clone(self);
         let written = rt::spawn_blocking(move || writer.db.write(batch)).await.map_err(io::Error::other)?;
         written.inspect_err(|error| self.shared.view().stopped = Some(error_chain(error))).map_err(io::Error::other)

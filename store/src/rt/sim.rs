@@ -19,7 +19,7 @@ use openraft_rt_sim::{SimInstant, SimJoinError, SimJoinHandle, SimRuntime, SimSl
 
 use crate::model::time::Timestamp;
 
-pub use host::{Host, Run};
+pub use host::{Flaw, Host, Run};
 pub use rng::SimRng;
 
 /// Time of the simulated clock.

@@ -63,6 +63,8 @@ pub struct StoreStatus {
     pub log_syncs: u64,
     /// Number of entries written to the log since the store was opened.
     pub log_entries: u64,
+    /// Index of the latest state that a member has passed to sled since the store was opened.
+    pub stored_index: LogIndex,
     /// Size of the log entries in memory, in bytes.
     pub log_bytes: u64,
     /// Size of the recent changes for watchers, in bytes.
@@ -95,10 +97,10 @@ impl Store {
     /// Returns the status of this node.
     pub fn status(&self) -> StoreStatus {
         let status = self.raft_status();
-        let (applied_index, state_hash, snapshot_index) = {
+        let (applied_index, state_hash, snapshot_index, stored_index) = {
             let view = self.0.shared.view();
             let snapshot = view.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
-            (view.index, view.hash, index_of(snapshot))
+            (view.index, view.hash, index_of(snapshot), view.stored)
         };
         let counts = self.consensus().map(|consensus| consensus.wal.counts()).unwrap_or_default();
         let replaced = self.consensus().map_or(0, |consensus| consensus.replaced.load(Ordering::Relaxed));
@@ -141,6 +143,7 @@ impl Store {
             log_entries: counts.entries,
             log_bytes: self.consensus().map_or(0, |consensus| consensus.raft.log.bytes() as u64),
             change_bytes,
+            stored_index,
             replaced_voters: replaced,
         }
     }

@@ -1,13 +1,18 @@
-//! Deliberate bugs, which the simulation must find. The store itself is unchanged: the simulated disks, hosts or
-//! clients misbehave as if the store had the bug.
+//! Deliberate bugs, which the simulation must find. For most bugs, the simulated disks, hosts or clients misbehave as if
+//! the store had the bug. The other bugs are flaws of the store itself.
 
 use clap::ValueEnum;
+use pontoon_store::rt::sim::Flaw;
 
 /// Planted bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Bug {
     /// Disks confirm a sync too early, so that a crash loses acknowledged log entries
     AcknowledgedBeforeSync,
+    /// The log confirms groups of entries before their sync, and lone entries after their sync
+    GroupAcknowledgedEarly,
+    /// sled gets entries that the log has not synced yet
+    SledAheadOfLog,
     /// Reads skip the read barrier of the leader
     StaleRead,
     /// A node with an erased disk returns as the same Raft member, with an empty log
@@ -21,4 +26,15 @@ pub(crate) enum Bug {
     LeaseGivenTwice,
     /// A switch to encrypted traffic skips a node, although no administrator has named the node
     SwitchTooEarly,
+}
+
+impl Bug {
+    /// Returns the flaw of the store that causes this bug, if any.
+    pub(crate) fn flaw(self) -> Option<Flaw> {
+        match self {
+            Self::GroupAcknowledgedEarly => Some(Flaw::GroupConfirmedEarly),
+            Self::SledAheadOfLog => Some(Flaw::StateAheadOfLog),
+            _ => None,
+        }
+    }
 }

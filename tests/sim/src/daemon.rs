@@ -164,7 +164,7 @@ impl Daemon {
             number,
             name: format!("host-{number}"),
             address: SocketAddr::new(ip.into(), 7300),
-            host: Host { number, disk, net: net.clone() },
+            host: Host { number, disk, net: net.clone(), flaw: settings.bug.and_then(Bug::flaw) },
             key: NodeKey::from_pkcs8(&document(number as u8))?,
             settings: settings.clone(),
             notes: notes.clone(),

@@ -80,6 +80,10 @@ impl Inspector {
         {
             notes.violation(format!("daemon {number}: term, committed or applied fell from {before:?} to {figures:?}"));
         }
+        let (stored, durable) = (status.stored_index, probe.synced.max(status.snapshot_index));
+        if stored > durable {
+            notes.violation(format!("daemon {number}: sled has entry {stored}, but the synced log ends at {durable}"));
+        }
         // Compare only the entries between the snapshot and the applied index. On a slow disk, the log can lack
         // committed entries. After the installation of a snapshot, the log can still have old entries.
         let applied = status.snapshot_index + 1..=status.applied_index;

@@ -10,6 +10,8 @@ use crate::run::{Plan, run};
 const TIME: Duration = Duration::from_secs(20);
 /// Maximum number of runs to find a planted bug.
 const RUNS: u64 = 200;
+/// Signs of a lost entry.
+const LOST: [&str; 3] = ["was acknowledged, and is not there", "which is committed", "was committed as something else"];
 
 fn plan(seed: u64) -> Plan {
     Plan { seed, time: TIME, bug: None, aloud: false, traced: false }
@@ -58,8 +60,17 @@ fn a_seed_gives_the_same_run_twice() {
 
 #[test]
 fn an_acknowledgement_before_sync_is_found() {
-    let lost = ["was acknowledged, and is not there", "which is committed", "was committed as something else"];
-    expect_found(Bug::AcknowledgedBeforeSync, &lost);
+    expect_found(Bug::AcknowledgedBeforeSync, &LOST);
+}
+
+#[test]
+fn an_early_acknowledgement_of_a_group_is_found() {
+    expect_found(Bug::GroupAcknowledgedEarly, &LOST);
+}
+
+#[test]
+fn sled_ahead_of_the_log_is_found() {
+    expect_found(Bug::SledAheadOfLog, &["but the synced log ends at"]);
 }
 
 #[test]
@@ -76,8 +87,7 @@ fn an_id_that_is_used_again_is_found() {
 /// R2: a voter with an old disk elected a leader that lacked acknowledged writes.
 #[test]
 fn a_vote_with_a_disk_that_went_back_is_found() {
-    let lost = ["was acknowledged, and is not there", "which is committed", "was committed as something else"];
-    expect_found(Bug::VoteWithOldDisk, &lost);
+    expect_found(Bug::VoteWithOldDisk, &LOST);
 }
 
 #[test]

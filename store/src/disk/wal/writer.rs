@@ -99,7 +99,9 @@ impl Writer {
                 group.push(next);
             }
             let written = self.write_group(&group, bytes);
-            rt::settle().await;
+            if !is_confirmed_early(&group) {
+                rt::settle().await;
+            }
             backlog.remove(bytes);
             if let Err(error) = written {
                 let message = crate::error_chain(&error);
@@ -201,6 +203,17 @@ impl Writer {
         }
         if removed { segment::sync_dir(&self.options.dir) } else { Ok(()) }
     }
+}
+
+/// Returns whether a planted bug confirms a group before the end of its sync.
+#[cfg(feature = "sim")]
+fn is_confirmed_early(group: &[Request]) -> bool {
+    rt::sim::Flaw::GroupConfirmedEarly.is_planted() && group.iter().any(|request| request.writes.len() > 1)
+}
+
+#[cfg(not(feature = "sim"))]
+fn is_confirmed_early(_: &[Request]) -> bool {
+    false
 }
 
 pub(super) fn bytes_of(request: &Request) -> u64 {

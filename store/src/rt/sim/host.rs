@@ -29,6 +29,24 @@ pub struct Host {
     pub disk: Disk,
     /// Links to all other hosts.
     pub net: Net,
+    /// Flaw of the store on this host.
+    pub flaw: Option<Flaw>,
+}
+
+/// Wait that the store omits, as a planted bug. No fault of a disk can imitate these bugs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Flaw {
+    /// The log confirms a group of entries before the end of the sync. A lone entry is confirmed correctly.
+    GroupConfirmedEarly,
+    /// sled gets entries that the log has not synced yet.
+    StateAheadOfLog,
+}
+
+impl Flaw {
+    /// Returns whether the current host has this flaw.
+    pub(crate) fn is_planted(self) -> bool {
+        Run::current().is_some_and(|run| run.host().flaw == Some(self))
+    }
 }
 
 impl Host {
