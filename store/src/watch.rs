@@ -29,11 +29,13 @@ use crate::store::Store;
 pub use error::{WatchError, WatchReason};
 pub use remote::RemoteWatch;
 
+mod awaited;
 mod backlog;
 mod concern;
 mod error;
 mod remote;
 
+use awaited::Awaited;
 use backlog::{Backlog, BufferedSnapshot};
 pub(crate) use concern::ObserverEvents;
 
@@ -58,6 +60,8 @@ pub struct Watching {
     pub compacted: Counter,
     /// Snapshots still to be sent.
     pub(crate) backlog: Backlog,
+    /// Indexes that observers wait for.
+    pub(crate) awaited: Awaited,
 }
 
 /// Filter of a watcher.

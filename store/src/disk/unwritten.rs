@@ -42,6 +42,11 @@ impl Unwritten {
         self.hash
     }
 
+    /// Returns whether sled has all objects of the latest recorded state.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.changed.is_empty() && !self.is_whole
+    }
+
     /// Records the changes that have led to a state.
     pub(crate) fn record(&mut self, state: &State, changes: impl IntoIterator<Item = Change>) {
         let mut has_new_settings = false;

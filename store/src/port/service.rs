@@ -105,6 +105,12 @@ impl Service {
     }
 }
 
+/// Returns the node of a calling observer.
+fn node_of(store: &Store, caller: RaftId) -> Result<NodeId, Status> {
+    let node = store.state().node_with_raft_id(caller).map(|node| node.id);
+    node.ok_or_else(|| Status::unavailable("this member does not know the caller's node yet"))
+}
+
 /// Separates the description of a call from its message.
 fn split<T>(request: Request<T>) -> (Request<()>, T) {
     let (metadata, extensions, message) = request.into_parts();
@@ -216,13 +222,18 @@ impl v1::peer_server::Peer for Service {
     async fn follow(&self, request: Request<v1::FollowRequest>) -> RpcResult<Self::FollowStream> {
         let store = self.serving(&request).await?;
         let caller = Caller::of(request.metadata())?.from;
-        let node = store.state().node_with_raft_id(caller).map(|node| node.id);
-        let node = node.ok_or_else(|| Status::unavailable("this member does not know the caller's node yet"))?;
+        let node = node_of(&store, caller)?;
         let removed = store.without_node(caller, shown(&request)?.key);
         let following = ObserverEvents::follow(store, self.slot.watching().clone(), node, request.into_inner()).await;
         let following = following.map_err(|error| error.status())?;
         let events = following.stream().map(|event| event.map_err(|error| error.status()));
         Ok(Response::new(events.take_until(removed.boxed()).boxed()))
+    }
+
+    async fn hasten(&self, request: Request<v1::HastenRequest>) -> RpcResult<v1::HastenResponse> {
+        let node = node_of(&self.serving(&request).await?, Caller::of(request.metadata())?.from)?;
+        self.slot.watching().awaited.raise(node, LogIndex(request.get_ref().index));
+        Ok(Response::new(v1::HastenResponse {}))
     }
 
     type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;

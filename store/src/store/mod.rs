@@ -32,10 +32,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use pontoon_proto::v1;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -484,6 +486,11 @@ impl Store {
     pub(crate) async fn wait_applied(&self, index: LogIndex) {
         let mut applied = self.applied();
         // Cannot fail, because the store has the sender.
-        let _ = applied.wait_for(|&applied| applied >= index).await;
+        let mut reached = pin!(applied.wait_for(|&applied| applied >= index).map(drop));
+        tokio::select! {
+            biased;
+            () = &mut reached => {}
+            () = Box::pin(self.hasten(index)), if self.observes() => reached.await,
+        }
     }
 }

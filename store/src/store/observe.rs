@@ -21,6 +21,8 @@ use super::replica::{Replica, ReplicaError};
 use super::{Level, OpenError, Part, Store, StoreOptions, disk_space, hearing};
 use crate::disk::marker;
 use crate::disk::state::{StateDb, StateError};
+use crate::model::id::RaftId;
+use crate::model::log_index::LogIndex;
 use crate::model::object::{Node, NodeState};
 use crate::model::state::State;
 use crate::raft::channel::Channels;
@@ -39,6 +41,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum time to wait for the leader's id before the observer follows a member. Observers avoid the leader, which has
 /// other work to do.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which an awaited entry may arrive unasked. A member sends the entries that concern this node at once.
+const HASTEN_DELAY: Duration = Duration::from_millis(2);
 /// Maximum number of nodes outside the known membership that the observer tries.
 const MAX_OTHERS: usize = 7;
 /// Maximum number of messages written to disk together.
@@ -57,6 +61,8 @@ pub(super) struct Observing {
     ask: Notify,
     /// Raft id of the member that answered the latest heartbeat, and the time of the answer.
     answered: Mutex<Option<(u64, Instant)>>,
+    /// Raft id and address of the member with the latest stream.
+    followed: Mutex<Option<(u64, Peer)>>,
 }
 
 impl Observing {
@@ -156,6 +162,7 @@ impl Store {
             copied: AtomicBool::new(copied),
             ask: Notify::new(),
             answered: Mutex::default(),
+            followed: Mutex::default(),
         };
         let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
         let store = Self::of(Part::Observer(observing), shared, channels, options);
@@ -182,6 +189,16 @@ impl Store {
         }
     }
 
+    /// Asks the followed member to report an index at once. Does nothing on a member.
+    pub(super) async fn hasten(&self, index: LogIndex) {
+        let Some(observing) = self.observing() else { return };
+        sleep(HASTEN_DELAY).await;
+        let Some((member, peer)) = observing.followed.lock().clone() else { return };
+        let Ok(mut client) = self.0.channels.peer(member, &peer) else { return };
+        // After a failure, the member reports the index a little later.
+        let _ = client.hasten(self.0.channels.request(member, v1::HastenRequest { index: index.0 })).await;
+    }
+
     /// Returns the members in the order in which this observer tries them. The order differs between observers, but the
     /// leader is always last. Some other nodes follow, because the known membership may be outdated.
     pub(crate) fn candidates(&self) -> Vec<(u64, Peer)> {
@@ -197,10 +214,10 @@ impl Store {
         let known = |node: &Node| node.public_key == own || members.iter().any(|(id, _)| *id == node.raft_id.0);
         let state = self.state();
         let others = state.nodes.values().filter(|node| !known(node) && node.state != NodeState::Down);
+        let mut others: Vec<&Node> = others.collect();
+        others.sort_by_cached_key(|node| place(node.raft_id.0));
         let peer = |node: &Node| (node.raft_id.0, Peer { address: node.advertise.to_string(), key: node.public_key });
-        let mut others: Vec<(u64, Peer)> = others.map(peer).collect();
-        others.sort_by_key(|(id, _)| place(*id));
-        members.extend(others.into_iter().take(MAX_OTHERS));
+        members.extend(others.into_iter().take(MAX_OTHERS).map(peer));
         members
     }
 
@@ -213,10 +230,10 @@ impl Store {
         let answer = client.follow(self.0.channels.request(member, request)).await;
         self.0.channels.note(&answer);
         let mut events = answer?.into_inner().ready_chunks(MAX_BATCH);
-        let mut coming = Coming::default();
-        let is_known = || self.state().nodes.values().any(|node| node.raft_id.0 == member);
+        *observing.followed.lock() = Some((member, peer.clone()));
+        let is_known = || self.state().node_with_raft_id(RaftId(member)).is_some();
+        let (mut coming, mut was_known) = (Coming::default(), is_known());
         while let Some(chunk) = events.next().await {
-            let was_known = is_known();
             let mut batch = Vec::new();
             let mut failed = None;
             for event in chunk {
@@ -231,8 +248,9 @@ impl Store {
             if let Some(status) = failed {
                 return Err(status.into());
             }
-            if was_known && !is_known() {
-                break;
+            match (was_known, is_known()) {
+                (true, false) => break,
+                (_, known) => was_known = known,
             }
         }
         Ok(())
@@ -244,6 +262,7 @@ impl Store {
             cluster_id: self.cluster().to_string(),
             from_index: if anew { 0 } else { state.applied_index.0 },
             networks: state.networks_of_node(node).into_iter().map(|network| network.0).collect(),
+            hastens: true,
         }
     }
 

@@ -91,10 +91,9 @@ impl Replica {
     ) -> Result<(), ReplicaError> {
         let mut disk = self.disk.lock();
         let before = self.shared.state().applied_index;
-        // Progress alone is not written: the next change writes the index.
-        let has_changes = batch.iter().any(|event| !matches!(event, Event::Progress(_)));
         let taken = batch.into_iter().try_for_each(|event| self.take_one(&mut disk.unwritten, event, node));
-        if has_changes {
+        // Progress alone is not written: the next change writes the index.
+        if disk.is_behind || !disk.unwritten.is_empty() {
             disk.write(&self.shared, header, full);
         }
         let index = self.shared.state().applied_index;

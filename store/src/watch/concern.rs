@@ -14,12 +14,14 @@ use crate::model::apply::Change;
 use crate::model::id::{NetworkId, NodeId};
 use crate::model::log_index::LogIndex;
 use crate::model::state::State;
-use crate::rt::{sleep, timeout};
+use crate::rt::{now, sleep_until, timeout, watch};
 use crate::store::Store;
 
-/// Delay of the progress event after irrelevant changes. Most changes are irrelevant for most nodes, so one progress
-/// event covers several changes.
+/// Delay after irrelevant changes, for each stream of this member. Most changes are irrelevant for most nodes. The member
+/// therefore sends about 200 messages a second for such changes, however many observers follow the member.
 const CALM_TIME: Duration = Duration::from_millis(5);
+/// Maximum delay after irrelevant changes. Released addresses cool until every node has reported the release.
+const MAX_CALM_TIME: Duration = Duration::from_secs(1);
 
 /// Interval of progress events while nothing changes. At the same interval, this member checks its contact to the
 /// leader.
@@ -32,6 +34,10 @@ pub(crate) struct ObserverEvents {
     node: NodeId,
     /// Networks on which the node had endpoints at the current index.
     networks: BTreeSet<NetworkId>,
+    /// Index that the observer waits for.
+    awaited: watch::Receiver<LogIndex>,
+    /// True if the observer reports the index that it waits for. Version 0.2.0 does not.
+    hastens: bool,
 }
 
 impl ObserverEvents {
@@ -59,7 +65,9 @@ impl ObserverEvents {
             let whole = turn.keep(snapshot(&state, |object, _, _| state.concerns(object, node, &networks)));
             (networks, state.applied_index, Some(whole))
         };
-        let mut following = Self { place: WatchPosition::new(store, index, whole, watching), node, networks };
+        let (awaited, hastens) = (watching.awaited.subscribe(&store.state(), node), request.hastens);
+        let place = WatchPosition::new(store, index, whole, watching);
+        let mut following = Self { place, node, networks, awaited, hastens };
         // For a compacted index, this call fails, and not only the stream. The progress event tells the observer that
         // its copy of the state is complete.
         following.advance()?;
@@ -87,6 +95,33 @@ impl ObserverEvents {
         (self.networks, self.place.index) = (networks, reached);
         Ok(true)
     }
+
+    /// Collects new changes. Returns after the delay for irrelevant changes, or when the observer needs a change.
+    async fn collect(&mut self) -> Result<(), WatchError> {
+        let streams = if self.hastens { u32::try_from(self.place.watching.now.get()).unwrap_or(1) } else { 1 };
+        let (due, mut checked) = (now() + MAX_CALM_TIME.min(CALM_TIME * streams), self.place.index);
+        loop {
+            self.place.applied.borrow_and_update();
+            let awaited = *self.awaited.borrow_and_update();
+            // `advance` reports and counts the error.
+            let Ok((changes, reached)) = self.place.store.changes_after(checked, usize::MAX) else { return Ok(()) };
+            let is_needed = {
+                let state = self.place.store.state();
+                let mut objects = changes.iter().flat_map(|changes| &changes.objects);
+                objects.any(|(object, _)| is_urgent(&state, object, self.node, &self.networks))
+            };
+            if is_needed || (self.place.index < awaited && awaited <= reached) {
+                return Ok(());
+            }
+            checked = reached;
+            tokio::select! {
+                biased;
+                () = sleep_until(due) => return Ok(()),
+                changed = self.place.applied.changed() => changed.map_err(|_| WatchError::Ended)?,
+                changed = self.awaited.changed() => changed.map_err(|_| WatchError::Ended)?,
+            }
+        }
+    }
 }
 
 impl EventSource for ObserverEvents {
@@ -96,15 +131,12 @@ impl EventSource for ObserverEvents {
             if let Some(event) = self.place.take_ready()? {
                 return Ok(event);
             }
-            self.place.applied.borrow_and_update();
-            if self.advance()? && self.place.ready.is_empty() {
-                if ending.run_until_cancelled(sleep(CALM_TIME)).await.is_none() {
-                    return Err(WatchError::Ended);
+            let applied = *self.place.applied.borrow_and_update();
+            if applied > self.place.index {
+                ending.run_until_cancelled(self.collect()).await.ok_or(WatchError::Ended)??;
+                if self.advance()? {
+                    return Ok(self.place.ready.pop_front().unwrap_or_else(|| self.place.progress()));
                 }
-                self.advance()?;
-                self.place.ready.push_back(self.place.progress());
-            }
-            if !self.place.ready.is_empty() {
                 continue;
             }
             match ending.run_until_cancelled(timeout(PROGRESS_INTERVAL, self.place.applied.changed())).await {
@@ -120,6 +152,18 @@ impl EventSource for ObserverEvents {
 
     fn sent(&self) -> &Counter {
         &self.place.watching.sent
+    }
+}
+
+/// Returns whether a node needs a change at once. The network of a removed endpoint is unknown, but the endpoint's leases
+/// change in the same entry.
+fn is_urgent(state: &State, object: &Change, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
+    match object {
+        Change::Endpoint(id) if !state.endpoints.contains_key(id) => false,
+        Change::Lease(network, address) if !state.leases.contains_key(&(*network, *address)) => {
+            networks.contains(network)
+        }
+        _ => state.concerns(object, node, networks),
     }
 }
 
@@ -211,6 +255,27 @@ mod tests {
         let applied = world.apply(command);
         applied.result.expect("accepted");
         follower.take(world, applied.changes.into_iter().collect())
+    }
+
+    #[test]
+    fn only_changes_on_the_networks_of_a_node_are_urgent() {
+        let (mut world, web) = World::with_network();
+        let other: Network = world.network(named("other"));
+        let urges = |world: &mut World, command| {
+            let (node, networks) = (node(world), world.state.networks_of_node(node(world)));
+            world.apply(command).changes.iter().any(|object| is_urgent(&world.state, object, node, &networks))
+        };
+        let cases =
+            [(&web, 1, "far", false), (&web, 2, "own", true), (&web, 3, "near", true), (&other, 3, "away", false)];
+        for (network, host, name, expected) in cases {
+            let command = Command::CreateEndpoint(world.container(network, host, name));
+            assert_eq!(urges(&mut world, command), expected, "creation of {name}");
+        }
+        for (name, expected) in [("away", false), ("near", true), ("own", true), ("far", false)] {
+            let found = world.state.endpoints.values().find(|endpoint| endpoint.name == name).unwrap();
+            let command = Command::RemoveEndpoint { endpoint: found.id, epoch: found.epoch };
+            assert_eq!(urges(&mut world, command), expected, "removal of {name}");
+        }
     }
 
     #[test]

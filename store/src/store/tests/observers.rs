@@ -123,6 +123,22 @@ async fn an_observer_reads_and_writes_like_any_node() {
     assert_eq!((known.leader, known.voters.len(), known.state_hash), (Some(lead.id()), 3, None));
 }
 
+/// A member with many streams delays progress events for a second.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_of_a_busy_member_reads_without_delay() {
+    let daemons = three_and_an_observer().await;
+    daemons.iter().for_each(|daemon| _ = daemon.slot.watching().now.inc_by(1000));
+    let (member, observer) = (daemons[0].store(), daemons[3].store());
+    observer.read_barrier(DEADLINE).await.unwrap();
+    let begun = tokio::time::Instant::now();
+    for _ in 0..20 {
+        let irrelevant = Command::LabelNode { node: member.node(), set: [].into(), remove: Vec::new() };
+        member.propose(irrelevant, DEADLINE).await.unwrap();
+        observer.read_barrier(DEADLINE).await.unwrap();
+    }
+    assert!(begun.elapsed() < Duration::from_secs(10), "the reads have waited for the delayed events");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promoted_observer_votes_and_a_demoted_voter_observes() {
     let daemons = three_and_an_observer().await;
