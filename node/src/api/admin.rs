@@ -20,6 +20,7 @@ use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::lifecycle::lock::no_key;
 use crate::member::Member;
+use crate::member::read::ReadExtent;
 
 /// Default number of listed audit entries.
 const DEFAULT_AUDIT_LIMIT: usize = 100;
@@ -66,7 +67,7 @@ impl AdminService for Admins {
         let v1::ListAuditRequest { limit, read } = request.into_inner();
         let limit = if limit == 0 { DEFAULT_AUDIT_LIMIT } else { limit as usize };
         let member = self.0.member()?;
-        let freshness = member.read(read).await;
+        let freshness = member.read(read, ReadExtent::Audit).await;
         let state = freshness.look(&member);
         let mut audit: Vec<v1::Audited> = state.audit.values().rev().take(limit).map(Into::into).collect();
         audit.reverse();

@@ -13,6 +13,7 @@ use super::{status, to_the_end, voting};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::lifecycle::{self, backup, lock};
+use crate::member::read::ReadExtent;
 use zeroize::Zeroizing;
 
 /// Cluster service of the admin API.
@@ -79,7 +80,7 @@ impl ClusterService for Cluster {
 
     async fn backup(&self, request: Request<v1::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         let (member, stale) = (self.0.member()?, request.get_ref().stale);
-        let basis = member.read(Some(v1::ReadOptions { stale })).await;
+        let basis = member.read(Some(v1::ReadOptions { stale }), ReadExtent::Everything).await;
         let (file, freshness) = {
             let state = basis.look(&member);
             (backup::write(&state), basis.of(&state))

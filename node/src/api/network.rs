@@ -23,6 +23,7 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::member::objects;
+use crate::member::read::ReadExtent;
 
 /// Network service of the admin API.
 #[derive(Debug)]
@@ -52,7 +53,7 @@ impl NetworkService for Networks {
         request: Request<v1::ListNetworksRequest>,
     ) -> Result<Response<v1::ListNetworksResponse>, Status> {
         let member = self.0.member()?;
-        let freshness = member.read(request.into_inner().read).await;
+        let freshness = member.read(request.into_inner().read, ReadExtent::Endpoints).await;
         let state = freshness.look(&member);
         let networks = state.networks.values().map(|network| objects::network(&state, network));
         Ok(Response::new(v1::ListNetworksResponse {
@@ -67,7 +68,7 @@ impl NetworkService for Networks {
     ) -> Result<Response<v1::InspectNetworkResponse>, Status> {
         let request = request.into_inner();
         let member = self.0.member()?;
-        let freshness = member.read(request.read).await;
+        let freshness = member.read(request.read, ReadExtent::Network(&request.network)).await;
         let state = freshness.look(&member);
         let network = objects::find_network(&state, &request.network)?;
         let endpoints = state.endpoints_of_network(network.id).map(|endpoint| objects::endpoint(&state, endpoint));
@@ -131,7 +132,7 @@ impl NetworkService for Networks {
     ) -> Result<Response<v1::ListLeasesResponse>, Status> {
         let request = request.into_inner();
         let member = self.0.member()?;
-        let freshness = member.read(request.read).await;
+        let freshness = member.read(request.read, ReadExtent::Network(&request.network)).await;
         let state = freshness.look(&member);
         let leases = select_leases(&state, &request)?;
         Ok(Response::new(v1::ListLeasesResponse { leases, freshness: Some(freshness.of(&state)) }))
@@ -144,7 +145,8 @@ impl NetworkService for Networks {
         let request = request.into_inner();
         let address: IpAddr = parse("address", Reason::InvalidAddress, &request.address)?;
         let member = self.0.member()?;
-        let freshness = member.read(request.read).await;
+        let network = network_with(&member.store().state(), address).map(|network| network.name.clone());
+        let freshness = member.read(request.read, ReadExtent::Network(&network.unwrap_or_default())).await;
         let state = freshness.look(&member);
         let lease = find_lease(&state, address)?;
         Ok(Response::new(v1::InspectLeaseResponse {
@@ -154,10 +156,14 @@ impl NetworkService for Networks {
     }
 }
 
-/// Returns the lease of an address. At most one network contains the address, because subnets do not overlap.
+/// Returns the network that contains an address. Subnets do not overlap.
+fn network_with(state: &State, address: IpAddr) -> Option<&Network> {
+    state.networks.values().find(|network| network.subnets.iter().any(|subnet| subnet.cidr.contains(&address)))
+}
+
+/// Returns the lease of an address.
 fn find_lease(state: &State, address: IpAddr) -> Result<&Lease, DaemonError> {
-    let holds = |cidr: IpNet| cidr.contains(&address);
-    let network = state.networks.values().find(|network| network.subnets.iter().any(|subnet| holds(subnet.cidr)));
+    let network = network_with(state, address);
     let not_found = |message| {
         let hint = "pontoon lease ls lists the leases; pontoon network ls lists the subnets";
         DaemonError::new(ErrorKind::LeaseNotFound, message, hint)
@@ -233,7 +239,7 @@ const ENGINES_TIMEOUT: Duration = Duration::from_secs(30);
 async fn wait_everywhere(member: &Member, network: &Network) -> Result<(), DaemonError> {
     let (end, mut applied) = (Instant::now() + ENGINES_TIMEOUT, member.store().applied());
     loop {
-        let missing = without(&member.read(None).await.look(member), network.id);
+        let missing = without(&member.read(None, ReadExtent::Network(&network.name)).await.look(member), network.id);
         if missing.is_empty() {
             return Ok(());
         }

@@ -14,6 +14,7 @@ use crate::api::voting;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::lifecycle;
+use crate::member::read::ReadExtent;
 use crate::member::vote::VotingEnd;
 use crate::member::{objects, tunnels};
 
@@ -41,7 +42,7 @@ impl NodeService for Nodes {
     ) -> Result<Response<v1::InspectNodeResponse>, Status> {
         let request = request.into_inner();
         let member = self.0.member()?;
-        let freshness = member.read(request.read).await;
+        let freshness = member.read(request.read, ReadExtent::Endpoints).await;
         // The task board reports a test that fails.
         let look = tunnels::test(&member, &self.0.config.names()).await.unwrap_or_else(|_| member.tunnels.latest());
         let status = member.store().status();

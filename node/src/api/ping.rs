@@ -11,6 +11,7 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::place::with_place;
+use crate::member::read::ReadExtent;
 use crate::member::{Member, objects, probe};
 use crate::plan;
 use crate::plan::doctor::{PathSizes, path_sizes};
@@ -23,7 +24,7 @@ const PACKETS: usize = 3;
 pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1::PingResponse, DaemonError> {
     let member = daemon.member()?;
     // The local state is enough, except on an observer.
-    let read = member.read(Some(v1::ReadOptions { stale: !member.store().observes() })).await;
+    let read = member.read(Some(v1::ReadOptions { stale: !member.store().observes() }), ReadExtent::Endpoints).await;
     let ended = member.own.ended(member.store());
     let (mut response, node, sender, tunnel) = {
         let state = read.look(&member);

@@ -1,5 +1,5 @@
 //! Selection of the state that answers a read. An observer has only a part of the cluster's state, and requests the
-//! full state from a member.
+//! objects of a read from a member.
 
 use std::ops::Deref;
 
@@ -12,13 +12,43 @@ use crate::member::{Member, READ_DEADLINE};
 /// Reason for incomplete answers on an observer.
 const OBSERVER_REASON: &str = "this node is an observer, and knows only the objects on the networks of its containers";
 
+/// Objects that a read needs. An observer fetches only these objects.
+#[derive(Debug, Clone, Copy)]
+pub enum ReadExtent<'a> {
+    /// All objects.
+    Everything,
+    /// Settings, nodes, and the objects of the network with this name or id. Empty: all networks.
+    Network(&'a str),
+    /// Settings, nodes, networks and endpoints.
+    Endpoints,
+    /// The audit log.
+    Audit,
+}
+
+impl ReadExtent<'_> {
+    fn filter(self) -> v1::WatchRequest {
+        use v1::ObjectKind::{Audited, Cluster, Endpoint, EngineNetwork, Lease, Network, Node};
+        let (kinds, network): (&[_], _) = match self {
+            Self::Everything => (&[], ""),
+            Self::Network(network) => (&[Cluster, Node, Network, Endpoint, Lease, EngineNetwork], network),
+            Self::Endpoints => (&[Cluster, Node, Network, Endpoint], ""),
+            Self::Audit => (&[Audited], ""),
+        };
+        v1::WatchRequest {
+            kinds: kinds.iter().map(|kind| i32::from(*kind)).collect(),
+            networks: (!network.is_empty()).then(|| network.to_owned()).into_iter().collect(),
+            ..v1::WatchRequest::default()
+        }
+    }
+}
+
 /// State for a read, with its consistency guarantee.
 #[derive(Debug)]
 pub struct ReadBasis {
     linearizable: bool,
     reason: String,
-    /// Full state from a member. Only on an observer.
-    whole: Option<Box<State>>,
+    /// Objects from a member. Only on an observer.
+    fetched: Option<Box<State>>,
 }
 
 /// State that answers a read.
@@ -26,8 +56,8 @@ pub struct ReadBasis {
 pub enum ReadState<'a> {
     /// The local state.
     Own(StateGuard<'a>),
-    /// The full state from a member.
-    Whole(&'a State),
+    /// The objects from a member.
+    Fetched(&'a State),
 }
 
 impl Deref for ReadState<'_> {
@@ -36,7 +66,7 @@ impl Deref for ReadState<'_> {
     fn deref(&self) -> &State {
         match self {
             Self::Own(state) => state,
-            Self::Whole(state) => state,
+            Self::Fetched(state) => state,
         }
     }
 }
@@ -44,7 +74,7 @@ impl Deref for ReadState<'_> {
 impl ReadBasis {
     /// Returns the state to answer from.
     pub fn look<'a>(&'a self, member: &'a Member) -> ReadState<'a> {
-        self.whole.as_deref().map_or_else(|| ReadState::Own(member.store().state()), ReadState::Whole)
+        self.fetched.as_deref().map_or_else(|| ReadState::Own(member.store().state()), ReadState::Fetched)
     }
 
     /// Returns the consistency guarantee for an answer from this state.
@@ -60,26 +90,27 @@ impl ReadBasis {
 
 impl Member {
     /// Prepares a read. If no leader answers, uses the local state, and the answer is marked as not linearizable.
-    pub async fn read(&self, options: Option<v1::ReadOptions>) -> ReadBasis {
+    pub async fn read(&self, options: Option<v1::ReadOptions>, extent: ReadExtent<'_>) -> ReadBasis {
         let basis = self.read_own(options).await;
         if !self.store().observes() {
             return basis;
         }
-        let whole = if basis.linearizable { self.store().whole(READ_DEADLINE).await.map(Box::new) } else { None };
-        if whole.is_some() {
-            return ReadBasis { whole, ..basis };
+        if basis.linearizable
+            && let Some(fetched) = self.store().fetch(extent.filter(), READ_DEADLINE).await
+        {
+            return ReadBasis { fetched: Some(Box::new(fetched)), ..basis };
         }
         let why = match basis.linearizable {
             true => "no member sends the missing objects".to_owned(),
             false => basis.reason,
         };
         let reason = if why.is_empty() { OBSERVER_REASON.to_owned() } else { format!("{why}; {OBSERVER_REASON}") };
-        ReadBasis { linearizable: false, reason, whole: None }
+        ReadBasis { linearizable: false, reason, fetched: None }
     }
 
     /// Prepares a read of settings, nodes or networks, which every node has in its local state.
     pub async fn read_own(&self, options: Option<v1::ReadOptions>) -> ReadBasis {
-        let local = |reason: String| ReadBasis { linearizable: false, reason, whole: None };
+        let local = |reason: String| ReadBasis { linearizable: false, reason, fetched: None };
         if options.is_some_and(|options| options.stale) {
             return local(String::new());
         }

@@ -77,25 +77,28 @@ impl Store {
         Ok(events.into_inner().map(|event| event.map_err(|status| WatchError::of(&status))).boxed())
     }
 
-    /// Fetches the whole state, at least as new as this node's state. `None`: no member sent the state by the deadline.
-    pub async fn whole(&self, deadline: Duration) -> Option<State> {
+    /// Fetches the objects that match a filter, at least as new as this node's state. `None`: no member sent the objects
+    /// by the deadline.
+    pub async fn fetch(&self, mut filter: v1::WatchRequest, deadline: Duration) -> Option<State> {
         let (end, least) = (now() + deadline, *self.applied().borrow());
         let found = async {
             loop {
-                if let Some(state) = self.fetch().await.filter(|state| state.applied_index >= least) {
+                if let Some(state) = self.fetch_once(&filter).await.filter(|state| state.applied_index >= least) {
                     return state;
                 }
+                // Members refuse a filter with a network that was removed meanwhile.
+                filter.networks.clear();
                 sleep(RETRY_DELAY).await;
             }
         };
         timeout_at(end, found).await.ok()
     }
 
-    async fn fetch(&self) -> Option<State> {
+    async fn fetch_once(&self, filter: &v1::WatchRequest) -> Option<State> {
         for (id, peer) in self.candidates() {
             // A slow watcher can block the connection for watchers. The connection for following changes stays free.
             let Ok(client) = self.channels().follow(id, &peer) else { continue };
-            let events = timeout(BEGIN_TIMEOUT, self.watch_at(id, client, v1::WatchRequest::default())).await;
+            let events = timeout(BEGIN_TIMEOUT, self.watch_at(id, client, filter.clone())).await;
             if let Ok(Ok(events)) = events {
                 return whole_of(events).await;
             }

@@ -30,6 +30,7 @@ use crate::config::PageConfig;
 use crate::daemon::Daemon;
 use crate::http::listener::{LimitedListener, only_for_this_host};
 use crate::member::objects;
+use crate::member::read::ReadExtent;
 use crate::serve::{self, ServeError};
 
 use view::PageView;
@@ -120,7 +121,7 @@ async fn collect(daemon: &Daemon) -> PageView {
         view.status = status::status(daemon);
         return view;
     };
-    let basis = member.read(None).await;
+    let basis = member.read(None, ReadExtent::Network("")).await;
     view.status = status::status(daemon);
     let state = basis.look(&member);
     view.networks = state.networks.values().map(|network| objects::network(&state, network)).collect();

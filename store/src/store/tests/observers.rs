@@ -123,6 +123,20 @@ async fn an_observer_reads_and_writes_like_any_node() {
     assert_eq!((known.leader, known.voters.len(), known.state_hash), (Some(lead.id()), 3, None));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_fetches_only_the_wanted_network() {
+    let daemons = three_and_an_observer().await;
+    for name in ["wanted", "other"] {
+        daemons[3].create(name).await.unwrap();
+    }
+    // A member must have both networks, or the observer tries again without the filter.
+    until("every member has the networks", || daemons.iter().all(|daemon| daemon.networks().len() == 2)).await;
+    for (name, expected) in [("wanted", 1), ("removed", 2)] {
+        let filter = v1::WatchRequest { networks: vec![name.to_owned()], ..v1::WatchRequest::default() };
+        assert_eq!(daemons[3].store().fetch(filter, DEADLINE).await.unwrap().networks.len(), expected, "{name}");
+    }
+}
+
 /// A member with many streams delays progress events for a second.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_observer_of_a_busy_member_reads_without_delay() {
