@@ -166,10 +166,11 @@ impl NetStreamAppend<Types> for Member {
             let sent = Arc::new(SentRequests::default());
             let (count, confirmations) = (Arc::clone(&sent), self.confirmations.clone());
             let requests = input.map(move |request| {
-                count.number.fetch_add(1, Ordering::Relaxed);
+                let is_first = count.number.fetch_add(1, Ordering::Relaxed) == 0;
                 *count.vote.lock() = Some(request.vote);
-                // Only heartbeats carry the confirmations of all members: requests with entries are too frequent.
-                let all = if request.entries.is_empty() { confirmations.all() } else { BTreeMap::new() };
+                // Requests with entries are too frequent to carry the confirmations of all members. A follower that has
+                // lost entries refuses such a request, and gets no heartbeat while the leader opens stream after stream.
+                let all = if is_first || request.entries.is_empty() { confirmations.all() } else { BTreeMap::new() };
                 convert::append_out(&request, &all)
             });
             let opened = rt::timeout(ANSWER_TIMEOUT, client.append(self.request(requests))).await;
