@@ -144,7 +144,8 @@ async fn carry_out(daemon: &Daemon, member: &Member, step: RenewalStep) -> Resul
     let mut data = daemon.data.lock().await;
     // The node may have left the cluster in the meantime.
     if data.membership().is_some_and(|known| known.cluster == member.cluster() && known.node == member.node()) {
-        data.renew(certificate)?;
+        // The sync must not delay heartbeats, which may run on the same thread.
+        tokio::task::block_in_place(|| data.renew(certificate))?;
         let until = member.store().key().certified().map(|own| own.until.to_string());
         info!(until, "renewed the certificate of this node");
     }

@@ -264,7 +264,15 @@ impl RaftLogStorage<Types> for LogStore {
             memory.count_bytes();
         }
         let write = Write::Purge(log_id.index, encode(&convert::log_id_out(&log_id)));
-        self.write(write, move |confirmations| confirmations.note_covered(Some(&log_id))).await
+        // Raft sends no heartbeat until this function returns, so the function must not wait for the disk.
+        let confirmations = self.confirmations.clone();
+        let done = move |result: io::Result<()>| {
+            if result.is_ok() {
+                confirmations.note_covered(Some(&log_id));
+            }
+        };
+        self.wal.submit(vec![write], Some(Box::new(done)));
+        Ok(())
     }
 }
 

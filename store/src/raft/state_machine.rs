@@ -305,8 +305,9 @@ impl RaftStateMachine<Types> for StateMachine {
         // The state must have the same index as the last entry in Raft's metadata.
         state.applied_index = index_of(meta.last_log_id);
         let header = convert::snapshot_out(None, meta, snapshot.data_bytes);
-        let stored = self.snapshots.keep(snapshot, &header).map_err(io::Error::other)?;
-        rt::settle().await;
+        let snapshots = self.snapshots.clone();
+        let stored = rt::spawn_blocking(move || snapshots.keep(snapshot, &header)).await.map_err(io::Error::other)?;
+        let stored = stored.map_err(io::Error::other)?;
         let (index, hash) = (state.applied_index, objects.hash());
         {
             let (mut pending, mut shared) = (self.disk.pending(), self.shared.write());
