@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_store::model::id::NetworkId;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 /// Maximum age of a created container that is expected to start next. `docker run` starts a container within a second,
@@ -141,7 +141,8 @@ impl Starts {
 /// Networks that this daemon creates in the engine, and networks that the engine removes.
 #[derive(Debug, Default)]
 pub(crate) struct NetworkChanges {
-    creating: Mutex<BTreeSet<NetworkId>>,
+    /// Network that this daemon creates in the engine, until the cluster knows the engine's id of the network.
+    creating: watch::Sender<Option<NetworkId>>,
     /// Engine ids of networks whose removal the engine has announced, with the time.
     removed: Mutex<BTreeMap<String, Instant>>,
 }
@@ -162,32 +163,52 @@ impl NetworkChanges {
 
     /// Records that this daemon creates a network in the engine, until the returned guard is dropped.
     pub(crate) fn begin_creating(&self, network: NetworkId) -> CreatingNetwork<'_> {
-        self.creating.lock().insert(network);
-        CreatingNetwork { networks: self, network }
+        self.creating.send_replace(Some(network));
+        CreatingNetwork(self)
     }
 
     /// Returns whether this daemon is creating a network in the engine.
     pub(crate) fn is_creating(&self, network: NetworkId) -> bool {
-        self.creating.lock().contains(&network)
+        *self.creating.borrow() == Some(network)
+    }
+
+    /// Waits until the current creation of a network has ended, if any.
+    pub(crate) async fn wait_created(&self) {
+        let mut creating = self.creating.subscribe();
+        if creating.borrow_and_update().is_some() {
+            // Cannot fail, because `self` has the sender.
+            let _ = creating.changed().await;
+        }
     }
 }
 
 /// Guard for a network that is being created in the engine.
 #[derive(Debug)]
-pub(crate) struct CreatingNetwork<'a> {
-    networks: &'a NetworkChanges,
-    network: NetworkId,
-}
+pub(crate) struct CreatingNetwork<'a>(&'a NetworkChanges);
 
 impl Drop for CreatingNetwork<'_> {
     fn drop(&mut self) {
-        self.networks.creating.lock().remove(&self.network);
+        self.0.creating.send_replace(None);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn a_request_waits_for_the_current_creation_only() {
+        let networks = NetworkChanges::default();
+        assert_eq!(networks.wait_created().now_or_never(), Some(()));
+        let first = networks.begin_creating(NetworkId(1));
+        let mut request = Box::pin(networks.wait_created());
+        assert_eq!(request.as_mut().now_or_never(), None);
+        drop(first);
+        let _second = networks.begin_creating(NetworkId(2));
+        assert_eq!(request.now_or_never(), Some(()));
+    }
 
     #[test]
     fn a_container_that_was_created_is_the_likeliest_for_a_moment() {

@@ -201,10 +201,10 @@ impl Engine {
         Ok(file.map(|file| (file, sysctls.contains_key("net.ipv4.tcp_mtu_probing"))))
     }
 
-    /// Creates a network of the cluster.
-    pub(super) async fn create(&self, request: NetworkCreateRequest) -> Result<(), EngineError> {
+    /// Creates a network of the cluster, and returns the engine's id of the network.
+    pub(super) async fn create(&self, request: NetworkCreateRequest) -> Result<String, EngineError> {
         let operation = format!("create network {}", request.name);
-        self.0.create_network(request).await.map(drop).map_err(failed(operation))
+        self.0.create_network(request).await.map(|created| created.id).map_err(failed(operation))
     }
 
     /// Removes a network. A missing network is not an error.

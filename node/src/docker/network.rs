@@ -56,8 +56,9 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
         }
         return report_made(&member, &network, request.network_id).await;
     }
-    if let Some(network) = made_here(daemon, &member, &request) {
-        return report_made(&member, &network, request.network_id).await;
+    if is_made_here(daemon, &member, &request) {
+        // The sync loop reports the engine's id. The engine need not wait for that write.
+        return Ok(());
     }
     let wanted = wanted_network(&member, &request, options)?;
     let made = member.propose(Command::CreateNetwork(wanted), None).await?;
@@ -65,16 +66,26 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
     Ok(())
 }
 
-/// Returns the network that this daemon is creating in the engine, if the request belongs to this network.
-fn made_here(daemon: &Daemon, member: &Member, request: &wire::CreateNetwork) -> Option<Network> {
-    let first = request.subnets().next().and_then(|data| parse_cidr(&data.pool).ok())?;
-    let network = member.store().state().network_with_subnet(first).cloned()?;
-    let is_making = daemon.engine.networks.is_creating(network.id) && check_same(request, &network).is_ok();
-    is_making.then_some(network)
+/// Returns whether a request belongs to the network that this daemon is creating in the engine.
+fn is_made_here(daemon: &Daemon, member: &Member, request: &wire::CreateNetwork) -> bool {
+    let state = member.store().state();
+    let first = request.subnets().next().and_then(|data| parse_cidr(&data.pool).ok());
+    let network = first.and_then(|first| state.network_with_subnet(first));
+    network
+        .is_some_and(|network| daemon.engine.networks.is_creating(network.id) && check_same(request, network).is_ok())
+}
+
+/// Returns the network with an id of the engine. The engine may use a new network before the sync loop has reported the id.
+async fn network_of_engine(daemon: &Daemon, member: &Member, id: &str) -> Option<Network> {
+    let known = || member.store().state().network_of_engine(member.node(), id).cloned();
+    if known().is_none() {
+        let _ = timeout(CLUSTER_TIMEOUT, daemon.engine.networks.wait_created()).await;
+    }
+    known()
 }
 
 /// Reports to the cluster that the engine has a network of the cluster, with the engine's id.
-async fn report_made(member: &Member, network: &Network, id: String) -> Result<(), DaemonError> {
+pub(super) async fn report_made(member: &Member, network: &Network, id: String) -> Result<(), DaemonError> {
     // A report without an id would mean that the engine has lost the network.
     if id.is_empty() {
         let message = format!("an engine cannot create network {} with an empty id", network.name);
@@ -184,8 +195,7 @@ fn number_of(name: &str, value: &Value) -> Result<u32, DaemonError> {
 pub(super) async fn delete_network(daemon: &Daemon, request: wire::NetworkRef) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
     daemon.engine.networks.removes(&request.network_id);
-    let known = member.store().state().network_of_engine(member.node(), &request.network_id).cloned();
-    let Some(network) = known else { return Ok(()) };
+    let Some(network) = network_of_engine(daemon, &member, &request.network_id).await else { return Ok(()) };
     if network.engine.is_some() {
         match remove_network(&member, network.id).await {
             Ok(()) => return Ok(()),
@@ -251,8 +261,7 @@ pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoi
 
 async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
     let wire::CreateEndpoint { network_id, endpoint_id, interface, .. } = request;
-    let network = member.store().state().network_of_engine(member.node(), &network_id).map(|network| network.id);
-    let network = network.ok_or_else(|| unknown_network(&network_id))?;
+    let network = network_of_engine(daemon, member, &network_id).await.ok_or_else(|| unknown_network(&network_id))?.id;
     let addresses = [&interface.address, &interface.address_ipv6].into_iter().filter(|address| !address.is_empty());
     let requested = addresses.map(|address| parse_address(address)).collect::<Result<Vec<IpAddr>, _>>()?;
     let mac = (!interface.mac_address.is_empty()).then(|| parse_mac(&interface.mac_address)).transpose()?;

@@ -11,7 +11,7 @@ use bollard::models::{EventMessage, EventMessageTypeEnum};
 use futures::StreamExt;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, PlaceEndpoint};
-use pontoon_store::model::object::{Endpoint, Placement, Sandbox};
+use pontoon_store::model::object::{Endpoint, Network, Placement, Sandbox};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::tasks::Task;
 use tokio::sync::Notify;
@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::engine::{CheckScope, Engine, EngineError};
-use super::network::by_engine;
+use super::network::{by_engine, report_made};
 use super::rebind;
 use crate::backoff::Backoff;
 use crate::engine::{EngineFacts, Starts};
@@ -467,15 +467,7 @@ async fn execute(sync: &EngineSync, engine: &Engine, step: &EngineStep) -> Resul
             let named = Command::NameNetwork { network: *network, name: name.clone(), labels, written };
             name_network(sync, engine, (id, name), named).await
         }
-        EngineStep::Create(network) => {
-            let _making = sync.facts.networks.begin_creating(network.id);
-            let request = {
-                let state = sync.member.store().state();
-                super::engine::request(&state, network)
-            };
-            info!(network = network.name, "creating a network of the cluster in the engine");
-            Ok(engine.create(request).await?)
-        }
+        EngineStep::Create(network) => create_network(sync, engine, network).await,
         EngineStep::Remove { id, name, .. } => {
             // The local state may be outdated: the cluster may already know the network.
             sync.member.refresh().await?;
@@ -527,6 +519,18 @@ async fn execute(sync: &EngineSync, engine: &Engine, step: &EngineStep) -> Resul
             };
             Ok(propose(sync, Command::PlaceEndpoint(placed)).await?)
         }
+    }
+}
+
+/// Creates a network of the cluster in the engine, and reports the engine's id of the network.
+async fn create_network(sync: &EngineSync, engine: &Engine, network: &Network) -> Result<(), SyncError> {
+    let _creating = sync.facts.networks.begin_creating(network.id);
+    let request = super::engine::request(&sync.member.store().state(), network);
+    info!(network = network.name, "creating a network of the cluster in the engine");
+    match report_made(&sync.member, network, engine.create(request).await?).await {
+        // The cluster has removed the network meanwhile. The next round removes the network from the engine.
+        Err(error) if error.is(Reason::NetworkNotFound) => Ok(()),
+        reported => Ok(reported?),
     }
 }
 
