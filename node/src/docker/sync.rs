@@ -11,10 +11,11 @@ use bollard::models::{EventMessage, EventMessageTypeEnum};
 use futures::StreamExt;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, PlaceEndpoint};
+use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Network, Placement, Sandbox};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::tasks::Task;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
@@ -145,7 +146,7 @@ async fn session(sync: &EngineSync) -> Result<std::convert::Infallible, SyncErro
     loop {
         applied.borrow_and_update();
         sync.task.begin();
-        let begun = Instant::now();
+        let (begun, newest) = (Instant::now(), newest_network(&sync.member));
         let mut problems = Vec::from_iter(ensure_bridge(sync, &engine, &seen, &mut bridge).await);
         problems.extend(settle(sync, &engine, &mut seen, &mut orphans, &mut failed_steps).await?);
         let failed = !problems.is_empty();
@@ -166,16 +167,32 @@ async fn session(sync: &EngineSync) -> Result<std::convert::Infallible, SyncErro
         tokio::select! {
             _ = &mut events => return Err(SyncError::Ended),
             () = happened.something.notified() => {
-                sleep(DEBOUNCE).await;
+                debounce(&sync.member, &happened, newest).await;
                 seen = observe(sync, &engine, &seen, happened.look()).await?;
             }
             changed = applied.changed() => {
                 changed.map_err(|_| SyncError::Ended)?;
                 // Only the cluster's state has changed, so the next round uses the previous check of the engine.
-                sleep(DEBOUNCE).await;
+                debounce(&sync.member, &happened, newest).await;
             }
             () = sleep_until(due) => seen = observe(sync, &engine, &seen, CheckScope::Everything).await?,
         }
+    }
+}
+
+/// Returns the newest network that has its name.
+fn newest_network(member: &Member) -> Option<NetworkId> {
+    member.store().state().networks.values().rev().find(|network| !network.provisional).map(|network| network.id)
+}
+
+/// Collects further events and changes. A new network of the engine, or a network of the cluster after `newest`, ends the
+/// delay: a user may be waiting for the network on another host.
+async fn debounce(member: &Member, happened: &EngineEvents, newest: Option<NetworkId>) {
+    let (mut applied, mut created) = (member.store().applied(), happened.created.subscribe());
+    tokio::select! {
+        () = sleep(DEBOUNCE) => {}
+        _ = created.wait_for(|created| *created) => {}
+        _ = applied.wait_for(|_| newest_network(member) > newest) => {}
     }
 }
 
@@ -185,6 +202,8 @@ struct EngineEvents {
     something: Notify,
     /// True if networks have been created or removed.
     networks: AtomicBool,
+    /// True if a network has been created.
+    created: watch::Sender<bool>,
 }
 
 impl EngineEvents {
@@ -192,12 +211,14 @@ impl EngineEvents {
         let Some(look) = look_for(event, |container| starts.is_fresh(container)) else { return };
         if look == CheckScope::Everything {
             self.networks.store(true, Ordering::Release);
+            self.created.send_modify(|created| *created |= event.action.as_deref() == Some("create"));
         }
         self.something.notify_one();
     }
 
     /// Returns the scope of the next check, and resets it.
     fn look(&self) -> CheckScope {
+        self.created.send_replace(false);
         if self.networks.swap(false, Ordering::AcqRel) { CheckScope::Everything } else { CheckScope::Containers }
     }
 }
