@@ -27,11 +27,15 @@ mod writes;
 
 use std::env;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 use tokio::runtime::Runtime;
+
+/// The allocator of pontoond, for the nodes that run in this process.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Measure Pontoon, and compare it with other programs
 #[derive(Debug, Parser)]
@@ -41,6 +45,15 @@ struct CommandLine {
     /// File for the report, in Markdown
     #[arg(long)]
     markdown: Option<PathBuf>,
+    #[command(subcommand)]
+    step: Option<Step>,
+}
+
+/// Step of a benchmark that needs a process of its own.
+#[derive(Debug, Subcommand)]
+enum Step {
+    /// Measure one size of the benchmark `scale`, and print the figures as JSON
+    OneSize(scale::Size),
 }
 
 /// Benchmark.
@@ -64,14 +77,17 @@ enum Part {
     Names,
     /// `docker run` and `docker network create`, compared with the engine's bridge and Swarm
     Docker,
-    /// Networks and voter replacement on 27 nodes, mostly observers, and 10,000 endpoints on up to 200 nodes
-    ///
-    /// Runs last, because the 200 nodes run in this process and slow down later starts of programs.
+    /// Networks and voter replacement on 27 nodes, mostly observers
     Observers,
+    /// New endpoints among up to 20,000 endpoints on up to 1,000 nodes
+    Scale,
 }
 
 fn main() -> Result<()> {
     let line = CommandLine::parse();
+    if let Some(Step::OneSize(size)) = line.step {
+        return scale::print_figures(size);
+    }
     let parts = if line.which.is_empty() { Part::value_variants() } else { &line.which };
     let runtime = Runtime::new().context("cannot start the clients' runtime")?;
     let machine = report::machine(&env::temp_dir())?;
@@ -90,7 +106,8 @@ fn main() -> Result<()> {
             Part::Memory => vec![memory::measure(&runtime)?],
             Part::Names => names::measure()?,
             Part::Docker => docker::measure()?,
-            Part::Observers => observers::measure(&runtime)?.into_iter().chain([scale::measure()?]).collect(),
+            Part::Observers => observers::measure(&runtime)?,
+            Part::Scale => vec![scale::measure(line.markdown.as_deref().and_then(Path::parent))?],
         };
         measured.iter().for_each(|section| println!("{section}"));
         sections.extend(measured);
