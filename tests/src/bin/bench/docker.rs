@@ -15,6 +15,8 @@ use pontoon_tests::Section;
 const RUNS: usize = 10;
 /// Number of creations before the measurement.
 const WARM: usize = 2;
+/// Number of pings to each new container.
+const PINGS: usize = 100;
 /// Timeout for a network's appearance on the other host.
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -24,7 +26,7 @@ const ENGINES: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie"
 /// Runs the benchmark and returns the results.
 pub(crate) fn measure() -> Result<Vec<Section>> {
     let mut rows = Vec::new();
-    let mut network_section = None;
+    let (mut network_section, mut pings) = (None, Vec::new());
     for kind in ENGINES {
         run_with(Options { hosts: 2, engines: vec![kind; 2], ..Options::default() }, |cluster| {
             cluster.form()?;
@@ -35,13 +37,14 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
             swarm(cluster)?;
             let version = cluster.engine(0).version()?;
             rows.extend(runs(cluster.engine(0), &version)?);
+            pings.push(vec![version.clone(), (RUNS * PINGS).to_string(), lost_pings(cluster)?.to_string()]);
             if kind == EngineKind::Debian {
                 network_section = Some(networks(cluster, &version)?);
             }
             Ok(())
         })?;
     }
-    Ok([Some(started(rows)), network_section].into_iter().flatten().collect())
+    Ok([Some(started(rows)), Some(reached(pings)), network_section].into_iter().flatten().collect())
 }
 
 /// Creates a swarm with both engines, and an overlay that plain containers can join. Both engines are managers, because
@@ -128,29 +131,62 @@ fn started(rows: Vec<Vec<String>>) -> Section {
     }
 }
 
+/// Starts containers on one host, and pings each container from the other host at once. Returns the number of lost pings.
+fn lost_pings(cluster: &Cluster) -> Result<usize> {
+    cluster.cli(0).run("network create pinged --subnet 10.77.0.0/24 --wait")?;
+    cluster.engine(1).docker(&format!("run -d --net pinged --name pinger {IMAGE}"))?;
+    let pinger = cluster.engine(1).netns("pinger")?;
+    let mut lost = 0;
+    for number in 0..RUNS {
+        let address = format!("10.77.0.{}", 100 + number);
+        cluster.engine(0).docker(&format!("run -d --net pinged --ip {address} --name pinged {IMAGE}"))?;
+        let count = PINGS.to_string();
+        let output = pinger.command("ping").args(["-n", "-W1", "-c", &count, "-l", &count, &address]).output()?;
+        lost += PINGS - String::from_utf8_lossy(&output.stdout).matches("bytes from").count();
+        cluster.engine(0).docker("rm -f pinged")?;
+    }
+    Ok(lost)
+}
+
+fn reached(rows: Vec<Vec<String>>) -> Section {
+    Section {
+        title: "Pings at the end of `docker run`",
+        how: format!(
+            "The same hosts. {RUNS} containers start on one host, each with a new address, and each as the host's only \
+             container on its network. When the command ends, a container on the other host sends {PINGS} pings at once."
+        ),
+        header: vec!["engine", "sent", "lost"],
+        rows,
+    }
+}
+
 /// Measures the time from `docker network create` on one host until the other engine lists the network.
 fn networks(cluster: &Cluster, version: &str) -> Result<Section> {
-    let drivers = [("ours", "-d pontoon --ipam-driver pontoon"), ("swarm", "-d overlay --attachable")];
-    let (mut creations, mut seen) = ([const { Vec::new() }; 2], [const { Vec::new() }; 2]);
+    let minimal = format!("-d {DRIVER} --ipam-driver {DRIVER}");
+    let drivers =
+        [("ours", "-d pontoon --ipam-driver pontoon"), ("swarm", "-d overlay --attachable"), (DRIVER, &minimal)];
+    let (mut creations, mut seen) = ([const { Vec::new() }; 3], [const { Vec::new() }; 3]);
     for number in 0..WARM + RUNS {
         for (at, (kind, options)) in drivers.iter().enumerate() {
             let name = format!("{kind}-{number}");
             let start = Instant::now();
             cluster.engine(0).docker(&format!("network create {options} {name}"))?;
             let created = start.elapsed();
-            let listed = until_listed(cluster.engine(1), &name, start)?;
+            let listed = (*kind != DRIVER).then(|| until_listed(cluster.engine(1), &name, start)).transpose()?;
             if number >= WARM {
                 creations[at].push(created);
-                seen[at].push(listed);
+                seen[at].extend(listed);
             }
             cluster.engine(0).docker(&format!("network rm {name}"))?;
         }
     }
     creations.iter_mut().chain(&mut seen).for_each(|times| times.sort_unstable());
-    let row = |what: &str, times: &[Vec<Duration>; 2]| {
-        let of = |percent: usize| times.each_ref().map(|times| number(ms(percentile(times, percent))));
-        let ([ours, theirs], [most, most_theirs]) = (of(50), of(100));
-        vec![what.to_owned(), ours, theirs, most, most_theirs]
+    let row = |what: &str, times: &[Vec<Duration>; 3]| {
+        let cell = |times: &Vec<_>, percent| {
+            if times.is_empty() { String::new() } else { number(ms(percentile(times, percent))) }
+        };
+        let cells = [50, 100].into_iter().flat_map(|percent| times.each_ref().map(|times| cell(times, percent)));
+        [what.to_owned()].into_iter().chain(cells).collect()
     };
     Ok(Section {
         title: "`docker network create`, and the network on the other host",
@@ -160,7 +196,15 @@ fn networks(cluster: &Cluster, version: &str) -> Result<Section> {
              The benchmark repeats `docker network ls` without a pause; each run takes some 40 ms. {RUNS} times each, \
              in turn, after {WARM} times that do not count. Milliseconds."
         ),
-        header: vec!["", "Pontoon, p50", "Swarm, p50", "Pontoon, max", "Swarm, max"],
+        header: vec![
+            "",
+            "Pontoon, p50",
+            "Swarm, p50",
+            "minimal driver, p50",
+            "Pontoon, max",
+            "Swarm, max",
+            "minimal driver, max",
+        ],
         rows: vec![row("until the command ends", &creations), row("until the other host lists it", &seen)],
     })
 }
