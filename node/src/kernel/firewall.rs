@@ -58,7 +58,8 @@ fn run(operation: &str, commands: Vec<Value>) -> Result<(), KernelError> {
 pub(super) fn normal(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
-            // Packets fill a set with a timeout, and the versions of nft list different flags for such a set.
+            // Packets fill a set with a timeout, and the versions of nft list different flags for such a set. An element
+            // that root adds to such a set is therefore no drift.
             let ignored: &[&str] = if map.contains_key("timeout") { &["handle", "elem", "flags"] } else { &["handle"] };
             let entries = map.iter().filter(|(key, _)| !ignored.contains(&key.as_str()));
             let entries = entries.map(|(key, value)| {

@@ -59,6 +59,16 @@ fn jumbo_frames_take_the_fast_path() {
 }
 
 #[test]
+fn broadcast_and_multicast_reach_the_containers_of_the_host() {
+    with_fast_path(1450, |_, _, [sender, other]| {
+        other.run("sysctl -qw net.ipv4.icmp_echo_ignore_broadcasts=0");
+        for group in ["10.0.0.255", "224.0.0.1"] {
+            assert!(sender.run(&format!("ping -b -I eth0 -c 1 -W 5 {group}")).contains("from 10.0.0.3"), "{group}");
+        }
+    });
+}
+
+#[test]
 fn further_addresses_and_nested_namespaces_work() {
     with_fast_path(1450, |_, _, [router, other]| {
         router.run("ip addr add 10.0.0.200/24 dev eth0");

@@ -115,6 +115,13 @@ fn a1_only_a_members_kernel_gets_a_frame_into_a_container() {
     let after = counts();
     assert!(after.iter().zip(before).all(|(now, before)| now - before < FRAMES), "{before:?} {after:?}");
 
+    // A ping makes the second host a verified sender, but only on the interface of the underlay.
+    let (container, before) = (&neighbours[2], c1.received());
+    container.run("ip addr add 192.168.140.201/32 dev lo");
+    assert!(c1.pings("10.0.0.3"));
+    send(container, "192.168.140.201", "192.168.140.200", 65_536);
+    assert!(c1.pings("10.0.0.3") && c1.received() - before < FRAMES);
+
     // Control: without Pontoon's nftables table, the frames arrive.
     one.netns.run(&format!("nft delete table inet {}", one.names.table()));
     send(&one.netns, "0.0.0.0", "192.168.140.201", 70_000);

@@ -108,6 +108,7 @@ fn a_network_without_ipv4_needs_no_engine() -> Result<()> {
         cluster.cli(0).run("network create six --ipv4=false --ipv6")?;
         let ((first, _), (_, second)) = (cluster.attached(0, "c0", "six")?, cluster.attached(1, "c1", "six")?);
         ensure!(second.addresses[0].is_ipv6());
+        crate::fast_path::takes(cluster, true, &first, second.addresses[0])?;
         cluster.pinger(&first, &second)?.lost_nothing(10).map(drop)
     })
 }

@@ -54,6 +54,8 @@ impl Packet {
 
     fn matches(&self, table: &[Value], test: &Value) -> bool {
         if test["right"] == self.verified_set() {
+            let source = payload(if self.from.is_ipv4() { "ip" } else { "ip6" }, "saddr");
+            assert_eq!(test["left"]["concat"], json!([source, { "meta": { "key": "iif" } }]));
             // The set has the sender if a packet of any network has reached the rule that adds senders.
             let adds = |vni| Packet { vni, reserved: 0, repeated: false, ..*self }.run(table, "vtep") == "add";
             return self.repeated && (1..4).any(adds);
