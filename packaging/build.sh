@@ -10,7 +10,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 target=${CARGO_TARGET_DIR:-target}
 out=${OUT:-$target/packages}
-PATH=$PATH:$(realpath -m "$target/tools/bin")
+PATH=$(realpath -m "$target/tools/bin"):$PATH
 
 if [[ -z ${BIN:-} ]]; then
   make --no-print-directory programs
@@ -78,7 +78,7 @@ cp LICENSE-* packaging/pontoon.toml "$STAGE"/doc/* "$STAGE/$tree/share/doc/ponto
 
 find "$STAGE" -exec touch --no-dereference --date="@$SOURCE_DATE_EPOCH" {} +
 tar -C "$STAGE" --sort=name --owner=0 --group=0 --numeric-owner -c "$tree" |
-  gzip -9 --no-name >"$out/pontoon-$VERSION$flavour-linux-$ARCH.tar.gz"
+  gzip -9 --no-name >"$out/pontoon-$VERSION-linux-$ARCH$flavour.tar.gz"
 for format in "${formats[@]}"; do nfpm package --config packaging/nfpm.yaml --packager "$format" --target "$out" >/dev/null; done
 jq --arg version "$VERSION" --arg time "$(date --utc --date="@$SOURCE_DATE_EPOCH" +%FT%TZ)" -f packaging/sbom.jq \
   <<<"$components" >"$out/pontoon-$VERSION.cdx.json"

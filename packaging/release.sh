@@ -11,6 +11,7 @@ version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
 grep -Eq "^## \[${version//./\\.}\] - [0-9]{4}-[0-9]{2}-[0-9]{2}$" CHANGELOG.md ||
   die "CHANGELOG.md has no section \"## [$version] - YYYY-MM-DD\""
 [[ -z $(git status --porcelain) ]] || die "there are changes without a commit: git status"
+[[ -z ${TRIPLE:-} ]] || die "a release is built on a machine of its architecture: omit TRIPLE"
 
 packaging/build.sh
 first=$(mktemp -d)
@@ -18,6 +19,9 @@ trap 'rm -rf "$first"' EXIT
 cp "$packages"/* "$first"
 BIN=${BIN:-${CARGO_TARGET_DIR:-target}/release} packaging/build.sh >/dev/null
 diff -r "$first" "$packages" || die "two builds give different files"
+# RHEL 9 has this version, and docs/install.md promises it.
+dpkg-deb --field "$packages"/*.deb Depends | grep -Eq 'libc6 \(>= 2\.([12]?[0-9]|3[0-4])\)' ||
+  die "the programs need a newer glibc than 2.34: build on Debian 12 or on an older system"
 lintian --fail-on error "$packages"/*.deb || die "lintian has found errors"
 dpkg-deb --fsys-tarfile "$packages"/*.deb | tar -xO ./usr/bin/pontoon >"$first/pontoon"
 chmod +x "$first/pontoon"

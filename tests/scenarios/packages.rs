@@ -284,7 +284,7 @@ fn packages_work_with_dnf() -> Result<()> {
     let manual = include_str!("../../docs/install.md");
     let removal = manual.lines().filter_map(|line| line.strip_prefix("# ")).find(|line| line.contains("dnf remove"));
     machines[1].run("docker rm --force db")?;
-    let is_gone = || machines[1].run("! pontoon network inspect my-overlay -o json | grep '\"db\"'");
+    let is_gone = || machines[1].run("pontoon network inspect my-overlay -o json >/found && ! grep '\"db\"' /found");
     wait_for("the end of the endpoint", README_LIMIT, is_gone)?;
     machines[1].run(removal.context("docs/install.md has no removal")?)?;
     let left = leftovers(&lab, &machines[1], 1)?;
