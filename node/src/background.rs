@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pontoon_store::Store;
 use pontoon_store::model::id::{EndpointId, NodeId};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
 use pontoon_store::tasks::Task;
 use tokio::sync::Notify;
@@ -42,6 +43,10 @@ impl StateSource for Source {
 
     fn is_known(&self, state: &State) -> bool {
         self.store.is_known_in(state)
+    }
+
+    fn unaffected_until(&self, index: LogIndex) -> Option<LogIndex> {
+        self.store.unaffected_until(self.node, index)
     }
 
     fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {

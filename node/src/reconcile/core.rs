@@ -48,6 +48,10 @@ impl<K: Kernel> PassState<K> {
     /// Returns the work that the current state needs after a successful pass.
     pub(super) fn need(&mut self, source: &impl StateSource) -> Need {
         let (Some(last), Some(me)) = (&self.last, source.node()) else { return Need::Pass };
+        if let Some(index) = source.unaffected_until(self.index) {
+            (self.index, self.status.reconciled_index) = (index, index);
+            return Need::Nothing;
+        }
         let Some(desired) = self.desired(source, me, &self.status.facts) else { return Need::Pass };
         if desired.sandboxes != last.sandboxes || desired.objects.len() != last.objects.len() {
             return Need::Pass;

@@ -50,6 +50,12 @@ pub trait StateSource: Send + Sync + 'static {
     /// to another node.
     fn is_known(&self, state: &State) -> bool;
 
+    /// Returns the latest index if no change after `index` affects this node. `None` is always correct, and makes the loop
+    /// derive the desired objects again.
+    fn unaffected_until(&self, _index: LogIndex) -> Option<LogIndex> {
+        None
+    }
+
     /// Calls `look` with a consistent state and the ending endpoints. Ending endpoints lose their interfaces although
     /// the state still contains the endpoints.
     fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R;

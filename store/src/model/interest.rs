@@ -36,6 +36,17 @@ impl State {
         }
     }
 
+    /// Returns whether a change may affect the kernel of a node with endpoints on `networks`. Unlike [`Self::concerns`],
+    /// ignores the removed leases of other networks.
+    pub fn affects(&self, object: &Change, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
+        match object {
+            Change::Lease(network, address) if !self.leases.contains_key(&(*network, *address)) => {
+                networks.contains(network)
+            }
+            _ => self.concerns(object, node, networks),
+        }
+    }
+
     /// Returns the endpoints, leases and engine reports of a network.
     pub fn objects_of_network(&self, network: NetworkId) -> impl Iterator<Item = Change> {
         let endpoints = self.endpoints_of_network(network).map(|endpoint| Change::Endpoint(endpoint.id));

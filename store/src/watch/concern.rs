@@ -155,16 +155,22 @@ impl EventSource for ObserverEvents {
     }
 }
 
+impl Store {
+    /// Returns the latest index if no change after `index` affects the kernel of a node.
+    pub fn unaffected_until(&self, node: NodeId, index: LogIndex) -> Option<LogIndex> {
+        let state = self.state();
+        let (changes, reached) = self.changes_after(index, usize::MAX).ok()?;
+        let networks = state.networks_of_node(node);
+        let mut objects = changes.iter().flat_map(|changes| &changes.objects);
+        (!objects.any(|(object, _)| state.affects(object, node, &networks))).then_some(reached)
+    }
+}
+
 /// Returns whether a node needs a change at once. The network of a removed endpoint is unknown, but the endpoint's leases
 /// change in the same entry.
 fn is_urgent(state: &State, object: &Change, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
-    match object {
-        Change::Endpoint(id) if !state.endpoints.contains_key(id) => false,
-        Change::Lease(network, address) if !state.leases.contains_key(&(*network, *address)) => {
-            networks.contains(network)
-        }
-        _ => state.concerns(object, node, networks),
-    }
+    let is_removed_endpoint = matches!(object, Change::Endpoint(id) if !state.endpoints.contains_key(id));
+    !is_removed_endpoint && state.affects(object, node, networks)
 }
 
 /// Returns the relevant objects for a node, in parts of limited size.

@@ -143,6 +143,10 @@ impl StateSource for Source {
         true
     }
 
+    fn unaffected_until(&self, index: LogIndex) -> Option<LogIndex> {
+        self.store.unaffected_until(self.node, index)
+    }
+
     fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
         let state = self.store.state();
         let latest = state.applied_index.max(*self.planned.lock());

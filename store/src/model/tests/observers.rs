@@ -32,7 +32,11 @@ fn outside_its_networks_a_node_needs_only_its_own_objects_and_reservations() {
     for (object, outside) in cases {
         assert!(world.state.concerns(&object, own.node, &[db.id].into()), "{object:?}");
         assert_eq!(world.state.concerns(&object, own.node, &BTreeSet::new()), outside, "{object:?}");
+        assert_eq!(world.state.affects(&object, own.node, &BTreeSet::new()), outside, "{object:?}");
     }
+    let removed = Change::Lease(db.id, ip("10.0.1.99"));
+    assert!(world.state.affects(&removed, own.node, &[db.id].into()));
+    assert!(!world.state.affects(&removed, own.node, &BTreeSet::new()));
 }
 
 #[test]

@@ -16,6 +16,7 @@ use pontoon_store::model::command::{AdmitNode, Command, CreateToken, FEATURE_LEV
 use pontoon_store::model::fixtures;
 use pontoon_store::model::hash::TokenHash;
 use pontoon_store::model::id::{ClusterId, EndpointId, FOUNDER, NodeId, RaftId};
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{Cluster, Token, TokenRole};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
@@ -60,6 +61,10 @@ impl StateSource for Source {
 
     fn is_known(&self, _: &State) -> bool {
         true
+    }
+
+    fn unaffected_until(&self, index: LogIndex) -> Option<LogIndex> {
+        self.store.unaffected_until(self.node, index)
     }
 
     fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
