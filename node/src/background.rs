@@ -26,7 +26,7 @@ use crate::reconcile::{self, StateSource};
 use crate::{docker, names};
 
 /// Maximum time that the reconcile loop waits before the first pass, until the whole log is applied. An election takes
-/// about a second.
+/// up to a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Source of the state for the reconcile loop.

@@ -17,7 +17,7 @@ use crate::member::own::has_id;
 use crate::member::{Member, WRITE_DEADLINE};
 use crate::plan::engine::Waiting;
 
-/// Maximum time to wait for the cluster: an election takes about a second, and a user of the engine is waiting.
+/// Maximum time to wait for the cluster: an election takes up to a second, and a user of the engine is waiting.
 pub(super) const CLUSTER_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Calls `look` with the endpoints of this node's stopped containers.

@@ -45,7 +45,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Time during which a container is expected to start: a busy engine takes a few seconds. Later attempts to serve the
 /// container are [`CHECK_INTERVAL`] apart.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum time to wait for an up-to-date state before queries are answered: an election takes about a second.
+/// Maximum time to wait for an up-to-date state before queries are answered: an election takes up to a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Data shared between the Docker plugin, the DNS listeners and the metrics.

@@ -7,7 +7,7 @@ use super::*;
 
 /// Number of handovers for the measurement.
 const HAND_OVERS: usize = 10;
-/// Maximum time of the fastest handover. An election would begin after 600 ms without a leader.
+/// Maximum time of the fastest handover. An election would begin after 540 ms without a leader.
 const QUICK: Duration = Duration::from_millis(300);
 /// Minimum of the setting `replace-after`.
 const REPLACE_AFTER: Duration = Duration::from_secs(5);
