@@ -20,7 +20,12 @@ async fn stopped() -> (Daemon, RaftId, Option<StateHash>) {
         daemon.create(&format!("net-{number}")).await.unwrap();
     }
     let store = daemon.store();
-    until("there is a snapshot", || store.status().purged_index > LogIndex::ZERO).await;
+    // A snapshot in progress would change the folder after the kill.
+    let is_done = |status: StoreStatus| {
+        status.purged_index > LogIndex::ZERO
+            && status.applied_index.since(status.snapshot_index) < daemon.snapshot_every
+    };
+    until("the last snapshot is complete", || is_done(store.status())).await;
     let hash = store.status().state_hash;
     drop(store);
     let id = daemon.kill().await;

@@ -271,6 +271,8 @@ impl Daemon {
         self.free_port().await;
         let id = store.id();
         store.0.ending.cancel();
+        // The streams of a killed process end, too.
+        store.0.ended.cancel();
         store.in_raft().unwrap().raft.shutdown().await;
         id
     }
