@@ -34,6 +34,10 @@ async fn a_voter_whose_folder_was_put_back_says_so_and_does_not_vote() {
             daemons[0].create(&format!("after-{number}")).await.unwrap();
         }
         until("the third has all", || daemons[2].networks().len() == 15).await;
+        // A follower may apply an entry before the leader has the follower's confirmation.
+        let applied = Some(daemons[2].store().status().applied_index);
+        let is_confirmed = |daemon: &Daemon| daemon.store().status().members[&id].matched_index >= applied;
+        until("the leader has the confirmation", || daemons[..2].iter().any(is_confirmed)).await;
         daemons[2].kill().await;
         put_back(copied.path(), daemons[2].dir.path());
         if reboot {
