@@ -216,11 +216,12 @@ fn they_are_where_they_were_asked_for_or_nowhere() -> Result<()> {
     run_with(Options { hosts: 1, ..Options::default() }, |cluster| {
         let host = cluster.hosts()[0].netns.clone();
         // The admin and plugin sockets are not TCP ports. Only the peer port and the page listen.
-        let listening = host.run("ss", &["-Hltn"])?;
-        ensure!(
-            listening.lines().count() == 2 && !cluster.status(0)?["tasks"].to_string().contains("metrics"),
-            "{listening}"
-        );
+        wait_for("the page's port", REPAIR, || {
+            let listening = host.run("ss", &["-Hltn"])?;
+            ensure!(listening.lines().count() == 2, "{listening}");
+            Ok(())
+        })?;
+        ensure!(!cluster.status(0)?["tasks"].to_string().contains("metrics"));
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().args = ["--metrics", "127.0.0.1:7302"].map(str::to_owned).to_vec();
         cluster.daemon(0).up()?;
