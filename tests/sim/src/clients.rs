@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_store::model::command::{Command, CreateEndpoint, Outcome};
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
@@ -76,6 +77,11 @@ impl Clients {
                 _ => self.detach(&mut rng).await,
             }
         }
+    }
+
+    /// Writes all registers at once, so that the leader commits a group.
+    pub(crate) async fn burst(&self, daemon: &Daemon) {
+        join_all((0..REGISTERS).map(|register| self.write(daemon, register))).await;
     }
 
     fn moment(&self) -> u64 {

@@ -62,7 +62,8 @@ impl Nemesis {
             let daemon = Arc::clone(&self.daemons[rng.below(self.daemons.len() as u64) as usize]);
             match rng.below(if reuses_ids { 18 } else { 20 }) {
                 0..=2 => self.kill(daemon, rng.once_in(2), pause),
-                3..=4 => self.kill_all(&mut rng),
+                3 => self.kill_all(&mut rng),
+                4 => self.kill_all_after_burst(daemon, SimRng::new(rng.below(u64::MAX))),
                 5..=6 => self.cut_off(&daemon, &mut rng, pause),
                 7..=8 => self.divide(&mut rng, pause),
                 9..=10 => self.stand_still(&daemon, pause),
@@ -113,6 +114,15 @@ impl Nemesis {
         for daemon in &self.daemons {
             self.kill(Arc::clone(daemon), true, Duration::from_millis(20 + rng.below(600)));
         }
+    }
+
+    /// Kills all hosts at the moment when a group of writes is acknowledged.
+    fn kill_all_after_burst(&self, through: Arc<Daemon>, mut rng: SimRng) {
+        let this = self.clone();
+        self.meanwhile(async move {
+            this.clients.burst(&through).await;
+            this.kill_all(&mut rng);
+        });
     }
 
     fn cut_off(&self, daemon: &Daemon, rng: &mut SimRng, pause: Duration) {

@@ -65,7 +65,7 @@ fn an_acknowledgement_before_sync_is_found() {
 
 #[test]
 fn an_early_acknowledgement_of_a_group_is_found() {
-    expect_found(Bug::GroupAcknowledgedEarly, &LOST);
+    expect_found(Bug::GroupAcknowledgedEarly, &[&LOST[..], &["is not linearizable"]].concat());
 }
 
 #[test]
