@@ -39,7 +39,7 @@ impl KeptObject {
 }
 
 /// Returns the network of an object that is an endpoint.
-pub(crate) fn network_of_endpoint(object: &v1::Object) -> Option<NetworkId> {
+fn network_of_endpoint(object: &v1::Object) -> Option<NetworkId> {
     match &object.object {
         Some(v1::object::Object::Endpoint(endpoint)) => Some(NetworkId(endpoint.network)),
         _ => None,

@@ -18,7 +18,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 
-use crate::change_log::{Changes, network_of_endpoint};
+use crate::change_log::Changes;
 use crate::model::apply::Change;
 use crate::model::id::NetworkId;
 use crate::model::log_index::LogIndex;
@@ -88,7 +88,16 @@ impl Interest {
         Ok(Self { networks, kinds: request.kinds.iter().copied().collect() })
     }
 
-    /// Returns whether the watcher wants a change. `object` is `None` if the object was deleted. The filter for
+    /// Returns whether the watcher wants an object of a state.
+    fn takes_from(&self, state: &State, object: &Change) -> bool {
+        let network = match object {
+            Change::Endpoint(id) => state.endpoints.get(id).map(|endpoint| endpoint.network),
+            _ => None,
+        };
+        object.watched().is_some_and(|key| self.takes(object, &key, network))
+    }
+
+    /// Returns whether the watcher wants a change. The network of a deleted endpoint is unknown. The filter for
     /// networks applies only to objects whose network is known.
     fn takes(&self, change: &Change, key: &v1::ObjectKey, network_of_endpoint: Option<NetworkId>) -> bool {
         let network = network_of_endpoint.or(change.network());
@@ -214,8 +223,7 @@ impl Watcher {
         };
         let (index, whole) = {
             let state = store.state();
-            let takes = |change: &Change, key: &_, object: &_| interest.takes(change, key, network_of_endpoint(object));
-            let whole = turn.map(|turn| turn.keep(snapshot(&state, takes)));
+            let whole = turn.map(|turn| turn.keep(snapshot(&state, |object| interest.takes_from(&state, object))));
             (if whole.is_some() { state.applied_index } else { from_index }, whole)
         };
         let watcher = Self { place: WatchPosition::new(store, index, whole, watching), ends, interest };
@@ -279,15 +287,11 @@ async fn check(store: &Store, wanted: &str, from_index: LogIndex) -> Result<(), 
 }
 
 /// Returns a snapshot of the wanted objects, in parts.
-fn snapshot(state: &State, takes: impl Fn(&Change, &v1::ObjectKey, &v1::Object) -> bool) -> VecDeque<Event> {
+fn snapshot(state: &State, takes: impl Fn(&Change) -> bool) -> VecDeque<Event> {
     let index = state.applied_index;
     let part = || v1::WatchSnapshot { index: index.0, time_ms: state.clock.0, ..v1::WatchSnapshot::default() };
     let (mut parts, mut current, mut bytes) = (VecDeque::new(), part(), 0);
-    for change in state.objects() {
-        let (Some(key), Some(object)) = (change.watched(), state.watched(&change)) else { continue };
-        if !takes(&change, &key, &object) {
-            continue;
-        }
+    for object in state.objects().filter(takes).filter_map(|change| state.watched(&change)) {
         bytes += object.encoded_len();
         current.objects.push(object);
         if bytes >= PART_BYTES {
@@ -337,7 +341,7 @@ mod tests {
     }
 
     fn sent(state: &State, interest: &Interest) -> Vec<v1::Object> {
-        let events = snapshot(state, |change, key, object| interest.takes(change, key, network_of_endpoint(object)));
+        let events = snapshot(state, |object| interest.takes_from(state, object));
         let objects = |event| match event {
             Event::Snapshot(part) => part.objects,
             other => panic!("{other:?}"),

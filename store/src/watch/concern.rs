@@ -62,7 +62,7 @@ impl ObserverEvents {
             let turn = store.ending().run_until_cancelled(watching.backlog.turn()).await.ok_or(WatchError::Ended)??;
             let state = store.state();
             let networks = state.networks_of_node(node);
-            let whole = turn.keep(snapshot(&state, |object, _, _| state.concerns(object, node, &networks)));
+            let whole = turn.keep(snapshot(&state, |object| state.concerns(object, node, &networks)));
             (networks, state.applied_index, Some(whole))
         };
         let (awaited, hastens) = (watching.awaited.subscribe(&store.state(), node), request.hastens);
