@@ -440,20 +440,32 @@ struct NobodyThere;
 impl Store {
     /// Sends a heartbeat to one member after another until a member reports a leader.
     async fn send_heartbeat_to_any(&self, observing: &Observing) -> Option<()> {
-        // Start with the member that answered last, because a silent member costs time.
-        let mut candidates = self.candidates();
+        // Start with the member that answered last, because a silent member costs time. The search for other candidates
+        // reads all nodes.
         let latest = observing.answered.lock().map(|(id, _)| id);
+        let member = latest.and_then(|id| Some((id, self.membership().get_node(&id)?.clone())));
+        if let Some((id, peer)) = &member
+            && self.send_own_heartbeat(observing, *id, peer).await.is_some()
+        {
+            return Some(());
+        }
+        let mut candidates = self.candidates();
+        candidates.retain(|candidate| Some(candidate) != member.as_ref());
         candidates.sort_by_key(|(id, _)| Some(*id) != latest);
         for (id, peer) in candidates {
-            let here = v1::Attendance { raft_id: self.id().0, index: self.applied().borrow().0, age_ms: 0 };
-            // A member that knows no leader cannot help, so the observer asks the next member.
-            let request = v1::AttendRequest { observers: vec![here], applied: None };
-            let answer = self.send_heartbeats(id, &peer, request).await.filter(|answer| answer.leader != 0);
-            if let Some(answer) = answer {
-                *observing.answered.lock() = Some((id, rt::now()));
-                return observing.take_status(answer);
+            if self.send_own_heartbeat(observing, id, &peer).await.is_some() {
+                return Some(());
             }
         }
         None
+    }
+
+    /// Sends a heartbeat to a member. A member that knows no leader cannot help, and counts as silent.
+    async fn send_own_heartbeat(&self, observing: &Observing, id: u64, peer: &Peer) -> Option<()> {
+        let here = v1::Attendance { raft_id: self.id().0, index: self.applied().borrow().0, age_ms: 0 };
+        let request = v1::AttendRequest { observers: vec![here], applied: None };
+        let answer = self.send_heartbeats(id, peer, request).await.filter(|answer| answer.leader != 0)?;
+        *observing.answered.lock() = Some((id, rt::now()));
+        observing.take_status(answer)
     }
 }
