@@ -248,6 +248,14 @@ async fn listen(engine: Engine, facts: Arc<EngineFacts>, happened: Arc<EngineEve
     while let Some(Ok(event)) = events.next().await {
         note(&facts.starts, &event);
         happened.note(&event, &facts.starts);
+        // The engine sends these events before its container list has the change (moby: `containerPause`).
+        if matches!(event.action.as_deref(), Some("pause" | "unpause")) {
+            let happened = happened.clone();
+            tokio::spawn(async move {
+                sleep(SECOND_LOOK).await;
+                happened.something.notify_one();
+            });
+        }
     }
 }
 
