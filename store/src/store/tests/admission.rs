@@ -114,6 +114,9 @@ async fn a_write_that_no_leader_can_have_got_is_not_unknown() {
             });
         }
     });
+    // A write on an old connection, whose end has not arrived yet, is rightly unknown.
+    daemons[last].store().0.forwarder.close();
+    daemons[last].store().0.channels.close();
     let error = daemons[last].create("never").await.unwrap_err();
     assert!(matches!(&error, ProposeError::NoQuorum { missing } if missing.len() == 2), "{error:?}");
     hangs_up.abort();
