@@ -152,7 +152,7 @@ fn reached(rows: Vec<Vec<String>>) -> Section {
     Section {
         title: "Pings at the end of `docker run`",
         how: format!(
-            "The same hosts. {RUNS} containers start on one host, each with a new address, and each as the host's only \
+            "{RUNS} containers start on one of two Docker hosts, each with a new address, and each as the host's only \
              container on its network. When the command ends, a container on the other host sends {PINGS} pings at once."
         ),
         header: vec!["engine", "sent", "lost"],
