@@ -1,23 +1,22 @@
 //! nftables table of the guard (family `bridge`) in our network namespace. The guard drops frames with a forged source.
 
+mod messages;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::io;
 use std::net::{IpAddr, Ipv6Addr};
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use super::error::KernelError;
 use super::firewall::{nft, normal};
-use super::generation::Ruleset;
 use super::netns::{self, Namespace};
+use super::ruleset::Ruleset;
 use crate::plan::guard::{Guard, Set};
 
-/// Maximum number of elements in one nft command.
+/// Maximum number of elements in one nft command or netlink message.
 const MAX_ELEMENTS: usize = 500;
-
-/// Maximum age of cached counters.
-const COUNTERS_AGE: Duration = Duration::from_secs(10);
 
 /// Rules of the table, without elements.
 ///
@@ -100,15 +99,14 @@ pub(super) struct GuardTable {
     /// Rules as listed by nft, or the reason why this host does not support the table. The format depends on the
     /// version of nft.
     listed: Option<Result<Vec<Value>, String>>,
-    /// Last known content of the table, and the generation of the rules in the namespace at that time.
-    known: Option<(u32, Guard)>,
+    /// Last known content of the table or its absence, and the generation of the rules in the namespace at that time.
+    known: Option<(u32, Option<Guard>)>,
     ruleset: Option<Ruleset>,
-    counters: Option<(Instant, BTreeMap<String, u64>)>,
 }
 
 impl GuardTable {
     pub(super) fn new(name: String) -> Self {
-        Self { name, listed: None, known: None, ruleset: None, counters: None }
+        Self { name, listed: None, known: None, ruleset: None }
     }
 
     /// Returns the script that deletes both tables, if the tables exist.
@@ -155,19 +153,26 @@ impl GuardTable {
         Ok((!ours.is_empty()).then_some(ours))
     }
 
+    /// Sends a request through the netfilter socket of the namespace. `operation` describes the request in an error.
+    fn ask<T>(
+        &mut self,
+        namespace: &Namespace,
+        operation: &'static str,
+        request: impl FnOnce(&mut Ruleset) -> io::Result<T>,
+    ) -> Result<T, KernelError> {
+        let failed = |error: io::Error| KernelError::netlink(operation)(error.into());
+        let open = || netns::run_in(&namespace.file, Ruleset::open).and_then(|opened| opened);
+        let ruleset = self.ruleset.take().map_or_else(open, Ok).map_err(failed)?;
+        request(self.ruleset.insert(ruleset)).map_err(failed)
+    }
+
     fn generation(&mut self, namespace: &Namespace) -> Result<u32, KernelError> {
-        let failed = || KernelError::netlink("check whether rules in our namespace have changed");
-        if self.ruleset.is_none() {
-            let opened = netns::run_in(&namespace.file, Ruleset::open).and_then(|opened| opened);
-            self.ruleset = Some(opened.map_err(|e| failed()(e.into()))?);
-        }
-        let Some(ruleset) = &mut self.ruleset else { return Ok(0) };
-        ruleset.generation().map_err(|e| failed()(e.into()))
+        self.ask(namespace, "check whether rules in our namespace have changed", Ruleset::generation)
     }
 
     /// Clears the cached state of a deleted namespace.
     pub(super) fn forget(&mut self) {
-        (self.known, self.ruleset, self.counters) = (None, None, None);
+        (self.known, self.ruleset) = (None, None);
     }
 
     /// Returns the content of the table, or `None` if the table does not exist.
@@ -177,42 +182,40 @@ impl GuardTable {
         }
         let generation = self.generation(namespace)?;
         if let Some((_, guard)) = self.known.as_ref().filter(|(of, _)| *of == generation) {
-            return Ok(Some(guard.clone()));
+            return Ok(guard.clone());
         }
-        let Some(objects) = self.list(namespace)? else { return Ok(None) };
-        let found = rules(&objects);
-        let same = matches!(&self.listed, Some(Ok(listed)) if *listed == found);
-        let altered = (!same).then(|| format!("{} rules and sets", found.len()));
-        let guard = Guard { elements: elements(&objects), altered };
+        let guard = self.list(namespace)?.map(|objects| {
+            let found = rules(&objects);
+            let same = matches!(&self.listed, Some(Ok(listed)) if *listed == found);
+            Guard { elements: elements(&objects), altered: (!same).then(|| format!("{} rules and sets", found.len())) }
+        });
         self.known = Some((generation, guard.clone()));
-        Ok(Some(guard))
+        Ok(guard)
     }
 
-    /// Changes the table from `from` to `to` in one transaction.
+    /// Changes the table from `from` to `to` in one transaction. A change of elements needs no run of nft.
     pub(super) fn write(&mut self, namespace: &Namespace, from: Option<&Guard>, to: &Guard) -> Result<(), KernelError> {
         let before = self.generation(namespace)?;
-        let (name, mut script) = (&self.name, String::new());
-        match from.filter(|from| from.altered.is_none()) {
-            Some(from) => {
-                commands(&mut script, "delete", name, from.elements.difference(&to.elements));
-                commands(&mut script, "add", name, to.elements.difference(&from.elements));
-            }
-            None => {
-                script = self.deletion() + &self.creation();
-                commands(&mut script, "add", name, to.elements.iter());
-            }
-        }
         self.known = None;
-        let written = namespace.enter(|| nft("write our guard table", &["-f", "-"], Some(&script)))?;
-        if written.is_none() {
-            let stderr = "No such file or directory: an element or a set is missing".to_owned();
-            return Err(KernelError::Nft { operation: "write our guard table".to_owned(), stderr });
+        let intact = from.filter(|from| from.altered.is_none());
+        match intact.and_then(|from| messages::changes(&self.name, &from.elements, &to.elements)) {
+            Some(changes) => self.ask(namespace, "change our guard table", |rules| rules.commit_to_bridge(changes))?,
+            None => self.replace(namespace, to)?,
         }
         // If our write was the only change, the new content is known without a listing.
         if self.generation(namespace)? == before.wrapping_add(1) {
-            self.known = Some((before.wrapping_add(1), to.clone()));
+            self.known = Some((before.wrapping_add(1), Some(to.clone())));
         }
         Ok(())
+    }
+
+    fn replace(&self, namespace: &Namespace, guard: &Guard) -> Result<(), KernelError> {
+        let script = self.deletion() + &self.creation() + &additions(&self.name, guard);
+        let written = namespace.enter(|| nft("write our guard table", &["-f", "-"], Some(&script)))?;
+        written.map(drop).ok_or_else(|| KernelError::Nft {
+            operation: "write our guard table".to_owned(),
+            stderr: "No such file or directory: a set is missing".to_owned(),
+        })
     }
 
     /// Deletes both tables.
@@ -224,19 +227,10 @@ impl GuardTable {
 
     /// Returns the number of dropped frames for each kind of forgery: `nft list counters table bridge NAME`.
     pub(super) fn dropped(&mut self, namespace: &Namespace) -> Result<BTreeMap<String, u64>, KernelError> {
-        if let Some((_, counters)) = self.counters.as_ref().filter(|(at, _)| at.elapsed() < COUNTERS_AGE) {
-            return Ok(counters.clone());
-        }
-        let arguments = ["-j", "list", "counters", "table", "bridge", &self.name];
-        let answer = namespace.enter(|| nft("list the guard's counters", &arguments, None))?.unwrap_or(Value::Null);
-        let counter = |object: &Value| {
-            let counter = object.get("counter")?;
-            Some((counter["name"].as_str()?.strip_prefix("forged_")?.to_owned(), counter["packets"].as_u64()?))
-        };
-        let counters: BTreeMap<_, _> =
-            answer["nftables"].as_array().into_iter().flatten().filter_map(counter).collect();
-        self.counters = Some((Instant::now(), counters.clone()));
-        Ok(counters)
+        let name = self.name.clone();
+        let counters = self.ask(namespace, "read the guard's counters", |rules| rules.bridge_counters(&name))?;
+        let forged = |(name, packets): (String, u64)| Some((name.strip_prefix("forged_")?.to_owned(), packets));
+        Ok(counters.into_iter().filter_map(forged).collect())
     }
 }
 
@@ -308,27 +302,27 @@ fn target(shown: &str) -> String {
     number.map_or_else(|_| shown.to_owned(), |bits| Ipv6Addr::from(bits).to_string())
 }
 
-/// Appends commands for these elements to a script.
-fn commands<'a>(script: &mut String, verb: &str, table: &str, elements: impl Iterator<Item = &'a (Set, Vec<String>)>) {
-    let mut by_set: BTreeMap<Set, Vec<String>> = BTreeMap::new();
-    for (set, parts) in elements {
-        by_set.entry(*set).or_default().push(element(*set, parts, verb == "add"));
+/// Returns the script that adds the elements of a guard.
+fn additions(table: &str, guard: &Guard) -> String {
+    let (mut by_set, mut script) = (BTreeMap::<Set, Vec<String>>::new(), String::new());
+    for (set, parts) in &guard.elements {
+        by_set.entry(*set).or_default().push(element(*set, parts));
     }
     for (set, texts) in by_set {
         for chunk in texts.chunks(MAX_ELEMENTS) {
             // Writing to a string cannot fail.
-            let _ = writeln!(script, "{verb} element bridge {table} {} {{ {} }}", set.name(), chunk.join(", "));
+            let _ = writeln!(script, "add element bridge {table} {} {{ {} }}", set.name(), chunk.join(", "));
         }
     }
+    script
 }
 
 /// Formats an element for nft.
-fn element(set: Set, parts: &[String], with_value: bool) -> String {
+fn element(set: Set, parts: &[String]) -> String {
     let quoted = |name: &String| format!("\"{name}\"");
     match (set, parts) {
-        (Set::Interfaces, [port, chain]) if with_value => format!("\"{port}\" : goto {chain}"),
-        (Set::Networks, [port, vni]) if with_value => format!("\"{port}\" : {vni}"),
-        (Set::Interfaces | Set::Networks | Set::Routers, [port, ..]) => quoted(port),
+        (Set::Interfaces, [port, chain]) => format!("\"{port}\" : goto {chain}"),
+        (Set::Networks, [port, vni]) => format!("\"{port}\" : {vni}"),
         (Set::OwnTargets | Set::Targets, [of, target]) => {
             let bits = target.parse::<Ipv6Addr>().map_or(0, u128::from);
             let of = if set == Set::OwnTargets { quoted(of) } else { of.clone() };
@@ -339,5 +333,57 @@ fn element(set: Set, parts: &[String], with_value: bool) -> String {
             std::iter::once(quoted(port)).chain(rest.iter().cloned()).collect::<Vec<_>>().join(" . ")
         }
         (_, []) => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a guard with this number of elements in each set.
+    fn guard(numbers: std::ops::Range<u16>) -> Guard {
+        let mut guard = Guard::default();
+        for number in numbers {
+            let [high, low] = number.to_be_bytes();
+            let (port, mac) = (format!("v{number:x}"), format!("02:42:0a:00:{high:02x}:{low:02x}"));
+            let (v4, v6) = (format!("10.0.{high}.{low}"), format!("fd00::1:{number:x}"));
+            guard.elements.extend(Set::ALL.map(|set| {
+                let parts: &[&str] = match set {
+                    Set::Interfaces => &[&port, "port"],
+                    Set::Networks => &[&port, "65537"],
+                    Set::Routers => &[&port],
+                    Set::Stations => &[&port, &mac],
+                    Set::Own4 => &[&port, &mac, &v4],
+                    Set::Own6 => &[&port, &mac, &v6],
+                    Set::Leased4 => &["65537", &v4],
+                    Set::Leased6 | Set::Targets => &["65537", &v6],
+                    Set::OwnTargets => &[&port, &v6],
+                };
+                (set, parts.iter().map(|part| (*part).to_owned()).collect())
+            }));
+        }
+        guard
+    }
+
+    #[test]
+    fn nft_lists_the_elements_that_netlink_has_changed() {
+        let (namespace, mut table) = (Namespace::unnamed().unwrap(), GuardTable::new("pontoon".to_owned()));
+        let mut from = None;
+        for to in [guard(0..4), guard(2..1_200), guard(0..0)] {
+            table.write(&namespace, from.as_ref(), &to).unwrap();
+            table.forget();
+            from = table.observe(&namespace).unwrap();
+            assert_eq!(from, Some(to));
+        }
+        let kinds = crate::plan::guard::FORGERY_KINDS.map(|kind| (kind.to_owned(), 0));
+        assert_eq!(table.dropped(&namespace).unwrap(), kinds.into());
+    }
+
+    #[test]
+    fn a_refused_change_changes_nothing() {
+        let (namespace, mut table) = (Namespace::unnamed().unwrap(), GuardTable::new("pontoon".to_owned()));
+        table.write(&namespace, None, &guard(0..2)).unwrap();
+        table.write(&namespace, Some(&guard(1..3)), &guard(5..6)).unwrap_err();
+        assert_eq!(table.observe(&namespace).unwrap(), Some(guard(0..2)));
     }
 }

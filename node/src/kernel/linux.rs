@@ -16,11 +16,11 @@ use serde_json::Value;
 
 use super::fast_path::FastPath;
 use super::firewall::{self, Table};
-use super::generation::Ruleset;
 use super::guard::GuardTable;
 use super::link;
 use super::netns::{self, DIRECTORY, Namespace};
 use super::observe::{self, Observer, PeerEndpoints};
+use super::ruleset::Ruleset;
 use super::socket::Netlink;
 use super::{Effect, Kernel, sysctl};
 use crate::identity::TunnelFolder;
