@@ -123,6 +123,23 @@ impl LogStore {
         self.memory.write()
     }
 
+    /// Queues records. After their sync, `confirm` updates the confirmations. `report` then gets the result.
+    fn submit(
+        &self,
+        writes: Vec<Write>,
+        confirm: impl FnOnce(&Confirmations) + Send + 'static,
+        report: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) {
+        let confirmations = self.confirmations.clone();
+        let done: Done = Box::new(move |result| {
+            if result.is_ok() {
+                confirm(&confirmations);
+            }
+            report(result);
+        });
+        self.wal.submit(writes, Some(done));
+    }
+
     /// Writes a record and waits for the sync. After the sync, `confirm` updates the confirmations.
     async fn write(
         &self,
@@ -130,15 +147,8 @@ impl LogStore {
         confirm: impl FnOnce(&Confirmations) + Send + 'static,
     ) -> Result<(), io::Error> {
         let (sender, receiver) = oneshot::channel();
-        let confirmations = self.confirmations.clone();
-        let done: Done = Box::new(move |result| {
-            if result.is_ok() {
-                confirm(&confirmations);
-            }
-            // The receiver may be gone.
-            let _ = sender.send(result);
-        });
-        self.wal.submit(vec![write], Some(done));
+        // The receiver may be gone.
+        self.submit(vec![write], confirm, move |result| sender.send(result).unwrap_or(()));
         receiver.await.map_err(|_| io::Error::other("the write-ahead log has ended"))?
     }
 }
@@ -230,14 +240,12 @@ impl RaftLogStorage<Types> for LogStore {
                 memory.entries.insert(entry.log_id.index, entry);
             }
         }
-        let confirmations = self.confirmations.clone();
-        let done = move |result: io::Result<()>| {
-            if result.is_ok() && last.is_some() {
+        let confirm = move |confirmations: &Confirmations| {
+            if last.is_some() {
                 confirmations.note_last(last.as_ref());
             }
-            callback.io_completed(result);
         };
-        self.wal.submit(writes, Some(Box::new(done)));
+        self.submit(writes, confirm, move |result| callback.io_completed(result));
         Ok(())
     }
 
@@ -265,13 +273,7 @@ impl RaftLogStorage<Types> for LogStore {
         }
         let write = Write::Purge(log_id.index, encode(&convert::log_id_out(&log_id)));
         // Raft sends no heartbeat until this function returns, so the function must not wait for the disk.
-        let confirmations = self.confirmations.clone();
-        let done = move |result: io::Result<()>| {
-            if result.is_ok() {
-                confirmations.note_covered(Some(&log_id));
-            }
-        };
-        self.wal.submit(vec![write], Some(Box::new(done)));
+        self.submit(vec![write], move |confirmations| confirmations.note_covered(Some(&log_id)), drop);
         Ok(())
     }
 }
