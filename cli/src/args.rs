@@ -390,6 +390,8 @@ pub(crate) enum StateArg {
     Active,
     /// Held by a stopped container
     Kept,
+    /// Held by a node for one of its next containers
+    Spare,
     /// Released a short time ago, not free yet
     Cooling,
     /// Released, and free for any container
@@ -403,6 +405,7 @@ impl From<StateArg> for LeaseState {
             StateArg::Pending => Self::Pending,
             StateArg::Active => Self::Active,
             StateArg::Kept => Self::Kept,
+            StateArg::Spare => Self::Spare,
             StateArg::Cooling => Self::Cooling,
             StateArg::Free => Self::Free,
         }

@@ -22,8 +22,7 @@ use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
-use crate::member::Member;
-use crate::member::report;
+use crate::member::{Member, WRITE_DEADLINE, report};
 use crate::plan::engine::{AddressRequest, is_cooling, is_name, likeliest, may_have_again, waits_for_name};
 use crate::plan::observed::HostFacts;
 
@@ -229,12 +228,41 @@ async fn hold(
     {
         return Ok(own);
     }
-    debug!(%network, ?address, name, "an engine requests an address");
-    let wanted = HoldAddress { network, node: member.node(), family, address, name };
-    match hold_once_cooled(member, wanted).await? {
-        Outcome::Lease(lease) => Ok(lease.address),
-        other => Err(DaemonError::unexpected(&other)),
+    // An engine creates the endpoints of a network one after the other (moby: `networkLocker`), so no other request
+    // chooses the same spare.
+    let spare = || {
+        let spare = waiting(member, starts, |waiting| waiting.spare_address(request, &name));
+        spare.inspect(|spare| starts.hand(network, *spare))
+    };
+    // A container gets its last address again, as long as the cluster answers.
+    let had_address = member.store().state().has_released(network, member.node(), &name);
+    if !had_address && let Some(spare) = spare() {
+        return Ok(spare);
     }
+    debug!(%network, ?address, name, "an engine requests an address");
+    let wanted = HoldAddress { network, node: member.node(), family, address, name: name.clone() };
+    match hold_once_cooled(member, wanted).await {
+        Ok(Outcome::Lease(lease)) => Ok(lease.address),
+        Ok(other) => Err(DaemonError::unexpected(&other)),
+        Err(error) if error.is_unanswered() => spare().ok_or(error),
+        Err(error) => Err(error),
+    }
+}
+
+/// Holds the addresses that are reserved for the starting container. The engine may have got such an address from the
+/// endpoint of a removed container, and that endpoint has ended since.
+pub(super) async fn hold_reserved(
+    daemon: &Daemon,
+    member: &Member,
+    network: NetworkId,
+    addresses: &[IpAddr],
+) -> Result<(), DaemonError> {
+    for &address in addresses {
+        if waits_for_name(&member.store().state(), network, address) {
+            hold(daemon, member, network, Family::of(address), Some(address), None).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Holds an address. Waits for a cooling address if the address was requested, or if the network has no free address.
@@ -242,7 +270,8 @@ async fn hold(
 async fn hold_once_cooled(member: &Member, wanted: HoldAddress) -> Result<Outcome, DaemonError> {
     let end = Instant::now() + COOLING_TIMEOUT;
     loop {
-        let held = member.propose(Command::HoldAddress(wanted.clone()), None).await;
+        let (requested, command) = ((wanted.network, wanted.address.as_slice()), Command::HoldAddress(wanted.clone()));
+        let held = member.propose_with_addresses(Instant::now() + WRITE_DEADLINE, requested, command, None).await;
         let waits = match &held {
             Err(error) if error.is(Reason::NetworkFull) => is_cooling(&member.store().state(), wanted.network, None),
             Err(error) if error.is(Reason::AddressTaken) => {

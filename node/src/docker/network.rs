@@ -14,14 +14,13 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
-use super::ipam::network_of_option;
+use super::ipam::{hold_reserved, network_of_option};
 use super::rebind::{CLUSTER_TIMEOUT, rebind, waiting};
 use super::wire::{self, Interface, InterfaceName, IpamData};
 use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
-use crate::member::Member;
-use crate::member::attach;
+use crate::member::{Member, WRITE_DEADLINE, attach};
 use crate::plan::engine::{Chosen, chosen, gone, is_left_over, is_unused};
 use crate::reconcile::PassReport;
 
@@ -269,7 +268,7 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
         |e: &Endpoint| e.network == network && requested.iter().all(|address| e.addresses.contains(address));
     let known = member.view().endpoint_of_engine(member.node(), &endpoint_id).cloned();
     let known = known.filter(|known| known.is_up() && has_addresses(known));
-    // A restarted container of this node may have had these addresses.
+    // A spare or a stopped container of this node may have these addresses.
     let find =
         || waiting(member, &daemon.engine.starts, |waiting| waiting.with_addresses(network, &requested).cloned());
     let had = if known.is_none() { find() } else { None };
@@ -284,6 +283,7 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
     let endpoint = match known.or(had) {
         Some(known) => known,
         None => {
+            hold_reserved(daemon, member, network, &requested).await?;
             let wanted = CreateEndpoint {
                 network,
                 node: member.node(),
@@ -296,7 +296,8 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
                 ifname: None,
                 engine_id: Some(endpoint_id),
             };
-            match member.propose(Command::CreateEndpoint(wanted), None).await? {
+            let (end, command) = (Instant::now() + WRITE_DEADLINE, Command::CreateEndpoint(wanted));
+            match member.propose_with_addresses(end, (network, &requested), command, None).await? {
                 Outcome::Endpoint(endpoint) => endpoint,
                 other => return Err(DaemonError::unexpected(&other)),
             }

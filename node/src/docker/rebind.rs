@@ -1,5 +1,5 @@
-//! Reuse of an endpoint when its container starts again. The endpoint belongs to this node, so a reuse needs no
-//! majority. Without a majority, the cluster learns of the reuse later.
+//! Reuse of an endpoint when its container starts again, or of a spare. The endpoint belongs to this node, so a reuse
+//! needs no majority. Without a majority, the cluster learns of the reuse later.
 
 use std::time::Duration;
 
@@ -65,6 +65,11 @@ pub(super) async fn rebind(
             );
             let known = member.view().endpoints.get(&endpoint.id).cloned();
             known.ok_or(error)
+        }
+        // After a crash, the local state may show the spare as unused. The journal then forbids a second use.
+        Ok(rebound) if endpoint.is_spare() => {
+            member.own.journal.give_up(endpoint.id, endpoint.epoch).await?;
+            Ok(rebound)
         }
         answer => answer,
     }

@@ -519,6 +519,7 @@ async fn execute(sync: &EngineSync, engine: &Engine, step: &EngineStep) -> Resul
             Ok(())
         }
         EngineStep::Report(known) => Ok(propose(sync, Command::ReportEngineNetwork(known.clone())).await?),
+        EngineStep::Spares(network) => Ok(sync.member.create_spares(*network).await?),
         EngineStep::Forget { endpoint, epoch, .. } => {
             let (endpoint, epoch) = (*endpoint, *epoch);
             // Write to the journal first: after the removal, another endpoint may get the address.

@@ -79,12 +79,13 @@ pub async fn attach(
             ifname: wanted.ifname.clone(),
             engine_id: None,
         });
-        let mut created = member.propose_until(by, command.clone(), origin).await;
+        let propose = || member.propose_with_addresses(by, (network, &wanted.addresses), command.clone(), origin);
+        let mut created = propose().await;
         // Shortly after a start, the local state can be outdated. The first `finish` may then have missed the
         // unfinished endpoint that causes the conflict.
         let refused = matches!(&created, Err(error) if error.is(Reason::AlreadyAttached));
         if refused && finish(member, network, &sandbox, origin).await? {
-            created = member.propose_until(by, command, origin).await;
+            created = propose().await;
         }
         Ok((expect_endpoint(created?)?, guard))
     };
@@ -272,6 +273,8 @@ async fn release(
 ) -> Result<(), DaemonError> {
     let known = member.store().state().endpoints.get(&endpoint).cloned().filter(|e| e.engine_id.is_some());
     let command = match known {
+        // A container has used the spare without a majority. The spare stays for the next container.
+        Some(known) if known.is_spare() && known.epoch == epoch => Command::StopEndpoint { endpoint, epoch },
         Some(known) if known.container_id.is_some() => Command::StopEndpoint { endpoint, epoch },
         known => {
             if known.is_some() {

@@ -10,6 +10,7 @@ pub(crate) mod place;
 pub(crate) mod probe;
 pub mod read;
 pub(crate) mod report;
+mod spare;
 pub(crate) mod standing;
 pub(crate) mod switching;
 pub(crate) mod tunnels;

@@ -39,7 +39,7 @@ pub(crate) fn endpoint(state: &State, endpoint: &Endpoint) -> v1::EndpointView {
 
 /// Converts a network, and adds the number of its endpoints.
 pub(crate) fn network(state: &State, network: &Network) -> v1::NetworkView {
-    let endpoints = state.endpoints_of_network(network.id).count() as u64;
+    let endpoints = state.containers_of_network(network.id).count() as u64;
     v1::NetworkView { network: Some(network.into()), endpoints }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
-use pontoon_store::model::object::{Endpoint, EndpointState, Sandbox};
+use pontoon_store::model::object::{Endpoint, Sandbox};
 use pontoon_store::model::state::State;
 use pontoon_store::{StateGuard, Store};
 use tokio::sync::Notify;
@@ -356,8 +356,7 @@ fn with_rebound(state: StateGuard<'_>, rebound: BTreeMap<EndpointId, String>) ->
     let mut own = state.clone();
     for (id, engine_id) in rebound {
         if let Some(endpoint) = own.endpoints.get_mut(&id).filter(|endpoint| !has_id(endpoint, &engine_id)) {
-            let engine_id = Some(engine_id);
-            *endpoint = Endpoint { state: EndpointState::Pending, engine_id, ..endpoint.clone().unplaced() };
+            *endpoint = endpoint.clone().rebound(engine_id);
             unknown.insert(id);
         }
     }
@@ -372,6 +371,8 @@ pub(crate) fn has_id(endpoint: &Endpoint, engine_id: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_store::model::object::EndpointState;
+
     use super::*;
 
     fn own() -> (tempfile::TempDir, OwnEndpoints) {

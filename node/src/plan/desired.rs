@@ -167,7 +167,7 @@ pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> D
     let (Some(node), Some(cluster)) = (state.nodes.get(&me), &state.cluster) else { return desired };
 
     wireguard::add(&mut desired, state, cluster, node);
-    for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up()) {
+    for endpoint in with_interface(state, me) {
         let Some(network) = state.networks.get(&endpoint.network) else { continue };
         add_endpoint(&mut desired, names, network, endpoint);
     }
@@ -184,6 +184,13 @@ pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> D
     add_host(&mut desired, state, names, node, facts, &gateway_subnets);
     fast_path::add(&mut desired, state, me, names, facts);
     desired
+}
+
+/// Returns the endpoints of a node that have an interface: running containers, and the next spare on each of their
+/// networks.
+pub(super) fn with_interface(state: &State, node: NodeId) -> impl Iterator<Item = &Endpoint> {
+    let next = local_networks(state, node).filter_map(move |network| state.spares(network.id, node).next());
+    state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up()).chain(next)
 }
 
 /// Returns the networks on which a node has an interface of a container.

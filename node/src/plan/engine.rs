@@ -185,8 +185,10 @@ pub enum EngineStep {
         /// Health and exposed ports.
         service: Service,
     },
-    /// Removes the endpoint of a stopped container. The container is gone or runs on another endpoint, or the node
-    /// keeps too many addresses of stopped containers.
+    /// Creates the spares that this node lacks on a network.
+    Spares(NetworkId),
+    /// Removes a spare, or the endpoint of a stopped container. The container is gone or runs on another endpoint, or
+    /// the node keeps too many addresses of stopped containers.
     Forget {
         /// Endpoint.
         endpoint: EndpointId,
@@ -253,6 +255,7 @@ impl fmt::Display for EngineStep {
             }
             Self::Report(known) => write!(f, "report the containers on network {} to the cluster", known.network),
             Self::Place { name, .. } => write!(f, "report the placement of container {name} to the cluster"),
+            Self::Spares(network) => write!(f, "reserve spare addresses of network {network}"),
             Self::Forget { name, .. } => write!(f, "release the address of container {name}"),
         }
     }
@@ -277,6 +280,7 @@ pub fn plan(state: &State, me: NodeId, seen: &SeenEngine) -> EnginePlan {
     }
     view.plan_cut_off(&mut plan);
     plan_endpoints(&mut plan, state, me, seen);
+    plan.steps.extend(state.networks.values().flat_map(|network| view.spares(network)));
     plan.steps.extend(view.forgotten());
     let held = state.leases.values().filter(|lease| lease.held_for() == Some(me));
     plan.orphans.extend(held.map(|lease| Orphan::Address(lease.network, lease.address, lease.epoch)));

@@ -9,7 +9,7 @@ use pontoon_store::model::id::{Mac, NodeId, Vni};
 use pontoon_store::model::object::{Endpoint, Network};
 use pontoon_store::model::state::State;
 
-use super::desired::{Desired, Names, local_networks, vxlan_name};
+use super::desired::{Desired, Names, local_networks, vxlan_name, with_interface};
 use super::object::{Key, Object};
 use super::observed::HostFacts;
 
@@ -97,6 +97,7 @@ pub(super) fn add(desired: &mut Desired, state: &State, me: NodeId, names: &Name
     if obstacle(state, facts).is_some() {
         return;
     }
+    let ports: BTreeSet<_> = with_interface(state, me).map(|endpoint| endpoint.id).collect();
     let (mut local, mut remote) = (Vec::new(), Vec::new());
     for network in local_networks(state, me) {
         let (vni, transports) = (network.vni, network.transports());
@@ -106,7 +107,7 @@ pub(super) fn add(desired: &mut Desired, state: &State, me: NodeId, names: &Name
         for endpoint in state.endpoints_of_network(network.id) {
             if endpoint.node != me {
                 remote.extend(sending.clone().map(|port| Shortcut { vni, mac: endpoint.mac, port, local: false }));
-            } else if endpoint.is_up() {
+            } else if ports.contains(&endpoint.id) {
                 let port = names.port(false, endpoint.id);
                 desired.insert(accelerator(vni, port.clone(), Some(endpoint)));
                 local.push(Shortcut { vni, mac: endpoint.mac, port, local: true });

@@ -9,7 +9,7 @@ use pontoon_store::model::id::{NodeId, Vni};
 use pontoon_store::model::object::{Endpoint, Network};
 use pontoon_store::model::state::State;
 
-use super::desired::{Names, local_networks, vxlan_name};
+use super::desired::{Names, local_networks, vxlan_name, with_interface};
 use super::wireguard;
 
 /// Label of a network whose containers may serve as routers and DHCP servers, if the value is `true`.
@@ -125,10 +125,11 @@ fn allows_routers(network: &Network) -> bool {
     network.labels.get(ALLOW_ROUTERS).is_some_and(|value| value == "true")
 }
 
-/// Returns the guard table of a node. `None`: the node has neither an interface of a container nor tunnels.
+/// Returns the guard table of a node. `None`: the node has no interface of a container, no tunnels and no network in an
+/// engine. A node with an engine gets the table ahead, because its creation would delay a container by 15 ms.
 pub fn guard(state: &State, me: NodeId, names: &Names) -> Option<Guard> {
     let mut guard = Guard::default();
-    for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up()) {
+    for endpoint in with_interface(state, me) {
         let Some(network) = state.networks.get(&endpoint.network) else { continue };
         guard.add_port(&names.port(false, endpoint.id), network, endpoint);
     }
@@ -144,7 +145,8 @@ pub fn guard(state: &State, me: NodeId, names: &Names) -> Option<Guard> {
             addresses.for_each(|address| guard.add_lease(network.vni, address));
         }
     }
-    (!guard.elements.is_empty() || wireguard::own(state, me).is_some()).then_some(guard)
+    let has_engine = state.networks.keys().any(|network| state.engine_networks.contains_key(&(*network, me)));
+    (!guard.elements.is_empty() || has_engine || wireguard::own(state, me).is_some()).then_some(guard)
 }
 
 impl fmt::Display for Guard {

@@ -1,5 +1,6 @@
 //! Log entries and their answers.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use pontoon_proto::v1::{self, command::Kind, outcome::Object, response};
@@ -12,7 +13,7 @@ use crate::model::command::{
 use crate::model::entry::{Entry, RequestId};
 use crate::model::id::{AdminId, EndpointId, Epoch, NetworkId, NodeId, RaftId};
 use crate::model::log_index::LogIndex;
-use crate::model::object::Route;
+use crate::model::object::{Cluster, Route};
 use crate::model::rejection::Rejection;
 use crate::model::time::{Timestamp, millis};
 
@@ -72,10 +73,7 @@ impl TryFrom<v1::Entry> for Entry {
 impl From<&Command> for v1::Command {
     fn from(command: &Command) -> Self {
         let kind = match command {
-            Command::FoundCluster { cluster, node, sealed_key } => {
-                let (cluster, node) = (Some(cluster.as_ref().into()), Some(node.into()));
-                Kind::FoundCluster(v1::FoundCluster { cluster, node, sealed_key: sealed_key.clone() })
-            }
+            Command::FoundCluster { cluster, node, sealed_key } => found_cluster_out(cluster, node, sealed_key),
             Command::AdmitNode(admit) => Kind::AdmitNode(admit.into()),
             Command::ReportNode(report) => Kind::ReportNode(report.into()),
             Command::ReportPaths(report) => Kind::ReportPaths(report.into()),
@@ -114,16 +112,18 @@ impl From<&Command> for v1::Command {
             }
             Command::ReportEngineNetwork(known) => Kind::ReportEngineNetwork(known.into()),
             Command::HoldAddress(wanted) => Kind::HoldAddress(wanted.into()),
-            Command::ReleaseAddress { network, address, epoch } => Kind::ReleaseAddress(v1::ReleaseAddress {
-                network: network.0,
-                address: address.to_string(),
-                epoch: epoch.0,
-            }),
+            &Command::ReleaseAddress { network, address, epoch } => release_out(network, address, epoch),
             Command::PlaceEndpoint(placed) => Kind::PlaceEndpoint(placed.into()),
             Command::StopEndpoint { endpoint, epoch } => {
                 Kind::StopEndpoint(v1::StopEndpoint { endpoint: endpoint.0, epoch: epoch.0 })
             }
             Command::RebindEndpoint(rebound) => Kind::RebindEndpoint(rebound.into()),
+            Command::CreateSpare { network, node } => {
+                Kind::CreateSpare(v1::CreateSpare { network: network.0, node: node.0 })
+            }
+            Command::RecallSpare { network, address } => {
+                Kind::RecallSpare(v1::RecallSpare { network: network.0, address: address.to_string() })
+            }
             Command::CreateToken(wanted) => Kind::CreateToken(wanted.into()),
             Command::RevokeToken { token } => Kind::RevokeToken(v1::RevokeToken { id: token.to_string() }),
             Command::RotateAuthority(new) => Kind::RotateAuthority(new.into()),
@@ -140,6 +140,28 @@ impl From<&Command> for v1::Command {
         };
         Self { kind: Some(kind) }
     }
+}
+
+fn found_cluster_out(cluster: &Cluster, node: &AdmitNode, sealed_key: &[u8]) -> Kind {
+    Kind::FoundCluster(v1::FoundCluster {
+        cluster: Some(cluster.into()),
+        node: Some(node.into()),
+        sealed_key: sealed_key.to_vec(),
+    })
+}
+
+fn release_out(network: NetworkId, address: IpAddr, epoch: Epoch) -> Kind {
+    Kind::ReleaseAddress(v1::ReleaseAddress { network: network.0, address: address.to_string(), epoch: epoch.0 })
+}
+
+fn release_in(release: &v1::ReleaseAddress) -> Result<Command, CodecError> {
+    let address = parse("release_address", "address", &release.address, ADDRESS)?;
+    Ok(Command::ReleaseAddress { network: NetworkId(release.network), address, epoch: Epoch(release.epoch) })
+}
+
+fn recall_in(recall: &v1::RecallSpare) -> Result<Command, CodecError> {
+    let address = parse("recall_spare", "address", &recall.address, ADDRESS)?;
+    Ok(Command::RecallSpare { network: NetworkId(recall.network), address })
 }
 
 impl TryFrom<v1::Command> for Command {
@@ -186,16 +208,16 @@ impl TryFrom<v1::Command> for Command {
             }
             Kind::ReportEngineNetwork(known) => Self::ReportEngineNetwork(known.into()),
             Kind::HoldAddress(wanted) => Self::HoldAddress(wanted.try_into()?),
-            Kind::ReleaseAddress(release) => Self::ReleaseAddress {
-                network: NetworkId(release.network),
-                address: parse("release_address", "address", &release.address, ADDRESS)?,
-                epoch: Epoch(release.epoch),
-            },
+            Kind::ReleaseAddress(release) => release_in(&release)?,
             Kind::PlaceEndpoint(placed) => Self::PlaceEndpoint(placed.try_into()?),
             Kind::StopEndpoint(stop) => {
                 Self::StopEndpoint { endpoint: EndpointId(stop.endpoint), epoch: Epoch(stop.epoch) }
             }
             Kind::RebindEndpoint(rebound) => Self::RebindEndpoint(rebound.try_into()?),
+            Kind::CreateSpare(spare) => {
+                Self::CreateSpare { network: NetworkId(spare.network), node: NodeId(spare.node) }
+            }
+            Kind::RecallSpare(recall) => recall_in(&recall)?,
             Kind::CreateToken(wanted) => Self::CreateToken(wanted.try_into()?),
             Kind::RevokeToken(revoke) => Self::RevokeToken { token: token_id("revoke_token", &revoke.id)? },
             Kind::RotateAuthority(new) => Self::RotateAuthority(new.into()),

@@ -367,6 +367,8 @@ impl From<EndpointState> for v1::EndpointState {
             EndpointState::Pending => Self::Pending,
             EndpointState::Active => Self::Active,
             EndpointState::Stopped => Self::Stopped,
+            EndpointState::Spare => Self::Spare,
+            EndpointState::Recalled => Self::Recalled,
         }
     }
 }
@@ -405,6 +407,8 @@ impl TryFrom<v1::Endpoint> for Endpoint {
             v1::EndpointState::Pending => EndpointState::Pending,
             v1::EndpointState::Active => EndpointState::Active,
             v1::EndpointState::Stopped => EndpointState::Stopped,
+            v1::EndpointState::Spare => EndpointState::Spare,
+            v1::EndpointState::Recalled => EndpointState::Recalled,
             v1::EndpointState::Unspecified => {
                 return Err(invalid(WHAT, "state", &endpoint.state.to_string(), "an endpoint's state"));
             }
@@ -489,6 +493,7 @@ impl From<LeaseState> for v1::LeaseState {
             LeaseState::Pending => Self::Pending,
             LeaseState::Active => Self::Active,
             LeaseState::Kept => Self::Kept,
+            LeaseState::Spare => Self::Spare,
             LeaseState::Cooling { .. } => Self::Cooling,
         }
     }
@@ -524,6 +529,7 @@ impl TryFrom<v1::Lease> for Lease {
             v1::LeaseState::Pending => LeaseState::Pending,
             v1::LeaseState::Active => LeaseState::Active,
             v1::LeaseState::Kept => LeaseState::Kept,
+            v1::LeaseState::Spare => LeaseState::Spare,
             v1::LeaseState::Cooling | v1::LeaseState::Free => LeaseState::Cooling { until: Timestamp(lease.until_ms) },
             v1::LeaseState::Unspecified => {
                 return Err(invalid(WHAT, "state", &lease.state.to_string(), "a lease's state"));

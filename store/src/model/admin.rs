@@ -148,6 +148,8 @@ pub(super) fn describe(command: &Command, outcome: &Outcome) -> Option<String> {
         | Command::ReleaseAddress { .. }
         | Command::PlaceEndpoint(_)
         | Command::RebindEndpoint(_)
+        | Command::CreateSpare { .. }
+        | Command::RecallSpare { .. }
         | Command::DropAuthorities
         | Command::ReportCertificate { .. } => None,
     }
@@ -158,6 +160,7 @@ fn subject(outcome: &Outcome) -> Option<String> {
     Some(match outcome {
         Outcome::Node(node) => format!("node {}", node.name),
         Outcome::Network(network) => format!("network {}", network.name),
+        Outcome::Endpoint(endpoint) if endpoint.is_spare() => return None,
         Outcome::Endpoint(endpoint) => {
             let addresses: Vec<String> = endpoint.addresses.iter().map(ToString::to_string).collect();
             format!("{} (network {}, {})", endpoint.name, endpoint.network, addresses.join(", "))

@@ -150,7 +150,7 @@ impl State {
             let inside =
                 self.networks.get(network).is_some_and(|n| n.subnets.iter().any(|s| is_host(s.cidr, *address)));
             found.unless(inside, || format!("{} is no host address of it", what()));
-            let held = matches!(lease.state, LeaseState::Pending | LeaseState::Active | LeaseState::Kept);
+            let held = !matches!(lease.state, LeaseState::Reserved | LeaseState::Cooling { .. });
             let holder = lease.endpoint.and_then(|id| self.endpoints.get(&id));
             let right = holder.is_some_and(|e| e.network == *network && e.addresses.contains(address));
             let right = if lease.held_for().is_some() { lease.endpoint.is_none() } else { held == right };

@@ -19,7 +19,7 @@ use super::time::Timestamp;
 
 /// Highest feature level of this version. A command kind from a later version has a higher level, and is proposed only
 /// once every member reports that level.
-pub const FEATURE_LEVEL: u32 = 11;
+pub const FEATURE_LEVEL: u32 = 12;
 
 /// Lowest feature level with observers: nodes outside the Raft membership.
 pub const OBSERVERS: u32 = 4;
@@ -53,6 +53,12 @@ pub const SERVICES: u32 = 11;
 
 /// Lowest feature level with networks without IPv4.
 pub const IPV6_ONLY: u32 = 11;
+
+/// Lowest feature level with spares.
+pub const SPARES: u32 = 12;
+
+/// Lowest feature level at which the kept answer to a removal lacks the labels and lists of the removed object.
+pub const SHORT_ANSWERS: u32 = 12;
 
 /// A change of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,8 +183,22 @@ pub enum Command {
         /// Expected epoch of the endpoint. The command is rejected if the endpoint has another epoch.
         epoch: Epoch,
     },
-    /// Reuses the endpoint of a stopped container. The endpoint gets a new engine id.
+    /// Reuses the endpoint of a stopped container, or uses a spare. The endpoint gets a new engine id.
     RebindEndpoint(RebindEndpoint),
+    /// Creates a spare: an endpoint for one of the next containers of a node's engine.
+    CreateSpare {
+        /// Network.
+        network: NetworkId,
+        /// Node.
+        node: NodeId,
+    },
+    /// Asks the node of a spare to remove the spare, because a container requests its address.
+    RecallSpare {
+        /// Network.
+        network: NetworkId,
+        /// An address of the spare.
+        address: IpAddr,
+    },
     /// Creates a join token.
     CreateToken(CreateToken),
     /// Revokes a join token.
@@ -253,6 +273,7 @@ impl Command {
     /// Returns the feature level that every member must have before this command is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::CreateSpare { .. } | Self::RecallSpare { .. } => SPARES,
             Self::CreateNetwork(CreateNetwork { no_ipv4: true, .. }) => IPV6_ONLY,
             Self::PlaceEndpoint(placed) if !placed.service.is_empty() => SERVICES,
             Self::ReportTunnel(_)

@@ -12,6 +12,7 @@
 //! - [`command`]: commands and their outcomes
 //! - [`rejection`]: reasons for rejecting a command
 //! - [`state`]: the state as a whole
+//! - [`spare`]: endpoints that a node keeps for its next containers
 //! - [`apply`]: application of commands to the state
 //! - [`check`]: invariants of the state
 //! - [`interest`]: the part of the state that concerns one node
@@ -39,6 +40,7 @@ mod name;
 pub mod object;
 pub mod rejection;
 pub mod service;
+pub mod spare;
 pub mod state;
 mod subnet;
 pub mod switch;

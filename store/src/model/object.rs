@@ -350,6 +350,10 @@ pub enum EndpointState {
     /// the engine restarts the container or the node removes the endpoint. Only the node removes the endpoint, so the
     /// node can reuse the endpoint without a majority.
     Stopped,
+    /// The node keeps the endpoint for one of its next containers. In other respects like [`Self::Stopped`].
+    Spare,
+    /// A spare that its node is to remove, because a container requests an address of the spare.
+    Recalled,
 }
 
 impl EndpointState {
@@ -359,6 +363,7 @@ impl EndpointState {
             Self::Pending => LeaseState::Pending,
             Self::Active => LeaseState::Active,
             Self::Stopped => LeaseState::Kept,
+            Self::Spare | Self::Recalled => LeaseState::Spare,
         }
     }
 }
@@ -430,7 +435,18 @@ impl Endpoint {
 
     /// Returns whether the container runs or is about to run.
     pub fn is_up(&self) -> bool {
-        self.state != EndpointState::Stopped
+        matches!(self.state, EndpointState::Pending | EndpointState::Active)
+    }
+
+    /// Returns whether the endpoint is a spare, recalled or not. A spare has never had a container.
+    pub fn is_spare(&self) -> bool {
+        matches!(self.state, EndpointState::Spare | EndpointState::Recalled)
+    }
+
+    /// Returns the endpoint in use for a container that an engine starts.
+    pub fn rebound(self, engine_id: String) -> Self {
+        let name = if self.is_spare() { Self::short_id(&engine_id) } else { self.name.clone() };
+        Self { name, engine_id: Some(engine_id), state: EndpointState::Pending, ..self.unplaced() }
     }
 
     /// Returns the endpoint without namespace, interface, ports and health.
@@ -493,6 +509,8 @@ pub enum LeaseState {
     Active,
     /// Held by an endpoint whose container is stopped.
     Kept,
+    /// Held by a spare.
+    Spare,
     /// Released, but not yet free for another container. After `until` the lease is only a record of past holders.
     Cooling {
         /// End of the cooling period.
@@ -536,6 +554,8 @@ impl Lease {
     pub const SETTLING: Duration = Duration::from_secs(5);
     /// Name in the leases of gateway addresses.
     pub const GATEWAY: &str = "gateway";
+    /// Name in the leases that spares have released.
+    pub const SPARE: &str = "(spare)";
 
     /// Returns the node whose engine the address is held for, if no endpoint has the address yet.
     pub fn held_for(&self) -> Option<NodeId> {

@@ -115,7 +115,9 @@ impl State {
 
     /// Returns the node with this Raft id.
     pub fn node_with_raft_id(&self, raft_id: RaftId) -> Option<&Node> {
-        self.nodes.values().find(|node| node.raft_id == raft_id)
+        // Most nodes still have the Raft id of their admission, which equals their node id.
+        let admitted = self.nodes.get(&NodeId(raft_id.0));
+        admitted.into_iter().chain(self.nodes.values()).find(|node| node.raft_id == raft_id)
     }
 
     /// Returns the network with this name.
@@ -181,6 +183,11 @@ impl State {
     /// Returns a network's endpoints, sorted by id.
     pub fn endpoints_of_network(&self, network: NetworkId) -> impl Iterator<Item = &Endpoint> {
         self.index.of_network(network).filter_map(|id| self.endpoints.get(&id))
+    }
+
+    /// Returns the endpoints of a network that belong to containers: all endpoints except spares.
+    pub fn containers_of_network(&self, network: NetworkId) -> impl Iterator<Item = &Endpoint> {
+        self.endpoints_of_network(network).filter(|endpoint| !endpoint.is_spare())
     }
 
     /// Returns a node's endpoints, sorted by id.

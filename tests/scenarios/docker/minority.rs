@@ -1,4 +1,4 @@
-//! The only voter is down. Running containers continue, known containers start again, and new containers are refused.
+//! The only voter is down. Running containers continue, known containers start again, and new addresses are refused.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use pontoon_tests::wait_for;
 use super::restarts::{TWO, address, pinger, placed, two_containers};
 use super::{CREATE, SOON, appears, interface, loses_nothing, on_engines, run_on};
 
-/// Checks that a new container is refused in time, with the reason.
-fn what_is_new_is_refused(cluster: &Cluster) -> Result<()> {
+/// Checks that a container with a new address is refused in time, with the reason. `more` are options of `docker run`.
+fn what_is_new_is_refused(cluster: &Cluster, more: &str) -> Result<()> {
     let begin = Instant::now();
-    cluster.engine(1).refuses(&format!("run -d --net app --name new {IMAGE}"), &["no answer from h1"])?;
+    cluster.engine(1).refuses(&format!("run -d --net app --name new {more} {IMAGE}"), &["no answer from h1"])?;
     ensure!(begin.elapsed() < Duration::from_secs(10), "it took {:?}", begin.elapsed());
     cluster.engine(1).docker("rm -f new").map(drop)
 }
@@ -44,7 +44,7 @@ fn an_engine_that_leaves_its_containers_alone() -> Result<()> {
         cluster.engine_mut(1).start()?;
         ensure!(address(cluster, 1, "c2")? == second);
         loses_nothing(cluster, 1, "c2", first)?;
-        what_is_new_is_refused(cluster)?;
+        what_is_new_is_refused(cluster, "--ip 10.0.0.60")?;
         goes_on(cluster, &[first, second])?;
         pinger.lost_nothing(20)?;
         placed(cluster, 3)
@@ -100,7 +100,7 @@ fn containers_start_again(kinds: &[EngineKind]) -> Result<()> {
         cluster.daemon(1).kill9()?;
         cluster.daemon(1).up()?;
         all(cluster)?;
-        what_is_new_is_refused(cluster)?;
+        what_is_new_is_refused(cluster, "--ip 10.0.0.60")?;
         cluster.engine(1).docker("stop -t 0 c4")?;
         // Restarts all containers except `c4`. The engine does not tell the daemon which container starts, so `c2` may
         // get the address of `c4`. `c3` requests its fixed address.
@@ -210,7 +210,8 @@ fn a_container_that_was_to_be_ended_long_ago_starts_again() -> Result<()> {
 #[test]
 fn a_removed_containers_address_is_not_reused_without_quorum() -> Result<()> {
     on_engines(&TWO, |cluster| {
-        cluster.engine(0).docker(&format!("{CREATE} app"))?;
+        // So small a network has no spares.
+        cluster.engine(0).docker(&format!("{CREATE} --subnet 10.0.0.0/28 app"))?;
         appears(cluster, 1, "app")?;
         run_on(cluster, 1, "app", "c1", "")?;
         placed(cluster, 1)?;
@@ -223,6 +224,6 @@ fn a_removed_containers_address_is_not_reused_without_quorum() -> Result<()> {
             ensure!(text.contains("given_up"), "{text:?}");
             Ok(())
         })?;
-        what_is_new_is_refused(cluster)
+        what_is_new_is_refused(cluster, "")
     })
 }

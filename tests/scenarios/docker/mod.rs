@@ -12,6 +12,7 @@ mod networks;
 mod recipes;
 mod refused;
 mod restarts;
+mod spares;
 mod written;
 
 use std::fmt::Display;

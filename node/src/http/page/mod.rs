@@ -125,7 +125,8 @@ async fn collect(daemon: &Daemon) -> PageView {
     view.status = status::status(daemon);
     let state = basis.look(&member);
     view.networks = state.networks.values().map(|network| objects::network(&state, network)).collect();
-    view.endpoints = state.endpoints.values().map(|endpoint| objects::endpoint(&state, endpoint)).collect();
+    let containers = state.endpoints.values().filter(|endpoint| !endpoint.is_spare());
+    view.endpoints = containers.map(|endpoint| objects::endpoint(&state, endpoint)).collect();
     // An empty request has no filter, so the selection cannot fail.
     view.leases = api::select_leases(&state, &v1::ListLeasesRequest::default()).unwrap_or_default();
     view.freshness = Some(basis.of(&state));

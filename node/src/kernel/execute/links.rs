@@ -126,7 +126,15 @@ impl Run<'_> {
             if old.is_none() {
                 self.offer(&veth.port, offer)?;
             }
-            return KernelError::all(self.set_port(old.map(|old| &old.port), veth));
+            let mut errors = self.set_port(old.map(|old| &old.port), veth);
+            // The interface of a spare can wait for a long time.
+            if old.is_some_and(|old| old.port.mtu != offer.mtu)
+                && let Some(waiting) = self.find(&Place::Host, &offer.ifname)?
+            {
+                let settings = Settings { mtu: Some(offer.mtu), ..Settings::default() };
+                errors.extend(self.set_link(&Place::Host, &waiting, settings));
+            }
+            return KernelError::all(errors);
         }
         let (Some(sandbox), Some(peer)) = (&veth.sandbox, &veth.peer) else {
             return Err(KernelError::Impossible(format!("endpoint {} has no sandbox", veth.endpoint)));

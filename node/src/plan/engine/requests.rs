@@ -6,7 +6,7 @@ use pontoon_store::model::id::{Mac, NetworkId, NodeId};
 use pontoon_store::model::object::{Endpoint, Family, LeaseState};
 use pontoon_store::model::state::State;
 
-use super::Waiting;
+use super::{Waiting, is_given_up};
 
 /// Request of an engine for an address, for a container that starts.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +38,19 @@ impl Waiting<'_> {
             (None, None) => self.likeliest(network, family),
         };
         endpoint?.addresses.iter().find(|address| Family::of(**address) == family).copied()
+    }
+
+    /// Returns the address of the spare for a new container with this name; `None` if the cluster must choose.
+    pub fn spare_address(self, request: AddressRequest<'_>, name: &str) -> Option<IpAddr> {
+        let AddressRequest { network, family, address, .. } = request;
+        if address.is_some() || self.state.has_reservation(network, name) {
+            return None;
+        }
+        let is_handed = |address: &IpAddr| self.handed.contains(&(network, *address));
+        // An engine requests the addresses in the order of the subnets. A later request continues with the same spare.
+        let next = |spare: &&Endpoint| spare.addresses.iter().copied().find(|address| !is_handed(address));
+        let spares = self.state.spares(network, self.me).filter(|spare| next(spare).map(Family::of) == Some(family));
+        spares.min_by_key(|spare| is_given_up(self.given_up, spare.id, spare.epoch)).as_ref().and_then(next)
     }
 }
 

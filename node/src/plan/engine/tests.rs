@@ -167,9 +167,11 @@ impl World {
         self.ok(Command::StopEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch });
     }
 
-    /// Returns the plan for this node.
+    /// Returns the plan for this node, without the creation of spares.
     fn planned(&self, networks: Vec<SeenNetwork>, containers: Vec<SeenContainer>) -> EnginePlan {
-        plan(&self.state, self.me, &SeenEngine { networks, containers, ..SeenEngine::default() })
+        let mut plan = plan(&self.state, self.me, &SeenEngine { networks, containers, ..SeenEngine::default() });
+        plan.steps.retain(|step| !matches!(step, EngineStep::Spares(_)));
+        plan
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId, NodeId};
-use pontoon_store::model::object::{Endpoint, EngineContainer, Family, Network, Subnet};
+use pontoon_store::model::object::{Endpoint, EndpointState, EngineContainer, Family, Network, Subnet};
 use pontoon_store::model::state::State;
 use pontoon_store::model::time::Timestamp;
 
@@ -91,9 +91,20 @@ impl EngineView<'_> {
         networks.flat_map(|network| self.forgotten_on(network)).map(forget).collect()
     }
 
+    /// Creates and removes spares. A network without containers of this engine has no spares, so that a user can remove
+    /// the network.
+    pub(super) fn spares(&self, network: &Network) -> Vec<EngineStep> {
+        let own = || self.state.endpoints_of_node(self.me).filter(|endpoint| endpoint.network == network.id);
+        if !own().any(|endpoint| self.has_on(endpoint, network)) {
+            return own().filter(|endpoint| endpoint.is_spare()).map(forget).collect();
+        }
+        let create = self.state.lacks_spare(network, self.me).then_some(EngineStep::Spares(network.id));
+        self.state.surplus_spares(network, self.me).map(forget).chain(create).collect()
+    }
+
     fn forgotten_on(&self, network: &Network) -> Vec<&Endpoint> {
         let own = || self.state.endpoints_of_node(self.me).filter(|endpoint| endpoint.network == network.id);
-        let mut waiting: Vec<&Endpoint> = own().filter(|endpoint| !endpoint.is_up()).collect();
+        let mut waiting: Vec<&Endpoint> = own().filter(|e| e.state == EndpointState::Stopped).collect();
         // The endpoint that stopped last comes first.
         waiting.sort_by_key(|endpoint| std::cmp::Reverse((stopped(self.state, endpoint), endpoint.id)));
         let mut served: BTreeSet<&str> =

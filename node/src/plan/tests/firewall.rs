@@ -32,7 +32,7 @@ fn the_first_container_of_an_engine_does_not_wait_for_rules() {
         let known = EngineNetwork { network: net.id, node, id: format!("{node:064}"), containers: Vec::new() };
         state.engine_networks.insert((net.id, node), known);
     }
-    assert_eq!(without_probes(&want(&state)), [&Key::Namespace, &Key::Firewall]);
+    assert_eq!(without_probes(&want(&state)), [&Key::Namespace, &Key::Firewall, &Key::Guard]);
     let probes = probe::vni(&state, ME).unwrap().get();
     assert_eq!(want(&state).firewall().unwrap().vnis, [net.vni.get(), probes].into());
     state.engine_networks.remove(&(net.id, NodeId(1)));

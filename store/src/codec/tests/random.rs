@@ -182,36 +182,43 @@ fn of_engines(state: &State, dice: &Dice, node: NodeId) -> Command {
             Command::ReleaseAddress { network, address, epoch: Epoch(epoch.0 + u64::from(b > 240)) }
         }
         33 => Command::CreateEndpoint(engine_endpoint(state, dice)),
-        _ => {
-            let unplaced: Vec<_> = state.endpoints.values().filter(|e| e.engine_id.is_some()).collect();
-            let endpoint = unplaced.get(usize::from(a) % unplaced.len().max(1));
-            let (id, epoch) = endpoint.map_or((EndpointId(9999), Epoch(0)), |endpoint| (endpoint.id, endpoint.epoch));
-            match kind {
-                36 | 37 => return Command::StopEndpoint { endpoint: id, epoch },
-                38 => {
-                    let engine_id = format!("e{}", c % 32);
-                    return Command::RebindEndpoint(RebindEndpoint {
-                        endpoint: id,
-                        epoch,
-                        engine_id,
-                        mac: rebound_mac(c),
-                    });
-                }
-                _ => {}
-            }
-            Command::PlaceEndpoint(PlaceEndpoint {
-                endpoint: id,
-                epoch,
-                name: format!("c{}", b % 6),
-                container_id: format!("i{}", b % 6),
-                aliases: Vec::new(),
-                sandbox: Sandbox { netns: format!("/run/netns/s{}", c % 7), key: format!("s{}", c % 7) },
-                ifname: format!("eth{}", c % 2),
-                ports: (0..a % 2).map(|n| format!("0.0.0.0:808{n}->80/tcp")).collect(),
-                service: service(c),
-            })
-        }
+        _ => of_engine_endpoints(state, dice, node),
     }
+}
+
+fn of_engine_endpoints(state: &State, dice: &Dice, node: NodeId) -> Command {
+    let Dice { kind, a, b, c, .. } = *dice;
+    let unplaced: Vec<_> = state.endpoints.values().filter(|e| e.engine_id.is_some()).collect();
+    let endpoint = unplaced.get(usize::from(a) % unplaced.len().max(1));
+    let (id, epoch) = endpoint.map_or((EndpointId(9999), Epoch(0)), |endpoint| (endpoint.id, endpoint.epoch));
+    match kind {
+        36 if b % 2 == 0 => {
+            let (network, node) = endpoint.map_or((NetworkId(9999), node), |e| (e.network, e.node));
+            return Command::CreateSpare { network, node };
+        }
+        37 if b % 4 == 0 => {
+            let (network, address) =
+                endpoint.map_or((NetworkId(9999), ip("10.0.0.2")), |e| (e.network, e.addresses[0]));
+            return Command::RecallSpare { network, address };
+        }
+        36 | 37 => return Command::StopEndpoint { endpoint: id, epoch },
+        38 => {
+            let engine_id = format!("e{}", c % 32);
+            return Command::RebindEndpoint(RebindEndpoint { endpoint: id, epoch, engine_id, mac: rebound_mac(c) });
+        }
+        _ => {}
+    }
+    Command::PlaceEndpoint(PlaceEndpoint {
+        endpoint: id,
+        epoch,
+        name: format!("c{}", b % 6),
+        container_id: format!("i{}", b % 6),
+        aliases: Vec::new(),
+        sandbox: Sandbox { netns: format!("/run/netns/s{}", c % 7), key: format!("s{}", c % 7) },
+        ifname: format!("eth{}", c % 2),
+        ports: (0..a % 2).map(|n| format!("0.0.0.0:808{n}->80/tcp")).collect(),
+        service: service(c),
+    })
 }
 
 fn endpoint(state: &State, dice: &Dice) -> CreateEndpoint {

@@ -95,6 +95,14 @@ impl Changing<'_> {
                 let why = format!("it is kept for {}, which is stopped on {node}", lease.name);
                 refuse(Reason::AddressTaken, why, "ask for another one, or for none; or remove that container")
             }
+            LeaseState::Spare => {
+                let why = format!("{node} keeps it for its next container, and has not given it back");
+                refuse(
+                    Reason::AddressTaken,
+                    why,
+                    "ask for another one, or for none; or start pontoond and Docker on that node",
+                )
+            }
             LeaseState::Cooling { until } => {
                 let left = seconds(until.since(self.now));
                 let why = format!("{} on {node} released it, and it is free in {left} s", lease.name);
@@ -108,7 +116,9 @@ impl Changing<'_> {
         match lease.state {
             LeaseState::Reserved => lease.reserved_for.as_deref() == Some(requester.name),
             LeaseState::Pending => requester.engine && lease.held_for() == Some(requester.node),
-            LeaseState::Active | LeaseState::Kept => false,
+            LeaseState::Active | LeaseState::Kept | LeaseState::Spare => false,
+            // No other host has seen traffic or a name for this address.
+            LeaseState::Cooling { .. } if lease.name == Lease::SPARE => true,
             // On the same node, an engine may reuse a requested address at once. The default MAC depends only on the
             // address, so ARP entries stay correct.
             LeaseState::Cooling { until } => {
@@ -160,6 +170,7 @@ impl Changing<'_> {
 
     fn network_full(&self, requester: Requester<'_>, network: &Network, subnet: &Subnet) -> Rejection {
         let (mut reserved, mut pending, mut active, mut stopped, mut cooling) = (0, 0, 0, 0, 0);
+        let mut spare = 0;
         let mut next = Timestamp(u64::MAX);
         for lease in self.state.leases.range(handed_out_keys(network, subnet)).map(|(_, lease)| lease) {
             match lease.state {
@@ -167,6 +178,7 @@ impl Changing<'_> {
                 LeaseState::Pending => pending += 1,
                 LeaseState::Active => active += 1,
                 LeaseState::Kept => stopped += 1,
+                LeaseState::Spare => spare += 1,
                 LeaseState::Cooling { until } => {
                     cooling += 1;
                     next = next.min(until);
@@ -176,6 +188,9 @@ impl Changing<'_> {
         let mut counts = format!("{active} active, {pending} pending, {cooling} cooling, {reserved} reserved");
         if stopped > 0 {
             counts.push_str(&format!(", {stopped} kept for stopped containers"));
+        }
+        if spare > 0 {
+            counts.push_str(&format!(", {spare} spare on nodes that have not given them back"));
         }
         let range = subnet.ip_range.unwrap_or(subnet.cidr);
         let hint = if cooling > 0 {

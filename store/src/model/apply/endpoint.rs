@@ -34,7 +34,7 @@ impl Changing<'_> {
     }
 
     /// Returns the endpoint for a command, after all checks.
-    fn new_endpoint(&self, wanted: &CreateEndpoint) -> Result<Endpoint, Rejection> {
+    pub(super) fn new_endpoint(&self, wanted: &CreateEndpoint) -> Result<Endpoint, Rejection> {
         let network = self.network(wanted.network)?;
         let node = self.working_node(wanted.node)?;
         self.check_texts(&wanted.name, wanted.container_id.as_deref(), &wanted.aliases)?;
@@ -131,9 +131,9 @@ impl Changing<'_> {
         Err(Rejection::new(Reason::EndpointNameTaken, message, "use another --name, or detach that one"))
     }
 
-    fn take_lease(&mut self, endpoint: &Endpoint, address: IpAddr) {
+    pub(super) fn take_lease(&mut self, endpoint: &Endpoint, address: IpAddr) {
         let lease = self.pending_lease(endpoint.network, address, endpoint.node, &endpoint.name);
-        self.put_lease(Lease { endpoint: Some(endpoint.id), ..lease });
+        self.put_lease(Lease { endpoint: Some(endpoint.id), state: endpoint.state.of_leases(), ..lease });
     }
 
     /// Returns a new lease that starts with this entry. The record of past holders and the reservation are kept.
@@ -155,10 +155,7 @@ impl Changing<'_> {
 
     pub(super) fn activate_endpoint(&mut self, id: EndpointId, epoch: Epoch) -> Result<Outcome, Rejection> {
         let endpoint = self.endpoint_of_epoch(id, epoch)?;
-        Ok(match endpoint.state {
-            EndpointState::Pending => self.activate(endpoint),
-            EndpointState::Active | EndpointState::Stopped => Outcome::Endpoint(endpoint),
-        })
+        Ok(if endpoint.state == EndpointState::Pending { self.activate(endpoint) } else { Outcome::Endpoint(endpoint) })
     }
 
     /// Writes an endpoint as active, together with its leases.
@@ -204,6 +201,9 @@ impl Changing<'_> {
 
     fn release_lease(&mut self, endpoint: &Endpoint, address: IpAddr) {
         let Some(mut lease) = self.state.leases.get(&(endpoint.network, address)).cloned() else { return };
+        if endpoint.is_spare() {
+            return self.release_spare(lease);
+        }
         let now = self.now;
         let holder = PastHolder { name: lease.name.clone(), node: endpoint.node, from: endpoint.created, to: now };
         lease.previous.insert(0, holder);

@@ -281,7 +281,7 @@ fn is_repeated(lease: &Lease, wanted: &HoldAddress) -> bool {
     match lease.state {
         LeaseState::Reserved => lease.reserved_for.as_ref() != Some(&wanted.name),
         LeaseState::Pending | LeaseState::Active | LeaseState::Kept => lease.node == Some(wanted.node),
-        LeaseState::Cooling { .. } => false,
+        LeaseState::Spare | LeaseState::Cooling { .. } => false,
     }
 }
 

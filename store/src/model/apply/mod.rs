@@ -13,17 +13,19 @@ mod network;
 mod node;
 mod observed;
 mod refound;
+mod spare;
 mod stopped;
 mod subnets;
 mod token;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use super::command::{AS_WRITTEN, Command, Outcome};
+use super::command::{AS_WRITTEN, Command, Outcome, SHORT_ANSWERS};
 use super::entry::{Entry, RequestId};
 use super::id::{AdminId, EndpointId, NetworkId, NodeId, TokenId};
 use super::name;
@@ -146,6 +148,9 @@ impl State {
             Ok(Outcome::Endpoint(endpoint)) if self.endpoints.contains_key(&endpoint.id) => {
                 StoredAnswer::Endpoint(endpoint.id)
             }
+            Ok(outcome) if self.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= SHORT_ANSWERS) => {
+                StoredAnswer::Whole(Box::new(Ok(without_lists(outcome.clone()))))
+            }
             whole => StoredAnswer::Whole(Box::new(whole.clone())),
         }
     }
@@ -175,6 +180,18 @@ impl State {
             }
             StoredAnswer::Whole(result) => (**result).clone(),
         }
+    }
+}
+
+/// Returns a removed object without its long lists, so that a kept answer has a few kilobytes at most.
+fn without_lists(outcome: Outcome) -> Outcome {
+    match outcome {
+        Outcome::Node(node) => {
+            Outcome::Node(Node { labels: Arc::default(), routes: Vec::new(), path_mtus: BTreeMap::new(), ..node })
+        }
+        Outcome::Network(network) => Outcome::Network(Network { labels: Labels::new(), written: None, ..network }),
+        Outcome::Endpoint(endpoint) => Outcome::Endpoint(Endpoint { aliases: Vec::new(), ..endpoint.unplaced() }),
+        other => other,
     }
 }
 
@@ -268,6 +285,8 @@ impl Changing<'_> {
             Command::PlaceEndpoint(placed) => self.place_endpoint(placed),
             Command::StopEndpoint { endpoint, epoch } => self.stop_endpoint(*endpoint, *epoch),
             Command::RebindEndpoint(rebound) => self.rebind_endpoint(rebound),
+            Command::CreateSpare { network, node } => self.create_spare(*network, *node),
+            Command::RecallSpare { network, address } => self.recall_spare(*network, *address),
             Command::CreateToken(wanted) => self.create_token(wanted),
             Command::RevokeToken { token } => self.revoke_token(*token),
             Command::RotateAuthority(new) => self.rotate_authority(new),

@@ -13,6 +13,7 @@ use crate::model::rejection::{Reason, Rejection};
 use crate::model::subnet::{is_host, overlap};
 
 use super::engine::check_engine_id;
+use super::spare::named_first;
 use super::{Change, Changing, list};
 
 /// Maximum number of reservations in a new network. Each reservation keeps an address for a container's name.
@@ -168,7 +169,7 @@ impl Changing<'_> {
     /// Describes the users of a network: endpoints, containers that are starting, and stopped containers of engines.
     fn users(&self, network: NetworkId) -> Vec<String> {
         let node = |id: NodeId| self.state.nodes.get(&id).map_or("?", |node| &node.name);
-        let endpoints = self.state.endpoints_of_network(network).map(|endpoint| {
+        let endpoints = named_first(self.state.endpoints_of_network(network)).into_iter().map(|endpoint| {
             let addresses: Vec<String> = endpoint.addresses.iter().map(IpAddr::to_string).collect();
             let how = if endpoint.is_up() { addresses.join(", ") } else { "not running".to_owned() };
             format!("{} on node {} ({how})", endpoint.name, node(endpoint.node))

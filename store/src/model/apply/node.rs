@@ -16,6 +16,7 @@ use crate::model::state::State;
 use crate::model::voters::{self, MAX_NODES};
 
 use super::encryption::check_admission;
+use super::spare::named_first;
 use super::{Change, Changing, list};
 
 /// Maximum length of a version text, in bytes.
@@ -373,6 +374,7 @@ impl Changing<'_> {
         let node = self.node(id)?.clone();
         let endpoints: Vec<Endpoint> = self.state.endpoints_of_node(id).cloned().collect();
         if !force && !endpoints.is_empty() {
+            let endpoints = named_first(endpoints.iter());
             let users = list(endpoints.iter().map(|endpoint| self.describe_on_network(endpoint)));
             return Err(Rejection::new(
                 Reason::NodeInUse,

@@ -16,6 +16,9 @@ impl Changing<'_> {
         if endpoint.engine_id.is_none() {
             return Err(not_of_an_engine(&endpoint));
         }
+        if endpoint.is_spare() {
+            return Ok(Outcome::Endpoint(endpoint));
+        }
         let stopped = Endpoint { state: EndpointState::Stopped, ..endpoint.unplaced() };
         self.put_with_leases(stopped.clone());
         Ok(Outcome::Endpoint(stopped))
@@ -47,13 +50,14 @@ impl Changing<'_> {
         let former = former.filter(|former| former.id != endpoint.id).cloned();
         // The stopped endpoint with the requested MAC gets the old MAC of the reused endpoint.
         let former = former.map(|former| Endpoint { mac: endpoint.mac, ..former });
-        let rebound = Endpoint {
-            mac,
-            engine_id: Some(wanted.engine_id.clone()),
-            epoch: Epoch::at(self.entry_index),
-            state: EndpointState::Pending,
-            ..endpoint.unplaced()
-        };
+        let rebound =
+            Endpoint { mac, epoch: Epoch::at(self.entry_index), ..endpoint.rebound(wanted.engine_id.clone()) };
+        self.check_name_free(
+            self.network(rebound.network)?,
+            self.node(rebound.node)?,
+            &rebound.name,
+            Some(rebound.id),
+        )?;
         self.put_with_leases(rebound.clone());
         former.into_iter().for_each(|former| self.put_endpoint(former));
         Ok(Outcome::Endpoint(rebound))

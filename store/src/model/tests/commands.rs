@@ -72,5 +72,5 @@ fn after_the_removal_of_an_endpoint_only_a_retry_of_the_removal_succeeds() {
     world.remove(&endpoint);
     let retry = |seq| world.state.stored_answer(RequestId { node: NodeId(0), run: 7, seq }).unwrap();
     assert_eq!(retry(world.index - 1).unwrap_err().reason, Reason::EndpointNotFound);
-    assert_eq!(retry(world.index), Ok(Outcome::Endpoint(endpoint)));
+    assert_eq!(retry(world.index), Ok(Outcome::Endpoint(endpoint.unplaced())));
 }

@@ -303,7 +303,8 @@ impl Sim {
         let waiting = Waiting { state: &self.world.state, me, ended: &none.0, given_up: &none.1, handed: &none.2 };
         // The driver refuses each endpoint on an unknown network, also a stopped endpoint.
         let known = self.world.state.network_of_engine(me, &net.id).is_some_and(|known| known.id == network);
-        if let Some(had) = waiting.likeliest(network, Family::V4).cloned().filter(|_| known) {
+        let had = waiting.likeliest(network, Family::V4).or_else(|| self.world.state.spares(network, me).next());
+        if let Some(had) = had.cloned().filter(|_| known) {
             let engine_id = endpoint.to_owned();
             let rebound = RebindEndpoint { endpoint: had.id, epoch: had.epoch, engine_id, mac: None };
             self.world.ok(Command::RebindEndpoint(rebound));
@@ -407,6 +408,10 @@ impl Sim {
             EngineStep::Remove { id, .. } => self.remove_unused(&id),
             EngineStep::Reconnect { name, container_id, .. } => self.reconnect(&name, &container_id),
             EngineStep::Report(known) => self.propose(Command::ReportEngineNetwork(known)),
+            EngineStep::Spares(network) => {
+                while self.world.apply(Command::CreateSpare { network, node: me }).is_ok() {}
+                Ok(())
+            }
             EngineStep::Forget { endpoint, epoch, .. } => self.propose(Command::RemoveEndpoint { endpoint, epoch }),
             EngineStep::Place { endpoint, name, container_id, aliases, ports, service } => {
                 let runs = |c: &&Container| c.id == container_id;

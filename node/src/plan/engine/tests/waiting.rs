@@ -156,3 +156,26 @@ fn a_stopped_endpoint_without_a_container_is_forgotten() {
     let nobodys = world.state.endpoints[&c[0].id].clone();
     assert_eq!(forgotten(&world, own(), there()), [forget(&nobodys)]);
 }
+
+#[test]
+fn a_new_container_gets_both_addresses_of_one_spare() {
+    let mut world = World::new();
+    let wanted = CreateNetwork { name: "web".to_owned(), ipv6: true, ..CreateNetwork::default() };
+    let web = network(world.ok(Command::CreateNetwork(wanted)));
+    running(&mut world, &web, &["c1"]);
+    let [first, second] =
+        [(); 2].map(|()| endpoint(world.ok(Command::CreateSpare { network: web.id, node: world.me })));
+    let get = |known: &Known, family, address| {
+        let request = AddressRequest { network: web.id, family, address, name: None, has_fresh: true };
+        known.waiting(&world).spare_address(request, "c2")
+    };
+    let mut known = Known::default();
+    assert_eq!(get(&known, Family::V4, None), Some(first.addresses[0]));
+    assert_eq!(get(&known, Family::V4, Some(second.addresses[0])), None);
+    assert_eq!(get(&known, Family::V6, None), None, "the user has chosen the IPv4 address");
+    known.handed.insert((web.id, first.addresses[0]));
+    assert_eq!(get(&known, Family::V6, None), Some(first.addresses[1]));
+    assert_eq!(get(&known, Family::V4, None), Some(second.addresses[0]));
+    let known = Known { given_up: [(first.id, first.epoch)].into(), ..Known::default() };
+    assert_eq!(get(&known, Family::V4, None), Some(second.addresses[0]));
+}

@@ -10,6 +10,7 @@ use crate::model::rejection::Reason;
 use super::super::World;
 
 mod handover;
+mod spares;
 
 impl World {
     /// Reports these containers on a network for the engine of node `n`.
