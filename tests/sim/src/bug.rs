@@ -24,6 +24,8 @@ pub(crate) enum Bug {
     /// A daemon reuses request ids after a restart, so that a new request looks like a retry and two containers get the
     /// same lease
     LeaseGivenTwice,
+    /// A node gives a recalled spare back, although a container has started on the spare without a majority
+    SpareGivenBackInUse,
     /// A switch to encrypted traffic skips a node, although no administrator has named the node
     SwitchTooEarly,
 }

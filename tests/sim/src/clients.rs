@@ -1,6 +1,8 @@
 //! Clients of the cluster. The clients read and write registers, and attach and detach containers, on random daemons.
 //! The answers are checked immediately or at the end of the run.
 
+mod spares;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -46,6 +48,7 @@ struct Known {
     endpoints: BTreeMap<EndpointId, Attached>,
     /// Names of containers whose endpoints were refused. The cluster's state must never contain such an endpoint.
     refused: BTreeSet<String>,
+    journals: spares::Journals,
 }
 
 /// Endpoint whose creation was acknowledged.
@@ -70,10 +73,14 @@ impl Clients {
         while now() < end && !self.notes.is_bad() {
             sleep(Duration::from_millis(1 + rng.below(60))).await;
             let daemon = Arc::clone(&self.daemons[rng.below(self.daemons.len() as u64) as usize]);
-            match rng.below(10) {
+            let network = self.some_network(&mut rng);
+            match rng.below(14) {
                 0..=3 => self.write(&daemon, rng.below(REGISTERS)).await,
                 4..=6 => self.read(&daemon, rng.below(REGISTERS)).await,
-                7..=8 => self.attach(&daemon, &mut rng).await,
+                7..=8 => self.attach(&daemon, network, &mut rng).await,
+                9..=10 => self.keep_spares(&daemon, network).await,
+                11 if rng.below(3) == 0 => self.recall_spare(&daemon, network).await,
+                11 => self.start_on_spare(&daemon, network).await,
                 _ => self.detach(&mut rng).await,
             }
         }
@@ -139,16 +146,16 @@ impl Clients {
         self.remember(register, Operation { value, writes: false, called, answered });
     }
 
-    async fn attach(&self, daemon: &Daemon, rng: &mut SimRng) {
+    fn some_network(&self, rng: &mut SimRng) -> NetworkId {
+        let known = self.known();
+        known.networks[rng.below(known.networks.len() as u64) as usize]
+    }
+
+    async fn attach(&self, daemon: &Daemon, network: NetworkId, rng: &mut SimRng) {
         let Some(node) = daemon.node() else { return };
-        let network = {
-            let known = self.known();
-            let up = known.endpoints.values().filter(|attached| !attached.ending).count();
-            if up >= ENDPOINTS || known.networks.is_empty() {
-                return;
-            }
-            known.networks[rng.below(known.networks.len() as u64) as usize]
-        };
+        if self.known().endpoints.values().filter(|attached| !attached.ending).count() >= ENDPOINTS {
+            return;
+        }
         let name = format!("c{}", self.number());
         // Sometimes request the address of another container. The request is refused unless the other container has
         // gone.
@@ -183,7 +190,10 @@ impl Clients {
     }
 
     fn some_address(&self, network: NetworkId) -> Option<IpAddr> {
-        let known = self.known();
+        let mut known = self.known();
+        if let Some((_, recalled)) = known.journals.wanted.take_if(|(of, _)| *of == network) {
+            return Some(recalled);
+        }
         let mut up = known.endpoints.values().filter(|it| !it.ending && it.endpoint.network == network);
         up.next_back().and_then(|attached| attached.endpoint.addresses.first().copied())
     }
