@@ -53,9 +53,12 @@ impl NetworkService for Networks {
         request: Request<v1::ListNetworksRequest>,
     ) -> Result<Response<v1::ListNetworksResponse>, Status> {
         let member = self.0.member()?;
-        let freshness = member.read(request.into_inner().read, ReadExtent::Endpoints).await;
+        let (freshness, counts) = member.read_counts(request.into_inner().read).await;
         let state = freshness.look(&member);
-        let networks = state.networks.values().map(|network| objects::network(&state, network));
+        let networks = state.networks.values().map(|network| {
+            let view = objects::network(&state, network);
+            v1::NetworkView { endpoints: counts.get(&network.id).copied().unwrap_or(view.endpoints), ..view }
+        });
         Ok(Response::new(v1::ListNetworksResponse {
             networks: networks.collect(),
             freshness: Some(freshness.of(&state)),
@@ -71,7 +74,7 @@ impl NetworkService for Networks {
         let freshness = member.read(request.read, ReadExtent::Network(&request.network)).await;
         let state = freshness.look(&member);
         let network = objects::find_network(&state, &request.network)?;
-        let endpoints = state.endpoints_of_network(network.id).map(|endpoint| objects::endpoint(&state, endpoint));
+        let endpoints = state.containers_of_network(network.id).map(|endpoint| objects::endpoint(&state, endpoint));
         let leases = state.leases_of_network(network.id);
         let reserved = leases.filter(|lease| lease.state == LeaseState::Reserved);
         Ok(Response::new(v1::InspectNetworkResponse {

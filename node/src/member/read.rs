@@ -1,10 +1,12 @@
 //! Selection of the state that answers a read. An observer has only a part of the cluster's state, and requests the
 //! objects of a read from a member.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use pontoon_proto::v1;
 use pontoon_store::StateGuard;
+use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::state::State;
 
 use crate::member::{Member, READ_DEADLINE};
@@ -91,7 +93,24 @@ impl ReadBasis {
 impl Member {
     /// Prepares a read. If no leader answers, uses the local state, and the answer is marked as not linearizable.
     pub async fn read(&self, options: Option<v1::ReadOptions>, extent: ReadExtent<'_>) -> ReadBasis {
+        self.complete(self.read_own(options).await, extent).await
+    }
+
+    /// Prepares a read of the networks. On an observer, also returns the number of containers on each network, so that
+    /// the observer needs no endpoints.
+    pub async fn read_counts(&self, options: Option<v1::ReadOptions>) -> (ReadBasis, BTreeMap<NetworkId, u64>) {
         let basis = self.read_own(options).await;
+        if self.store().observes()
+            && basis.linearizable
+            && let Some(counts) = self.store().fetch_container_counts().await
+        {
+            return (basis, counts);
+        }
+        (self.complete(basis, ReadExtent::Endpoints).await, BTreeMap::new())
+    }
+
+    /// Adds the objects that an observer lacks.
+    async fn complete(&self, basis: ReadBasis, extent: ReadExtent<'_>) -> ReadBasis {
         if !self.store().observes() {
             return basis;
         }

@@ -16,7 +16,7 @@ use crate::model::admin::Origin;
 use crate::model::command::{AdmitNode, Command, Outcome};
 use crate::model::entry::{Entry, RequestId};
 use crate::model::hash::TokenHash;
-use crate::model::id::{NodeId, RaftId};
+use crate::model::id::{NetworkId, NodeId, RaftId};
 use crate::model::log_index::LogIndex;
 use crate::model::object::Voting;
 use crate::model::rejection::{Reason, Rejection};
@@ -234,6 +234,17 @@ impl v1::peer_server::Peer for Service {
         let node = node_of(&self.serving(&request).await?, Caller::of(request.metadata())?.from)?;
         self.slot.watching().awaited.raise(node, LogIndex(request.get_ref().index));
         Ok(Response::new(v1::HastenResponse {}))
+    }
+
+    async fn count_containers(
+        &self,
+        request: Request<v1::CountContainersRequest>,
+    ) -> RpcResult<v1::CountContainersResponse> {
+        let store = self.serving(&request).await?;
+        store.wait_applied(LogIndex(request.get_ref().index)).await;
+        let state = store.state();
+        let count = |network: &NetworkId| (network.0, state.containers_of_network(*network).count() as u64);
+        Ok(Response::new(v1::CountContainersResponse { containers: state.networks.keys().map(count).collect() }))
     }
 
     type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;

@@ -1,5 +1,6 @@
 //! Watches that an observer forwards from a member. The observer itself has only the objects that concern its own node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
@@ -9,6 +10,7 @@ use pontoon_proto::v1::watch_response::Event;
 use tokio_util::sync::CancellationToken;
 
 use super::{EventSource, WatchError, WatchReason, Watcher, Watching};
+use crate::model::id::NetworkId;
 use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::model::time::Timestamp;
@@ -77,6 +79,17 @@ impl Store {
         Ok(events.into_inner().map(|event| event.map_err(|status| WatchError::of(&status))).boxed())
     }
 
+    /// Asks a member for the number of containers on each network, at least as new as this node's state. `None`: the
+    /// nearest member does not answer, or has an earlier version.
+    pub async fn fetch_container_counts(&self) -> Option<BTreeMap<NetworkId, u64>> {
+        let (id, peer) = self.candidates().into_iter().next()?;
+        let request = v1::CountContainersRequest { index: self.applied().borrow().0 };
+        let mut client = self.channels().peer(id, &peer).ok()?;
+        let answer = timeout(BEGIN_TIMEOUT, client.count_containers(self.channels().request(id, request))).await;
+        let counts = answer.ok()?.ok()?.into_inner().containers;
+        Some(counts.into_iter().map(|(network, count)| (NetworkId(network), count)).collect())
+    }
+
     /// Fetches the objects that match a filter, at least as new as this node's state. `None`: no member sent the objects
     /// by the deadline.
     pub async fn fetch(&self, mut filter: v1::WatchRequest, deadline: Duration) -> Option<State> {
@@ -87,7 +100,9 @@ impl Store {
                     return state;
                 }
                 // Members refuse a filter with a network that was removed meanwhile.
-                filter.networks.clear();
+                if filter.networks.iter().any(|network| self.state().find_network(network).is_none()) {
+                    filter.networks.clear();
+                }
                 sleep(RETRY_DELAY).await;
             }
         };
