@@ -6,10 +6,15 @@ use std::time::Duration;
 
 use prometheus_client::metrics::histogram::Histogram;
 
+use pontoon_proto::v1;
+use prost::Message;
+
 use super::{DiskSpace, Standing, Standstill, Store};
+use crate::model::admin::Audited;
 use crate::model::hash::StateHash;
 use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
+use crate::model::state::StoredAnswer;
 use crate::raft::types::{Peer, index_of};
 
 /// Status of a node, with the node's knowledge of the other nodes.
@@ -65,10 +70,6 @@ pub struct StoreStatus {
     pub log_entries: u64,
     /// Index of the latest state that a member has passed to sled since the store was opened.
     pub stored_index: LogIndex,
-    /// Size of the log entries in memory, in bytes.
-    pub log_bytes: u64,
-    /// Size of the recent changes for watchers, in bytes.
-    pub change_bytes: u64,
     /// Number of lost voters that this member has replaced, as the leader, since the store was opened.
     pub replaced_voters: u64,
 }
@@ -88,6 +89,31 @@ pub struct MemberStatus {
 }
 
 impl Store {
+    /// Returns the name and the approximate size in bytes of each table that grows with the writes. The limits are in
+    /// docs/decisions/memory.md.
+    pub fn table_bytes(&self) -> Vec<(&'static str, u64)> {
+        let log = self.consensus().map_or(0, |consensus| consensus.raft.log.bytes());
+        let changes = self.0.shared.change_log().bytes();
+        let hashes = size_of_val(self.hashes().as_slice());
+        let state = self.state();
+        let texts = |entry: &Audited| entry.origin.who.len() + entry.origin.from.len() + entry.what.len();
+        let audit = state.audit.values().map(|entry| size_of::<Audited>() + texts(entry)).sum();
+        let whole = |answer: &StoredAnswer| match answer {
+            StoredAnswer::Whole(result) => {
+                size_of_val(&**result)
+                    + match &**result {
+                        Ok(outcome) => v1::Outcome::from(outcome).encoded_len(),
+                        Err(rejection) => rejection.message.len() + rejection.hint.len(),
+                    }
+            }
+            _ => 0,
+        };
+        let answers = state.sessions.values().flat_map(|session| session.answers.values());
+        let answers = answers.map(|answer| size_of::<(u64, StoredAnswer)>() + whole(answer)).sum();
+        let tables = [("log", log), ("changes", changes), ("answers", answers), ("audit", audit), ("hashes", hashes)];
+        tables.map(|(name, bytes)| (name, bytes as u64)).into()
+    }
+
     /// Returns a histogram of the duration of the log's `fdatasync` calls, in seconds. The histogram keeps counting.
     /// Returns `None` on an observer, which has no log.
     pub fn log_sync_seconds(&self) -> Option<Histogram> {
@@ -114,7 +140,6 @@ impl Store {
             };
             (RaftId(*id), member)
         };
-        let change_bytes = self.0.shared.change_log().bytes() as u64;
         StoreStatus {
             raft_id: self.id(),
             term: status.term,
@@ -141,8 +166,6 @@ impl Store {
             log_groups: counts.groups,
             log_syncs: counts.syncs,
             log_entries: counts.entries,
-            log_bytes: self.consensus().map_or(0, |consensus| consensus.raft.log.bytes() as u64),
-            change_bytes,
             stored_index,
             replaced_voters: replaced,
         }

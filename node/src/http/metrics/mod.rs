@@ -100,7 +100,7 @@ fn in_cluster(member: &Member, status: &v1::StatusResponse, engine: Option<bool>
         data_plane: status.data_plane.clone().unwrap_or_default(),
         snapshot_index: store.snapshot_index,
         log_entries: store.log_entries,
-        table_bytes: vec![("log", store.log_bytes), ("changes", store.change_bytes)],
+        table_bytes: member.store().table_bytes(),
         replaced_voters: store.replaced_voters,
         log_sync_seconds: member.store().log_sync_seconds(),
         refused: member.store().refused(),

@@ -77,5 +77,5 @@ async fn a_log_of_large_entries_is_shortened_early() {
         let command = Command::LabelNode { node: store.node(), set: [].into(), remove: vec!["x".repeat(200_000)] };
         store.propose(command, Duration::from_secs(10)).await.unwrap();
     }
-    until("a short log", || store.status().log_bytes < 4 << 20).await;
+    until("a short log", || store.table_bytes().iter().any(|(table, bytes)| *table == "log" && *bytes < 4 << 20)).await;
 }
