@@ -36,6 +36,7 @@ fn start() -> Result<(), String> {
     end_on_panic();
     // Workers wake each other for most tasks. The threads for the disk and for the kernel need processors, too.
     let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, MAX_WORKERS));
+    pontoon_store::rt::origin();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers)
         .enable_all()

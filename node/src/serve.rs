@@ -24,6 +24,7 @@ use pontoon_proto::v1::network_service_server::NetworkServiceServer;
 use pontoon_proto::v1::node_service_server::NodeServiceServer;
 use pontoon_proto::v1::token_service_server::TokenServiceServer;
 use pontoon_proto::v1::watch_service_server::WatchServiceServer;
+use pontoon_store::Cadence;
 use pontoon_store::Connection;
 use thiserror::Error;
 use tokio::net::{TcpListener, UnixListener};
@@ -326,12 +327,12 @@ async fn report_health(daemon: Arc<Daemon>, reporter: HealthReporter) {
         NetworkServiceServer::<Networks>::NAME,
         EndpointServiceServer::<Endpoints>::NAME,
     ];
-    let mut looks = tokio::time::interval(HEALTH_INTERVAL);
-    while daemon.stop.run_until_cancelled(looks.tick()).await.is_some() {
+    while !daemon.stop.is_cancelled() {
         let status = if can_write(&daemon) { ServingStatus::Serving } else { ServingStatus::NotServing };
         for name in writing {
             reporter.set_service_status(name, status).await;
         }
+        daemon.stop.run_until_cancelled(tokio::time::sleep_until(Cadence::default().after(HEALTH_INTERVAL))).await;
     }
 }
 

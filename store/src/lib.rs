@@ -4,6 +4,7 @@
 //! [`Store`] is one member. [`PeerServer`] serves the port for other members, even while a daemon is in no cluster. A
 //! joining host uses [`hello`] and [`JoinClient`].
 
+mod cadence;
 mod change_log;
 pub mod codec;
 mod disk;
@@ -24,6 +25,7 @@ use std::path::Path;
 
 use model::id::{ClusterId, RaftId};
 
+pub use cadence::Cadence;
 pub use change_log::{Changes, Compacted, KeptObject};
 pub use disk::durable::write_durably;
 pub use disk::witness::Witness;

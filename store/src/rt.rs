@@ -9,11 +9,11 @@ pub mod sim;
 
 #[cfg(not(feature = "sim"))]
 pub use real::{
-    Elapsed, Instant, JoinHandle, Runtime, Thread, fs, now, settle, sleep, sleep_until, spawn, spawn_blocking, thread,
-    timeout, timeout_at, wall_clock, watch,
+    Elapsed, Instant, JoinHandle, Runtime, Thread, fs, now, origin, settle, sleep, sleep_until, spawn, spawn_blocking,
+    thread, timeout, timeout_at, wall_clock, watch,
 };
 #[cfg(feature = "sim")]
 pub use sim::{
-    Elapsed, Instant, JoinHandle, Runtime, Thread, fs, now, settle, sleep, sleep_until, spawn, spawn_blocking, thread,
-    timeout, timeout_at, wall_clock, watch,
+    Elapsed, Instant, JoinHandle, Runtime, Thread, fs, now, origin, settle, sleep, sleep_until, spawn, spawn_blocking,
+    thread, timeout, timeout_at, wall_clock, watch,
 };

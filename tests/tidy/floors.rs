@@ -45,6 +45,7 @@ const HOUSES: [(&str, &[&str]); 2] = [
             "tls",
             "disk",
             "status",
+            "cadence",
             "change_log",
             "tasks",
             "repeats",

@@ -18,12 +18,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
-use pontoon_store::Store;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::tasks::Task;
+use pontoon_store::{Cadence, Store};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::{debug, info, warn};
 
 pub(crate) use answer::TTL;
@@ -119,7 +119,7 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
                 () = member.own.placed() => {}
-                () = sleep(served.pause()) => {}
+                () = sleep_until(Cadence::default().after(served.pause())) => {}
                 gone = &mut look => {
                     served.let_go(gone.unwrap_or_default());
                     look = look_after(served.resolvers());
@@ -144,7 +144,10 @@ async fn is_recent(store: &Store) {
 fn look_after(resolvers: Vec<(String, Weak<ResolverAccess>)>) -> JoinHandle<Vec<String>> {
     let is_gone = |resolver: &Weak<ResolverAccess>| resolver.upgrade().is_some_and(|resolver| !resolver.is_there());
     tokio::spawn(async move {
-        sleep(CHECK_INTERVAL).await;
+        sleep_until(Cadence::default().after(CHECK_INTERVAL)).await;
+        if resolvers.is_empty() {
+            return Vec::new();
+        }
         let look =
             move || resolvers.into_iter().filter(|(_, resolver)| is_gone(resolver)).map(|(netns, _)| netns).collect();
         spawn_blocking(look).await.unwrap_or_default()

@@ -39,6 +39,11 @@ impl From<io::Error> for Error {
     }
 }
 
+/// Opens the database, which has no threads.
+pub(super) fn open_with_slack(config: &Config) -> Result<Db> {
+    config.open()
+}
+
 /// Mode of sled. Has no effect in the simulation.
 pub(super) enum Mode {
     HighThroughput,
@@ -69,7 +74,7 @@ impl Config {
         self
     }
 
-    pub(super) fn open(self) -> Result<Db> {
+    pub(super) fn open(&self) -> Result<Db> {
         fs::create_dir_all(&self.0)?;
         let path = self.0.join("db");
         let bytes = match fs::read(&path) {

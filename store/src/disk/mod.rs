@@ -6,6 +6,8 @@ pub(crate) mod marker;
 #[cfg(feature = "sim")]
 mod memory_sled;
 mod pages;
+#[cfg(not(feature = "sim"))]
+mod sled_threads;
 pub(crate) mod snapshot;
 pub(crate) mod state;
 pub(crate) mod unwritten;

@@ -18,8 +18,10 @@ use prost::Message;
 use thiserror::Error;
 
 #[cfg(feature = "sim")]
-use super::memory_sled as sled;
+use super::memory_sled::{self as sled, open_with_slack};
 use super::pages::{Page, objects_of, place_of};
+#[cfg(not(feature = "sim"))]
+use super::sled_threads::open_with_slack;
 use crate::codec::{CodecError, object_hash, stored_hash_has_texts};
 use crate::model::apply::Change;
 use crate::model::hash::StateHash;
@@ -318,12 +320,8 @@ impl StateMeta {
 }
 
 fn open_sled(dir: &Path) -> Result<sled::Db, sled::Error> {
-    sled::Config::new()
-        .path(dir)
-        .cache_capacity(CACHE_BYTES)
-        .flush_every_ms(None)
-        .mode(sled::Mode::HighThroughput)
-        .open()
+    let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
+    open_with_slack(&config.mode(sled::Mode::HighThroughput))
 }
 
 /// Beginning of sled's message when a file cannot be locked (sled 0.34, `Config::try_lock`). sled reports the cause

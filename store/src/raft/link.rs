@@ -15,7 +15,7 @@ use crate::rt::wall_clock;
 use crate::tls::{NodeKey, public_key};
 
 /// Idle time after which a connection is checked with a keepalive ping.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
 /// Timeout for the answer to a keepalive ping.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::channel::mpsc;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::base::BoxFuture;
@@ -28,6 +29,7 @@ use super::channel::{Channels, Purpose, RaftClient};
 use super::confirmations::{Confirmations, confirmed, leader_of};
 use super::convert;
 use super::types::{Peer, Types, Vote};
+use crate::cadence::Cadence;
 use crate::disk::snapshot::SnapshotFile;
 use crate::model::confirmed::Confirmed;
 use crate::rt::{self, fs::File};
@@ -40,6 +42,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for a follower's answer. A slow disk needs longer for a sync than openraft's default, which is three
 /// quarters of a heartbeat interval.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Age at which a stream for heartbeats is replaced. A new stream takes the current address and certificate, and the
+/// member checks the caller again.
+const HEARTBEAT_STREAM_AGE: Duration = Duration::from_secs(5);
 /// Timeout for a snapshot transfer without progress.
 const SNAPSHOT_IDLE: Duration = Duration::from_secs(30);
 /// Bytes of a snapshot in one message.
@@ -62,7 +67,7 @@ impl ClientFactory {
 
     fn client(&self, target: u64, peer: &Peer, purpose: Purpose) -> Member {
         let (channels, confirmations) = (self.channels.clone(), self.confirmations.clone());
-        Member { channels, confirmations, target, peer: peer.clone(), purpose }
+        Member { channels, confirmations, target, peer: peer.clone(), purpose, heartbeats: None }
     }
 }
 
@@ -91,9 +96,65 @@ pub(crate) struct Member {
     peer: Peer,
     /// Purpose of the connection for `stream_append`, which sends entries or heartbeats.
     purpose: Purpose,
+    /// Stream on which the member has accepted the latest heartbeat.
+    heartbeats: Option<HeartbeatStream>,
+}
+
+/// Open stream for heartbeats. openraft would open a stream for each heartbeat, which doubles the cost of an idle daemon.
+#[derive(Debug)]
+struct HeartbeatStream {
+    requests: mpsc::UnboundedSender<v1::AppendRequest>,
+    /// Mutex: a client must be `Sync`.
+    answers: Mutex<tonic::Streaming<v1::AppendResponse>>,
+    opened: rt::Instant,
 }
 
 impl Member {
+    /// Sends a heartbeat, on the stream of the previous heartbeat if possible. A failure or a cancelled call closes the
+    /// stream, so that no late answer counts for a later heartbeat.
+    async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> Result<StreamAppendResult<Types>, Rpc> {
+        let message = convert::append_out(&request, &self.confirmations.all());
+        let mut answered = None;
+        if let Some(mut stream) =
+            self.heartbeats.take().filter(|stream| rt::now() - stream.opened < HEARTBEAT_STREAM_AGE)
+            && stream.requests.unbounded_send(message.clone()).is_ok()
+        {
+            // After an error, a new stream may work: the member may have restarted.
+            answered = stream.answers.get_mut().message().await.ok().flatten().map(|answer| (stream, answer));
+        }
+        let (stream, answer) = match answered {
+            Some(answered) => answered,
+            None => self.open_heartbeats(message).await?,
+        };
+        let result = convert::appended_in(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        if let Ok(up_to) = &result {
+            self.confirmations.see(self.target, confirmed(&request.vote, up_to.as_ref()));
+            self.heartbeats = Some(stream);
+        }
+        Ok(result)
+    }
+
+    async fn open_heartbeats(&self, first: v1::AppendRequest) -> Result<(HeartbeatStream, v1::AppendResponse), Rpc> {
+        let (requests, later) = mpsc::unbounded();
+        let mut answers = self.open(stream::iter([first]).chain(later)).await?;
+        let answer = answers.message().await.map_err(failure)?.ok_or_else(|| silent(&self.peer.address))?;
+        Ok((HeartbeatStream { requests, answers: Mutex::new(answers), opened: rt::now() }, answer))
+    }
+
+    /// Opens a stream for entries or heartbeats. Pauses after a failure.
+    async fn open(
+        &self,
+        requests: impl Stream<Item = v1::AppendRequest> + Send + 'static,
+    ) -> Result<tonic::Streaming<v1::AppendResponse>, Rpc> {
+        let mut client = self.raft(self.purpose)?;
+        let opened = rt::timeout(ANSWER_TIMEOUT, client.append(self.request(requests))).await;
+        let opened = opened.map_err(|_| silent(&self.peer.address)).and_then(|opened| opened.map_err(failure));
+        if opened.is_err() {
+            rt::sleep(RETRY_DELAY).await;
+        }
+        opened.map(tonic::Response::into_inner)
+    }
+
     fn raft(&self, purpose: Purpose) -> Result<RaftClient, Unreachable<Types>> {
         self.channels.raft(self.target, &self.peer, purpose).map_err(|error| Unreachable::new(&error))
     }
@@ -162,7 +223,13 @@ impl NetStreamAppend<Types> for Member {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            let mut client = self.raft(self.purpose)?;
+            if self.purpose == Purpose::Control {
+                let answers = stream::unfold((self, input), |(member, mut input)| async move {
+                    let request = input.next().await?;
+                    Some((member.heartbeat(request).await, (member, input)))
+                });
+                return Ok(answers.boxed());
+            }
             let sent = Arc::new(SentRequests::default());
             let (count, confirmations) = (Arc::clone(&sent), self.confirmations.clone());
             let requests = input.map(move |request| {
@@ -173,14 +240,7 @@ impl NetStreamAppend<Types> for Member {
                 let all = if is_first || request.entries.is_empty() { confirmations.all() } else { BTreeMap::new() };
                 convert::append_out(&request, &all)
             });
-            let opened = rt::timeout(ANSWER_TIMEOUT, client.append(self.request(requests))).await;
-            match opened.map_err(|_| silent(&self.peer.address)).and_then(|opened| opened.map_err(failure)) {
-                Ok(opened) => Ok(self.answers(opened.into_inner(), sent)),
-                Err(error) => {
-                    rt::sleep(RETRY_DELAY).await;
-                    Err(error)
-                }
-            }
+            Ok(self.answers(self.open(requests).await?, sent))
         })
     }
 }
@@ -224,7 +284,8 @@ fn answers<'s>(
             let (mut responses, answered) = open?;
             loop {
                 let owed = sent.number.load(Ordering::Relaxed) > answered;
-                let message = match rt::timeout(ANSWER_TIMEOUT, responses.message()).await {
+                let message = match rt::timeout_at(Cadence::default().after(ANSWER_TIMEOUT), responses.message()).await
+                {
                     Ok(message) => message,
                     // No request is waiting for an answer.
                     Err(_) if !owed => continue,

@@ -27,10 +27,11 @@ use super::log_store::LogStore;
 use super::network::ClientFactory;
 use super::settings::RaftSettings;
 use super::state_machine::StateMachine;
-use super::timers::{Cadence, Signals, Timers};
+use super::timers::{Signals, Timers};
 use super::types::{
     EntryBytes, LeaderId, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Types, Vote, index_of,
 };
+use crate::cadence::Cadence;
 use crate::codec::encode_snapshot;
 use crate::disk::snapshot::{SnapshotDir, SnapshotError};
 use crate::error_chain;

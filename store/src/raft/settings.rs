@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use openraft::{Config, ConfigError, SnapshotPolicy};
 
+use crate::cadence::Cadence;
 use crate::model::id::{ClusterId, RaftId};
 
 /// Maximum time for the installation of a snapshot, in milliseconds.
@@ -27,7 +28,7 @@ impl Default for Timing {
     /// Returns the timing for a local network and SSDs. A silent leader interrupts writes for about half a second.
     fn default() -> Self {
         Self {
-            heartbeat: Duration::from_millis(200),
+            heartbeat: Cadence::PERIOD,
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(540),
             down_after: Duration::from_secs(3),

@@ -17,7 +17,8 @@ use super::channel::Channels;
 use super::settings::Timing;
 use super::state_machine::StateMachine;
 use super::types::Types;
-use crate::rt::{Instant, now, sleep, sleep_until, timeout};
+use crate::cadence::Cadence;
+use crate::rt::{now, sleep, sleep_until, timeout};
 
 /// Time for the other voters to notice the loss of the leader, too.
 const FIRST_TURN: Duration = Duration::from_millis(10);
@@ -25,28 +26,6 @@ const FIRST_TURN: Duration = Duration::from_millis(10);
 const TURN: Duration = Duration::from_millis(50);
 /// Number of pre-votes of each voter, before only openraft's random timeouts remain.
 const ROUNDS: usize = 2;
-
-/// Common beat of a member's periodic work, so that the process wakes once for all tasks.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Cadence {
-    start: Instant,
-    period: Duration,
-}
-
-impl Cadence {
-    pub(super) fn new(period: Duration) -> Self {
-        Self { start: now(), period }
-    }
-
-    /// Returns the beat that is nearest to the end of a pause. A pause of up to half a period keeps its length.
-    pub(crate) fn after(self, pause: Duration) -> Instant {
-        if pause <= self.period / 2 {
-            return now() + pause;
-        }
-        let latest = now() - self.start + pause + self.period / 2;
-        self.start + (latest - Duration::from_nanos_u128(latest.as_nanos() % self.period.as_nanos()))
-    }
-}
 
 /// Inputs of the timers.
 #[derive(Debug)]
@@ -127,10 +106,11 @@ impl Timers {
 
     /// Waits until the leader has been silent for its whole lease.
     async fn silent(&self) {
-        let mut rest = self.timing.election_max;
+        let (begun, mut rest) = (now(), self.timing.election_max);
         while !rest.is_zero() {
-            sleep(rest).await;
-            rest = self.timing.election_max.saturating_sub(self.channels.silence().unwrap_or(Duration::MAX));
+            sleep_until(self.cadence.within(rest)).await;
+            let silence = self.channels.silence().unwrap_or(Duration::MAX).min(now() - begun);
+            rest = self.timing.election_max.saturating_sub(silence);
         }
     }
 

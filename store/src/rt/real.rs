@@ -1,6 +1,7 @@
 //! Real environment: tokio and the operating system.
 
 use std::io;
+use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::model::time::{Timestamp, millis};
@@ -15,6 +16,12 @@ pub use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 /// Returns the current time.
 pub fn now() -> Instant {
     Instant::now()
+}
+
+/// Returns the time of the first call. A program calls this function just before the program starts tokio.
+pub fn origin() -> Instant {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(now);
+    *ORIGIN
 }
 
 /// Returns the time of the host's clock. A clock before 1970 shows the Unix epoch.

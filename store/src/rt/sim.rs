@@ -119,6 +119,11 @@ impl AsyncRuntime for Runtime {
     }
 }
 
+/// Returns the current time, so that each simulated member has its own beat.
+pub fn origin() -> Instant {
+    now()
+}
+
 /// Returns the current time.
 pub fn now() -> Instant {
     Instant::now()

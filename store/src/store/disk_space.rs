@@ -16,6 +16,9 @@ use crate::tasks::Task;
 
 /// Interval between two checks of the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between two checks of a disk with more than [`PLENTY`] free bytes, which do not fill up in this time.
+const RARE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const PLENTY: u64 = 16 << 30;
 /// Minimum time between two handovers by a leader without free space. The other voters may lack space, too.
 const HAND_OVER_INTERVAL: Duration = Duration::from_secs(30);
 /// Name of the ballast file, which is deleted if a start needs the space.
@@ -162,7 +165,7 @@ impl Periodic for DiskSpaceTask {
         });
         self.task.end(looked.map(|space| store.note_disk_space(space)));
         store.ending().run_until_cancelled(store.leave_to_others(&mut self.handed_over)).await;
-        Some(CHECK_INTERVAL)
+        Some(if store.disk_space().free > PLENTY { RARE_CHECK_INTERVAL } else { CHECK_INTERVAL })
     }
 }
 

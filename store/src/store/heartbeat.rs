@@ -36,6 +36,15 @@ struct LatestHeartbeat {
     age: Duration,
 }
 
+/// Latest heartbeats that a member has forwarded with success.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Forwarded {
+    /// Term of the leader that has the heartbeats.
+    term: u64,
+    /// Time up to which the leader has all heartbeats.
+    until: Instant,
+}
+
 impl LatestHeartbeat {
     fn age(&self) -> Duration {
         now() - self.at + self.age
@@ -64,6 +73,14 @@ impl Heartbeats {
     /// Returns the age of each observer's latest heartbeat, and the index to which the observer had followed the log.
     pub(super) fn ages(&self) -> BTreeMap<u64, (Duration, LogIndex)> {
         self.lock().iter().map(|(id, seen)| (*id, (seen.age(), seen.index))).collect()
+    }
+
+    /// Returns the heartbeats that this member has recorded since a time, and that are younger than `max_age`.
+    fn news(&self, since: Option<Instant>, max_age: Duration) -> Vec<v1::Attendance> {
+        let seen = self.lock();
+        let news = seen.iter().filter(|(_, seen)| Some(seen.at) >= since && seen.age() < max_age);
+        news.map(|(id, seen)| v1::Attendance { raft_id: *id, index: seen.index.0, age_ms: millis(seen.age()) })
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, LatestHeartbeat>> {
@@ -106,13 +123,15 @@ impl Store {
 
     /// Records the heartbeats of observers, and returns the voters and the leader.
     pub(crate) fn record_heartbeats(&self, request: &v1::AttendRequest) -> v1::AttendResponse {
-        let known: BTreeSet<u64> = self.state().nodes.values().map(|node| node.raft_id.0).collect();
-        for seen in request.observers.iter().filter(|seen| known.contains(&seen.raft_id)) {
+        let state = self.state();
+        let is_known = |seen: &&v1::Attendance| state.node_with_raft_id(RaftId(seen.raft_id)).is_some();
+        for seen in request.observers.iter().filter(is_known) {
             self.0.heartbeats.note(seen.raft_id, LogIndex(seen.index), Duration::from_millis(seen.age_ms));
         }
-        if let Some(applied) = request.applied.as_ref().filter(|applied| known.contains(&applied.raft_id)) {
+        if let Some(applied) = request.applied.as_ref().filter(is_known) {
             self.0.settled.note(applied.raft_id, LogIndex(applied.index));
         }
+        drop(state);
         let status = self.raft_status();
         let membership = &status.membership;
         // Report only a committed membership. An uncommitted removal may be undone, and the removed voter could have
@@ -127,15 +146,11 @@ impl Store {
         }
     }
 
-    /// Forwards recent heartbeats of observers to the leader, with the index that this member has applied.
-    pub(super) async fn forward_heartbeats(&self) {
-        let lately = |(_, (age, _)): &(u64, (Duration, LogIndex))| *age < self.0.options.timing.down_after;
-        let heartbeat = |(raft_id, (age, index)): (u64, (Duration, LogIndex))| v1::Attendance {
-            raft_id,
-            index: index.0,
-            age_ms: millis(age),
-        };
-        let observers: Vec<_> = self.0.heartbeats.ages().into_iter().filter(lately).map(heartbeat).collect();
+    /// Forwards the heartbeats that the leader lacks, with the index that this member has applied.
+    pub(super) async fn forward_heartbeats(&self, forwarded: &mut Option<Forwarded>) {
+        let (term, until) = (self.raft_status().term, now());
+        let since = forwarded.filter(|forwarded| forwarded.term == term).map(|forwarded| forwarded.until);
+        let observers = self.0.heartbeats.news(since, self.0.options.timing.down_after);
         let Some(leader) = self.leader() else { return };
         let index = *self.applied().borrow();
         if observers.is_empty() && !self.0.settled.is_news(leader, index) {
@@ -147,6 +162,7 @@ impl Store {
         // After a failure, the next tick sends the heartbeats again.
         if self.send_heartbeats(leader, peer, v1::AttendRequest { observers, applied }).await.is_some() {
             self.0.settled.note_reported(leader, index);
+            *forwarded = Some(Forwarded { term, until });
         }
     }
 

@@ -43,7 +43,13 @@ impl Store {
 
     /// Returns whether a node of this cluster has this key, or whether the member may be newer than the local state.
     pub(crate) fn has_node(&self, member: RaftId, key: &PublicKey) -> bool {
-        self.state().node_with_key(key).is_some() || self.may_be_newer(member)
+        let is_known = {
+            let state = self.state();
+            // The first lookup needs no search.
+            state.node_with_raft_id(member).is_some_and(|node| node.public_key == *key)
+                || state.node_with_key(key).is_some()
+        };
+        is_known || self.may_be_newer(member)
     }
 
     /// Returns whether a member is a voter in the latest membership or in the latest committed membership. Such a

@@ -8,6 +8,7 @@ use std::time::Duration;
 use pontoon_proto::v1;
 use thiserror::Error;
 
+use super::heartbeat::Forwarded;
 use super::periodic::{Periodic, repeat};
 use super::propose::{MissingVoter, ProposeError, Proposed, decode_proposed, list};
 use super::read::ReadError;
@@ -27,6 +28,11 @@ use crate::tasks::Task;
 
 /// Interval between two checks, which is rounded to the nearest heartbeat.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between two checks of the leader in a large cluster, for each node. A check reads all nodes, so the leader's
+/// load stays the same up to [`MAX_CHECK_INTERVAL`].
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(1);
+/// Maximum interval between two checks: a third of the time after which a node counts as down.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without contact to a leader after which a node asks whether it is still a member.
 const LONELY_AGE: Duration = Duration::from_secs(5);
 /// Time for which a node may stay silent after its admission before the node counts as down.
@@ -81,7 +87,7 @@ enum TaskError {
 pub(super) fn spawn(store: &Store) -> Vec<JoinHandle<()>> {
     let tasks = &store.0.options.tasks;
     let membership = MembershipTask { task: tasks.task("membership"), opened: now() };
-    let presence = PresenceTask { task: tasks.task("presence"), leads_since: None };
+    let presence = PresenceTask { task: tasks.task("presence"), leads_since: None, forwarded: None };
     vec![repeat(store, membership), repeat(store, presence)]
 }
 
@@ -106,7 +112,7 @@ impl Periodic for MembershipTask {
             let step = ending.run_until_cancelled(store.adjust_membership()).await;
             self.task.end(step.unwrap_or(Ok(())));
         }
-        Some(CHECK_INTERVAL.saturating_sub(now() - begun))
+        Some(store.check_interval().saturating_sub(now() - begun))
     }
 }
 
@@ -114,6 +120,7 @@ impl Periodic for MembershipTask {
 struct PresenceTask {
     task: Task,
     leads_since: Option<Instant>,
+    forwarded: Option<Forwarded>,
 }
 
 impl Periodic for PresenceTask {
@@ -127,9 +134,9 @@ impl Periodic for PresenceTask {
         } else {
             self.leads_since = None;
             store.0.settled.forget();
-            ending.run_until_cancelled(store.forward_heartbeats()).await;
+            ending.run_until_cancelled(store.forward_heartbeats(&mut self.forwarded)).await;
         }
-        Some(CHECK_INTERVAL.saturating_sub(now() - begun))
+        Some(store.check_interval().saturating_sub(now() - begun))
     }
 }
 
@@ -139,6 +146,11 @@ pub(super) fn upgrade(weak: &Weak<Inner>) -> Option<Store> {
 }
 
 impl Store {
+    fn check_interval(&self) -> Duration {
+        let nodes = if self.leads() { u32::try_from(self.state().nodes.len()).unwrap_or(u32::MAX) } else { 0 };
+        (INTERVAL_PER_NODE * nodes).clamp(CHECK_INTERVAL, MAX_CHECK_INTERVAL)
+    }
+
     /// Removes a member from the Raft membership, through any member. Succeeds if the member was removed before.
     ///
     /// # Errors
