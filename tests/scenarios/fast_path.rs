@@ -1,6 +1,9 @@
 //! The fast path: its switches, the death of its daemon, and changes by other programs.
 
-use std::net::IpAddr;
+use std::io::{self, Read};
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::sync::mpsc;
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -164,6 +167,25 @@ fn doctor_names_a_missing_offload_and_changes_nothing() -> Result<()> {
         ensure!(host.run("ethtool", &["-k", LAN_INTERFACE])?.contains(&format!("{offload}: off")));
         host.run("sh", &["-c", &command])?;
         finds(cluster, 0, "speed", "ok", LAN_INTERFACE, &["offloads on", offload, "rx-checksum"])
+    })
+}
+
+/// Without GRO on the VXLAN device, the kernel dropped large segments at the container's port.
+#[test]
+fn large_tcp_segments_cross_the_bridge() -> Result<()> {
+    const BYTES: u64 = 64 << 20;
+    with_pair(|cluster, one, _| {
+        cluster.cli(0).run("cluster set fast-path=off")?;
+        let (two, attached) = cluster.attached(1, "c3", "n")?;
+        takes(cluster, false, one, attached.addresses[0])?;
+        let listener = two.netns.enter(|| Ok(TcpListener::bind((attached.addresses[0], 0))?))?;
+        let mut sender = one.netns.enter(|| Ok(TcpStream::connect(listener.local_addr()?)?))?;
+        let (mut receiver, _) = listener.accept()?;
+        let (end, arrival) = mpsc::channel();
+        thread::spawn(move || io::copy(&mut io::repeat(0).take(BYTES), &mut sender));
+        thread::spawn(move || end.send(io::copy(&mut receiver, &mut io::sink())));
+        ensure!(arrival.recv_timeout(SOON).context("the transfer crawls")?? == BYTES);
+        Ok(())
     })
 }
 
