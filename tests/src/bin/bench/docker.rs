@@ -1,18 +1,22 @@
 //! Duration of `docker run` and `docker network create` on real engines, compared with the engine's bridge and Swarm's
 //! overlay.
 
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use pontoon_tests::lab::{Cluster, Engine, EngineKind, IMAGE, Options, run_with};
+use pontoon_tests::{Section, elapse};
+use serde_json::json;
 
+use crate::calls;
 use crate::least::{DRIVER, Least};
 use crate::stats::{ms, number, percentile};
-use pontoon_tests::Section;
 
 /// Number of measured creations per kind of network. The kinds alternate.
-const RUNS: usize = 10;
+const RUNS: usize = 20;
 /// Number of creations before the measurement.
 const WARM: usize = 2;
 /// Number of pings to each new container.
@@ -20,13 +24,16 @@ const PINGS: usize = 100;
 /// Timeout for a network's appearance on the other host.
 const DEADLINE: Duration = Duration::from_secs(20);
 
+/// Pause after a removal, in which the engines and the daemons finish their work.
+const CALM: Duration = Duration::from_millis(600);
+
 /// Engines for the measurement of container starts.
 const ENGINES: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
 
 /// Runs the benchmark and returns the results.
 pub(crate) fn measure() -> Result<Vec<Section>> {
     let mut rows = Vec::new();
-    let (mut network_section, mut pings) = (None, Vec::new());
+    let (mut network_section, mut pings, mut shares) = (None, Vec::new(), Vec::new());
     for kind in ENGINES {
         run_with(Options { hosts: 2, engines: vec![kind; 2], ..Options::default() }, |cluster| {
             cluster.form()?;
@@ -37,6 +44,7 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
             swarm(cluster)?;
             let version = cluster.engine(0).version()?;
             rows.extend(runs(cluster.engine(0), &version)?);
+            shares.extend(calls::rows(cluster.engine(0), &version)?);
             pings.push(vec![version.clone(), (RUNS * PINGS).to_string(), lost_pings(cluster)?.to_string()]);
             if kind == EngineKind::Debian {
                 network_section = Some(networks(cluster, &version)?);
@@ -44,7 +52,10 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
             Ok(())
         })?;
     }
-    Ok([Some(started(rows)), Some(reached(pings)), network_section].into_iter().flatten().collect())
+    Ok([Some(started(rows)), Some(calls::section(shares)), Some(reached(pings)), network_section]
+        .into_iter()
+        .flatten()
+        .collect())
 }
 
 /// Creates a swarm with both engines, and an overlay that plain containers can join. Both engines are managers, because
@@ -165,26 +176,31 @@ fn networks(cluster: &Cluster, version: &str) -> Result<Section> {
     let minimal = format!("-d {DRIVER} --ipam-driver {DRIVER}");
     let drivers =
         [("ours", "-d pontoon --ipam-driver pontoon"), ("swarm", "-d overlay --attachable"), (DRIVER, &minimal)];
+    let _least = Least::start(cluster.engine(1), 0)?;
     let (mut creations, mut seen) = ([const { Vec::new() }; 3], [const { Vec::new() }; 3]);
     for number in 0..WARM + RUNS {
         for (at, (kind, options)) in drivers.iter().enumerate() {
             let name = format!("{kind}-{number}");
+            let relay = (*kind == DRIVER).then(|| relay(cluster, &name)).transpose()?;
             let start = Instant::now();
             cluster.engine(0).docker(&format!("network create {options} {name}"))?;
             let created = start.elapsed();
-            let listed = (*kind != DRIVER).then(|| until_listed(cluster.engine(1), &name, start)).transpose()?;
+            let listed = until_listed(cluster.engine(1), &name, start)?;
+            if let Some(relay) = relay {
+                relay.join().map_err(|_| anyhow!("the relay has panicked"))??;
+                cluster.engine(1).docker(&format!("network rm {name}"))?;
+            }
             if number >= WARM {
                 creations[at].push(created);
-                seen[at].extend(listed);
+                seen[at].push(listed);
             }
             cluster.engine(0).docker(&format!("network rm {name}"))?;
+            elapse(CALM);
         }
     }
     creations.iter_mut().chain(&mut seen).for_each(|times| times.sort_unstable());
     let row = |what: &str, times: &[Vec<Duration>; 3]| {
-        let cell = |times: &Vec<_>, percent| {
-            if times.is_empty() { String::new() } else { number(ms(percentile(times, percent))) }
-        };
+        let cell = |times: &Vec<_>, percent| number(ms(percentile(times, percent)));
         let cells = [50, 100].into_iter().flat_map(|percent| times.each_ref().map(|times| cell(times, percent)));
         [what.to_owned()].into_iter().chain(cells).collect()
     };
@@ -193,7 +209,10 @@ fn networks(cluster: &Cluster, version: &str) -> Result<Section> {
         how: format!(
             "The same hosts, with Docker {version}. The first row is the duration of the command. The second row is \
              the time from the start of the command until `docker network ls` on the other host lists the network. \
-             The benchmark repeats `docker network ls` without a pause; each run takes some 40 ms. {RUNS} times each, \
+             The benchmark repeats `docker network ls` without a pause; each run takes some 40 ms. For the minimal \
+             driver, the benchmark itself creates the network in the other engine, as soon as the first engine \
+             reports the network. No plugin can be faster, because a driver learns the name of a network only then. \
+             {RUNS} times each, \
              in turn, after {WARM} times that do not count. Milliseconds."
         ),
         header: vec![
@@ -207,6 +226,28 @@ fn networks(cluster: &Cluster, version: &str) -> Result<Section> {
         ],
         rows: vec![row("until the command ends", &creations), row("until the other host lists it", &seen)],
     })
+}
+
+/// Starts a thread that waits for the creation of a network in the first engine, and then creates a network of the
+/// minimal driver in the second engine.
+fn relay(cluster: &Cluster, name: &str) -> Result<thread::JoinHandle<Result<()>>> {
+    let [first, second] = [0, 1].map(|host| UnixStream::connect(cluster.engine(host).socket()));
+    let (mut first, mut second) = (first?, second?);
+    first.write_all(b"GET /events HTTP/1.1\r\nHost: engine\r\n\r\n")?;
+    first.set_read_timeout(Some(DEADLINE))?;
+    let mut events = BufReader::new(first).lines();
+    // The engine has subscribed when the status line arrives.
+    events.next().context("no events")??;
+    let body = json!({ "Name": name, "Driver": DRIVER, "IPAM": { "Driver": DRIVER } }).to_string();
+    let head = "POST /networks/create HTTP/1.1\r\nHost: engine\r\nContent-Type: application/json";
+    let (request, name) = (format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()), name.to_owned());
+    Ok(thread::spawn(move || {
+        events.map_while(Result::ok).find(|event| event.contains(&name)).context("no event of the network")?;
+        second.write_all(request.as_bytes())?;
+        let status = BufReader::new(second).lines().next().context("no answer")??;
+        ensure!(status.contains("201"), "the second engine answers {status}");
+        Ok(())
+    }))
 }
 
 fn until_listed(engine: &Engine, name: &str, start: Instant) -> Result<Duration> {

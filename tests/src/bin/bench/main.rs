@@ -4,6 +4,7 @@
 //! The benchmarks are not tests: a slow result is no failure.
 
 mod beside;
+mod calls;
 mod catch_up;
 mod docker;
 mod etcd;

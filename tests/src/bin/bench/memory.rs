@@ -23,7 +23,9 @@ const ENDPOINTS: usize = 20;
 
 /// Number of clients that write before each further measurement.
 const CLIENTS: usize = 32;
-/// Number of writes per client.
+/// Number of times that the clients write.
+const ROUNDS: u64 = 8;
+/// Number of writes per client in a round.
 const WRITES: u64 = 1563;
 
 /// Time before the idle measurement, in which spare threads end.
@@ -53,8 +55,11 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
         rows.extend(look(&pairs, "idle")?);
         let daemons = cluster.daemons().iter().map(|daemon| daemon.socket()).collect::<Vec<_>>();
         let members = (0..3).map(|host| etcd.socket(host)).collect::<Vec<_>>();
-        for round in 1..=3 {
+        for round in 1..=ROUNDS {
             runtime.block_on(write_many(&daemons, &members))?;
+            if !round.is_power_of_two() {
+                continue;
+            }
             cluster.wait_same_state()?;
             rows.extend(look(&pairs[..1], &format!("after {} writes", round * CLIENTS as u64 * WRITES))?);
         }

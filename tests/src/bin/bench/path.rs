@@ -6,12 +6,12 @@ mod wall_clock;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use pontoon_node::kernel::has_wireguard;
 use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, IMAGE, LAN_INTERFACE, Lab, Netns, Options, run_with};
 use pontoon_tests::{Section, wait_for};
 
-use self::wall_clock::{BYTES, PACKETS, awake, latency, tcp, udp};
+use self::wall_clock::{BYTES, PACKETS, awake, latency, tcp, udp, udp_polled};
 use crate::docker::swarm;
 use crate::stats::{median, number, ratio};
 
@@ -166,7 +166,8 @@ fn rows(groups: &[Group], measurements: &[Measurement]) -> Result<Vec<Vec<String
     for (group, paths) in groups {
         let mut rows: Vec<_> = paths.iter().map(|path| vec![(*group).to_owned(), path.name.clone()]).collect();
         for (rounds, measure) in measurements {
-            let round = |_| paths.iter().map(measure).collect::<Result<Vec<_>>>();
+            let named = |path: &Path| measure(path).with_context(|| format!("{group}: {}", path.name));
+            let round = |_| paths.iter().map(named).collect::<Result<Vec<_>>>();
             let rounds = (0..*rounds).map(round).collect::<Result<Vec<_>>>()?;
             for figure in 0..rounds[0][0].len() {
                 let of = |path: usize| median(&rounds.iter().map(|round| round[path][figure]).collect::<Vec<_>>());
@@ -206,6 +207,8 @@ fn throughput(groups: &[Group]) -> Result<Section> {
              {} s; medians of {THROUGHPUT_ROUNDS} rounds in \
              turn, and of {LATENCY_ROUNDS} for the latency. \
              Client and server have one processor each, and a loop of the lowest priority keeps each processor awake. \
+             iperf3's receiver still sleeps between two packets, so each packet includes a wake-up. \
+             For the column \"polled\", the benchmark itself sends the packets, to a receiver that never sleeps. \
              The latency is half of a round trip of 64 bytes over TCP.",
             wall_clock::SECONDS
         ),
@@ -213,6 +216,8 @@ fn throughput(groups: &[Group]) -> Result<Section> {
             "",
             "path",
             "UDP, 64 bytes, packets/s",
+            "ratio",
+            "polled, packets/s",
             "ratio",
             "latency, p50 µs",
             "ratio",
@@ -223,6 +228,7 @@ fn throughput(groups: &[Group]) -> Result<Section> {
             groups,
             &[
                 (THROUGHPUT_ROUNDS, |path| awake(path, udp)),
+                (THROUGHPUT_ROUNDS, |path| awake(path, udp_polled)),
                 (LATENCY_ROUNDS, |path| awake(path, latency)),
                 (THROUGHPUT_ROUNDS, |path| awake(path, tcp)),
             ],

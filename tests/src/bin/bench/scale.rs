@@ -16,7 +16,7 @@ use pontoon_store::model::command::{Command, CreateNetwork, Outcome};
 use pontoon_store::model::fixtures;
 use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
-use pontoon_tests::{Section, resident, wait_for};
+use pontoon_tests::{Section, elapse, resident, wait_for};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -36,7 +36,9 @@ const OF_NETWORK: usize = 50;
 /// Number of nodes per network.
 const ON_NODES: usize = 10;
 /// Number of endpoints that are created during the measurement, one after another.
-const MEASURED: usize = 200;
+const MEASURED: usize = 100;
+/// Time between two of these endpoints. The same at every size, so that each figure has the same share of periodic work.
+const PACE: Duration = Duration::from_millis(400);
 /// Number of parallel requests before the measurement.
 const AT_ONCE: usize = 64;
 /// Path of the picture, from the folder of the report.
@@ -45,7 +47,7 @@ const PICTURE: &str = "pictures/scale.svg";
 /// Size of a cluster before the measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Args)]
 pub(crate) struct Size {
-    /// Number of nodes, at least 10
+    /// Number of nodes, at least 11
     nodes: usize,
     /// Number of endpoints, a multiple of 50
     endpoints: usize,
@@ -82,13 +84,14 @@ pub(crate) fn measure(folder: Option<&Path>) -> Result<Section> {
             "All nodes run in one process: 5 voters, 2 learners, and observers. Each node has its own threads, sled, \
              gRPC over TLS on loopback, and a reconcile loop with a kernel in memory. The timeouts for silent nodes are \
              {} s. Each network has {OF_NETWORK} endpoints on {ON_NODES} nodes. {MEASURED} more \
-             endpoints are created through the leader, one after the other. p50 and p99: the time from the leader's \
+             endpoints are created through the leader, which only votes, {} ms apart. p50 and p99: the time from the leader's \
              answer until the reconcile loop of a node on the same network has carried out the change, over all \
-             endpoints and nodes. Leader, a member: processor time for each new endpoint, of the leader's threads and \
+             endpoints and nodes. Leader, a member: processor time from one endpoint to the next, of the leader's threads and \
              of the threads of the member that serves most observers. MiB: resident memory of the process for each \
              node. KiB: bytes on loopback for each new endpoint, of all nodes. Last column: observers that the leader \
              serves. [Large clusters](performance.md#large-clusters) explains the curves.\n\n![Curves]({PICTURE})",
-            PATIENCE.as_secs()
+            PATIENCE.as_secs(),
+            PACE.as_millis()
         ),
         header: vec![
             "nodes",
@@ -140,7 +143,7 @@ fn with(size: Size) -> Result<Figures> {
     }
     let observers = (MEMBERS + 1..=size.nodes).map(|number| Newcomer::admit(number, &nodes[0]));
     let observers = observers.collect::<Result<Vec<_>>>()?;
-    let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).chain(observers.iter().map(Newcomer::id)).collect();
+    let ids: Vec<NodeId> = nodes[1..].iter().map(|node| node.id).chain(observers.iter().map(Newcomer::id)).collect();
     let networks = fill(&nodes[0], &ids, size.endpoints)?;
     for observer in observers {
         nodes.push(observer.open()?);
@@ -203,18 +206,20 @@ fn fill(through: &Node, ids: &[NodeId], endpoints: usize) -> Result<Vec<NetworkI
 
 /// Creates additional endpoints one after another, and measures delay and cost.
 fn one_more(nodes: &[Node], networks: &[NetworkId], size: Size) -> Result<Figures> {
-    let leader = nodes.iter().find(|node| node.store.status().is_leader).context("nobody leads")?;
+    let (leader, hosts) = nodes.split_first().context("no nodes")?;
+    ensure!(leader.store.status().is_leader, "the founder no longer leads");
     let served = |node: &Node| node.slot.watching().now.get();
     let busiest = nodes.iter().filter(|node| node.number != leader.number).max_by_key(|node| served(node));
     let busiest = busiest.context("nobody serves")?;
     let (wire, before) = (bytes_on_loopback()?, [leader.processor()?, busiest.processor()?]);
     let mut times = Vec::new();
     for number in 0..MEASURED {
-        let (network, node) = place(number * 37 % size.endpoints, nodes.len());
-        let command = endpoint(networks[network], nodes[node].id, size.endpoints + number);
+        let begun = Instant::now();
+        let (network, node) = place(number * 37 % size.endpoints, hosts.len());
+        let command = endpoint(networks[network], hosts[node].id, size.endpoints + number);
         leader.runtime.block_on(leader.store.propose(command, DEADLINE))?;
         let (index, committed) = (*leader.store.applied().borrow(), Instant::now());
-        let concerned = (0..ON_NODES).map(|at| &nodes[(network * ON_NODES + at) % nodes.len()]);
+        let concerned = (0..ON_NODES).map(|at| &hosts[(network * ON_NODES + at) % hosts.len()]);
         let mut waiting = JoinSet::new();
         for node in concerned {
             let mut status = node.reconciler.status();
@@ -224,6 +229,7 @@ fn one_more(nodes: &[Node], networks: &[NetworkId], size: Size) -> Result<Figure
             waiting.spawn_on(carried_out, leader.runtime.handle());
         }
         times.extend(leader.runtime.block_on(all(waiting))?);
+        elapse(PACE.saturating_sub(begun.elapsed()));
     }
     let after = [leader.processor()?, busiest.processor()?];
     let wire = bytes_on_loopback()? - wire;

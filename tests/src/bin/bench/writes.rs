@@ -18,7 +18,7 @@ use pontoon_tests::Section;
 /// Numbers of clients.
 const CLIENTS: [usize; 3] = [1, 16, 64];
 /// Number of measurements per candidate. The candidates alternate.
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 7;
 /// Duration of a measurement.
 const MEASUREMENT: Duration = Duration::from_secs(1);
 

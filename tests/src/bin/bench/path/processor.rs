@@ -23,16 +23,23 @@ const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
 
 /// Returns the nanoseconds for a UDP packet of 64 bytes, for its round trip, and for 64 KiB of TCP.
 pub(super) fn measure(path: &Path) -> Result<[f64; 3]> {
+    let [client, server] = udp_sockets(path)?;
+    let pass = |from: &UdpSocket, to: &UdpSocket| from.send(&[0; 64]).and_then(|_| to.recv(&mut [0; 64])).map(drop);
+    let one_way = nanoseconds(|| pass(&client, &server))?;
+    let round_trip = nanoseconds(|| pass(&client, &server).and_then(|()| pass(&server, &client)))?;
+    Ok([one_way, round_trip, tcp(path)?])
+}
+
+/// Returns the connected sockets of the client and of the server.
+pub(super) fn udp_sockets(path: &Path) -> Result<[UdpSocket; 2]> {
     let server = path.server.enter(|| Ok(UdpSocket::bind((path.address, 0))?))?;
     let client = path.client.enter(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
     for (socket, peer) in [(&client, &server), (&server, &client)] {
         socket.connect(peer.local_addr()?)?;
         socket.set_read_timeout(TIMEOUT)?;
+        setsockopt(socket, sockopt::RcvBufForce, &BUFFER)?;
     }
-    let pass = |from: &UdpSocket, to: &UdpSocket| from.send(&[0; 64]).and_then(|_| to.recv(&mut [0; 64])).map(drop);
-    let one_way = nanoseconds(|| pass(&client, &server))?;
-    let round_trip = nanoseconds(|| pass(&client, &server).and_then(|()| pass(&server, &client)))?;
-    Ok([one_way, round_trip, tcp(path)?])
+    Ok([client, server])
 }
 
 fn tcp(path: &Path) -> Result<f64> {

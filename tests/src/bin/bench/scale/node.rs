@@ -128,6 +128,7 @@ impl Host {
             data_addr: Ipv4Addr::from_bits(Ipv4Addr::new(198, 18, 0, 0).to_bits() + u32::try_from(number)?).into(),
             public_key: key.public(),
             raft_id: None,
+            voter_only: number == 1,
             ..fixtures::admission(0)
         };
         let slot = StoreSlot::new(admission.name.clone(), key.clone(), wall_clock);
