@@ -332,7 +332,10 @@ async fn report_health(daemon: Arc<Daemon>, reporter: HealthReporter) {
         for name in writing {
             reporter.set_service_status(name, status).await;
         }
-        daemon.stop.run_until_cancelled(tokio::time::sleep_until(Cadence::default().after(HEALTH_INTERVAL))).await;
+        daemon
+            .stop
+            .run_until_cancelled(pontoon_store::rt::sleep_until(Cadence::default().after(HEALTH_INTERVAL)))
+            .await;
     }
 }
 

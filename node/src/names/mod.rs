@@ -19,11 +19,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_store::model::id::EndpointId;
+use pontoon_store::rt::sleep_until;
 use pontoon_store::tasks::Task;
 use pontoon_store::{Cadence, Store};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, info, warn};
 
 pub(crate) use answer::TTL;
