@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use pontoon_node::plan::engine::{AddressRequest, GivenUp, Waiting, is_given_up};
 use pontoon_store::ProposeError;
 use pontoon_store::model::command::{Command, CreateEndpoint, Outcome, RebindEndpoint};
-use pontoon_store::model::fixtures;
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_store::model::object::{Endpoint, Family};
 use pontoon_store::model::state::State;
@@ -43,9 +42,18 @@ impl Clients {
         let network = state.networks.get(&id)?;
         // Only a node with a container of an engine gets spares.
         if !state.endpoints_of_node(node).any(|endpoint| endpoint.network == id && endpoint.container_id.is_some()) {
-            let first = fixtures::container(id, node, "first");
-            let (container_id, engine_id) = (Some("first".to_owned()), Some(format!("first-{id}")));
-            return Some(Command::CreateEndpoint(CreateEndpoint { container_id, engine_id, sandbox: None, ..first }));
+            return Some(Command::CreateEndpoint(CreateEndpoint {
+                network: id,
+                node,
+                name: "first".to_owned(),
+                container_id: Some("first".to_owned()),
+                aliases: Vec::new(),
+                mac: None,
+                addresses: Vec::new(),
+                sandbox: None,
+                ifname: None,
+                engine_id: Some(format!("first-{id}")),
+            }));
         }
         let journals = &mut self.known().journals;
         let is_unused = |spare: &&Endpoint| !journals.taken.contains(&spare.id);
