@@ -318,7 +318,7 @@ impl EngineView<'_> {
                     id: here.id.clone(),
                     name: here.name.clone(),
                     labels: here.labels.clone(),
-                    written: has_level(self.state, AS_WRITTEN).then(|| here.written.clone()),
+                    written: self.state.has_level(AS_WRITTEN).then(|| here.written.clone()),
                 }),
                 None if network.engine == Some(self.me) => {
                     plan.orphans.insert(Orphan::Network(network.id));
@@ -466,7 +466,7 @@ fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenE
             }
         };
         let aliases = usable_aliases(state, &attachment.aliases);
-        let service = if has_level(state, SERVICES) { container.service.clone() } else { Service::default() };
+        let service = if state.has_level(SERVICES) { container.service.clone() } else { Service::default() };
         let placed = endpoint.is_placed()
             && endpoint.service == service
             && endpoint.name == name
@@ -486,14 +486,9 @@ fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenE
     }
 }
 
-/// Returns whether every node supports a feature level.
-fn has_level(state: &State, level: u32) -> bool {
-    state.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= level)
-}
-
 /// Returns the aliases of a container that the cluster can store.
 fn usable_aliases(state: &State, aliases: &[String]) -> Vec<String> {
-    let every = has_level(state, AS_WRITTEN);
+    let every = state.has_level(AS_WRITTEN);
     aliases.iter().filter(|alias| every || is_name(alias)).cloned().collect()
 }
 

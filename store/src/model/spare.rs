@@ -37,8 +37,7 @@ impl State {
     /// spares equally. No node keeps a spare while more than half of the addresses are taken.
     fn spare_limit(&self, network: &Network, node: NodeId) -> usize {
         let is_container = |e: &Endpoint| e.network == network.id && e.engine_id.is_some() && e.container_id.is_some();
-        let is_supported = self.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= SPARES);
-        if !is_supported || !self.endpoints_of_node(node).any(is_container) {
+        if !self.has_level(SPARES) || !self.endpoints_of_node(node).any(is_container) {
             return 0;
         }
         let is_taken = |state| match state {

@@ -180,6 +180,11 @@ impl State {
         (holder.node == node && !holder.is_up()).then_some(holder)
     }
 
+    /// Returns whether every node supports a feature level.
+    pub fn has_level(&self, level: u32) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= level)
+    }
+
     /// Returns a network's endpoints, sorted by id.
     pub fn endpoints_of_network(&self, network: NetworkId) -> impl Iterator<Item = &Endpoint> {
         self.index.of_network(network).filter_map(|id| self.endpoints.get(&id))

@@ -158,7 +158,7 @@ impl Changing<'_> {
     /// holder remains then.
     fn is_settled(&self, lease: &Lease) -> bool {
         let age = self.now.since(lease.since);
-        self.knows(AS_WRITTEN) && lease.epoch.index() <= self.settled && age >= Lease::SETTLING
+        self.state.has_level(AS_WRITTEN) && lease.epoch.index() <= self.settled && age >= Lease::SETTLING
     }
 
     /// Returns the address that has cooled longest, if any cooling address may already be reused.

@@ -73,7 +73,7 @@ impl Changing<'_> {
     /// Adds an entry to the audit log if the command has an author.
     pub(super) fn audit(&mut self, request: RequestId, origin: Option<&Origin>, command: &Command, outcome: &Outcome) {
         let level = if matches!(command, Command::StopEndpoint { .. }) { AS_WRITTEN } else { MOVES };
-        let known = self.knows(level);
+        let known = self.state.has_level(level);
         let (true, Some(origin), Some(what)) = (known, origin, describe(command, outcome)) else { return };
         let Origin { who, from } = origin;
         let origin = Origin { who: cut(who), from: cut(from) };

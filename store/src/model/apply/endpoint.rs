@@ -210,7 +210,7 @@ impl Changing<'_> {
         lease.previous.truncate(Lease::MAX_PREVIOUS);
         lease.endpoint = None;
         lease.since = now;
-        if self.knows(AS_WRITTEN) {
+        if self.state.has_level(AS_WRITTEN) {
             // The epoch of the lease shows which nodes know of the release: all nodes that have applied this entry.
             lease.epoch = Epoch::at(self.entry_index);
         }

@@ -148,7 +148,7 @@ impl State {
             Ok(Outcome::Endpoint(endpoint)) if self.endpoints.contains_key(&endpoint.id) => {
                 StoredAnswer::Endpoint(endpoint.id)
             }
-            Ok(outcome) if self.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= SHORT_ANSWERS) => {
+            Ok(outcome) if self.has_level(SHORT_ANSWERS) => {
                 StoredAnswer::Whole(Box::new(Ok(without_lists(outcome.clone()))))
             }
             whole => StoredAnswer::Whole(Box::new(whole.clone())),
@@ -329,20 +329,15 @@ impl Changing<'_> {
         self.make(|state| state.sessions.remove(&node));
     }
 
-    /// Returns whether every node supports this feature level.
-    fn knows(&self, level: u32) -> bool {
-        self.state.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= level)
-    }
-
     /// Checks the name of a network or a container. The names that engines allow are valid from feature level
     /// [`AS_WRITTEN`] on.
     fn check_name(&self, what: &str, name: &str, max: usize) -> Result<(), Rejection> {
-        if self.knows(AS_WRITTEN) { name::check_of_engine(what, name) } else { name::check(what, name, max) }
+        if self.state.has_level(AS_WRITTEN) { name::check_of_engine(what, name) } else { name::check(what, name, max) }
     }
 
     /// Checks the labels of a network.
     fn check_labels(&self, what: &str, labels: &Labels) -> Result<(), Rejection> {
-        if self.knows(AS_WRITTEN) {
+        if self.state.has_level(AS_WRITTEN) {
             name::check_labels_of_engine(what, labels)
         } else {
             name::check_labels(what, labels)

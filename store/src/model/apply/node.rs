@@ -265,7 +265,7 @@ impl Changing<'_> {
         for route in &report.routes {
             name::check_text("interface", &route.device, MAX_DEVICE)?;
         }
-        let attempt_ends = self.state.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= ATTEMPT_ENDS);
+        let attempt_ends = self.state.has_level(ATTEMPT_ENDS);
         let node = Node {
             attempt: if attempt_ends { 0 } else { old.attempt },
             version: report.version.clone(),
