@@ -48,8 +48,7 @@ impl NodeService for Nodes {
         let status = member.store().status();
         let state = freshness.look(&member);
         let node = objects::find_node(&state, &request.node)?;
-        let containers = state.endpoints_of_node(node.id).filter(|endpoint| !endpoint.is_spare());
-        let endpoints = containers.map(|endpoint| objects::endpoint(&state, endpoint));
+        let endpoints = state.containers_of_node(node.id).map(|endpoint| objects::endpoint(&state, endpoint));
         let mut tunnels = encryption::tunnels(&state, member.node(), &look);
         tunnels.retain(|tunnel| node.id == member.node() || tunnel.node == node.name);
         Ok(Response::new(v1::InspectNodeResponse {

@@ -27,10 +27,10 @@ use crate::backoff::Backoff;
 use crate::engine::{EngineFacts, Starts};
 use crate::error::DaemonError;
 use crate::kernel;
-use crate::member::Member;
 use crate::member::attach;
 use crate::member::journal::JournalError;
 use crate::member::own::OwnEndpoints;
+use crate::member::{Member, WRITE_DEADLINE};
 use crate::names::Resolver;
 use crate::plan::desired::Names;
 use crate::plan::engine::{EnginePlan, EngineStep, Orphan, SeenEngine, gateway_subnet, gone, is_name, links, plan};
@@ -521,13 +521,8 @@ async fn execute(sync: &EngineSync, engine: &Engine, step: &EngineStep) -> Resul
         EngineStep::Report(known) => Ok(propose(sync, Command::ReportEngineNetwork(known.clone())).await?),
         EngineStep::Spares(network) => Ok(sync.member.create_spares(*network).await?),
         EngineStep::Forget { endpoint, epoch, .. } => {
-            let (endpoint, epoch) = (*endpoint, *epoch);
-            // Write to the journal first: after the removal, another endpoint may get the address.
-            sync.member.own.journal.give_up(endpoint, epoch).await?;
-            match sync.member.propose(Command::RemoveEndpoint { endpoint, epoch }, Some(&by_engine())).await {
-                Err(error) if !error.is_over() => Err(error.into()),
-                _ => Ok(()),
-            }
+            let end = Instant::now() + WRITE_DEADLINE;
+            Ok(sync.member.give_back(end, (*endpoint, *epoch), Some(&by_engine())).await?)
         }
         // The cluster does not know yet that the endpoint is in use again. `report` must report the reuse first.
         EngineStep::Place { endpoint, .. } if sync.member.view().is_rebound(endpoint.id) => Ok(()),

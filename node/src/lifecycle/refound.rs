@@ -202,7 +202,7 @@ fn outlook(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResp
         time_ms: latest.clock.0,
         unconfirmed,
         networks: count(latest.networks.len()),
-        endpoints: count(latest.endpoints_of_node(member.node()).filter(|endpoint| !endpoint.is_spare()).count()),
+        endpoints: count(latest.containers_of_node(member.node()).count()),
         removed: removed.collect(),
         warnings,
         ..v1::RecoverResponse::default()

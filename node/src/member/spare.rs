@@ -1,11 +1,11 @@
-//! Creates this node's spares, and recalls the spares whose addresses a container requests.
+//! Creates this node's spares and gives them back, and recalls the spares whose addresses a container requests.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, Outcome};
-use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::spare::MAX_SPARES;
 use tokio::time::{Instant, sleep};
@@ -61,6 +61,21 @@ impl Member {
         }
     }
 
+    /// Removes a spare or a stopped endpoint of this node. Succeeds if the endpoint has already ended.
+    pub(crate) async fn give_back(
+        &self,
+        end: Instant,
+        (endpoint, epoch): (EndpointId, Epoch),
+        origin: Option<&Origin>,
+    ) -> Result<(), DaemonError> {
+        // Write to the journal first: after the removal, another endpoint may get the address.
+        self.own.journal.give_up(endpoint, epoch).await?;
+        match self.propose_until(end, Command::RemoveEndpoint { endpoint, epoch }, origin).await {
+            Err(error) if !error.is_over() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Recalls the spares with these addresses. Returns whether there were any.
     async fn recall(&self, end: Instant, network: NetworkId, addresses: &[IpAddr]) -> bool {
         let mut found = false;
@@ -70,10 +85,8 @@ impl Member {
             found = true;
             // The sync loop ends recalled spares, but only while the engine runs. After a failure here, the caller gets
             // the refusal of the address.
-            if spare.node == self.node() && self.own.journal.give_up(spare.id, spare.epoch).await.is_ok() {
-                let _ = self
-                    .propose_until(end, Command::RemoveEndpoint { endpoint: spare.id, epoch: spare.epoch }, None)
-                    .await;
+            if spare.node == self.node() {
+                let _ = self.give_back(end, (spare.id, spare.epoch), None).await;
             }
         }
         found

@@ -195,6 +195,11 @@ impl State {
         self.endpoints_of_network(network).filter(|endpoint| !endpoint.is_spare())
     }
 
+    /// Returns the endpoints of a node that belong to containers: all endpoints except spares.
+    pub fn containers_of_node(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
+        self.endpoints_of_node(node).filter(|endpoint| !endpoint.is_spare())
+    }
+
     /// Returns a node's endpoints, sorted by id.
     pub fn endpoints_of_node(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
         self.index.of_node(node).filter_map(|id| self.endpoints.get(&id))
