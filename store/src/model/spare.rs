@@ -1,17 +1,22 @@
 //! Spares: endpoints that a node keeps for its next containers (docs/decisions/spares.md).
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use super::command::SPARES;
 use super::id::{NetworkId, NodeId};
-use super::object::{Endpoint, EndpointState, LeaseState, Network};
+use super::object::{Endpoint, EndpointState, Family, LeaseState, Network, Subnet};
 use super::state::State;
 use super::subnet::handed_out;
+use super::time::Timestamp;
 
 /// Maximum number of spares of one node on a network.
 pub const MAX_SPARES: usize = 3;
 /// Number of a network's addresses for each spare of all nodes.
 const ADDRESSES_PER_SPARE: usize = 16;
+/// Maximum number of addresses at the start of a range that spares avoid. The first container of each host gets a low
+/// address, and users choose low addresses for `--ip`.
+const AVOIDED: u128 = 127;
 
 impl State {
     /// Returns the spares of a node on a network that no command has recalled, in the order of their use.
@@ -21,27 +26,40 @@ impl State {
 
     /// Returns whether a node may get another spare on a network.
     pub fn lacks_spare(&self, network: &Network, node: NodeId) -> bool {
+        self.next_spare(network, node, self.clock).is_some()
+    }
+
+    /// Returns the addresses for another spare of a node; `None` if the node may not get another spare.
+    pub(super) fn next_spare(&self, network: &Network, node: NodeId, now: Timestamp) -> Option<Vec<IpAddr>> {
         let all = || self.endpoints_of_network(network.id).filter(|endpoint| endpoint.is_spare()).count();
-        self.spares(network.id, node).count() < self.spare_limit(network, node)
-            && all() < size(network) / ADDRESSES_PER_SPARE
+        let has_room = self.spares(network.id, node).count() < self.spare_limit(network, node, now)
+            && all() < size(network) / ADDRESSES_PER_SPARE;
+        has_room.then(|| network.subnets.iter().map(|subnet| self.spare_address(network.id, subnet, now)).collect())?
+    }
+
+    /// Returns the lowest free address in the upper half of a subnet's range, or behind its first [`AVOIDED`] addresses.
+    fn spare_address(&self, network: NetworkId, subnet: &Subnet, now: Timestamp) -> Option<IpAddr> {
+        let (first, last) = handed_out(subnet);
+        let from = first + last.saturating_sub(first).div_ceil(2).min(AVOIDED);
+        self.index.free_address(network, Family::of(subnet.cidr.addr()), from, last, now)
     }
 
     /// Returns the spares that a node must give back: recalled spares, and spares above the node's limit.
     pub fn surplus_spares(&self, network: &Network, node: NodeId) -> impl Iterator<Item = &Endpoint> + use<'_> {
-        let id = network.id;
+        let (id, limit) = (network.id, self.spare_limit(network, node, self.clock));
         let recalled = move |e: &&Endpoint| e.network == id && e.state == EndpointState::Recalled;
-        self.endpoints_of_node(node).filter(recalled).chain(self.spares(id, node).skip(self.spare_limit(network, node)))
+        self.endpoints_of_node(node).filter(recalled).chain(self.spares(id, node).skip(limit))
     }
 
     /// Returns the number of spares that a node may keep on a network. The nodes with containers of an engine share the
     /// spares equally. No node keeps a spare while more than half of the addresses are taken.
-    fn spare_limit(&self, network: &Network, node: NodeId) -> usize {
+    fn spare_limit(&self, network: &Network, node: NodeId, now: Timestamp) -> usize {
         let is_container = |e: &Endpoint| e.network == network.id && e.engine_id.is_some() && e.container_id.is_some();
         if !self.has_level(SPARES) || !self.endpoints_of_node(node).any(is_container) {
             return 0;
         }
         let is_taken = |state| match state {
-            LeaseState::Cooling { until } => until > self.clock,
+            LeaseState::Cooling { until } => until > now,
             state => state != LeaseState::Spare,
         };
         let taken = self.leases_of_network(network.id).filter(|lease| is_taken(lease.state)).count();

@@ -4,22 +4,15 @@ use std::net::IpAddr;
 
 use crate::model::command::{CreateEndpoint, Outcome};
 use crate::model::id::{NetworkId, NodeId};
-use crate::model::object::{Endpoint, EndpointState, Family, Lease, LeaseState, Subnet};
+use crate::model::object::{Endpoint, EndpointState, Lease, LeaseState};
 use crate::model::rejection::{Reason, Rejection};
-use crate::model::subnet::handed_out;
 
 use super::Changing;
-
-/// Maximum number of addresses at the start of a range that spares avoid. The first container of each host gets a low
-/// address, and users choose low addresses for `--ip`.
-const AVOIDED: u128 = 127;
 
 impl Changing<'_> {
     pub(super) fn create_spare(&mut self, network: NetworkId, node: NodeId) -> Result<Outcome, Rejection> {
         let network = self.network(network)?;
-        let addresses: Option<Vec<IpAddr>> =
-            network.subnets.iter().map(|subnet| self.spare_address(network.id, subnet)).collect();
-        let Some(addresses) = addresses.filter(|_| self.state.lacks_spare(network, node)) else {
+        let Some(addresses) = self.state.next_spare(network, node, self.now) else {
             let message = format!("network {} has no further spare address for node {node}", network.name);
             return Err(Rejection::new(Reason::NetworkFull, message, "start containers without a spare"));
         };
@@ -42,13 +35,6 @@ impl Changing<'_> {
         spare.addresses.iter().for_each(|address| self.take_lease(&spare, *address));
         self.put_endpoint(spare.clone());
         Ok(Outcome::Endpoint(spare))
-    }
-
-    /// Returns the lowest free address in the upper half of a subnet's range, or behind its first [`AVOIDED`] addresses.
-    fn spare_address(&self, network: NetworkId, subnet: &Subnet) -> Option<IpAddr> {
-        let (first, last) = handed_out(subnet);
-        let from = first + last.saturating_sub(first).div_ceil(2).min(AVOIDED);
-        self.state.index.free_address(network, Family::of(subnet.cidr.addr()), from, last, self.now)
     }
 
     /// Asks a node to give a spare back. Only the node can end the spare: a container may have started on the spare

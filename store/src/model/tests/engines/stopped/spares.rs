@@ -95,3 +95,17 @@ fn a_container_that_started_without_a_majority_keeps_a_recalled_spare() {
     assert_eq!(world.rebound(&spare, "late").state, EndpointState::Pending);
     assert_eq!(world.surplus(&network), 0);
 }
+
+/// The node proposed a spare after every check of its engine, and the cluster refused each proposal.
+#[test]
+fn a_node_lacks_no_spare_when_the_upper_addresses_are_taken() {
+    let (mut world, network) = World::with_network();
+    world.runs(&network, "c1");
+    let spare = world.spares(1, &network).remove(0);
+    world.ok(Command::RecallSpare { network: network.id, address: spare.addresses[0] });
+    for host in 131..=254 {
+        assert!(world.state.lacks_spare(&network, world.node(1).id), "{host}");
+        world.held(2, &network, Some(&format!("10.0.0.{host}")), "");
+    }
+    assert!(!world.state.lacks_spare(&network, world.node(1).id));
+}
