@@ -395,7 +395,7 @@ pub struct Endpoint {
     /// Interface of the sandbox for traffic to the outside. A sandbox has at most one such interface, stored in one of
     /// its endpoints. `None` for an engine's endpoint.
     pub egress: Option<EgressInterface>,
-    /// Creation time.
+    /// Creation time, or the time when a container took the spare.
     pub created: Timestamp,
     /// Epoch of the current use. Commands carry the epoch, so that a late command cannot end a newer use.
     pub epoch: Epoch,

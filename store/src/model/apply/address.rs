@@ -117,7 +117,7 @@ impl Changing<'_> {
             LeaseState::Reserved => lease.reserved_for.as_deref() == Some(requester.name),
             LeaseState::Pending => requester.engine && lease.held_for() == Some(requester.node),
             LeaseState::Active | LeaseState::Kept | LeaseState::Spare => false,
-            // No other host has seen traffic or a name for this address.
+            // The cluster has never known a container with this address, so no host has answered with its name.
             LeaseState::Cooling { .. } if lease.name == Lease::SPARE => true,
             // On the same node, an engine may reuse a requested address at once. The default MAC depends only on the
             // address, so ARP entries stay correct.

@@ -50,14 +50,14 @@ impl Changing<'_> {
         let former = former.filter(|former| former.id != endpoint.id).cloned();
         // The stopped endpoint with the requested MAC gets the old MAC of the reused endpoint.
         let former = former.map(|former| Endpoint { mac: endpoint.mac, ..former });
-        let rebound =
+        let was_spare = endpoint.is_spare();
+        let mut rebound =
             Endpoint { mac, epoch: Epoch::at(self.entry_index), ..endpoint.rebound(wanted.engine_id.clone()) };
-        self.check_name_free(
-            self.network(rebound.network)?,
-            self.node(rebound.node)?,
-            &rebound.name,
-            Some(rebound.id),
-        )?;
+        if was_spare {
+            let (network, node) = (self.network(rebound.network)?, self.node(rebound.node)?);
+            self.check_name_free(network, node, &rebound.name, Some(rebound.id))?;
+            rebound.created = self.now;
+        }
         self.put_with_leases(rebound.clone());
         former.into_iter().for_each(|former| self.put_endpoint(former));
         Ok(Outcome::Endpoint(rebound))

@@ -109,3 +109,13 @@ fn a_node_lacks_no_spare_when_the_upper_addresses_are_taken() {
     }
     assert!(!world.state.lacks_spare(&network, world.node(1).id));
 }
+
+/// `lease inspect` showed a container as the holder from a time before the container's start.
+#[test]
+fn a_container_holds_a_spare_from_its_start_on() {
+    let (mut world, network) = World::with_network();
+    world.runs(&network, "c1");
+    let spare = world.spares(1, &network).remove(0);
+    world.now += Lease::COOLING;
+    assert!(world.rebound(&spare, "c2").created >= spare.created + Lease::COOLING);
+}
