@@ -119,7 +119,8 @@ impl Periodic for MembershipTask {
 /// Records on the leader which nodes are down. Every other member reports the heartbeats of observers to the leader.
 struct PresenceTask {
     task: Task,
-    leads_since: Option<Instant>,
+    /// Term in which this member leads, and the time of its first check in this term.
+    leads_since: Option<(u64, Instant)>,
     forwarded: Option<Forwarded>,
 }
 
@@ -127,12 +128,14 @@ impl Periodic for PresenceTask {
     async fn run(&mut self, store: &Store) -> Option<Duration> {
         let (begun, ending) = (now(), store.ending());
         if store.leads() {
-            let since = *self.leads_since.get_or_insert_with(now);
+            // A member can lose and win an election between two checks.
+            let term = store.raft_status().term;
+            self.leads_since.take_if(|(of, _)| *of != term);
+            let (_, since) = *self.leads_since.get_or_insert((term, begun));
             self.task.begin();
             let done = ending.run_until_cancelled(store.write_presence(now() - since)).await;
             self.task.end(done.unwrap_or(Ok(())));
         } else {
-            self.leads_since = None;
             store.0.settled.forget();
             ending.run_until_cancelled(store.forward_heartbeats(&mut self.forwarded)).await;
         }
