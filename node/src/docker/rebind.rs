@@ -105,9 +105,11 @@ pub(super) async fn report(member: &Member) -> Result<(), DaemonError> {
             Some(endpoint) => propose(member, endpoint, &engine_id, None, Instant::now() + WRITE_DEADLINE).await,
             None => Err(ended()),
         };
+        // If the cluster already knows the reuse, the state does not tell whether the endpoint was a spare.
+        let may_be_spare = known.as_ref().is_some_and(|known| known.is_spare() || has_id(known, &engine_id));
         match reported {
             // If the local state lacks the reuse, the next call of `report` removes the journal entry.
-            Ok(endpoint) => settle_reported(member, &endpoint, &engine_id).await?,
+            Ok(endpoint) => settle_reported(member, &endpoint, &engine_id, may_be_spare).await?,
             Err(error) if is_lost(&error) => {
                 let name = known.map(|endpoint| endpoint.name).unwrap_or_default();
                 error!(
@@ -125,7 +127,12 @@ pub(super) async fn report(member: &Member) -> Result<(), DaemonError> {
 }
 
 /// Removes the journal entry of a reuse that the cluster knows.
-async fn settle_reported(member: &Member, endpoint: &Endpoint, engine_id: &str) -> Result<(), DaemonError> {
+async fn settle_reported(
+    member: &Member,
+    endpoint: &Endpoint,
+    engine_id: &str,
+    may_be_spare: bool,
+) -> Result<(), DaemonError> {
     if !member.own.journal.rebound().contains_key(&endpoint.id) {
         // The container has stopped meanwhile. The cluster knows only the end of the previous use, so end this use too.
         return attach::end(member, &[(endpoint.id, endpoint.epoch)], None).await;
@@ -137,7 +144,11 @@ async fn settle_reported(member: &Member, endpoint: &Endpoint, engine_id: &str) 
             addresses = ?endpoint.addresses,
             "reported the restart of a container to the cluster"
         );
-        member.own.journal.settle(endpoint.id, engine_id).await?;
+        if may_be_spare {
+            member.own.journal.confirm(endpoint.id, endpoint.epoch, engine_id).await?;
+        } else {
+            member.own.journal.settle(endpoint.id, engine_id).await?;
+        }
     }
     Ok(())
 }

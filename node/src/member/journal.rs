@@ -296,12 +296,34 @@ impl Journal {
     ///
     /// When the entry cannot be written.
     pub async fn settle(self: &Arc<Self>, endpoint: EndpointId, engine_id: &str) -> Result<(), JournalError> {
+        self.append_if_rebound(endpoint, engine_id, vec![Line::Settled(endpoint.0)]).await
+    }
+
+    /// Removes a rebound spare that the cluster knows with this epoch. Gives up the earlier epochs: after a crash,
+    /// the local state can be older than the reuse, and would offer the spare to a second container.
+    ///
+    /// # Errors
+    ///
+    /// When the entry cannot be written.
+    pub async fn confirm(
+        self: &Arc<Self>,
+        endpoint: EndpointId,
+        epoch: Epoch,
+        engine_id: &str,
+    ) -> Result<(), JournalError> {
+        let lines = vec![Line::GivenUp(endpoint.0, epoch.0.saturating_sub(1)), Line::Settled(endpoint.0)];
+        self.append_if_rebound(endpoint, engine_id, lines).await
+    }
+
+    async fn append_if_rebound(
+        self: &Arc<Self>,
+        endpoint: EndpointId,
+        engine_id: &str,
+        lines: Vec<Line>,
+    ) -> Result<(), JournalError> {
         let engine_id = engine_id.to_owned();
-        let decide = move |content: &Content| {
-            let is_it = content.rebound.get(&endpoint) == Some(&engine_id);
-            Ok(if is_it { vec![Line::Settled(endpoint.0)] } else { Vec::new() })
-        };
-        self.append(decide).await
+        let is_rebound = move |content: &Content| content.rebound.get(&endpoint) == Some(&engine_id);
+        self.append(move |content| Ok(if is_rebound(content) { lines } else { Vec::new() })).await
     }
 
     /// Returns the given-up endpoints, each with the latest epoch in which this node gave up the endpoint. In this

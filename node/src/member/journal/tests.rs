@@ -40,6 +40,19 @@ async fn journal_entries_survive_a_restart() {
     assert_eq!(reopened(&path), content);
 }
 
+/// After the report of a start without a majority and a crash, an old local state offered the used spare again.
+#[tokio::test]
+async fn a_reported_use_is_not_repeated_on_an_old_state() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, journal) = journal(&dir);
+    journal.rebind(EndpointId(7), Epoch(7), "abc").await.unwrap();
+    journal.confirm(EndpointId(7), Epoch(9), "abc").await.unwrap();
+    drop(journal);
+    let journal = Arc::new(Journal::open(&path).unwrap());
+    assert!(matches!(journal.rebind(EndpointId(7), Epoch(7), "def").await, Err(JournalError::GivenUp { .. })));
+    journal.rebind(EndpointId(7), Epoch(9), "def").await.unwrap();
+}
+
 #[tokio::test]
 async fn an_endpoint_is_given_up_or_in_use_and_never_both() {
     let dir = tempfile::tempdir().unwrap();
