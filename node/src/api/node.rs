@@ -100,7 +100,13 @@ impl NodeService for Nodes {
             member.propose_until(end, Command::LabelNode { node, set, remove }, origin.as_ref()).await
         };
         match member.write_named(&request.node, write).await? {
-            Outcome::Node(node) => Ok(Response::new(v1::LabelNodeResponse { node: Some(node.into()) })),
+            Outcome::Node(node) => {
+                // The store's answer lacks the labels. During a change of this node's role, the state lacks the write.
+                let mut node = v1::Node::from(member.store().state().nodes.get(&node.id).unwrap_or(&node));
+                request.remove.iter().for_each(|key| drop(node.labels.remove(key)));
+                node.labels.extend(request.set);
+                Ok(Response::new(v1::LabelNodeResponse { node: Some(node) }))
+            }
             other => Err(DaemonError::unexpected(&other).into()),
         }
     }

@@ -57,7 +57,8 @@ pub const IPV6_ONLY: u32 = 11;
 /// Lowest feature level with spares.
 pub const SPARES: u32 = 12;
 
-/// Lowest feature level at which the kept answer to a removal lacks the labels and lists of the removed object.
+/// Lowest feature level at which two answers lack the labels and lists of their object: the kept answer to a removal,
+/// and the answer to [`Command::LabelNode`].
 pub const SHORT_ANSWERS: u32 = 12;
 
 /// A change of the cluster's state.
@@ -85,7 +86,7 @@ pub enum Command {
         /// New state.
         state: NodeState,
     },
-    /// Changes the labels of a node.
+    /// Changes the labels of a node. From [`SHORT_ANSWERS`] on, the node in the answer lacks its labels and lists.
     LabelNode {
         /// Node.
         node: NodeId,

@@ -183,7 +183,7 @@ impl State {
     }
 }
 
-/// Returns a removed object without its long lists, so that a kept answer has a few kilobytes at most.
+/// Returns an answer without its long lists, so that the answer has a few kilobytes at most.
 fn without_lists(outcome: Outcome) -> Outcome {
     match outcome {
         Outcome::Node(node) => {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use crate::model::command::{ATTEMPT_ENDS, AdmitNode, MoveNode, OBSERVERS, Outcome, ReportNode};
+use crate::model::command::{ATTEMPT_ENDS, AdmitNode, MoveNode, OBSERVERS, Outcome, ReportNode, SHORT_ANSWERS};
 use crate::model::id::{NodeId, RaftId};
 use crate::model::name;
 use crate::model::object::{Cluster, Endpoint, Family, Labels, Node, NodeState, Route, Token, TokenRole, Voting};
@@ -17,7 +17,7 @@ use crate::model::voters::{self, MAX_NODES};
 
 use super::encryption::check_admission;
 use super::spare::named_first;
-use super::{Change, Changing, list};
+use super::{Change, Changing, list, without_lists};
 
 /// Maximum length of a version text, in bytes.
 const MAX_VERSION: usize = 64;
@@ -325,11 +325,13 @@ impl Changing<'_> {
             self.change(Change::Node(id), |state| {
                 let Some(node) = state.nodes.get_mut(&id) else { return };
                 let labels = Arc::make_mut(&mut node.labels);
-                labels.retain(|key, _| !removed.contains(key));
+                removed.iter().for_each(|key| drop(labels.remove(*key)));
                 labels.extend(set.clone());
             });
         }
-        self.node(id).cloned().map(Outcome::Node)
+        // An answer with the labels would make the next command of the batch copy all labels.
+        let node = Outcome::Node(self.node(id)?.clone());
+        Ok(if self.state.has_level(SHORT_ANSWERS) { without_lists(node) } else { node })
     }
 
     /// Sets the voting preference. The leader then adjusts the voters as soon as possible.
