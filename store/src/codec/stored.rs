@@ -116,11 +116,15 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<State, CodecError> {
     Ok(state)
 }
 
+/// Size of the longest key: a tag, a network's id and an IPv6 address.
+const MAX_KEY_BYTES: usize = 1 + 8 + 16;
+
 impl Change {
     /// Returns the object's key on disk. Keys sort by kind, then by id.
     pub fn key(&self) -> Vec<u8> {
         let ids = |tag: u8, ids: &[u64]| {
-            let mut key = vec![tag];
+            let mut key = Vec::with_capacity(MAX_KEY_BYTES);
+            key.push(tag);
             ids.iter().for_each(|id| key.extend(id.to_be_bytes()));
             key
         };

@@ -1,8 +1,9 @@
 //! Changes of the state that sled does not have yet, and the hash of the state.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::mem::take;
 
+use foldhash::fast::FixedState;
 use pontoon_proto::v1;
 
 use super::state::{StateBatch, StateMeta};
@@ -11,15 +12,19 @@ use crate::model::apply::Change;
 use crate::model::hash::StateHash;
 use crate::model::state::State;
 
+/// Map with an entry for each object. Every write looks up about five objects. The
+/// fixed seed gives the rows of a batch the same order in each run of the simulation.
+type ByObject<V> = HashMap<Change, V, FixedState>;
+
 /// Collector of changes. An object that changes many times is written once.
 #[derive(Debug, Default)]
 pub(crate) struct Unwritten {
     /// Hash of each object of the state.
-    hashes: BTreeMap<Change, StateHash>,
+    hashes: ByObject<StateHash>,
     /// Sum of `hashes`.
     hash: StateHash,
     /// Changed objects. The value is true if sled has an earlier version of the object.
-    changed: BTreeMap<Change, bool>,
+    changed: ByObject<bool>,
     /// True if the next batch must replace all objects.
     is_whole: bool,
 }

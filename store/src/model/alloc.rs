@@ -15,7 +15,8 @@ pub(super) fn free_subnet(pool: IpNet, prefix: u8, obstacles: &[IpNet]) -> Optio
     let size = 1u128.checked_shl(bits.into())?;
     let (mut candidate, end) = span(pool);
     let same_family = obstacles.iter().filter(|o| Family::of(o.addr()) == family);
-    let mut spans: Vec<(u128, u128)> = same_family.map(|o| span(*o)).collect();
+    let mut spans = Vec::with_capacity(obstacles.len());
+    spans.extend(same_family.map(|o| span(*o)));
     spans.sort_unstable();
     for (first, last) in spans {
         if last < candidate {

@@ -210,7 +210,7 @@ impl StateMachine {
             return Err(io::Error::other(reason));
         }
         let mut answers = Vec::with_capacity(batch.len());
-        let mut changes = BTreeSet::new();
+        let mut changes = Vec::new();
         let mut failed = None;
         let (mut pending, mut state) = (self.disk.pending(), self.shared.write());
         for (entry, responder) in batch {
@@ -223,6 +223,7 @@ impl StateMachine {
                 }
             }
         }
+        let changes = BTreeSet::from_iter(changes);
         // Changes are published under the state's lock and before watchers wake, so that the state and the changes have
         // the same index.
         self.shared.publish_changes(&state, &changes);
@@ -243,7 +244,7 @@ impl StateMachine {
         state: &mut State,
         applied: &mut SnapshotMeta,
         entry: &LogEntry,
-        changes: &mut BTreeSet<Change>,
+        changes: &mut Vec<Change>,
     ) -> Result<Answer, io::Error> {
         let index = LogIndex(entry.log_id.index);
         let answer = match &entry.payload {

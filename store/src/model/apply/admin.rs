@@ -95,11 +95,8 @@ impl Changing<'_> {
 }
 
 fn cut(text: &str) -> String {
-    text.chars()
-        .filter(|c| !c.is_control())
-        .scan(0, |bytes, c| {
-            *bytes += c.len_utf8();
-            (*bytes <= MAX_ORIGIN).then_some(c)
-        })
-        .collect()
+    let mut text = text.replace(char::is_control, "");
+    text.truncate(text.floor_char_boundary(MAX_ORIGIN));
+    text.shrink_to_fit();
+    text
 }
