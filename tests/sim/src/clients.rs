@@ -74,13 +74,11 @@ impl Clients {
             sleep(Duration::from_millis(1 + rng.below(60))).await;
             let daemon = Arc::clone(&self.daemons[rng.below(self.daemons.len() as u64) as usize]);
             let network = self.some_network(&mut rng);
-            match rng.below(14) {
+            match rng.below(13) {
                 0..=3 => self.write(&daemon, rng.below(REGISTERS)).await,
                 4..=6 => self.read(&daemon, rng.below(REGISTERS)).await,
                 7..=8 => self.attach(&daemon, network, &mut rng).await,
-                9..=10 => self.keep_spares(&daemon, network).await,
-                11 if rng.below(3) == 0 => self.recall_spare(&daemon, network).await,
-                11 => self.start_on_spare(&daemon, network).await,
+                9 if rng.once_in(3) => self.recall_spare(&daemon, network).await,
                 _ => self.detach(&mut rng).await,
             }
         }
@@ -115,7 +113,7 @@ impl Clients {
         let (number, called, founder) = (self.number(), self.moment(), self.founder());
         let set = BTreeMap::from([(label(register), number.to_string())]);
         let command = Command::LabelNode { node: founder, set, remove: Vec::new() };
-        let written = daemon.on(|store| async move { store.propose(command, DEADLINE).await }).await;
+        let written = daemon.propose(command).await;
         let answered = match &written {
             Some(Ok(_)) => Some(self.moment()),
             // The store has written nothing, so the history stays unchanged.
@@ -151,9 +149,13 @@ impl Clients {
         known.networks[rng.below(known.networks.len() as u64) as usize]
     }
 
+    fn is_full(&self) -> bool {
+        self.known().endpoints.values().filter(|attached| !attached.ending).count() >= ENDPOINTS
+    }
+
     async fn attach(&self, daemon: &Daemon, network: NetworkId, rng: &mut SimRng) {
         let Some(node) = daemon.node() else { return };
-        if self.known().endpoints.values().filter(|attached| !attached.ending).count() >= ENDPOINTS {
+        if self.is_full() {
             return;
         }
         let name = format!("c{}", self.number());
@@ -173,7 +175,7 @@ impl Clients {
             engine_id: None,
         };
         let command = Command::CreateEndpoint(wanted);
-        let made = daemon.on(|store| async move { store.propose(command, DEADLINE).await }).await;
+        let made = daemon.propose(command).await;
         if let Some(Err(ProposeError::Rejected(_))) = made {
             self.notes.count("attaches that were refused");
             self.known().refused.insert(name);
@@ -214,8 +216,10 @@ impl Clients {
 
     async fn detach(&self, rng: &mut SimRng) {
         let chosen = {
-            let mut known = self.known();
-            let mut up: Vec<&mut Attached> = known.endpoints.values_mut().filter(|attached| !attached.ending).collect();
+            let Known { endpoints, journals, .. } = &mut *self.known();
+            // A container that has started without a majority runs until the cluster knows the container.
+            let may_stop = |it: &&mut Attached| !it.ending && !journals.rebound.contains_key(&it.endpoint.id);
+            let mut up: Vec<&mut Attached> = endpoints.values_mut().filter(may_stop).collect();
             if up.is_empty() {
                 return;
             }
@@ -227,7 +231,7 @@ impl Clients {
         };
         let (daemon, endpoint) = chosen;
         let command = Command::RemoveEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch };
-        let ended = daemon.on(|store| async move { store.propose(command, DEADLINE).await }).await;
+        let ended = daemon.propose(command).await;
         self.notes.count(if matches!(ended, Some(Ok(_))) { "detaches" } else { "detaches without success" });
     }
 

@@ -27,7 +27,8 @@ use pontoon_store::rt::sim::{Host, Run, SimRng, settle};
 use pontoon_store::rt::{fs, sleep, spawn, timeout, wall_clock};
 use pontoon_store::tasks::TaskBoard;
 use pontoon_store::{
-    JoinClient, NextRole, NodeKey, Peer, PeerServer, Requests, Store, StoreOptions, StoreSlot, Timing, Witness,
+    JoinClient, NextRole, NodeKey, Peer, PeerServer, ProposeError, Requests, Store, StoreOptions, StoreSlot, Timing,
+    Witness,
 };
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -221,6 +222,11 @@ impl Daemon {
             () = run.over() => None,
             done = task => done.ok(),
         }
+    }
+
+    /// Proposes a command through this daemon. Returns `None` if the daemon is off or ends first.
+    pub(crate) async fn propose(&self, command: Command) -> Option<Result<Outcome, ProposeError>> {
+        self.on(|store| async move { store.propose(command, DEADLINE).await }).await
     }
 
     /// Returns the daemon's run and store after a successful read barrier. After a failure, the function tries again

@@ -206,7 +206,7 @@ impl Nemesis {
         self.begin("promotions and demotions", format!(": {} {voting:?}", daemon.number));
         self.meanwhile(async move {
             let command = Command::SetVoting { node, voting };
-            through.on(|store| async move { store.propose(command, DEADLINE).await }).await;
+            through.propose(command).await;
         });
     }
 
@@ -295,8 +295,7 @@ impl Nemesis {
                 let remove = Command::RemoveNode { node, force: true };
                 let mut through = others().cycle();
                 for other in through.by_ref() {
-                    let remove = remove.clone();
-                    let removed = other.on(|store| async move { store.propose(remove, DEADLINE).await }).await;
+                    let removed = other.propose(remove.clone()).await;
                     // A rejection means that the node is already removed.
                     if let Some(Ok(_) | Err(ProposeError::Rejected(_))) = removed {
                         break;

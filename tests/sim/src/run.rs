@@ -134,6 +134,11 @@ async fn play(plan: Plan, net: &Net, notes: Notes) -> anyhow::Result<()> {
     for _ in 0..CLIENTS {
         tasks.push(spawn(clients.clone().run(SimRng::new(rng.below(u64::MAX)), end)));
     }
+    for daemon in &daemons {
+        let [starts, syncs] = [(); 2].map(|()| SimRng::new(rng.below(u64::MAX)));
+        tasks.push(spawn(clients.clone().start_containers(Arc::clone(daemon), starts, end)));
+        tasks.push(spawn(clients.clone().keep_spares(Arc::clone(daemon), syncs, end)));
+    }
     // Watchers continue until the end of the recovery.
     let last = end + PATIENCE * 3;
     let followers: Vec<Follower> = (0..WATCHERS).map(|_| Follower::new(notes.clone(), plan.bug)).collect();
@@ -188,7 +193,7 @@ async fn form(daemons: &[Arc<Daemon>], clients: &Clients) -> bool {
     for number in 0..NETWORKS {
         let wanted = CreateNetwork { name: format!("net{number}"), ..CreateNetwork::default() };
         let command = Command::CreateNetwork(wanted);
-        let made = daemons[0].on(|store| async move { store.propose(command, DEADLINE).await }).await;
+        let made = daemons[0].propose(command).await;
         let Some(Ok(Outcome::Network(network))) = made else { return false };
         clients.add_network(network.id);
     }

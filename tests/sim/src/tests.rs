@@ -102,7 +102,7 @@ fn a_lease_that_is_given_twice_is_found() {
 
 #[test]
 fn a_spare_that_is_given_back_in_use_is_found() {
-    expect_found(Bug::SpareGivenBackInUse, &["or its MAC was given to", LOST[0]]);
+    expect_found(Bug::SpareGivenBackInUse, &["or its MAC was given to"]);
 }
 
 #[test]
