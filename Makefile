@@ -67,10 +67,10 @@ sim: ## SEEDS=500 whole clusters in a simulated world in which much goes wrong (
 	cargo run --quiet --locked $(SIM) -- \
 	  $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(BUG),--bug $(BUG))
 
-soak: root ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must stay flat, and nothing acknowledged be lost
+soak: root ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must stay flat, and nothing acknowledged be lost (FULL_LOAD=1: no faults, and no election)
 	@tests/setup.sh demo
 	cargo build --locked --workspace --bins
-	PONTOON_BIN_DIR=$(abspath $(TARGET))/debug $(TARGET)/debug/soak --minutes $(MINUTES)
+	PONTOON_BIN_DIR=$(abspath $(TARGET))/debug $(TARGET)/debug/soak --minutes $(MINUTES) $(if $(FULL_LOAD),--full-load)
 
 mutants: ## Plant bugs in the pure folders, and check that the unit tests catch them (ARGS="--file alloc.rs")
 	@tests/setup.sh mutants

@@ -34,7 +34,7 @@ pub(crate) struct Shared {
     /// All nodes.
     pub(crate) nodes: Vec<Node>,
     /// True while the clients write without pauses.
-    pub(crate) warming: AtomicBool,
+    pub(crate) unpaced: AtomicBool,
     /// True if the clients must stop.
     pub(crate) stop: AtomicBool,
     /// Number of acknowledged writes.
@@ -82,7 +82,7 @@ impl Churn {
     pub(crate) fn start(cluster: &Cluster, nodes: Vec<Node>, runtime: &Runtime) -> Result<Self> {
         let shared = Arc::new(Shared {
             nodes,
-            warming: AtomicBool::new(true),
+            unpaced: AtomicBool::new(true),
             stop: AtomicBool::new(false),
             written: AtomicU64::new(0),
         });
@@ -109,7 +109,6 @@ impl Churn {
             ensure!(written >= WARM_WRITES, "{written} writes of {WARM_WRITES}");
             runtime.block_on(watcher::all_forget(&nodes, first)).map(Ok)
         })??;
-        self.shared.warming.store(false, Ordering::Relaxed);
         Ok(start.elapsed())
     }
 

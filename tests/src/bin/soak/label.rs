@@ -45,12 +45,12 @@ impl Labeller {
         Self { node, keys: ["a", "b"].map(|key| format!("soak-{number}-{key}")), shared: shared.clone() }
     }
 
-    /// Writes labels until the clients must stop, without pauses during the warm-up. Returns the last labels.
+    /// Writes labels until the clients must stop. Returns the last labels.
     pub(crate) async fn work(self) -> Result<Label> {
         let mut tick = paced(PACE);
         let mut number = 0_u64;
         loop {
-            if !self.shared.warming.load(Ordering::Relaxed) {
+            if !self.shared.unpaced.load(Ordering::Relaxed) {
                 tick.tick().await;
             }
             let value = format!("{number:0VALUE$}");

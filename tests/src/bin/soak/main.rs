@@ -5,6 +5,8 @@
 //! and stop watchers. Daemons are killed, stopped and paused. At the end, every node must have all acknowledged
 //! objects. After the removal of these objects, the kernel must have none of them, and the log of the idle cluster must
 //! not grow.
+//!
+//! With `--full-load`, no daemon is disrupted, the clients write without pauses, and no election may take place.
 
 mod churn;
 mod client;
@@ -51,11 +53,15 @@ struct CommandLine {
     /// Duration of the measurement in minutes, after the warm-up
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     minutes: u32,
+    /// Write without pauses instead of disrupting daemons, and fail on any election
+    #[arg(long)]
+    full_load: bool,
 }
 
 /// Prints an error on one line at the end, after the long logs of the daemons.
 fn main() -> ExitCode {
-    match run(Duration::from_secs(60) * CommandLine::parse().minutes) {
+    let CommandLine { minutes, full_load } = CommandLine::parse();
+    match run(Duration::from_secs(60) * minutes, full_load) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("soak: {error:#}");
@@ -64,15 +70,15 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(length: Duration) -> Result<()> {
+fn run(length: Duration, full_load: bool) -> Result<()> {
     let runtime = Runtime::new().context("cannot start the clients' runtime")?;
     run_with(Options { hosts: HOSTS, ..Options::default() }, |cluster| {
         cluster.form()?;
-        soak(cluster, length, &runtime)
+        soak(cluster, length, full_load, &runtime)
     })
 }
 
-fn soak(cluster: &mut Cluster, length: Duration, runtime: &Runtime) -> Result<()> {
+fn soak(cluster: &mut Cluster, length: Duration, full_load: bool, runtime: &Runtime) -> Result<()> {
     let mut harm = Harm::prepare(cluster)?;
     let bare = Kernel::look(cluster)?;
     let nodes = client::connect(cluster, runtime)?;
@@ -81,7 +87,9 @@ fn soak(cluster: &mut Cluster, length: Duration, runtime: &Runtime) -> Result<()
     let warm_up = churn.warm_up(runtime)?;
     println!("warm after {warm_up:.0?}; now it counts, for {length:?}");
     let mut courses = begin(&nodes);
-    let churned = measure(cluster, (&mut churn, &mut harm), (&mut courses, length), runtime);
+    churn.shared.unpaced.store(full_load, Ordering::Relaxed);
+    let first_term = term(cluster)?;
+    let churned = measure(cluster, (&mut churn, &mut harm), (&mut courses, length), full_load, runtime);
     let written = churn.shared.written.load(Ordering::Relaxed);
     let how = format!(
         "{HOSTS} daemons, 3 of which vote, for {length:?} after {warm_up:.0?} that do not count. {written} writes were \
@@ -91,6 +99,9 @@ fn soak(cluster: &mut Cluster, length: Duration, runtime: &Runtime) -> Result<()
     );
     println!("\n{}", table::table(&courses, length, how));
     churned?;
+    let elections = term(cluster)? - first_term;
+    println!("{elections} elections");
+    ensure!(!full_load || elections == 0, "{elections} elections, although no daemon was disrupted");
 
     let mut left = churn.stop(runtime)?;
     cluster.wait_all_ready()?;
@@ -106,20 +117,27 @@ fn soak(cluster: &mut Cluster, length: Duration, runtime: &Runtime) -> Result<()
     Ok(())
 }
 
+/// Returns the leader's Raft term. Each election raises the term.
+fn term(cluster: &Cluster) -> Result<u64> {
+    cluster.status(cluster.leader()?)?["term"].as_u64().context("the status has no term")
+}
+
 fn begin(nodes: &[Node]) -> Vec<Course> {
     nodes.iter().map(|node| Course { node: node.name.clone(), samples: Vec::new() }).collect()
 }
 
-/// Disrupts daemons at regular intervals, and takes samples of every daemon.
+/// Takes samples of every daemon. Without `full_load`, also disrupts daemons at regular intervals.
 fn measure(
     cluster: &mut Cluster,
     (churn, harm): (&mut Churn, &mut Harm),
     (courses, length): (&mut [Course], Duration),
+    full_load: bool,
     runtime: &Runtime,
 ) -> Result<()> {
     let nodes: Vec<Node> = churn.shared.nodes.clone();
     let start = Instant::now();
-    let (mut next_sample, mut next_harm, mut next_report) = (Duration::ZERO, HARM_EVERY, length / REPORTS);
+    let (mut next_sample, mut next_report) = (Duration::ZERO, length / REPORTS);
+    let mut next_harm = if full_load { Duration::MAX } else { HARM_EVERY };
     while start.elapsed() < length {
         churn.check()?;
         if start.elapsed() >= next_sample {
