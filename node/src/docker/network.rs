@@ -272,6 +272,7 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
     let find =
         || waiting(member, &daemon.engine.starts, |waiting| waiting.with_addresses(network, &requested).cloned());
     let had = if known.is_none() { find() } else { None };
+    let found_spare = had.as_ref().is_some_and(Endpoint::is_spare);
     let had = match had {
         Some(had) => match rebind(member, &had, &endpoint_id, mac).await {
             // The endpoint has ended. A new endpoint on this node may use the cooling addresses at once.
@@ -305,7 +306,10 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
     };
     requested.iter().for_each(|address| daemon.engine.starts.take_back(network, *address));
     // Create the interface while the engine stores the endpoint.
-    if let Ok(pass) = member.reconciler.begin_pass().await {
+    let reconciler = &member.reconciler;
+    let pass =
+        if found_spare { reconciler.begin_pass_after_spare(&endpoint).await } else { reconciler.begin_pass().await };
+    if let Ok(pass) = pass {
         member.own.makes_interface(endpoint.id, pass);
     }
     let Chosen { address, address_ipv6, mac: mac_address } =

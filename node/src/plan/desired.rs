@@ -147,6 +147,14 @@ impl Desired {
         self
     }
 
+    /// Returns the interfaces that wait for an engine, with their MACs.
+    pub fn offers(&self) -> impl Iterator<Item = (EndpointId, Mac)> {
+        self.objects.values().filter_map(|object| match object {
+            Object::Veth(veth) => Some((veth.endpoint, veth.offer.as_ref()?.mac)),
+            _ => None,
+        })
+    }
+
     /// Returns the firewall table, if desired.
     pub fn firewall(&self) -> Option<&Firewall> {
         match self.objects.get(&Key::Firewall) {

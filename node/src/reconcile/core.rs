@@ -11,7 +11,7 @@ use pontoon_store::tasks::Task;
 use tracing::{debug, info, warn};
 
 use super::retry::Retries;
-use super::{Answer, DataPlaneStatus, MAX_FAILURES, Need, PassError, PassReport, StateSource, StepFailure};
+use super::{Answer, DataPlaneStatus, MAX_FAILURES, Need, Offers, PassError, PassReport, StateSource, StepFailure};
 use crate::kernel::{Effect, Kernel, KernelError};
 use crate::plan::desired::{Desired, Names, desired};
 use crate::plan::diff::{Step, plan};
@@ -33,6 +33,7 @@ pub(super) struct PassState<K> {
     pub(super) index: LogIndex,
     pub(super) status: DataPlaneStatus,
     pub(super) retries: Retries,
+    pub(super) offers: Offers,
     /// Steps that were logged recently.
     warnings: Repeats<String>,
     task: Task,
@@ -40,9 +41,18 @@ pub(super) struct PassState<K> {
 
 impl<K: Kernel> PassState<K> {
     pub(super) fn new(kernel: K, names: Names, task: Task) -> Self {
-        let (status, retries) = (DataPlaneStatus::default(), Retries::default());
-        let warnings = Repeats::default();
-        Self { kernel, names, established: None, last: None, index: LogIndex::ZERO, status, retries, warnings, task }
+        Self {
+            kernel,
+            names,
+            established: None,
+            last: None,
+            index: LogIndex::ZERO,
+            status: DataPlaneStatus::default(),
+            retries: Retries::default(),
+            offers: Offers::default(),
+            warnings: Repeats::default(),
+            task,
+        }
     }
 
     /// Returns the work that the current state needs after a successful pass.
@@ -83,6 +93,7 @@ impl<K: Kernel> PassState<K> {
 
     pub(super) fn pass(&mut self, source: &impl StateSource, requested: bool, now: Instant) -> Answer {
         self.last = None;
+        self.offers.lock().clear();
         self.task.begin();
         let answer = self.try_pass(source, requested, now);
         match &answer {
@@ -110,6 +121,9 @@ impl<K: Kernel> PassState<K> {
         let desired = self.desired(source, me, &facts).ok_or(PassError::NoMember)?;
         let observed = self.kernel.observe(&desired).map_err(failed)?;
         let report = self.carry_out(&desired, &observed, requested, now);
+        if report.failures.is_empty() {
+            *self.offers.lock() = desired.offers().collect();
+        }
         self.status.facts = facts;
         self.last = Some(desired);
         Ok(Arc::new(report))

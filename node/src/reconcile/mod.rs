@@ -13,8 +13,9 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pontoon_store::model::encryption::Transport;
-use pontoon_store::model::id::{EndpointId, NodeId, Vni};
+use pontoon_store::model::id::{EndpointId, Mac, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::state::State;
@@ -165,12 +166,16 @@ pub enum PassError {
 
 type Answer = Result<Arc<PassReport>, PassError>;
 
+/// Interfaces that wait for an engine, with their MACs. Empty during a pass, which may remove any of them.
+type Offers = Arc<Mutex<BTreeMap<EndpointId, Mac>>>;
+
 /// Handle of the reconcile loop.
 #[derive(Debug, Clone)]
 pub struct Reconciler {
     requests: mpsc::Sender<oneshot::Sender<Answer>>,
     wake: Arc<Notify>,
     status: watch::Receiver<DataPlaneStatus>,
+    offers: Offers,
 }
 
 /// Requested pass.
@@ -203,6 +208,23 @@ impl Reconciler {
     pub async fn begin_pass(&self) -> Result<PendingPass, PassError> {
         let (answer, result) = oneshot::channel();
         self.requests.send(answer).await.map_err(|_| PassError::Stopped)?;
+        Ok(PendingPass(result))
+    }
+
+    /// Requests a pass after a container has taken a spare; the source of the state must already show the container. If
+    /// the spare's interface exists, the report comes at once, and the pass only prepares the next spare.
+    ///
+    /// # Errors
+    /// If the loop has ended.
+    pub async fn begin_pass_after_spare(&self, used: &Endpoint) -> Result<PendingPass, PassError> {
+        let is_made = self.offers.lock().get(&used.id) == Some(&used.mac);
+        let pass = self.begin_pass().await?;
+        if !is_made {
+            return Ok(pass);
+        }
+        let (answer, result) = oneshot::channel();
+        // The receiver exists, so the send cannot fail.
+        let _ = answer.send(Ok(Arc::new(PassReport { index: used.epoch.index(), ..PassReport::default() })));
         Ok(PendingPass(result))
     }
 
@@ -245,7 +267,7 @@ pub fn new<K: Kernel, S: StateSource>(
     let (requests, inbox) = mpsc::channel(MAX_REQUESTS);
     let (status, seen) = watch::channel(DataPlaneStatus::default());
     let core = PassState::new(kernel, names, task);
-    let handle = Reconciler { requests, wake: wake.clone(), status: seen };
+    let handle = Reconciler { requests, wake: wake.clone(), status: seen, offers: core.offers.clone() };
     (handle, ReconcileLoop { core, source, changes, requests: inbox, wake, status })
 }
 
