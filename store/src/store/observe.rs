@@ -75,6 +75,11 @@ impl Observing {
         self.answered.lock().is_some_and(|(_, at)| rt::now() - at <= time)
     }
 
+    /// Returns the Raft id of the member that answered the latest heartbeat.
+    fn answering(&self) -> Option<u64> {
+        self.answered.lock().map(|(id, _)| id)
+    }
+
     /// Waits until the known leader is another member than `leader`.
     pub(super) async fn other_leader(&self, leader: u64) {
         // Cannot fail, because the caller has the sender.
@@ -169,7 +174,7 @@ impl Store {
         let tasks = &store.0.options.tasks;
         let follow =
             FollowTask { task: tasks.task("follow"), attempt: 0, candidates: Vec::new().into_iter(), anew: false };
-        let heartbeats = HeartbeatTask(tasks.task("attend"));
+        let heartbeats = HeartbeatTask { task: tasks.task("attend"), term: 0, tried: 0 };
         *store.0.tasks.lock().await =
             vec![repeat(&store, follow), repeat(&store, heartbeats), hearing::spawn(&store), disk_space::spawn(&store)];
         Ok(store)
@@ -413,15 +418,42 @@ impl Periodic for FollowTask {
 }
 
 /// Sends heartbeats to the members.
-struct HeartbeatTask(Task);
+struct HeartbeatTask {
+    task: Task,
+    /// Latest known term.
+    term: u64,
+    /// Number of followers that were silent in this term, when the observer tried to move its heartbeats from the leader.
+    tried: usize,
+}
+
+impl HeartbeatTask {
+    /// Moves the heartbeats from the leader to a follower. A silent follower delays the next heartbeat, so a call tries
+    /// one follower, and a term tries each silent follower once.
+    async fn avoid_leader(&mut self, store: &Store, observing: &Observing) {
+        let RaftStatus { term, leader, .. } = observing.status();
+        if term != self.term {
+            (self.term, self.tried) = (term, 0);
+        }
+        if observing.answering() == leader
+            && let Some((id, peer)) =
+                store.candidates().into_iter().take_while(|(id, _)| Some(*id) != leader).nth(self.tried)
+            && store.send_own_heartbeat(observing, id, &peer).await.is_none()
+        {
+            self.tried += 1;
+        }
+    }
+}
 
 impl Periodic for HeartbeatTask {
     async fn run(&mut self, store: &Store) -> Option<Duration> {
         let (observing, ending) = (store.observing()?, store.ending());
         store.look_for_own_id();
-        self.0.begin();
+        self.task.begin();
         let answered = ending.run_until_cancelled(store.send_heartbeat_to_any(observing)).await?;
-        self.0.end(answered.ok_or(NobodyThere));
+        self.task.end(answered.ok_or(NobodyThere));
+        if answered.is_some() {
+            ending.run_until_cancelled(self.avoid_leader(store, observing)).await?;
+        }
         // The delay limits the rate of early heartbeats if the known leader changes all the time.
         let soon = async {
             observing.ask.notified().await;
@@ -442,7 +474,7 @@ impl Store {
     async fn send_heartbeat_to_any(&self, observing: &Observing) -> Option<()> {
         // Start with the member that answered last, because a silent member costs time. The search for other candidates
         // reads all nodes.
-        let latest = observing.answered.lock().map(|(id, _)| id);
+        let latest = observing.answering();
         let member = latest.and_then(|id| Some((id, self.membership().get_node(&id)?.clone())));
         if let Some((id, peer)) = &member
             && self.send_own_heartbeat(observing, *id, peer).await.is_some()

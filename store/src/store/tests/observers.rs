@@ -123,6 +123,38 @@ async fn an_observer_reads_and_writes_like_any_node() {
     assert_eq!((known.leader, known.voters.len(), known.state_hash), (Some(lead.id()), 3, None));
 }
 
+/// Waits until a follower gets a new heartbeat of the observer, which is the last daemon.
+async fn until_a_follower_hears(daemons: &[Daemon]) {
+    let observer = daemons.last().unwrap().store().id();
+    // A former leader may still get a heartbeat that another member has forwarded.
+    let since = Instant::now() + Duration::from_millis(300);
+    let hears = |store: Store| {
+        let age = store.status().observers.get(&observer).map(|(age, _)| *age);
+        store.leader().is_some() && !store.leads() && age.is_some_and(|age| age < since.elapsed())
+    };
+    until("a follower gets the heartbeats", || daemons.iter().filter_map(|daemon| daemon.slot.get()).any(hears)).await;
+}
+
+/// An observer kept its member after the member's election, so a leader answered the heartbeats of many observers.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_moves_its_heartbeats_away_from_the_leader() {
+    let mut daemons = three_and_an_observer().await;
+    for next in daemons[..3].iter().map(Daemon::store) {
+        let end = Instant::now() + PATIENCE;
+        while !next.leads() {
+            assert!(Instant::now() < end, "no handover");
+            for voter in daemons[..3].iter().map(Daemon::store) {
+                voter.consensus().unwrap().raft.hand_over(|id| id == next.id()).await;
+            }
+        }
+        until_a_follower_hears(&daemons).await;
+    }
+    // The observer may try the dead member first.
+    daemons[2].kill().await;
+    daemons[0].create("after-the-election").await.unwrap();
+    until_a_follower_hears(&daemons).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_observer_fetches_only_the_wanted_network() {
     let daemons = three_and_an_observer().await;
