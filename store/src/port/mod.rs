@@ -289,7 +289,8 @@ impl Interceptor for Check {
         }
         let (store, caller) = self.0.of_cluster(&request)?;
         let known = store.key_of(caller.from);
-        if store.knows(&shown.key) || known.is_none() && store.may_be_newer(caller.from) {
+        let has_key = store.is_node(caller.from, &shown.key) || store.knows(&shown.key);
+        if has_key || known.is_none() && store.may_be_newer(caller.from) {
             return Ok(request);
         }
         match admit_call(store, caller, shown, known) {

@@ -43,13 +43,12 @@ impl Store {
 
     /// Returns whether a node of this cluster has this key, or whether the member may be newer than the local state.
     pub(crate) fn has_node(&self, member: RaftId, key: &PublicKey) -> bool {
-        let is_known = {
-            let state = self.state();
-            // The first lookup needs no search.
-            state.node_with_raft_id(member).is_some_and(|node| node.public_key == *key)
-                || state.node_with_key(key).is_some()
-        };
-        is_known || self.may_be_newer(member)
+        self.is_node(member, key) || self.state().node_with_key(key).is_some() || self.may_be_newer(member)
+    }
+
+    /// Returns whether a node has this Raft id and this key. Needs no search of all nodes, so callers check this first.
+    pub(crate) fn is_node(&self, member: RaftId, key: &PublicKey) -> bool {
+        self.state().node_with_raft_id(member).is_some_and(|node| node.public_key == *key)
     }
 
     /// Returns whether a member is a voter in the latest membership or in the latest committed membership. Such a
