@@ -264,10 +264,14 @@ fn spread<K: Ord>(
     count: usize,
     worse: impl Fn(RaftId) -> K,
 ) -> BTreeSet<RaftId> {
-    while chosen.len() < count {
-        let left = from.iter().copied().filter(|id| !chosen.contains(id));
-        let Some(best) = left.min_by_key(|id| (worse(*id), crowd(members, &chosen, *id), *id)) else { break };
-        chosen.insert(best);
+    let mut ranked: Vec<(K, RaftId)> = from.iter().map(|id| (worse(*id), *id)).collect();
+    ranked.sort_unstable();
+    for equals in ranked.chunk_by(|(one, _), (other, _)| one == other) {
+        while chosen.len() < count {
+            let left = equals.iter().map(|(_, id)| *id).filter(|id| !chosen.contains(id));
+            let Some(best) = left.min_by_key(|id| (crowd(members, &chosen, *id), *id)) else { break };
+            chosen.insert(best);
+        }
     }
     chosen
 }
