@@ -34,7 +34,10 @@ impl State {
         let all = || self.endpoints_of_network(network.id).filter(|endpoint| endpoint.is_spare()).count();
         let has_room = self.spares(network.id, node).count() < self.spare_limit(network, node, now)
             && all() < size(network) / ADDRESSES_PER_SPARE;
-        has_room.then(|| network.subnets.iter().map(|subnet| self.spare_address(network.id, subnet, now)).collect())?
+        if !has_room {
+            return None;
+        }
+        network.subnets.iter().map(|subnet| self.spare_address(network.id, subnet, now)).collect()
     }
 
     /// Returns the lowest free address in the upper half of a subnet's range, or behind its first [`AVOIDED`] addresses.
