@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use proptest::prelude::*;
 
 use super::*;
@@ -65,12 +66,16 @@ impl Packet {
         let found = match (right.as_str().and_then(|text| text.strip_prefix('@')), right.get("range")) {
             (Some(name), _) => has(&table.iter().find(|object| object["set"]["name"] == name).unwrap()["set"]["elem"]),
             (_, Some(range)) => (range[0].as_u64()..=range[1].as_u64()).contains(&value.as_u64()),
+            _ if let Some(prefix) = right.get("prefix") => {
+                let subnet: IpNet = format!("{}/{}", prefix["addr"].as_str().unwrap(), prefix["len"]).parse().unwrap();
+                subnet.contains(&serde_json::from_value::<IpAddr>(value).unwrap())
+            }
             _ => *right == value || has(right) || has(&right["set"]),
         };
         found != (test["op"] == "!=")
     }
 
-    /// Returns `drop`, `notrack` or `accept`; `add` for an untracked packet that verifies its sender.
+    /// Returns `drop`, `masquerade`, `notrack` or `accept`; `add` for an untracked packet that verifies its sender.
     fn run(&self, table: &[Value], chain: &str) -> &'static str {
         let mut passed = "accept";
         for rule in table.iter().map(|object| &object["rule"]).filter(|rule| rule["chain"] == chain) {
@@ -84,6 +89,7 @@ impl Packet {
                     "goto" => return self.run(table, argument["target"].as_str().unwrap()),
                     "accept" | "return" => return passed,
                     "drop" => return "drop",
+                    "masquerade" => return "masquerade",
                     other => panic!("unknown statement {other}"),
                 }
             }
@@ -108,7 +114,7 @@ prop_compose! {
             peer_port: 7300,
             peers: [(address(v6, 1), 7300).into()].into(),
             gateway: "gw".to_owned(),
-            egress: egress.then(|| "172.18.0.0/16".parse().unwrap()).into_iter().collect(),
+            egress: [false, true].into_iter().filter(|_| egress).map(|v6| IpNet::new_assert(address(v6, 3), 8).trunc()).collect(),
             opened: (egress && opened).then(|| (Family::V4, "eth0".to_owned())).into_iter().collect(),
             altered: None,
         }
@@ -158,6 +164,12 @@ proptest! {
             let results = ["vtep", "vtep_out", "forward"].map(|chain| packet.run(&table, chain).replace("add", "notrack"));
             prop_assert_eq!(results, intended(&firewall, &packet), "{:?}", packet);
         }
+    }
+
+    #[test]
+    fn only_packets_that_leave_the_gateway_bridge_are_masqueraded(firewall in any_firewall(), packet in any_packet()) {
+        let leaves = firewall.egress.iter().any(|subnet| subnet.contains(&packet.from)) && packet.interfaces[1] != "gw";
+        prop_assert_eq!(packet.run(&render("t", &firewall), "nat") == "masquerade", leaves);
     }
 
     #[test]
