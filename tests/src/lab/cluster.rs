@@ -317,6 +317,15 @@ impl Cluster {
         })
     }
 
+    /// Returns the Raft term of a daemon. Each election raises the term.
+    ///
+    /// # Errors
+    ///
+    /// The daemon does not answer, or is in no cluster.
+    pub fn term(&self, host: usize) -> Result<u64> {
+        self.status(host)?["term"].as_u64().context("the status has no term")
+    }
+
     /// Waits until every daemon reports every node as ready, and has completed the first reconcile pass.
     ///
     /// # Errors
