@@ -16,7 +16,7 @@ use crate::docker::swarm;
 use crate::stats::{median, number, ratio};
 
 /// Number of measurements of the processor time on each path.
-const PROCESSOR_ROUNDS: usize = 21;
+const PROCESSOR_ROUNDS: usize = 151;
 /// Number of measurements with iperf3 on each path.
 const THROUGHPUT_ROUNDS: usize = 61;
 /// Number of measurements with sockperf on each path.

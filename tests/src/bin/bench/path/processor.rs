@@ -12,8 +12,9 @@ use nix::time::ClockId;
 use super::Path;
 use crate::stats::median;
 
-/// Number of batches in a measurement. The median omits batches that another process has interrupted.
-const BATCHES: usize = 21;
+/// Number of batches in a measurement. The median omits batches that another process has interrupted. A
+/// measurement is short, because the speed of a shared machine changes from second to second.
+const BATCHES: usize = 5;
 /// Number of operations in a batch.
 const BATCH: u32 = 100;
 /// Size of the socket buffers, in bytes. A write must never wait, because the same thread reads.
