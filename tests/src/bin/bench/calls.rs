@@ -1,75 +1,124 @@
-//! Time that a driver takes for the calls of a container's start. The benchmark calls the driver as an engine does.
+//! Time for which an engine waits for a driver during `docker run`.
 
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
+use std::fs;
+use std::io;
+use std::mem;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Engine, IMAGE};
+use anyhow::{Result, ensure};
+use parking_lot::Mutex;
+use pontoon_tests::lab::{Engine, EngineKind, IMAGE, Options, run_with};
 use pontoon_tests::{Section, elapse};
-use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::{Builder, Runtime};
 
-use crate::least::DRIVER;
+use crate::least::{DRIVER, Least};
 use crate::stats::{median, ms, number};
 
 /// Number of starts for each figure.
-const STARTS: usize = 15;
-/// Pause after a start, in which the daemon finishes its work.
+const STARTS: u32 = 15;
+/// Pause before a start, in which the engine and the daemon finish their work.
 const CALM: Duration = Duration::from_millis(300);
 
-/// Returns the rows for an engine with the networks `ours` and `least`, which have no container.
-pub(crate) fn rows(engine: &Engine, version: &str) -> Result<Vec<Vec<String>>> {
-    let row = |case: &str| {
-        let (ours, least) = (starts(engine, "pontoon", "ours")?, starts(engine, DRIVER, "least")?);
-        anyhow::Ok(vec![version.to_owned(), case.to_owned(), number(ours), number(least), number(ours - least)])
-    };
-    let first = row("the first on its host")?;
-    engine.docker(&format!("run -d --net ours --name resident {IMAGE}"))?;
-    let further = row("a further one")?;
-    engine.docker("rm -f resident")?;
-    Ok(vec![first, further])
-}
-
-pub(crate) fn section(rows: Vec<Vec<String>>) -> Section {
-    Section {
+/// Measures both drivers on each engine.
+pub(crate) fn measure(engines: &[EngineKind]) -> Result<Section> {
+    let mut rows = Vec::new();
+    for kind in engines {
+        run_with(Options { hosts: 2, engines: vec![*kind; 2], ..Options::default() }, |cluster| {
+            cluster.form()?;
+            let (engine, version) = (cluster.engine(0), cluster.engine(0).version()?);
+            let ours = waits(engine, "pontoon")?;
+            let _least = Least::start(engine, 2 * STARTS + 1)?;
+            let cases = ["the first on its host", "a further one"].into_iter().zip(ours).zip(waits(engine, DRIVER)?);
+            for ((case, ours), least) in cases {
+                rows.push(vec![version.clone(), case.to_owned(), number(ours), number(least), number(ours - least)]);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(Section {
         title: "The driver's share of `docker run`",
         how: format!(
-            "Two runs of `docker run` differ by more than a driver takes. The benchmark therefore sends the engine's \
-             three calls to the plugin socket itself: RequestAddress, CreateEndpoint and Join. An engine works for \
-             about 3 ms before Join, and Pontoon makes the interfaces meanwhile; the benchmark does not pause. \
-             The host is the cluster's only voter. Milliseconds, medians of {STARTS} starts."
+            "Two runs of `docker run` differ by more than a driver takes. A proxy on the plugin socket therefore adds \
+             up the time for which the engine waits for the driver, in all calls of one `docker run -d`. The host is the \
+             only voter of two nodes. Milliseconds, medians of {STARTS} starts."
         ),
         header: vec!["engine", "container", "Pontoon", "minimal driver", "difference"],
         rows,
+    })
+}
+
+/// Returns the median waiting times for the first container of a network and for a further container, in milliseconds.
+fn waits(engine: &Engine, driver: &str) -> Result<[f64; 2]> {
+    let proxy = Proxy::start(engine, driver)?;
+    engine.docker(&format!("network create -d {driver} --ipam-driver {driver} {driver}"))?;
+    let start = |_| {
+        elapse(CALM);
+        proxy.take();
+        engine.docker(&format!("run -d --net {driver} --name timed {IMAGE}"))?;
+        let waited = proxy.take();
+        ensure!(!waited.is_zero(), "the engine has bypassed the proxy");
+        engine.docker("rm -f timed")?;
+        Ok(ms(waited))
+    };
+    let starts = || anyhow::Ok(median(&(0..STARTS).map(start).collect::<Result<Vec<_>>>()?));
+    let first = starts()?;
+    engine.docker(&format!("run -d --net {driver} --name resident {IMAGE}"))?;
+    let further = starts()?;
+    engine.docker("rm -f resident")?;
+    Ok([first, further])
+}
+
+/// Proxy between an engine and a driver, which ends when this value is dropped.
+struct Proxy {
+    /// Sum of the times from a request to its answer.
+    waited: Arc<Mutex<Duration>>,
+    _runtime: Runtime,
+}
+
+impl Proxy {
+    /// Takes the place of the driver's socket. The engine must not have a connection to the driver yet.
+    fn start(engine: &Engine, driver: &str) -> Result<Self> {
+        let [socket, moved] = [format!("/run/docker/plugins/{driver}.sock"), format!("/run/docker/{driver}.sock")]
+            .map(|path| engine.namespaces().path(path));
+        fs::rename(&socket, &moved)?;
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_io().build()?;
+        let listener = runtime.block_on(async { UnixListener::bind(socket) })?;
+        let waited = Arc::<Mutex<Duration>>::default();
+        let sum = Arc::clone(&waited);
+        runtime.spawn(async move {
+            while let Ok((engine, _)) = listener.accept().await {
+                tokio::spawn(relay(engine, moved.clone(), Arc::clone(&sum)));
+            }
+        });
+        Ok(Self { waited, _runtime: runtime })
+    }
+
+    /// Returns the waiting time since the previous call.
+    fn take(&self) -> Duration {
+        mem::take(&mut self.waited.lock())
     }
 }
 
-/// Returns the median time of the calls for one start, in milliseconds.
-fn starts(engine: &Engine, driver: &str, network: &str) -> Result<f64> {
-    let inspect = |field: &str| engine.docker(&format!("network inspect -f {{{{{field}}}}} {network}"));
-    let (id, config): (_, Value) = (inspect(".Id")?, serde_json::from_str(&inspect(".IPAM.Config|json")?)?);
-    let start = |_| {
-        elapse(CALM);
-        let endpoint = format!("{:016x}{:048}", rand::random::<u64>(), 0);
-        let mut request = json!({ "NetworkID": id, "EndpointID": endpoint });
-        let begin = Instant::now();
-        let held = call(engine, driver, "IpamDriver.RequestAddress", &json!({ "PoolID": config[0]["Subnet"] }))?;
-        request["Interface"] = json!({ "Address": held["Address"] });
-        call(engine, driver, "NetworkDriver.CreateEndpoint", &request)?;
-        call(engine, driver, "NetworkDriver.Join", &request)?;
-        let took = begin.elapsed();
-        call(engine, driver, "NetworkDriver.DeleteEndpoint", &request)?;
-        Ok(ms(took))
-    };
-    Ok(median(&(0..STARTS).map(start).collect::<Result<Vec<_>>>()?))
-}
-
-fn call(engine: &Engine, driver: &str, method: &str, request: &Value) -> Result<Value> {
-    let mut socket = UnixStream::connect(engine.namespaces().path(format!("/run/docker/plugins/{driver}.sock")))?;
-    let (body, mut answer) = (request.to_string(), String::new());
-    socket.write_all(format!("POST /{method} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
-    socket.read_to_string(&mut answer)?;
-    let answer: Value = serde_json::from_str(answer.split_once("\r\n\r\n").context("no body")?.1)?;
-    ensure!(answer["Err"].is_null() && answer["Error"].is_null(), "{method}: {answer}");
-    Ok(answer)
+/// Copies requests and answers until one side closes its connection.
+async fn relay(mut engine: UnixStream, driver: PathBuf, waited: Arc<Mutex<Duration>>) -> io::Result<()> {
+    let (mut driver, mut asked) = (UnixStream::connect(driver).await?, None);
+    let (mut request, mut answer) = ([0; 4096], [0; 4096]);
+    loop {
+        tokio::select! {
+            read = engine.read(&mut request) => {
+                let length @ 1.. = read? else { return Ok(()) };
+                asked.get_or_insert_with(Instant::now);
+                driver.write_all(&request[..length]).await?;
+            }
+            read = driver.read(&mut answer) => {
+                let length @ 1.. = read? else { return Ok(()) };
+                *waited.lock() += asked.take().as_ref().map_or(Duration::ZERO, Instant::elapsed);
+                engine.write_all(&answer[..length]).await?;
+            }
+        }
+    }
 }

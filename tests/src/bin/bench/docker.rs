@@ -33,7 +33,7 @@ const ENGINES: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie"
 /// Runs the benchmark and returns the results.
 pub(crate) fn measure() -> Result<Vec<Section>> {
     let mut rows = Vec::new();
-    let (mut network_section, mut pings, mut shares) = (None, Vec::new(), Vec::new());
+    let (mut network_section, mut pings) = (None, Vec::new());
     for kind in ENGINES {
         run_with(Options { hosts: 2, engines: vec![kind; 2], ..Options::default() }, |cluster| {
             cluster.form()?;
@@ -44,7 +44,6 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
             swarm(cluster)?;
             let version = cluster.engine(0).version()?;
             rows.extend(runs(cluster.engine(0), &version)?);
-            shares.extend(calls::rows(cluster.engine(0), &version)?);
             pings.push(vec![version.clone(), (RUNS * PINGS).to_string(), lost_pings(cluster)?.to_string()]);
             if kind == EngineKind::Debian {
                 network_section = Some(networks(cluster, &version)?);
@@ -52,7 +51,7 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
             Ok(())
         })?;
     }
-    Ok([Some(started(rows)), Some(calls::section(shares)), Some(reached(pings)), network_section]
+    Ok([Some(started(rows)), Some(calls::measure(&ENGINES)?), Some(reached(pings)), network_section]
         .into_iter()
         .flatten()
         .collect())
