@@ -11,6 +11,7 @@ mod etcd;
 mod failover;
 mod fill;
 mod handover;
+mod heartbeats;
 mod least;
 mod memory;
 mod names;
@@ -55,6 +56,8 @@ struct CommandLine {
 enum Step {
     /// Measure one size of the benchmark `scale`, and print the figures as JSON
     OneSize(scale::Size),
+    /// Send or answer heartbeats without any other work, for the benchmark `memory`
+    Heartbeats(heartbeats::Role),
 }
 
 /// Benchmark.
@@ -86,8 +89,10 @@ enum Part {
 
 fn main() -> Result<()> {
     let line = CommandLine::parse();
-    if let Some(Step::OneSize(size)) = line.step {
-        return scale::print_figures(size);
+    match line.step {
+        Some(Step::OneSize(size)) => return scale::print_figures(size),
+        Some(Step::Heartbeats(role)) => return heartbeats::run(&role),
+        None => {}
     }
     let parts = if line.which.is_empty() { Part::value_variants() } else { &line.which };
     let runtime = Runtime::new().context("cannot start the clients' runtime")?;

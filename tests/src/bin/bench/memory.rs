@@ -11,6 +11,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::etcd::Etcd;
+use crate::heartbeats::Heartbeats;
 use crate::stats::{number, per_second, ratio};
 use crate::usage::Usage;
 use crate::writer::{VALUE_BYTES, Writer};
@@ -49,9 +50,11 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
         let etcd = Etcd::start(cluster, runtime)?;
         populate(cluster)?;
         runtime.block_on(populate_etcd(&etcd))?;
+        let heartbeats = Heartbeats::start(cluster)?;
         elapse(CALM);
         let pairs = pairs(cluster, &etcd, runtime)?;
-        rows.extend(idle(&pairs)?);
+        rows.extend(idle(&pairs, heartbeats.pids())?);
+        heartbeats.stop()?;
         rows.extend(look(&pairs, "idle")?);
         let daemons = cluster.daemons().iter().map(|daemon| daemon.socket()).collect::<Vec<_>>();
         let members = (0..3).map(|host| etcd.socket(host)).collect::<Vec<_>>();
@@ -69,12 +72,14 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
         title: "Idle memory",
         how: format!(
             "Three nodes with {NETWORKS} networks and {ENDPOINTS} endpoints, without load. etcd has the same number \
-             of keys. The idle time is {} s. The writes are labels, and values of {VALUE_BYTES} bytes. \
+             of keys. The idle time is {} s. \"Heartbeats alone\" are three more processes on the same hosts, \
+             without Raft and without a store. One process sends a message to the two others on gRPC streams with TLS, \
+             as often as Pontoon's leader, and gets the answers. The writes are labels, and values of {VALUE_BYTES} bytes. \
              \"Resident\" is VmRSS. \"Private\" omits the pages of files, such as the program. Docker's classic \
              overlay needs the memory of etcd and of dockerd: 90-106 MB more (measured elsewhere, with Docker 20.10).",
             IDLE.as_secs()
         ),
-        header: vec!["", "pontoond", "etcd", "ratio"],
+        header: vec!["", "pontoond", "etcd", "ratio", "heartbeats alone"],
         rows,
     })
 }
@@ -91,21 +96,27 @@ fn pairs(cluster: &mut Cluster, etcd: &Etcd, runtime: &Runtime) -> Result<[Pair;
     Ok([("leader", after(0)?), ("follower", after(1)?)])
 }
 
-fn row(name: String, [ours, theirs]: [f64; 2]) -> Vec<String> {
-    vec![name, number(ours), number(theirs), ratio(ours, theirs)]
+fn row(name: String, [ours, theirs]: [f64; 2], alone: Option<f64>) -> Vec<String> {
+    vec![name, number(ours), number(theirs), ratio(ours, theirs), alone.map(number).unwrap_or_default()]
 }
 
-/// Returns the rows with the processor time and the wake-ups.
-fn idle(pairs: &[Pair]) -> Result<Vec<Vec<String>>> {
-    let read = |[ours, theirs]: [Pid; 2]| Ok([Usage::of(&[ours])?, Usage::of(&[theirs])?]);
-    let before = pairs.iter().map(|(_, processes)| read(*processes)).collect::<Result<Vec<_>>>()?;
+/// Returns the rows with the processor time and the wake-ups. `alone` has a process of [`Heartbeats`] for each pair.
+fn idle(pairs: &[Pair; 2], alone: [Pid; 2]) -> Result<Vec<Vec<String>>> {
+    let read = |at: usize| {
+        let [ours, theirs] = pairs[at].1;
+        anyhow::Ok([Usage::of(&[ours])?, Usage::of(&[theirs])?, Usage::of(&[alone[at]])?])
+    };
+    let before = [read(0)?, read(1)?];
     elapse(IDLE);
     let mut rows = Vec::new();
-    for ((role, processes), before) in pairs.iter().zip(before) {
-        let after = read(*processes)?;
-        let used = [0, 1].map(|side| after[side] - before[side]);
-        rows.push(row(format!("idle: {role}, % of a core"), used.map(|used| used.time.div_duration_f64(IDLE) * 100.0)));
-        rows.push(row(format!("idle: {role}, wake-ups/s"), used.map(|used| per_second(used.wake_ups, IDLE))));
+    for (at, (role, _)) in pairs.iter().enumerate() {
+        let after = read(at)?;
+        let used = [0, 1, 2].map(|side| after[side] - before[at][side]);
+        let shares = used.map(|used| used.time.div_duration_f64(IDLE) * 100.0);
+        let wake_ups = used.map(|used| per_second(used.wake_ups, IDLE));
+        for (what, [ours, theirs, alone]) in [("% of a core", shares), ("wake-ups/s", wake_ups)] {
+            rows.push(row(format!("idle: {role}, {what}"), [ours, theirs], Some(alone)));
+        }
     }
     Ok(rows)
 }
@@ -115,8 +126,8 @@ fn look(pairs: &[Pair], when: &str) -> Result<Vec<Vec<String>>> {
     let mut rows = Vec::new();
     for (role, [ours, theirs]) in pairs {
         let memory = [Memory::of(*ours)?, Memory::of(*theirs)?];
-        rows.push(row(format!("{when}: {role}, resident MB"), memory.map(|memory| memory.rss)));
-        rows.push(row(format!("{when}: {role}, private MB"), memory.map(|memory| memory.private)));
+        rows.push(row(format!("{when}: {role}, resident MB"), memory.map(|memory| memory.rss), None));
+        rows.push(row(format!("{when}: {role}, private MB"), memory.map(|memory| memory.private), None));
     }
     Ok(rows)
 }
