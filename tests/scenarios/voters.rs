@@ -142,6 +142,28 @@ fn nodes_are_promoted_and_demoted() -> Result<()> {
     })
 }
 
+/// The promotion waited at the store of the node's former role, and warned that the node does not vote.
+#[test]
+fn a_node_is_promoted_through_itself_while_it_becomes_an_observer() -> Result<()> {
+    run_with(hosts(4), |cluster| {
+        cluster.form()?;
+        wait_voters(cluster, 0, "three voters", |voters| voters.len() == 3)?;
+        let voting = voters(cluster, 0)?;
+        let host = (0..4).find(|&host| voting.contains(&cluster.hosts()[host].name)).context("no voter")?;
+        let name = &cluster.hosts()[host].name;
+        let first = cluster.cli(host).run(&format!("node demote {name}"))?["node"]["raft_id"].clone();
+        wait_for("a new Raft id", CHANGE, || {
+            let shown = cluster.cli(host).run(&format!("node inspect {name}"))?;
+            ensure!(shown["node"]["node"]["raft_id"] != first, "{shown}");
+            Ok(())
+        })?;
+        let answer = cluster.cli(host).run(&format!("node promote {name}"))?;
+        ensure!(answer["warnings"] == serde_json::json!([]), "{answer}");
+        ensure!(voters(cluster, host)?.contains(name));
+        Ok(())
+    })
+}
+
 /// A voter and the only learner are down. The cluster must refuse to remove or demote the other two voters.
 #[test]
 fn a_voter_that_is_needed_stays() -> Result<()> {

@@ -123,7 +123,7 @@ impl NodeService for Nodes {
         &self,
         request: Request<v1::SetVotingRequest>,
     ) -> Result<Response<v1::SetVotingResponse>, Status> {
-        let (member, origin) = (self.0.member()?, origin(&request));
-        Ok(Response::new(voting::set(&member, request.into_inner(), origin.as_ref()).await?))
+        let origin = origin(&request);
+        Ok(Response::new(voting::set(&self.0, request.into_inner(), origin.as_ref()).await?))
     }
 }

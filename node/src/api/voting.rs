@@ -10,7 +10,9 @@ use pontoon_store::model::id::RaftId;
 use pontoon_store::model::object::{Cluster, Node, Voting};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
+use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::member::objects;
@@ -18,13 +20,16 @@ use crate::member::vote::VotingEnd;
 
 /// Maximum time to wait for a change of the voters. A learner may need the whole log first.
 const VOTING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Duration of one round of this wait.
+const ROUND: Duration = Duration::from_millis(250);
 
 /// Promotes or demotes a node, and waits a moment for the change.
 pub(crate) async fn set(
-    member: &Member,
+    daemon: &Daemon,
     request: v1::SetVotingRequest,
     origin: Option<&Origin>,
 ) -> Result<v1::SetVotingResponse, DaemonError> {
+    let member = daemon.member()?;
     let voting = v1::Voting::try_from(request.voting).map(Voting::from).map_err(|_| {
         let message = format!("{} is not a valid voting setting", request.voting);
         DaemonError::new(ErrorKind::InvalidVoting, message, "use VOTING_AUTO, VOTING_PROMOTED or VOTING_DEMOTED")
@@ -41,12 +46,25 @@ pub(crate) async fn set(
         other => return Err(DaemonError::unexpected(&other)),
     };
     let mut warnings = Vec::new();
-    if voting != Voting::Auto
-        && !member.store().wait_voting(node.raft_id, voting == Voting::Promoted, VOTING_TIMEOUT).await
-    {
+    if voting != Voting::Auto && timeout(VOTING_TIMEOUT, wait_voting(daemon, &node)).await.is_err() {
         warnings.push(pending(&node));
     }
     Ok(v1::SetVotingResponse { node: Some((&node).into()), warnings })
+}
+
+/// Waits until a promoted node votes, or until a demoted node no longer votes. A change of role gives the node a new Raft
+/// id, or this daemon a new store, so each round looks both up again.
+async fn wait_voting(daemon: &Daemon, node: &Node) {
+    loop {
+        let end = Instant::now() + ROUND;
+        if let Some(member) = daemon.try_member() {
+            let raft_id = member.store().state().nodes.get(&node.id).unwrap_or(node).raft_id;
+            if member.store().wait_voting(raft_id, node.voting == Voting::Promoted, ROUND).await {
+                return;
+            }
+        }
+        sleep_until(end).await;
+    }
 }
 
 /// Returns the warning for a promotion or demotion that is not complete yet.
