@@ -206,6 +206,7 @@ async fn a_promoted_observer_votes_and_a_demoted_voter_observes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_observer_keeps_its_state_while_all_members_are_down() {
     let mut daemons = three_and_an_observer().await;
+    until("the observer knows the new membership", || daemons[3].store().peers().len() == 3).await;
     daemons[3].create("kept").await.unwrap();
     let members = daemons[3].store().peers();
     for daemon in &mut daemons[..3] {
