@@ -15,6 +15,7 @@ mod network;
 pub(crate) mod node;
 #[cfg(feature = "sim")]
 pub(crate) mod probe;
+mod rounds;
 pub(crate) mod settings;
 pub(crate) mod state_machine;
 pub(crate) mod status;

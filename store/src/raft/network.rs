@@ -1,6 +1,6 @@
 //! Client side of openraft's network, over gRPC.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::iter;
@@ -17,8 +17,8 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 use pontoon_proto::v1;
@@ -28,6 +28,7 @@ use tonic::{Code, Status};
 use super::channel::{Channels, Purpose, RaftClient};
 use super::confirmations::{Confirmations, confirmed, leader_of};
 use super::convert;
+use super::rounds::{Round, Rounds};
 use super::types::{Peer, Types, Vote};
 use crate::cadence::Cadence;
 use crate::disk::snapshot::SnapshotFile;
@@ -58,16 +59,17 @@ type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, Rpc>>;
 pub(crate) struct ClientFactory {
     channels: Channels,
     confirmations: Confirmations,
+    rounds: Rounds,
 }
 
 impl ClientFactory {
-    pub(crate) fn new(channels: Channels, confirmations: Confirmations) -> Self {
-        Self { channels, confirmations }
+    pub(super) fn new(channels: Channels, confirmations: Confirmations, rounds: Rounds) -> Self {
+        Self { channels, confirmations, rounds }
     }
 
     fn client(&self, target: u64, peer: &Peer, purpose: Purpose) -> Member {
-        let (channels, confirmations) = (self.channels.clone(), self.confirmations.clone());
-        Member { channels, confirmations, target, peer: peer.clone(), purpose, heartbeats: None }
+        let Self { channels, confirmations, rounds } = self.clone();
+        Member { channels, confirmations, rounds, target, peer: peer.clone(), purpose, heartbeats: None }
     }
 }
 
@@ -92,6 +94,7 @@ impl RaftNetworkFactory<Types> for ClientFactory {
 pub(crate) struct Member {
     channels: Channels,
     confirmations: Confirmations,
+    rounds: Rounds,
     target: u64,
     peer: Peer,
     /// Purpose of the connection for `stream_append`, which sends entries or heartbeats.
@@ -114,7 +117,7 @@ impl Member {
     /// stream, so that no late answer counts for a later heartbeat.
     async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> Result<StreamAppendResult<Types>, Rpc> {
         let message = convert::append_out(&request, &self.confirmations.all());
-        let mut answered = None;
+        let (round, mut answered) = (self.rounds.current(), None);
         if let Some(mut stream) =
             self.heartbeats.take().filter(|stream| rt::now() - stream.opened < HEARTBEAT_STREAM_AGE)
             && stream.requests.unbounded_send(message.clone()).is_ok()
@@ -127,6 +130,9 @@ impl Member {
             None => self.open_heartbeats(message).await?,
         };
         let result = convert::appended_in(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        if accepts_vote(&result) {
+            self.rounds.note(self.target, request.vote.leader_id.term, round);
+        }
         if let Ok(up_to) = &result {
             self.confirmations.see(self.target, confirmed(&request.vote, up_to.as_ref()));
             self.heartbeats = Some(stream);
@@ -231,10 +237,11 @@ impl NetStreamAppend<Types> for Member {
                 return Ok(answers.boxed());
             }
             let sent = Arc::new(SentRequests::default());
-            let (count, confirmations) = (Arc::clone(&sent), self.confirmations.clone());
+            let (count, confirmations, rounds) = (Arc::clone(&sent), self.confirmations.clone(), self.rounds.clone());
             let requests = input.map(move |request| {
                 let is_first = count.number.fetch_add(1, Ordering::Relaxed) == 0;
                 *count.vote.lock() = Some(request.vote);
+                count.unanswered.lock().push_back(rounds.current());
                 // Requests with entries are too frequent to carry the confirmations of all members. A follower that has
                 // lost entries refuses such a request, and gets no heartbeat while the leader opens stream after stream.
                 let all = if is_first || request.entries.is_empty() { confirmations.all() } else { BTreeMap::new() };
@@ -251,6 +258,13 @@ struct SentRequests {
     number: AtomicU64,
     /// Vote of the leader, equal in all requests of a stream.
     vote: Mutex<Option<Vote>>,
+    /// Round of each request without an answer, oldest first. A follower answers each request, in order.
+    unanswered: Mutex<VecDeque<Round>>,
+}
+
+/// Returns whether an answer accepts the leader's vote. A follower that lacks entries still accepts the vote.
+fn accepts_vote(answer: &StreamAppendResult<Types>) -> bool {
+    !matches!(answer, Err(StreamAppendError::HigherVote(_)))
 }
 
 impl Member {
@@ -261,9 +275,12 @@ impl Member {
         sent: Arc<SentRequests>,
     ) -> AppendResults<'s> {
         let (confirmations, target, address) = (self.confirmations.clone(), self.target, self.peer.address.clone());
-        let answers = answers(responses, Arc::clone(&sent), address);
+        let (answers, rounds) = (answers(responses, Arc::clone(&sent), address), self.rounds.clone());
         let answers = answers.inspect(move |answer| {
-            let vote = *sent.vote.lock();
+            let (vote, round) = (*sent.vote.lock(), sent.unanswered.lock().pop_front());
+            if let Some((vote, round)) = vote.zip(round).filter(|_| answer.as_ref().is_ok_and(accepts_vote)) {
+                rounds.note(target, vote.leader_id.term, round);
+            }
             if let (Ok(Ok(up_to)), Some(vote)) = (answer, vote) {
                 confirmations.see(target, confirmed(&vote, up_to.as_ref()));
             }

@@ -25,6 +25,7 @@ use super::convert;
 use super::groups;
 use super::log_store::LogStore;
 use super::network::ClientFactory;
+use super::rounds::Rounds;
 use super::settings::RaftSettings;
 use super::state_machine::StateMachine;
 use super::timers::{Signals, Timers};
@@ -68,6 +69,7 @@ pub(crate) struct RaftNode {
     /// Beat of the heartbeats.
     pub(crate) cadence: Cadence,
     signals: Arc<Signals>,
+    rounds: Rounds,
     /// Writes that wait for their group. Each node limits the number of its open requests.
     writes: mpsc::UnboundedSender<groups::Write>,
     /// Ends the timers, which would keep Raft alive.
@@ -118,7 +120,8 @@ impl RaftNode {
     ) -> Result<Self, RaftFailure> {
         let Storage { log, machine, snapshots, confirmations } = storage;
         let config = settings.config().map_err(|error| RaftFailure::new(&error))?;
-        let network = ClientFactory::new(channels.clone(), confirmations.clone());
+        let rounds = Rounds::default();
+        let network = ClientFactory::new(channels.clone(), confirmations.clone(), rounds.clone());
         let raft = Raft::new(settings.raft_id.0, Arc::new(config), network, log.clone(), machine).await;
         let raft = raft.map_err(|error| RaftFailure::new(&error))?;
         let signals = Arc::new(Signals { may_lead: settings.may_lead.into(), broken: Notify::new() });
@@ -130,6 +133,7 @@ impl RaftNode {
         drop(spawn(groups::commit(raft.clone(), queue)));
         Ok(Self {
             raft,
+            rounds,
             writes,
             log,
             snapshots,
@@ -207,8 +211,16 @@ impl RaftNode {
 
     /// Returns the read index, as the leader. Returns `None` if this member does not lead, or has no majority.
     pub(crate) async fn read_index(&self) -> Option<LogIndex> {
-        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-        Some(LogIndex(linearizer.read_log_id().index()))
+        let round = self.rounds.begin();
+        // Each call waits for answers of a majority, or fails. openraft may count an answer that is too old.
+        loop {
+            let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
+            let (read, membership) = (linearizer.read_log_id(), self.membership());
+            let leader = read.committed_leader_id();
+            if self.rounds.confirm((leader.node_id, leader.term), round, membership.get_joint_config()) {
+                return Some(LogIndex(read.index()));
+            }
+        }
     }
 
     /// Adds a learner to the membership.

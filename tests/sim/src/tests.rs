@@ -45,6 +45,12 @@ fn seeds_26_to_50_violate_nothing() {
     expect_no_violation(26..=50);
 }
 
+/// A deposed leader took a delayed answer for the answer to a later request, and confirmed a stale read.
+#[test]
+fn a_deposed_leader_confirms_no_read() {
+    expect_no_violation(536..=536);
+}
+
 #[test]
 fn a_seed_gives_the_same_run_twice() {
     for seed in 1..=3 {
