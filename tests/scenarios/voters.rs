@@ -256,13 +256,13 @@ fn a_leader_that_is_stopped_hands_over() -> Result<()> {
     run(|cluster| {
         wait_voters(cluster, 0, "three voters", |voters| voters.len() == 3)?;
         let leader = cluster.leader()?;
-        let term = cluster.term(leader)?;
+        let term = cluster.raft_term(leader)?;
         let status = cluster.daemon(leader).term()?;
         ensure!(status.success(), "{status}");
         let log = fs::read_to_string(cluster.daemon(leader).log())?;
         ensure!(log.contains("handed over the leadership member="), "{log}");
         let next = cluster.leader()?;
-        let now = cluster.term(next)?;
+        let now = cluster.raft_term(next)?;
         ensure!(next != leader && now == term + 1, "h{} leads in term {now} after {term}", next + 1);
         cluster.cli(next).run("network create n").map(drop)
     })

@@ -322,7 +322,7 @@ impl Cluster {
     /// # Errors
     ///
     /// The daemon does not answer, or is in no cluster.
-    pub fn term(&self, host: usize) -> Result<u64> {
+    pub fn raft_term(&self, host: usize) -> Result<u64> {
         self.status(host)?["term"].as_u64().context("the status has no term")
     }
 

@@ -88,7 +88,7 @@ fn soak(cluster: &mut Cluster, length: Duration, full_load: bool, runtime: &Runt
     println!("warm after {warm_up:.0?}; now it counts, for {length:?}");
     let mut courses = begin(&nodes);
     churn.shared.unpaced.store(full_load, Ordering::Relaxed);
-    let first_term = cluster.term(cluster.leader()?)?;
+    let first_term = cluster.raft_term(cluster.leader()?)?;
     let churned = measure(cluster, (&mut churn, &mut harm), (&mut courses, length), full_load, runtime);
     let written = churn.shared.written.load(Ordering::Relaxed);
     let how = format!(
@@ -99,7 +99,7 @@ fn soak(cluster: &mut Cluster, length: Duration, full_load: bool, runtime: &Runt
     );
     println!("\n{}", table::table(&courses, length, how));
     churned?;
-    let elections = cluster.term(cluster.leader()?)? - first_term;
+    let elections = cluster.raft_term(cluster.leader()?)? - first_term;
     println!("{elections} elections");
     ensure!(!full_load || elections == 0, "{elections} elections, although no daemon was disrupted");
 
