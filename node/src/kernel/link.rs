@@ -225,10 +225,12 @@ fn make(netlink: &mut Netlink, link: LinkMessage) -> Result<(), Refusal> {
     netlink.run(netlink.handle.link().add(link).execute())
 }
 
-/// `ip link add NAME group GROUP address MAC mtu N type bridge mcast_snooping 0 fdb_max_learned 4096`
+/// `ip link add NAME group GROUP address MAC mtu N type bridge forward_delay 0 mcast_snooping 0 fdb_max_learned 4096`
 pub(super) fn add_bridge(netlink: &mut Netlink, bridge: &Bridge, group: u32) -> Result<(), Refusal> {
     let link = LinkMessageBuilder::<LinkBridge>::new(&bridge.name).link_group(group);
     let link = link.address(bridge.mac.bytes().to_vec()).mtu(bridge.mtu);
+    // Even without STP, the kernel reports each new port again after the delay, and each report would cost a pass.
+    let link = link.forward_delay(0);
     // Linux before 6.7 ignores the limit.
     make(netlink, link.mcast_snooping(bridge.mcast_snooping).fdb_max_learned(MAX_LEARNED).build())
 }

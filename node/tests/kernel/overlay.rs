@@ -1,6 +1,7 @@
 //! Tests of the connection between containers on two hosts.
 
 use crate::lab::{Cluster1, Host, Lan, Netns};
+use crate::repair::Pair;
 
 #[test]
 fn containers_on_two_hosts_reach_each_other() {
@@ -146,4 +147,13 @@ fn an_mtu_that_grows_past_1280_brings_no_ipv6() {
         host.settle(&cluster.state);
     }
     assert_eq!(host.overlay("ip -6 addr show scope link") + &container.run("ip -6 addr show scope link"), "");
+}
+
+/// The kernel reported each port again after 15 s, and each report caused a pass.
+#[test]
+fn bridges_have_no_forward_delay() {
+    let pair = Pair::new();
+    for shown in [pair.one.overlay("ip -d link show br65536"), pair.one.netns.run("ip -d link show pontoon_gw")] {
+        assert!(shown.contains(" forward_delay 0 "), "{shown}");
+    }
 }
