@@ -17,6 +17,7 @@ use crate::raft::convert::{Malformed, peer_in};
 use crate::raft::types::Peer;
 use crate::rt::{now, timeout, timeout_at, wall_clock};
 use crate::status::{ADVERTISE_UNREACHABLE, NO_QUORUM, UNKNOWN_OUTCOME, reason_of, rejection_of};
+use crate::store::Store;
 use crate::tls::{Certificate, CertificateError, Certified, ClusterKey, NodeKey, PublicKey, public_key};
 
 /// Identity of the daemon at an address.
@@ -144,6 +145,16 @@ pub async fn hello(key: &NodeKey, address: SocketAddr, deadline: Duration) -> Re
     let (response, public_key) =
         answer.map_err(|_| late(address, deadline))?.map_err(|status| failed(address, &status))?;
     identified_as(address, response, public_key)
+}
+
+/// Asks for the identity of another member on the standing connection, which saves a TLS handshake. Returns `None` if this
+/// node is an observer, no member has the address, or the member does not answer in time. [`hello`] may succeed then.
+pub async fn hello_member(store: &Store, address: SocketAddr, deadline: Duration) -> Option<DaemonIdentity> {
+    let (id, peer) =
+        store.peers().into_iter().find(|(_, peer)| !store.observes() && peer.address.parse() == Ok(address))?;
+    let mut client = store.channels().join_client(id.0, &peer).ok()?;
+    let response = timeout(deadline, client.hello(v1::HelloRequest {})).await.ok()?.ok()?;
+    identified_as(address, response.into_inner(), peer.key).ok()
 }
 
 fn identified_as(

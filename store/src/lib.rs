@@ -29,7 +29,7 @@ pub use cadence::Cadence;
 pub use change_log::{Changes, Compacted, KeptObject};
 pub use disk::durable::write_durably;
 pub use disk::witness::Witness;
-pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, hello};
+pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, hello, hello_member};
 pub use port::{PeerServer, StoreSlot};
 pub use raft::guard::StateGuard;
 #[cfg(feature = "sim")]

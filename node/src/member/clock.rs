@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pontoon_store::AdmitError;
 use pontoon_store::model::id::{ClusterId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
 use pontoon_store::model::time::{Timestamp, millis};
 use pontoon_store::rt::wall_clock;
 use pontoon_store::rt::watch;
+use pontoon_store::{AdmitError, DaemonIdentity};
 
 use crate::error::DaemonError;
 use crate::member::Member;
@@ -78,8 +78,14 @@ pub(crate) struct ClockComparison {
 
 /// Asks nodes for their time, all at once. Omits nodes without an answer: other checks report them.
 pub(crate) async fn compare(member: &Member, nodes: &BTreeMap<NodeId, SocketAddr>) -> ClockComparison {
-    let ask =
-        async |node: NodeId, address: SocketAddr| Some((node, greet(member, address, ANSWER_TIMEOUT).await.ok()?));
+    let ask = async |node: NodeId, address: SocketAddr| {
+        // A new connection also reaches a daemon that no longer trusts this node.
+        let standing = async { pontoon_store::hello_member(member.store(), address, ANSWER_TIMEOUT).await.ok_or(()) };
+        match timed(standing).await {
+            Ok(greeting) => Some((node, greeting)),
+            Err(()) => Some((node, greet(member, address, ANSWER_TIMEOUT).await.ok()?)),
+        }
+    };
     let answers = nodes.iter().map(|(node, address)| ask(*node, *address));
     let mut compared = ClockComparison::default();
     for (node, greeting) in futures::future::join_all(answers).await.into_iter().flatten() {
@@ -100,10 +106,15 @@ pub(crate) fn rejoin_advice(node: &str, cluster: ClusterId) -> String {
     )
 }
 
-/// Asks the node at an address for its identity and time.
+/// Asks the node at an address for its identity and time, on a new connection.
 pub(crate) async fn greet(member: &Member, address: SocketAddr, deadline: Duration) -> Result<Greeting, AdmitError> {
+    timed(pontoon_store::hello(member.store().key(), address, deadline)).await
+}
+
+/// Waits for the identity of a node, and compares the node's time with this host's clock.
+async fn timed<E>(hello: impl Future<Output = Result<DaemonIdentity, E>>) -> Result<Greeting, E> {
     let (before, start) = (wall_clock(), Instant::now());
-    let hello = pontoon_store::hello(member.store().key(), address, deadline).await?;
+    let hello = hello.await?;
     let ahead_ms = ahead(before, hello.time, wall_clock());
     let took_ms = millis(start.elapsed());
     Ok(Greeting { cluster: hello.cluster, node: hello.node, took_ms, ahead_ms })
