@@ -27,9 +27,16 @@ impl Cadence {
         Self { start: origin(), period }
     }
 
-    /// Returns the beat that is nearest to the end of a pause. A pause of up to half a period keeps its length.
+    /// Returns every second beat: the beat of an idle cluster.
+    pub(crate) fn slow(self) -> Self {
+        Self { period: self.period * 2, ..self }
+    }
+
+    /// Returns the beat that is nearest to the end of a pause. A pause of up to half a period keeps its length. A pause
+    /// of two periods or more ends on a beat of an idle cluster.
     pub fn after(self, pause: Duration) -> Instant {
-        if pause <= self.period / 2 { now() + pause } else { self.last_until(now() + pause + self.period / 2) }
+        let beats = if pause >= self.slow().period { self.slow() } else { self };
+        if pause <= self.period / 2 { now() + pause } else { beats.last_until(now() + pause + beats.period / 2) }
     }
 
     /// Returns the last beat within a pause, or the end of a pause without a beat.

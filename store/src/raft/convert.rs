@@ -101,6 +101,7 @@ pub(crate) fn peer_in(member: &v1::RaftMember) -> Result<Peer, Malformed> {
 pub(crate) fn append_out(
     request: &AppendEntriesRequest<Types>,
     confirmed: &BTreeMap<u64, Confirmed>,
+    idle: bool,
 ) -> v1::AppendRequest {
     v1::AppendRequest {
         vote: Some(vote_out(&request.vote)),
@@ -108,6 +109,7 @@ pub(crate) fn append_out(
         entries: request.entries.iter().map(entry_out).collect(),
         committed: request.leader_commit.as_ref().map(log_id_out),
         confirmed: members_out(confirmed),
+        idle,
     }
 }
 

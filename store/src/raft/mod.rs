@@ -8,6 +8,7 @@ pub(crate) mod convert;
 mod groups;
 pub(crate) mod guard;
 mod handover;
+pub(crate) mod idle;
 #[cfg(not(feature = "sim"))]
 mod link;
 pub(crate) mod log_store;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use std::{iter, mem};
 
 use futures::channel::mpsc;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
@@ -28,6 +28,7 @@ use tonic::{Code, Status};
 use super::channel::{Channels, Purpose, RaftClient};
 use super::confirmations::{Confirmations, confirmed, leader_of};
 use super::convert;
+use super::idle::Idle;
 use super::rounds::{Round, Rounds};
 use super::types::{Peer, Types, Vote};
 use crate::cadence::Cadence;
@@ -60,16 +61,17 @@ pub(crate) struct ClientFactory {
     channels: Channels,
     confirmations: Confirmations,
     rounds: Rounds,
+    idle: Idle,
 }
 
 impl ClientFactory {
-    pub(super) fn new(channels: Channels, confirmations: Confirmations, rounds: Rounds) -> Self {
-        Self { channels, confirmations, rounds }
+    pub(super) fn new(channels: Channels, confirmations: Confirmations, rounds: Rounds, idle: Idle) -> Self {
+        Self { channels, confirmations, rounds, idle }
     }
 
     fn client(&self, target: u64, peer: &Peer, purpose: Purpose) -> Member {
-        let Self { channels, confirmations, rounds } = self.clone();
-        Member { channels, confirmations, rounds, target, peer: peer.clone(), purpose, heartbeats: None }
+        let Self { channels, confirmations, rounds, idle } = self.clone();
+        Member { channels, confirmations, rounds, idle, target, peer: peer.clone(), purpose, heartbeats: None }
     }
 }
 
@@ -95,6 +97,7 @@ pub(crate) struct Member {
     channels: Channels,
     confirmations: Confirmations,
     rounds: Rounds,
+    idle: Idle,
     target: u64,
     peer: Peer,
     /// Purpose of the connection for `stream_append`, which sends entries or heartbeats.
@@ -116,7 +119,8 @@ impl Member {
     /// Sends a heartbeat, on the stream of the previous heartbeat if possible. A failure or a cancelled call closes the
     /// stream, so that no late answer counts for a later heartbeat.
     async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> Result<StreamAppendResult<Types>, Rpc> {
-        let message = convert::append_out(&request, &self.confirmations.all());
+        let message = convert::append_out(&request, &self.confirmations.all(), self.idle.is_set());
+        let waiting = self.idle.end_unless_answered();
         let (round, mut answered) = (self.rounds.current(), None);
         if let Some(mut stream) =
             self.heartbeats.take().filter(|stream| rt::now() - stream.opened < HEARTBEAT_STREAM_AGE)
@@ -130,14 +134,23 @@ impl Member {
             None => self.open_heartbeats(message).await?,
         };
         let result = convert::appended_in(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        if accepts_vote(&result) {
-            self.rounds.note(self.target, request.vote.leader_id.term, round);
-        }
-        if let Ok(up_to) = &result {
-            self.confirmations.see(self.target, confirmed(&request.vote, up_to.as_ref()));
+        self.note_answer((request.vote, round), &result);
+        if result.is_ok() {
+            waiting.answered();
             self.heartbeats = Some(stream);
         }
         Ok(result)
+    }
+
+    /// Records the answer to a request: the member's acceptance of the leader, and the entries that the member confirms.
+    fn note_answer(&self, (vote, round): SentRequest, answer: &StreamAppendResult<Types>) {
+        // A follower that lacks entries still accepts the vote.
+        if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
+            self.rounds.note(self.target, vote.leader_id.term, round);
+        }
+        if let Ok(up_to) = answer {
+            self.confirmations.see(self.target, confirmed(&vote, up_to.as_ref()));
+        }
     }
 
     async fn open_heartbeats(&self, first: v1::AppendRequest) -> Result<(HeartbeatStream, v1::AppendResponse), Rpc> {
@@ -236,91 +249,62 @@ impl NetStreamAppend<Types> for Member {
                 });
                 return Ok(answers.boxed());
             }
-            let sent = Arc::new(SentRequests::default());
-            let (count, confirmations, rounds) = (Arc::clone(&sent), self.confirmations.clone(), self.rounds.clone());
+            let unanswered = Unanswered::default();
+            let (sent, mut is_first) = (Arc::clone(&unanswered), true);
+            let (confirmations, rounds, idle) = (self.confirmations.clone(), self.rounds.clone(), self.idle.clone());
             let requests = input.map(move |request| {
-                let is_first = count.number.fetch_add(1, Ordering::Relaxed) == 0;
-                *count.vote.lock() = Some(request.vote);
-                count.unanswered.lock().push_back(rounds.current());
+                sent.lock().push_back((request.vote, rounds.current()));
                 // Requests with entries are too frequent to carry the confirmations of all members. A follower that has
                 // lost entries refuses such a request, and gets no heartbeat while the leader opens stream after stream.
-                let all = if is_first || request.entries.is_empty() { confirmations.all() } else { BTreeMap::new() };
-                convert::append_out(&request, &all)
+                let with_all = mem::take(&mut is_first) || request.entries.is_empty();
+                let all = if with_all { confirmations.all() } else { BTreeMap::new() };
+                convert::append_out(&request, &all, idle.is_set())
             });
-            Ok(self.answers(self.open(requests).await?, sent))
+            let responses = self.open(requests).await?;
+            Ok(self.answers(responses, unanswered))
         })
     }
 }
 
-/// Number and vote of the requests that were sent on a stream to a follower.
-#[derive(Debug, Default)]
-struct SentRequests {
-    number: AtomicU64,
-    /// Vote of the leader, equal in all requests of a stream.
-    vote: Mutex<Option<Vote>>,
-    /// Round of each request without an answer, oldest first. A follower answers each request, in order.
-    unanswered: Mutex<VecDeque<Round>>,
-}
-
-/// Returns whether an answer accepts the leader's vote. A follower that lacks entries still accepts the vote.
-fn accepts_vote(answer: &StreamAppendResult<Types>) -> bool {
-    !matches!(answer, Err(StreamAppendError::HigherVote(_)))
-}
+/// Vote of the leader in a request, and the round in which the request was sent.
+type SentRequest = (Vote, Round);
+/// Requests on a stream that have no answer yet, oldest first. A follower answers each request, in order.
+type Unanswered = Arc<Mutex<VecDeque<SentRequest>>>;
 
 impl Member {
     /// Returns the answers of a follower, up to the first error.
-    fn answers<'s>(
-        &self,
-        responses: tonic::Streaming<v1::AppendResponse>,
-        sent: Arc<SentRequests>,
-    ) -> AppendResults<'s> {
-        let (confirmations, target, address) = (self.confirmations.clone(), self.target, self.peer.address.clone());
-        let (answers, rounds) = (answers(responses, Arc::clone(&sent), address), self.rounds.clone());
-        let answers = answers.inspect(move |answer| {
-            let (vote, round) = (*sent.vote.lock(), sent.unanswered.lock().pop_front());
-            if let Some((vote, round)) = vote.zip(round).filter(|_| answer.as_ref().is_ok_and(accepts_vote)) {
-                rounds.note(target, vote.leader_id.term, round);
-            }
-            if let (Ok(Ok(up_to)), Some(vote)) = (answer, vote) {
-                confirmations.see(target, confirmed(&vote, up_to.as_ref()));
-            }
+    fn answers(&self, responses: tonic::Streaming<v1::AppendResponse>, unanswered: Unanswered) -> AppendResults<'_> {
+        let answers = stream::unfold(Some((responses, unanswered)), move |open| async move {
+            let (mut responses, unanswered) = open?;
+            let result = self.next_answer(&mut responses, &unanswered).await.transpose()?;
+            let next = matches!(result, Ok(Ok(_))).then_some((responses, unanswered));
+            Some((result, next))
         });
         answers.boxed()
     }
-}
 
-fn answers<'s>(
-    responses: tonic::Streaming<v1::AppendResponse>,
-    sent: Arc<SentRequests>,
-    address: String,
-) -> AppendResults<'s> {
-    let open = Some((responses, 0));
-    let answers = stream::unfold(open, move |open| {
-        let (sent, address) = (Arc::clone(&sent), address.clone());
-        async move {
-            let (mut responses, answered) = open?;
-            loop {
-                let owed = sent.number.load(Ordering::Relaxed) > answered;
-                let message = match rt::timeout_at(Cadence::default().after(ANSWER_TIMEOUT), responses.message()).await
-                {
-                    Ok(message) => message,
-                    // No request is waiting for an answer.
-                    Err(_) if !owed => continue,
-                    Err(_) => return Some((Err(silent(&address)), None)),
-                };
-                let result = match message {
-                    Ok(None) => return None,
-                    Ok(Some(response)) => {
-                        convert::appended_in(&response).map_err(|error| RPCError::Network(NetworkError::new(&error)))
-                    }
-                    Err(status) => Err(failure(status)),
-                };
-                let next = matches!(result, Ok(Ok(_))).then_some((responses, answered + 1));
-                return Some((result, next));
+    /// Waits for the next answer on a stream, and records the answer. Returns `None` at the end of the stream.
+    async fn next_answer(
+        &self,
+        responses: &mut tonic::Streaming<v1::AppendResponse>,
+        unanswered: &Unanswered,
+    ) -> Result<Option<StreamAppendResult<Types>>, Rpc> {
+        let response = loop {
+            let is_owed = !unanswered.lock().is_empty();
+            match rt::timeout_at(Cadence::default().after(ANSWER_TIMEOUT), responses.message()).await {
+                Ok(response) => break response.map_err(failure)?,
+                Err(_) if is_owed => return Err(silent(&self.peer.address)),
+                Err(_) => {}
             }
+        };
+        let Some(response) = response else { return Ok(None) };
+        let answer = convert::appended_in(&response).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        let request = unanswered.lock().pop_front();
+        if let Some(request) = request {
+            self.note_answer(request, &answer);
         }
-    });
-    answers.boxed()
+        Ok(Some(answer))
+    }
 }
 
 impl NetSnapshot<Types> for Member {

@@ -23,6 +23,7 @@ use super::channel::Channels;
 use super::confirmations::Confirmations;
 use super::convert;
 use super::groups;
+use super::idle::Idle;
 use super::log_store::LogStore;
 use super::network::ClientFactory;
 use super::rounds::Rounds;
@@ -68,6 +69,7 @@ pub(crate) struct RaftNode {
     pub(super) election_max: Duration,
     /// Beat of the heartbeats.
     pub(crate) cadence: Cadence,
+    pub(crate) idle: Idle,
     signals: Arc<Signals>,
     rounds: Rounds,
     /// Writes that wait for their group. Each node limits the number of its open requests.
@@ -120,14 +122,15 @@ impl RaftNode {
     ) -> Result<Self, RaftFailure> {
         let Storage { log, machine, snapshots, confirmations } = storage;
         let config = settings.config().map_err(|error| RaftFailure::new(&error))?;
-        let rounds = Rounds::default();
-        let network = ClientFactory::new(channels.clone(), confirmations.clone(), rounds.clone());
+        let (rounds, idle) = (Rounds::default(), Idle::default());
+        let network = ClientFactory::new(channels.clone(), confirmations.clone(), rounds.clone(), idle.clone());
         let raft = Raft::new(settings.raft_id.0, Arc::new(config), network, log.clone(), machine).await;
         let raft = raft.map_err(|error| RaftFailure::new(&error))?;
         let signals = Arc::new(Signals { may_lead: settings.may_lead.into(), broken: Notify::new() });
         let (timing, cadence, end) =
             (settings.timing, Cadence::new(settings.timing.heartbeat), CancellationToken::new());
-        let timers = Timers { raft: raft.clone(), channels, timing, cadence, signals: Arc::clone(&signals) };
+        let timers =
+            Timers { raft: raft.clone(), channels, timing, cadence, idle: idle.clone(), signals: Arc::clone(&signals) };
         drop(spawn(end.clone().run_until_cancelled_owned(timers.run())));
         let (writes, queue) = mpsc::unbounded_channel();
         drop(spawn(groups::commit(raft.clone(), queue)));
@@ -141,6 +144,7 @@ impl RaftNode {
             confirmations,
             election_max: timing.election_max,
             cadence,
+            idle,
             signals,
             _timers: end.drop_guard(),
         })
@@ -195,6 +199,7 @@ impl RaftNode {
     ///
     /// See [`WriteError`].
     pub(crate) async fn write(&self, entry: Vec<u8>) -> Result<(LogIndex, Result<Outcome, Rejection>), WriteError> {
+        self.idle.set(false);
         let (caller, result) = oneshot::channel();
         // After the end of Raft, the refused write is dropped, which closes `result`.
         let _ = self.writes.send((EntryBytes(entry.into()), caller));
@@ -316,7 +321,12 @@ impl RaftNode {
     ) -> impl Stream<Item = Result<v1::AppendResponse, Status>> + Send + 'static {
         let refused = Arc::new(OnceLock::new());
         let refusal = Arc::clone(&refused);
-        let requests = requests.map(|request| Ok(convert::append_in(request?)?));
+        let idle = self.idle.clone();
+        let requests = requests.map(move |request| {
+            let request = request?;
+            idle.set(request.idle);
+            Ok(convert::append_in(request)?)
+        });
         let requests = requests.scan(refusal, |refusal, request: Result<_, Status>| {
             ready(request.map_err(|status| refusal.set(status)).ok())
         });

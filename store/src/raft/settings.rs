@@ -13,12 +13,12 @@ const INSTALL_SNAPSHOT_MS: u64 = 60_000;
 /// Timing of Raft. The shortest safe times depend on the network and on the duration of a disk sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Time between heartbeats.
+    /// Time between heartbeats. An idle cluster doubles the time, which must then still be less than `election_max`.
     pub heartbeat: Duration,
     /// Minimum time after a failed election before a member stands again.
     pub election_min: Duration,
     /// Lease of a leader, and maximum time after a failed election. After this time without contact, the followers elect
-    /// another leader, and the old leader takes no more writes.
+    /// another leader, and the old leader takes no more writes. The followers of an idle leader wait one heartbeat longer.
     pub election_max: Duration,
     /// Time without contact after which the leader marks a node `Down`.
     pub down_after: Duration,

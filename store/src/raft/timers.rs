@@ -10,10 +10,11 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::TransferLeaderRequest;
-use openraft::{Raft, ServerState};
+use openraft::{Instant, Raft, ServerState};
 use tokio::sync::Notify;
 
 use super::channel::Channels;
+use super::idle::Idle;
 use super::settings::Timing;
 use super::state_machine::StateMachine;
 use super::types::Types;
@@ -26,6 +27,8 @@ const FIRST_TURN: Duration = Duration::from_millis(10);
 const TURN: Duration = Duration::from_millis(50);
 /// Number of pre-votes of each voter, before only openraft's random timeouts remain.
 const ROUNDS: usize = 2;
+/// Number of heartbeats without a new entry and with all answers, after which the cluster is idle: about two seconds.
+const QUIET_BEATS: u32 = 10;
 
 /// Inputs of the timers.
 #[derive(Debug)]
@@ -42,6 +45,7 @@ pub(super) struct Timers {
     pub(super) channels: Channels,
     pub(super) timing: Timing,
     pub(super) cadence: Cadence,
+    pub(super) idle: Idle,
     pub(super) signals: Arc<Signals>,
 }
 
@@ -63,15 +67,67 @@ impl Timers {
         let leads = server.state == ServerState::Leader;
         let leader = server.current_leader.filter(|leader| *leader != server.id);
         self.raft.runtime_config().tick(!leads && leader.is_none());
+        self.idle.set(false);
         match leader {
             Some(leader) => self.follow(server, leader).await,
             None if leads => {
-                sleep_until(self.cadence.after(self.timing.heartbeat)).await;
-                // Fails only after the end of Raft, as do the other calls of this task.
-                let _ = self.raft.trigger().heartbeat().await;
+                let index = self.beat_while_busy().await;
+                self.beat_while_idle(index).await;
             }
             None => pending().await,
         }
+    }
+
+    /// Sends heartbeats until the cluster is idle. Returns the index of the last entry.
+    async fn beat_while_busy(&self) -> u64 {
+        let (mut before, mut quiet) = (None, 0);
+        loop {
+            self.next_beat().await;
+            // A late request of an earlier leader may have set the mode.
+            self.idle.set(false);
+            let index = self.common_index();
+            quiet = if index == before { quiet + 1 } else { 0 };
+            before = index;
+            if let Some(index) = index.filter(|_| quiet >= QUIET_BEATS) {
+                return index;
+            }
+        }
+    }
+
+    /// Sends every second heartbeat, until a write begins or a heartbeat gets no answer.
+    async fn beat_while_idle(&self, index: u64) {
+        self.idle.set(true);
+        // The followers must learn of the longer pauses before the first of these pauses.
+        self.next_beat().await;
+        let slow_beat = || self.cadence.slow().within(self.timing.heartbeat * 2);
+        while self.common_index() == Some(index) && self.idle.lasts_until(slow_beat()).await {
+            self.heartbeat().await;
+        }
+        self.idle.set(false);
+        // The latest heartbeat may be lost, and the next beat too late for the followers.
+        self.heartbeat().await;
+    }
+
+    async fn next_beat(&self) {
+        sleep_until(self.cadence.within(self.timing.heartbeat)).await;
+        self.heartbeat().await;
+    }
+
+    async fn heartbeat(&self) {
+        // Fails only after the end of Raft, as do the other calls of this task.
+        let _ = self.raft.trigger().heartbeat().await;
+    }
+
+    /// Returns the index of the leader's last entry, if every member has the entry and has answered within the lease.
+    fn common_index(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let (last, matched, heard) =
+            (metrics.last_log_index?, metrics.replication.as_ref()?, metrics.heartbeat.as_ref()?);
+        let has_all = matched.values().all(|entry| entry.is_some_and(|entry| entry.index == last));
+        let mut others = heard.iter().filter(|(id, _)| **id != metrics.id);
+        let answer = others.all(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < self.timing.election_max));
+        (has_all && answer).then_some(last)
     }
 
     /// Waits for the loss of the leader, and then stands for election. Returns when the same leader is back.
@@ -86,6 +142,7 @@ impl Timers {
             }
         }
         self.raft.runtime_config().tick(true);
+        self.idle.set(false);
         let lost = now();
         let is_back = || self.channels.silence().is_some_and(|silence| silence < now() - lost);
         let voters: Vec<u64> = server.membership_config.voter_ids().filter(|id| *id != leader).collect();
@@ -104,13 +161,15 @@ impl Timers {
         }
     }
 
-    /// Waits until the leader has been silent for its whole lease.
+    /// Waits until the leader has been silent for its whole lease. An idle leader also gets the time of the heartbeat that
+    /// the leader leaves out, so that a stall of the leader may be as long as in a busy cluster.
     async fn silent(&self) {
         let (begun, mut rest) = (now(), self.timing.election_max);
         while !rest.is_zero() {
             sleep_until(self.cadence.within(rest)).await;
             let silence = self.channels.silence().unwrap_or(Duration::MAX).min(now() - begun);
-            rest = self.timing.election_max.saturating_sub(silence);
+            let left_out = if self.idle.is_set() { self.timing.heartbeat } else { Duration::ZERO };
+            rest = (self.timing.election_max + left_out).saturating_sub(silence);
         }
     }
 

@@ -20,8 +20,10 @@ use crate::rt::{Instant, now, timeout};
 /// because the learner would not help as a voter.
 const MAX_LAG: u64 = 1_000;
 /// Maximum time that one check adds to the silence of a peer. A suspended leader receives no answers, so a longer
-/// interval between two checks says nothing about the peers.
-const MAX_SILENCE_STEP: Duration = Duration::from_secs(1);
+/// interval between two checks says nothing about the peers. The checks of a large cluster are 1,152 ms apart.
+const MAX_SILENCE_STEP: Duration = Duration::from_millis(1250);
+/// Age of a peer's latest answer from which the peer counts as silent. The answers in an idle cluster are 384 ms apart.
+const MIN_SILENCE: Duration = Duration::from_millis(500);
 
 /// Time for which each peer has not answered this leader. Each check adds the time since the previous check, up to
 /// [`MAX_SILENCE_STEP`].
@@ -43,7 +45,7 @@ impl Silence {
         let passed = self.looked.map_or(Duration::ZERO, |looked| now - looked);
         self.looked = Some(now);
         let before = std::mem::take(&mut self.of);
-        let silent = members.filter(|id| heard.get(id).is_none_or(|age| *age > passed));
+        let silent = members.filter(|id| heard.get(id).is_none_or(|age| *age > passed.max(MIN_SILENCE)));
         let longer = |id: u64| (id, before.get(&id).copied().unwrap_or_default() + passed.min(MAX_SILENCE_STEP));
         self.of = silent.map(longer).collect();
     }
@@ -207,9 +209,9 @@ mod tests {
         };
         assert_eq!(look(0, 1, &[(2, 0)]), (None, Some(0)), "never heard of");
         assert_eq!(look(250, 1, &[(2, 100)]), (None, Some(250)));
-        assert_eq!(look(500, 1, &[(2, 350)]), (Some(250), Some(500)));
-        assert_eq!(look(750, 1, &[(2, 600), (3, 10)]), (Some(500), None), "it is back");
-        assert_eq!(look(60_000, 1, &[(2, 59_850), (3, 59_260)]), (Some(1500), Some(1000)), "this one was away itself");
+        assert_eq!(look(500, 1, &[(2, 350)]), (None, Some(500)), "between two heartbeats of an idle cluster");
+        assert_eq!(look(750, 1, &[(2, 600), (3, 10)]), (Some(250), None), "it is back");
+        assert_eq!(look(60_000, 1, &[(2, 59_850), (3, 59_260)]), (Some(1500), Some(1250)), "this one was away itself");
         assert_eq!(look(60_250, 2, &[]), (Some(0), Some(0)), "a new leader");
     }
 

@@ -5,6 +5,7 @@ mod agreement;
 mod cluster;
 mod crash;
 mod damage;
+mod idle;
 mod keys;
 mod observers;
 mod recorded;
