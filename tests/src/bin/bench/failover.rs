@@ -12,12 +12,16 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::beside::{HEADER, Times};
 use crate::etcd::Etcd;
 use crate::writer::Writer;
-use pontoon_tests::Section;
+use pontoon_tests::{Section, elapse};
 
 /// Number of measurements with Pontoon.
 const RUNS: usize = 20;
 /// Number of measurements with Pontoon per measurement with etcd.
 const EVERY: usize = 4;
+/// Number of measurements with an idle Pontoon. These times spread over the whole pause between two heartbeats.
+const IDLE_RUNS: usize = 40;
+/// Time without a write after which a cluster is idle.
+const IDLE: Duration = Duration::from_secs(3);
 /// Interval between the starts of two writes. A new write does not wait for earlier writes.
 const TRY: Duration = Duration::from_millis(10);
 /// Timeout for the next successful write.
@@ -64,29 +68,48 @@ fn kill_etcd_leader(etcd: &mut Etcd, runtime: &Runtime) -> Result<Duration> {
 
 /// Runs the benchmark for a leader that becomes silent, and returns the results.
 pub(crate) fn measure_cut(runtime: &Runtime) -> Result<Section> {
-    let ours = |cluster: &mut Cluster, runtime: &Runtime| {
-        let leader = cluster.leader()?;
-        let writers = our_writers(cluster, leader, runtime)?;
-        let gap = cut(cluster, leader, &writers, runtime)?;
-        cluster.wait_same_state().map(|()| gap)
-    };
-    let theirs = |lab: &Lab, etcd: &mut Etcd, runtime: &Runtime| {
-        let leader = etcd.wait_agreed(runtime)?;
-        cut(lab, leader, &their_writers(etcd, leader, runtime)?, runtime)
-    };
     Ok(Section {
         title: "Time from a silent cut of the leader to the next committed write",
         how: "As after SIGKILL, but the leader's host loses its link directly after a write.".to_owned(),
         header: HEADER.to_vec(),
-        rows: Times::take(runtime, (RUNS, EVERY), ours, theirs)?.rows(),
+        rows: cuts(runtime, RUNS, Duration::ZERO)?.rows(),
     })
 }
 
-fn cut(lab: &Lab, leader: usize, writers: &[Writer], runtime: &Runtime) -> Result<Duration> {
-    let start = Instant::now();
-    lab.cut(leader)?;
-    let gap = runtime.block_on(first_answer(writers, start))?;
-    lab.heal(leader).map(|()| gap)
+/// Runs the benchmark for the leader of an idle cluster that becomes silent, and returns the results.
+pub(crate) fn measure_idle_cut(runtime: &Runtime) -> Result<Section> {
+    Ok(Section {
+        title: "Time from a silent cut of an idle leader to the next committed write",
+        how: format!(
+            "As above, but the link is lost {} s after the last write, when Pontoon sends half as many heartbeats. \
+             {IDLE_RUNS} runs.",
+            IDLE.as_secs()
+        ),
+        header: HEADER.to_vec(),
+        rows: cuts(runtime, IDLE_RUNS, IDLE)?.rows(),
+    })
+}
+
+/// Measures cuts of the leader, each after a pause without writes.
+fn cuts(runtime: &Runtime, runs: usize, pause: Duration) -> Result<Times> {
+    let cut = |lab: &Lab, leader: usize, writers: &[Writer]| {
+        elapse(pause);
+        let start = Instant::now();
+        lab.cut(leader)?;
+        let gap = runtime.block_on(first_answer(writers, start))?;
+        lab.heal(leader).map(|()| gap)
+    };
+    let ours = |cluster: &mut Cluster, runtime: &Runtime| {
+        let leader = cluster.leader()?;
+        let writers = our_writers(cluster, leader, runtime)?;
+        let gap = cut(cluster, leader, &writers)?;
+        cluster.wait_same_state().map(|()| gap)
+    };
+    let theirs = |lab: &Lab, etcd: &mut Etcd, runtime: &Runtime| {
+        let leader = etcd.wait_agreed(runtime)?;
+        cut(lab, leader, &their_writers(etcd, leader, runtime)?)
+    };
+    Times::take(runtime, (runs, EVERY), ours, theirs)
 }
 
 fn our_writers(cluster: &mut Cluster, leader: usize, runtime: &Runtime) -> Result<Vec<Writer>> {

@@ -94,7 +94,7 @@ async fn lead(follower: IpAddr, pem: &[u8], cadence: Cadence) -> Result<()> {
     let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)).domain_name(NAME);
     let channel = Endpoint::from_shared(format!("https://{follower}:{PORT}"))?.tls_config(tls)?.connect().await?;
     let heartbeats = stream::repeat(()).then(move |()| async move {
-        sleep_until(cadence.after(Timing::default().heartbeat)).await;
+        sleep_until(cadence.after(Timing::default().heartbeat * 2)).await;
         ServerReflectionRequest {
             host: String::new(),
             message_request: Some(MessageRequest::ListServices(String::new())),

@@ -102,9 +102,12 @@ fn main() -> Result<()> {
     for part in parts {
         let measured = match part {
             Part::Writes => vec![writes::measure(&runtime)?],
-            Part::Failover => {
-                vec![failover::measure(&runtime)?, failover::measure_cut(&runtime)?, handover::measure(&runtime)?]
-            }
+            Part::Failover => vec![
+                failover::measure(&runtime)?,
+                failover::measure_cut(&runtime)?,
+                failover::measure_idle_cut(&runtime)?,
+                handover::measure(&runtime)?,
+            ],
             Part::CatchUp => vec![catch_up::measure(&runtime)?],
             Part::Tls => vec![tls::measure(&runtime)?],
             Part::Path => path::measure()?,
