@@ -60,7 +60,14 @@ impl Nemesis {
             sleep(Duration::from_millis(50 + rng.below(900))).await;
             let pause = Duration::from_millis(20 + rng.below(1800));
             let daemon = Arc::clone(&self.daemons[rng.below(self.daemons.len() as u64) as usize]);
-            match rng.below(if reuses_ids { 18 } else { 20 }) {
+            let fault = rng.below(if reuses_ids { 18 } else { 20 });
+            // Only one kind of fault reveals each of these bugs, so that kind replaces half of the faults.
+            let aims_at = |bug: Bug| fault < 10 && self.bug == Some(bug);
+            match fault {
+                _ if aims_at(Bug::VoteWithOldDisk) => self.go_back(daemon, rng.once_in(2), pause),
+                _ if aims_at(Bug::GroupAcknowledgedEarly) => {
+                    self.kill_all_after_burst(daemon, SimRng::new(rng.below(u64::MAX)));
+                }
                 0..=2 => self.kill(daemon, rng.once_in(2), pause),
                 3 => self.kill_all(&mut rng),
                 4 => self.kill_all_after_burst(daemon, SimRng::new(rng.below(u64::MAX))),
@@ -220,7 +227,7 @@ impl Nemesis {
     /// Kills all daemons except `daemon` for a while. `daemon` then receives a vote request before a leader's heartbeat
     /// can reveal the lost data.
     fn kill_others(&self, daemon: &Daemon, pause: Duration) {
-        let mut rng = SimRng::new(u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX));
+        let mut rng = rng_of(pause);
         for other in self.daemons.iter().filter(|other| other.number != daemon.number) {
             self.kill(Arc::clone(other), false, pause / 4 + Duration::from_millis(20 + rng.below(1800)));
         }
@@ -235,6 +242,10 @@ impl Nemesis {
         let Some(copy) = daemon.copy_folder().filter(|_| self.is_complete()) else { return };
         if self.replacing.swap(1, Ordering::Relaxed) > 0 {
             return;
+        }
+        // A vote with the old disk loses entries only if other voters lack these entries.
+        if self.bug == Some(Bug::VoteWithOldDisk) {
+            self.divide(&mut rng_of(pause), pause);
         }
         let this = self.clone();
         self.meanwhile(async move {
@@ -335,4 +346,9 @@ pub(crate) fn has_its_members(store: &Store) -> bool {
     let odd = most - usize::from(most > 0 && most.is_multiple_of(2));
     let (voters, more) = if few { (odd, still) } else { (seats(None, nodes.len()), 0) };
     status.voters.len() == voters && status.members.len() == nodes.len() + more
+}
+
+/// Returns random numbers for one fault, with the fault's random pause as their seed.
+fn rng_of(pause: Duration) -> SimRng {
+    SimRng::new(u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX))
 }
