@@ -66,7 +66,8 @@ fn a_seed_gives_the_same_run_twice() {
 
 #[test]
 fn an_acknowledgement_before_sync_is_found() {
-    expect_found(Bug::AcknowledgedBeforeSync, &LOST);
+    // Nearly every crash leaves a hole in the log of such a disk, and the daemon refuses the log at its start.
+    expect_found(Bug::AcknowledgedBeforeSync, &[&LOST[..], &["acknowledged writes may be lost"]].concat());
 }
 
 #[test]
