@@ -72,9 +72,9 @@ pub(crate) fn soak_results(old: &str) -> &str {
 /// Returns the text of docs/benchmarks.md.
 pub(crate) fn document(machine: &str, sections: &[Section]) -> String {
     let mut text = String::from(
-        "# Benchmarks\n\nWritten by `make bench`; do not edit. The hosts are network namespaces of one machine. All nodes, \
-         clients and peers share the\ncores and the disk of this machine: trust the ratios, not the absolute figures. Each \
-         run measures Pontoon and its peers in turn.\n\n",
+        "# Benchmarks\n\nWritten by `make bench`, except the last two sections. The hosts are network namespaces of one \
+         machine. All nodes,\nclients and peers share the cores and the disk of this machine: trust the ratios, not the \
+         absolute figures. Each\nrun measures Pontoon and its peers in turn.\n\n",
     );
     text.push_str(machine);
     text.push('\n');
