@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use pontoon_proto::{JoinToken, v1};
 use thiserror::Error;
 use tonic::{Code, Request, Status};
@@ -140,21 +141,29 @@ pub enum AdmitError {
 /// # Errors
 ///
 /// No daemon answers by the deadline, or the answer is malformed.
-pub async fn hello(key: &NodeKey, address: SocketAddr, deadline: Duration) -> Result<DaemonIdentity, AdmitError> {
-    let answer = timeout(deadline, greet(key, address)).await;
-    let (response, public_key) =
-        answer.map_err(|_| late(address, deadline))?.map_err(|status| failed(address, &status))?;
-    identified_as(address, response, public_key)
+pub fn hello(
+    key: &NodeKey,
+    address: SocketAddr,
+    deadline: Duration,
+) -> BoxFuture<'_, Result<DaemonIdentity, AdmitError>> {
+    Box::pin(async move {
+        let answer = timeout(deadline, greet(key, address)).await;
+        let (response, public_key) =
+            answer.map_err(|_| late(address, deadline))?.map_err(|status| failed(address, &status))?;
+        identified_as(address, response, public_key)
+    })
 }
 
 /// Asks for the identity of another member on the standing connection, which saves a TLS handshake. Returns `None` if this
 /// node is an observer, no member has the address, or the member does not answer in time. [`hello`] may succeed then.
-pub async fn hello_member(store: &Store, address: SocketAddr, deadline: Duration) -> Option<DaemonIdentity> {
-    let (id, peer) =
-        store.peers().into_iter().find(|(_, peer)| !store.observes() && peer.address.parse() == Ok(address))?;
-    let mut client = store.channels().join_client(id.0, &peer).ok()?;
-    let response = timeout(deadline, client.hello(v1::HelloRequest {})).await.ok()?.ok()?;
-    identified_as(address, response.into_inner(), peer.key).ok()
+pub fn hello_member(store: &Store, address: SocketAddr, deadline: Duration) -> BoxFuture<'_, Option<DaemonIdentity>> {
+    Box::pin(async move {
+        let (id, peer) =
+            store.peers().into_iter().find(|(_, peer)| !store.observes() && peer.address.parse() == Ok(address))?;
+        let mut client = store.channels().join_client(id.0, &peer).ok()?;
+        let response = timeout(deadline, client.hello(v1::HelloRequest {})).await.ok()?.ok()?;
+        identified_as(address, response.into_inner(), peer.key).ok()
+    })
 }
 
 fn identified_as(
@@ -227,29 +236,32 @@ impl JoinClient {
     /// # Errors
     ///
     /// No daemon answers by the deadline, the daemon belongs to another cluster, or a clock is wrong.
-    pub async fn connect(
-        key: &NodeKey,
+    pub fn connect<'a>(
+        key: &'a NodeKey,
         address: SocketAddr,
-        token: &JoinToken,
+        token: &'a JoinToken,
         deadline: Duration,
-    ) -> Result<Self, AdmitError> {
-        let end = now() + deadline;
-        let dialled = timeout_at(end, dial(key, address, |shown| issued(shown, token, address))).await;
-        let (mut client, certified) = match dialled.map_err(|_| late(address, deadline))? {
-            Ok(dialled) => dialled,
-            Err(UnusableAddress::Unreachable(status)) => return Err(failed(address, &status)),
-            Err(UnusableAddress::Other(error)) => return Err(error),
-        };
-        let answer = timeout_at(end, client.hello(v1::HelloRequest {})).await.map_err(|_| late(address, deadline))?;
-        let response = answer.map_err(|status| failed(address, &status))?.into_inner();
-        let host = identified_as(address, response, certified.key)?;
-        match certified.check_time(wall_clock()) {
-            Ok(()) => Ok(Self { client, address, host }),
-            Err(problem) => {
-                let (ours, theirs) = (wall_clock().to_string(), host.time.to_string());
-                Err(AdmitError::Certificate { address, problem, ours, theirs })
+    ) -> BoxFuture<'a, Result<Self, AdmitError>> {
+        Box::pin(async move {
+            let end = now() + deadline;
+            let dialled = timeout_at(end, dial(key, address, |shown| issued(shown, token, address))).await;
+            let (mut client, certified) = match dialled.map_err(|_| late(address, deadline))? {
+                Ok(dialled) => dialled,
+                Err(UnusableAddress::Unreachable(status)) => return Err(failed(address, &status)),
+                Err(UnusableAddress::Other(error)) => return Err(error),
+            };
+            let answer =
+                timeout_at(end, client.hello(v1::HelloRequest {})).await.map_err(|_| late(address, deadline))?;
+            let response = answer.map_err(|status| failed(address, &status))?.into_inner();
+            let host = identified_as(address, response, certified.key)?;
+            match certified.check_time(wall_clock()) {
+                Ok(()) => Ok(Self { client, address, host }),
+                Err(problem) => {
+                    let (ours, theirs) = (wall_clock().to_string(), host.time.to_string());
+                    Err(AdmitError::Certificate { address, problem, ours, theirs })
+                }
             }
-        }
+        })
     }
 
     /// Asks the cluster to admit the node. If the answer is lost, the node can repeat the request and gets the same
@@ -258,36 +270,38 @@ impl JoinClient {
     /// # Errors
     ///
     /// The cluster does not answer by the deadline, or rejects the node.
-    pub async fn admit(
-        &mut self,
-        node: &AdmitNode,
-        token: &JoinToken,
+    pub fn admit<'a>(
+        &'a mut self,
+        node: &'a AdmitNode,
+        token: &'a JoinToken,
         deadline: Duration,
-    ) -> Result<Admitted, AdmitError> {
-        let address = self.address;
-        let secret = token.secret.bytes().to_vec();
-        let mut request = Request::new(v1::AdmitRequest { node: Some(node.into()), secret });
-        request.set_timeout(deadline);
-        let answer = timeout(deadline, self.client.admit(request)).await;
-        let answer =
-            answer.map_err(|_| AdmitError::Unknown { address, message: format!("no answer within {deadline:?}") })?;
-        let response = answer.map_err(|status| not_admitted(address, &status))?.into_inner();
-        let malformed = |what| AdmitError::Malformed { address, what };
-        let cluster = response.cluster_id.parse().map_err(|_| malformed("cluster id"))?;
-        let member = |(id, member): (&u64, &v1::RaftMember)| Ok((RaftId(*id), peer_in(member)?));
-        let members = response.members.iter().map(member).collect::<Result<_, Malformed>>();
-        let cluster_key = match response.cluster_key.len() {
-            0 => None,
-            _ => Some(response.cluster_key.as_slice().try_into().map_err(|_| malformed("cluster's key"))?),
-        };
-        Ok(Admitted {
-            cluster,
-            node: NodeId(response.node_id),
-            raft_id: RaftId(response.raft_id),
-            members: members.map_err(|_| malformed("member's key"))?,
-            observer: response.observer,
-            certificate: response.certificate.ok_or(malformed("certificate"))?.into(),
-            cluster_key: cluster_key.map(ClusterKey::new),
+    ) -> BoxFuture<'a, Result<Admitted, AdmitError>> {
+        Box::pin(async move {
+            let address = self.address;
+            let secret = token.secret.bytes().to_vec();
+            let mut request = Request::new(v1::AdmitRequest { node: Some(node.into()), secret });
+            request.set_timeout(deadline);
+            let answer = timeout(deadline, self.client.admit(request)).await;
+            let answer = answer
+                .map_err(|_| AdmitError::Unknown { address, message: format!("no answer within {deadline:?}") })?;
+            let response = answer.map_err(|status| not_admitted(address, &status))?.into_inner();
+            let malformed = |what| AdmitError::Malformed { address, what };
+            let cluster = response.cluster_id.parse().map_err(|_| malformed("cluster id"))?;
+            let member = |(id, member): (&u64, &v1::RaftMember)| Ok((RaftId(*id), peer_in(member)?));
+            let members = response.members.iter().map(member).collect::<Result<_, Malformed>>();
+            let cluster_key = match response.cluster_key.len() {
+                0 => None,
+                _ => Some(response.cluster_key.as_slice().try_into().map_err(|_| malformed("cluster's key"))?),
+            };
+            Ok(Admitted {
+                cluster,
+                node: NodeId(response.node_id),
+                raft_id: RaftId(response.raft_id),
+                members: members.map_err(|_| malformed("member's key"))?,
+                observer: response.observer,
+                certificate: response.certificate.ok_or(malformed("certificate"))?.into(),
+                cluster_key: cluster_key.map(ClusterKey::new),
+            })
         })
     }
 }

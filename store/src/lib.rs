@@ -17,6 +17,7 @@ pub mod rt;
 mod status;
 mod store;
 pub mod tasks;
+mod thread_safe;
 mod tls;
 mod watch;
 

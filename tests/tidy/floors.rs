@@ -49,6 +49,7 @@ const HOUSES: [(&str, &[&str]); 2] = [
             "change_log",
             "tasks",
             "repeats",
+            "thread_safe",
             "codec",
             "rt",
             "model",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use pontoon_proto::v1;
 use thiserror::Error;
 use tonic::Status;
@@ -82,16 +83,18 @@ impl Store {
     /// # Errors
     ///
     /// No member issues a certificate in time.
-    pub async fn certificate_of(&self, node: NodeId) -> Result<Certificate, Status> {
-        let issued = self.certify(node).map_err(|error| Status::unavailable(crate::error_chain(&error)));
-        match issued {
-            Ok(certificate) if !self.is_certificate_rejected() => Ok(certificate),
-            issued => {
-                let late = format!("no member has issued a certificate for node {node} in time");
-                let answer = timeout(ISSUE_TIMEOUT * 3, self.certificate_of_others(node)).await;
-                answer.unwrap_or_else(|_| Err(Status::unavailable(late))).or(issued)
+    pub fn certificate_of(&self, node: NodeId) -> BoxFuture<'_, Result<Certificate, Status>> {
+        Box::pin(async move {
+            let issued = self.certify(node).map_err(|error| Status::unavailable(crate::error_chain(&error)));
+            match issued {
+                Ok(certificate) if !self.is_certificate_rejected() => Ok(certificate),
+                issued => {
+                    let late = format!("no member has issued a certificate for node {node} in time");
+                    let answer = timeout(ISSUE_TIMEOUT * 3, self.certificate_of_others(node)).await;
+                    answer.unwrap_or_else(|_| Err(Status::unavailable(late))).or(issued)
+                }
             }
-        }
+        })
     }
 
     /// Returns whether a member has rejected this node's current certificate, and no call has succeeded since then.

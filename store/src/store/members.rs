@@ -5,6 +5,7 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use pontoon_proto::v1;
 use thiserror::Error;
 
@@ -25,6 +26,7 @@ use crate::raft::node::RaftFailure;
 use crate::raft::types::{Peer, StoredMembership};
 use crate::rt::{Instant, JoinHandle, now, sleep, timeout, timeout_at};
 use crate::tasks::Task;
+use crate::thread_safe::ThreadSafe;
 
 /// Interval between two checks, which is rounded to the nearest heartbeat.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -144,7 +146,7 @@ impl Periodic for PresenceTask {
 }
 
 /// Returns the store for a background task, or `None` if the store was dropped.
-pub(super) fn upgrade(weak: &Weak<Inner>) -> Option<Store> {
+pub(super) fn upgrade(weak: &Weak<ThreadSafe<Inner>>) -> Option<Store> {
     weak.upgrade().map(Store)
 }
 
@@ -159,28 +161,30 @@ impl Store {
     /// # Errors
     ///
     /// See [`ExpelError`]. Without a majority, the error comes at the deadline.
-    pub async fn expel(&self, raft_id: RaftId, deadline: Duration) -> Result<(), ExpelError> {
-        let end = now() + deadline;
-        loop {
-            if raft_id == self.id() && self.0.channels.removed().is_some() {
-                return Ok(());
+    pub fn expel(&self, raft_id: RaftId, deadline: Duration) -> BoxFuture<'_, Result<(), ExpelError>> {
+        Box::pin(async move {
+            let end = now() + deadline;
+            loop {
+                if raft_id == self.id() && self.0.channels.removed().is_some() {
+                    return Ok(());
+                }
+                if let Some(reason) = self.stopped() {
+                    return Err(ExpelError::Stopped { reason });
+                }
+                // If the cluster has another node, the membership task first makes the other node a voter.
+                let successor = self.state().nodes.values().any(|node| node.raft_id != raft_id);
+                if self.membership().voter_ids().eq([raft_id.0]) && !successor {
+                    return Err(ExpelError::OnlyVoter { raft_id });
+                }
+                if matches!(timeout_at(end, self.expel_once(raft_id)).await, Ok(true)) {
+                    return Ok(());
+                }
+                if now() >= end {
+                    return Err(ExpelError::NoQuorum { missing: self.missing().await });
+                }
+                sleep(Duration::from_millis(25)).await;
             }
-            if let Some(reason) = self.stopped() {
-                return Err(ExpelError::Stopped { reason });
-            }
-            // If the cluster has another node, the membership task first makes the other node a voter.
-            let successor = self.state().nodes.values().any(|node| node.raft_id != raft_id);
-            if self.membership().voter_ids().eq([raft_id.0]) && !successor {
-                return Err(ExpelError::OnlyVoter { raft_id });
-            }
-            if matches!(timeout_at(end, self.expel_once(raft_id)).await, Ok(true)) {
-                return Ok(());
-            }
-            if now() >= end {
-                return Err(ExpelError::NoQuorum { missing: self.missing().await });
-            }
-            sleep(Duration::from_millis(25)).await;
-        }
+        })
     }
 
     async fn expel_once(&self, raft_id: RaftId) -> bool {

@@ -38,6 +38,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pontoon_proto::v1;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -62,6 +63,7 @@ use crate::raft::status::RaftStatus;
 use crate::raft::types::{Peer, StoredMembership};
 use crate::rt::{Instant, JoinHandle, timeout, watch};
 use crate::tasks::TaskBoard;
+use crate::thread_safe::ThreadSafe;
 use crate::tls::{HeldKey, NodeKey, PublicKey};
 
 pub(crate) use agreement::hash_out;
@@ -164,7 +166,7 @@ impl fmt::Debug for StoreOptions {
 
 /// Replicated state on one node, which is a member of the Raft membership or an observer. Clones share the same store.
 #[derive(Clone)]
-pub struct Store(Arc<Inner>);
+pub struct Store(Arc<ThreadSafe<Inner>>);
 
 struct Inner {
     options: StoreOptions,
@@ -225,10 +227,12 @@ impl Store {
     /// # Errors
     ///
     /// Raft has stopped.
-    pub async fn initialize(&self, advertise: SocketAddr) -> Result<(), OpenError> {
-        let peer = Peer { address: advertise.to_string(), key: self.key().public() };
-        let Some(consensus) = self.consensus() else { return Ok(()) };
-        consensus.raft.initialize(peer).await.map_err(|error| OpenError::raft(&error))
+    pub fn initialize(&self, advertise: SocketAddr) -> BoxFuture<'_, Result<(), OpenError>> {
+        Box::pin(async move {
+            let peer = Peer { address: advertise.to_string(), key: self.key().public() };
+            let Some(consensus) = self.consensus() else { return Ok(()) };
+            consensus.raft.initialize(peer).await.map_err(|error| OpenError::raft(&error))
+        })
     }
 
     /// Returns the Raft id of this member.
@@ -328,33 +332,37 @@ impl Store {
     /// Hands leadership over, if this member leads and another voter answers. The handover takes milliseconds, and a
     /// second at most. Without a handover, the other voters wait for an election timeout. This member continues as a
     /// follower.
-    pub async fn resign(&self) {
-        let Some(consensus) = self.consensus() else { return };
-        if timeout(HAND_OVER_TIMEOUT, consensus.raft.hand_over(|_| true)).await.is_err() {
-            tracing::warn!("the leadership was not handed over in time");
-        }
+    pub fn resign(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(consensus) = self.consensus() else { return };
+            if timeout(HAND_OVER_TIMEOUT, consensus.raft.hand_over(|_| true)).await.is_err() {
+                tracing::warn!("the leadership was not handed over in time");
+            }
+        })
     }
 
     /// Shuts the store down: hands over leadership, stops Raft, and flushes the state to disk. Takes a few seconds at
     /// most.
-    pub async fn shutdown(self) {
-        self.0.ending.cancel();
-        for task in self.0.tasks.lock().await.drain(..) {
-            if timeout(END_STEP, task).await.is_err() {
-                tracing::warn!("a task of the store did not stop");
+    pub fn shutdown(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.0.ending.cancel();
+            for task in self.0.tasks.lock().await.drain(..) {
+                if timeout(END_STEP, task).await.is_err() {
+                    tracing::warn!("a task of the store did not stop");
+                }
             }
-        }
-        self.resign().await;
-        if let Some(consensus) = self.consensus() {
-            consensus.end().await;
-        }
-        self.0.ended.cancel();
-        if let Part::Member(consensus) = &self.0.part {
-            consensus.raft.log.drain().await;
-            if let Err(error) = self.write_seen(consensus).await {
-                tracing::warn!(%error, "cannot record the confirmed entries of the other members");
+            self.resign().await;
+            if let Some(consensus) = self.consensus() {
+                consensus.end().await;
             }
-        }
+            self.0.ended.cancel();
+            if let Part::Member(consensus) = &self.0.part {
+                consensus.raft.log.drain().await;
+                if let Err(error) = self.write_seen(consensus).await {
+                    tracing::warn!(%error, "cannot record the confirmed entries of the other members");
+                }
+            }
+        })
     }
 
     /// Returns the Raft part of a member, or `None` on an observer.

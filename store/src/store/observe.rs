@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pontoon_proto::v1;
 use pontoon_proto::v1::watch_response::Event;
@@ -141,43 +142,49 @@ impl Store {
     /// # Errors
     ///
     /// See [`OpenError`].
-    pub async fn observe(options: StoreOptions, seed: Option<State>) -> Result<Self, OpenError> {
-        disk_space::prepare(&options).map_err(|error| OpenError::disk("data folder")(error.into()))?;
-        let failed = |error: io::Error| OpenError::disk("data folder")(error.into());
-        let copied = marker::is_copy(&options.dir).map_err(failed)?;
-        if !copied {
-            marker::mark(&options.dir);
-        }
-        let dir = options.dir.join("observed");
-        let seed = seed.map(|seed| concerning(seed, &options));
-        let (copy, shared, known) = when_free(move || {
-            let opened = StateDb::open(&dir).map_err(|error| match error {
-                StateError::InUse { .. } => OpenError::InUse { dir: dir.clone() },
-                error => OpenError::disk("copy of the state")(error.into()),
-            })?;
-            Replica::new(opened, seed.clone()).map_err(|error| OpenError::disk("copy of the state")(error.into()))
+    pub fn observe(options: StoreOptions, seed: Option<State>) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(async move {
+            disk_space::prepare(&options).map_err(|error| OpenError::disk("data folder")(error.into()))?;
+            let failed = |error: io::Error| OpenError::disk("data folder")(error.into());
+            let copied = marker::is_copy(&options.dir).map_err(failed)?;
+            if !copied {
+                marker::mark(&options.dir);
+            }
+            let dir = options.dir.join("observed");
+            let seed = seed.map(|seed| concerning(seed, &options));
+            let (copy, shared, known) = when_free(move || {
+                let opened = StateDb::open(&dir).map_err(|error| match error {
+                    StateError::InUse { .. } => OpenError::InUse { dir: dir.clone() },
+                    error => OpenError::disk("copy of the state")(error.into()),
+                })?;
+                Replica::new(opened, seed.clone()).map_err(|error| OpenError::disk("copy of the state")(error.into()))
+            })
+            .await?;
+            let known = known.and_then(|(membership, id)| convert::stored_membership_in(&membership, id.as_ref()).ok());
+            let membership = Arc::new(known.unwrap_or_else(|| guess(&options)));
+            let observing = Observing {
+                copy,
+                status: watch::channel(RaftStatus { membership, ..RaftStatus::default() }).0,
+                in_step: watch::channel(false).0,
+                copied: AtomicBool::new(copied),
+                ask: Notify::new(),
+                answered: Mutex::default(),
+                followed: Mutex::default(),
+            };
+            let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
+            let store = Self::of(Part::Observer(observing), shared, channels, options);
+            let tasks = &store.0.options.tasks;
+            let follow =
+                FollowTask { task: tasks.task("follow"), attempt: 0, candidates: Vec::new().into_iter(), anew: false };
+            let heartbeats = HeartbeatTask { task: tasks.task("attend"), term: 0, tried: 0 };
+            *store.0.tasks.lock().await = vec![
+                repeat(&store, follow),
+                repeat(&store, heartbeats),
+                hearing::spawn(&store),
+                disk_space::spawn(&store),
+            ];
+            Ok(store)
         })
-        .await?;
-        let known = known.and_then(|(membership, id)| convert::stored_membership_in(&membership, id.as_ref()).ok());
-        let membership = Arc::new(known.unwrap_or_else(|| guess(&options)));
-        let observing = Observing {
-            copy,
-            status: watch::channel(RaftStatus { membership, ..RaftStatus::default() }).0,
-            in_step: watch::channel(false).0,
-            copied: AtomicBool::new(copied),
-            ask: Notify::new(),
-            answered: Mutex::default(),
-            followed: Mutex::default(),
-        };
-        let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
-        let store = Self::of(Part::Observer(observing), shared, channels, options);
-        let tasks = &store.0.options.tasks;
-        let follow =
-            FollowTask { task: tasks.task("follow"), attempt: 0, candidates: Vec::new().into_iter(), anew: false };
-        let heartbeats = HeartbeatTask { task: tasks.task("attend"), term: 0, tried: 0 };
-        *store.0.tasks.lock().await =
-            vec![repeat(&store, follow), repeat(&store, heartbeats), hearing::spawn(&store), disk_space::spawn(&store)];
-        Ok(store)
     }
 
     pub(super) fn observing(&self) -> Option<&Observing> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pontoon_proto::v1;
 use thiserror::Error;
@@ -35,6 +36,7 @@ use crate::raft::settings::RaftSettings;
 use crate::raft::state_machine::{SharedState, StateMachine};
 use crate::raft::types::{SnapshotMeta, index_of};
 use crate::rt;
+use crate::thread_safe::ThreadSafe;
 
 /// Name of the log's folder.
 pub(crate) const LOG_FOLDER: &str = "log";
@@ -116,45 +118,47 @@ impl Store {
     /// # Errors
     ///
     /// See [`OpenError`].
-    pub async fn open(options: StoreOptions) -> Result<Self, OpenError> {
-        let opening = options.clone();
-        let OpenedFolder { wal, storage, standing } = when_free(move || open_disk(&opening)).await?;
-        let settings = RaftSettings {
-            cluster: options.cluster,
-            raft_id: options.raft_id,
-            timing: options.timing,
-            may_lead: standing == Standing::Sound,
-            snapshot_every: options.snapshot_every,
-            keep_entries: options.keep_entries,
-        };
-        let shared = storage.machine.shared();
-        let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
-        let gate = Gate::new(options.raft_id, storage.confirmations.clone(), standing);
-        let raft = RaftNode::start(&settings, channels.clone(), storage).await;
-        let consensus = Consensus {
-            raft: raft.map_err(|error| OpenError::raft(&error))?,
-            wal,
-            gate,
-            changing: tokio::sync::Mutex::default(),
-            silence: Mutex::default(),
-            replaced: AtomicU64::new(0),
-        };
-        let store = Self::of(Part::Member(Box::new(consensus)), shared, channels, options);
-        let mut tasks = members::spawn(&store);
-        tasks.extend([
-            agreement::spawn(&store),
-            hearing::spawn(&store),
-            disk_space::spawn(&store),
-            standing::spawn(&store),
-            repeat(&store, LogLimit),
-        ]);
-        *store.0.tasks.lock().await = tasks;
-        Ok(store)
+    pub fn open(options: StoreOptions) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let opening = options.clone();
+            let OpenedFolder { wal, storage, standing } = when_free(move || open_disk(&opening)).await?;
+            let settings = RaftSettings {
+                cluster: options.cluster,
+                raft_id: options.raft_id,
+                timing: options.timing,
+                may_lead: standing == Standing::Sound,
+                snapshot_every: options.snapshot_every,
+                keep_entries: options.keep_entries,
+            };
+            let shared = storage.machine.shared();
+            let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
+            let gate = Gate::new(options.raft_id, storage.confirmations.clone(), standing);
+            let raft = RaftNode::start(&settings, channels.clone(), storage).await;
+            let consensus = Consensus {
+                raft: raft.map_err(|error| OpenError::raft(&error))?,
+                wal,
+                gate,
+                changing: tokio::sync::Mutex::default(),
+                silence: Mutex::default(),
+                replaced: AtomicU64::new(0),
+            };
+            let store = Self::of(Part::Member(Box::new(consensus)), shared, channels, options);
+            let mut tasks = members::spawn(&store);
+            tasks.extend([
+                agreement::spawn(&store),
+                hearing::spawn(&store),
+                disk_space::spawn(&store),
+                standing::spawn(&store),
+                repeat(&store, LogLimit),
+            ]);
+            *store.0.tasks.lock().await = tasks;
+            Ok(store)
+        })
     }
 
     /// Returns a store without background tasks.
     pub(super) fn of(part: Part, shared: Arc<SharedState>, channels: Channels, options: StoreOptions) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(ThreadSafe::new(Inner {
             part,
             shared,
             disk_space: DiskSpaceWatch::default(),
@@ -171,7 +175,7 @@ impl Store {
             ended: CancellationToken::new(),
             tasks: tokio::sync::Mutex::default(),
             options,
-        }))
+        })))
     }
 }
 

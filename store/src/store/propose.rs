@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use pontoon_proto::v1;
 use thiserror::Error;
 use tonic::{Code, Status};
@@ -164,72 +164,78 @@ impl Store {
     ///
     /// See [`ProposeError`]. Returns by the deadline.
     pub async fn propose(&self, proposal: impl Into<Proposal>, deadline: Duration) -> Result<Outcome, ProposeError> {
-        let Proposal { command, origin } = proposal.into();
-        self.check_feature_level(&command)?;
-        self.check_hearing(&command)?;
-        let end = now() + deadline;
-        let give_up = end - PROBE_TIME.min(deadline / 2);
-        let Ok(numbered) = timeout_at(give_up, self.0.options.requests.begin()).await else {
-            return Err(ProposeError::NoQuorum { missing: self.missing().await });
-        };
-        let request = self.request_id(numbered.number);
-        let entry = Entry { time: Timestamp(u64::MAX), request, command, origin, settled: LogIndex::ZERO };
-        let bytes = encode_entry(&entry).len();
-        if bytes > MAX_COMMAND_BYTES {
-            return Err(ProposeError::TooLarge { bytes });
-        }
-        let (open, mut full, mut missing) = (AtomicBool::new(false), None, None);
-        loop {
-            let mut attempt = pin!(self.attempt(&entry, &open));
-            let mut answer = timeout_at(give_up, &mut attempt).await;
-            if answer.is_err() {
-                // The attempt continues during the search for missing voters: an answer may still arrive, or a proof
-                // that nothing was sent.
-                let (found, last) = tokio::join!(self.missing(), timeout_at(end, attempt));
-                (missing, answer) = (Some(found), last);
+        self.write(proposal.into(), deadline).await
+    }
+
+    fn write(&self, proposal: Proposal, deadline: Duration) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
+        Box::pin(async move {
+            let Proposal { command, origin } = proposal;
+            self.check_feature_level(&command)?;
+            self.check_hearing(&command)?;
+            let end = now() + deadline;
+            let give_up = end - PROBE_TIME.min(deadline / 2);
+            let Ok(numbered) = timeout_at(give_up, self.0.options.requests.begin()).await else {
+                return Err(ProposeError::NoQuorum { missing: self.missing().await });
+            };
+            let request = self.request_id(numbered.number);
+            let entry = Entry { time: Timestamp(u64::MAX), request, command, origin, settled: LogIndex::ZERO };
+            let bytes = encode_entry(&entry).len();
+            if bytes > MAX_COMMAND_BYTES {
+                return Err(ProposeError::TooLarge { bytes });
             }
-            match answer {
-                Ok(Proposed::Done { index, result }) => {
-                    // Wait for the entry, because the caller continues with the local state. A node that changes its
-                    // role gets another store, so the wait ends.
-                    let heard = tokio::select! {
-                        biased;
-                        heard = timeout_at(end, self.wait_applied(index)) => heard.is_ok(),
-                        _ = self.other_role() => true,
-                    };
-                    if let Err(refusal) = &*result {
-                        self.0.options.requests.count_refusal(refusal.reason);
+            let (open, mut full, mut missing) = (AtomicBool::new(false), None, None);
+            loop {
+                let mut attempt = pin!(self.attempt(&entry, &open));
+                let mut answer = timeout_at(give_up, &mut attempt).await;
+                if answer.is_err() {
+                    // The attempt continues during the search for missing voters: an answer may still arrive, or a proof
+                    // that nothing was sent.
+                    let (found, last) = tokio::join!(self.missing(), timeout_at(end, attempt));
+                    (missing, answer) = (Some(found), last);
+                }
+                match answer {
+                    Ok(Proposed::Done { index, result }) => {
+                        // Wait for the entry, because the caller continues with the local state. A node that changes its
+                        // role gets another store, so the wait ends.
+                        let heard = tokio::select! {
+                            biased;
+                            heard = timeout_at(end, self.wait_applied(index)) => heard.is_ok(),
+                            _ = self.other_role() => true,
+                        };
+                        if let Err(refusal) = &*result {
+                            self.0.options.requests.count_refusal(refusal.reason);
+                        }
+                        let outcome = (*result)?;
+                        let hears = heard || !is_read_here(&entry.command);
+                        return if hears { Ok(outcome) } else { Err(ProposeError::Unheard { index }) };
                     }
-                    let outcome = (*result)?;
-                    let hears = heard || !is_read_here(&entry.command);
-                    return if hears { Ok(outcome) } else { Err(ProposeError::Unheard { index }) };
+                    Ok(Proposed::Stopped(reason)) => return Err(ProposeError::Stopped { reason }),
+                    Ok(Proposed::NotUnderstood(reason)) if !open.load(Ordering::Relaxed) => {
+                        return Err(ProposeError::NotUnderstood { reason });
+                    }
+                    // An earlier leader may have written the command.
+                    Ok(Proposed::NotUnderstood(_)) => break,
+                    // A leader with a full disk hands leadership over if another voter can lead.
+                    Ok(Proposed::DiskFull(reason)) => full = Some(reason),
+                    Ok(Proposed::NotLeader | Proposed::Unknown) => self.doubt_leader(),
+                    Err(_) => break,
                 }
-                Ok(Proposed::Stopped(reason)) => return Err(ProposeError::Stopped { reason }),
-                Ok(Proposed::NotUnderstood(reason)) if !open.load(Ordering::Relaxed) => {
-                    return Err(ProposeError::NotUnderstood { reason });
+                let alone = full.is_some() && self.membership().voter_ids().count() == 1;
+                if alone || now() + RETRY_DELAY >= give_up {
+                    break;
                 }
-                // An earlier leader may have written the command.
-                Ok(Proposed::NotUnderstood(_)) => break,
-                // A leader with a full disk hands leadership over if another voter can lead.
-                Ok(Proposed::DiskFull(reason)) => full = Some(reason),
-                Ok(Proposed::NotLeader | Proposed::Unknown) => self.doubt_leader(),
-                Err(_) => break,
+                sleep(RETRY_DELAY).await;
             }
-            let alone = full.is_some() && self.membership().voter_ids().count() == 1;
-            if alone || now() + RETRY_DELAY >= give_up {
-                break;
+            let missing = match missing {
+                Some(missing) => missing,
+                None => self.missing().await,
+            };
+            match (open.load(Ordering::Relaxed), full) {
+                (false, Some(reason)) => Err(ProposeError::DiskFull { reason }),
+                (false, None) => Err(ProposeError::NoQuorum { missing }),
+                (true, _) => Err(ProposeError::Unknown { missing }),
             }
-            sleep(RETRY_DELAY).await;
-        }
-        let missing = match missing {
-            Some(missing) => missing,
-            None => self.missing().await,
-        };
-        match (open.load(Ordering::Relaxed), full) {
-            (false, Some(reason)) => Err(ProposeError::DiskFull { reason }),
-            (false, None) => Err(ProposeError::NoQuorum { missing }),
-            (true, _) => Err(ProposeError::Unknown { missing }),
-        }
+        })
     }
 
     pub(super) fn request_id(&self, seq: u64) -> RequestId {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use pontoon_proto::v1;
 use thiserror::Error;
 use tonic::Code;
@@ -56,29 +57,35 @@ impl Store {
     /// # Errors
     ///
     /// The call fails, or no peer answers.
-    pub async fn answers_at(&self, address: SocketAddr) -> Result<(), ReachError> {
-        let others: Vec<(u64, Peer)> =
-            self.peers().into_iter().filter(|(id, _)| *id != self.id()).map(|(id, peer)| (id.0, peer)).collect();
-        if others.is_empty() {
-            let key = self.key();
-            let looked = answers_at(key, address, &key.public()).await;
-            return looked.map_err(|reason| ReachError::Unreachable { from: "this host".to_owned(), address, reason });
-        }
-        self.0.channels.close();
-        self.0.forwarder.close();
-        let mut reason = String::new();
-        for (id, peer) in others {
-            match self.ask_to_call_back(id, &peer, address).await {
-                Ok(()) => return Ok(()),
-                Err(status) if status.code() == Code::FailedPrecondition => {
-                    let from = self.state().node_with_raft_id(RaftId(id)).map(|node| node.name.clone());
-                    let from = from.unwrap_or(peer.address);
-                    return Err(ReachError::Unreachable { from, address, reason: status.message().to_owned() });
-                }
-                Err(status) => reason = format!("{}: {}", peer.address, status.message()),
+    pub fn answers_at(&self, address: SocketAddr) -> BoxFuture<'_, Result<(), ReachError>> {
+        Box::pin(async move {
+            let others: Vec<(u64, Peer)> =
+                self.peers().into_iter().filter(|(id, _)| *id != self.id()).map(|(id, peer)| (id.0, peer)).collect();
+            if others.is_empty() {
+                let key = self.key();
+                let looked = answers_at(key, address, &key.public()).await;
+                return looked.map_err(|reason| ReachError::Unreachable {
+                    from: "this host".to_owned(),
+                    address,
+                    reason,
+                });
             }
-        }
-        Err(ReachError::Nobody { address, reason })
+            self.0.channels.close();
+            self.0.forwarder.close();
+            let mut reason = String::new();
+            for (id, peer) in others {
+                match self.ask_to_call_back(id, &peer, address).await {
+                    Ok(()) => return Ok(()),
+                    Err(status) if status.code() == Code::FailedPrecondition => {
+                        let from = self.state().node_with_raft_id(RaftId(id)).map(|node| node.name.clone());
+                        let from = from.unwrap_or(peer.address);
+                        return Err(ReachError::Unreachable { from, address, reason: status.message().to_owned() });
+                    }
+                    Err(status) => reason = format!("{}: {}", peer.address, status.message()),
+                }
+            }
+            Err(ReachError::Nobody { address, reason })
+        })
     }
 
     /// Writes a command through a leader that peers know. This node may not know the leader, because no member can
@@ -87,32 +94,34 @@ impl Store {
     /// # Errors
     ///
     /// No peer knows a leader, or the leader did not accept the command.
-    pub async fn propose_through_others(&self, proposal: Proposal) -> Result<Outcome, ReachError> {
-        let numbered = self.0.options.requests.begin().await;
-        let mut message = v1::ProposeRequest {
-            request: Some(self.request_id(numbered.number).into()),
-            command: Some((&proposal.command).into()),
-            origin: proposal.origin.as_ref().map(Into::into),
-            first_try: true,
-        };
-        let mut reason = "this cluster has no other member".to_owned();
-        for (id, peer) in self.peers().into_iter().filter(|(id, _)| *id != self.id()) {
-            reason = format!("{} knows no leader, or does not answer", peer.address);
-            let Some((leader, mut client, _)) = self.leader_known_by(id.0, &peer).await else { continue };
-            let response =
-                timeout(CALL_BACK_TIMEOUT, client.propose(self.0.channels.request(leader, message.clone()))).await;
-            message.first_try = false;
-            match response.unwrap_or_else(|_| Err(tonic::Status::unavailable("no answer"))) {
-                Ok(answer) => {
-                    let result = crate::codec::result(answer.into_inner().response.unwrap_or_default());
-                    return result
-                        .map_err(|error| ReachError::NotTaken { reason: error.to_string() })?
-                        .map_err(Into::into);
+    pub fn propose_through_others(&self, proposal: Proposal) -> BoxFuture<'_, Result<Outcome, ReachError>> {
+        Box::pin(async move {
+            let numbered = self.0.options.requests.begin().await;
+            let mut message = v1::ProposeRequest {
+                request: Some(self.request_id(numbered.number).into()),
+                command: Some((&proposal.command).into()),
+                origin: proposal.origin.as_ref().map(Into::into),
+                first_try: true,
+            };
+            let mut reason = "this cluster has no other member".to_owned();
+            for (id, peer) in self.peers().into_iter().filter(|(id, _)| *id != self.id()) {
+                reason = format!("{} knows no leader, or does not answer", peer.address);
+                let Some((leader, mut client, _)) = self.leader_known_by(id.0, &peer).await else { continue };
+                let response =
+                    timeout(CALL_BACK_TIMEOUT, client.propose(self.0.channels.request(leader, message.clone()))).await;
+                message.first_try = false;
+                match response.unwrap_or_else(|_| Err(tonic::Status::unavailable("no answer"))) {
+                    Ok(answer) => {
+                        let result = crate::codec::result(answer.into_inner().response.unwrap_or_default());
+                        return result
+                            .map_err(|error| ReachError::NotTaken { reason: error.to_string() })?
+                            .map_err(Into::into);
+                    }
+                    Err(status) => reason = format!("{}: {}", peer.address, status.message()),
                 }
-                Err(status) => reason = format!("{}: {}", peer.address, status.message()),
             }
-        }
-        Err(ReachError::NotTaken { reason })
+            Err(ReachError::NotTaken { reason })
+        })
     }
 
     async fn ask_to_call_back(&self, id: u64, peer: &Peer, address: SocketAddr) -> Result<(), tonic::Status> {

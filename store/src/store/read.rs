@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use pontoon_proto::v1;
 use thiserror::Error;
 
@@ -39,25 +40,27 @@ impl Store {
     /// # Errors
     ///
     /// See [`ReadError`]. Returns by the deadline.
-    pub async fn read_barrier(&self, deadline: Duration) -> Result<(), ReadError> {
-        let give_up = now() + deadline - PROBE_TIME.min(deadline / 2);
-        let wait = async {
-            loop {
-                if let Some(reason) = self.stopped() {
-                    return Err(ReadError::Stopped { reason });
+    pub fn read_barrier(&self, deadline: Duration) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async move {
+            let give_up = now() + deadline - PROBE_TIME.min(deadline / 2);
+            let wait = async {
+                loop {
+                    if let Some(reason) = self.stopped() {
+                        return Err(ReadError::Stopped { reason });
+                    }
+                    if let Some(index) = self.read_index().await {
+                        self.wait_applied(index).await;
+                        return Ok(());
+                    }
+                    self.doubt_leader();
+                    sleep(RETRY_DELAY).await;
                 }
-                if let Some(index) = self.read_index().await {
-                    self.wait_applied(index).await;
-                    return Ok(());
-                }
-                self.doubt_leader();
-                sleep(RETRY_DELAY).await;
+            };
+            match timeout_at(give_up, wait).await {
+                Ok(result) => result,
+                Err(_) => Err(ReadError::NoQuorum { missing: self.missing().await }),
             }
-        };
-        match timeout_at(give_up, wait).await {
-            Ok(result) => result,
-            Err(_) => Err(ReadError::NoQuorum { missing: self.missing().await }),
-        }
+        })
     }
 
     /// Returns whether a majority of the voters answers. `missing` lists the voters that do not answer.

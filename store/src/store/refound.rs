@@ -9,6 +9,7 @@ use crate::model::state::State;
 use crate::raft::node::BeginError;
 use crate::raft::types::{Payload, Peer};
 use crate::rt::timeout;
+use futures::future::BoxFuture;
 
 /// Maximum time for a member to apply a state from its own disk.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,14 +45,16 @@ impl Store {
     /// # Errors
     ///
     /// The write to disk fails, or the member does not apply the state in time.
-    pub async fn begin_with(&self, state: &State, advertise: SocketAddr) -> Result<(), OpenError> {
-        let Some(consensus) = self.consensus() else { return Ok(()) };
-        let peer = Peer { address: advertise.to_string(), key: self.key().public() };
-        consensus.raft.begin_with(state, peer).await.map_err(|error| match error {
-            BeginError::Disk(error) => OpenError::disk("snapshot")(error.into()),
-            BeginError::Raft(error) => OpenError::raft(&error),
-        })?;
-        let applied = timeout(APPLY_TIMEOUT, self.wait_applied(state.applied_index)).await;
-        applied.map_err(|_| OpenError::Raft { reason: "cannot apply the new state".to_owned() })
+    pub fn begin_with<'a>(&'a self, state: &'a State, advertise: SocketAddr) -> BoxFuture<'a, Result<(), OpenError>> {
+        Box::pin(async move {
+            let Some(consensus) = self.consensus() else { return Ok(()) };
+            let peer = Peer { address: advertise.to_string(), key: self.key().public() };
+            consensus.raft.begin_with(state, peer).await.map_err(|error| match error {
+                BeginError::Disk(error) => OpenError::disk("snapshot")(error.into()),
+                BeginError::Raft(error) => OpenError::raft(&error),
+            })?;
+            let applied = timeout(APPLY_TIMEOUT, self.wait_applied(state.applied_index)).await;
+            applied.map_err(|_| OpenError::Raft { reason: "cannot apply the new state".to_owned() })
+        })
     }
 }

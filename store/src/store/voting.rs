@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::MutexGuard;
 use thiserror::Error;
 
@@ -148,22 +149,24 @@ impl Store {
     /// # Errors
     ///
     /// The cluster needs the voter.
-    pub async fn spare(&self, voter: RaftId, stays: bool) -> Result<(), NeededError> {
-        let mut members = self.as_written(&self.raft_status());
-        if self.stopped().is_some() || !members.voters.contains(&voter) {
-            return Ok(());
-        }
-        for missing in self.missing().await {
-            members.alive.remove(&missing.raft_id);
-        }
-        let answering = members.voters.intersection(&members.alive).count();
-        if answering < voters::quorum(members.voters.len()) || voters::can_spare(&members, voter, stays) {
-            return Ok(());
-        }
-        let state = self.state();
-        let names = |ids: &mut dyn Iterator<Item = &RaftId>| ids.map(|id| name(&state, *id)).collect();
-        let voters = names(&mut members.voters.iter());
-        Err(NeededError { voters, down: names(&mut members.voters.difference(&members.alive)) })
+    pub fn spare(&self, voter: RaftId, stays: bool) -> BoxFuture<'_, Result<(), NeededError>> {
+        Box::pin(async move {
+            let mut members = self.as_written(&self.raft_status());
+            if self.stopped().is_some() || !members.voters.contains(&voter) {
+                return Ok(());
+            }
+            for missing in self.missing().await {
+                members.alive.remove(&missing.raft_id);
+            }
+            let answering = members.voters.intersection(&members.alive).count();
+            if answering < voters::quorum(members.voters.len()) || voters::can_spare(&members, voter, stays) {
+                return Ok(());
+            }
+            let state = self.state();
+            let names = |ids: &mut dyn Iterator<Item = &RaftId>| ids.map(|id| name(&state, *id)).collect();
+            let voters = names(&mut members.voters.iter());
+            Err(NeededError { voters, down: names(&mut members.voters.difference(&members.alive)) })
+        })
     }
 
     /// Waits until `member` votes, or no longer votes if `votes` is false. Also waits for the end of the membership

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use pontoon_proto::v1;
@@ -34,37 +35,39 @@ impl Store {
     /// # Errors
     ///
     /// The request is invalid, or its index is compacted or not written yet.
-    pub async fn watch(
+    pub fn watch(
         &self,
         request: v1::WatchRequest,
         end: CancellationToken,
         watching: Watching,
-    ) -> Result<RemoteWatch, WatchError> {
-        if !self.observes() {
-            return Ok(Watcher::follow(self.clone(), end, watching, request).await?.stream().boxed());
-        }
-        let mut failed = None;
-        for (id, peer) in self.candidates() {
-            let Ok(client) = self.channels().watch(id, &peer) else { continue };
-            match self.watch_at(id, client, request.clone()).await {
-                Ok(events) => {
-                    let ending = self.ending();
-                    let ended = async move { end.run_until_cancelled(ending.cancelled()).await }.map(drop);
-                    return Ok(events.take_until(ended.boxed()).boxed());
-                }
-                Err(error) if !error.is_of_one_node() => return Err(error),
-                // A member that does not answer is less informative than a member that refuses the watch.
-                Err(WatchError::Ended) => {}
-                Err(error) => failed = Some(error),
+    ) -> BoxFuture<'_, Result<RemoteWatch, WatchError>> {
+        Box::pin(async move {
+            if !self.observes() {
+                return Ok(Watcher::follow(self.clone(), end, watching, request).await?.stream().boxed());
             }
-        }
-        Err(failed.unwrap_or_else(|| match self.ending().is_cancelled() {
-            true => WatchError::Ended,
-            false => WatchError::Remote {
-                reason: WatchReason::NoQuorum,
-                message: "no member answers this observer".to_owned(),
-            },
-        }))
+            let mut failed = None;
+            for (id, peer) in self.candidates() {
+                let Ok(client) = self.channels().watch(id, &peer) else { continue };
+                match self.watch_at(id, client, request.clone()).await {
+                    Ok(events) => {
+                        let ending = self.ending();
+                        let ended = async move { end.run_until_cancelled(ending.cancelled()).await }.map(drop);
+                        return Ok(events.take_until(ended.boxed()).boxed());
+                    }
+                    Err(error) if !error.is_of_one_node() => return Err(error),
+                    // A member that does not answer is less informative than a member that refuses the watch.
+                    Err(WatchError::Ended) => {}
+                    Err(error) => failed = Some(error),
+                }
+            }
+            Err(failed.unwrap_or_else(|| match self.ending().is_cancelled() {
+                true => WatchError::Ended,
+                false => WatchError::Remote {
+                    reason: WatchReason::NoQuorum,
+                    message: "no member answers this observer".to_owned(),
+                },
+            }))
+        })
     }
 
     async fn watch_at(
@@ -92,21 +95,23 @@ impl Store {
 
     /// Fetches the objects that match a filter, at least as new as this node's state. `None`: no member sent the objects
     /// by the deadline.
-    pub async fn fetch(&self, mut filter: v1::WatchRequest, deadline: Duration) -> Option<State> {
-        let (end, least) = (now() + deadline, *self.applied().borrow());
-        let found = async {
-            loop {
-                if let Some(state) = self.fetch_once(&filter).await.filter(|state| state.applied_index >= least) {
-                    return state;
+    pub fn fetch(&self, mut filter: v1::WatchRequest, deadline: Duration) -> BoxFuture<'_, Option<State>> {
+        Box::pin(async move {
+            let (end, least) = (now() + deadline, *self.applied().borrow());
+            let found = async {
+                loop {
+                    if let Some(state) = self.fetch_once(&filter).await.filter(|state| state.applied_index >= least) {
+                        return state;
+                    }
+                    // Members refuse a filter with a network that was removed meanwhile.
+                    if filter.networks.iter().any(|network| self.state().find_network(network).is_none()) {
+                        filter.networks.clear();
+                    }
+                    sleep(RETRY_DELAY).await;
                 }
-                // Members refuse a filter with a network that was removed meanwhile.
-                if filter.networks.iter().any(|network| self.state().find_network(network).is_none()) {
-                    filter.networks.clear();
-                }
-                sleep(RETRY_DELAY).await;
-            }
-        };
-        timeout_at(end, found).await.ok()
+            };
+            timeout_at(end, found).await.ok()
+        })
     }
 
     async fn fetch_once(&self, filter: &v1::WatchRequest) -> Option<State> {
