@@ -29,10 +29,9 @@ sed '/(cli.md)/a\  - [All commands and options](commands.md)' docs/SUMMARY.md |
   describe
 } >"$source/docs/commands.md"
 
-# Links to other files lead to the repository.
-repository=$(sed -n 's/^repository = "\(.*\)"/\1/p' Cargo.toml)
+# The site has no other files of the repository, so links to these files become text.
 others=$(ls -A | grep -v -e '^docs$' -e '\.md$' | paste -sd'|' | sed 's/\./\\./g')
-find "$source" -name '*.md' -exec sed -Ei "s#\]\((\.\./)*($others)([/)])#]($repository/blob/main/\2\3#g" {} +
+find "$source" -name '*.md' -exec sed -Ei "s#\[([^]]*)\]\((\.\./)*($others)(/[^)]*)?\)#\1#g" {} +
 
 # mdBook does not know a link to README.md, whose page is index.html.
 find "$source" -name '*.md' -exec sed -Ei 's#(\]\([^)]*)README\.md#\1index.md#g' {} +

@@ -5,6 +5,8 @@
 #   TRIPLE   Rust target; not set: this machine's. Static programs get only a tarball
 #   OUT      folder for the packages, target/packages by default
 #   RELEASE  number of the packaging of this version, 1 by default
+#   MAINTAINER  name and mail address for the packages; by default an address that reaches nobody
+#   LEVEL    compression of the tarball, from 1 to 9; 9 by default
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -26,13 +28,14 @@ metadata=$(cargo metadata --format-version 1 --locked --filter-platform "$triple
 components=$(jq -f packaging/components.jq <<<"$metadata")
 VERSION=$(jq -r '.[] | select(.name == "pontoon-node").version' <<<"$components")
 RELEASE=${RELEASE:-1}
+MAINTAINER=${MAINTAINER:-The Pontoon contributors <nobody@pontoon.invalid>}
 # The newest version of the C library that a program asks for.
 GLIBC=$(readelf --version-info "$BIN/pontoon" "$BIN/pontoond" | sed -n 's/.*Name: GLIBC_\([0-9.]*\).*/\1/p' | sort -V | tail -1)
 formats=(deb rpm) flavour=
 [[ -n $GLIBC ]] || formats=() flavour=-static
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 STAGE=$(realpath -m "$out/stage")
-export ARCH BIN GLIBC RELEASE SOURCE_DATE_EPOCH STAGE VERSION
+export ARCH BIN GLIBC MAINTAINER RELEASE SOURCE_DATE_EPOCH STAGE VERSION
 
 # Prints the licences of the other crates in the programs: each text once, below the names of its crates.
 notices() {
@@ -57,7 +60,7 @@ notices() {
 debian_changelog() {
   printf 'pontoon (%s-%s) stable; urgency=medium\n\n' "$VERSION" "$RELEASE"
   printf '  * Version %s: changelog.gz lists the changes.\n\n' "$VERSION"
-  printf ' -- The Pontoon contributors <pontoon-net@users.noreply.github.com>  '
+  printf ' -- %s  ' "$MAINTAINER"
   LC_ALL=C date --utc --date="@$SOURCE_DATE_EPOCH" '+%a, %d %b %Y %T +0000'
 }
 
@@ -78,7 +81,7 @@ cp LICENSE-* packaging/pontoon.toml "$STAGE"/doc/* "$STAGE/$tree/share/doc/ponto
 
 find "$STAGE" -exec touch --no-dereference --date="@$SOURCE_DATE_EPOCH" {} +
 tar -C "$STAGE" --sort=name --owner=0 --group=0 --numeric-owner -c "$tree" |
-  gzip -9 --no-name >"$out/pontoon-$VERSION-linux-$ARCH$flavour.tar.gz"
+  gzip "-${LEVEL:-9}" --no-name >"$out/pontoon-$VERSION-linux-$ARCH$flavour.tar.gz"
 for format in "${formats[@]}"; do nfpm package --config packaging/nfpm.yaml --packager "$format" --target "$out" >/dev/null; done
 jq --arg version "$VERSION" --arg time "$(date --utc --date="@$SOURCE_DATE_EPOCH" +%FT%TZ)" -f packaging/sbom.jq \
   <<<"$components" >"$out/pontoon-$VERSION.cdx.json"

@@ -1,16 +1,28 @@
 #!/bin/sh
 # Installs or upgrades Pontoon on this host, with the package for this distribution. Run as root:
 #
-#   curl -fsSL https://github.com/pontoon-net/pontoon/releases/latest/download/install.sh | sh
+#   sh install.sh
 #
-# PONTOON_FROM names another folder with the files of a release: a URL, or a path on this host.
+# The script takes the files beside it, which `make packages` has built. PONTOON_FROM names another folder with these
+# files: a URL, or a path on this host.
 set -eu
-
-from=${PONTOON_FROM:-https://github.com/pontoon-net/pontoon/releases/latest/download}
 
 fail() {
     echo "pontoon: $*" >&2
     exit 1
+}
+
+# Prints the folder with the files of the release.
+origin() {
+    case ${PONTOON_FROM:-} in
+        *://*) echo "$PONTOON_FROM"; return ;;
+        # A script from a pipe has no folder.
+        '') [ -f "$0" ] || fail "cannot find the packages: set PONTOON_FROM to their folder or URL" ;;
+    esac
+    folder=${PONTOON_FROM:-$(dirname "$0")}
+    [ -f "$folder/SHA256SUMS" ] ||
+        fail "$folder has no packages: run make packages, and then target/packages/install.sh, or set PONTOON_FROM"
+    realpath "$folder"
 }
 
 # Copies a file of the release into the present folder.
@@ -34,6 +46,7 @@ unpack() {
 # A function, so that the shell has read the whole script before the first command runs.
 main() {
     [ "$(id -u)" = 0 ] || fail "only root can install Pontoon: use sudo"
+    from=$(origin)
     case $(uname -m) in
         x86_64) deb=_amd64.deb rpm=.x86_64.rpm tar=-linux-amd64.tar.gz ;;
         aarch64) deb=_arm64.deb rpm=.aarch64.rpm tar=-linux-arm64.tar.gz ;;
@@ -59,7 +72,7 @@ main() {
     grep "  $file\$" SHA256SUMS | sha256sum -c --quiet - || fail "$file is damaged: try again"
 
     case $file in
-        *.deb) DEBIAN_FRONTEND=noninteractive apt-get install -y "./$file" ;;
+        *.deb) DEBIAN_FRONTEND=noninteractive apt-get install -y --no-remove "./$file" ;;
         *.rpm) if command -v dnf >/dev/null; then dnf install -y "./$file"; else zypper install -y --allow-unsigned-rpm "./$file"; fi ;;
         *) unpack "$file" ;;
     esac

@@ -5,8 +5,7 @@ version: ${VERSION}
 release: ${RELEASE}
 section: net
 priority: optional
-maintainer: The Pontoon contributors <pontoon-net@users.noreply.github.com>
-homepage: https://github.com/pontoon-net/pontoon
+maintainer: ${MAINTAINER}
 license: MIT OR Apache-2.0
 description: |
   Container networks that span many hosts

@@ -13,6 +13,9 @@ grep -Eq "^## \[${version//./\\.}\] - [0-9]{4}-[0-9]{2}-[0-9]{2}$" CHANGELOG.md 
 [[ -z $(git status --porcelain) ]] || die "there are changes without a commit: git status"
 [[ -z ${TRIPLE:-} ]] || die "a release is built on a machine of its architecture: omit TRIPLE"
 
+# These tests take too long for CI, or need packages that change every week.
+make --no-print-directory test-engines test-packages test-kernels test-tunnels
+
 packaging/build.sh
 first=$(mktemp -d)
 trap 'rm -rf "$first"' EXIT
@@ -32,6 +35,6 @@ cat <<END
 The files in $packages are complete. Next steps:
 
   git tag --annotate v$version --message "Pontoon $version"
-  git push origin v$version
-  gh release create v$version --title "Pontoon $version" --notes-file CHANGELOG.md $packages/*
+
+Then push the tag, and publish the files in one folder. That folder's URL is PONTOON_FROM for install.sh.
 END

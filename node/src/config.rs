@@ -2,6 +2,7 @@
 //! configuration file, and the file over the default.
 
 pub mod manual;
+pub mod units;
 
 use std::fs;
 use std::io;

@@ -1,9 +1,10 @@
 //! `pontoond`: Pontoon's daemon.
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
-use pontoon_node::config::{self, CommandLine, manual};
+use pontoon_node::config::{self, CommandLine, manual, units};
 use pontoon_node::log;
 
 /// The allocator, chosen in docs/decisions/memory.md.
@@ -11,8 +12,26 @@ use pontoon_node::log;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// Settings of the allocator, from docs/decisions/memory.md. jemalloc reads this symbol before `main`.
+#[cfg(feature = "jemalloc")]
+#[expect(unsafe_code, reason = "the symbol replaces jemalloc's weak symbol, which is also a pointer to a C string")]
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static ALLOCATOR_SETTINGS: &[u8; 40] = b"narenas:1,dirty_decay_ms:1000,thp:never\0";
+
 /// Maximum number of threads for asynchronous tasks.
 const MAX_WORKERS: usize = 4;
+
+/// Arguments of the program.
+#[derive(Debug, Parser)]
+#[command(name = "pontoond", version, about = "Pontoon's daemon: one on each host")]
+struct Arguments {
+    #[command(flatten)]
+    command_line: CommandLine,
+
+    /// Write the files for systemd below this folder, such as /usr/local/lib, and exit
+    #[arg(long, value_name = "FOLDER")]
+    units: Option<PathBuf>,
+}
 
 fn main() -> ExitCode {
     match start() {
@@ -26,7 +45,10 @@ fn main() -> ExitCode {
 }
 
 fn start() -> Result<(), String> {
-    let command_line = CommandLine::parse();
+    let Arguments { command_line, units } = Arguments::parse();
+    if let Some(folder) = &units {
+        return write_units(folder);
+    }
     if let Some(folder) = &command_line.man {
         return manual::write(folder)
             .map_err(|error| format!("cannot write the manual pages into {}: {error}", folder.display()));
@@ -48,6 +70,17 @@ fn start() -> Result<(), String> {
     result
 }
 
+/// Writes the files for systemd, and prints their paths and the next step.
+fn write_units(folder: &Path) -> Result<(), String> {
+    let files = std::env::current_exe().and_then(|program| units::write(folder, &program)).map_err(|error| {
+        let hint = "copy pontoond to /usr/local/bin, and run this copy as root";
+        format!("cannot write the units into {}: {error}; {hint}", folder.display())
+    })?;
+    files.iter().for_each(|file| println!("{}", file.display()));
+    println!("Start the daemon: systemd-sysusers && systemctl daemon-reload && systemctl enable --now pontoond");
+    Ok(())
+}
+
 /// Ends the process on any panic, so that the supervisor restarts the process. Otherwise the other tasks would continue
 /// without the failed task.
 fn end_on_panic() {
@@ -67,6 +100,18 @@ mod tests {
     const CHILD: &str = "PONTOON_TEST_PANICS";
     /// Maximum run time of the child process.
     const DEADLINE: std::time::Duration = std::time::Duration::from_secs(20);
+
+    /// jemalloc prints its settings at the end of the process.
+    #[cfg(feature = "jemalloc")]
+    #[test]
+    fn the_allocator_has_its_settings() {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        let output = child.arg("--list").env("_RJEM_MALLOC_CONF", "stats_print:true").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        for setting in ["opt.narenas: 1\n", "opt.dirty_decay_ms: 1000 ", "opt.thp: \"never\""] {
+            assert!(text.contains(setting), "no {setting:?} in {text}");
+        }
+    }
 
     #[test]
     fn a_panic_in_a_task_ends_the_process() {

@@ -1,0 +1,64 @@
+//! Files for systemd, for a daemon that was installed without a package.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+const SERVICE: &str = include_str!("../../../packaging/pontoond.service");
+const SOCKET: &str = include_str!("../../../packaging/pontoond-docker.socket");
+const GROUP: &str = include_str!("../../../packaging/pontoon.sysusers");
+
+/// Path of the daemon in [`SERVICE`].
+const DEFAULT_PROGRAM: &str = "/usr/local/bin/pontoond";
+
+/// Writes the units and the definition of the group below a folder such as `/usr/local/lib`. The service starts
+/// `program`. Returns the paths of the files.
+///
+/// # Errors
+///
+/// systemd would misread the path of the program, or a file cannot be written.
+pub fn write(folder: &Path, program: &Path) -> io::Result<Vec<PathBuf>> {
+    let service = service(program)?;
+    let files = [
+        ("systemd/system", "pontoond.service", service.as_str()),
+        ("systemd/system", "pontoond-docker.socket", SOCKET),
+        ("sysusers.d", "pontoon.conf", GROUP),
+    ];
+    let write = |(below, name, text): (&str, &str, &str)| {
+        let path = folder.join(below).join(name);
+        fs::create_dir_all(folder.join(below))?;
+        fs::write(&path, text).map(|()| path)
+    };
+    files.into_iter().map(write).collect()
+}
+
+/// Returns the unit of a service that starts `program`.
+fn service(program: &Path) -> io::Result<String> {
+    let is_plain = |path: &&str| path.chars().all(|c| c.is_alphanumeric() || "/._-+@".contains(c));
+    let path = program.to_str().filter(is_plain).ok_or_else(|| {
+        io::Error::other(format!("the path {program:?} has a blank or a character that systemd interprets"))
+    })?;
+    Ok(SERVICE.replace(DEFAULT_PROGRAM, path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_service_starts_the_given_program() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = write(folder.path(), Path::new("/opt/pontoon-0.3/pontoond")).unwrap();
+        let service = fs::read_to_string(&files[0]).unwrap();
+        assert!(service.contains("\nExecStart=/opt/pontoon-0.3/pontoond\n"), "{service}");
+    }
+
+    #[test]
+    fn a_path_that_systemd_would_misread_writes_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        for path in ["/my programs/pontoond", "/%h/pontoond", "/a\nUser=b/pontoond"] {
+            assert!(write(folder.path(), Path::new(path)).is_err(), "{path}");
+        }
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+}

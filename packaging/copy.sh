@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Copies built programs, units, completions and manual pages into a prefix: `packaging/copy.sh PROGRAMS PREFIX [DESTDIR]`.
+# The script uses sudo only if the user cannot write there. STRIP and RUN are as in the Makefile.
+set -euo pipefail
+umask 022
+here=$(dirname "${BASH_SOURCE[0]}")
+programs=$1 prefix=$2 destdir=${3:-}
+read -ra emulator <<<"${RUN:-}"
+
+stage=$(mktemp -d)
+trap 'rm -rf "$stage"' EXIT
+put() { install -D -m 644 /dev/stdin "$stage/$1"; }
+
+install -D --strip --strip-program="${STRIP:-strip}" -m 755 -t "$stage/bin" "$programs"/{pontoond,pontoon}
+sed "s|/usr/local/bin|$prefix/bin|" "$here/pontoond.service" | put lib/systemd/system/pontoond.service
+put lib/systemd/system/pontoond-docker.socket <"$here/pontoond-docker.socket"
+put lib/sysusers.d/pontoon.conf <"$here/pontoon.sysusers"
+"${emulator[@]}" "$programs/pontoon" completion bash | put share/bash-completion/completions/pontoon
+"${emulator[@]}" "$programs/pontoon" completion zsh | put share/zsh/site-functions/_pontoon
+"${emulator[@]}" "$programs/pontoon" completion fish | put share/fish/vendor_completions.d/pontoon.fish
+"${emulator[@]}" "$programs/pontoon" man "$stage/share/man/man1" >/dev/null
+"${emulator[@]}" "$programs/pontoond" --man "$stage/share/man"
+
+existing=$destdir$prefix/bin
+until [[ -e $existing ]]; do existing=$(dirname "$existing"); done
+owner=()
+[[ -w $existing ]] || owner=("$here/../tests/as-root.sh")
+# `install` replaces a running program, and leaves the modes of existing folders alone.
+# shellcheck disable=SC2016  # The inner shell expands the variables.
+find "$stage" -type f -printf '%m\0%P\0' |
+  "${owner[@]}" xargs -0 -n 2 sh -c 'install -D -m "$2" "$0/$3" "$1/$3"' "$stage" "$destdir$prefix"
+
+[[ -n $destdir ]] || cat <<END
+Pontoon is in $prefix. Create the group and start the daemon, as root:
+
+  systemd-sysusers && systemctl daemon-reload && systemctl enable pontoond && systemctl restart pontoond
+END
