@@ -284,12 +284,12 @@ The hosts are still there. Look around:
   ip -n $id-h1 -br addr                       # on a host: what the overlay adds does not clutter it
   ip -n $id-h1-pontoon -d link                # the overlay's own namespace
   less $dir/h1/log
-Remove them: tests/demo.sh down
+Remove them, as root: tests/demo.sh down
 END
 }
 
 preflight() {
-  [[ $(id -u) -eq 0 ]] || die "the demo makes network namespaces, which needs root: run it with sudo, or as root"
+  [[ $(id -u) -eq 0 ]] || die "the demo makes network namespaces, which needs root: run make demo, which uses sudo"
   local tool
   for tool in ip nft ping nsenter sysctl; do
     command -v "$tool" >/dev/null || die "$tool is not installed: tests/setup.sh demo installs what the demo needs"
@@ -312,7 +312,8 @@ main() {
 
   step "A cluster"
   local told token
-  told=$(pontoon h1 init --advertise "${address[h1]}" --name h1 --token-uses 2 | tee /dev/stderr)
+  told=$(pontoon h1 init --advertise "${address[h1]}" --name h1 --token-uses 2)
+  say "$told"
   token=$(grep -o 'PTN1-[A-Z2-7]*' <<<"$told") || die 'init prints no token'
   pontoon h2 join "$token" --name h2
   pontoon h3 join "$token" --name h3

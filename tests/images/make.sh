@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the images that the recipes in docs/ name, for `docker load`: `tests/images/make.sh ROOT UNPACKED FILE`. ROOT is a
+# Makes the images that the recipes in docs/ name, for `docker load`: `tests/images/make.sh ROOT UNPACKED FILE BUSYBOX`. ROOT is a
 # root folder of Debian 13, and UNPACKED has the servers' packages. The tests reach no registry, so the servers are those
 # of Debian 13; the images are used in the same way as the official images.
 set -euo pipefail
@@ -8,6 +8,7 @@ here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 root=$(realpath "$1")
 unpacked=$(realpath "$2")
 made=$(realpath "$3")
+busybox=$(realpath "$4")
 work=$made.work
 libraries=usr/lib/$(uname -m)-linux-gnu
 postgres=usr/lib/postgresql/17
@@ -27,8 +28,8 @@ base() {
   mkdir -p "$layer"/{bin,etc,root,run,tmp,var}
   chmod 1777 "$layer/tmp"
   ln -s /run "$layer/var/run"
-  cp "$(command -v busybox)" "$layer/bin"
-  for program in $(busybox --list); do [[ $program == busybox ]] || ln -s busybox "$layer/bin/$program"; done
+  cp "$busybox" "$layer/bin"
+  for program in $("$busybox" --list); do [[ $program == busybox ]] || ln -s busybox "$layer/bin/$program"; done
   cp "$here"/{passwd,group} "$layer/etc"
 }
 

@@ -5,15 +5,16 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
+busybox=$target/engines/bookworm/usr/bin/busybox
 filter=${FILTER:-kernels::,equal_those_of_wg}     # parts of the names of the scenarios
 limit=${LIMIT:-600}                               # for each kernel, in seconds
 
 # Makes the initramfs: busybox, the script `init`, and the modules that `init` needs for the guest's root folder.
 initramfs() {
-  local kernel=$1 root=$1/initramfs number module
+  local kernel=$1 root=$work/initramfs number module
   rm -rf "$root"
   mkdir -p "$root"/{bin,changes,machine,modules,proc,root}
-  cp "$(command -v busybox)" "$root/bin/busybox"
+  cp "$busybox" "$root/bin/busybox"
   cp tests/kernels/init "$root/init"
   # The order of the names is the order of the dependencies.
   modprobe --dirname "$kernel" --set-version "$(ls "$kernel/lib/modules")" --show-depends --all \
@@ -21,7 +22,7 @@ initramfs() {
     | while read -r number module; do
       xz --decompress --stdout --force "$module" >"$root/modules/$number.ko"
     done
-  (cd "$root" && find . | busybox cpio -o -H newc 2>/dev/null) >"$kernel/initramfs.cpio"
+  (cd "$root" && find . | "$busybox" cpio -o -H newc 2>/dev/null) >"$work/initramfs.cpio"
 }
 
 # Runs the tests on a kernel, and prints their output. The kernel's own messages are in the file `console`.
@@ -30,24 +31,23 @@ initramfs() {
 boot() {
   local kernel=$1
   timeout "$limit" qemu-system-x86_64 -accel tcg -icount shift=0 -m 2048 -no-reboot -display none \
-    -kernel "$kernel/vmlinuz" -initrd "$kernel/initramfs.cpio" \
+    -kernel "$kernel/vmlinuz" -initrd "$work/initramfs.cpio" \
     -append "console=ttyS0 panic=-1 quiet norandmaps mitigations=off MODULES=$kernel/lib/modules TESTS=$tests FILTER=$filter" \
     -virtfs local,path=/,mount_tag=machine,security_model=none,readonly=on,multidevs=remap \
-    -serial "file:$kernel/console" -serial stdio </dev/null
+    -serial "file:$work/console" -serial stdio </dev/null
 }
 
-cargo build --quiet --locked --workspace --bins
-tests=$(cargo test --quiet --locked --workspace --test scenarios --no-run --message-format json \
-  | jq -r 'select(.target.name == "scenarios" and .executable).executable')
+tests/run.sh
+tests=$(jq -r '."rust-binaries"."pontoon-tests::scenarios"."binary-path"' "$target/nextest/binaries.json")
 
 for suite in "$@"; do
-  kernel=$target/kernels/$suite
+  kernel=$(realpath "$target/kernels/$suite") work=$target/kernels/$suite.run
   printf 'Linux %s (%s), in QEMU:\n' "$(ls "$kernel/lib/modules")" "$suite"
   initramfs "$kernel"
   start=$SECONDS
   # The tests print this summary only if all have passed. A run without tests reports "0 passed".
-  if ! boot "$kernel" | tee "$kernel/output" || ! grep -q '^test result: ok. [1-9]' "$kernel/output"; then
-    tail -n 20 "$kernel/console"
+  if ! boot "$kernel" | tee "$work/output" || ! grep -q '^test result: ok. [1-9]' "$work/output"; then
+    tail -n 20 "$work/console"
     printf 'A test on the kernel of %s failed, or the tests took more than %s s.\n' "$suite" "$limit" >&2
     exit 1
   fi

@@ -115,6 +115,8 @@ fn it_loses_nothing() -> Result<()> {
     let (_dir, path) = output("demo")?;
     let mut demo = Demo::start(&path)?;
     demo.ends_clean(0)?;
+    let printed = demo.printed()?;
+    ensure!(printed.starts_with("Pontoon: one network") && !printed.contains('\0'), "the log is not whole: {printed}");
     demo.lost_nothing(12)
 }
 

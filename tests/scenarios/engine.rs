@@ -50,7 +50,7 @@ fn leaves_by_nat(kind: EngineKind, version: &str) -> Result<()> {
 }
 
 #[test]
-fn the_machines_engine_runs_on_a_host() -> Result<()> {
+fn the_older_engine_runs_on_a_host() -> Result<()> {
     leaves_by_nat(EngineKind::Debian, "20.10.")
 }
 
@@ -84,7 +84,7 @@ fn survives(kind: EngineKind) -> Result<()> {
 }
 
 #[test]
-fn the_machines_engine_comes_back_from_a_crash() -> Result<()> {
+fn the_older_engine_comes_back_from_a_crash() -> Result<()> {
     survives(EngineKind::Debian)
 }
 
@@ -126,7 +126,7 @@ fn shares_with_daemon(kind: EngineKind, engines_start: EnginesStart) -> Result<(
 }
 
 #[test]
-fn a_daemon_is_beside_the_machines_engine() -> Result<()> {
+fn a_daemon_is_beside_the_older_engine() -> Result<()> {
     shares_with_daemon(EngineKind::Debian, EnginesStart::Last)
 }
 

@@ -40,6 +40,7 @@ mod rewound;
 mod rolling;
 mod room;
 mod service;
+mod setup;
 mod strangers;
 mod support;
 mod tokens;

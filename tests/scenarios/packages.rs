@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -10,19 +10,21 @@ use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Lab, Machine, Pinger, program, setup_path};
 use pontoon_tests::wait_for;
 
-/// Time limit for all commands in the section "Connect two hosts" of README.md.
+/// Section of README.md with two blocks of commands: the installation, and the cluster.
+const README_SECTION: &str = "Connect two hosts";
+/// Time limit for all commands in this section.
 const README_LIMIT: Duration = Duration::from_secs(60);
 
-/// Stands for `curl`: copies files of the release from a folder of the host.
+/// Stands for `curl`: copies a file of the release from a folder of the host.
 const CURL: &str = r#"#!/bin/sh
 while [ $# -gt 0 ]; do
     case $1 in
         -o) out=$2; shift ;;
-        https://github.com/pontoon-net/pontoon/releases/latest/download/*) file=/release/${1##*/} ;;
+        https://mirror.example/pontoon/*) file=/release/${1##*/} ;;
     esac
     shift
 done
-cat "$file" >"${out:-/proc/self/fd/1}"
+cat "$file" >"$out"
 "#;
 
 /// Installs the Debian package again, with a higher version.
@@ -41,21 +43,20 @@ const LIKE_FEDORA: &str = "rm /usr/bin/apt* /usr/bin/dpkg* /usr/bin/deb-systemd-
     echo 'disable *' >/usr/lib/systemd/system-preset/99-default-disable.preset
     rpm --install /release/base.rpm";
 
-/// Builds the packages with the programs of this test. `number` counts the packagings of the version.
-fn build(release: &Path, number: &str) -> Result<()> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/build.sh");
-    let bin = program("pontoond")?.parent().context("no folder")?.to_owned();
-    let output = Command::new(script).env("BIN", bin).env("OUT", release).env("RELEASE", number).output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
+/// Returns the folder with the packages of the programs under test. `number` counts the packagings of the version.
+fn built(number: &str) -> Result<PathBuf> {
+    let release = setup_path("").with_file_name("test-packages").join(number);
+    let time = |file: PathBuf| fs::metadata(file)?.modified();
+    let daemon = time(program("pontoond")?)?;
+    let is_fresh = time(release.join("SHA256SUMS")).is_ok_and(|packed| packed >= daemon);
+    ensure!(is_fresh, "{} is missing or old: run `make test-package-{number}` first", release.display());
+    Ok(release)
 }
 
 /// Checks the package against Debian's rules.
 #[test]
 fn lintian_finds_no_errors() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let release = folder.path().join("release");
-    build(&release, "1")?;
+    let release = built("1")?;
     let packages = fs::read_dir(&release)?.filter_map(|file| Some(file.ok()?.path()));
     let package = packages.filter(|path| path.extension().is_some_and(|end| end == "deb"));
     let output = Command::new("lintian").args(["--fail-on", "error"]).args(package).output()?;
@@ -77,20 +78,30 @@ fn publish(machine: &Machine, release: &Path) -> Result<()> {
 /// Gives the host the files of the release, and the images of README.md.
 fn prepare(machine: &Machine, release: &Path) -> Result<()> {
     publish(machine, release)?;
-    fs::copy(setup_path("image.tar"), machine.path("release/image.tar"))?;
     fs::write(machine.path("usr/local/bin/curl"), CURL)?;
-    machine.run("chmod +x /usr/local/bin/curl; docker load --quiet --input /release/image.tar")?;
+    machine.run("chmod +x /usr/local/bin/curl; ln -s release /packages")?;
+    load_images(machine)
+}
+
+/// Gives the host the images of README.md.
+fn load_images(machine: &Machine) -> Result<()> {
+    fs::copy(setup_path("image.tar"), machine.path("image.tar"))?;
+    machine.run("docker load --quiet --input /image.tar")?;
     machine.run("docker tag pontoon-test nginx; docker tag pontoon-test busybox").map(drop)
 }
 
-/// Runs the first two blocks of commands in the section "Connect two hosts".
-fn follow_readme(machines: &[Machine]) -> Result<()> {
-    let readme = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md"))?;
-    let section =
-        readme.split("\n## ").find(|section| section.starts_with("Connect two hosts")).context("no section")?;
-    let blocks = section.split("```console\n").skip(1).filter_map(|block| block.split("```").next());
+/// Returns the blocks of commands in a section of a page.
+fn blocks(page: &str, heading: &str) -> Result<Vec<String>> {
+    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page))?;
+    let section = text.split("\n## ").find(|section| section.starts_with(heading));
+    let blocks = section.with_context(|| format!("{page} has no section {heading:?}"))?.split("```console\n").skip(1);
+    Ok(blocks.filter_map(|block| block.split("```").next()).map(str::to_owned).collect())
+}
+
+/// Runs the commands of root in these blocks. The commands of a user (`$`) build the programs.
+fn follow(machines: &[Machine], blocks: &[String]) -> Result<()> {
     let mut token = String::new();
-    for line in blocks.take(2).flat_map(str::lines) {
+    for line in blocks.iter().flat_map(|block| block.lines()).filter(|line| !line.starts_with("$ ")) {
         let (prompt, command) = line.split_once("# ").with_context(|| format!("no prompt in {line:?}"))?;
         let command = command.replace("PTN1-…", &token);
         for (index, machine) in machines.iter().enumerate() {
@@ -158,7 +169,9 @@ fn try_rpm(machine: &Machine) -> Result<()> {
 
 /// Installs and upgrades the tarball on a host without a package manager. Then installs the package beside it.
 fn try_tarball(machine: &Machine) -> Result<()> {
-    let install = "PONTOON_FROM=/release sh /release/install.sh";
+    let install = "PONTOON_FROM=https://mirror.example/pontoon sh </release/install.sh";
+    let output = machine.run("! sh </release/install.sh 2>&1")?;
+    ensure!(output.contains("set PONTOON_FROM"), "{output}");
     machine.run("mv /usr/bin/apt-get /release")?;
     let output = machine.run(&format!("unshare --mount sh -ec 'mount -t tmpfs tmpfs /run; {install}'"))?;
     ensure!(output.contains("does not run systemd"), "{output}");
@@ -200,7 +213,7 @@ fn leftovers(lab: &Lab, machine: &Machine, host: usize) -> Result<String> {
 /// Follows README.md, and starts the container `db` on the second host. Returns the address of `db`.
 fn install(machines: &[Machine]) -> Result<IpAddr> {
     let start = Instant::now();
-    follow_readme(machines)?;
+    follow(machines, &blocks("README.md", README_SECTION)?)?;
     let took = start.elapsed();
     println!("the commands of README.md took {took:?}");
     ensure!(took < README_LIMIT, "the commands of README.md took {took:?}");
@@ -214,8 +227,7 @@ fn install(machines: &[Machine]) -> Result<IpAddr> {
 /// Follows README.md on two hosts, then upgrades and removes the package while a container pings the other host.
 fn life_of_a_package(suite: &str) -> Result<()> {
     let lab = Lab::new(2)?;
-    let release = lab.dir().join("release");
-    build(&release, "1")?;
+    let release = built("1")?;
     let machines = lab.hosts().iter().map(|host| Machine::boot(&lab, host, suite)).collect::<Result<Vec<_>>>()?;
     machines.iter().try_for_each(|machine| prepare(machine, &release))?;
     let address = install(&machines)?;
@@ -251,6 +263,38 @@ fn packages_work_on_debian_13() -> Result<()> {
     life_of_a_package("trixie")
 }
 
+/// Installs Pontoon on two hosts as a section of docs/install.md says, and connects the hosts as README.md says. `build`
+/// stands for the user's commands in the section.
+fn without_a_package(section: &str, build: impl Fn(&Machine) -> Result<()>) -> Result<()> {
+    let lab = Lab::new(2)?;
+    let machines = lab.hosts().iter().map(|host| Machine::boot(&lab, host, "trixie")).collect::<Result<Vec<_>>>()?;
+    machines.iter().try_for_each(|machine| load_images(machine).and_then(|()| build(machine)))?;
+    follow(&machines, &blocks("docs/install.md", section)?)?;
+    follow(&machines, &blocks("README.md", README_SECTION)?[1..])?;
+    machines.iter().try_for_each(check_service)
+}
+
+#[test]
+fn the_programs_of_cargo_install_connect_two_hosts() -> Result<()> {
+    without_a_package("With cargo", |machine| {
+        let mut install = Command::new("install");
+        install.args(["-D", "-t"]).arg(machine.path("usr/local/bin")).args([program("pontoond")?, program("pontoon")?]);
+        ensure!(install.status()?.success(), "cannot copy the programs");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_files_of_make_install_connect_two_hosts() -> Result<()> {
+    without_a_package("From a clone", |machine| {
+        let mut make = Command::new("make");
+        make.args(["-C", concat!(env!("CARGO_MANIFEST_DIR"), "/.."), "install"]).env("DESTDIR", machine.path(""));
+        let output = make.env("BIN", program("pontoond")?.parent().context("no folder")?).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    })
+}
+
 /// `make test-packages` runs this test.
 #[test]
 fn packages_work_on_debian_12() -> Result<()> {
@@ -261,23 +305,21 @@ fn packages_work_on_debian_12() -> Result<()> {
 #[test]
 fn packages_work_with_dnf() -> Result<()> {
     let lab = Lab::new(2)?;
-    let release = lab.dir().join("release");
-    build(&release, "1")?;
-    fs::write(release.join("nfpm.yaml"), BASE_SYSTEM)?;
+    fs::write(lab.dir().join("nfpm.yaml"), BASE_SYSTEM)?;
     let mut nfpm = Command::new(setup_path("../tools/bin/nfpm"));
-    ensure!(nfpm.args(["package", "--target", "base.rpm"]).current_dir(&release).status()?.success());
+    ensure!(nfpm.args(["package", "--target", "base.rpm"]).current_dir(lab.dir()).status()?.success());
     let machines = lab.hosts().iter().map(|host| Machine::boot(&lab, host, "dnf")).collect::<Result<Vec<_>>>()?;
     for machine in &machines {
-        prepare(machine, &release)?;
+        prepare(machine, &built("1")?)?;
+        fs::copy(lab.dir().join("base.rpm"), machine.path("release/base.rpm"))?;
         machine.run(LIKE_FEDORA)?;
     }
     let address = install(&machines)?;
 
-    build(&release, "2")?;
     let pinger = Pinger::start(&machines[0].container("web")?, address, lab.dir().join("upgrade"))?;
     for machine in &machines {
-        publish(machine, &release)?;
-        upgrade(machine, "sh /release/install.sh; systemctl is-enabled pontoond")?;
+        publish(machine, &built("2")?)?;
+        upgrade(machine, "PONTOON_FROM=release sh </release/install.sh; systemctl is-enabled pontoond")?;
     }
     pinger.lost_nothing(100)?;
 

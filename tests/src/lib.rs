@@ -11,4 +11,4 @@ mod wait;
 
 pub use process::resident;
 pub use section::Section;
-pub use wait::{elapse, time_limit, wait_for};
+pub use wait::{elapse, time_limit, wait_closely, wait_for};

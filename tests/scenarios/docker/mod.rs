@@ -118,20 +118,26 @@ enum ComposeVersion {
 }
 
 impl ComposeVersion {
-    fn command(self) -> Command {
-        let Self::Two = self else { return Command::new("docker-compose") };
-        // Compose 2 needs the libraries of Debian 13.
-        let root = setup_path("trixie");
-        let mut command = Command::new(root.join("lib64/ld-linux-x86-64.so.2"));
-        command.arg("--library-path").arg(root.join("usr/lib/x86_64-linux-gnu"));
-        command.arg(root.join("usr/libexec/docker/cli-plugins/docker-compose"));
-        command
+    /// Returns the command, with the libraries of its root folder. The paths lead through this process's root, so that
+    /// they are also valid in the root folder of an engine.
+    fn command(self) -> Result<Command> {
+        let (suite, words): (_, &[_]) = match self {
+            Self::One => ("bookworm", &["usr/bin/python3", "usr/bin/docker-compose"]),
+            Self::Two => ("trixie", &["usr/libexec/docker/cli-plugins/docker-compose"]),
+        };
+        let root = setup_path(suite).canonicalize().context("no root folder: run tests/setup.sh test")?;
+        let root = PathBuf::from(format!("/proc/{}/root{}", std::process::id(), root.display()));
+        let libraries = root.join("usr/lib/x86_64-linux-gnu");
+        let mut command = Command::new(libraries.join("ld-linux-x86-64.so.2"));
+        command.arg("--library-path").arg(libraries).args(words.iter().map(|word| root.join(word)));
+        command.env("PYTHONHOME", root.join("usr")).env("PYTHONDONTWRITEBYTECODE", "1");
+        Ok(command)
     }
 }
 
 /// Runs Compose on the project `shop` against a host's engine and returns the messages.
 fn compose(cluster: &Cluster, host: usize, version: ComposeVersion, file: &Path, args: &[&str]) -> Result<String> {
-    let mut command = version.command();
+    let mut command = version.command()?;
     command.env("DOCKER_HOST", format!("unix://{}", cluster.engine(host).socket().display()));
     command.arg("--file").arg(file).args(["--project-name", "shop"]).args(args);
     let output = command.output().context("cannot run Compose: run tests/setup.sh test")?;

@@ -147,7 +147,7 @@ fn prepare(cluster: &Cluster, host: usize) -> Result<()> {
     let loaded = cluster.engine(host).docker_command(&["load", "--quiet"]).stdin(images).output()?;
     ensure!(loaded.status.success(), "{}", String::from_utf8_lossy(&loaded.stderr));
     if ENGINES[host] == EngineKind::Debian {
-        let compose = ComposeVersion::Two.command();
+        let compose = ComposeVersion::Two.command()?;
         let words = [compose.get_program()].into_iter().chain(compose.get_args());
         let words: Vec<_> = words.map(|word| word.to_string_lossy()).collect();
         let plugin = cluster.engine(host).socket().with_file_name("cli").join("cli-plugins/docker-compose");

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::Netns;
 
 /// Returns the path of a program from this workspace: `PONTOON_BIN_DIR`, or else the parent of the test binary's `deps`
-/// folder. `cargo nextest` builds the programs first (`.config/nextest.toml`).
+/// folder. Cargo builds the programs with the tests of the whole workspace.
 ///
 /// # Errors
 ///

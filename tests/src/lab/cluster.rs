@@ -227,7 +227,7 @@ impl Cluster {
     ///
     /// The program `pontoon` does not exist or cannot be copied.
     pub fn shell(&self, host: usize) -> Result<Command> {
-        // An engine with a root folder of its own sees only the lab's folder.
+        // An engine's root folder has only the lab's folder of this machine.
         let bin = self.file("bin");
         if !bin.exists() {
             fs::create_dir(&bin)?;

@@ -46,8 +46,8 @@ const ENVIRONMENT: [&str; 7] = [
 pub struct Docker {
     pub(super) namespaces: Namespaces,
     pub(super) dir: PathBuf,
-    /// Id of a process in the engine's mount namespace. `None`: the engine uses the mounts of the host.
-    pub(super) root: Option<u32>,
+    /// Id of a process in the engine's mount namespace.
+    pub(super) root: u32,
 }
 
 impl Docker {
@@ -69,14 +69,8 @@ impl Docker {
     /// Returns a command with the engine's mounts and namespaces, as on a terminal of the host: `/run/docker.sock` is
     /// the engine's socket.
     pub fn command(&self, program: &str) -> Command {
-        let mut command = match self.root {
-            Some(root) => {
-                let mut command = self.namespaces.command("nsenter");
-                command.args(["--target", &root.to_string(), "--mount", "--", program]);
-                command
-            }
-            None => self.namespaces.command(program),
-        };
+        let mut command = self.namespaces.command("nsenter");
+        command.args(["--target", &self.root.to_string(), "--mount", "--", program]);
         for name in ENVIRONMENT {
             command.env_remove(name);
         }
@@ -171,10 +165,7 @@ impl Docker {
     /// The file cannot be written.
     pub fn set_name_servers(&self, servers: &[IpAddr]) -> Result<()> {
         let lines: String = servers.iter().map(|server| format!("nameserver {server}\n")).collect();
-        // An engine without a root folder of its own uses the host's `/etc/resolv.conf`, on which
-        // `/run/lab/resolv.conf` is mounted.
-        let file = if self.root.is_some() { "/etc/resolv.conf" } else { "/run/lab/resolv.conf" };
-        execute(self.command("sh").args(["-c", &format!("printf '%s' '{lines}' >{file}")])).map(drop)
+        execute(self.command("sh").args(["-c", &format!("printf '%s' '{lines}' >/etc/resolv.conf")])).map(drop)
     }
 
     /// Returns the network namespace of a running container, for the host's own `ip` and `ping`.

@@ -31,10 +31,10 @@ const PING: Duration = Duration::from_millis(500);
 /// File with the process id of the engine's containerd.
 const CONTAINERD: &str = "/run/docker/containerd/containerd.pid";
 
-/// The only image: busybox, iperf3 and sockperf. The image's stop signal is SIGKILL, so that containers stop at once.
+/// The only image: busybox. The image's stop signal is SIGKILL, so that containers stop at once.
 pub const IMAGE: &str = "pontoon-test";
 
-/// Script that mounts a root file system for the engine of another Debian release, and stays in this root. `$1` is the
+/// Script that mounts a root file system for the engine of a Debian release, and stays in this root. `$1` is the
 /// release's root folder, which stays unchanged. `$2` is a folder for the mounts, and `$3` is the lab's folder.
 ///
 /// The script uses a mount namespace instead of chroot: with chroot, `docker exec` would see the machine's own files.
@@ -58,26 +58,26 @@ echo ready
 exec cat >/dev/null
 "#;
 
-/// Origin of an engine.
+/// Origin of an engine. Each engine runs in a root folder from `tests/setup.sh`, never from the machine's own files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EngineKind {
-    /// The package `docker.io` of this machine: 20.10 on Debian 12.
+    /// The package `docker.io` of Debian 12: 20.10.
     Debian,
-    /// The package `docker.io` of another Debian release, in a root folder from `tests/setup.sh`: 26.1 in `trixie`.
+    /// The package `docker.io` of another Debian release: 26.1 in `trixie`.
     Suite(&'static str),
 }
 
 impl EngineKind {
-    /// Returns the engine's root folder, or `None` for the machine's own root. Checks that the engine is installed.
-    fn root(self) -> Result<Option<PathBuf>> {
+    /// Returns the engine's root folder. Checks that the folder has the engine.
+    fn root(self) -> Result<PathBuf> {
         let (root, how) = match self {
-            Self::Debian => (PathBuf::from("/"), "test"),
+            Self::Debian => (setup_path("bookworm"), "test"),
             Self::Suite("trixie") => (setup_path("trixie"), "test"),
             Self::Suite(suite) => (setup_path(suite), "engines"),
         };
-        let dockerd = root.join("usr/sbin/dockerd");
-        ensure!(dockerd.exists(), "{} is not there: run `tests/setup.sh {how}` first", dockerd.display());
-        Ok((self != Self::Debian).then_some(root))
+        let has_engine = ["usr/sbin/dockerd", "usr/bin/dockerd"].iter().any(|dockerd| root.join(dockerd).exists());
+        ensure!(has_engine, "{} has no dockerd: run `tests/setup.sh {how}` first", root.display());
+        Ok(root)
     }
 }
 
@@ -92,8 +92,8 @@ pub fn setup_path(name: &str) -> PathBuf {
 #[derive(Debug)]
 pub struct Engine {
     docker: Docker,
-    /// Process that keeps the engine's root file system. `None`: the engine uses the host's root.
-    _root: Option<Holder>,
+    /// Process that keeps the engine's root file system.
+    _root: Holder,
     args: Vec<String>,
     process: Option<Child>,
     has_image: bool,
@@ -120,16 +120,12 @@ impl Engine {
         let namespaces = host.ensure_namespaces()?;
         let dir = lab.dir().join(format!("engine-{}", host.name));
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
-        // An empty file, so that the machine's own /etc/docker/daemon.json has no effect.
         fs::write(dir.join("daemon.json"), "{}")?;
-        let enter = |base| {
-            let mut command = namespaces.command("unshare");
-            command.args(["--mount", "--propagation", "unchanged", "--", "sh", "-c", ROOT, "sh"]);
-            command.arg(base).arg(dir.join("mounts")).arg(lab.dir());
-            Holder::start(command).context("cannot make the root that the engine runs in")
-        };
-        let root = base.map(enter).transpose()?;
-        let docker = Docker { namespaces, dir, root: root.as_ref().map(Holder::pid) };
+        let mut enter = namespaces.command("unshare");
+        enter.args(["--mount", "--propagation", "unchanged", "--", "sh", "-c", ROOT, "sh"]);
+        enter.arg(base).arg(dir.join("mounts")).arg(lab.dir());
+        let root = Holder::start(enter).context("cannot make the root that the engine runs in")?;
+        let docker = Docker { namespaces, dir, root: root.pid() };
         Ok(Self { docker, _root: root, args: Vec::new(), process: None, has_image: false })
     }
 

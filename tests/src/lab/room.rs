@@ -13,9 +13,9 @@ use super::{Netns, OUTSIDE};
 ///
 /// - The engine creates the cgroups of containers at the root of the host's cgroup namespace. The cgroup `host`, beside
 ///   these cgroups, holds all other processes.
-/// - `/run` is a shared mount: an engine with its own root folder mounts namespaces in `/run`, and a daemon beside the
+/// - `/run` is a shared mount: an engine, in its own root folder, mounts namespaces in `/run`, and a daemon beside the
 ///   engine must see these mounts.
-/// - `/etc/docker` is empty, and files that containerd creates in `/opt` are temporary.
+/// - `/etc/docker` is empty, so that the machine's own engine has no effect on a daemon.
 /// - If `/etc/resolv.conf` is a link into `/run`, the script creates the target, because the host's `/run` is empty at
 ///   first.
 const SCRIPT: &str = r#"
@@ -32,9 +32,7 @@ echo $$ >/sys/fs/cgroup/host/cgroup.procs
 echo "$1" >/proc/sys/kernel/hostname
 mount -t tmpfs -o mode=755 tmpfs /run
 mount --make-shared /run
-mkdir -p /run/docker/plugins /run/lock /run/netns
-mkdir -p /run/lab/upper /run/lab/work
-mount -t overlay -o lowerdir=/opt,upperdir=/run/lab/upper,workdir=/run/lab/work overlay /opt
+mkdir -p /run/docker/plugins /run/lab /run/lock /run/netns
 [ ! -d /etc/docker ] || mount -t tmpfs -o mode=755 tmpfs /etc/docker
 resolv=$(readlink -m /etc/resolv.conf)
 case $resolv in /run/*) mkdir -p "${resolv%/*}"; touch "$resolv" ;; esac

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use pontoon_proto::v1::StatusRequest;
 use pontoon_proto::v1::cluster_service_client::ClusterServiceClient;
 use pontoon_tests::lab::run;
-use pontoon_tests::{elapse, wait_for};
+use pontoon_tests::{elapse, wait_closely};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
@@ -156,7 +156,7 @@ async fn applied(socket: &Path) -> Result<u64> {
 /// Waits until the cluster has committed [`MISSED`] more entries.
 fn miss(runtime: &Runtime, leader: &Path) -> Result<()> {
     let first = runtime.block_on(applied(leader))?;
-    wait_for("enough to be missed", DEADLINE, || {
+    wait_closely("enough to be missed", DEADLINE, || {
         let missed = runtime.block_on(applied(leader))? - first;
         ensure!(missed >= MISSED, "{missed} entries");
         Ok(())
@@ -165,7 +165,7 @@ fn miss(runtime: &Runtime, leader: &Path) -> Result<()> {
 
 /// Waits until a member has applied the same entries as the leader.
 fn in_step(runtime: &Runtime, leader: &Path, member: &Path) -> Result<()> {
-    wait_for("it to be in step", DEADLINE, || {
+    wait_closely("it to be in step", DEADLINE, || {
         let there = runtime.block_on(applied(leader))?;
         let here = runtime.block_on(applied(member))?;
         ensure!(here >= there, "it lacks {} entries", there - here);

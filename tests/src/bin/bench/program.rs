@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use pontoon_proto::v1::endpoint_service_client::EndpointServiceClient;
 use pontoon_proto::v1::{AttachRequest, DetachRequest};
 use pontoon_tests::lab::{Cluster, Netns, run};
-use pontoon_tests::wait_for;
+use pontoon_tests::wait_closely;
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use rtnetlink::{Handle, NeighbourAddRequest};
 use tokio::runtime::Runtime;
@@ -105,7 +105,7 @@ fn prepare(cluster: &mut Cluster, runtime: &Runtime) -> Result<[Field; 2]> {
     let owner = (name.as_str(), cluster.daemon(owner).node_key()?);
     runtime.block_on(fill::endpoints(count, owner, "full", &socket, &netns))?;
     let written = cluster.status(leader)?["applied_index"].as_u64().context("no applied_index")?;
-    wait_for("the other node to have applied it", DEADLINE, || {
+    wait_closely("the other node to have applied it", DEADLINE, || {
         let applied = cluster.status(local)?["applied_index"].as_u64();
         ensure!(applied >= Some(written), "it has applied {applied:?} of {written}");
         Ok(())
@@ -135,7 +135,7 @@ fn measure_attach(field: &Field, expected: usize, runtime: &Runtime) -> Result<(
     runtime.block_on(client.attach(request)).context("attach")?;
     let answer = start.elapsed();
     let mut whole = answer;
-    let tables = wait_for("the entries", DEADLINE, || {
+    let tables = wait_closely("the entries", DEADLINE, || {
         // Take the time before the query: the query is slow, and shows only the entries that exist at its start.
         whole = start.elapsed();
         let tables = Tables::read(&field.overlay, &field.device)?;
@@ -146,7 +146,7 @@ fn measure_attach(field: &Field, expected: usize, runtime: &Runtime) -> Result<(
         bail!("there are {seen:?} of {expected}")
     })?;
     runtime.block_on(client.detach(DetachRequest { network, netns, ..DetachRequest::default() })).context("detach")?;
-    wait_for("the device to be gone", DEADLINE, || {
+    wait_closely("the device to be gone", DEADLINE, || {
         let gone = field.overlay.ip(&format!("link show {}", field.device)).is_err();
         ensure!(gone, "it is there");
         Ok(())

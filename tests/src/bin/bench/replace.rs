@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Journal, while_writing};
-use pontoon_tests::{Section, wait_for};
+use pontoon_tests::{Section, wait_closely};
 
 use crate::observers::hosts;
 use crate::stats::{ms, number};
@@ -84,7 +84,7 @@ pub(crate) fn measure(cluster: &mut Cluster) -> Result<Section> {
 /// Kills two voters, and waits for five other voters and for further writes.
 fn replace(cluster: &mut Cluster, journal: &Journal, killed: [usize; 2], source: usize) -> Result<Replaced> {
     let acknowledged = || journal.acknowledged.load(Ordering::Relaxed);
-    wait_for("writes", DEADLINE, || {
+    wait_closely("writes", DEADLINE, || {
         ensure!(acknowledged() >= MORE_WRITES, "{}", acknowledged());
         Ok(())
     })?;
@@ -97,7 +97,7 @@ fn replace(cluster: &mut Cluster, journal: &Journal, killed: [usize; 2], source:
         }
     };
     killed.into_iter().try_for_each(|host| cluster.daemon(host).kill9())?;
-    wait_for("five others to vote", DEADLINE, || {
+    wait_closely("five others to vote", DEADLINE, || {
         note(acknowledged());
         let voters = hosts(cluster, source, "voters")?;
         ensure!(voters.len() == 5 && killed.iter().all(|host| !voters.contains(host)), "{voters:?} vote");
@@ -105,7 +105,7 @@ fn replace(cluster: &mut Cluster, journal: &Journal, killed: [usize; 2], source:
     })?;
     let after = start.elapsed();
     let replaced = acknowledged();
-    wait_for("more writes", DEADLINE, || {
+    wait_closely("more writes", DEADLINE, || {
         note(acknowledged());
         ensure!(acknowledged() >= replaced + MORE_WRITES, "{} after {replaced}", acknowledged());
         Ok(())

@@ -17,7 +17,7 @@ pub(super) fn show(screen: &Screen, cluster: &Cluster) -> Result<()> {
     let overlay = cluster.overlay(0).name();
     screen.print(&format!(
         "
-The hosts stay until you press Ctrl-C here. Look around from another terminal:
+The hosts stay until you press Ctrl-C here. Look around from another terminal, as root:
   {first}                              # a shell on h1, with its docker, pontoon and ip
   {second} docker ps                    # or one command, here on h2
 Some commands to try on h1:

@@ -1,0 +1,46 @@
+#!/usr/bin/env bash
+# Runs cargo with the compiled dependencies of the project's cache: `tests/cargo.sh build …`. A new checkout gets a copy of
+# the dependencies, and a build adds new dependencies to the cache. The workspace's own crates are never cached, because
+# cargo would mistake the crates of one checkout for those of another checkout.
+set -euo pipefail
+command -v cargo >/dev/null || {
+  echo "cargo is not on the PATH: install Rust with rustup, and run make as your own user, without sudo." >&2
+  exit 1
+}
+# shellcheck source-path=SCRIPTDIR
+source "${BASH_SOURCE[0]%/*}/setup/cache.sh"
+cd "$root"
+
+built=$target/debug
+saved=$cache/dependencies/$(rustc -vV | sha256sum | cut -c-12)
+
+# Lists the finished compilations of dependencies in a folder.
+units() {
+  [[ ! -d $1/.fingerprint ]] || find "$1/.fingerprint" -name '*.json' -printf '%P\n' | sed -E '/^(pontoon-|base2histogram-)/d' | sort
+}
+
+restore() {
+  [[ -d $saved && ! -d $built/.fingerprint ]] || return 0
+  cp -a --reflink=auto "$saved/." "$built"
+}
+
+# In `deps`, the files of libraries begin with `lib`. Programs and tests belong to the workspace.
+save() {
+  [[ -n $(comm -23 <(units "$built") <(units "$saved")) ]] || return 0
+  rm -rf "$saved.making"
+  mkdir "$saved.making"
+  (cd "$built" && find .fingerprint build deps -mindepth 1 -maxdepth 1 \( -not -path 'deps/*' -o -name 'lib*' \) \
+    -not -name '*pontoon*' -not -name '*base2histogram*' -exec cp -a --reflink=auto --parents -t "$saved.making" {} +)
+  rm -rf "$saved"
+  mv "$saved.making" "$saved"
+}
+
+# Runs a function while no other process uses the cache's entry, and while no cargo builds in the checkout.
+locked() {
+  mkdir -p "${saved%/*}" "$built" || die "cannot write the cache: set PONTOON_CACHE to a folder of your own"
+  { flock 8 && flock 9; "$1"; } 8>"$built/.cargo-lock" 9>"$saved.lock"
+}
+
+locked restore
+cargo "$@"
+locked save

@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# Builds the tests as the present user, and runs groups of tests: `tests/run.sh GROUP…`. FILTER selects tests by a part of
+# their names. The groups do not overlap, and `slow` has every test that no other group has.
+#
+#   group       make target    tests
+#   unit        unit           need no root and no cluster
+#   system      test           the rest of nextest's default filter (.config/nextest.toml)
+#   slow        test-slow      all others
+#   upgrade     test-upgrade   need the daemon of an earlier commit
+#   engines     test-engines   need the newest Docker Engine
+#   packages    test-packages  need further distributions
+#
+# The modules `kernels` and `tunnels` run in QEMU: tests/kernels/run.sh.
+set -euo pipefail
+# shellcheck source-path=SCRIPTDIR
+source "${BASH_SOURCE[0]%/*}/setup/cache.sh"
+cd "$root"
+
+clusters='binary(scenarios) | binary(kernel) | (package(pontoon-store) & test(/^store::tests::/))'
+declare -A groups=(
+  [unit]="default() - ($clusters)"
+  [system]="default() & ($clusters)"
+  [upgrade]='binary(scenarios) & test(old_daemon)'
+  [engines]='binary(scenarios) & test(newest_engine)'
+  [packages]='binary(scenarios) & test(/on_debian_12|with_dnf/)'
+)
+emulated='binary(scenarios) & test(/^(kernels|tunnels)::/)'
+groups[slow]="not (default() | (${groups[upgrade]}) | (${groups[engines]}) | (${groups[packages]}) | ($emulated))"
+
+# With these two files, nextest needs no cargo, and root builds nothing.
+mkdir -p "$target/nextest"
+tests/cargo.sh nextest list --locked --workspace --list-type binaries-only --message-format json >"$target/nextest/binaries.json"
+cargo metadata --locked --format-version 1 --filter-platform host-tuple >"$target/nextest/cargo.json"
+
+results=()
+for group in "$@"; do
+  [[ -n ${groups[$group]:-} ]] || { echo "There is no group $group. The groups are: ${!groups[*]}" >&2; exit 2; }
+  command=(cargo-nextest nextest run --profile "$group" --ignore-default-filter -E "${groups[$group]}"
+    --binaries-metadata "$target/nextest/binaries.json" --cargo-metadata "$target/nextest/cargo.json"
+    ${FILTER:+--no-tests=pass "$FILTER"})
+  # The user owns the folder, and so can remove root's results.
+  mkdir -p "target/nextest/$group"
+  if [[ $group == unit ]]; then "${command[@]}"; else as_root "${command[@]}"; fi
+  results+=("target/nextest/$group/junit.xml")
+done
+
+[[ ${#results[@]} -gt 0 ]] || exit 0
+grep -q '<testcase ' "${results[@]}" || { echo "No test of the groups \"$*\" has \"${FILTER:-}\" in its name." >&2; exit 1; }
+tests/flaky.sh "${results[@]}"

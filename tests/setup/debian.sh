@@ -1,0 +1,141 @@
+# shellcheck shell=bash disable=SC2154  # cache.sh sets the folders.
+# Debian's packages: tools for this machine, and engines, kernels and images for the cache.
+
+# Succeeds if a program, or a file that matches a pattern, exists.
+is_there() {
+  if [[ $1 == */* ]]; then compgen -G "$1" >/dev/null; else type -P "$1" >/dev/null; fi
+}
+
+# Installs the packages of the missing programs: `packages PROGRAM:PACKAGE…`. This function alone changes the machine.
+packages() {
+  local pair programs=() missing=()
+  for pair in "$@"; do
+    is_there "${pair%:*}" || [[ " ${missing[*]} " == *" ${pair##*:} "* ]] || programs+=("${pair%:*}") missing+=("${pair##*:}")
+  done
+  [[ ${#missing[@]} -gt 0 ]] || return 0
+  is_there apt-get ||
+    die "please install these programs, and try again: ${programs[*]} (Debian has them in: ${missing[*]})"
+  say "installing these packages and their dependencies: ${missing[*]}"
+  update_lists
+  # `--no-remove` ends apt before any change if a package conflicts. needrestart would restart services.
+  as_root env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \
+    apt-get -qq -o DPkg::Lock::Timeout=600 install --no-remove --no-upgrade --no-install-recommends "${missing[@]}" >/dev/null ||
+    die "apt has not installed the packages: install these programs yourself, and try again: ${programs[*]}"
+}
+
+# One broken source of another vendor must not stop the set-up.
+update_lists() { as_root apt-get -qq update || true; }
+
+# Prints the first of the machine's apt sources that is Debian's main archive.
+listed_mirror() {
+  local uri
+  # shellcheck disable=SC2016  # apt replaces the field.
+  uri=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | sed -n 1p)
+  # Debian's cloud images name a file with a list of mirrors.
+  [[ $uri != mirror+file:* ]] || uri=$(awk '!/^#/ && NF {print $1; exit}' "${uri#mirror+file:}")
+  echo "$uri"
+}
+
+# Prints the address of Debian's mirror.
+mirror() {
+  local uri=${PONTOON_DEBIAN_MIRROR:-}
+  if [[ -z $uri ]] && is_there apt-get; then
+    uri=$(listed_mirror)
+    [[ -n $uri ]] || { update_lists >&2; uri=$(listed_mirror); }
+  fi
+  [[ -n $uri ]] || die "the test engines come from Debian, and no apt source of this machine is a mirror of Debian:" \
+    "set PONTOON_DEBIAN_MIRROR to the URL of a mirror"
+  echo "${uri%/}"
+}
+
+# A root folder with the Docker Engine of a Debian release. The folder can also boot: it has systemd, and the packages
+# that Pontoon's package needs. `$3` lists further packages. `$4` only tells entries of the cache apart.
+suite() {
+  local making=$1 suite=$2 log=$1.log from
+  from=$(mirror)
+  say "unpacking the Docker Engine of Debian $suite into ${making%/*}, once (about a minute)"
+  # The mounts of mmdebstrap end with their namespace, also after an interrupt.
+  as_root unshare --mount mmdebstrap --mode=root --format=directory --variant=minbase --keyring "$keyring" \
+    --include="${3:+$3,}docker.io,docker-compose,iproute2,iptables,ca-certificates,nftables,rpm,systemd-sysv" \
+    "$suite" "$making" "$from" >"$log" 2>&1 </dev/null || die "mmdebstrap failed; the end of $log: $(tail -5 "$log")"
+  rm "$log"
+}
+
+# Runs apt-get or apt-cache on the packages of a release, in a folder of its own: `apt_of SUITE FOLDER PROGRAM ARGUMENT…`.
+apt_of() {
+  local apt=$2
+  local options=(-qq -o "APT::Sandbox::User=$(id -un)" -o "Dir::Etc::SourceList=$apt/sources.list"
+    -o Dir::Etc::SourceParts=/dev/null -o "Dir::State::Lists=$apt/lists" -o "Dir::Cache=$apt" -o Dir::State::Status=/dev/null)
+  if [[ ! -d $apt ]]; then
+    is_there apt-get || die "this step downloads packages of Debian, and needs apt-get: run it on Debian or Ubuntu"
+    local from
+    from=$(mirror)
+    mkdir -p "$apt/lists/partial"
+    echo "deb [signed-by=$keyring] $from $1 main" >"$apt/sources.list"
+    apt-get "${options[@]}" update >&2
+  fi
+  (cd "$apt" && "$3" "${options[@]}" "${@:4}")
+}
+
+# Unpacks packages of a release into a folder, without their dependencies: `unpack FOLDER SUITE PACKAGE…`.
+unpack() {
+  local package
+  apt_of "$2" "$1.apt" apt-get download "${@:3}"
+  for package in "$1".apt/*.deb; do dpkg-deb --extract "$package" "$1"; done
+  rm -rf "$1.apt"
+}
+
+# The kernel of a Debian release as `vmlinuz`, and its modules.
+kernel() {
+  local making=$1 suite=$2 unpacked=$1.unpacked package modules
+  [[ $(uname -m) == x86_64 ]] || die "the tests of kernels need a machine of the architecture x86_64"
+  say "unpacking the kernel of Debian $suite into ${making%/*}, once"
+  package=$(apt_of "$suite" "$unpacked.apt" apt-cache depends linux-image-amd64 | awk '$1 == "Depends:" {print $2}')
+  unpack "$unpacked" "$suite" "$package"
+  mkdir -p "$making/lib"
+  mv "$unpacked"/boot/vmlinuz-* "$making/vmlinuz"
+  # Since Debian 13, the modules are in /usr/lib.
+  mv "$(find "$unpacked" -path '*/lib/modules')" "$making/lib"
+  modules=$(echo "$making"/lib/modules/*)
+  # The emulated machine has no devices for most of the drivers, which fill 300 MB.
+  rm -rf "$unpacked" "$modules"/kernel/{sound,drivers/{gpu,media,scsi,infiniband,net/{ethernet,wireless}}}
+  depmod --basedir "$making" "${modules##*/}"
+}
+
+# The image of the tests' containers, for `docker load`: the busybox of a root folder. The stop signal is SIGKILL, because
+# a first process ignores SIGTERM unless it asks for the signal.
+image() {
+  local making=$1 work=$1.work program digest
+  local layer=$work/layer
+  mkdir -p "$layer"/{bin,etc,tmp}
+  cp "$2/usr/bin/busybox" "$layer/bin"
+  for program in $("$layer/bin/busybox" --list); do [[ -e $layer/bin/$program ]] || ln -s busybox "$layer/bin/$program"; done
+  tar -C "$layer" --owner=0 --group=0 --mode=a+rX -cf "$work/layer.tar" .
+  digest=$(sha256sum <"$work/layer.tar")
+  printf '{"os": "linux", "architecture": "%s", "config": {"Cmd": ["sleep", "1d"], "StopSignal": "SIGKILL"},
+    "rootfs": {"type": "layers", "diff_ids": ["sha256:%s"]}}' \
+    "$(awk '$1 == "Architecture:" && $2 != "all" {print $2; exit}' "$2/var/lib/dpkg/status")" "${digest%% *}" >"$work/config.json"
+  printf '[{"Config": "config.json", "RepoTags": ["pontoon-test:latest"], "Layers": ["layer.tar"]}]' >"$work/manifest.json"
+  tar -C "$work" -cf "$making" manifest.json config.json layer.tar
+  rm -rf "$work"
+}
+
+# The images of the recipes: their servers, and the libraries that the root folder of Debian 13 lacks. `$2` only tells
+# entries of the cache apart.
+servers() {
+  say "making the images of the recipes in ${1%/*}, once (half a minute)"
+  unpack "$1.unpacked" trixie postgresql-17 postgresql-client-17 valkey-tools nginx prometheus libatomic1 libcom-err2 \
+    libedit2 libgssapi-krb5-2 libicu76 libjemalloc2 libk5crypto3 libkeyutils1 libkrb5-3 libkrb5support0 libldap2 liblzf1 \
+    libpq5 libsasl2-2 libxml2
+  # The images have files of other users.
+  as_root "$root/tests/images/make.sh" "$target/engines/trixie" "$1.unpacked" "$1" "$target/engines/bookworm/usr/bin/busybox"
+  remove "$1.unpacked"
+}
+
+# As a package, etcd would start as a service of this machine.
+etcd() {
+  say "unpacking etcd into ${1%/*}, once"
+  unpack "$1.unpacked" bookworm etcd-server
+  mv "$1.unpacked/usr/bin/etcd" "$1"
+  rm -rf "$1.unpacked"
+}
