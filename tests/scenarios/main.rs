@@ -5,6 +5,7 @@
 mod activation;
 mod admins;
 mod certificates;
+mod compat;
 mod crash;
 mod crowd;
 mod daemon;
