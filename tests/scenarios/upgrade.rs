@@ -1,6 +1,6 @@
 //! Old and new daemons in one cluster, and new daemons with the files of old daemons.
 //!
-//! `make test-upgrade` builds the daemon of the last release, and runs the tests that need it. `make test` runs the
+//! `make test-upgrade` builds the old daemons, and runs the tests with `old_daemon` in their names. `make test` runs the
 //! test with recorded files.
 
 use std::fs;
@@ -8,25 +8,35 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use pontoon_tests::lab::{Cluster, Container, DaemonOptions, Options, run_with};
 use pontoon_tests::wait_for;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::observers::wait_roles;
 use crate::rolling::may_go_on;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// Daemon of an earlier commit, in the folder of the current programs.
+/// Daemon of the last release or of `FROM`, in the folder of the current programs.
 const OLD: &str = "pontoond-old";
 
-/// Folder with archives from [`write_files`]: one for each release, and one for an earlier commit.
-/// `make test-upgrade RECORD=NAME` adds an archive. The keys in the archives belong to no other cluster.
+/// Daemon with format 1 of the data folder, and with a feature level before encryption.
+const OLDEST: &str = "pontoond-089c671";
+
+/// Feature level with all features that [`fill`] uses.
+const FILLED_LEVEL: u64 = 12;
+
+/// Folder with archives from [`write_files`]. `make test-upgrade FROM=COMMIT RECORD=NAME` adds an archive. The keys in
+/// the archives belong to no other cluster.
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/upgrade");
 
-fn old_daemons(hosts: usize) -> Options {
-    Options { hosts, daemon: DaemonOptions { program: Some(OLD), ..DaemonOptions::default() }, ..Options::default() }
+fn daemons(hosts: usize, program: &'static str) -> Options {
+    Options {
+        hosts,
+        daemon: DaemonOptions { program: Some(program), ..DaemonOptions::default() },
+        ..Options::default()
+    }
 }
 
 /// Restarts a host's daemon with another program on the same data folder. `None`: the current program.
@@ -52,9 +62,21 @@ fn write_everywhere(cluster: &Cluster, first: &Container, stage: &str) -> Result
     cluster.wait_same_state()
 }
 
+/// Waits until two of three daemons work as observers. A daemon may refuse requests while its role changes.
+fn wait_two_observers(cluster: &Cluster) -> Result<()> {
+    wait_roles(cluster, 0, [1, 0, 2])?;
+    wait_for("two daemons to observe", SOON, || {
+        let statuses = (0..3).map(|host| cluster.status(host)).collect::<Result<Vec<_>>>()?;
+        // Observers report no hash.
+        let observers = statuses.iter().filter(|status| status["state_hash"] == "").count();
+        ensure!(observers == 2, "{observers} daemons observe");
+        Ok(())
+    })
+}
+
 #[test]
 fn old_daemons_are_replaced_one_after_the_other() -> Result<()> {
-    run_with(old_daemons(3), |cluster| {
+    run_with(daemons(3, OLD), |cluster| {
         cluster.form()?;
         cluster.cli(0).run("network create n --ipv6")?;
         let (c1, _) = cluster.attached(0, "c1", "n")?;
@@ -79,11 +101,25 @@ fn old_daemons_are_replaced_one_after_the_other() -> Result<()> {
     })
 }
 
-/// A new daemon joins through an old daemon, and the reverse. The founder is old, because a cluster refuses daemons
-/// below its feature level.
 #[test]
 fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
-    run_with(old_daemons(3), |cluster| {
+    join_each_other(OLD, |_| Ok(()))
+}
+
+#[test]
+fn old_daemons_of_a_lower_feature_level_prevent_encryption() -> Result<()> {
+    join_each_other(OLDEST, |cluster| {
+        cluster.cli(1).refuses("network set n --encrypted on", "FEATURE_LEVEL", &["h1"])?;
+        cluster.cli(0).refuses("network create e --encrypted", "FEATURE_LEVEL", &["is not encrypted"])?;
+        ensure!(cluster.status(1)?["warnings"].to_string().contains("all networks stay in clear"));
+        Ok(())
+    })
+}
+
+/// A new daemon joins through an old daemon, and the reverse. The founder is old, because a cluster refuses daemons
+/// below its feature level. `check` runs after the joins.
+fn join_each_other(old: &'static str, check: fn(&Cluster) -> Result<()>) -> Result<()> {
+    run_with(daemons(3, old), |cluster| {
         cluster.daemon(1).term()?;
         cluster.daemon(1).options_mut().program = None;
         cluster.daemon(1).up()?;
@@ -94,9 +130,7 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
         cluster.cli(0).run("network create n")?;
         let (c1, _) = cluster.attached(0, "c1", "n")?;
         write_everywhere(cluster, &c1, "joined")?;
-        cluster.cli(1).refuses("network set n --encrypted on", "FEATURE_LEVEL", &["h1"])?;
-        cluster.cli(0).refuses("network create e --encrypted", "FEATURE_LEVEL", &["is not encrypted"])?;
-        ensure!(cluster.status(1)?["warnings"].to_string().contains("all networks stay in clear"));
+        check(cluster)?;
         cluster.cli(0).run("cluster set voters=1")?;
         // The remaining voter is first an old daemon, and then a new daemon.
         for (voter, others) in [("h1", "h2 h3"), ("h2", "h1")] {
@@ -104,7 +138,7 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
             for other in others.split(' ') {
                 wait_for("a successor", SOON, || cluster.cli(0).run(&format!("node demote {other}")))?;
             }
-            wait_roles(cluster, 0, [1, 0, 2])?;
+            wait_two_observers(cluster)?;
             write_everywhere(cluster, &c1, &format!("{voter}-observed"))?;
         }
         Ok(())
@@ -113,16 +147,16 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
 
 #[test]
 fn an_old_daemon_refuses_the_folder_after_an_upgrade() -> Result<()> {
-    run_with(old_daemons(1), |cluster| {
+    run_with(daemons(1, OLDEST), |cluster| {
         cluster.form()?;
         let created = cluster.cli(0).run("network create n")?;
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().program = None;
         cluster.daemon(0).up()?;
         cluster.daemon(0).term()?;
-        cluster.daemon(0).options_mut().program = Some(OLD);
+        cluster.daemon(0).options_mut().program = Some(OLDEST);
         let error = cluster.daemon(0).fails_to_start()?;
-        ensure!(error.contains("supports only format"), "{error}");
+        ensure!(error.contains("has format") && error.contains("this pontoond knows 1"), "{error}");
         cluster.daemon(0).options_mut().program = None;
         cluster.daemon(0).up()?;
         ensure!(cluster.cli(0).run("network inspect n")?["network"] == created["network"]);
@@ -153,7 +187,7 @@ fn recorded_files_are_read() -> Result<()> {
 /// Writes an archive with the data folder and a backup of an old daemon, and with the cluster's objects. The folder
 /// begins with a snapshot, because the daemon restores a first backup. The log has the later entries.
 fn write_files(archive: &Path) -> Result<()> {
-    run_with(old_daemons(2), |cluster| {
+    run_with(daemons(3, OLD), |cluster| {
         cluster.init()?;
         let cli = cluster.cli(0);
         cli.run("network create n --subnet 10.9.0.0/24 --reserve db=10.9.0.77 --label a=b")?;
@@ -161,29 +195,8 @@ fn write_files(archive: &Path) -> Result<()> {
         cli.run(&format!("backup {}", first.display()))?;
         leave_nothing(cluster, 0)?;
         restore(cluster, &first)?;
-
-        join_second(cluster)?;
-        for line in [
-            "network create m --ipv6 --internal",
-            "network create removed",
-            "network rm removed",
-            "node label h1 rack=7",
-            "node demote h2",
-            "cluster set voters=5",
-        ] {
-            cli.run(line)?;
-        }
-        wait_roles(cluster, 0, [1, 0, 1])?;
-        for (host, name) in [(0, "c1"), (0, "c2"), (1, "c3")] {
-            cluster.attached(host, name, "n")?;
-        }
-        cli.run("detach --name c2")?;
-        // h2 may still be changing to an observer, so the first attempts to leave may fail.
-        wait_for("h2 to leave", SOON, || cluster.cli(1).run("leave --force").map(drop))?;
-        for name in ["anna", "otto"] {
-            cli.run(&format!("admin cert create {name} --role viewer --out {}", cluster.file(name).display()))?;
-        }
-        cli.run("admin cert rm otto")?;
+        join_others(cluster)?;
+        fill(cluster)?;
 
         let files = cluster.file("files");
         fs::create_dir(&files)?;
@@ -194,6 +207,54 @@ fn write_files(archive: &Path) -> Result<()> {
         // The option `S` omits the large unused part of the log's file.
         tar("-cSJf", archive, &files)
     })
+}
+
+/// Creates objects of every kind. h1 becomes the only voter, h2 leaves, and h3 stays with its containers.
+fn fill(cluster: &Cluster) -> Result<()> {
+    let cli = cluster.cli(0);
+    let run = |lines: &[&str]| lines.iter().try_for_each(|line| cli.run(line).map(drop));
+    run(&[
+        "network create m --ipv6 --internal",
+        "network create chosen --subnet 10.8.0.0/24 --gateway 10.8.0.254 --ip-range 10.8.0.0/25 --vni 77 --mtu 1400",
+        "network create removed",
+        "network rm removed",
+        "node label h1 rack=7",
+        "node label h3 rack=9 zone=",
+        "cluster set voters=1",
+        "node promote h1",
+        "node demote h2",
+        "node demote h3",
+        "cluster set voters=5 replace-after=10m",
+        "token create --uses 7 --expires 8760h --role observer",
+    ])?;
+    let revoked = cli.run("token create")?;
+    cli.run(&format!("token rm {}", revoked["token"]["id"].as_str().context("no token")?))?;
+    wait_two_observers(cluster)?;
+    for (host, name) in [(0, "c1"), (0, "c2"), (1, "c3")] {
+        cluster.attached(host, name, "n")?;
+    }
+    cli.run("detach --name c2")?;
+    // The second attachment gives the lease a previous holder.
+    let remote = cluster.container(2, "c4")?;
+    cluster.attach(&remote, "n", "--ip 10.9.0.99")?;
+    cluster.cli(2).run("detach --name c4")?;
+    cluster.attach(&remote, "n", "--ip 10.9.0.99 --alias web --mac 02:00:00:00:00:99 --ifname net0")?;
+    cluster.attach(&remote, "m", "")?;
+    // h2 may still be changing to an observer, so the first attempts to leave may fail.
+    wait_for("h2 to leave", SOON, || cluster.cli(1).run("leave --force").map(drop))?;
+    for name in ["anna", "otto"] {
+        cli.run(&format!("admin cert create {name} --role viewer --out {}", cluster.file(name).display()))?;
+    }
+    cli.run("admin cert rm otto")?;
+    if cluster.status(0)?["cluster"]["feature_level"].as_u64() >= Some(FILLED_LEVEL) {
+        run(&[
+            "network create six --ipv4=false --ipv6",
+            "network set chosen --mtu auto --description text --label c=d",
+            // A rotation would change the recorded settings, so the interval is long.
+            "cluster set fast-path=off rotate-keys=3650",
+        ])?;
+    }
+    Ok(())
 }
 
 /// Checks that the current daemon continues from the data folder, and restores the backup.
@@ -208,9 +269,12 @@ fn read_files(archive: &Path) -> Result<()> {
         fs::remove_dir_all(cluster.daemon(0).data_dir())?;
         fs::rename(files.join("data"), cluster.daemon(0).data_dir())?;
         cluster.daemon(0).up()?;
-        let opened = objects(cluster)?;
-        ensure!(has_all(&opened, &recorded), "opened: {opened} is not {recorded}");
-        join_second(cluster)?;
+        has_all(&objects(cluster)?, &recorded).context("the data folder")?;
+        // The earliest archives have no h3.
+        if recorded.get("nodes").is_some() {
+            cluster.cli(0).run("node rm h3 --force")?;
+        }
+        join_others(cluster)?;
         let (first, _) = cluster.attached(0, "first", "n")?;
         let (_, second) = cluster.attached(1, "second", "n")?;
         cluster.pinger(&first, &second)?.lost_nothing(0)?;
@@ -218,10 +282,10 @@ fn read_files(archive: &Path) -> Result<()> {
 
         leave_nothing(cluster, 0)?;
         restore(cluster, &files.join("backup"))?;
-        // A restored cluster has no admins.
+        // A restored cluster has a new identity, and no admins. The old nodes and tokens are gone.
+        remove(&mut recorded, &["identity", "nodes", "endpoints", "leases", "tokens"]);
         recorded["admins"] = json!([]);
-        let restored = objects(cluster)?;
-        ensure!(has_all(&restored, &recorded), "restored: {restored} is not {recorded}");
+        has_all(&objects(cluster)?, &recorded).context("the backup")?;
         cluster.cli(0).run("network create more").map(drop)
     })
 }
@@ -239,34 +303,71 @@ fn restore(cluster: &Cluster, backup: &Path) -> Result<()> {
     cluster.cli(0).run(&line).map(drop)
 }
 
-/// Joins the second host with a new token.
-fn join_second(cluster: &Cluster) -> Result<()> {
-    let token = cluster.cli(0).run("token create")?;
+/// Joins all other hosts to the first host, with a new token.
+fn join_others(cluster: &Cluster) -> Result<()> {
+    let token = cluster.cli(0).run("token create --uses 2")?;
     cluster.set_token(token["join_token"].as_str().context("no token")?);
-    cluster.join(1, 0)?;
+    (1..cluster.hosts().len()).try_for_each(|host| cluster.join(host, 0).map(drop))?;
     cluster.wait_all_ready()
 }
 
-/// Returns objects that neither a restart nor the loss of containers changes.
+/// Returns the objects and fields that neither a restart nor the loss of the first host's containers changes.
 fn objects(cluster: &Cluster) -> Result<Value> {
-    let answer = |line: &str, name: &str| Ok::<_, anyhow::Error>(cluster.cli(0).run(line)?[name].take());
+    let answer = |line: &str, name: &str| anyhow::Ok(cluster.cli(0).run(line)?[name].take());
+    let list = |line: &str, name: &str| anyhow::Ok(serde_json::from_value::<Vec<Value>>(answer(line, name)?)?);
+    let mut settings = answer("status", "cluster")?;
+    let identity = json!([settings["id"], settings["authority"]]);
+    remove(&mut settings, &["id", "authority", "feature_level"]);
+    let mut nodes: Vec<Value> = list("node ls", "nodes")?.iter_mut().map(|view| view["node"].take()).collect();
+    for node in &mut nodes {
+        // The leader decides the state, and a daemon reports the other fields at its start.
+        remove(node, &["state", "certificate_until_ms", "path_mtus"]);
+        if node["name"] == "h1" {
+            remove(node, &["version", "feature_level", "routes", "egress_subnets", "tunnel"]);
+        }
+    }
+    let networks: Vec<Value> = list("network ls", "networks")?.iter_mut().map(|view| view["network"].take()).collect();
+    let mut endpoints = [list("network inspect n", "endpoints")?, list("network inspect m", "endpoints")?].concat();
+    endpoints.retain(|view| view["node_name"] == "h3");
+    let mut leases = list("lease ls --state active", "leases")?;
+    leases.retain(|view| view["node_name"] == "h3");
+    // A map, because a restore adds an entry.
+    let audit = list("audit --limit 1000", "audit")?;
+    let audit: Map<String, Value> = audit.into_iter().map(|entry| (entry["index"].to_string(), entry)).collect();
     Ok(json!({
+        "identity": identity,
+        "settings": settings,
+        "nodes": nodes,
         "networks": [answer("network inspect n", "network")?, answer("network inspect m", "network")?],
+        "all_networks": networks,
         "reserved": answer("network inspect n", "reserved")?,
+        "endpoints": endpoints,
+        "leases": leases,
+        "tokens": answer("token ls", "tokens")?,
         "admins": answer("admin cert ls", "admins")?,
+        "audit": audit,
     }))
 }
 
-/// Returns whether `new` has all values of `old`. Later versions may add fields.
-fn has_all(new: &Value, old: &Value) -> bool {
+/// Removes fields from an object.
+fn remove(object: &mut Value, names: &[&str]) {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|name, _| !names.contains(&name.as_str()));
+    }
+}
+
+/// Checks that `new` has all values of `old`. Later versions may add fields.
+fn has_all(new: &Value, old: &Value) -> Result<()> {
     match (new, old) {
-        (Value::Object(new), Value::Object(old)) => {
-            old.iter().all(|(name, old)| new.get(name).is_some_and(|new| has_all(new, old)))
+        (Value::Object(new), Value::Object(old)) => old.iter().try_for_each(|(name, old)| {
+            let new = new.get(name).with_context(|| format!("{name} is missing"))?;
+            has_all(new, old).with_context(|| name.clone())
+        }),
+        (Value::Array(new), Value::Array(old)) if new.len() == old.len() => {
+            new.iter().zip(old).try_for_each(|(new, old)| has_all(new, old))
         }
-        (Value::Array(new), Value::Array(old)) => {
-            new.len() == old.len() && new.iter().zip(old).all(|(new, old)| has_all(new, old))
-        }
-        _ => new == old,
+        _ if new == old => Ok(()),
+        _ => bail!("{new} is not the recorded {old}"),
     }
 }
 
