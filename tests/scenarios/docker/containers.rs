@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, OUTSIDE};
+use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, OUTSIDE, setup_path};
 use pontoon_tests::wait_for;
 use serde_json::Value;
 
@@ -194,9 +194,10 @@ fn a_published_port_is_reached_and_shown() -> Result<()> {
         let serve = ["run", "-d", "--net", "web", "--name", "c1", "-p", "8080:80", IMAGE];
         let id = cluster.engine(1).docker_args(&[&serve[..], &["httpd", "-f", "-p", "80", "-h", "/etc"]].concat())?;
         let outside = cluster.hosts()[0].netns.clone();
+        let busybox = setup_path("bookworm/usr/bin/busybox").display().to_string();
         wait_for("the port to be reached from the other host", SOON, || {
-            let (request, address) = (r"printf 'GET /hostname HTTP/1.0\r\n\r\n'", cluster.hosts()[1].address);
-            let response = outside.run("sh", &["-c", &format!("{request} | busybox nc -w 2 {address} 8080")])?;
+            let url = format!("http://{}:8080/hostname", cluster.hosts()[1].address);
+            let response = outside.run(&busybox, &["wget", "-q", "-Y", "off", "-T", "2", "-O", "-", &url])?;
             ensure!(response.contains(id.get(..12).context("no id")?), "it says {response:?}");
             Ok(())
         })?;

@@ -226,22 +226,25 @@ impl Lab {
     }
 
     fn make_underlay(&self) -> Result<()> {
-        self.lan.ip("link add br0 type bridge")?;
-        self.lan.ip("link set br0 up")?;
+        self.lan.ip("link add br0 up type bridge")?;
         self.plug("prouter", &self.router)?;
-        self.router.ip(&format!("addr add {ROUTER}/24 dev {LAN_INTERFACE}"))?;
-        self.router.ip(&format!("addr add {ROUTER6}/64 dev {LAN_INTERFACE} nodad"))?;
-        let outside = &self.outside;
-        self.router.ip(&format!("link add out0 type veth peer name eth0 netns {}", outside.name()))?;
-        self.router.ip("addr add 203.0.113.1/24 dev out0")?;
-        self.router.ip("addr add 2001:db8:113::1/64 dev out0 nodad")?;
-        self.router.ip("link set out0 up")?;
+        self.router.ip_batch(&[
+            &format!("link set {LAN_INTERFACE} up"),
+            &format!("addr add {ROUTER}/24 dev {LAN_INTERFACE}"),
+            &format!("addr add {ROUTER6}/64 dev {LAN_INTERFACE} nodad"),
+            &format!("link add out0 type veth peer name eth0 netns {}", self.outside.name()),
+            "addr add 203.0.113.1/24 dev out0",
+            "addr add 2001:db8:113::1/64 dev out0 nodad",
+            "link set out0 up",
+        ])?;
         self.router.run("sysctl", &["-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"])?;
-        outside.ip(&format!("addr add {OUTSIDE}/24 dev eth0"))?;
-        outside.ip(&format!("addr add {OUTSIDE6}/64 dev eth0 nodad"))?;
-        outside.ip("link set eth0 up")?;
-        outside.ip("route add default via 203.0.113.1")?;
-        outside.ip("-6 route add default via 2001:db8:113::1")
+        self.outside.ip_batch(&[
+            &format!("addr add {OUTSIDE}/24 dev eth0"),
+            &format!("addr add {OUTSIDE6}/64 dev eth0 nodad"),
+            "link set eth0 up",
+            "route add default via 203.0.113.1",
+            "route add default via 2001:db8:113::1",
+        ])
     }
 
     fn make_host(&self, index: usize) -> Result<Host> {
@@ -255,18 +258,19 @@ impl Lab {
         self.plug(&port, &netns)?;
         // A new namespace inherits the machine's setting, but a host without containers does not forward.
         netns.run("sysctl", &["-qw", "net.ipv4.ip_forward=0"])?;
-        netns.ip(&format!("addr add {address}/24 dev {LAN_INTERFACE}"))?;
-        netns.ip(&format!("addr add {address6}/64 dev {LAN_INTERFACE} nodad"))?;
-        netns.ip(&format!("route add default via {ROUTER}"))?;
-        netns.ip(&format!("-6 route add default via {ROUTER6}"))?;
+        netns.ip_batch(&[
+            &format!("link set {LAN_INTERFACE} up"),
+            &format!("addr add {address}/24 dev {LAN_INTERFACE}"),
+            &format!("addr add {address6}/64 dev {LAN_INTERFACE} nodad"),
+            &format!("route add default via {ROUTER}"),
+            &format!("route add default via {ROUTER6}"),
+        ])?;
         Ok(Host { name, netns, address, address6, port, holder: OnceLock::new() })
     }
 
-    /// Connects a namespace to the LAN.
+    /// Connects a namespace to the LAN. The namespace's interface is still down.
     fn plug(&self, port: &str, netns: &Netns) -> Result<()> {
         let name = netns.name();
-        self.lan.ip(&format!("link add {port} type veth peer name {LAN_INTERFACE} netns {name}"))?;
-        self.lan.ip(&format!("link set {port} master br0 up"))?;
-        netns.ip(&format!("link set {LAN_INTERFACE} up"))
+        self.lan.ip(&format!("link add {port} up master br0 type veth peer name {LAN_INTERFACE} netns {name}"))
     }
 }

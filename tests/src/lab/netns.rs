@@ -1,6 +1,7 @@
 //! A named network namespace.
 
 use std::fs::File;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::thread;
@@ -116,6 +117,14 @@ impl Netns {
     /// As [`Netns::run`].
     pub fn ip(&self, arguments: &str) -> Result<()> {
         self.run("ip", &arguments.split_whitespace().collect::<Vec<_>>()).map(drop)
+    }
+
+    /// Runs several commands of `ip` in one process.
+    pub(super) fn ip_batch(&self, lines: &[&str]) -> Result<()> {
+        let (reader, mut writer) = io::pipe()?;
+        writeln!(writer, "{}", lines.join("\n"))?;
+        drop(writer);
+        execute(self.command("ip").args(["-batch", "-"]).stdin(reader)).map(drop).with_context(|| lines.join("; "))
     }
 
     /// Returns the firewall rules, without the counters and the sets that packets fill.
