@@ -56,7 +56,7 @@ test: ## The unit tests, and the tests with real daemons, Docker Engines and ker
 test-package-%: build
 	@BIN=$(DEBUG) OUT=$(TARGET)/test-packages/$* RELEASE=$* LEVEL=1 packaging/build.sh >/dev/null
 
-test-slow: ## The long scenarios: churn, crashes, packages, demos, recipes
+test-slow: ## The long scenarios: churn, crashes, voters, packages, demos, recipes
 	@tests/setup.sh slow
 	@$(MAKE) --no-print-directory test-package-1
 	@tests/run.sh slow
@@ -109,8 +109,7 @@ lint: bpf-check ## Formatting, lints, documentation, licences
 	cargo fmt --all --check
 	shellcheck --external-sources $(SCRIPTS)
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
-	$(CARGO) clippy --locked --package pontoon-sim --features sim --all-targets -- -D warnings
-	$(CARGO) clippy --locked --package pontoon-node --features plaintext -- -D warnings
+	$(CARGO) clippy --locked --package pontoon-sim --features sim,pontoon-node/plaintext --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 	cargo deny --workspace check licenses bans sources
 

@@ -7,7 +7,8 @@ command -v sudo >/dev/null || { echo "${1##*/} needs root, and this machine has 
 kept=()
 for name in $(compgen -e); do
   case $name in
-    PATH | PONTOON_* | NEXTEST_* | PROPTEST_* | RUST_BACKTRACE | CARGO_TARGET_DIR | NO_COLOR | CI | KEEP | RECORD) kept+=("$name=${!name}") ;;
+    PATH | CARGO_TARGET_DIR | NEXTEST_* | PROPTEST_* | RUST_BACKTRACE | NO_COLOR | CI | KEEP | FROM | RECORD | \
+      PONTOON_BIN_DIR | PONTOON_ETCD | PONTOON_SEED | PONTOON_TIME_FACTOR) kept+=("$name=${!name}") ;;
   esac
 done
 # The address of a proxy can hold a password, so it stays out of the command line.

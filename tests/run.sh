@@ -10,7 +10,7 @@
 #   engines     test-engines   need the newest Docker Engine
 #   packages    test-packages  need further distributions
 #
-# The modules `kernels` and `tunnels` run in QEMU: tests/kernels/run.sh.
+# Without a group, the script only builds. The modules `kernels` and `tunnels` run in QEMU: tests/kernels/run.sh.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "${BASH_SOURCE[0]%/*}/setup/cache.sh"
@@ -29,8 +29,9 @@ groups[slow]="not (default() | (${groups[upgrade]}) | (${groups[engines]}) | (${
 
 # With these two files, nextest needs no cargo, and root builds nothing.
 mkdir -p "$target/nextest"
-tests/cargo.sh nextest list --locked --workspace --list-type binaries-only --message-format json >"$target/nextest/binaries.json"
-cargo metadata --locked --format-version 1 --filter-platform host-tuple >"$target/nextest/cargo.json"
+write() { "${@:2}" >"$target/nextest/$1.$$" && mv "$target/nextest/$1.$$" "$target/nextest/$1"; }
+write binaries.json tests/cargo.sh nextest list --locked --workspace --list-type binaries-only --message-format json
+write cargo.json cargo metadata --locked --format-version 1 --filter-platform host-tuple
 
 results=()
 for group in "$@"; do
