@@ -14,9 +14,9 @@ cd "$root"
 built=$target/debug
 saved=$cache/dependencies/$(rustc -vV | sha256sum | cut -c-12)
 
-# Lists the finished compilations of dependencies in a folder.
+# Lists the finished compilations of dependencies in a folder, with their times.
 units() {
-  [[ ! -d $1/.fingerprint ]] || find "$1/.fingerprint" -name '*.json' -printf '%P\n' | sed -E '/^(pontoon-|base2histogram-)/d' | sort
+  [[ ! -d $1/.fingerprint ]] || find "$1/.fingerprint" -name '*.json' -printf '%P %Ts\n' | sed -E '/^(pontoon-|base2histogram-)/d' | sort
 }
 
 restore() {
@@ -24,15 +24,19 @@ restore() {
   cp -a --reflink=auto "$saved/." "$built"
 }
 
-# In `deps`, the files of libraries begin with `lib`. Programs and tests belong to the workspace.
+# The entry changes in one step, so an interrupt leaves no partial files. In `deps`, the files of libraries begin with
+# `lib`. Programs and tests belong to the workspace.
 save() {
   [[ -n $(comm -23 <(units "$built") <(units "$saved")) ]] || return 0
-  rm -rf "$saved.making"
-  mkdir "$saved.making"
+  rm -rf "$saved".making*
+  mkdir -p "$saved"
+  cp -a --link "$saved" "$saved.making"
   (cd "$built" && find .fingerprint build deps -mindepth 1 -maxdepth 1 \( -not -path 'deps/*' -o -name 'lib*' \) \
-    -not -name '*pontoon*' -not -name '*base2histogram*' -exec cp -a --reflink=auto --parents -t "$saved.making" {} +)
-  rm -rf "$saved"
+    -not -name '*pontoon*' -not -name '*base2histogram*' \
+    -exec cp -a --update --remove-destination --reflink=auto --parents -t "$saved.making" {} +)
+  mv "$saved" "$saved.making.old"
   mv "$saved.making" "$saved"
+  rm -rf "$saved.making.old"
 }
 
 # Runs a function while no other process uses the cache's entry, and while no cargo builds in the checkout.
