@@ -40,6 +40,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use nix::sys::stat::{Mode, umask};
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::Task;
@@ -105,7 +106,12 @@ fn announce(config: &Config) {
 }
 
 /// Runs the daemon until a signal or the failure of a listener.
-pub async fn run(config: Config) -> Result<(), RunError> {
+pub fn run(config: Config) -> BoxFuture<'static, Result<(), RunError>> {
+    // With the box, this crate compiles the future once. Otherwise each program compiles the future at each build.
+    Box::pin(run_daemon(config))
+}
+
+async fn run_daemon(config: Config) -> Result<(), RunError> {
     kernel::check_privileges().map_err(RunError::Privileges)?;
     // Files of this process are for root only, independent of the inherited umask.
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
