@@ -196,8 +196,9 @@ fn a_published_port_is_reached_and_shown() -> Result<()> {
         let outside = cluster.hosts()[0].netns.clone();
         let busybox = setup_path("bookworm/usr/bin/busybox").display().to_string();
         wait_for("the port to be reached from the other host", SOON, || {
-            let url = format!("http://{}:8080/hostname", cluster.hosts()[1].address);
-            let response = outside.run(&busybox, &["wget", "-q", "-Y", "off", "-T", "2", "-O", "-", &url])?;
+            let (request, address) = (r"printf 'GET /hostname HTTP/1.0\r\n\r\n'", cluster.hosts()[1].address);
+            let response =
+                outside.run("sh", &["-c", &format!("{request} | \"$0\" nc -w 2 {address} 8080"), &busybox])?;
             ensure!(response.contains(id.get(..12).context("no id")?), "it says {response:?}");
             Ok(())
         })?;
