@@ -6,6 +6,11 @@ umask 022
 here=$(dirname "${BASH_SOURCE[0]}")
 programs=$1 prefix=$2 destdir=${3:-}
 read -ra emulator <<<"${RUN:-}"
+# The prefix goes into the unit, where systemd interprets other characters.
+[[ $prefix =~ ^/[[:alnum:]/._+@-]*$ ]] || {
+  echo "PREFIX must be an absolute path of letters, digits and /._+@- such as /usr/local, not \"$prefix\"." >&2
+  exit 1
+}
 
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
@@ -30,8 +35,8 @@ owner=()
 find "$stage" -type f -printf '%m\0%P\0' |
   "${owner[@]}" xargs -0 -n 2 sh -c 'install -D -m "$2" "$0/$3" "$1/$3"' "$stage" "$destdir$prefix"
 
-[[ -n $destdir ]] || cat <<END
-Pontoon is in $prefix. Create the group and start the daemon, as root:
-
-  systemd-sysusers && systemctl daemon-reload && systemctl enable pontoond && systemctl restart pontoond
-END
+[[ -z $destdir ]] || exit 0
+printf 'Pontoon is in %s. Create the group and start the daemon, as root:\n\n' "$prefix"
+# systemd searches only these two prefixes.
+[[ ${prefix%/} == /usr || ${prefix%/} == /usr/local ]] || echo "  $prefix/bin/pontoond --units /usr/local/lib"
+echo "  systemd-sysusers && systemctl daemon-reload && systemctl enable pontoond && systemctl restart pontoond"

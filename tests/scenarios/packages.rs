@@ -295,6 +295,19 @@ fn the_files_of_make_install_connect_two_hosts() -> Result<()> {
     })
 }
 
+#[test]
+fn make_install_refuses_a_prefix_that_would_break_the_unit() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    for prefix in ["~/.local", "relative", "/my p&x"] {
+        let mut copy = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/copy.sh"));
+        copy.arg(program("pontoond")?.parent().context("no folder")?).arg(prefix).arg(folder.path().join("root"));
+        let output = copy.output()?;
+        ensure!(String::from_utf8_lossy(&output.stderr).contains("PREFIX must be"), "{prefix}: {output:?}");
+        ensure!(!output.status.success() && fs::read_dir(folder.path())?.next().is_none(), "{prefix} was installed");
+    }
+    Ok(())
+}
+
 /// `make test-packages` runs this test.
 #[test]
 fn packages_work_on_debian_12() -> Result<()> {
