@@ -3,16 +3,14 @@
 # the dependencies, and a build adds new dependencies to the cache. The workspace's own crates are never cached, because
 # cargo would mistake the crates of one checkout for those of another checkout.
 set -euo pipefail
-command -v cargo >/dev/null || {
-  echo "cargo is not on the PATH: install Rust with rustup, and run make as your own user, without sudo." >&2
-  exit 1
-}
 # shellcheck source-path=SCRIPTDIR
 source "${BASH_SOURCE[0]%/*}/setup/cache.sh"
+check_user
+check_cargo
 cd "$root"
 
 built=$target/debug
-saved=$cache/dependencies/$(rustc -vV | sha256sum | cut -c-12)
+saved=$cache/dependencies/debug-$(rustc -vV | sha256sum | cut -c-12)
 
 # Lists the finished compilations of dependencies in a folder, with their times.
 units() {
@@ -41,8 +39,12 @@ save() {
 
 # Runs a function while no other process uses the cache's entry, and while no cargo builds in the checkout.
 locked() {
-  mkdir -p "${saved%/*}" "$built" || die "cannot write the cache: set PONTOON_CACHE to a folder of your own"
-  { flock 8 && flock 9; "$1"; } 8>"$built/.cargo-lock" 9>"$saved.lock"
+  make_folders "${saved%/*}" "$built"
+  {
+    lock 8 "another cargo in $built"
+    lock 9 "another process that uses $saved"
+    "$1"
+  } 8>"$built/.cargo-lock" 9>"$saved.lock"
 }
 
 locked restore

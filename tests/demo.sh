@@ -276,7 +276,7 @@ summary() {
 look_around() {
   cat <<END
 
-The hosts are still there. Look around:
+The hosts are still there. Look around, as root:
   export PONTOON_HOST=unix://$dir/h1/pontoon.sock
   $bin/pontoon status
   $bin/pontoon lease ls

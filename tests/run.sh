@@ -14,6 +14,7 @@
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "${BASH_SOURCE[0]%/*}/setup/cache.sh"
+check_user
 cd "$root"
 
 clusters='binary(scenarios) | binary(kernel) | (package(pontoon-store) & test(/^store::tests::/))'
@@ -46,5 +47,8 @@ for group in "$@"; do
 done
 
 [[ ${#results[@]} -gt 0 ]] || exit 0
-grep -q '<testcase ' "${results[@]}" || { echo "No test of the groups \"$*\" has \"${FILTER:-}\" in its name." >&2; exit 1; }
+grep -q '<testcase ' "${results[@]}" || {
+  echo "No test of this target has \"${FILTER:-}\" in its name. make test has the everyday scenarios, and make test-slow the others." >&2
+  exit 1
+}
 tests/flaky.sh "${results[@]}"

@@ -16,12 +16,15 @@ shopt -s inherit_errexit
 }
 
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+libraries=/usr/lib/$(uname -m)-linux-gnu
+[[ -d $libraries ]] || libraries=/usr/lib64
+faketime=$libraries/faketime/libfaketimeMT.so.1
 
 # PROGRAM:PACKAGE
 hosts=(ip:iproute2 nft:nftables ping:iputils-ping sysctl:procps)
 roots=(mmdebstrap:mmdebstrap "$keyring:debian-archive-keyring")
 scenarios=("${hosts[@]}" "${roots[@]}" ethtool:ethtool strace:strace jq:jq ss:iproute2 xz:xz-utils setpriv:util-linux
-  systemd-analyze:systemd iptables:iptables iperf3:iperf3 '/usr/lib*/*/faketime/libfaketimeMT.so.1:libfaketime')
+  systemd-analyze:systemd iptables:iptables iperf3:iperf3 "$faketime:libfaketime")
 emulator=("${hosts[@]}" qemu-system-x86_64:qemu-system-x86 depmod:kmod xz:xz-utils jq:jq wg:wireguard-tools iperf3:iperf3
   ss:iproute2 "${roots[@]}")
 packaging=(jq:jq readelf:binutils pip3:python3-pip)
@@ -39,6 +42,7 @@ engines() {
   keep engines/trixie suite trixie docker-cli
 }
 
+check_user
 case ${1:-} in
   demo) packages "${hosts[@]}" ;;
   demo-docker) packages "${hosts[@]}" "${roots[@]}"; older_engine ;;
@@ -72,6 +76,6 @@ case ${1:-} in
   check) packages "${lints[@]}"; deny ;;
   docs) packages pip3:python3-pip; mdbook ;;
   mutants) mutants ;;
-  clean) remove "$cache"/{dependencies,engines,kernels,old,tools} ;;
+  clean) clean_cache ;;
   *) sed -n '2,7s/^# \?//p' "$0" >&2; exit 2 ;;
 esac

@@ -54,7 +54,8 @@ use anyhow::{Result, anyhow};
 
 /// Returns the path of the library that changes a program's clock.
 fn faketime() -> Result<String> {
-    let library = ["x86_64", "aarch64"].map(|arch| format!("/usr/lib/{arch}-linux-gnu/faketime/libfaketimeMT.so.1"));
+    let folders = ["lib/x86_64-linux-gnu", "lib/aarch64-linux-gnu", "lib64"];
+    let library = folders.map(|folder| format!("/usr/{folder}/faketime/libfaketimeMT.so.1"));
     let library = library.into_iter().find(|path| std::path::Path::new(path).exists());
     library.ok_or_else(|| anyhow!("libfaketime is not installed: run tests/setup.sh"))
 }

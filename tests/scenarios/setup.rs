@@ -111,3 +111,22 @@ fn without_apt_it_says_what_to_install() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn under_sudo_it_writes_nothing_into_the_checkout_of_a_user() -> Result<()> {
+    on_a_host("chown -R nobody /pontoon", |machine| {
+        let output = setup(machine, "SUDO_UID=65534", "demo-docker")?;
+        ensure!(output.contains("without sudo") && !machine.path("pontoon/target").exists(), "{output}");
+        Ok(())
+    })
+}
+
+#[test]
+fn cleaning_the_cache_keeps_the_users_files() -> Result<()> {
+    on_a_host("mkdir -p /mine/old/thesis /mine/engines/trixie-0123456789ab", |machine| {
+        let output = setup(machine, "PONTOON_CACHE=/mine", "clean")?;
+        let left = machine.run("find /mine")?;
+        ensure!(left == "/mine\n/mine/old\n/mine/old/thesis\n", "{left}{output}");
+        Ok(())
+    })
+}

@@ -1,9 +1,9 @@
 # shellcheck shell=bash disable=SC2154  # cache.sh sets the folders.
 # Debian's packages: tools for this machine, and engines, kernels and images for the cache.
 
-# Succeeds if a program, or a file that matches a pattern, exists.
+# Succeeds if a program or a file exists.
 is_there() {
-  if [[ $1 == */* ]]; then compgen -G "$1" >/dev/null; else type -P "$1" >/dev/null; fi
+  if [[ $1 == */* ]]; then [[ -e $1 ]]; else type -P "$1" >/dev/null; fi
 }
 
 # Installs the packages of the missing programs: `packages PROGRAM:PACKAGE…`. This function alone changes the machine.
@@ -57,7 +57,8 @@ suite() {
   # The mounts of mmdebstrap end with their namespace, also after an interrupt.
   as_root unshare --mount mmdebstrap --mode=root --format=directory --variant=minbase --keyring "$keyring" \
     --include="${3:+$3,}docker.io,docker-compose,iproute2,iptables,ca-certificates,nftables,rpm,systemd-sysv" \
-    "$suite" "$making" "$from" >"$log" 2>&1 </dev/null || die "mmdebstrap failed; the end of $log: $(tail -5 "$log")"
+    "$suite" "$making" "$from" >"$log" 2>&1 </dev/null ||
+    die "mmdebstrap failed: check the mirror (PONTOON_DEBIAN_MIRROR) and the free space. The end of $log: $(tail -5 "$log")"
   rm "$log"
 }
 

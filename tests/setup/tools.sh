@@ -18,6 +18,7 @@ crate() {
     micromamba create --quiet --yes --prefix "$1.root" --override-channels --channel conda-forge --no-deps "$2=$3" >/dev/null; then
     :
   else
+    check_cargo
     say "building $2 $3 into ${1%/*}, once (some minutes)"
     cargo install --locked --quiet --debug --root "$1.root" --target-dir "$1.root/build" "${@:4}" "$2@$3"
   fi
