@@ -25,7 +25,7 @@ hosts=(ip:iproute2 nft:nftables ping:iputils-ping sysctl:procps)
 roots=(mmdebstrap:mmdebstrap "$keyring:debian-archive-keyring")
 scenarios=("${hosts[@]}" "${roots[@]}" ethtool:ethtool strace:strace jq:jq ss:iproute2 xz:xz-utils setpriv:util-linux
   systemd-analyze:systemd iptables:iptables iperf3:iperf3 "$faketime:libfaketime")
-emulator=("${hosts[@]}" qemu-system-x86_64:qemu-system-x86 depmod:kmod xz:xz-utils jq:jq wg:wireguard-tools iperf3:iperf3
+emulator=("${hosts[@]}" depmod:kmod xz:xz-utils jq:jq wg:wireguard-tools iperf3:iperf3
   ss:iproute2 "${roots[@]}")
 packaging=(jq:jq readelf:binutils pip3:python3-pip)
 lints=(clang-14:clang-14 /usr/include/linux/bpf.h:linux-libc-dev shellcheck:shellcheck)
@@ -68,6 +68,7 @@ case ${1:-} in
   kernels)
     packages "${emulator[@]}"
     older_engine
+    keep kernels/qemu qemu
     for release in "${@:2}"; do keep "kernels/$release" kernel "$release"; done
     ;;
   bench) packages "${scenarios[@]}" sockperf:sockperf; engines; is_there etcd || keep tools/bin/etcd etcd ;;

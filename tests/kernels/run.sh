@@ -29,8 +29,11 @@ initramfs() {
 # The guest's clock counts one nanosecond for each instruction, so a busy machine causes no timeouts in the guest. With
 # `norandmaps`, QEMU translates a program only once.
 boot() {
-  local kernel=$1
-  timeout "$limit" qemu-system-x86_64 -accel tcg -icount shift=0 -m 2048 -no-reboot -display none \
+  local kernel=$1 qemu=$target/kernels/qemu libraries=lib/x86_64-linux-gnu
+  QEMU_MODULE_DIR=$qemu/usr/$libraries/qemu timeout "$limit" \
+    "$qemu/$libraries/ld-linux-x86-64.so.2" --library-path "$qemu/$libraries:$qemu/usr/$libraries" \
+    "$qemu/usr/bin/qemu-system-x86_64" -L "$qemu/usr/share/qemu" -L "$qemu/usr/share/seabios" -L "$qemu/usr/lib/ipxe/qemu" \
+    -accel tcg -icount shift=0 -m 2048 -no-reboot -display none \
     -kernel "$kernel/vmlinuz" -initrd "$work/initramfs.cpio" \
     -append "console=ttyS0 panic=-1 quiet norandmaps mitigations=off MODULES=$kernel/lib/modules TESTS=$tests FILTER=$filter" \
     -virtfs local,path=/,mount_tag=machine,security_model=none,readonly=on,multidevs=remap \

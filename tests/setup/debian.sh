@@ -71,7 +71,7 @@ apt_of() {
     is_there apt-get || die "this step downloads packages of Debian, and needs apt-get: run it on Debian or Ubuntu"
     local from
     from=$(mirror)
-    mkdir -p "$apt/lists/partial"
+    mkdir -p "$apt"/{archives,lists}/partial
     echo "deb [signed-by=$keyring] $from $1 main" >"$apt/sources.list"
     apt-get "${options[@]}" update >&2
   fi
@@ -101,6 +101,15 @@ kernel() {
   # The emulated machine has no devices for most of the drivers, which fill 300 MB.
   rm -rf "$unpacked" "$modules"/kernel/{sound,drivers/{gpu,media,scsi,infiniband,net/{ethernet,wireless}}}
   depmod --basedir "$making" "${modules##*/}"
+}
+
+# QEMU of Debian 12 with all its libraries. As a package, QEMU conflicts with the tools of another version of QEMU.
+qemu() {
+  local package
+  say "unpacking QEMU into ${1%/*}, once"
+  apt_of bookworm "$1.apt" apt-get -o Debug::NoLocking=true install --download-only --no-install-recommends qemu-system-x86
+  for package in "$1".apt/archives/*.deb; do dpkg-deb --extract "$package" "$1"; done
+  rm -rf "$1.apt"
 }
 
 # The image of the tests' containers, for `docker load`: the busybox of a root folder. The stop signal is SIGKILL, because
