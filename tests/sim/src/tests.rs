@@ -17,10 +17,15 @@ fn plan(seed: u64) -> Plan {
     Plan { seed, time: TIME, bug: None, aloud: false, traced: false }
 }
 
+/// Returns a seed that finds a rare bug, which saves the search as long as the seed's run stays the same.
+fn known_seed(bug: Bug) -> Option<u64> {
+    matches!(bug, Bug::IdReused).then_some(12)
+}
+
 /// Checks that a run finds the planted bug, with a violation that contains one of `signs`.
 fn expect_found(bug: Bug, signs: &[&str]) {
     let shows = |violation: &String| signs.iter().any(|sign| violation.contains(sign));
-    let found = (1..=RUNS).find_map(|seed| {
+    let found = known_seed(bug).into_iter().chain(1..=RUNS).find_map(|seed| {
         let violations = run(Plan { bug: Some(bug), ..plan(seed) }).violations;
         violations.into_iter().find(shows).map(|violation| (seed, violation))
     });
