@@ -5,7 +5,6 @@
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "${BASH_SOURCE[0]%/*}/setup/cache.sh"
-check_user
 check_cargo
 cd "$root"
 

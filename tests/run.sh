@@ -14,7 +14,7 @@
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "${BASH_SOURCE[0]%/*}/setup/cache.sh"
-check_user
+check_cargo
 cd "$root"
 
 clusters='binary(scenarios) | binary(kernel) | (package(pontoon-store) & test(/^store::tests::/))'

@@ -42,7 +42,9 @@ engines() {
   keep engines/trixie suite trixie docker-cli
 }
 
-check_user
+# sudo usually hides the user's cargo. The run then ends before it leaves files of root in the checkout.
+[[ -z ${SUDO_UID:-} ]] || check_cargo
+
 case ${1:-} in
   demo) packages "${hosts[@]}" ;;
   demo-docker) packages "${hosts[@]}" "${roots[@]}"; older_engine ;;

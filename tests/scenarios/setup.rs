@@ -113,7 +113,7 @@ fn without_apt_it_says_what_to_install() -> Result<()> {
 }
 
 #[test]
-fn under_sudo_it_writes_nothing_into_the_checkout_of_a_user() -> Result<()> {
+fn under_sudo_without_cargo_it_writes_nothing_into_the_checkout() -> Result<()> {
     on_a_host("chown -R nobody /pontoon", |machine| {
         let output = setup(machine, "SUDO_UID=65534", "demo-docker")?;
         ensure!(output.contains("without sudo") && !machine.path("pontoon/target").exists(), "{output}");

@@ -13,13 +13,8 @@ as_root() { "$root/tests/as-root.sh" "$@"; }
 # Removes files, also the files of root.
 remove() { rm -rf --one-file-system "$@" 2>/dev/null || as_root rm -rf --one-file-system "$@"; }
 
-# Ends a run under sudo before the run leaves files of root in the checkout of a user.
-check_user() {
-  [[ $(id -u) -ne 0 || -z ${SUDO_UID:-} || -O $root ]] || die "run make without sudo: make calls sudo itself, where root is needed"
-}
-
 check_cargo() {
-  type -P cargo >/dev/null || die "cargo is not on the PATH: install Rust with rustup, and run make as your own user"
+  type -P cargo >/dev/null || die "cargo is not on the PATH: install Rust with rustup, and run make as your own user, without sudo"
 }
 
 # Creates a folder in the cache, and a folder in `target`.
