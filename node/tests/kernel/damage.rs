@@ -181,7 +181,7 @@ fn no_change_by_hand_is_repaired_for_ever() {
     let damages = [
         format!("{container} ip addr add 10.0.0.77/24 dev eth0"),
         format!("{container} ip addr add 10.0.0.78/32 dev eth0"),
-        format!("{container} ip addr add fd00:10::77/64 dev eth0"),
+        format!("{container} ip addr add fd00:10::77/64 dev eth0 nodad"),
         format!("{container} ip addr add 192.0.2.9/24 dev eth0"),
         format!("{container} ip addr replace 10.0.0.2/24 dev eth0 label eth0:1"),
         format!("{container} ip link set eth0 txqueuelen 5"),
@@ -212,7 +212,9 @@ fn no_change_by_hand_is_repaired_for_ever() {
         run(&damage);
         ends(&pair.one, &pair, &damage);
         // A restored IPv6 address works only after the kernel's duplicate address detection.
-        let works = || ["10.0.0.3", "fd00:10::3", "192.168.140.1"].iter().all(|address| pair.c1.pings(address));
+        // The kernel would choose the added IPv6 address as the source, and the guard drops such packets.
+        let targets = ["10.0.0.3", "-I fd00:10::2 fd00:10::3", "192.168.140.1"];
+        let works = || targets.iter().all(|target| pair.c1.pings(target));
         wait_for(&format!("traffic after `{damage}`"), works);
     }
 }
