@@ -14,16 +14,12 @@ use super::members::is_clean;
 
 /// Number of moments at which an operation is interrupted.
 const MOMENTS: u32 = 11;
+/// Maximum number of further moments, if the operation is slower than at its measurement.
+const LATER: u32 = 5;
 /// Number of extra moments for a kill close to the completion of the operation.
 const CLOSER: u32 = 20;
 /// Time limit for a restarted daemon to clean up.
 const SETTLE: Duration = Duration::from_secs(20);
-
-/// Returns moments spread over 1.5 times the duration of a command: the next run may take longer.
-fn moments(whole: Duration) -> impl Iterator<Item = Duration> {
-    eprintln!("uninterrupted it takes {whole:?}");
-    (0..MOMENTS).map(move |n| whole * n * 3 / (MOMENTS - 1) / 2)
-}
 
 /// Results of the kills.
 #[derive(Debug, Default)]
@@ -35,6 +31,17 @@ struct Sweep {
 }
 
 impl Sweep {
+    /// Returns the number and the delay of the next kill. The moments spread over 1.5 times the duration `whole` of the
+    /// command. On a busier machine, the command takes longer: the delay then doubles until a kill comes too late.
+    fn next_moment(&self, whole: Duration) -> Option<(usize, Duration)> {
+        let count = self.before.len() + self.after.len();
+        let (n, last) = (u32::try_from(count).ok()?, whole * 3 / 2);
+        if n < MOMENTS {
+            return Some((count, last * n / (MOMENTS - 1)));
+        }
+        (self.after.is_empty() && n < MOMENTS + LATER).then(|| (count, last * (2 << (n - MOMENTS))))
+    }
+
     /// Records whether the operation was done when the daemon was killed after this delay.
     fn note(&mut self, moment: Duration, done: bool) {
         if done { self.after.push(moment) } else { self.before.push(moment) }
@@ -60,7 +67,9 @@ impl Sweep {
 fn time(cluster: &Cluster, host: usize, line: &str) -> Result<Duration> {
     let start = Instant::now();
     cluster.cli(host).run(line)?;
-    Ok(start.elapsed())
+    let whole = start.elapsed();
+    eprintln!("uninterrupted it takes {whole:?}");
+    Ok(whole)
 }
 
 /// Starts a command and kills the daemon after a delay.
@@ -150,7 +159,7 @@ fn init() -> Result<()> {
         let line = format!("init --advertise {} --name h1", cluster.advertise(0));
         let whole = time(cluster, 0, &line)?;
         let mut sweep = Sweep::default();
-        for after in moments(whole) {
+        while let Some((_, after)) = sweep.next_moment(whole) {
             cluster.cli(0).run("leave --force")?;
             cut_off(cluster, 0, &line, after)?;
             cluster.daemon(0).up()?;
@@ -169,7 +178,7 @@ fn join() -> Result<()> {
         let line = cluster.join_line(1, 0);
         let whole = time(cluster, 1, &line)?;
         let mut sweep = Sweep::default();
-        for after in moments(whole) {
+        while let Some((_, after)) = sweep.next_moment(whole) {
             cluster.wait_all_ready()?;
             cluster.cli(1).run("leave")?;
             cut_off(cluster, 1, &line, after)?;
@@ -192,7 +201,7 @@ fn attach() -> Result<()> {
         let first = cluster.container(2, "first")?;
         let whole = time(cluster, 2, &first.attach_line("n", ""))?;
         let mut sweep = Sweep::default();
-        for (n, after) in moments(whole).enumerate() {
+        while let Some((n, after)) = sweep.next_moment(whole) {
             let container = cluster.container(2, &format!("c{n}"))?;
             let line = container.attach_line("n", "");
             cut_off(cluster, 2, &line, after)?;
@@ -221,7 +230,7 @@ fn detach() -> Result<()> {
         cluster.attached(2, "first", "n")?;
         let whole = time(cluster, 2, "detach --name first")?;
         let mut sweep = Sweep::default();
-        for (n, after) in moments(whole).enumerate() {
+        while let Some((n, after)) = sweep.next_moment(whole) {
             let (container, _) = cluster.attached(2, &format!("c{n}"), "n")?;
             let line = format!("detach --name {}", container.name);
             cut_off(cluster, 2, &line, after)?;
@@ -250,7 +259,7 @@ fn leave() -> Result<()> {
         something_to_clean_up(cluster, "first")?;
         let whole = time(cluster, 2, "leave")?;
         let mut sweep = Sweep::default();
-        for (n, after) in moments(whole).enumerate() {
+        while let Some((n, after)) = sweep.next_moment(whole) {
             cluster.cli(2).run(&joining)?;
             cluster.wait_all_ready()?;
             something_to_clean_up(cluster, &format!("c{n}"))?;
@@ -285,7 +294,7 @@ fn leave_of_the_last() -> Result<()> {
         cluster.init()?;
         let whole = time(cluster, 0, "leave --force")?;
         let (mut sweep, mut interrupted) = (Sweep::default(), false);
-        for after in moments(whole) {
+        while let Some((_, after)) = sweep.next_moment(whole) {
             interrupted |= the_last_leaves(cluster, after, &mut sweep)?;
         }
         for n in 0..CLOSER {
@@ -325,7 +334,7 @@ fn leave_of_the_leader_of_two() -> Result<()> {
         let whole = time(cluster, 0, "leave")?;
         cluster.join(0, 1)?;
         let mut sweep = Sweep::default();
-        for (n, after) in moments(whole).enumerate() {
+        while let Some((n, after)) = sweep.next_moment(whole) {
             let (stays, goes) = (n % 2, (n + 1) % 2);
             cluster.wait_all_ready()?;
             ensure!(cluster.leader()? == goes, "the one that voted when the other came is h{}", goes + 1);
