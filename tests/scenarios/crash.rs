@@ -31,10 +31,14 @@ struct Sweep {
 }
 
 impl Sweep {
+    fn kills(&self) -> usize {
+        self.before.len() + self.after.len()
+    }
+
     /// Returns the number and the delay of the next kill. The moments spread over 1.5 times the duration `whole` of the
     /// command. On a busier machine, the command takes longer: the delay then doubles until a kill comes too late.
     fn next_moment(&self, whole: Duration) -> Option<(usize, Duration)> {
-        let count = self.before.len() + self.after.len();
+        let count = self.kills();
         let (n, last) = (u32::try_from(count).ok()?, whole * 3 / 2);
         if n < MOMENTS {
             return Some((count, last * n / (MOMENTS - 1)));
@@ -216,7 +220,7 @@ fn attach() -> Result<()> {
             container.netns.reaches(peer.addresses[0], 3)?;
         }
         sweep.ensure_midway()?;
-        ensure!(held(cluster, 0)?.len() == MOMENTS as usize + 2, "{:?}", held(cluster, 0)?);
+        ensure!(held(cluster, 0)?.len() == sweep.kills() + 2, "{:?}", held(cluster, 0)?);
         cluster.wait_all_ready()?;
         is_whole(cluster, &[0, 1, 2])?;
         cluster.wait_same_state()
