@@ -25,8 +25,8 @@ const WATCHERS: usize = 8;
 /// Number of writes before the measurement. Exceeds the maximum number of entries in memory: a daemon takes a snapshot
 /// after 10,000 entries, and purges the log down to 1,000.
 const WARM_WRITES: u64 = 12_000;
-/// Timeout for the warm-up.
-const WARM_UP: Duration = Duration::from_secs(300);
+/// Timeout for the warm-up. Daemons without optimisation need over four minutes on two cores.
+const WARM_UP: Duration = Duration::from_secs(900);
 
 /// State that all clients share.
 #[derive(Debug)]
