@@ -10,6 +10,9 @@ use super::writer::{LogPosition, RetainedSegment, Writer};
 use super::{Counters, Recovered, WalError, WalOptions, Write};
 use crate::rt::fs;
 
+/// Contents of a page that was never written.
+static ZEROS: [u8; 4096] = [0; 4096];
+
 /// Data gathered while reading the segments.
 #[derive(Default)]
 struct Replay {
@@ -96,7 +99,8 @@ impl Replay {
         }
         self.end = offset as u64;
         let rest = data.get(offset..).unwrap_or_default();
-        if rest.iter().all(|&byte| byte == 0) {
+        // Slices are compared with memcmp, which is fast in a build without optimisation too.
+        if rest.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()]) {
             return Ok(false);
         }
         if !last || later_batch(&data, number, offset) {
