@@ -63,7 +63,7 @@ case ${1:-} in
     packages "${scenarios[@]}"
     engines
     # The unstable suite changes every day, so an entry serves for one month.
-    keep engines/sid suite sid docker-cli "$(date +%Y-%m)"
+    keep engines/sid unstable "$(date +%Y-%m)"
     nextest
     ;;
   distributions) packages "${scenarios[@]}" "${packaging[@]}"; older_engine; keep engines/dnf suite trixie docker-cli,dnf; nfpm; nextest ;;

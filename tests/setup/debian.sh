@@ -62,6 +62,15 @@ suite() {
   rm "$log"
 }
 
+# The root folder of Debian's unstable suite. The suite's index expires within days, so a mirror that is a snapshot works
+# only if the machine's apt accepts an expired index. mmdebstrap does not read this setting of the machine.
+unstable() {
+  local from check=true
+  from=$(mirror)
+  ! is_there apt-config || eval "$(apt-config shell check Acquire::Check-Valid-Until/b)"
+  PONTOON_DEBIAN_MIRROR="deb [signed-by=$keyring check-valid-until=$check] $from sid main" suite "$1" sid docker-cli
+}
+
 # Runs apt-get or apt-cache on the packages of a release, in a folder of its own: `apt_of SUITE FOLDER PROGRAM ARGUMENT…`.
 apt_of() {
   local apt=$2
