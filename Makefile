@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-upgrade test-engines test-packages test-kernels \
-  test-tunnels sim soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean clean-cache
+  test-tunnels sim oracle soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -14,6 +14,7 @@ TRIPLE ?=
 STRIP ?= strip
 RUN ?=
 SEEDS ?= 500
+ENGINE ?= 26.1
 MINUTES ?= 60
 KERNELS ?= bookworm trixie
 # Commit of the last release.
@@ -26,6 +27,8 @@ CARGO := tests/cargo.sh
 ROOT := tests/as-root.sh
 # The same features as in the tests, so that all targets share one build: `--examples` makes cargo count dev-dependencies.
 BUILD := $(CARGO) build --locked --workspace --examples --bin pontoond --bin pontoon
+# Runs a scenario without the time limits of nextest.
+SCENARIO = $$(jq -r '."rust-binaries"."pontoon-tests::scenarios"."binary-path"' $(TARGET)/nextest/binaries.json) --nocapture
 export PATH := $(abspath $(TARGET))/tools/bin:$(PATH):/usr/sbin:/sbin
 
 help: ## List the targets
@@ -90,6 +93,14 @@ test-tunnels: ## Bad days of encrypted networks, on the same kernels
 sim: ## SEEDS=500 whole clusters in a simulated world in which much goes wrong (SEED=7: that one, told; BUG=stale-read: planted)
 	$(CARGO) run --quiet --locked $(SIM) -- \
 	  $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(BUG),--bug $(BUG))
+
+oracle: SEEDS = 50
+oracle: ## Compare the names of SEEDS=50 layouts with those on Docker's bridges (ENGINE=20.10, 26.1 or newest; SEED=7: that one)
+	@[[ $(ENGINE) =~ ^(20\.10|26\.1|newest)$$ ]] || { echo "ENGINE is 20.10, 26.1 or newest" >&2; exit 2; }
+	@tests/setup.sh $(if $(filter newest,$(ENGINE)),engines,test)
+	@tests/run.sh
+	@$(ROOT) env PONTOON_SEEDS=$(if $(SEED),$(SEED)-$(SEED),1-$(SEEDS)) $(SCENARIO) \
+	  engine::oracle::names_are_as_on_bridges_with_$(subst .,_,$(ENGINE))
 
 soak: ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must stay flat, and nothing acknowledged be lost (FULL_LOAD=1: no faults, and no election)
 	@tests/setup.sh demo

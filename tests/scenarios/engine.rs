@@ -1,4 +1,7 @@
-//! Docker Engines of the lab: resources shared with a daemon on the same host, and complete removal.
+//! Docker Engines of the lab: resources shared with a daemon on the same host, and complete removal. The submodules
+//! judge Pontoon by the behaviour of an engine alone.
+
+mod oracle;
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader};

@@ -1,11 +1,15 @@
-//! The `docker` command.
+//! The `docker` command, and the API of an engine.
 
 use std::fmt;
+use std::io::{Read, Write};
 use std::net::IpAddr;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
 
 use super::netns::execute;
 use super::{Namespaces, Netns};
@@ -29,6 +33,8 @@ impl fmt::Display for DockerError {
 
 impl std::error::Error for DockerError {}
 
+/// Timeout for an answer of the API. An engine waits 15 s for each call of a plugin that does not listen.
+const API_TIMEOUT: Duration = Duration::from_secs(90);
 /// Program folders of Debian's packages.
 pub(super) const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// Environment variables that could change the behaviour of the command or of the engine.
@@ -140,6 +146,40 @@ impl Docker {
         Ok(error)
     }
 
+    /// Sends a request such as `POST /containers/db/start` to the engine's API, and returns the answer. A request takes
+    /// far less processor time than a `docker` command. `Value::Null` stands for an empty body.
+    ///
+    /// # Errors
+    ///
+    /// The engine refuses the request, or does not answer within 90 s.
+    pub fn api(&self, request: &str, body: &Value) -> Result<Value> {
+        let exchange = || {
+            let mut stream = UnixStream::connect(self.socket())?;
+            stream.set_read_timeout(Some(API_TIMEOUT))?;
+            let body = if body.is_null() { String::new() } else { body.to_string() };
+            // With HTTP/1.0, the answer has no chunks.
+            let head =
+                format!("{request} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+            stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
+            let mut answer = String::new();
+            stream.read_to_string(&mut answer)?;
+            let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
+            let status: u16 = head.split_whitespace().nth(1).context("no status")?.parse()?;
+            ensure!(status < 400, "status {status}: {}", body.trim());
+            Ok(if body.is_empty() { Value::Null } else { serde_json::from_str(body)? })
+        };
+        exchange().with_context(|| format!("`{request}` at {}", self.host()))
+    }
+
+    /// Sends a GET request to the engine's API, and returns the answer.
+    ///
+    /// # Errors
+    ///
+    /// As [`Docker::api`].
+    pub fn get(&self, path: &str) -> Result<Value> {
+        self.api(&format!("GET {path}"), &Value::Null)
+    }
+
     /// Runs a program in a container with `docker exec`. The arguments must not contain blanks.
     ///
     /// # Errors
@@ -174,7 +214,8 @@ impl Docker {
     ///
     /// The container does not run.
     pub fn netns(&self, container: &str) -> Result<Netns> {
-        let path = self.docker(&format!("inspect --format {{{{.NetworkSettings.SandboxKey}}}} {container}"))?;
+        let inspected = self.get(&format!("/containers/{container}/json"))?;
+        let path = inspected["NetworkSettings"]["SandboxKey"].as_str().unwrap_or_default();
         ensure!(!path.is_empty(), "the container {container} does not run");
         Ok(Netns::on_host(self.namespaces(), container, path))
     }
