@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-upgrade test-engines test-packages test-kernels \
-  test-tunnels sim oracle soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean clean-cache
+  test-tunnels sim oracle chaos test-compose soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -15,6 +15,8 @@ STRIP ?= strip
 RUN ?=
 SEEDS ?= 500
 ENGINE ?= 26.1
+HOSTS ?= 2
+ROUNDS ?= 30
 MINUTES ?= 60
 KERNELS ?= bookworm trixie
 # Commit of the last release.
@@ -101,6 +103,17 @@ oracle: ## Compare the names of SEEDS=50 layouts with those on Docker's bridges 
 	@tests/run.sh
 	@$(ROOT) env PONTOON_SEEDS=$(if $(SEED),$(SEED)-$(SEED),1-$(SEEDS)) $(SCENARIO) \
 	  engine::oracle::names_are_as_on_bridges_with_$(subst .,_,$(ENGINE))
+
+chaos: MINUTES = 20
+chaos: ## MINUTES=20 of power cuts, partitions and deployments, judged by what a user sees (SEED=7: that schedule; HOSTS=2 or 3)
+	@tests/setup.sh test
+	@$(BUILD) --bin chaos
+	PONTOON_BIN_DIR=$(or $(PONTOON_BIN_DIR),$(DEBUG)) $(ROOT) $(DEBUG)/chaos --minutes $(MINUTES) --hosts $(HOSTS) $(SEED:%=--seed %)
+
+test-compose: ## ROUNDS=30 of `down` and `up` beside another host, and of `up` on two hosts at once, with Compose 1 and 2
+	@tests/setup.sh test
+	@tests/run.sh
+	@$(ROOT) env PONTOON_ROUNDS=$(ROUNDS) $(SCENARIO) engine::deployments::
 
 soak: ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must stay flat, and nothing acknowledged be lost (FULL_LOAD=1: no faults, and no election)
 	@tests/setup.sh demo

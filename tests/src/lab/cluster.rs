@@ -186,6 +186,43 @@ impl Cluster {
         self.cli(host).run(&self.join_line(host, through))
     }
 
+    /// Cuts the power of a host with an engine: its link, processes, namespaces and `/run` are gone. The files on the
+    /// disk stay, also without `fsync`.
+    ///
+    /// # Errors
+    ///
+    /// The host has no engine, or is off.
+    pub fn cut_power(&mut self, host: usize) -> Result<()> {
+        self.lab.cut_power(host)?;
+        self.engines[host].kill_dockerd();
+        if self.daemons[host].pid().is_some() { self.daemons[host].kill9() } else { Ok(()) }
+    }
+
+    /// Shuts a host with an engine down in systemd's order: the engine stops, then the daemon, then the power goes.
+    ///
+    /// # Errors
+    ///
+    /// The engine or the daemon does not run, or does not end in time.
+    pub fn shut_down(&mut self, host: usize) -> Result<()> {
+        self.engines[host].stop()?;
+        self.daemons[host].shut_down()?;
+        self.cut_power(host)
+    }
+
+    /// Boots a host that is off: the daemon starts, then the engine. Earlier clones of the engine's
+    /// [`Docker`](super::Docker) are no longer valid.
+    ///
+    /// # Errors
+    ///
+    /// The host is on, or the daemon or the engine does not start.
+    pub fn boot(&mut self, host: usize) -> Result<()> {
+        let namespaces = self.lab.power_on(host)?;
+        self.daemons[host].move_to(namespaces)?;
+        self.engines[host].move_to(&self.lab, namespaces)?;
+        self.daemons[host].up()?;
+        self.engines[host].start()
+    }
+
     /// Returns the advertise address of a host's daemon.
     pub fn advertise(&self, host: usize) -> String {
         self.lab.hosts()[host].address_of(self.options.underlay6).to_string()

@@ -1,6 +1,7 @@
 //! A running `pontoond`.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
@@ -22,6 +23,8 @@ use crate::wait_for;
 const START: Duration = Duration::from_secs(20);
 /// Timeout for the end of a daemon. The daemon guarantees 10 s.
 const STOP: Duration = Duration::from_secs(10);
+/// Timeout for the end of a daemon at a shutdown of its host: `TimeoutStopSec` of the unit.
+const SHUTDOWN: Duration = Duration::from_secs(15);
 
 /// Name of a daemon's configuration file.
 const CONFIG: &str = "pontoon.toml";
@@ -270,6 +273,23 @@ impl Daemon {
     pub fn term(&mut self) -> Result<ExitStatus> {
         kill(self.pid().context("the daemon does not run")?, Signal::SIGTERM)?;
         self.wait_end(STOP)
+    }
+
+    /// Tells the daemon that its host shuts down (SIGUSR1), and waits for the daemon's end.
+    pub(super) fn shut_down(&mut self) -> Result<ExitStatus> {
+        kill(self.pid().context("the daemon does not run")?, Signal::SIGUSR1)?;
+        self.wait_end(SHUTDOWN)
+    }
+
+    /// Prepares the start on a host that had a power cut.
+    pub(super) fn move_to(&mut self, namespaces: Namespaces) -> Result<()> {
+        self.namespaces = Some(namespaces);
+        self.overlay = Netns::on_host(namespaces, self.overlay.name(), self.overlay.path());
+        // On a real host, the record beside the socket is in `/run`.
+        match fs::remove_file(self.socket().with_extension("confirmed")) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     fn wait_end(&mut self, deadline: Duration) -> Result<ExitStatus> {

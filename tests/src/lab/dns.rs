@@ -85,11 +85,19 @@ impl DnsClient {
     ///
     /// The container does not run.
     pub fn in_container(docker: &Docker, container: &str) -> Result<Self> {
-        let netns = docker.netns(container)?;
+        Self::in_netns(docker.netns(container)?, PATIENCE)
+    }
+
+    /// Creates a client in the namespace of a container, with another timeout for UDP than 5 s.
+    ///
+    /// # Errors
+    ///
+    /// The namespace does not exist.
+    pub fn in_netns(netns: Netns, timeout: Duration) -> Result<Self> {
         let socket = netns.enter(|| {
             let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
             socket.connect(DOCKER)?;
-            socket.set_read_timeout(Some(PATIENCE))?;
+            socket.set_read_timeout(Some(timeout))?;
             Ok(socket)
         })?;
         Ok(Self { netns, socket })

@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 use super::daemon::tail;
 use super::netns::execute;
 use super::room::Holder;
-use super::{Docker, Host, Lab};
+use super::{Docker, Host, Lab, Namespaces};
 use crate::wait_for;
 
 /// Timeout for the start of an engine. Without its network plugin, an engine waits 15 s for each network.
@@ -92,8 +92,9 @@ pub fn setup_path(name: &str) -> PathBuf {
 #[derive(Debug)]
 pub struct Engine {
     docker: Docker,
+    kind: EngineKind,
     /// Process that keeps the engine's root file system.
-    _root: Holder,
+    root_holder: Holder,
     args: Vec<String>,
     process: Option<Child>,
     has_image: bool,
@@ -115,18 +116,30 @@ impl Engine {
     ///
     /// The engine or the image is not installed, or the engine's folder or the host's namespaces cannot be created.
     pub fn new(lab: &Lab, host: &Host, kind: EngineKind) -> Result<Self> {
-        let base = kind.root()?;
         image()?;
         let namespaces = host.ensure_namespaces()?;
         let dir = lab.dir().join(format!("engine-{}", host.name));
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         fs::write(dir.join("daemon.json"), "{}")?;
-        let mut enter = namespaces.command("unshare");
-        enter.args(["--mount", "--propagation", "unchanged", "--", "sh", "-c", ROOT, "sh"]);
-        enter.arg(base).arg(dir.join("mounts")).arg(lab.dir());
-        let root = Holder::start(enter).context("cannot make the root that the engine runs in")?;
+        let root = mount_root(lab, namespaces, kind, &dir)?;
         let docker = Docker { namespaces, dir, root: root.pid() };
-        Ok(Self { docker, _root: root, args: Vec::new(), process: None, has_image: false })
+        Ok(Self { docker, kind, root_holder: root, args: Vec::new(), process: None, has_image: false })
+    }
+
+    /// Prepares the start on a host that had a power cut. The engine keeps its data folder.
+    pub(super) fn move_to(&mut self, lab: &Lab, namespaces: Namespaces) -> Result<()> {
+        self.root_holder = mount_root(lab, namespaces, self.kind, &self.dir)?;
+        self.docker = Docker { namespaces, dir: self.dir.clone(), root: self.root_holder.pid() };
+        Ok(())
+    }
+
+    /// Kills the engine alone, if the engine runs.
+    pub(super) fn kill_dockerd(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            // The process may have ended already.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
     }
 
     /// Returns the additional arguments of `dockerd` for the next start, such as `--live-restore`.
@@ -214,6 +227,24 @@ impl Engine {
         Ok(status)
     }
 
+    /// Pauses the engine (SIGSTOP) until [`Engine::resume`]. The containers keep running.
+    ///
+    /// # Errors
+    ///
+    /// The engine does not run.
+    pub fn pause(&self) -> Result<()> {
+        Ok(kill(self.pid().context("the engine does not run")?, Signal::SIGSTOP)?)
+    }
+
+    /// Resumes the engine (SIGCONT).
+    ///
+    /// # Errors
+    ///
+    /// The engine does not run.
+    pub fn resume(&self) -> Result<()> {
+        Ok(kill(self.pid().context("the engine does not run")?, Signal::SIGCONT)?)
+    }
+
     /// Kills the engine and its containerd (SIGKILL), as in a crash. The containers keep running.
     ///
     /// # Errors
@@ -238,12 +269,17 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        if let Some(process) = &mut self.process {
-            // The lab's guard kills any remaining process.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        // The lab's guard kills any remaining process.
+        self.kill_dockerd();
     }
+}
+
+/// Mounts the root file system of an engine on a host. `dir` is the engine's folder in the lab.
+fn mount_root(lab: &Lab, namespaces: Namespaces, kind: EngineKind, dir: &Path) -> Result<Holder> {
+    let mut enter = namespaces.command("unshare");
+    enter.args(["--mount", "--propagation", "unchanged", "--", "sh", "-c", ROOT, "sh"]);
+    enter.arg(kind.root()?).arg(dir.join("mounts")).arg(lab.dir());
+    Holder::start(enter).context("cannot make the root that the engine runs in")
 }
 
 /// Checks that the engine with this process id answers.

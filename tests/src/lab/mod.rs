@@ -15,6 +15,7 @@
 
 mod cli;
 mod cluster;
+mod compose;
 mod container;
 mod daemon;
 pub mod dns;
@@ -40,6 +41,7 @@ use anyhow::{Context, Result, ensure};
 
 pub use cli::{Cli, CliError, program};
 pub use cluster::{Cluster, EnginesStart, Options, run, run_with};
+pub use compose::{ComposeVersion, Project};
 pub use container::{Attached, Container};
 pub use daemon::{Daemon, DaemonOptions};
 pub use docker::{Docker, DockerError};
@@ -215,6 +217,38 @@ impl Lab {
         self.lan.run("ip", &["link", "set", &self.hosts[host].port, "up"]).map(drop)
     }
 
+    /// Drops the IP packets from the first host of each pair to the second host, and no other packets.
+    ///
+    /// # Errors
+    ///
+    /// nft fails.
+    pub fn drop_between(&self, pairs: &[(usize, usize)]) -> Result<()> {
+        let rule = |&(from, to): &(usize, usize)| {
+            format!("iifname {} oifname {} ether type != arp drop;", self.hosts[from].port, self.hosts[to].port)
+        };
+        let rules: String = pairs.iter().map(rule).collect();
+        let table =
+            format!("table bridge cuts {{ chain forward {{ type filter hook forward priority 0; {rules} }}; }}");
+        self.lan.run("nft", &[&format!("add table bridge cuts; delete table bridge cuts; {table}")]).map(drop)
+    }
+
+    /// Removes the link, the processes and the namespaces of a host with own [`Namespaces`].
+    fn cut_power(&mut self, host: usize) -> Result<()> {
+        let host = &mut self.hosts[host];
+        // The link goes first, so that no peer learns of closed connections.
+        self.lan.ip(&format!("link del {}", host.port))?;
+        host.holder.take().context("the host has no engine, or is off")?.kill_host(&host.netns)?;
+        host.netns.remove()
+    }
+
+    /// Gives a host new namespaces after [`Lab::cut_power`].
+    fn power_on(&mut self, host: usize) -> Result<Namespaces> {
+        self.hosts[host] = self.make_host(host)?;
+        let namespaces = self.hosts[host].ensure_namespaces()?;
+        namespaces.renew_boot_id()?;
+        Ok(namespaces)
+    }
+
     /// Sets the maximum packet size to and from a host, in bytes. Larger packets are dropped silently. The default is
     /// 1500.
     ///
@@ -259,7 +293,8 @@ impl Lab {
         // A new namespace inherits the machine's setting, but a host without containers does not forward.
         netns.run("sysctl", &["-qw", "net.ipv4.ip_forward=0"])?;
         netns.ip_batch(&[
-            &format!("link set {LAN_INTERFACE} up"),
+            // The MAC stays the same after a power cut.
+            &format!("link set {LAN_INTERFACE} address 52:54:00:00:00:{last:02x} up"),
             &format!("addr add {address}/24 dev {LAN_INTERFACE}"),
             &format!("addr add {address6}/64 dev {LAN_INTERFACE} nodad"),
             &format!("route add default via {ROUTER}"),

@@ -40,6 +40,11 @@ impl Netns {
         Self::at(name, Path::new("/run/netns").join(name))
     }
 
+    /// Refers to the namespace of a process.
+    pub fn of_process(pid: u32) -> Self {
+        Self::at(&format!("process {pid}"), format!("/proc/{pid}/ns/net").into())
+    }
+
     /// Refers to a namespace by a path that is valid in the machine's own file system.
     pub(super) fn at(name: &str, path: PathBuf) -> Self {
         Self { name: name.to_owned(), path, namespaces: None }

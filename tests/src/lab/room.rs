@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 
+use super::netns::execute;
 use super::{Netns, OUTSIDE};
 
 /// Creates the namespaces of a host and keeps the namespaces open until the test ends. `$1` is the name of the cgroup,
@@ -52,6 +53,15 @@ shift
 exec nsenter --target "$holder" --cgroup -- "$@"
 "#;
 
+/// Kills all processes in the cgroup `$1`, and removes the cgroup. The script needs its own mount namespace.
+const KILL: &str = r#"
+set -e
+mount -t cgroup2 cgroup2 /sys/fs/cgroup
+echo 1 >"/sys/fs/cgroup/$1/cgroup.kill"
+tries=300
+until find "/sys/fs/cgroup/$1" -depth -type d -exec rmdir {} +; do [ $((tries -= 1)) -gt 0 ]; sleep 0.1; done
+"#;
+
 /// Namespaces of a host with its own mounts (including `/run`, `/etc/docker` and `/sys`), host name and cgroup, in
 /// addition to its network namespace. `/etc/resolv.conf` on the host names the address [`OUTSIDE`], where no name
 /// server listens. The lab's guard ends all processes in the namespaces.
@@ -77,6 +87,12 @@ impl Namespaces {
         let root = PathBuf::from(format!("/proc/{}/root", self.holder));
         root.join(inside.strip_prefix("/").unwrap_or(inside))
     }
+
+    /// Gives the host another boot id than the machine's, as after a boot.
+    pub(super) fn renew_boot_id(&self) -> Result<()> {
+        let script = "cd /proc/sys/kernel/random; cat uuid >/run/lab/boot_id; mount --bind /run/lab/boot_id boot_id";
+        execute(self.command("sh").args(["-ec", script])).map(drop)
+    }
 }
 
 /// A process that keeps namespaces open.
@@ -92,6 +108,11 @@ impl Holder {
         let mut command = netns.command("unshare");
         command.args(["--mount", "--uts", "--", "sh", "-c", SCRIPT, "sh", netns.name(), host, &OUTSIDE.to_string()]);
         Self::start(command).with_context(|| format!("cannot make the mounts and the cgroup of {host}"))
+    }
+
+    /// Kills all processes of the host from [`Holder::of_host`], also the processes of containers.
+    pub(super) fn kill_host(self, netns: &Netns) -> Result<()> {
+        execute(Command::new("unshare").args(["--mount", "sh", "-c", KILL, "sh", netns.name()])).map(drop)
     }
 
     /// Runs a command that creates namespaces, prints `ready`, and waits for the end of its standard input.

@@ -1,0 +1,128 @@
+//! Disrupts two or three hosts with real engines, and checks only what a user sees. `make chaos` runs this program.
+//!
+//! The hosts run a Compose application ([`app`]). A seeded [`schedule`] has episodes of overlapping faults and
+//! deployments. All faults end with their episode, and the application must then recover. [`record::Kind`] lists the
+//! violations. The run continues after a violation, so that no kind hides another kind.
+
+mod app;
+mod record;
+mod schedule;
+mod servers;
+mod stage;
+mod status;
+
+use std::path::PathBuf;
+use std::process::{self, ExitCode};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use anyhow::{Result, ensure};
+use clap::Parser;
+use pontoon_tests::elapse;
+use pontoon_tests::lab::{Cluster, EngineKind, Options, run_with};
+
+use record::Record;
+use schedule::Schedule;
+use servers::Hosts;
+use stage::Stage;
+use status::{StatusWatch, Writes};
+
+/// Pause between two looks at the servers, shortly after a change.
+const BUSY_PAUSE: Duration = Duration::from_millis(250);
+/// Pause between two looks at other times.
+const QUIET_PAUSE: Duration = Duration::from_secs(1);
+/// Time after a change with frequent looks.
+const BUSY_TIME: Duration = Duration::from_secs(3);
+
+/// Disrupt hosts that run a Compose application, and check what a user sees
+#[derive(Debug, Parser)]
+struct CommandLine {
+    /// Time in minutes, after which no further episode begins
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    minutes: u32,
+    /// Seed of the schedule [default: random]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Number of hosts
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=3))]
+    hosts: u8,
+    /// Number of the first episode, to repeat a failure sooner
+    #[arg(long, default_value_t = 1)]
+    from: usize,
+}
+
+fn main() -> ExitCode {
+    let options = CommandLine::parse();
+    let seed = options.seed.unwrap_or_else(|| rand::random_range(0..1_000_000));
+    let again = format!("make chaos MINUTES={} SEED={seed} HOSTS={}", options.minutes, options.hosts);
+    println!("{again}");
+    // Docker 20.10 and 26.1 take turns as the engine of the first host.
+    let kinds = [EngineKind::Debian, EngineKind::Suite("trixie")].into_iter().cycle();
+    let engines: Vec<_> = kinds.skip(usize::from(seed.is_multiple_of(2))).take(options.hosts.into()).collect();
+    let record = Record::new();
+    let result = run_with(Options { hosts: engines.len(), engines, ..Options::default() }, |cluster| {
+        let result = run(cluster, &options, seed, &record);
+        if result.is_err() || record.has_violations() {
+            println!("The logs of the daemons and engines are in {}", keep_logs(cluster)?.display());
+        }
+        result
+    });
+    println!("\n{}", record.summary());
+    if let Err(error) = &result {
+        println!("The run ended early: {error:#}");
+    }
+    if result.is_ok() && !record.has_violations() {
+        return ExitCode::SUCCESS;
+    }
+    println!("FAILED. The timeline is above. The same schedule again: {again}");
+    ExitCode::FAILURE
+}
+
+fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record) -> Result<()> {
+    cluster.form()?;
+    let count = cluster.hosts().len();
+    let (hosts, stop) = (&Hosts::of(cluster), &AtomicBool::new(false));
+    let writes: Vec<Writes> = (0..count).map(|host| Writes::new(cluster, host)).collect();
+    let mut stage = Stage::deploy(cluster, hosts, &writes, record)?;
+    let quick = || if record.last_change().elapsed() < BUSY_TIME { BUSY_PAUSE } else { QUIET_PAUSE };
+    thread::scope(|scope| {
+        scope.spawn(|| repeat(stop, quick, || servers::check_addresses(hosts, record)));
+        for (host, writes) in writes.iter().enumerate() {
+            let mut watch = StatusWatch::new(writes);
+            scope.spawn(move || repeat(stop, || QUIET_PAUSE, || watch.check(record)));
+            // Each name has a thread, because a name of a host that is off makes its client wait.
+            for name in app::names(count) {
+                scope.spawn(move || repeat(stop, quick, || servers::check_name(hosts, host, name, record)));
+            }
+        }
+        let end = Instant::now() + Duration::from_secs(60) * options.minutes;
+        let episodes = (1..).zip(Schedule::new(seed, count)).skip(options.from.saturating_sub(1));
+        let played =
+            episodes.take_while(|_| Instant::now() < end).try_for_each(|(number, events)| stage.play(number, &events));
+        stop.store(true, Ordering::Relaxed);
+        played
+    })?;
+    let unchecked = record.unchecked();
+    ensure!(unchecked.is_empty(), "these checks never had a result: {unchecked:?}");
+    Ok(())
+}
+
+/// Repeats a check until `stop` is set.
+fn repeat(stop: &AtomicBool, pause: impl Fn() -> Duration, mut check: impl FnMut()) {
+    while !stop.load(Ordering::Relaxed) {
+        check();
+        elapse(pause());
+    }
+}
+
+/// Copies the logs out of the lab, and returns their new folder.
+fn keep_logs(cluster: &mut Cluster) -> Result<PathBuf> {
+    let dir = env::temp_dir().join(format!("pontoon-chaos-{}", process::id()));
+    fs::create_dir(&dir)?;
+    for host in 0..cluster.hosts().len() {
+        fs::copy(cluster.daemon(host).log(), dir.join(format!("h{}-pontoond.log", host + 1)))?;
+        fs::copy(cluster.engine(host).log(), dir.join(format!("h{}-dockerd.log", host + 1)))?;
+    }
+    Ok(dir)
+}

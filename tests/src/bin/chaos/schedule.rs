@@ -1,0 +1,182 @@
+//! Seeded episodes of faults and deployments. The schedule depends only on the seed and the number of hosts.
+
+use std::fmt;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+
+/// Durations of a fault, in milliseconds: shorter than an election, a few timeouts, and long enough to judge `status`.
+const DURATIONS: [u64; 5] = [300, 2_000, 6_000, 14_000, 14_000];
+
+/// Kinds of faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Harm {
+    PowerCut,
+    Shutdown,
+    /// No packet passes between the host and any other host.
+    Isolation,
+    /// No packet passes between the host and its peer.
+    TwoWayCut,
+    /// No packet passes from the host to its peer.
+    OneWayCut,
+    DaemonPause,
+    DaemonKill,
+    DaemonStop,
+    EnginePause,
+    EngineKill,
+}
+
+/// Faults that begin the episodes. Each fault has its turn before the list is shuffled again.
+const HARMS: [Harm; 12] = [
+    Harm::PowerCut,
+    Harm::PowerCut,
+    Harm::PowerCut,
+    Harm::Shutdown,
+    Harm::Isolation,
+    Harm::TwoWayCut,
+    Harm::OneWayCut,
+    Harm::DaemonPause,
+    Harm::DaemonKill,
+    Harm::DaemonStop,
+    Harm::EnginePause,
+    Harm::EngineKill,
+];
+
+/// A fault of a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(crate) harm: Harm,
+    pub(crate) host: usize,
+    /// Other end of a cut link.
+    pub(crate) peer: usize,
+}
+
+impl Fault {
+    fn stops_daemon(self) -> bool {
+        use Harm::{DaemonKill, DaemonPause, DaemonStop, PowerCut, Shutdown};
+        matches!(self.harm, PowerCut | Shutdown | DaemonPause | DaemonKill | DaemonStop)
+    }
+
+    fn stops_engine(self) -> bool {
+        matches!(self.harm, Harm::PowerCut | Harm::Shutdown | Harm::EnginePause | Harm::EngineKill)
+    }
+
+    /// Returns whether both faults stop the same program.
+    fn excludes(self, other: Self) -> bool {
+        let same_program =
+            (self.stops_daemon() && other.stops_daemon()) || (self.stops_engine() && other.stops_engine());
+        self == other || (self.host == other.host && same_program)
+    }
+}
+
+/// Kinds of deployments on a host.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Deployment {
+    /// `compose down`, then `compose up`.
+    DownUp,
+    /// `compose up --force-recreate`.
+    Recreate,
+    /// `docker stop` for each container, then `docker start` in the same order.
+    StopStart,
+}
+
+/// An event of an episode.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Event {
+    Begin(Fault),
+    End(Fault),
+    Deploy(usize, Deployment),
+    Wait(Duration),
+}
+
+/// An endless sequence of episodes. No fault outlasts its episode.
+#[derive(Debug)]
+pub(crate) struct Schedule {
+    rng: StdRng,
+    hosts: usize,
+    /// Rest of the shuffled [`HARMS`].
+    deck: Vec<Harm>,
+}
+
+impl Schedule {
+    pub(crate) fn new(seed: u64, hosts: usize) -> Self {
+        Self { rng: StdRng::seed_from_u64(seed), hosts, deck: Vec::new() }
+    }
+
+    fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.rng.random_range(0..items.len())]
+    }
+
+    fn fault(&mut self, harm: Harm) -> Fault {
+        let host = self.rng.random_range(0..self.hosts);
+        Fault { harm, host, peer: (host + self.rng.random_range(1..self.hosts)) % self.hosts }
+    }
+
+    fn wait(&mut self) -> Event {
+        Event::Wait(Duration::from_millis(self.pick(&DURATIONS)))
+    }
+
+    /// Returns a deployment with some probability, on a host whose daemon and engine work.
+    fn deployment(&mut self, probability: f64, faults: &[Fault]) -> Option<Event> {
+        let stopped =
+            |host| faults.iter().any(|fault| fault.host == host && (fault.stops_daemon() || fault.stops_engine()));
+        let hosts: Vec<usize> = (0..self.hosts).filter(|&host| !stopped(host)).collect();
+        let deployment = self.pick(&[Deployment::DownUp, Deployment::Recreate, Deployment::StopStart]);
+        (!hosts.is_empty() && self.rng.random_bool(probability)).then(|| Event::Deploy(self.pick(&hosts), deployment))
+    }
+}
+
+impl Iterator for Schedule {
+    type Item = Vec<Event>;
+
+    fn next(&mut self) -> Option<Vec<Event>> {
+        if self.deck.is_empty() {
+            self.deck = HARMS.to_vec();
+            self.deck.shuffle(&mut self.rng);
+        }
+        let harm = self.deck.pop()?;
+        let mut faults = vec![self.fault(harm)];
+        // The first fault follows a deployment without a pause.
+        let mut events: Vec<Event> = self.deployment(0.3, &[]).into_iter().collect();
+        events.push(Event::Begin(faults[0]));
+        for _ in 0..self.pick(&[0, 0, 1, 1, 2]) {
+            let harm = self.pick(&HARMS);
+            let fault = self.fault(harm);
+            if !faults.iter().any(|other| other.excludes(fault)) {
+                events.extend(self.rng.random_bool(0.3).then(|| self.wait()));
+                events.push(Event::Begin(fault));
+                faults.push(fault);
+            }
+        }
+        events.extend(self.deployment(0.6, &faults));
+        faults.shuffle(&mut self.rng);
+        // As with systemd, a daemon starts before the engine of its host.
+        faults.sort_by_key(|fault| fault.harm == Harm::EngineKill);
+        for fault in faults {
+            events.extend([self.wait(), Event::End(fault)]);
+        }
+        Some(events)
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Begin(fault) => write!(f, "begin {fault}"),
+            Self::End(fault) => write!(f, "end {fault}"),
+            Self::Deploy(host, deployment) => write!(f, "deploy {deployment:?} on h{}", host + 1),
+            Self::Wait(duration) => write!(f, "wait {duration:?}"),
+        }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.harm {
+            Harm::OneWayCut | Harm::TwoWayCut => write!(f, "{:?} h{} to h{}", self.harm, self.host + 1, self.peer + 1),
+            harm => write!(f, "{harm:?} of h{}", self.host + 1),
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Carries out the events of an episode, and checks the recovery afterwards.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use pontoon_tests::lab::Cluster;
+use pontoon_tests::{elapse, wait_for};
+use serde_json::Value;
+
+use crate::app::{self, NETWORK, SERVICES};
+use crate::record::{Kind, Record};
+use crate::schedule::{Deployment, Event, Fault, Harm};
+use crate::servers::{self, Hosts};
+use crate::status::Writes;
+
+/// Time limit for each part of the recovery after the last fault.
+const RECOVERY: Duration = Duration::from_secs(45);
+
+/// The cluster, with its present faults.
+pub(crate) struct Stage<'a> {
+    cluster: &'a mut Cluster,
+    hosts: &'a Hosts,
+    writes: &'a [Writes],
+    record: &'a Record,
+    faults: Vec<Fault>,
+    /// Hosts whose last deployment has failed. Their user repeats `compose up` after the faults.
+    unfinished: BTreeSet<usize>,
+}
+
+impl<'a> Stage<'a> {
+    /// Starts the application on one host after the other.
+    pub(crate) fn deploy(
+        cluster: &'a mut Cluster,
+        hosts: &'a Hosts,
+        writes: &'a [Writes],
+        record: &'a Record,
+    ) -> Result<Self> {
+        let stage = Self { cluster, hosts, writes, record, faults: Vec::new(), unfinished: BTreeSet::new() };
+        for host in 0..writes.len() {
+            let engine = stage.cluster.engine(host);
+            record.note(format!("h{} has Docker {}", host + 1, engine.version()?));
+            if host > 0 {
+                wait_for("the network", RECOVERY, || engine.get(&format!("/networks/{NETWORK}")))?;
+            }
+            stage.compose(host, "up -d")?;
+        }
+        wait_for("the application", RECOVERY, || stage.all_run().and_then(|()| servers::all_answer(hosts)))?;
+        Ok(stage)
+    }
+
+    /// Plays an episode. Fails only if the run cannot continue.
+    pub(crate) fn play(&mut self, number: usize, events: &[Event]) -> Result<()> {
+        self.record.note(format!("episode {number}"));
+        for &event in events {
+            self.record.note(format!("  {event}"));
+            match event {
+                Event::Wait(duration) => elapse(duration),
+                Event::Deploy(host, deployment) => self.redeploy(host, deployment),
+                Event::Begin(fault) | Event::End(fault) => {
+                    self.record.changed();
+                    if matches!(event, Event::Begin(_)) { self.begin(fault) } else { self.end(fault) }
+                        .with_context(|| event.to_string())?;
+                    self.hosts.update(self.cluster);
+                    self.record.changed();
+                }
+            }
+        }
+        self.recover()
+    }
+
+    fn begin(&mut self, fault: Fault) -> Result<()> {
+        self.faults.push(fault);
+        let Fault { harm, host, .. } = fault;
+        match harm {
+            Harm::PowerCut => self.cluster.cut_power(host),
+            Harm::Shutdown => self.cluster.shut_down(host),
+            Harm::Isolation | Harm::TwoWayCut | Harm::OneWayCut => self.cut_links(),
+            Harm::DaemonPause => self.cluster.daemon(host).pause(),
+            Harm::DaemonKill => self.cluster.daemon(host).kill9(),
+            Harm::DaemonStop => self.cluster.daemon(host).term().map(drop),
+            Harm::EnginePause => self.cluster.engine(host).pause(),
+            Harm::EngineKill => self.cluster.engine_mut(host).kill9(),
+        }
+    }
+
+    fn end(&mut self, fault: Fault) -> Result<()> {
+        self.faults.retain(|&other| other != fault);
+        let Fault { harm, host, .. } = fault;
+        match harm {
+            Harm::PowerCut | Harm::Shutdown => self.cluster.boot(host),
+            Harm::Isolation | Harm::TwoWayCut | Harm::OneWayCut => self.cut_links(),
+            Harm::DaemonPause => self.cluster.daemon(host).resume(),
+            Harm::DaemonKill | Harm::DaemonStop => self.cluster.daemon(host).up(),
+            Harm::EnginePause => self.cluster.engine(host).resume(),
+            Harm::EngineKill => self.cluster.engine_mut(host).start(),
+        }
+    }
+
+    /// Cuts the links of the present faults, and heals all other links.
+    fn cut_links(&self) -> Result<()> {
+        let pairs = |&Fault { harm, host, peer }: &Fault| match harm {
+            Harm::Isolation => (0..self.writes.len()).flat_map(|other| [(host, other), (other, host)]).collect(),
+            Harm::TwoWayCut => vec![(host, peer), (peer, host)],
+            Harm::OneWayCut => vec![(host, peer)],
+            _ => Vec::new(),
+        };
+        self.cluster.drop_between(&self.faults.iter().flat_map(pairs).collect::<Vec<_>>())
+    }
+
+    fn compose(&self, host: usize, line: &str) -> Result<()> {
+        app::project(self.cluster.engine(host), host)?.run(line)
+    }
+
+    /// Deploys on a host. The deployment may fail only during a fault.
+    fn redeploy(&mut self, host: usize, deployment: Deployment) {
+        let each = |verb: &str| {
+            SERVICES[host].iter().try_for_each(|service| {
+                let request = format!("POST /containers/{}/{verb}", app::container(service, host));
+                self.cluster.engine(host).api(&request, &Value::Null).map(drop)
+            })
+        };
+        let result = match deployment {
+            Deployment::DownUp => self.compose(host, "down").and_then(|()| self.compose(host, "up -d")),
+            Deployment::Recreate => self.compose(host, "up -d --force-recreate"),
+            Deployment::StopStart => each("stop").and_then(|()| each("start")),
+        };
+        match &result {
+            Ok(()) => self.unfinished.remove(&host),
+            Err(_) => self.unfinished.insert(host),
+        };
+        if self.faults.is_empty() {
+            self.record.judge(Kind::Refusal, result);
+        } else if let Err(error) = result {
+            self.record.note(format!("  the deployment failed during a fault: {error:#}"));
+        }
+    }
+
+    fn all_run(&self) -> Result<()> {
+        (0..self.writes.len()).try_for_each(|host| servers::all_run(self.hosts, host))
+    }
+
+    /// Checks that writes and the application work again, and that all nodes have all acknowledged writes.
+    fn recover(&mut self) -> Result<()> {
+        let (record, healed) = (self.record, Instant::now());
+        let writes_work = || self.writes.iter().try_for_each(|writes| writes.works_since(healed));
+        record.judge(Kind::Refusal, wait_for("writes", RECOVERY, writes_work));
+        for writes in self.writes {
+            let are_kept = writes.are_kept();
+            for host in 0..self.writes.len() {
+                let what = format!("the writes on h{}", host + 1);
+                record.judge(Kind::LostWrite, wait_for(&what, RECOVERY, || are_kept(&self.cluster.cli(host))));
+            }
+        }
+        for host in std::mem::take(&mut self.unfinished) {
+            record.note(format!("  compose up on h{}", host + 1));
+            record.judge(Kind::Refusal, wait_for("compose up", RECOVERY, || self.compose(host, "up -d")));
+        }
+        let works = || self.all_run().and_then(|()| servers::all_answer(self.hosts));
+        if record.judge(Kind::NoComeback, wait_for("the application", RECOVERY, works)).is_none() {
+            self.repair()?;
+            wait_for("the application after a new deployment", RECOVERY, works)?;
+        }
+        record.note(format!("  recovered after {:.1?}", healed.elapsed()));
+        Ok(())
+    }
+
+    /// Prints the state of all containers, and replaces the containers, so that the run can continue.
+    fn repair(&self) -> Result<()> {
+        for host in 0..self.writes.len() {
+            for service in SERVICES[host] {
+                let name = app::container(service, host);
+                let found = self.cluster.engine(host).get(&format!("/containers/{name}/json")).unwrap_or_default();
+                let (state, address) = (&found["State"], &found["NetworkSettings"]["Networks"][NETWORK]["IPAddress"]);
+                self.record.note(format!("  {name}: {} at {address}, error {}", state["Status"], state["Error"]));
+            }
+        }
+        (0..self.writes.len()).try_for_each(|host| {
+            wait_for("a new deployment", RECOVERY, || self.compose(host, "up -d --force-recreate"))
+        })
+    }
+}

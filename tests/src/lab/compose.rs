@@ -1,0 +1,79 @@
+//! Docker Compose, versions 1 and 2.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{self, Command};
+
+use anyhow::{Context, Result, ensure};
+
+use super::{Docker, setup_path};
+
+/// Versions of Compose.
+#[derive(Debug, Clone, Copy)]
+pub enum ComposeVersion {
+    /// The Python program of Debian 12.
+    One,
+    /// Docker's plugin of Debian 13.
+    Two,
+}
+
+impl ComposeVersion {
+    /// Returns the command, with the libraries of its root folder. The paths lead through this process's root, so that
+    /// they are also valid in the root folder of an engine.
+    ///
+    /// # Errors
+    ///
+    /// The root folder does not exist.
+    pub fn command(self) -> Result<Command> {
+        let (suite, words): (_, &[_]) = match self {
+            Self::One => ("bookworm", &["usr/bin/python3", "usr/bin/docker-compose"]),
+            Self::Two => ("trixie", &["usr/libexec/docker/cli-plugins/docker-compose"]),
+        };
+        let root = setup_path(suite).canonicalize().context("no root folder: run tests/setup.sh test")?;
+        let root = PathBuf::from(format!("/proc/{}/root{}", process::id(), root.display()));
+        let libraries = root.join("usr/lib/x86_64-linux-gnu");
+        let mut command = Command::new(libraries.join("ld-linux-x86-64.so.2"));
+        command.arg("--library-path").arg(libraries).args(words.iter().map(|word| root.join(word)));
+        command.env("PYTHONHOME", root.join("usr")).env("PYTHONDONTWRITEBYTECODE", "1");
+        Ok(command)
+    }
+}
+
+/// A Compose project on one host. The project's default network belongs to Pontoon.
+#[derive(Debug)]
+pub struct Project {
+    version: ComposeVersion,
+    name: String,
+    docker: Docker,
+    file: PathBuf,
+}
+
+impl Project {
+    /// Writes the project's file. `services` is the YAML below `services:`.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be written.
+    pub fn new(version: ComposeVersion, docker: &Docker, name: &str, services: &str) -> Result<Self> {
+        let file = docker.dir.join(format!("{name}.yaml"));
+        let networks = "networks:\n  default:\n    driver: pontoon\n    ipam:\n      driver: pontoon\n";
+        fs::write(&file, format!("services:\n{services}{networks}"))?;
+        Ok(Self { version, name: name.to_owned(), docker: docker.clone(), file })
+    }
+
+    /// Runs Compose with the words of `line`, such as `up -d`.
+    ///
+    /// # Errors
+    ///
+    /// Compose fails. The error contains the messages.
+    pub fn run(&self, line: &str) -> Result<()> {
+        let mut command = self.version.command()?;
+        command.env("DOCKER_HOST", self.docker.host()).env("DOCKER_CONFIG", self.docker.dir.join("cli"));
+        command.arg("--file").arg(&self.file).args(["--project-name", &self.name]).args(line.split_whitespace());
+        let output = command.output().context("cannot run Compose: run tests/setup.sh test")?;
+        let messages = String::from_utf8_lossy(&output.stderr);
+        let messages: Vec<&str> = messages.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        ensure!(output.status.success(), "`compose {line}` at {}: {}", self.docker.host(), messages.join(" | "));
+        Ok(())
+    }
+}
