@@ -1,6 +1,7 @@
 //! Docker Engines of the lab: resources shared with a daemon on the same host, and complete removal. The submodules
-//! judge Pontoon by the behaviour of an engine alone.
+//! judge Pontoon from outside, as a user of Docker.
 
+mod deployments;
 mod oracle;
 
 use std::collections::BTreeSet;

@@ -24,7 +24,7 @@ const START: Duration = Duration::from_secs(20);
 /// Timeout for the end of a daemon. The daemon guarantees 10 s.
 const STOP: Duration = Duration::from_secs(10);
 /// Timeout for the end of a daemon at a shutdown of its host: `TimeoutStopSec` of the unit.
-const SHUTDOWN: Duration = Duration::from_secs(15);
+const SHUTDOWN: Duration = Duration::from_secs(20);
 
 /// Name of a daemon's configuration file.
 const CONFIG: &str = "pontoon.toml";
