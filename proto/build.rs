@@ -5,12 +5,15 @@ use std::error::Error;
 use prost::Message;
 
 /// Fields with enumerations, and their types. `-o json` prints names instead of numbers.
-const ENUM_FIELDS: [(&str, &str); 22] = [
+const ENUM_FIELDS: [(&str, &str); 25] = [
     ("pontoon.v1.Cluster.underlay", "AddressFamily"),
     ("pontoon.v1.Cluster.encryption", "Encryption"),
     ("pontoon.v1.Switch.step", "SwitchStep"),
     ("pontoon.v1.Node.state", "NodeState"),
     ("pontoon.v1.Member.standing", "Standing"),
+    ("pontoon.v1.Member.outage", "Outage"),
+    ("pontoon.v1.Verdict.level", "Level"),
+    ("pontoon.v1.LeaseView.health", "Health"),
     ("pontoon.v1.Node.voting", "Voting"),
     ("pontoon.v1.SetNodeState.state", "NodeState"),
     ("pontoon.v1.SetVoting.voting", "Voting"),
@@ -41,7 +44,8 @@ const HEX_FIELDS: [&str; 6] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let files = ["admin", "objects", "peer", "store", "watch"].map(|name| format!("pontoon/v1/{name}.proto"));
+    let files =
+        ["admin", "objects", "peer", "store", "warnings", "watch"].map(|name| format!("pontoon/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=pontoon");
     let descriptors = protox::compile(files, ["."])?;
     let mut config = tonic_prost_build::configure()

@@ -18,10 +18,12 @@ const PREFIXES: [(&str, AnsiColor); 5] = [
 /// Headings of the columns that have colours.
 const HEADINGS: [&str; 2] = ["STATE", "RESULT"];
 
-/// Cells of these columns, with their colours. Other cells have no colour.
-const CELLS: [(&str, AnsiColor); 12] = [
+/// Cells of these columns, with their colours. The first match counts, and other cells have no colour.
+const CELLS: [(&str, AnsiColor); 15] = [
     ("ok", AnsiColor::Green),
     ("ready", AnsiColor::Green),
+    ("active (unhealthy)", AnsiColor::Red),
+    ("active (starting)", AnsiColor::Yellow),
     ("active", AnsiColor::Green),
     ("joining", AnsiColor::Yellow),
     ("pending", AnsiColor::Yellow),
@@ -29,6 +31,7 @@ const CELLS: [(&str, AnsiColor); 12] = [
     ("waiting", AnsiColor::Yellow),
     ("warning", AnsiColor::Yellow),
     ("down", AnsiColor::Red),
+    ("node down", AnsiColor::Red),
     ("older disk", AnsiColor::Red),
     ("failing", AnsiColor::Red),
     ("failure", AnsiColor::Red),
@@ -88,6 +91,12 @@ mod tests {
             1,
         );
         assert_eq!(coloured(text), expected);
+        for state in ["active (unhealthy)", "node down"] {
+            assert_eq!(
+                coloured(&format!("NAME   STATE\nweb    {state}\n")),
+                format!("NAME   STATE\nweb    {}\n", red(state))
+            );
+        }
         // The state is the last column, and the name has wide characters.
         let text = "NAME     STATE\n\u{4f60}\u{4f60}\u{4f60}   down\nh1       down\n";
         assert_eq!(coloured(text), text.replace("h1       down", &format!("h1       {}", red("down"))));

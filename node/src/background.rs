@@ -19,7 +19,7 @@ use crate::kernel::{self, KernelError, Linux};
 use crate::member::own::OwnEndpoints;
 use crate::member::switching::Switching;
 use crate::member::tunnels::TunnelTests;
-use crate::member::{AtWork, Background, Member, attach, clock, path_mtu, probe, report};
+use crate::member::{AtWork, Background, Member, attach, clock, hosts, path_mtu, probe, report};
 use crate::periodic::{Periodic, repeat};
 use crate::plan::switching::may_have_missed_a_switch;
 use crate::reconcile::{self, StateSource};
@@ -108,6 +108,7 @@ pub(crate) fn start(
             TunnelTests { member: member.clone(), names: in_kernel.clone() },
         ),
         tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
+        tokio::spawn(hosts::run(member.clone())),
     ];
     if let Some(docker) = &daemon.config.docker {
         others.push(tokio::spawn(names::run(member.clone(), daemon.names.clone(), tasks.task("names"))));

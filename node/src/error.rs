@@ -95,8 +95,11 @@ impl From<DaemonError> for Status {
 }
 
 /// Advice for a cluster without a majority.
-const NO_QUORUM_HINT: &str = "bring the missing nodes back; containers keep their network, and ls, inspect and status \
-                              answer from the local replica";
+const NO_QUORUM_HINT: &str = "bring the missing nodes back; if they are lost for good, run pontoon recover on a \
+                              surviving node; containers keep their network";
+
+/// Advice after a write without an answer.
+pub(crate) const UNKNOWN_OUTCOME_HINT: &str = "before you try again, check the result with ls or inspect";
 
 /// Advice for a node that receives no messages.
 pub(crate) const NOT_HEARD_HINT: &str = "let the other nodes reach the port of this node (7300/tcp, or the port of its \
@@ -109,10 +112,7 @@ impl From<ProposeError> for DaemonError {
         match error {
             ProposeError::Rejected(rejection) => rejection.into(),
             ProposeError::NoQuorum { .. } => Self::new(ErrorKind::NoQuorum, message, NO_QUORUM_HINT),
-            ProposeError::Unknown { .. } => {
-                let hint = "before you try again, check the result with ls or inspect";
-                Self::new(ErrorKind::UnknownOutcome, message, hint)
-            }
+            ProposeError::Unknown { .. } => Self::new(ErrorKind::UnknownOutcome, message, UNKNOWN_OUTCOME_HINT),
             ProposeError::Deaf(_) | ProposeError::Unheard { .. } => {
                 Self::new(ErrorKind::NotHeard, message, NOT_HEARD_HINT)
             }

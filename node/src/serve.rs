@@ -24,17 +24,14 @@ use pontoon_proto::v1::network_service_server::NetworkServiceServer;
 use pontoon_proto::v1::node_service_server::NodeServiceServer;
 use pontoon_proto::v1::token_service_server::TokenServiceServer;
 use pontoon_proto::v1::watch_service_server::WatchServiceServer;
-use pontoon_store::Cadence;
 use pontoon_store::Connection;
 use thiserror::Error;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tokio_util::sync::CancellationToken;
-use tonic::server::NamedService;
 use tonic::transport::Server;
-use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
+use tonic_health::pb::health_server::HealthServer;
 use tower::layer::layer_fn;
 use tracing::warn;
 
@@ -43,10 +40,12 @@ use crate::api::admin::Admins;
 use crate::api::cluster::Cluster;
 use crate::api::doctor::Diagnosis;
 use crate::api::endpoint::Endpoints;
+use crate::api::health::HealthChecks;
 use crate::api::name::NameQueries;
 use crate::api::network::Networks;
 use crate::api::node::Nodes;
 use crate::api::token::Tokens;
+use crate::api::warnings;
 use crate::api::watch::Watch;
 use crate::daemon::Daemon;
 
@@ -76,8 +75,6 @@ pub struct DaemonSocket {
 const ADMIN: DaemonSocket = DaemonSocket { name: "admin", option: "--socket" };
 const PLUGIN: DaemonSocket = DaemonSocket { name: "Docker plugin", option: "--docker-plugin" };
 
-/// Update interval of the status for health checks.
-const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// Name of a plugin socket that the supervisor passes (`FileDescriptorName=` of a socket unit).
 const PASSED_PLUGIN: &str = "docker-plugin";
 
@@ -292,8 +289,7 @@ pub async fn serve_admin(
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()
         .map_err(|error| broke(error.into()))?;
-    let (reporter, health) = tonic_health::server::health_reporter();
-    tokio::spawn(report_health(daemon.clone(), reporter));
+    tokio::spawn(warnings::post(daemon.clone()));
     let checked = daemon.clone();
     let access = layer_fn(move |inner| Access { daemon: checked.clone(), inner });
     let server = Server::builder()
@@ -302,7 +298,7 @@ pub async fn serve_admin(
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .layer(access)
         .add_service(reflection)
-        .add_service(health)
+        .add_service(HealthServer::new(HealthChecks(daemon.clone())))
         .add_service(AdminServiceServer::new(Admins(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(ClusterServiceServer::new(Cluster(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(TokenServiceServer::new(Tokens(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
@@ -316,34 +312,6 @@ pub async fn serve_admin(
     let remote = server.clone().serve_with_incoming_shutdown(remote, stop.clone().cancelled_owned());
     let here = server.serve_with_incoming_shutdown(UnixListenerStream::new(listener), stop.cancelled_owned());
     futures::future::try_join(here, remote).await.map(drop).map_err(|source| broke(source.into()))
-}
-
-/// Updates the status for health checks. The daemon itself always counts as serving; services that write count as
-/// serving while writes are possible.
-async fn report_health(daemon: Arc<Daemon>, reporter: HealthReporter) {
-    let writing = [
-        TokenServiceServer::<Tokens>::NAME,
-        NodeServiceServer::<Nodes>::NAME,
-        NetworkServiceServer::<Networks>::NAME,
-        EndpointServiceServer::<Endpoints>::NAME,
-    ];
-    while !daemon.stop.is_cancelled() {
-        let status = if can_write(&daemon) { ServingStatus::Serving } else { ServingStatus::NotServing };
-        for name in writing {
-            reporter.set_service_status(name, status).await;
-        }
-        daemon
-            .stop
-            .run_until_cancelled(pontoon_store::rt::sleep_until(Cadence::default().after(HEALTH_INTERVAL)))
-            .await;
-    }
-}
-
-fn can_write(daemon: &Daemon) -> bool {
-    daemon.try_member().is_some_and(|member| {
-        let status = member.store().status();
-        status.stopped.is_none() && status.leader.is_some() && member.store().is_connected()
-    })
 }
 
 #[cfg(test)]

@@ -39,6 +39,7 @@ short_names! {
     LeaseState "LEASE_STATE_",
     TaskState "TASK_STATE_",
     Standing "STANDING_",
+    Outage "OUTAGE_",
     Check "CHECK_",
     Level "LEVEL_",
     ObjectKind "OBJECT_KIND_",

@@ -32,6 +32,36 @@ impl v1::Member {
     }
 }
 
+impl v1::EndpointView {
+    /// Returns the state for tables, such as `active`, `active (unhealthy)` or `node down`.
+    pub fn condition(&self) -> String {
+        let Some(endpoint) = &self.endpoint else { return String::new() };
+        let health = endpoint.service.as_ref().map_or(0, |service| service.health);
+        condition(short_name::<v1::EndpointState>(endpoint.state), health, self.node_down)
+    }
+}
+
+impl v1::LeaseView {
+    /// Returns the state for tables, such as `active`, `active (unhealthy)` or `node down`.
+    pub fn condition(&self) -> String {
+        let Some(lease) = &self.lease else { return String::new() };
+        condition(short_name::<v1::LeaseState>(lease.state), self.health, self.node_down)
+    }
+}
+
+fn condition(state: String, health: i32, node_down: bool) -> String {
+    match health {
+        _ if node_down && state == "active" => "node down".to_owned(),
+        0 => state,
+        health => format!("{state} ({})", short_name::<v1::Health>(health)),
+    }
+}
+
+/// Returns the short name of an enumeration value, or the number if this program does not know the value.
+pub fn short_name<E: TryFrom<i32> + ShortName>(number: i32) -> String {
+    E::try_from(number).map_or_else(|_| number.to_string(), |value| value.short_name())
+}
+
 /// Metadata keys of calls between members.
 pub mod metadata {
     /// Cluster id of the caller.

@@ -31,6 +31,7 @@ pub use change_log::{Changes, Compacted, KeptObject};
 pub use disk::durable::write_durably;
 pub use disk::witness::Witness;
 pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, hello, hello_member};
+pub use port::warnings::WARNING_LIFE;
 pub use port::{PeerServer, StoreSlot};
 pub use raft::guard::StateGuard;
 #[cfg(feature = "sim")]

@@ -57,9 +57,12 @@ impl Diagnosis {
         Ok(())
     }
 
-    /// Fails if a check outside `checks` reports a problem.
+    /// Fails if a check outside `checks` reports a problem. The verdict may repeat the problems of `checks`.
     fn only(&self, checks: &[&str]) -> Result<()> {
-        let well = |finding: &&Value| finding["level"] == "ok" || checks.iter().any(|check| finding["check"] == *check);
+        let well = |finding: &&Value| {
+            finding["level"] == "ok"
+                || checks.iter().any(|check| finding["check"] == *check || finding["check"] == "status")
+        };
         ensure!(self.findings.iter().all(|finding| well(&finding)), "something else than {checks:?}: {self:#?}");
         Ok(())
     }

@@ -47,6 +47,7 @@ mod support;
 mod tokens;
 mod tunnels;
 mod upgrade;
+mod verdict;
 mod voters;
 mod watch;
 

@@ -25,7 +25,7 @@ impl Metrics {
     }
 
     /// Checks that a sample has this value.
-    fn is(&self, sample: &str, value: f64) -> Result<()> {
+    pub(crate) fn is(&self, sample: &str, value: f64) -> Result<()> {
         let actual = self.get(sample)?;
         // All compared samples are whole numbers.
         ensure!((actual - value).abs() < 0.5, "{sample} is {actual}, not {value}");
@@ -39,7 +39,7 @@ impl Metrics {
     }
 }
 
-fn serving(hosts: usize, address: &str) -> Options {
+pub(crate) fn serving(hosts: usize, address: &str) -> Options {
     let args = vec!["--metrics".to_owned(), address.to_owned()];
     Options { hosts, daemon: DaemonOptions { args, ..DaemonOptions::default() }, ..Options::default() }
 }

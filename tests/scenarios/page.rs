@@ -33,7 +33,7 @@ pub(super) fn send_request(netns: &Netns, address: &str, request: &str) -> Resul
 }
 
 /// Returns the page of a host.
-fn page(cluster: &Cluster, host: usize) -> Result<String> {
+pub(super) fn page(cluster: &Cluster, host: usize) -> Result<String> {
     let answer = send_request(&cluster.hosts()[host].netns, DEFAULT, &format!("GET / HTTP/1.1\r\nHost: {DEFAULT}"))?;
     ensure!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     Ok(answer)

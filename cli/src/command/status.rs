@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pontoon_proto::v1::{StatusRequest, StatusResponse};
+use pontoon_proto::v1::{Level, StatusRequest, StatusResponse};
 use tokio::time::{sleep, timeout};
 
 use crate::args::{Global, StatusArgs};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
-use crate::render::status::failure;
+use crate::render::status::verdict;
 use crate::render::version::Versions;
 use crate::session::{Kind, Session, with_spinner};
 
@@ -38,15 +38,15 @@ async fn ask(global: &Global) -> Result<StatusResponse, Failure> {
 /// Asks until this node works. The daemon may start, or join a cluster, meanwhile.
 async fn wait(global: &Global) -> Result<StatusResponse, Failure> {
     let limit = global.timeout.unwrap_or(WAIT_TIMEOUT);
-    let mut latest = "no answer of pontoond".to_owned();
+    let (mut latest, mut cure) = ("no answer of pontoond".to_owned(), String::new());
     let working = async {
         loop {
             match ask(global).await {
-                Ok(answer) => match failure(&answer) {
-                    Some(reason) => latest = reason,
-                    None => return Ok(answer),
+                Ok(answer) => match verdict(&answer) {
+                    found if found.level() == Level::Failure => (latest, cure) = (found.summary, found.cure),
+                    _ => return Ok(answer),
                 },
-                Err(error) if error.may_pass() => latest = error.message,
+                Err(error) if error.may_pass() => (latest, cure) = (error.message, String::new()),
                 Err(error) => return Err(error),
             }
             sleep(POLL_INTERVAL).await;
@@ -56,7 +56,8 @@ async fn wait(global: &Global) -> Result<StatusResponse, Failure> {
         return answer;
     }
     let message = format!("this node does not work after {limit:?}: {latest}");
-    Err(Failure::local("NOT_READY", message, "pontoon doctor looks for the cause; --timeout waits longer"))
+    let cure = if cure.is_empty() { "pontoon doctor looks for the cause" } else { &cure };
+    Err(Failure::local("NOT_READY", message, format!("{cure}; --timeout waits longer")))
 }
 
 /// Runs `pontoon version`. Prints the version of this command also without a daemon.

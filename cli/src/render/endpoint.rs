@@ -1,8 +1,8 @@
 //! Endpoints: `attach`, `detach`, and the containers in an `inspect`.
 
-use pontoon_proto::v1::{AttachResponse, DetachResponse, Endpoint, EndpointState, EndpointView, Health};
+use pontoon_proto::v1::{AttachResponse, DetachResponse, EndpointView};
 
-use super::{list, name, or_none, table};
+use super::{list, or_none, table};
 
 /// Formats the interfaces of an attached namespace.
 pub(crate) fn attached(answer: &AttachResponse) -> String {
@@ -27,20 +27,11 @@ pub(crate) fn detached(answer: &DetachResponse) -> String {
     lines.collect()
 }
 
-/// Formats the state with the health, such as `active (unhealthy)`.
-fn state(endpoint: &Endpoint) -> String {
-    let state = name::<EndpointState>(endpoint.state);
-    match endpoint.service.as_ref().filter(|service| service.health() != Health::Unspecified) {
-        Some(service) => format!("{state} ({})", name::<Health>(service.health)),
-        None => state,
-    }
-}
-
 /// Formats the containers of a network.
 pub(super) fn on_network(endpoints: &[EndpointView]) -> String {
     let rows = endpoints.iter().map(|view| {
         let endpoint = view.endpoint.clone().unwrap_or_default();
-        let (address, state) = (list(&endpoint.addresses), state(&endpoint));
+        let (address, state) = (list(&endpoint.addresses), view.condition());
         let ports = list(&endpoint.ports);
         [endpoint.name, address, endpoint.mac, view.node_name.clone(), view.vtep.clone(), state, ports]
     });
@@ -51,7 +42,7 @@ pub(super) fn on_network(endpoints: &[EndpointView]) -> String {
 pub(super) fn on_node(endpoints: &[EndpointView]) -> String {
     let rows = endpoints.iter().map(|view| {
         let endpoint = view.endpoint.clone().unwrap_or_default();
-        let (address, state) = (list(&endpoint.addresses), state(&endpoint));
+        let (address, state) = (list(&endpoint.addresses), view.condition());
         let netns = endpoint.sandbox.unwrap_or_default().netns;
         [endpoint.name, view.network_name.clone(), address, endpoint.mac, endpoint.ifname, state, or_none(&netns)]
     });

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use pontoon_proto::v1::{InspectLeaseResponse, LeaseState, LeaseView, PastHolder};
+use pontoon_proto::v1::{InspectLeaseResponse, LeaseView, PastHolder};
 
-use super::{ago, block, container, name, or_none, section, since, table, time};
+use super::{ago, block, container, or_none, section, since, table, time};
 
 /// Formats all leases.
 pub(crate) fn list(leases: &[LeaseView], now: Timestamp) -> String {
     let rows = leases.iter().map(|view| {
         let lease = view.lease.clone().unwrap_or_default();
-        let (state, holder) = (name::<LeaseState>(lease.state), container(&lease.name));
+        let (state, holder) = (view.condition(), container(&lease.name));
         let (node, mac) = (or_none(&view.node_name), or_none(&view.mac));
         [view.network_name.clone(), lease.address, state, holder, node, mac, ago(lease.since_ms, now)]
     });
@@ -21,11 +21,11 @@ pub(crate) fn list(leases: &[LeaseView], now: Timestamp) -> String {
 /// Formats one address with its current and previous holders.
 pub(crate) fn inspect(answer: &InspectLeaseResponse, now: Timestamp) -> String {
     let view = answer.lease.clone().unwrap_or_default();
-    let lease = view.lease.unwrap_or_default();
+    let (state, lease) = (view.condition(), view.lease.unwrap_or_default());
     let mut lines = vec![
         ("Address", lease.address),
         ("Network", format!("{} (id {})", view.network_name, lease.network)),
-        ("State", name::<LeaseState>(lease.state)),
+        ("State", state),
         ("Since", since(lease.since_ms, now)),
     ];
     if lease.until_ms > 0 {

@@ -22,7 +22,7 @@ use comfy_table::{Row, Table, presets};
 use jiff::fmt::friendly::{Designator, Spacing, SpanPrinter};
 use jiff::{Span, Timestamp};
 use pontoon_proto::v1::Freshness;
-use pontoon_proto::{ShortName, one_line};
+use pontoon_proto::{one_line, short_name as name};
 
 /// Spaces between columns, as in Docker's tables.
 const COLUMN_GAP: u16 = 3;
@@ -145,11 +145,6 @@ fn container(name: &str) -> String {
 /// Returns the text, or a placeholder for an empty text.
 fn or_none(text: &str) -> String {
     if text.is_empty() { NONE.to_owned() } else { text.to_owned() }
-}
-
-/// Returns the short name of an enumeration value, or the number if this program does not know the value.
-fn name<E: TryFrom<i32> + ShortName>(number: i32) -> String {
-    E::try_from(number).map_or_else(|_| number.to_string(), |value| value.short_name())
 }
 
 #[cfg(test)]

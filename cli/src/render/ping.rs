@@ -37,7 +37,8 @@ pub(crate) fn verdict(answer: &PingResponse) -> (Level, String) {
         _ => format!("node {node_name}"),
     };
     if answer.round_trips_us.is_empty() {
-        return (Level::Failure, format!("{target} does not answer"));
+        let cause = if answer.cause.is_empty() { String::new() } else { format!(": {}", answer.cause) };
+        return (Level::Failure, format!("{target} does not answer{cause}"));
     }
     if *largest > 0 && largest < full {
         return (Level::Failure, format!("{target} answers, but packets of more than {largest} bytes are lost"));
@@ -94,6 +95,7 @@ mod tests {
         let endpoint = Endpoint { name: "centos2".into(), ..Endpoint::default() };
         PingResponse {
             encrypted: false,
+            cause: String::new(),
             node_name: "host2".into(),
             container: Some(EndpointView { endpoint: Some(endpoint), ..EndpointView::default() }),
             sender: "centos1".into(),
@@ -146,6 +148,11 @@ Size: -
                 PingResponse { round_trips_us: vec![], largest: 0, ..answer() },
                 Level::Failure,
                 "container centos2 on node host2 does not answer",
+            ),
+            (
+                PingResponse { round_trips_us: vec![], cause: "node host2 is down".into(), ..answer() },
+                Level::Failure,
+                "container centos2 on node host2 does not answer: node host2 is down",
             ),
             (
                 PingResponse { largest: 1400, ..answer() },

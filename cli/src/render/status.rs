@@ -1,7 +1,9 @@
 //! `pontoon status`.
 
 use jiff::Timestamp;
-use pontoon_proto::v1::{AddressFamily, Cluster, DataPlane, Member, StatusResponse, TaskState, TaskStatus};
+use pontoon_proto::v1::{
+    AddressFamily, Cluster, DataPlane, Level, Member, StatusResponse, TaskState, TaskStatus, Verdict,
+};
 
 use super::cluster::{encryption, voters};
 use super::network::data_path;
@@ -13,7 +15,8 @@ use super::{ago, block, list, name, or_none, section, since, table};
 pub(crate) fn status(answer: &StatusResponse, verbose: bool, now: Timestamp) -> String {
     let warnings = warnings(answer);
     let listed: String = warnings.iter().map(|warning| format!("- {warning}\n")).collect();
-    let mut text = format!("{}\n{listed}\n", verdict(answer, &warnings));
+    let Verdict { level, summary: reason, .. } = verdict(answer);
+    let mut text = format!("{}: {reason}\n{listed}\n", name::<Level>(level));
     if answer.cluster_id.is_empty() {
         text += &block(&[("Version", answer.version.clone())]);
     } else {
@@ -29,41 +32,32 @@ pub(crate) fn status(answer: &StatusResponse, verbose: bool, now: Timestamp) -> 
     text
 }
 
-/// Returns one line that says whether all is well: `ok`, `warning` or `failure`, as in `pontoon doctor`.
-fn verdict(answer: &StatusResponse, warnings: &[String]) -> String {
-    if let Some(reason) = failure(answer) {
-        return format!("failure: {reason}");
-    }
-    let all = answer.members.len();
-    let ready = answer.members.iter().filter(|member| state_name(member) == "ready").count();
-    let nodes = match (ready, all) {
-        (1, 1) => "the only node is ready".to_owned(),
-        _ if ready == all => format!("all {all} nodes are ready"),
-        _ => format!("{ready} of {all} nodes are ready"),
-    };
-    let level = if warnings.is_empty() { "ok" } else { "warning" };
-    format!("{level}: {nodes}")
+/// Returns the verdict of the daemon.
+pub(crate) fn verdict(answer: &StatusResponse) -> Verdict {
+    answer.verdict.clone().unwrap_or_else(|| {
+        let (level, summary) = verdict_of_old_daemon(answer);
+        Verdict { level: level.into(), summary, cure: String::new() }
+    })
 }
 
-/// Returns the reason why this node does not work. `None`: the node accepts changes and containers.
-pub(crate) fn failure(answer: &StatusResponse) -> Option<String> {
-    let own = answer.members.iter().find(|member| member.node.as_ref().is_some_and(|node| node.id == answer.node_id));
-    let state = own.map(state_name).unwrap_or_default();
+/// Derives a verdict from the status of a daemon that sends no verdict.
+fn verdict_of_old_daemon(answer: &StatusResponse) -> (Level, String) {
+    let is_ready = |member: &&Member| state_name(member) == "ready";
+    let is_own = |member: &Member| member.node.as_ref().is_some_and(|node| node.id == answer.node_id);
+    let (all, ready) = (answer.members.len(), answer.members.iter().filter(is_ready));
     let plane = answer.data_plane.clone().unwrap_or_default();
-    if answer.cluster_id.is_empty() {
-        return Some("this host is in no cluster: use pontoon init or pontoon join".to_owned());
+    let failure = |reason: &str| (Level::Failure, reason.to_owned());
+    match (ready.clone().count(), plane.failures.len()) {
+        _ if answer.cluster_id.is_empty() => failure("this host is in no cluster: use pontoon init or pontoon join"),
+        _ if answer.leader == 0 => failure("the cluster has no leader, and rejects changes"),
+        _ if !ready.clone().any(is_own) => failure("this node is not ready"),
+        _ if !plane.first_pass_done => failure("pontoond has not prepared the networks of this host yet"),
+        (_, failed @ 1..) => failure(&format!("{failed} of the latest steps on this host failed")),
+        (ready, _) if ready < all => (Level::Warning, format!("{ready} of {all} nodes are ready")),
+        _ if !warnings(answer).is_empty() => (Level::Warning, "the cluster has problems".to_owned()),
+        (1, _) => (Level::Ok, "the only node is ready".to_owned()),
+        _ => (Level::Ok, format!("all {all} nodes are ready")),
     }
-    if answer.leader == 0 {
-        return Some("the cluster has no leader, and rejects changes".to_owned());
-    }
-    if state != "ready" {
-        return Some(format!("this node is not ready, but {}", or_none(&state)));
-    }
-    if !plane.first_pass_done {
-        return Some("pontoond has not prepared the networks of this host yet".to_owned());
-    }
-    let failed = plane.failures.len();
-    (failed > 0).then(|| format!("{failed} of the latest steps on this host failed"))
 }
 
 /// Returns the warnings of the daemon, and the errors of its background tasks.
@@ -145,6 +139,9 @@ fn applied(answer: &StatusResponse, now: Timestamp) -> String {
 fn quorum(answer: &StatusResponse) -> String {
     let voters = answer.members.iter().filter(|member| member.voter).count();
     let voters = if voters == 1 { "1 voter".to_owned() } else { format!("{voters} voters") };
+    if answer.leader == 0 {
+        return format!("{} of {voters}; not reached now", answer.quorum);
+    }
     let tolerates = match answer.tolerates {
         0 => "none".to_owned(),
         more => format!("{more} more"),

@@ -59,6 +59,7 @@ fn endpoint(id: u64) -> EndpointView {
             ports: if id == 1 { vec!["0.0.0.0:8080->80/tcp".into()] } else { Vec::new() },
             ..Default::default()
         }),
+        node_down: false,
         network_name: "my-overlay".into(),
         node_name: format!("host{id}"),
         vtep: format!("192.168.140.{}", 199 + id),
@@ -249,6 +250,7 @@ fn leases() {
         node_name: node_name.into(),
         mac: mac.into(),
         previous_nodes: [(9, "host9".to_owned())].into(),
+        ..Default::default()
     };
     let views = [
         view(lease("10.0.0.1", LeaseState::Reserved, "gateway", 0), "", ""),
@@ -368,13 +370,14 @@ fn status() -> StatusResponse {
         }),
         state_hash: "abcd".into(),
         certificate_until_ms: NOW_MS + 90 * 24 * 60 * MINUTE,
+        verdict: None,
     }
 }
 
 #[test]
 fn the_status() {
     let expected = "
-warning: all 3 nodes are ready
+warning: the cluster has problems
 - host2 has MTU 1400, network my-overlay needs 1500
 - the background task report fails: no leader
 
@@ -428,14 +431,19 @@ fn the_first_line_says_whether_all_is_well() {
     let plane = well.data_plane.clone().unwrap();
     assert_eq!(first_line(&well), "ok: all 3 nodes are ready");
     assert_eq!(first_line(&StatusResponse { members: vec![member(1)], ..well.clone() }), "ok: the only node is ready");
+    let verdict = pontoon_proto::v1::Verdict { level: 3, summary: "the daemon decides".into(), cure: String::new() };
+    assert_eq!(first_line(&StatusResponse { verdict: Some(verdict), ..well.clone() }), "failure: the daemon decides");
     let mut joining = member(2);
     joining.node.as_mut().unwrap().state = NodeState::Joining.into();
     let members = vec![member(1), joining];
-    assert_eq!(first_line(&StatusResponse { members: members.clone(), ..well.clone() }), "ok: 1 of 2 nodes are ready");
+    assert_eq!(
+        first_line(&StatusResponse { members: members.clone(), ..well.clone() }),
+        "warning: 1 of 2 nodes are ready"
+    );
     for (status, reason) in [
         (StatusResponse::default(), "this host is in no cluster: use pontoon init or pontoon join"),
         (StatusResponse { leader: 0, ..well.clone() }, "the cluster has no leader, and rejects changes"),
-        (StatusResponse { members, node_id: 2, ..well.clone() }, "this node is not ready, but joining"),
+        (StatusResponse { members, node_id: 2, ..well.clone() }, "this node is not ready"),
         (
             StatusResponse { data_plane: None, ..well.clone() },
             "pontoond has not prepared the networks of this host yet",
@@ -446,9 +454,7 @@ fn the_first_line_says_whether_all_is_well() {
         ),
     ] {
         assert_eq!(first_line(&status), format!("failure: {reason}"));
-        assert_eq!(status::failure(&status).as_deref(), Some(reason));
     }
-    assert_eq!(status::failure(&well), None);
 }
 
 #[test]

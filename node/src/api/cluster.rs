@@ -47,7 +47,7 @@ impl ClusterService for Cluster {
     }
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
-        Ok(Response::new(status::status(&self.0)))
+        Ok(Response::new(status::current(&self.0).await))
     }
 
     async fn rotate_authority(

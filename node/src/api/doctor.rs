@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::ping::ping;
+use super::status::{self, Answers};
 use crate::daemon::Daemon;
 use crate::docker;
 use crate::host;
@@ -22,7 +23,7 @@ use crate::kernel;
 use crate::member::Member;
 use crate::member::clock;
 use crate::member::place::with_place;
-use crate::member::{probe, switching, tunnels};
+use crate::member::{hosts, probe, switching, tunnels};
 use crate::plan::doctor::{
     self, Check, ClusterPlace, EngineLook, FeatureTest, Finding, Greeting, HostLook, Level, PathSizes, PluginLook,
     peer_port, vxlan_port,
@@ -66,6 +67,7 @@ impl From<Finding> for v1::Finding {
             Check::Vxlan => v1::Check::Vxlan,
             Check::Speed => v1::Check::Speed,
             Check::Encryption => v1::Check::Encryption,
+            Check::Status => v1::Check::Status,
         };
         let level = match finding.level {
             Level::Ok => v1::Level::Ok,
@@ -86,8 +88,6 @@ impl From<Finding> for v1::Finding {
 const BLOCKING_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for an answer of another node.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for an answer of a majority of the voters.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Results of all checks.
 struct Seen {
@@ -102,8 +102,8 @@ struct Seen {
     /// True if the kernel has WireGuard.
     wireguard: bool,
     tunnels: Result<TunnelLook, String>,
-    /// Error if no majority of the voters has answered.
-    silence: Option<String>,
+    /// Answers of the leader.
+    answers: Answers,
 }
 
 /// Examines everything that this daemon depends on, without changes.
@@ -124,6 +124,13 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     }
     found.extend(doctor::reconcile(pass.first_pass_done, pass.last_pass_steps, &pass.failures));
     found.extend(tasks);
+    let answers = seen.answers;
+    member.with_reach(&answers.contact, |reach, _| reach.advise(&mut found));
+    found.push(status::describe(daemon, Some(&member), &answers).1);
+    found.extend(answers.others.warnings.into_iter().map(|v1::NodeWarning { node, text }| {
+        let (evidence, cure) = (format!("on node {node}: {text}"), format!("run pontoon doctor on {node}"));
+        Finding::warning(Check::Status, evidence, cure).about(node)
+    }));
     found
 }
 
@@ -134,7 +141,10 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         let docker = daemon.config.docker.as_ref()?;
         Some(tokio::join!(docker::look_at_engine(&docker.socket), docker::look_at_plugin(&docker.plugin)))
     };
-    let silence = async { member?.store().read_barrier(QUORUM_TIMEOUT).await.err().map(|error| error.to_string()) };
+    let answers = async {
+        let Some(member) = member else { return Answers::default() };
+        tokio::join!(status::ask(daemon, member), status::test_nodes(daemon, member)).0
+    };
     let probes = async {
         let Some(member) = member else { return Ok(BTreeSet::new()) };
         let round = probe::round(member, &daemon.config.names()).await;
@@ -144,7 +154,7 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         let Some(member) = member else { return Ok(TunnelLook::default()) };
         tunnels::test(member, &daemon.config.names()).await.map_err(|error| error.to_string())
     };
-    let (host, trials, engine, greetings, paths, probes, wireguard, tunnels, silence) = tokio::join!(
+    let (host, trials, engine, greetings, paths, probes, wireguard, tunnels, answers) = tokio::join!(
         blocking(move || kernel::look(&names, vtep, port).map_err(|error| error.to_string())),
         blocking(|| Ok(kernel::trials())),
         engine,
@@ -153,9 +163,9 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         probes,
         switching::has_wireguard(),
         tunnels,
-        silence,
+        answers,
     );
-    Seen { host, trials, engine, greetings, paths, probes, wireguard, tunnels, silence }
+    Seen { host, trials, engine, greetings, paths, probes, wireguard, tunnels, answers }
 }
 
 /// Returns the UDP port for VXLAN: the cluster's port, or the configured port outside a cluster.
@@ -185,7 +195,13 @@ async fn greetings(member: Option<&Member>) -> BTreeMap<NodeId, Result<Greeting,
         (node, greeting.map_err(|error| error.to_string()))
     };
     let requests = nodes.into_iter().map(|(node, address)| greet(node, address));
-    futures::future::join_all(requests).await.into_iter().collect()
+    let greetings: BTreeMap<_, _> = futures::future::join_all(requests).await.into_iter().collect();
+    // The cure for a silent node depends on its outage.
+    let is_own = |id: NodeId, greeting: &Greeting| greeting.cluster == Some(member.cluster()) && greeting.node == id;
+    let silent = greetings.iter().filter(|(id, greeting)| !greeting.as_ref().is_ok_and(|answer| is_own(**id, answer)));
+    let silent: Vec<NodeId> = silent.map(|(id, _)| *id).collect();
+    hosts::test_new(member, silent).await;
+    greetings
 }
 
 /// Tests which packet sizes reach the other nodes from this node's data address.
@@ -200,7 +216,7 @@ async fn paths(member: Option<&Member>, vtep: Option<IpAddr>) -> (PathSizes, Res
 
 fn findings(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> Vec<Finding> {
     let mut found = vec![doctor::cluster(place)];
-    found.extend(place.map(|place| doctor::quorum(place, seen.silence.as_deref())));
+    found.extend(place.map(|place| doctor::quorum(place, seen.answers.contact.error.as_deref())));
     found.extend(of_engine(daemon, place, seen));
     found.extend(match &seen.trials {
         Ok(trials) => doctor::kernel(&kernel::release(), trials),

@@ -105,10 +105,18 @@ pub(super) fn tunnels(state: &State, me: NodeId, look: &TunnelLook) -> Vec<v1::T
     described.collect()
 }
 
-/// Returns the warnings for `pontoon status`.
-pub(super) fn warnings(member: &Member, state: &State) -> Vec<String> {
+/// Returns the warnings about the encryption of the cluster.
+pub(super) fn warnings(state: &State) -> Vec<String> {
+    texts(doctor::encryption(state))
+}
+
+/// Returns the warnings about this node's tunnels to the nodes whose daemon runs.
+pub(super) fn own_warnings(member: &Member, state: &State, runs: impl Fn(&NodeId) -> bool) -> Vec<String> {
     let (look, silent) = (member.tunnels.latest(), member.tunnels.silent.unreached());
-    let silent = silent.into_iter().filter_map(|other| doctor::tunnel(state, member.node(), other, &look));
-    let found = doctor::encryption(state).into_iter().chain(silent).chain([doctor::clear_packets(&look)]);
-    found.filter(|finding| finding.level != Level::Ok).map(Finding::warning_text).collect()
+    let silent = silent.into_iter().filter(runs).filter_map(|other| doctor::tunnel(state, member.node(), other, &look));
+    texts(silent.chain([doctor::clear_packets(&look)]))
+}
+
+fn texts(findings: impl IntoIterator<Item = Finding>) -> Vec<String> {
+    findings.into_iter().filter(|finding| finding.level != Level::Ok).map(Finding::warning_text).collect()
 }

@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod doctor;
 mod encryption;
 pub mod endpoint;
+pub(crate) mod health;
 pub mod name;
 pub mod network;
 pub mod node;
@@ -13,6 +14,7 @@ mod ping;
 pub mod status;
 pub mod token;
 pub(crate) mod voting;
+pub(crate) mod warnings;
 pub mod watch;
 
 use std::net::SocketAddr;
@@ -26,11 +28,50 @@ use pontoon_store::{Standing, StoreStatus};
 
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
+use crate::plan::hosts::Outage;
+use crate::plan::verdict::Reach;
 
 pub(crate) use network::select_leases;
 
+/// Converts nodes to API messages, with their roles and their answers to this node.
+fn members<'a>(
+    own: &Member,
+    reach: &Reach<'_>,
+    status: &StoreStatus,
+    nodes: impl IntoIterator<Item = &'a Node>,
+) -> Vec<v1::Member> {
+    let (round_trips, mut unreached) = (own.probes.round_trips(), own.silent.unreached());
+    let tunnels = own.tunnels.latest().answered;
+    unreached.extend(own.tunnels.silent.unreached().difference(&tunnels));
+    let convert = |node: &Node| {
+        let (mut member, outage) = (member(node, status), reach.outages.get(&node.id).copied());
+        let runs = !reach.is_down(node) && outage.is_none();
+        if let Some(shown) = member.node.as_mut().filter(|_| reach.is_down(node)) {
+            shown.set_state(v1::NodeState::Down);
+        }
+        member.set_outage(outage.map_or(v1::Outage::Unspecified, Into::into));
+        member.unreached = runs && unreached.contains(&node.id);
+        member.round_trip_us = round_trips.get(&node.id).filter(|_| runs).copied().map(ping::micros);
+        member
+    };
+    nodes.into_iter().map(convert).collect()
+}
+
+impl From<Outage> for v1::Outage {
+    fn from(outage: Outage) -> Self {
+        match outage {
+            Outage::HostDown => Self::HostDown,
+            Outage::DaemonDown => Self::DaemonDown,
+            Outage::DaemonHung => Self::DaemonHung,
+            Outage::PortBlocked => Self::PortBlocked,
+            Outage::DataLost => Self::DataLost,
+            Outage::OtherNode => Self::OtherNode,
+        }
+    }
+}
+
 /// Converts a node to an API message, and adds its role in the Raft membership.
-pub(crate) fn member(node: &Node, status: &StoreStatus) -> v1::Member {
+fn member(node: &Node, status: &StoreStatus) -> v1::Member {
     let peer = status.members.get(&node.raft_id);
     let observer = status.observers.get(&node.raft_id);
     v1::Member {
@@ -42,6 +83,7 @@ pub(crate) fn member(node: &Node, status: &StoreStatus) -> v1::Member {
         observer: peer.is_none(),
         missing: missing(node.raft_id, status),
         standing: standing(node, status).into(),
+        ..v1::Member::default()
     }
 }
 

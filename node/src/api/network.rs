@@ -79,7 +79,7 @@ impl NetworkService for Networks {
         let reserved = leases.filter(|lease| lease.state == LeaseState::Reserved);
         Ok(Response::new(v1::InspectNetworkResponse {
             network: Some(network.into()),
-            endpoints: endpoints.collect(),
+            endpoints: objects::with_dead_hosts(&member, endpoints),
             waiting_for: encryption::names(&state, network.switch.iter().flat_map(|switch| &switch.waiting)),
             data_path: data_paths(&member, &state).into_iter().find(|path| path.network == network.name),
             reserved: reserved.map(|lease| objects::lease(&state, lease)).filter_map(|view| view.lease).collect(),
@@ -137,7 +137,7 @@ impl NetworkService for Networks {
         let member = self.0.member()?;
         let freshness = member.read(request.read, ReadExtent::Network(&request.network)).await;
         let state = freshness.look(&member);
-        let leases = select_leases(&state, &request)?;
+        let leases = objects::leases_with_dead_hosts(&member, select_leases(&state, &request)?);
         Ok(Response::new(v1::ListLeasesResponse { leases, freshness: Some(freshness.of(&state)) }))
     }
 
@@ -153,7 +153,7 @@ impl NetworkService for Networks {
         let state = freshness.look(&member);
         let lease = find_lease(&state, address)?;
         Ok(Response::new(v1::InspectLeaseResponse {
-            lease: Some(objects::lease(&state, lease)),
+            lease: objects::leases_with_dead_hosts(&member, vec![objects::lease(&state, lease)]).pop(),
             freshness: Some(freshness.of(&state)),
         }))
     }

@@ -29,11 +29,13 @@ impl NodeService for Nodes {
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let member = self.0.member()?;
-        let freshness = member.read_own(request.into_inner().read).await;
-        let status = member.store().status();
-        let state = member.store().state();
-        let nodes = state.nodes.values().map(|node| super::member(node, &status));
-        Ok(Response::new(v1::ListNodesResponse { nodes: nodes.collect(), freshness: Some(freshness.of(&state)) }))
+        let basis = member.read_own(request.into_inner().read).await;
+        let has_read = basis.of(&member.store().state()).linearizable;
+        Ok(Response::new(member.with_reach(&member.heard_leader(has_read), |reach, status| {
+            let state = reach.place.state;
+            let nodes = super::members(&member, reach, status, state.nodes.values());
+            v1::ListNodesResponse { nodes, freshness: Some(basis.of(state)) }
+        })))
     }
 
     async fn inspect_node(
@@ -45,18 +47,17 @@ impl NodeService for Nodes {
         let freshness = member.read(request.read, ReadExtent::Endpoints).await;
         // The task board reports a test that fails.
         let look = tunnels::test(&member, &self.0.config.names()).await.unwrap_or_else(|_| member.tunnels.latest());
-        let status = member.store().status();
+        let node = objects::find_node(&freshness.look(&member), &request.node)?.clone();
+        let has_read = freshness.of(&freshness.look(&member)).linearizable;
+        let contact = member.heard_leader(has_read);
+        let shown = member.with_reach(&contact, |reach, status| super::members(&member, reach, status, [&node]).pop());
         let state = freshness.look(&member);
-        let node = objects::find_node(&state, &request.node)?;
         let endpoints = state.containers_of_node(node.id).map(|endpoint| objects::endpoint(&state, endpoint));
+        let endpoints = objects::with_dead_hosts(&member, endpoints);
         let mut tunnels = encryption::tunnels(&state, member.node(), &look);
         tunnels.retain(|tunnel| node.id == member.node() || tunnel.node == node.name);
-        Ok(Response::new(v1::InspectNodeResponse {
-            tunnels,
-            node: Some(super::member(node, &status)),
-            endpoints: endpoints.collect(),
-            freshness: Some(freshness.of(&state)),
-        }))
+        let freshness = Some(freshness.of(&state));
+        Ok(Response::new(v1::InspectNodeResponse { tunnels, node: shown, endpoints, freshness }))
     }
 
     async fn remove_node(

@@ -12,9 +12,10 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::place::with_place;
 use crate::member::read::ReadExtent;
-use crate::member::{Member, objects, probe};
+use crate::member::{Member, hosts, objects, probe};
 use crate::plan;
 use crate::plan::doctor::{PathSizes, path_sizes};
+use crate::plan::hosts::Outage;
 use crate::plan::ping::{Sender, Target, TunnelWay, find, tunnel_to};
 
 /// Number of packets whose round-trip time is measured.
@@ -55,7 +56,16 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
     match sender {
         Some(sender) => from_container(sender, &mut response).await?,
         None if node.id != member.node() => from_node(daemon, &member, &node, tunnel, &mut response).await?,
-        None => {}
+        None => return Ok(response),
+    }
+    if response.round_trips_us.is_empty() {
+        hosts::test_new(&member, [node.id]).await;
+        // Containers and tunnels need no daemon.
+        let needs_daemon = response.sender.is_empty() && !response.encrypted && response.port != 0;
+        let outage = member.outages().remove(&node.id).filter(|outage| needs_daemon || *outage == Outage::HostDown);
+        response.cause =
+            outage.map(|outage| format!("node {} is down: {}", node.name, outage.cause())).unwrap_or_default();
+        response.container = objects::with_dead_hosts(&member, response.container.into_iter()).pop();
     }
     Ok(response)
 }
@@ -146,6 +156,6 @@ fn largest(sizes: &PathSizes) -> u32 {
     sizes.values().filter_map(|sizes| sizes.last().copied()).max().unwrap_or_default()
 }
 
-fn micros(time: Duration) -> u64 {
+pub(super) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

@@ -103,6 +103,7 @@ pub async fn init(
     info!(cluster = %membership.cluster, node = %node.id, name = node.name, "created a cluster");
     let member = enter(daemon, &mut data, store)?;
     switching::first_key(&member).await;
+    let node = member.ready().await.unwrap_or(node);
     let cluster_id = membership.cluster.to_string();
     Ok(v1::InitResponse { cluster_id, node: Some((&node).into()), join_token: token.to_string() })
 }

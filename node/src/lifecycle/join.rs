@@ -79,20 +79,29 @@ pub async fn join(daemon: &Arc<Daemon>, request: v1::JoinRequest) -> Result<v1::
     if lacks_wireguard && member.store().state().uses_tunnels() {
         warnings.push(wireguard(false, true).warning_text());
     }
+    let node = member.ready().await.unwrap_or(node);
     warnings.extend(probe::after_arrival(&member, &daemon.config.names(), false).await);
     Ok(v1::JoinResponse { cluster_id: cluster.to_string(), node: Some((&node).into()), warnings })
 }
 
 /// Requests the admission to the cluster. Retries while the cluster still considers the replaced node alive: the
 /// cluster notices a failure after a few seconds.
-async fn admitted(client: &mut JoinClient, node: &AdmitNode, token: &JoinToken) -> Result<Admitted, AdmitError> {
+async fn admitted(client: &mut JoinClient, node: &AdmitNode, token: &JoinToken) -> Result<Admitted, DaemonError> {
     let end = Instant::now() + DOWN_DEADLINE;
     loop {
         match client.admit(node, token, ADMIT_DEADLINE).await {
             Err(AdmitError::Rejected(rejection)) if rejection.reason == Reason::NodeAlive && Instant::now() < end => {
                 sleep(RETRY_DELAY).await;
             }
-            answer => return answer,
+            Err(error @ AdmitError::NoQuorum { .. }) => {
+                let hint = format!(
+                    "bring the missing nodes back; if they are lost for good, run pontoon recover on {}, and join with \
+                     the new token, without --replace",
+                    client.host.name
+                );
+                return Err(DaemonError { hint, ..error.into() });
+            }
+            answer => return Ok(answer?),
         }
     }
 }

@@ -47,7 +47,7 @@ pub async fn leave(
                 .map_or_else(|| member.node().to_string(), |n| n.name.clone());
             warnings.push(format!(
                 "the cluster does not know that this node has left ({}): run pontoon node rm {name} --force on a \
-                 member",
+                 member; if the majority is lost for good, run pontoon recover on a remaining member instead",
                 error.message
             ));
         }

@@ -71,7 +71,7 @@ pub async fn restore(
     let (store, certificate) = clean_up_on_error(store, &data, begun).await?;
     info!(cluster = %new.id, node = %node.id, of = response.old_cluster_id, "restored a cluster from a backup");
     data.enter(membership, BTreeMap::new(), new.credentials(certificate))?;
-    enter(daemon, &mut data, store)?;
+    let node = enter(daemon, &mut data, store)?.ready().await.unwrap_or(node);
     (response.cluster_id, response.node) = (membership.cluster.to_string(), Some((&node).into()));
     response.join_token = token.to_string();
     Ok(response)
@@ -127,6 +127,7 @@ pub async fn recover(
     data.finish_recovery()?;
     warn!(%cluster, index = response.index, "recovered the data of this node into a new cluster");
     resume_as(daemon, &mut data, membership).await?;
+    daemon.member()?.ready().await;
     response.done = true;
     (response.cluster_id, response.join_token) = (cluster.to_string(), token.to_string());
     Ok(response)

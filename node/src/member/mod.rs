@@ -2,7 +2,9 @@
 
 pub mod attach;
 pub(crate) mod clock;
+pub(crate) mod hosts;
 pub mod journal;
+pub(crate) mod leader;
 pub(crate) mod objects;
 pub(crate) mod own;
 pub(crate) mod path_mtu;
@@ -64,8 +66,12 @@ pub struct Member {
     /// Changes that the engine accepted and the cluster refused later.
     pub(crate) undone: Arc<UndoneChanges>,
     clocks: Mutex<ClockComparison>,
+    /// Outages of the other hosts.
+    hosts: hosts::Hosts,
     /// Nodes without a reply to VXLAN probes.
     pub(crate) silent: probe::SilentNodes,
+    /// Time and round-trip times of the latest VXLAN probes.
+    pub(crate) probes: probe::LatestRound,
     /// Results of the tests of the tunnels.
     pub(crate) tunnels: tunnels::TunnelHealth,
     stop: CancellationToken,
@@ -126,7 +132,9 @@ impl Member {
             repairs: Mutex::default(),
             undone,
             clocks: Mutex::default(),
+            hosts: hosts::Hosts::default(),
             silent: probe::SilentNodes::default(),
+            probes: probe::LatestRound::default(),
             tunnels: tunnels::TunnelHealth::default(),
             stop,
             background: Mutex::new(None),
@@ -234,12 +242,13 @@ impl Member {
         command: Command,
         origin: Option<&Origin>,
     ) -> Result<Outcome, DaemonError> {
-        Ok(self.store.propose(command.by(origin), end.saturating_duration_since(Instant::now())).await?)
+        let written = self.store.propose(command.by(origin), end.saturating_duration_since(Instant::now())).await;
+        written.map_err(|error| self.write_error(error))
     }
 
     /// Updates the local state to include every write acknowledged before this call.
     pub async fn refresh(&self) -> Result<(), DaemonError> {
-        Ok(self.store.read_barrier(READ_DEADLINE).await?)
+        self.store.read_barrier(READ_DEADLINE).await.map_err(|error| self.read_error(error))
     }
 
     /// Writes to an object that a user names, such as a network. `write` looks up the name in the local state and
@@ -261,7 +270,7 @@ impl Member {
         let end = Instant::now() + WRITE_DEADLINE;
         let refresh = async || {
             let left = end.saturating_duration_since(Instant::now());
-            Ok(self.store.read_barrier(left.min(READ_DEADLINE)).await?)
+            self.store.read_barrier(left.min(READ_DEADLINE)).await.map_err(|error| self.read_error(error))
         };
         if wanted.parse::<u64>().is_ok() {
             refresh().await?;
@@ -289,7 +298,7 @@ impl Member {
         loop {
             match self.store.read_barrier(WRITE_DEADLINE).await {
                 Err(ReadError::NoQuorum { missing }) if !self.store.majority_answers(&missing) => {
-                    return ReadError::NoQuorum { missing }.into();
+                    return self.read_error(ReadError::NoQuorum { missing });
                 }
                 // A removed member cannot read, although the majority answers. In this case, `expel` reports the
                 // removal.

@@ -2,11 +2,13 @@
 
 use pontoon_proto::v1;
 use pontoon_store::codec::lease_view;
+use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Endpoint, Lease, Network, Node};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
 
 use crate::error::DaemonError;
+use crate::member::Member;
 
 /// Returns the node with this name or id.
 pub(crate) fn find_node<'a>(state: &'a State, wanted: &str) -> Result<&'a Node, DaemonError> {
@@ -34,6 +36,7 @@ pub(crate) fn endpoint(state: &State, endpoint: &Endpoint) -> v1::EndpointView {
         network_name: network.map(|network| network.name.clone()).unwrap_or_default(),
         node_name: node.map(|node| node.name.clone()).unwrap_or_default(),
         vtep: node.map(|node| node.data_addr.to_string()).unwrap_or_default(),
+        node_down: false,
     }
 }
 
@@ -55,5 +58,24 @@ pub(crate) fn lease(state: &State, lease: &Lease) -> v1::LeaseView {
         node_name: node.map(|node| node.name.clone()).unwrap_or_default(),
         mac: endpoint.map(|endpoint| endpoint.mac.to_string()).unwrap_or_default(),
         previous_nodes: lease.previous.iter().filter_map(|past| Some((past.node.0, name_of(past.node)?))).collect(),
+        node_down: false,
+        health: endpoint.and_then(|endpoint| v1::Endpoint::from(endpoint).service).map_or(0, |service| service.health),
     }
+}
+
+/// Collects endpoints, and marks the endpoints on dead hosts.
+pub(crate) fn with_dead_hosts(member: &Member, views: impl Iterator<Item = v1::EndpointView>) -> Vec<v1::EndpointView> {
+    let dead = member.dead_hosts();
+    let is_dead = |endpoint: &v1::Endpoint| dead.contains(&NodeId(endpoint.node));
+    views.map(|view| v1::EndpointView { node_down: view.endpoint.as_ref().is_some_and(is_dead), ..view }).collect()
+}
+
+/// Marks the leases on dead hosts.
+pub(crate) fn leases_with_dead_hosts(member: &Member, views: Vec<v1::LeaseView>) -> Vec<v1::LeaseView> {
+    let dead = member.dead_hosts();
+    let is_dead = |lease: &v1::Lease| dead.contains(&NodeId(lease.node));
+    views
+        .into_iter()
+        .map(|view| v1::LeaseView { node_down: view.lease.as_ref().is_some_and(is_dead), ..view })
+        .collect()
 }

@@ -13,9 +13,10 @@ use tracing::debug;
 use crate::error::DaemonError;
 use crate::kernel::{self, KernelError};
 use crate::member::Member;
-use crate::member::place;
+use crate::member::{hosts, place};
 use crate::periodic::{Periodic, repeat};
 use crate::plan::desired::Names;
+use crate::plan::hosts::Outages;
 use crate::plan::probe;
 
 /// Period of the probes.
@@ -27,6 +28,9 @@ const RETRY_PERIOD: Duration = Duration::from_secs(3);
 /// Number of rounds without a reply after which a node counts as unreached. A node that has just joined or moved may
 /// miss one round.
 const MAX_SILENT_ROUNDS: u32 = 2;
+
+/// Age up to which the results of a round need no new round.
+const MAX_AGE: Duration = Duration::from_secs(2);
 
 /// Time for the other nodes to switch to a new data address. Until then, replies may go to the old address.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
@@ -49,10 +53,30 @@ impl SilentNodes {
         self.0.lock().is_empty()
     }
 
+    /// Returns the nodes that have missed too few rounds to count as unreached.
+    fn doubtful(&self) -> Vec<NodeId> {
+        self.0.lock().iter().filter(|(_, rounds)| **rounds < MAX_SILENT_ROUNDS).map(|(id, _)| *id).collect()
+    }
+
     /// Returns the unreached nodes.
     pub(crate) fn unreached(&self) -> BTreeSet<NodeId> {
         let silent = self.0.lock();
         silent.iter().filter(|(_, rounds)| **rounds >= MAX_SILENT_ROUNDS).map(|(id, _)| *id).collect()
+    }
+}
+
+/// Latest round of the VXLAN probes.
+#[derive(Debug, Default)]
+pub(crate) struct LatestRound {
+    /// End of the round. The lock lets concurrent requests share a round.
+    ended: tokio::sync::Mutex<Option<Instant>>,
+    round_trips: Mutex<BTreeMap<NodeId, Duration>>,
+}
+
+impl LatestRound {
+    /// Returns the round-trip time to each node that has answered.
+    pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        self.round_trips.lock().clone()
     }
 }
 
@@ -75,14 +99,49 @@ impl Round {
 /// # Errors
 /// When this node has no probe bridge, or the bridge cannot send.
 pub(crate) async fn round(member: &Member, names: &Names) -> Result<Round, KernelError> {
-    let (targets, vni) = {
+    Ok(timed_round(member, names, &Outages::new()).await?.0)
+}
+
+/// Probes the ready nodes without an outage. Also returns the round-trip times.
+async fn timed_round(
+    member: &Member,
+    names: &Names,
+    outages: &Outages,
+) -> Result<(Round, BTreeMap<NodeId, Duration>), KernelError> {
+    let (mut targets, vni) = {
         let state = member.store().state();
         (probe::targets(&state, member.node()), probe::vni(&state, member.node()))
     };
-    let Some(vni) = vni.filter(|_| !targets.is_empty()) else { return Ok(Round::default()) };
+    targets.retain(|_, node| !outages.contains_key(node));
+    let Some(vni) = vni.filter(|_| !targets.is_empty()) else { return Ok(Default::default()) };
     let answered = send(names, vni, member.node(), targets.keys().copied().collect()).await?;
-    let answered = answered.keys().filter_map(|mac| targets.get(mac).copied()).collect();
-    Ok(Round { probed: targets.into_values().collect(), answered })
+    let times: BTreeMap<_, _> =
+        answered.into_iter().filter_map(|(mac, time)| Some((*targets.get(&mac)?, time))).collect();
+    Ok((Round { probed: targets.into_values().collect(), answered: times.keys().copied().collect() }, times))
+}
+
+/// Updates the unreached nodes and the round-trip times, unless they are recent. The daemon of the other node answers
+/// the probes, so a silent node counts as unreached only if its daemon runs.
+///
+/// # Errors
+/// When this node has no probe bridge, or the bridge cannot send.
+pub(crate) async fn test(member: &Member, names: &Names) -> Result<(), KernelError> {
+    let mut ended = member.probes.ended.lock().await;
+    if ended.is_some_and(|ended| ended.elapsed() < MAX_AGE) {
+        return Ok(());
+    }
+    for _ in 0..MAX_SILENT_ROUNDS {
+        let (round, times) = timed_round(member, names, &member.outages()).await?;
+        member.silent.note(&round);
+        *member.probes.round_trips.lock() = times;
+        let doubtful = member.silent.doubtful();
+        if doubtful.is_empty() {
+            break;
+        }
+        hosts::test_new(member, doubtful).await;
+    }
+    *ended = Some(Instant::now());
+    Ok(())
 }
 
 /// Probes one node. Returns the round-trip time, or `None` without an answer. Takes at most a second.
@@ -126,9 +185,8 @@ impl Periodic for Rounds<'_> {
     const MAX_RETRY_DELAY: Duration = PERIOD;
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
-        let silent = &self.member.silent;
-        silent.note(&round(self.member, self.names).await?);
-        Ok(if silent.is_empty() { PERIOD } else { RETRY_PERIOD })
+        test(self.member, self.names).await?;
+        Ok(if self.member.silent.is_empty() { PERIOD } else { RETRY_PERIOD })
     }
 }
 

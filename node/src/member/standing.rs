@@ -1,5 +1,7 @@
 //! Messages about members with an outdated data folder.
 
+use std::collections::BTreeSet;
+
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::state::State;
 use pontoon_store::{Standing, StoreStatus};
@@ -29,6 +31,12 @@ pub(crate) fn apart(state: &State, status: &StoreStatus) -> Vec<Apart> {
         cure: OUTDATED_HINT.to_owned(),
     });
     own(state, status).into_iter().chain(others).collect()
+}
+
+/// Returns the members with an outdated data folder, including this node.
+pub(super) fn older(status: &StoreStatus) -> BTreeSet<RaftId> {
+    let own = matches!(status.standing, Standing::Rewound { .. }).then_some(status.raft_id);
+    status.rewound.iter().copied().chain(own).collect()
 }
 
 fn own(state: &State, status: &StoreStatus) -> Option<Apart> {

@@ -13,10 +13,12 @@
 //! - [`guard`]: source addresses that each container may use
 //! - [`engine`]: agreement between a container engine and the cluster
 //! - [`probe`]: network for probes between nodes
+//! - [`hosts`]: outages of other hosts, and the hosts to test
 //! - [`path_mtu`]: largest packet size between two nodes
 //! - [`ping`]: path of a ping
 //! - [`names`]: names of containers, and the networks on which they resolve
 //! - [`doctor`]: problems of this host and of the cluster, with cures
+//! - [`verdict`]: one line on whether this node works
 
 mod describe;
 pub mod desired;
@@ -27,6 +29,7 @@ pub mod egress;
 pub mod engine;
 pub mod fast_path;
 pub mod guard;
+pub mod hosts;
 pub mod names;
 pub mod object;
 pub mod observed;
@@ -36,4 +39,5 @@ pub mod probe;
 pub mod switching;
 #[cfg(test)]
 pub(crate) mod tests;
+pub mod verdict;
 pub mod wireguard;

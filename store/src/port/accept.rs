@@ -11,7 +11,7 @@ use tokio::io::AsyncBufReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -66,7 +66,12 @@ pub(crate) async fn accept(listener: TcpListener, slot: StoreSlot, queues: Conne
         let (strangers, admins) = (Arc::clone(&strangers), Arc::clone(&admins));
         let task = tasks.spawn(async move {
             let refusals = slot.refusals();
-            match timeout(CONNECT_TIMEOUT, shake(stream, address, slot.key())).await {
+            // A connection without a single byte only tests whether this host is alive.
+            let end = Instant::now() + CONNECT_TIMEOUT;
+            if matches!(timeout_at(end, stream.peek(&mut [0])).await, Ok(Ok(0))) {
+                return;
+            }
+            match timeout_at(end, shake(stream, address, slot.key())).await {
                 // An untrusted or expired certificate is logged even if the client sends nothing. The results of `send`
                 // below do not matter: `send` fails only while the port is being closed.
                 Ok(Ok((connection, false))) => match connection.certified() {
@@ -169,6 +174,7 @@ mod tests {
     use ring::rand::SystemRandom;
     use ring::signature::Ed25519KeyPair;
     use tokio::io::AsyncReadExt;
+    use tokio::time::timeout;
 
     use pontoon_proto::v1::HelloRequest;
 

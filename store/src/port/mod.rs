@@ -3,6 +3,7 @@
 mod accept;
 pub(crate) mod refusals;
 pub(crate) mod service;
+pub(crate) mod warnings;
 
 use std::future::Future;
 use std::io;
@@ -16,6 +17,7 @@ use parking_lot::RwLock;
 #[cfg(feature = "sim")]
 use futures::FutureExt;
 use futures::stream::StreamExt;
+use pontoon_proto::v1::warning_board_server::WarningBoardServer;
 use pontoon_proto::{MAX_MESSAGE_BYTES, metadata, v1};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -35,6 +37,7 @@ use crate::model::time::Timestamp;
 use crate::port::accept::{ConnectionQueues, MAX_HANDSHAKES, accept};
 use crate::port::refusals::{RefusalReason, Refusals};
 use crate::port::service::Service;
+use crate::port::warnings::{Board, BoardService};
 use crate::raft::channel::{Caller, shown};
 #[cfg(feature = "sim")]
 use crate::rt::sim::link;
@@ -68,12 +71,21 @@ pub struct StoreSlot {
     clock: fn() -> Timestamp,
     watching: Watching,
     refusals: Refusals,
+    board: Board,
 }
 
 impl StoreSlot {
     /// Creates an empty slot for a daemon with this name and key.
     pub fn new(name: String, key: NodeKey, clock: fn() -> Timestamp) -> Self {
-        Self { store: Arc::default(), name, key, clock, watching: Watching::default(), refusals: Refusals::default() }
+        Self {
+            store: Arc::default(),
+            name,
+            key,
+            clock,
+            watching: Watching::default(),
+            refusals: Refusals::default(),
+            board: Board::default(),
+        }
     }
 
     /// Sets or removes the store.
@@ -332,6 +344,8 @@ impl PeerServer {
             (mpsc::channel(MAX_HANDSHAKES), mpsc::channel(MAX_HANDSHAKES));
         let accepting =
             accept(listener, self.slot.clone(), ConnectionQueues { nodes, admins: self.admins.clone(), strangers });
+        let board = WarningBoardServer::new(BoardService(self.slot.clone()));
+        let board = InterceptedService::new(board, Check(self.slot.clone()));
         let (raft, peer, join) = self.services();
         let for_nodes = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
@@ -347,7 +361,7 @@ impl PeerServer {
         let serve = |mut server: Server, incoming: mpsc::Receiver<Connection>| {
             let incoming = ReceiverStream::new(incoming).map(Ok::<_, io::Error>);
             let (raft, peer, join) = (raft.clone(), peer.clone(), join.clone());
-            let server = server.add_service(raft).add_service(peer).add_service(join);
+            let server = server.add_service(raft).add_service(peer).add_service(join).add_service(board.clone());
             server.serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned())
         };
         let served = futures::future::try_join(serve(for_nodes, of_nodes), serve(for_strangers, of_strangers));

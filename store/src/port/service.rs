@@ -394,11 +394,19 @@ impl Service {
             Ok(()) => return Ok(()),
             Err(rejection) => rejection,
         };
-        if ![Reason::TokenUnknown, Reason::NodeKeyTaken, Reason::NotFounded].contains(&rejection.reason) {
+        if ![Reason::TokenUnknown, Reason::NodeKeyTaken, Reason::NotFounded, Reason::NodeAlive]
+            .contains(&rejection.reason)
+        {
             return Err(Refused::Rejected(rejection));
         }
         match store.read_barrier(ADMIT_TIMEOUT / 2).await {
             Ok(()) => store.state().may_admit(node).map_err(Refused::Rejected),
+            // After the election, the new leader finds out whether the node is down.
+            Err(ReadError::NoQuorum { missing })
+                if rejection.reason == Reason::NodeAlive && store.majority_answers(&missing) =>
+            {
+                Err(Refused::Rejected(rejection))
+            }
             Err(ReadError::NoQuorum { missing }) => Err(Refused::Unknown(ProposeError::NoQuorum { missing })),
             Err(ReadError::Stopped { reason }) => Err(Refused::Unknown(ProposeError::Stopped { reason })),
         }

@@ -18,6 +18,8 @@ use crate::rt::{Instant, JoinHandle, now, timeout};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time for the leader's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time without an answer after which an observer has lost the cluster: two heartbeats.
+const OBSERVER_SILENCE: Duration = Duration::from_millis(2200);
 /// Time after which a copy is reported if the copy lacks entries and does not advance.
 const STANDSTILL_AGE: Duration = Duration::from_secs(5);
 
@@ -152,6 +154,15 @@ impl Store {
         let found = self.0.hearing.found();
         let missing = |(id, progress): (&RaftId, &Progress)| Some((*id, progress.standstill(at)?.missing()));
         found.others.iter().filter_map(missing).collect()
+    }
+
+    /// Returns the Raft id of the leader, if this node is in contact with the cluster. Raft alone names a lost leader
+    /// until the next term begins, and no term begins without a majority.
+    pub fn live_leader(&self) -> Option<RaftId> {
+        // The member of an observer has already waited for the leader before it stops answering.
+        let heard =
+            self.observing().map_or_else(|| self.is_connected(), |own| own.is_answered_within(OBSERVER_SILENCE));
+        self.leader().filter(|_| heard).map(RaftId)
     }
 
     /// Returns whether this follower has received nothing from a leader for longer than `down_after`.

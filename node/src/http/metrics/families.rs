@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use pontoon_proto::v1;
 use pontoon_store::Watching;
@@ -68,6 +69,7 @@ pub(super) fn text(known: &MetricsData) -> String {
     if let Some(member) = &known.member {
         board.raft(&known.status, member);
         board.replication(&known.status);
+        board.peers(&known.status);
         board.log(member);
         board.reconcile(&member.data_plane);
         board.encryption(member);
@@ -126,6 +128,9 @@ impl Board {
         let help = "Log entries that this node has lacked for a while; 0 if its replica follows the cluster";
         self.gauge("pontoon_missing_entries", help, missing.map_or(0, |member| member.missing));
         self.gauge("pontoon_warnings", "Warnings in pontoon status", status.warnings.len() as u64);
+        let levels = by_state::<v1::Level>(status.verdict.iter().map(|verdict| verdict.level));
+        let levels = levels.into_iter().map(|(level, count)| (vec![("level", level)], count));
+        self.gauges("pontoon_verdict", "1 for the level of the first line of pontoon status", levels);
         self.0.register("pontoon_watchers", "Current watchers", watching.now.clone());
         let help = "Messages sent to watchers: snapshots, changes and heartbeats";
         self.0.register("pontoon_watch_events", help, watching.sent.clone());
@@ -146,7 +151,7 @@ impl Board {
         let own = status.members.iter().find(|member| id_of(member) == status.node_id);
         self.gauge("pontoon_leader", "1 if this node is the leader", status.leader == status.node_id);
         self.gauge("pontoon_voter", "1 if this node is a voter", own.is_some_and(|own| own.voter));
-        self.gauge("pontoon_leader_known", "1 if this node knows the leader", status.leader != 0);
+        self.gauge("pontoon_leader_known", "1 if a leader with a majority answers this node", status.leader != 0);
         self.gauge("pontoon_raft_term", "Raft term; each election increases the term", status.term);
         self.gauge("pontoon_raft_last_index", "Index of the last entry in this node's log", status.last_index);
         let help = "Index of the last entry that this node knows to be committed";
@@ -188,6 +193,31 @@ impl Board {
         self.gauges("pontoon_raft_matched_index", help, of_each(&|matched| matched));
         let help = "Entries of the leader's log that the node lacks, as far as the leader knows";
         self.gauges("pontoon_raft_lag_entries", help, of_each(&|matched| status.last_index.saturating_sub(matched)));
+    }
+
+    /// Registers the answers of the other nodes to this node.
+    fn peers(&mut self, status: &v1::StatusResponse) {
+        let others = || {
+            let nodes = status.members.iter().filter_map(|member| Some((member, member.node.as_ref()?)));
+            nodes.filter(|(_, node)| node.id != status.node_id)
+        };
+        let labels = |node: &v1::Node| vec![("node", node.name.clone())];
+        let reachable = others().map(|(member, node)| {
+            let runs = node.state() != v1::NodeState::Down && member.outage() == v1::Outage::Unspecified;
+            (labels(node), u64::from(runs && !member.unreached))
+        });
+        self.gauges(
+            "pontoon_peer_reachable",
+            "1 if the node's daemon answers, and the overlay reaches the node",
+            reachable,
+        );
+        let alive = others().map(|(member, node)| (labels(node), u64::from(member.outage() != v1::Outage::HostDown)));
+        self.gauges("pontoon_peer_host_up", "0 if the node's host answers nothing", alive);
+        let seconds = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+        for (node, micros) in others().filter_map(|(member, node)| Some((node, member.round_trip_us?))) {
+            seconds.get_or_create(&labels(node)).set(Duration::from_micros(micros).as_secs_f64());
+        }
+        self.0.register("pontoon_peer_round_trip_seconds", "Round-trip time of the latest VXLAN probe", seconds);
     }
 
     fn log(&mut self, member: &MemberData) {

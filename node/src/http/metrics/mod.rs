@@ -76,13 +76,12 @@ fn router(daemon: Arc<Daemon>, address: SocketAddr) -> Router {
 }
 
 async fn show(State(daemon): State<Arc<Daemon>>) -> Response {
-    (HEADERS, families::text(&collect(&daemon))).into_response()
+    (HEADERS, families::text(&collect(&daemon).await)).into_response()
 }
 
-/// Collects the local data of this daemon. No other node is involved, so the response is immediate even without a
-/// quorum.
-fn collect(daemon: &Daemon) -> MetricsData {
-    let status = status::status(daemon);
+/// Collects the data of this daemon. Takes four seconds at most, also without a quorum.
+async fn collect(daemon: &Daemon) -> MetricsData {
+    let status = status::current(daemon).await;
     // The daemon may have joined or left a cluster since the status was read.
     let member = daemon.try_member().filter(|_| !status.cluster_id.is_empty());
     let engine = daemon.config.docker.is_some().then(|| !daemon.engine.version().is_empty());

@@ -21,7 +21,14 @@ const DOCUMENT: &str = include_str!("../../../../docs/pontoond.md");
 
 fn member(id: u64, state: v1::NodeState, matched_index: u64) -> v1::Member {
     let node = v1::Node { id, name: format!("host{id}"), state: state.into(), ..Default::default() };
-    v1::Member { node: Some(node), voter: id != 3, leader: id == 1, matched_index, ..Default::default() }
+    v1::Member {
+        node: Some(node),
+        voter: id != 3,
+        leader: id == 1,
+        matched_index,
+        round_trip_us: (id == 2).then_some(250),
+        ..Default::default()
+    }
 }
 
 /// Returns a state with three endpoints, and with an active, a cooling and a free lease.
@@ -89,6 +96,7 @@ fn three_nodes() -> MetricsData {
             tolerates: 0,
             tasks: [v1::TaskState::Idle, v1::TaskState::Failing, v1::TaskState::Idle].map(task).into(),
             warnings: vec!["a warning".into()],
+            verdict: Some(v1::Verdict { level: v1::Level::Warning.into(), ..Default::default() }),
             ..Default::default()
         },
         member: Some(MemberData {
@@ -165,6 +173,20 @@ fn a_leader_tells_all() {
     for (state, count) in [("reserved", 0), ("active", 1), ("cooling", 1), ("free", 1), ("kept", 0)] {
         has(&text, &[&format!("pontoon_leases{{network=\"net1\",state=\"{state}\"}} {count}")]);
     }
+}
+
+#[test]
+fn the_verdict_and_each_peer_have_metrics() {
+    let mut known = three_nodes();
+    known.status.members[2].set_outage(v1::Outage::HostDown);
+    let all = text(&known);
+    has(&all, &["pontoon_verdict{level=\"warning\"} 1", "pontoon_verdict{level=\"failure\"} 0"]);
+    has(&all, &["pontoon_peer_reachable{node=\"host2\"} 1", "pontoon_peer_reachable{node=\"host3\"} 0"]);
+    has(&all, &["pontoon_peer_host_up{node=\"host2\"} 1", "pontoon_peer_host_up{node=\"host3\"} 0"]);
+    has(&all, &["pontoon_peer_round_trip_seconds{node=\"host2\"} 0.00025"]);
+    assert!(!all.contains("pontoon_peer_reachable{node=\"host1\"}"), "{all}");
+    known.status.members[1].unreached = true;
+    has(&text(&known), &["pontoon_peer_reachable{node=\"host2\"} 0"]);
 }
 
 #[test]

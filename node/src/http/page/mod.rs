@@ -121,14 +121,15 @@ async fn collect(daemon: &Daemon) -> PageView {
         view.status = status::status(daemon);
         return view;
     };
-    let basis = member.read(None, ReadExtent::Network("")).await;
-    view.status = status::status(daemon);
+    let (basis, status) = tokio::join!(member.read(None, ReadExtent::Network("")), status::current(daemon));
+    view.status = status;
     let state = basis.look(&member);
     view.networks = state.networks.values().map(|network| objects::network(&state, network)).collect();
     let containers = state.endpoints.values().filter(|endpoint| !endpoint.is_spare());
-    view.endpoints = containers.map(|endpoint| objects::endpoint(&state, endpoint)).collect();
+    view.endpoints = objects::with_dead_hosts(&member, containers.map(|endpoint| objects::endpoint(&state, endpoint)));
     // An empty request has no filter, so the selection cannot fail.
-    view.leases = api::select_leases(&state, &v1::ListLeasesRequest::default()).unwrap_or_default();
+    let leases = api::select_leases(&state, &v1::ListLeasesRequest::default()).unwrap_or_default();
+    view.leases = objects::leases_with_dead_hosts(&member, leases);
     view.freshness = Some(basis.of(&state));
     view
 }

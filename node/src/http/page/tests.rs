@@ -35,6 +35,7 @@ fn endpoint(id: u64, name: &str) -> v1::EndpointView {
         network_name: "my-overlay".into(),
         node_name: format!("host{id}"),
         vtep: format!("192.168.140.20{id}"),
+        node_down: false,
     }
 }
 
@@ -147,6 +148,31 @@ fn without_quorum_it_says_so() {
 }
 
 #[test]
+fn the_verdict_is_in_the_title_and_at_the_top() {
+    let mut view = two_nodes();
+    let level = v1::Level::Failure.into();
+    view.status.verdict = Some(v1::Verdict { level, summary: "no <leader>".into(), ..Default::default() });
+    let line = "failure: no &lt;leader&gt;";
+    shows(&page(&view), &[&format!("<title>{line} – host1"), &format!(r#"<main><p class="verdict failure">{line}"#)]);
+}
+
+#[test]
+fn only_a_working_container_is_green_and_a_stopped_container_is_not_red() {
+    let mut view = two_nodes();
+    view.endpoints.push(endpoint(3, "centos3"));
+    view.endpoints[0].node_down = true;
+    let service = v1::Service { health: v1::Health::Unhealthy.into(), ..Default::default() };
+    view.endpoints[1].endpoint.as_mut().unwrap().service = Some(service);
+    view.endpoints[2].endpoint.as_mut().unwrap().set_state(v1::EndpointState::Stopped);
+    view.leases[0].node_down = true;
+    view.leases[1].set_health(v1::Health::Unhealthy);
+    let html = page(&view);
+    let (dead, unhealthy) = (r#""state down">node down"#, r#""state down">active (unhealthy)"#);
+    shows(&html, &["<h2>Containers", dead, unhealthy, r#""state idle">stopped"#, "<h2>Leases", dead, unhealthy]);
+    assert!(!html.contains("state active"), "{html}");
+}
+
+#[test]
 fn user_text_is_html_escaped() {
     let evil = "<script>alert(\"1\")</script>&'";
     let mut view = two_nodes();
@@ -165,7 +191,7 @@ fn user_text_is_html_escaped() {
     view.leases.push(v1::LeaseView { network_name: evil.into(), node_name: evil.into(), ..lease(4, evil) });
     let html = page(&view);
     assert!(!html.contains("<script"), "{html}");
-    assert_eq!(html.matches("&lt;script&gt;alert(&quot;1&quot;)&lt;/script&gt;&amp;").count(), 18, "{html}");
+    assert_eq!(html.matches("&lt;script&gt;alert(&quot;1&quot;)&lt;/script&gt;&amp;").count(), 19, "{html}");
 }
 
 #[test]

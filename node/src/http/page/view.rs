@@ -4,6 +4,8 @@ use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use pontoon_proto::{ShortName, printable, v1};
 
+use crate::api::warnings::of_tasks;
+
 /// Style sheet of the page.
 const STYLE: &str = include_str!("page.css");
 /// Refresh interval of the page, in seconds.
@@ -33,6 +35,8 @@ pub(super) struct PageView {
 /// Renders the page.
 pub(super) fn page(view: &PageView) -> String {
     let status = &view.status;
+    let level = status.verdict.as_ref().map(|verdict| verdict.level().short_name()).unwrap_or_default();
+    let verdict = status.verdict.as_ref().map(|verdict| format!("{level}: {}", verdict.summary));
     let html = html! {
         (DOCTYPE)
         html lang="en" {
@@ -41,7 +45,7 @@ pub(super) fn page(view: &PageView) -> String {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 meta http-equiv="refresh" content=(REFRESH_S);
-                title { (view.node) " – Pontoon" }
+                title { @if let Some(verdict) = &verdict { (verdict) " – " } (view.node) " – Pontoon" }
                 style { (PreEscaped(STYLE)) }
             }
             body {
@@ -50,8 +54,9 @@ pub(super) fn page(view: &PageView) -> String {
                     p { "on node " strong { (view.node) } ", at " (time(view.now_ms)) }
                 }
                 main {
+                    @if let Some(verdict) = &verdict { p.verdict.(level) { (verdict) } }
                     (banner(view.freshness.as_ref()))
-                    (warnings(&status.warnings))
+                    (warnings(status))
                     @if status.cluster_id.is_empty() {
                         (no_cluster())
                     } @else {
@@ -87,7 +92,8 @@ fn banner(freshness: Option<&v1::Freshness>) -> Markup {
     }
 }
 
-fn warnings(warnings: &[String]) -> Markup {
+fn warnings(status: &v1::StatusResponse) -> Markup {
+    let warnings: Vec<String> = status.warnings.iter().cloned().chain(of_tasks(&status.tasks)).collect();
     html! {
         @if !warnings.is_empty() {
             ul.notice { @for warning in warnings { li { (warning) } } }
@@ -165,13 +171,26 @@ fn nodes(status: &v1::StatusResponse) -> Markup {
             td { (node.advertise) }
             td { (node.data_addr) }
             td { (or_none(&node.version)) }
+            td { (path(member)) }
         })
     };
-    let headings = ["Name", "State", "Role", "Address", "VTEP", "Version"];
+    let headings = ["Name", "State", "Role", "Address", "VTEP", "Version", "From this node"];
     html! {
         section id="nodes" {
             h2 { "Nodes" }
             (table(&headings, &status.members, row, "node ls"))
+        }
+    }
+}
+
+/// Renders the answers of a node to this node.
+fn path(member: &v1::Member) -> Markup {
+    html! {
+        @match (member.outage(), member.round_trip_us) {
+            (v1::Outage::Unspecified, _) if member.unreached => strong.bad { "overlay unreachable" },
+            (v1::Outage::Unspecified, Some(micros)) => (format!("{:.2} ms", micros as f64 / 1000.0)),
+            (v1::Outage::Unspecified, None) => "–",
+            (outage, _) => strong.bad { (outage.short_name().replace('_', " ")) },
         }
     }
 }
@@ -231,7 +250,7 @@ fn containers(view: &PageView) -> Markup {
             td { (endpoint.mac) }
             td { (view.node_name) }
             td { (view.vtep) }
-            td { (state(&endpoint.state())) }
+            td { (condition(&view.condition())) }
         })
     };
     let of_network = |id: u64| -> Vec<_> {
@@ -258,7 +277,7 @@ fn leases(leases: &[v1::LeaseView]) -> Markup {
         Some(html! {
             td { (lease.address) }
             td { (view.network_name) }
-            td { (state(&lease.state())) }
+            td { (condition(&view.condition())) }
             td { (or_none(&lease.name)) }
             td { (or_none(&view.node_name)) }
             td { (time(lease.since_ms)) }
@@ -316,6 +335,18 @@ fn table<T>(headings: &[&str], things: &[T], row: impl Fn(&T) -> Option<Markup>,
 fn state(value: &impl ShortName) -> Markup {
     let name = value.short_name();
     html! { span.state.(name) { (name) } }
+}
+
+/// Renders the state of a container with its colour. A user has stopped a stopped container on purpose.
+fn condition(text: &str) -> Markup {
+    let class = match text {
+        "node down" | "active (unhealthy)" => "down",
+        "active (starting)" => "pending",
+        "active (healthy)" => "active",
+        _ if text.starts_with("stopped") => "idle",
+        _ => text.split(' ').next().unwrap_or_default(),
+    };
+    html! { span.state.(class) { (text) } }
 }
 
 fn lines<'a>(texts: impl Iterator<Item = &'a str>) -> Markup {

@@ -121,8 +121,8 @@ pub fn quorum(place: &ClusterPlace<'_>, answer: Option<&str>) -> Finding {
     let voters = place.voters.len();
     let needed = format!("{} of {}", voters::quorum(voters), count(voters, "voter"));
     if let Some(why) = answer {
-        let cure = "bring the missing nodes back: the cluster rejects changes until a majority of the voters can reach \
-                    each other; containers keep their network";
+        let cure = "bring the missing nodes back; if they are lost for good, run pontoon recover on a surviving node; \
+                    containers keep their network";
         return Finding::failure(Check::Quorum, format!("{needed} must agree, but do not: {why}"), cure);
     }
     let down = |node: &&Node| {

@@ -65,6 +65,8 @@ pub enum Check {
     Speed,
     /// The kernel has WireGuard, and every tunnel answers.
     Encryption,
+    /// The verdict of the status, and the warnings of the other nodes.
+    Status,
 }
 
 /// Severity of a finding.

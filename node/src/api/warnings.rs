@@ -1,0 +1,233 @@
+//! Warnings of the status: about the cluster, about this host, and from the other nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_proto::v1;
+use pontoon_store::model::id::NodeId;
+use pontoon_store::model::object::NodeState;
+use pontoon_store::model::state::State;
+use pontoon_store::rt::{sleep_until, wall_clock};
+use pontoon_store::{Cadence, Level, Outlook, StoreStatus, WARNING_LIFE};
+use tokio::time::Instant;
+
+use super::{doctor, encryption, status, voting};
+use crate::daemon::Daemon;
+use crate::error::NOT_HEARD_HINT;
+use crate::lifecycle::{lock, renewal};
+use crate::member::{Member, clock, place, report, standing};
+use crate::plan::doctor::{Finding, narrow_paths};
+use crate::plan::verdict::Reach;
+use crate::reconcile::DataPlaneStatus;
+
+/// Maximum number of warnings about this host, or about silent nodes. Further warnings are only counted.
+const MAX_NOTES: usize = 20;
+/// Interval at which a node looks for changes of its own warnings.
+const POST_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns the warnings that no other node needs from this node: about the cluster, and about this node's part in it.
+pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatus, outlook: &[Outlook]) -> Vec<String> {
+    let state = reach.place.state;
+    let mut warnings = of_leader(member, reach);
+    let down = state.nodes.values().filter(|node| reach.is_down(node));
+    warnings.extend(limited(down.filter_map(|node| reach.warning_about(node)), "nodes that are down"));
+    warnings.extend(state.nodes.values().filter_map(|node| small_mtu(node, state)));
+    warnings.extend(narrow_paths(state).into_iter().map(Finding::warning_text));
+    warnings.extend(standing_still(state, status));
+    let addresses = doctor::of_addresses(&reach.place).into_iter();
+    warnings.extend(addresses.map(|finding| format!("{}: {}", finding.evidence, finding.cure)));
+    let apart = standing::apart(state, status).into_iter();
+    warnings.extend(apart.map(|apart| format!("{}; {}", apart.evidence, apart.cure)));
+    // Most daemons of a locked cluster lack the unlock key on purpose.
+    warnings.extend(lock::warning(member, state).filter(|_| member.store().is_locked(state)));
+    if status.leader.is_some() && status.stopped.is_none() {
+        warnings.extend(voting::warnings(state, outlook));
+    }
+    warnings.extend(encryption::warnings(state));
+    warnings
+}
+
+fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<String> {
+    if let Some(reason) = reach.place.stopped {
+        return vec![
+            format!("the store has stopped: {reason}; containers keep their network, but this node accepts no changes"),
+            "if this node was removed, run pontoon leave to clean up this host (--force: also if this host has \
+             containers); the node can then join again"
+                .into(),
+        ];
+    }
+    let mut warnings = Vec::new();
+    if reach.is_fragile() {
+        let text =
+            "the cluster rejects changes after the loss of one more voter (running containers keep their network)";
+        warnings.push(text.into());
+    }
+    if reach.place.leader.is_none() && reach.place.standstill.is_none() {
+        warnings.push(format!("no leader: {}; containers keep their network", reach.leader_cure()));
+        warnings.extend(member.distrust());
+    }
+    warnings
+}
+
+/// Returns the warnings that only this node can find, and that the other nodes show too.
+pub(super) fn of_own_host(member: &Member, reach: &Reach<'_>, status: &StoreStatus) -> Vec<String> {
+    let state = reach.place.state;
+    let ready = reach.outages.keys().filter_map(|id| state.nodes.get(id)).filter(|node| !reach.is_down(node));
+    let mut warnings = limited(ready.filter_map(|node| reach.warning_about(node)), "nodes that do not answer");
+    // A node whose daemon or host is silent anyway needs no firewall rule.
+    let runs = |id: &NodeId| status.leader.is_some() && !reach.outages.contains_key(id);
+    let unreached = member.silent.unreached().into_iter().filter(runs).collect();
+    warnings.extend(limited(place::unreached(&reach.place, &unreached).into_iter(), "VXLAN paths"));
+    warnings.extend(encryption::own_warnings(member, state, runs));
+    warnings.extend(renewal::warning(member.store().key().certified().as_ref(), wall_clock()));
+    warnings.extend(lock::warning(member, state).filter(|_| !member.store().is_locked(state)));
+    warnings.extend(disk_space_warning(status, member.store().observes()));
+    warnings.extend(in_memory(status));
+    let named = |id: &NodeId| state.nodes.get(id).map(|node| node.name.as_str());
+    let compared = member.clocks();
+    warnings.extend(compared.ahead_ms.into_iter().filter_map(|(id, ahead)| clock::warning(named(&id)?, ahead)));
+    let other_clusters = compared.other_clusters.into_iter();
+    warnings.extend(other_clusters.filter_map(|(id, cluster)| Some(clock::rejoin_advice(named(&id)?, cluster))));
+    warnings.extend(member.undone.warnings());
+    warnings.extend(of_this_host(state, &member.reconciler.status().borrow()));
+    warnings
+}
+
+/// Returns the warnings of the other nodes, each with the name of its node.
+pub(super) fn of_others(listed: &v1::ListWarningsResponse) -> impl Iterator<Item = String> {
+    let omitted = listed.omitted;
+    let more = (omitted > 0).then(|| format!("{omitted} more warnings of other nodes: run pontoon status on them"));
+    listed.warnings.iter().map(|warning| format!("on node {}: {}", warning.node, warning.text)).chain(more)
+}
+
+/// Returns a warning for each failing task.
+pub(crate) fn of_tasks(tasks: &[v1::TaskStatus]) -> impl Iterator<Item = String> {
+    let failing = tasks.iter().filter(|task| task.state() == v1::TaskState::Failing);
+    failing.map(|task| format!("the background task {} fails: {}", task.name, task.last_error))
+}
+
+/// Posts the warnings about this host to the leader until the daemon stops. A node without warnings sends nothing.
+pub(crate) async fn post(daemon: Arc<Daemon>) {
+    let posting = async {
+        // The leader may still have warnings from before the start of this daemon.
+        let (mut posted, mut at) = (None, Instant::now());
+        loop {
+            sleep_until(Cadence::default().after(POST_INTERVAL)).await;
+            let Some((term, warnings)) = to_post(&daemon) else { continue };
+            let is_known = posted.as_ref().is_some_and(|(of, before)| {
+                *before == warnings && (warnings.is_empty() || *of == term && at.elapsed() < WARNING_LIFE / 3)
+            });
+            if !is_known && daemon.slot.post_warnings(warnings.clone()).await {
+                (posted, at) = (Some((term, warnings)), Instant::now());
+            }
+        }
+    };
+    daemon.stop.run_until_cancelled(posting).await;
+}
+
+/// Returns the term, and the warnings for the other nodes. Returns `None` without a leader.
+fn to_post(daemon: &Daemon) -> Option<(u64, Vec<String>)> {
+    let member = daemon.try_member()?;
+    let contact = Some(member.heard_leader(false)).filter(|contact| contact.answered)?;
+    let (term, mut warnings) =
+        member.with_reach(&contact, |reach, status| (status.term, of_own_host(&member, reach, status)));
+    warnings.extend(member.reconciler.status().borrow().failures.first().map(|step| format!("a step fails: {step}")));
+    warnings.extend(of_tasks(&status::tasks(daemon)));
+    Some((term, warnings))
+}
+
+/// Returns the first warnings, and a line with the number of the others.
+fn limited(warnings: impl Iterator<Item = String>, about: &str) -> Vec<String> {
+    let mut warnings: Vec<String> = warnings.collect();
+    if warnings.len() > MAX_NOTES {
+        let more = warnings.len() - MAX_NOTES;
+        warnings.truncate(MAX_NOTES);
+        warnings.push(format!("{more} more warnings about {about}"));
+    }
+    warnings
+}
+
+/// Returns warnings about replicas that do not advance although the cluster has newer entries: the replica of this
+/// node, and replicas that the leader reports.
+fn standing_still(state: &State, status: &StoreStatus) -> Vec<String> {
+    let own = status.standstill.iter().map(|standstill| {
+        let cure = if standstill.unheard { NOT_HEARD_HINT } else { "run pontoon doctor for a solution" };
+        format!("{standstill}: {cure}")
+    });
+    let others = status.standing_still.iter().filter_map(|(id, missing)| {
+        let node = state.node_with_raft_id(*id).filter(|node| node.state == NodeState::Ready)?;
+        Some(format!(
+            "node {}'s replica of the state does not advance, and lacks {missing} entries: run pontoon doctor on {0}",
+            node.name
+        ))
+    });
+    own.chain(others).collect()
+}
+
+/// Returns a warning about a full disk.
+fn disk_space_warning(status: &StoreStatus, observes: bool) -> Option<String> {
+    let what = match (status.disk_space.level, observes) {
+        (Level::Ample, _) | (Level::Low, true) => return None,
+        (Level::Low | Level::Full, false) => "this node accepts no writes until more disk space is free",
+        (Level::Full, true) => {
+            "until more disk space is free, a restart of pontoond loses recent changes on this node, and the node \
+             fetches them again"
+        }
+    };
+    Some(format!("{}: {what}", status.disk_space.text()))
+}
+
+/// Returns a warning if the state is only in memory because of a full disk.
+fn in_memory(status: &StoreStatus) -> Option<String> {
+    status.in_memory.then(|| {
+        "the replica of the state is only in memory, because the disk of the data folder is full. The log is complete; \
+         free some disk space, and pontoond writes the state again"
+            .to_owned()
+    })
+}
+
+/// Returns warnings about problems on this host that the reconcile loop cannot repair.
+fn of_this_host(state: &State, status: &DataPlaneStatus) -> Vec<String> {
+    let hidden = status.hidden.iter().map(|(id, why)| {
+        let endpoint = state.endpoints.get(id);
+        let name = endpoint.map_or_else(|| format!("endpoint {id}"), |endpoint| format!("container {}", endpoint.name));
+        format!(
+            "pontoond cannot open the network namespace of {name}, and does not change the interfaces in the \
+             namespace: {why}"
+        )
+    });
+    limited(status.notes.iter().cloned().chain(hidden).chain(report::omission(&status.facts)), "this host")
+}
+
+/// Returns a warning about networks whose MTU is too large for a node's underlay.
+fn small_mtu(node: &pontoon_store::model::object::Node, state: &State) -> Option<String> {
+    let underlay = node.underlay_mtu?;
+    let networks = state.networks.values().filter(|network| network.mtu + state.overhead_of(network) > underlay);
+    let overhead = networks.clone().map(|network| state.overhead_of(network)).max()?;
+    let networks: Vec<String> = networks.map(|network| format!("{} (MTU {})", network.name, network.mtu)).collect();
+    let noun = if networks.len() == 1 { "network" } else { "networks" };
+    Some(format!(
+        "the underlay of node {} (MTU {underlay}, {overhead} bytes of it for VXLAN) is too small for {noun} {}: \
+             the node loses large packets; raise the MTU of its underlay, or use pontoon network set --mtu",
+        node.name,
+        networks.join(", ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pontoon_store::model::id::EndpointId;
+
+    #[test]
+    fn reconcile_notes_become_a_limited_number_of_warnings() {
+        let mut status = DataPlaneStatus { notes: vec!["a note".into()], ..DataPlaneStatus::default() };
+        status.hidden.insert(EndpointId(7), "permission denied".into());
+        let warnings = of_this_host(&State::default(), &status);
+        assert_eq!(warnings[0], "a note");
+        assert!(warnings[1].contains("endpoint 7") && warnings[1].ends_with("permission denied"), "{warnings:?}");
+        status.notes = (0..MAX_NOTES + 4).map(|n| n.to_string()).collect();
+        let warnings = of_this_host(&State::default(), &status);
+        assert_eq!((warnings.len(), warnings[MAX_NOTES].as_str()), (MAX_NOTES + 1, "5 more warnings about this host"));
+    }
+}

@@ -1,0 +1,252 @@
+//! `status`, `doctor`, the page, the metrics and the health check give one verdict, which agrees with a write.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::{Cluster, Options, program, run_with};
+use pontoon_tests::{socket, wait_for};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use super::metrics::{scrape, serving};
+use super::page::page;
+
+/// Time limit for a change to appear.
+const SOON: Duration = Duration::from_secs(30);
+/// First line of the status without a leader.
+const NO_LEADER: &str = "failure: the cluster has no leader, and rejects changes";
+
+fn hosts(hosts: usize) -> Options {
+    serving(hosts, "127.0.0.1:7302")
+}
+
+/// Returns the output of a command for people.
+fn text(cluster: &mut Cluster, host: usize, line: &str) -> Result<String> {
+    let socket = format!("unix://{}", cluster.daemon(host).socket().display());
+    let mut command = Command::new(program("pontoon")?);
+    let output = command.env_remove("PONTOON_CONTEXT").args(["--host", &socket]).args(line.split(' ')).output()?;
+    Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
+}
+
+/// Waits until the output of a command has all these words, and returns the output.
+fn shows(cluster: &mut Cluster, host: usize, line: &str, words: &[&str]) -> Result<String> {
+    wait_for(&format!("`{line}` on h{} to show {words:?}", host + 1), SOON, || {
+        let text = text(cluster, host, line)?;
+        ensure!(words.iter().all(|word| text.contains(word)), "{text}");
+        Ok(text)
+    })
+}
+
+/// Waits for a first line of the status, and checks that all other reports and a write agree.
+fn all_agree(cluster: &mut Cluster, host: usize, first_line: &str) -> Result<()> {
+    let (level, summary) = first_line.split_once(": ").context("no level")?;
+    let (works, runtime) = (level != "failure", Runtime::new()?);
+    wait_for(&format!("h{} to report {first_line:?}", host + 1), SOON, || {
+        let status = text(cluster, host, "status")?;
+        ensure!(status.lines().next() == Some(first_line), "{status}");
+        let page = page(cluster, host)?;
+        ensure!(
+            page.contains(&format!("<title>{first_line}")) && page.contains(&format!(">{first_line}</p>")),
+            "{page}"
+        );
+        let metrics = scrape(cluster, host)?;
+        metrics.is(&format!("pontoon_verdict{{level=\"{level}\"}}"), 1.0)?;
+        metrics.is("pontoon_leader_known", f64::from(u8::from(works)))?;
+        ensure!(works || metrics.is("pontoon_raft_tolerated_voters", 0.0).is_ok(), "it tolerates a loss");
+        let doctor: Value = serde_json::from_slice(&cluster.cli(host).command("doctor")?.output()?.stdout)?;
+        let is_verdict = |found: &Value| found["level"] == level && found["evidence"] == summary;
+        ensure!(doctor["findings"].as_array().is_some_and(|found| found.iter().any(is_verdict)), "{doctor}");
+        Ok(())
+    })?;
+    let (socket, service) = (cluster.daemon(host).socket(), "pontoon.v1.NetworkService".to_owned());
+    let health = runtime.block_on(async {
+        let mut client = HealthClient::new(socket::connect(&socket).await?);
+        anyhow::Ok(client.check(HealthCheckRequest { service }).await?.into_inner().status())
+    })?;
+    ensure!((health == ServingStatus::Serving) == works, "the health check says {health:?}");
+    let limit = if works { "20s" } else { "1s" };
+    let waited = cluster.cli(host).try_run(&format!("status --wait --timeout {limit}"))?;
+    ensure!(waited.is_ok() == works, "status --wait: {waited:?}");
+    let written = cluster.cli(host).try_run("node label h1 a=b")?;
+    ensure!(written.is_ok() == works, "the write: {written:?}");
+    Ok(())
+}
+
+/// Makes a host drop the incoming packets that match a rule.
+fn drop_incoming(cluster: &Cluster, host: usize, rule: &str) -> Result<()> {
+    let chain = "add table inet test; add chain inet test in { type filter hook input priority -10; }";
+    cluster.hosts()[host].netns.run("nft", &[&format!("{chain}; add rule inet test in {rule} drop")]).map(drop)
+}
+
+fn drop_nothing(cluster: &Cluster, host: usize) -> Result<()> {
+    cluster.hosts()[host].netns.run("nft", &["delete table inet test"]).map(drop)
+}
+
+#[test]
+fn a_node_is_ready_when_init_and_join_return() -> Result<()> {
+    run_with(hosts(2), |cluster| {
+        ensure!(cluster.init()?["node"]["state"] == "ready", "init has returned before the node was ready");
+        let status = text(cluster, 0, "status")?;
+        ensure!(status.starts_with("ok: the only node is ready\n"), "{status}");
+        cluster.join(1, 0)?;
+        let status = text(cluster, 1, "status")?;
+        ensure!(status.starts_with("warning: the cluster accepts changes"), "{status}");
+        cluster.cli(0).run("node rm h2 --force")?;
+        shows(cluster, 1, "status", &["failure: this node was removed from the cluster"]).map(drop)
+    })
+}
+
+#[test]
+fn without_a_leader_every_report_is_a_failure() -> Result<()> {
+    run_with(hosts(4), |cluster| {
+        cluster.init()?;
+        (1..3).try_for_each(|host| cluster.join(host, 0).map(drop))?;
+        let token = cluster.cli(0).run("token create --role observer")?;
+        cluster.set_token(token["join_token"].as_str().context("no token")?);
+        cluster.join(3, 0)?;
+        all_agree(cluster, 3, "ok: all 4 nodes are ready")?;
+
+        // The heartbeats of the leader still arrive, but no new connection reaches the leader.
+        let leader = cluster.leader()?;
+        let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        drop_incoming(cluster, leader, &format!("ip saddr {} tcp dport 7300", cluster.advertise(follower)))?;
+        shows(cluster, follower, "status", &[NO_LEADER])?;
+        cluster.cli(follower).refused("node label h1 a=b")?;
+        drop_nothing(cluster, leader)?;
+
+        cluster.daemon(follower).pause()?;
+        cluster.daemon(other).kill9()?;
+        all_agree(cluster, leader, NO_LEADER)?;
+        shows(cluster, 3, "status", &[NO_LEADER, &format!("pontoon recover on h{}", leader + 1)])?;
+        cluster.daemon(follower).resume()?;
+        all_agree(cluster, follower, "warning: 3 of 4 nodes are ready")
+    })
+}
+
+/// Waits until h2 has found an outage of h1. Only a dead host hides its container, and no outage needs a firewall rule.
+fn finds_outage(cluster: &mut Cluster, outage: &str) -> Result<()> {
+    wait_for(&format!("the outage {outage}"), SOON, || {
+        let status = cluster.status(1)?;
+        ensure!(status["leader"] == 0 && status["members"][0]["outage"] == outage, "{status}");
+        Ok(())
+    })?;
+    for line in ["status", "doctor"] {
+        let text = text(cluster, 1, line)?;
+        ensure!(!text.contains("iptables") && !text.contains("allow "), "{text}");
+    }
+    let is_dead = outage == "host_down";
+    ensure!(text(cluster, 1, "network inspect n --stale")?.contains("node down") == is_dead, "after {outage}");
+    Ok(())
+}
+
+#[test]
+fn a_dead_host_is_told_from_a_dead_daemon() -> Result<()> {
+    run_with(hosts(2), |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("network create n")?;
+        cluster.attached(0, "db", "n")?;
+        cluster.attached(1, "web", "n")?;
+        drop_incoming(cluster, 0, "icmp type echo-request")?;
+        cluster.daemon(0).pause()?;
+        shows(cluster, 1, "status", &[NO_LEADER])?;
+        finds_outage(cluster, "daemon_hung")?;
+        cluster.cut(0)?;
+        finds_outage(cluster, "host_down")?;
+        shows(cluster, 1, "lease ls --stale", &["node down"])?;
+        shows(cluster, 1, "ping db", &["does not answer: node h1 is down"])?;
+        ensure!(page(cluster, 1)?.contains(r#""state down">node down"#), "the page shows the container as active");
+        scrape(cluster, 1)?.is("pontoon_peer_host_up{node=\"h1\"}", 0.0)?;
+
+        cluster.daemon(0).kill9()?;
+        cluster.daemon(1).kill9()?;
+        cluster.daemon(1).up()?;
+        shows(cluster, 1, "network inspect n --stale", &["node down"])?;
+        cluster.heal(0)?;
+        finds_outage(cluster, "daemon_down")?;
+
+        // With a leader, the state says whom to test.
+        cluster.daemon(0).up()?;
+        all_agree(cluster, 1, "warning: the cluster accepts changes, but tolerates no loss of a voter")?;
+        cluster.daemon(1).kill9()?;
+        shows(cluster, 0, "status", &["warning: 1 of 2 nodes are ready", "start pontoond on h2"])?;
+        ensure!(!text(cluster, 0, "network inspect n")?.contains("node down"), "the container still runs");
+        cluster.cut(1)?;
+        shows(cluster, 0, "network inspect n", &["node down"]).map(drop)
+    })
+}
+
+#[test]
+fn every_node_shows_a_broken_path_between_two_other_hosts() -> Result<()> {
+    run_with(hosts(3), |cluster| {
+        cluster.form()?;
+        shows(cluster, 1, "status", &["ok: all 3 nodes are ready"])?;
+        wait_for("a round-trip time", SOON, || {
+            scrape(cluster, 1)?.get("pontoon_peer_round_trip_seconds{node=\"h3\"}")
+        })?;
+        drop_incoming(cluster, 2, &format!("ip saddr {} udp dport 4789", cluster.advertise(1)))?;
+        let warning = "on node h2: VXLAN packets do not reach node h3";
+        shows(cluster, 1, "status", &["VXLAN packets do not reach node h3"])?;
+        shows(cluster, 0, "status", &["warning: the cluster accepts changes, but has", warning])?;
+        shows(cluster, 0, "doctor", &[warning])?;
+        ensure!(page(cluster, 0)?.contains(warning), "the page lacks the warning");
+        let metrics = scrape(cluster, 1)?;
+        metrics.is("pontoon_peer_reachable{node=\"h3\"}", 0.0)?;
+        metrics.is("pontoon_peer_reachable{node=\"h1\"}", 1.0)?;
+        drop_nothing(cluster, 2)?;
+        shows(cluster, 0, "status", &["ok: all 3 nodes are ready"]).map(drop)
+    })
+}
+
+#[test]
+fn after_the_loss_of_the_only_voter_each_message_names_the_recovery() -> Result<()> {
+    let mut options = hosts(2);
+    options.daemon.plugin = true;
+    run_with(options, |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("network create n")?;
+        let (_, web) = cluster.attached(1, "web", "n")?;
+        cluster.daemon(0).kill9()?;
+        fs::remove_dir_all(cluster.daemon(0).data_dir())?;
+        cluster.daemon(0).up()?;
+        let cure = "pontoon recover on h2";
+        cluster.cli(0).refuses(&format!("{} --replace h1", cluster.join_line(0, 1)), "NO_QUORUM", &[cure])?;
+        for line in ["token create", "node rm h1 --force", "leave"] {
+            let error = cluster.cli(1).refused(line)?;
+            ensure!(error.hint.contains(cure), "`{line}`: {error}");
+        }
+        let pool = json!({ "AddressSpace": "pontoon", "Pool": "10.77.0.0/24", "V6": false });
+        cluster.daemon(1).plugin().refuses("IpamDriver.RequestPool", &pool, &[cure])?;
+        shows(cluster, 1, "status", &[NO_LEADER, "the data of h1 is lost", cure])?;
+        let doctor = shows(cluster, 1, "doctor", &[cure])?;
+        ensure!(!doctor.contains("its address back"), "{doctor}");
+
+        let recovered = cluster.cli(1).run("recover --force")?;
+        cluster.set_token(recovered["join_token"].as_str().context("no token")?);
+        cluster.join(0, 1)?;
+        let (db, _) = cluster.attached(0, "db", "n")?;
+        cluster.pinger(&db, &web)?.lost_nothing(0).map(drop)
+    })
+}
+
+#[test]
+fn a_node_that_missed_two_rotations_of_the_authority_reports_a_failure() -> Result<()> {
+    run_with(hosts(2), |cluster| {
+        cluster.form()?;
+        cluster.daemon(1).term()?;
+        for _ in 0..2 {
+            wait_for("a rotation", SOON, || cluster.cli(0).run("cluster rotate-authority"))?;
+        }
+        wait_for("the second authority to be given up", SOON, || {
+            let status = text(cluster, 0, "status")?;
+            ensure!(status.contains("number 3; not yet known to h2"), "{status}");
+            Ok(())
+        })?;
+        cluster.daemon(1).up()?;
+        shows(cluster, 1, "status", &[NO_LEADER, "join again"]).map(drop)
+    })
+}
