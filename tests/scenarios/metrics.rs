@@ -12,7 +12,7 @@ use super::page::send_request;
 use super::watch::Watcher;
 
 /// Listen address for the metrics of every daemon.
-const LISTEN: &str = "0.0.0.0:7302";
+pub(crate) const LISTEN: &str = "0.0.0.0:7302";
 /// Time limit for a change to appear in the metrics.
 const DEADLINE: Duration = Duration::from_secs(20);
 

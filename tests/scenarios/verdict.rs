@@ -13,7 +13,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use super::metrics::{scrape, serving};
+use super::metrics::{LISTEN, scrape, serving};
 use super::page::page;
 
 /// Time limit for a change to appear.
@@ -22,7 +22,7 @@ const SOON: Duration = Duration::from_secs(30);
 const NO_LEADER: &str = "failure: the cluster has no leader, and rejects changes";
 
 fn hosts(hosts: usize) -> Options {
-    serving(hosts, "127.0.0.1:7302")
+    serving(hosts, LISTEN)
 }
 
 /// Returns the output of a command for people.
