@@ -12,7 +12,7 @@ use super::page::send_request;
 use super::watch::Watcher;
 
 /// Listen address for the metrics of every daemon.
-const LISTEN: &str = "0.0.0.0:7302";
+pub(crate) const LISTEN: &str = "0.0.0.0:7302";
 /// Time limit for a change to appear in the metrics.
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -25,7 +25,7 @@ impl Metrics {
     }
 
     /// Checks that a sample has this value.
-    fn is(&self, sample: &str, value: f64) -> Result<()> {
+    pub(crate) fn is(&self, sample: &str, value: f64) -> Result<()> {
         let actual = self.get(sample)?;
         // All compared samples are whole numbers.
         ensure!((actual - value).abs() < 0.5, "{sample} is {actual}, not {value}");
@@ -39,7 +39,7 @@ impl Metrics {
     }
 }
 
-fn serving(hosts: usize, address: &str) -> Options {
+pub(crate) fn serving(hosts: usize, address: &str) -> Options {
     let args = vec!["--metrics".to_owned(), address.to_owned()];
     Options { hosts, daemon: DaemonOptions { args, ..DaemonOptions::default() }, ..Options::default() }
 }
