@@ -24,6 +24,20 @@ pub const DEFAULT_FILE: &str = "/etc/pontoon/pontoon.toml";
 /// Default port of the status page: the next port after [`DEFAULT_PEER_PORT`].
 const DEFAULT_PAGE_PORT: u16 = DEFAULT_PEER_PORT + 1;
 
+/// All arguments of `pontoond`.
+#[derive(Debug, Parser)]
+#[command(name = "pontoond", version, about = "Pontoon's daemon: one on each host")]
+#[non_exhaustive]
+pub struct Arguments {
+    /// Configuration of the daemon.
+    #[command(flatten)]
+    pub command_line: CommandLine,
+
+    /// Write the files for systemd below this folder, such as /usr/local/lib, and exit
+    #[arg(long, value_name = "FOLDER")]
+    pub units: Option<PathBuf>,
+}
+
 /// The command line of `pontoond`.
 #[derive(Debug, Parser)]
 #[command(name = "pontoond", version, about = "Pontoon's daemon: one on each host")]

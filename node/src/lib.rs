@@ -10,6 +10,7 @@
 //! - `docker`: Docker plugin, and synchronisation of networks and endpoints with the engine
 //! - `http`: status page and metrics
 //! - `names`: DNS for containers across hosts
+//! - `systemd`: notifications, the watchdog, and the state of the host
 
 // The futures of a write are nested deeper than the compiler's default limit of 128 types.
 #![recursion_limit = "256"]
@@ -34,6 +35,7 @@ mod periodic;
 pub mod plan;
 pub mod reconcile;
 pub mod serve;
+mod systemd;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -45,6 +47,7 @@ use nix::sys::stat::{Mode, umask};
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::Task;
 use pontoon_store::{PeerServer, StoreSlot};
+use sd_notify::NotifyState;
 use thiserror::Error;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -58,7 +61,7 @@ use identity::{DataDir, DataDirError};
 use serve::ServeError;
 
 /// Maximum time for pending requests when the daemon stops. Together with [`MEMBER_TIMEOUT`], this stays below the 10 s
-/// after which a supervisor kills the daemon.
+/// after which a supervisor kills the daemon. Only a handover of the only vote can take longer.
 const REQUESTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum time for the member to stop, after the pending requests. Unfinished work is safe: each write syncs the log,
@@ -116,8 +119,7 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
     // Files of this process are for root only, independent of the inherited umask.
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
     let data = open_data_dir(&config.data_dir).await?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(RunError::Signals)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(RunError::Signals)?;
+    let stop_signal = stop_signal().map_err(RunError::Signals)?;
 
     let peer = serve::bind_peer(config.listen).await?;
     let address = peer.local_addr().unwrap_or(config.listen);
@@ -143,23 +145,17 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
     let mut admins = tokio::spawn(shown(daemon.tasks.task("admin"), serving));
     tokio::spawn(http::page::run(daemon.clone(), page));
     tokio::spawn(http::metrics::run(daemon.clone(), metrics));
-    notify(sd_notify::NotifyState::Ready);
+    systemd::notify(NotifyState::Ready);
+    tokio::spawn(systemd::feed_watchdog(daemon.clone()));
 
-    let ended = tokio::select! {
-        _ = terminate.recv() => {
-            info!("SIGTERM: stopping");
-            Ok(())
-        }
-        _ = interrupt.recv() => {
-            info!("SIGINT: stopping");
-            Ok(())
-        }
-        result = &mut peers => served(result),
-        result = &mut admins => served(result),
-        result = &mut plugins => served(result),
+    let (ended, reason) = tokio::select! {
+        reason = stop_signal => (Ok(()), reason),
+        result = &mut peers => (served(result), StopReason::Unknown),
+        result = &mut admins => (served(result), StopReason::Unknown),
+        result = &mut plugins => (served(result), StopReason::Unknown),
     };
-    notify(sd_notify::NotifyState::Stopping);
-    resign(&daemon).await;
+    systemd::notify(NotifyState::Stopping);
+    resign(&daemon, reason).await;
     stop.cancel();
     let drain = async {
         for server in [admins, peers, plugins] {
@@ -182,12 +178,45 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
     ended.and(drained)
 }
 
-/// Hands over the leadership, if this member leads. Must run before the listeners close, because this node still has to
-/// answer forwarded requests during the handover.
-async fn resign(daemon: &Daemon) {
-    if let Some(member) = daemon.try_member() {
-        member.store().resign().await;
+/// Reason why the daemon stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StopReason {
+    /// The host shuts down or reboots.
+    Shutdown,
+    /// The daemon restarts or stays off, or the host shuts down. Only systemd can tell.
+    Unknown,
+}
+
+/// Installs the signal handlers. The future waits for a signal that stops the daemon.
+fn stop_signal() -> std::io::Result<impl Future<Output = StopReason>> {
+    let mut shutdown = signal(SignalKind::user_defined1())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        let (name, reason) = tokio::select! {
+            biased;
+            _ = shutdown.recv() => ("SIGUSR1", StopReason::Shutdown),
+            _ = terminate.recv() => ("SIGTERM", StopReason::Unknown),
+            _ = interrupt.recv() => ("SIGINT", StopReason::Unknown),
+        };
+        info!("{name}: stopping");
+        reason
+    })
+}
+
+/// Hands over the only vote if the host shuts down, and the leadership in any case. Must run before the listeners
+/// close, because this node still has to answer forwarded requests during the handover.
+async fn resign(daemon: &Daemon, reason: StopReason) {
+    let Some(member) = daemon.try_member() else { return };
+    let store = member.store();
+    if store.has_only_vote() && (reason == StopReason::Shutdown || systemd::host_shuts_down().await) {
+        match store.hand_over_vote().await {
+            Ok(Some(successor)) => info!(successor, "the host shuts down: handed over the only vote"),
+            Ok(None) => {}
+            Err(error) => warn!("the host shuts down: {error}"),
+        }
     }
+    store.resign().await;
 }
 
 /// Serves Docker's plugin socket, if configured, until the daemon stops.
@@ -228,11 +257,5 @@ fn served(result: Result<Result<(), ServeError>, tokio::task::JoinError>) -> Res
             error!(%error, "a server task ended");
             Ok(())
         }
-    }
-}
-
-fn notify(state: sd_notify::NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
-        warn!(%error, "cannot notify systemd");
     }
 }

@@ -1,10 +1,10 @@
 //! `pontoond`: Pontoon's daemon.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
-use pontoon_node::config::{self, CommandLine, manual, units};
+use pontoon_node::config::{self, Arguments, manual, units};
 use pontoon_node::log;
 
 /// The allocator, chosen in docs/decisions/memory.md.
@@ -21,18 +21,6 @@ static ALLOCATOR_SETTINGS: &[u8; 40] = b"narenas:1,dirty_decay_ms:1000,thp:never
 /// Maximum number of threads for asynchronous tasks.
 const MAX_WORKERS: usize = 4;
 
-/// Arguments of the program.
-#[derive(Debug, Parser)]
-#[command(name = "pontoond", version, about = "Pontoon's daemon: one on each host")]
-struct Arguments {
-    #[command(flatten)]
-    command_line: CommandLine,
-
-    /// Write the files for systemd below this folder, such as /usr/local/lib, and exit
-    #[arg(long, value_name = "FOLDER")]
-    units: Option<PathBuf>,
-}
-
 fn main() -> ExitCode {
     match start() {
         Ok(()) => ExitCode::SUCCESS,
@@ -45,7 +33,7 @@ fn main() -> ExitCode {
 }
 
 fn start() -> Result<(), String> {
-    let Arguments { command_line, units } = Arguments::parse();
+    let Arguments { command_line, units, .. } = Arguments::parse();
     if let Some(folder) = &units {
         return write_units(folder);
     }

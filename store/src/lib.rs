@@ -38,8 +38,9 @@ pub use raft::probe::{Logged, Probe};
 pub use raft::settings::Timing;
 pub use raft::types::Peer;
 pub use store::{
-    CertifyError, DiskSpace, ExpelError, Fatal, Level, MemberStatus, MissingVoter, NeededError, NextRole, OpenError,
-    Outlook, ProposeError, ReachError, ReadError, Requests, Standing, Standstill, Store, StoreOptions, StoreStatus,
+    CertifyError, DiskSpace, ExpelError, Fatal, HandOverError, Level, MemberStatus, MissingVoter, NeededError,
+    NextRole, OpenError, Outlook, ProposeError, ReachError, ReadError, Requests, Standing, Standstill, Store,
+    StoreOptions, StoreStatus,
 };
 pub use tls::{
     Authority, AuthorityError, Certificate, CertificateError, Certified, ClusterKey, Connection, HeldKey, KeyError,

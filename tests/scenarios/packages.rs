@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Lab, Machine, Pinger, program, setup_path};
 use pontoon_tests::wait_for;
+use serde_json::Value;
 
 /// Section of README.md with two blocks of commands: the installation, and the cluster.
 const README_SECTION: &str = "Connect two hosts";
@@ -264,35 +265,76 @@ fn packages_work_on_debian_13() -> Result<()> {
 }
 
 /// Installs Pontoon on two hosts as a section of docs/install.md says, and connects the hosts as README.md says. `build`
-/// stands for the user's commands in the section.
-fn without_a_package(section: &str, build: impl Fn(&Machine) -> Result<()>) -> Result<()> {
+/// stands for the user's commands in the section. Then calls `check`.
+fn without_a_package(
+    section: &str,
+    build: impl Fn(&Machine) -> Result<()>,
+    check: impl Fn(&[Machine]) -> Result<()>,
+) -> Result<()> {
     let lab = Lab::new(2)?;
     let machines = lab.hosts().iter().map(|host| Machine::boot(&lab, host, "trixie")).collect::<Result<Vec<_>>>()?;
     machines.iter().try_for_each(|machine| load_images(machine).and_then(|()| build(machine)))?;
     follow(&machines, &blocks("docs/install.md", section)?)?;
     follow(&machines, &blocks("README.md", README_SECTION)?[1..])?;
-    machines.iter().try_for_each(check_service)
+    machines.iter().try_for_each(check_service)?;
+    check(&machines)
+}
+
+/// Checks that the watchdog restarts a hung daemon, and leaves a daemon without a majority alone.
+fn a_hung_daemon_is_restarted(machines: &[Machine]) -> Result<()> {
+    let restarts = |host: usize| machines[host].run("systemctl show --property NRestarts --value pontoond");
+    machines[0].run("kill -STOP $(systemctl show --property MainPID --value pontoond)")?;
+    wait_for("the watchdog", README_LIMIT, || {
+        ensure!(restarts(0)?.trim() == "1", "the daemon still hangs");
+        machines[0].run("pontoon status --wait")
+    })?;
+    machines[0].run("journalctl --unit pontoond --grep 'Watchdog timeout'")?;
+    ensure!(restarts(1)?.trim() == "0", "the daemon without a majority was restarted");
+    Ok(())
+}
+
+/// Checks that the only vote stays at a restart of the daemon, and moves at a reboot of the host.
+fn only_a_reboot_moves_the_vote(machines: &[Machine]) -> Result<()> {
+    let votes = |host: usize| -> Result<bool> {
+        let status: Value = serde_json::from_str(&machines[host].run("pontoon status -o json")?)?;
+        let mut members = status["members"].as_array().context("no members")?.iter();
+        Ok(members.any(|member| member["voter"] == true && member["node"]["name"] == format!("h{}", host + 1)))
+    };
+    machines[0].run("systemctl restart pontoond; pontoon status --wait")?;
+    ensure!(votes(0)? && !votes(1)?, "a restart of the daemon has moved the vote");
+    let log = machines[0].run("journalctl --unit pontoond --output cat")?;
+    ensure!(!log.contains("systemctl does not say"), "{log}");
+    // A reboot ends the first process of the host's namespaces, and no process starts again.
+    machines[0].run("docker rm --force web; systemctl reboot")?;
+    wait_for("the end of the host", README_LIMIT, || machines[0].run("true").err().context("the host runs"))?;
+    ensure!(votes(1)?, "the vote has not moved");
+    machines[1].run("docker network create -d pontoon --ipam-driver pontoon meanwhile").map(drop)
 }
 
 #[test]
-fn the_programs_of_cargo_install_connect_two_hosts() -> Result<()> {
-    without_a_package("With cargo", |machine| {
+fn the_programs_of_cargo_install_connect_two_hosts_and_survive_a_hang_and_a_reboot() -> Result<()> {
+    let build = |machine: &Machine| {
         let mut install = Command::new("install");
         install.args(["-D", "-t"]).arg(machine.path("usr/local/bin")).args([program("pontoond")?, program("pontoon")?]);
         ensure!(install.status()?.success(), "cannot copy the programs");
         Ok(())
+    };
+    without_a_package("With cargo", build, |machines| {
+        a_hung_daemon_is_restarted(machines)?;
+        only_a_reboot_moves_the_vote(machines)
     })
 }
 
 #[test]
 fn the_files_of_make_install_connect_two_hosts() -> Result<()> {
-    without_a_package("From a clone", |machine| {
+    let build = |machine: &Machine| {
         let mut make = Command::new("make");
         make.args(["-C", concat!(env!("CARGO_MANIFEST_DIR"), "/.."), "install"]).env("DESTDIR", machine.path(""));
         let output = make.env("BIN", program("pontoond")?.parent().context("no folder")?).output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
-    })
+    };
+    without_a_package("From a clone", build, |_| Ok(()))
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::rolling::may_go_on;
 const SOON: Duration = Duration::from_secs(20);
 
 /// Daemon of the last release or of `FROM`, in the folder of the current programs.
-const OLD: &str = "pontoond-old";
+pub(crate) const OLD: &str = "pontoond-old";
 
 /// Daemon with format 1 of the data folder, and with a feature level before encryption.
 const OLDEST: &str = "pontoond-089c671";

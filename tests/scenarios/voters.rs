@@ -1,5 +1,7 @@
 //! Scenarios for voters: replacement of dead voters, promotion and demotion, voter-only nodes, and lost data folders.
 
+mod reboot;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::Ordering;

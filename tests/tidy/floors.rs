@@ -17,6 +17,7 @@ const HOUSES: [(&str, &[&str]); 2] = [
             "api",
             "lifecycle",
             "background",
+            "systemd",
             "docker",
             "daemon",
             "engine",

@@ -8,7 +8,7 @@ use clap::{Args, Command, CommandFactory};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, italic, roman};
 
-use super::{CommandLine, DEFAULT_FILE, Options};
+use super::{Arguments, DEFAULT_FILE, Options};
 
 const ABOUT: &str = "pontoond connects the containers of this host with the containers of other hosts. A new daemon \
                      belongs to no cluster: pontoon init creates a cluster, and pontoon join adds the host to a \
@@ -26,8 +26,16 @@ const FILES: [(&str, &str); 3] = [
     ("/run/pontoon/pontoon.sock", "Admin socket, for root and the group pontoon."),
 ];
 
+const SIGNALS: [(&str, &str); 2] = [
+    (
+        "SIGTERM, SIGINT",
+        "Stop the daemon. If systemd shuts the host down, the only voter first hands its vote to another node.",
+    ),
+    ("SIGUSR1", "Stop the daemon because the host shuts down. The only voter first hands its vote to another node."),
+];
+
 const EXIT_STATUS: [(&str, &str); 3] = [
-    ("0", "The daemon has received SIGTERM or SIGINT. Containers keep their network."),
+    ("0", "The daemon has received a signal. Containers keep their network."),
     ("1", "The daemon cannot start or continue. Standard error shows the reason."),
     ("2", "The command line is invalid."),
 ];
@@ -49,9 +57,10 @@ pub fn write(folder: &Path) -> io::Result<()> {
 /// Returns pontoond(8).
 fn daemon() -> io::Result<Vec<u8>> {
     let mut page = Vec::new();
-    Man::new(CommandLine::command().long_about(format!("{ABOUT}\n\n{PRIORITY}"))).section("8").render(&mut page)?;
+    Man::new(Arguments::command().long_about(format!("{ABOUT}\n\n{PRIORITY}"))).section("8").render(&mut page)?;
     let mut rest = Roff::new();
     list(&mut rest, "FILES", &FILES);
+    list(&mut rest, "SIGNALS", &SIGNALS);
     list(&mut rest, "EXIT STATUS", &EXIT_STATUS);
     rest.control("SH", ["SEE ALSO"]).text([roman("pontoon(1), pontoon.toml(5)")]);
     rest.to_writer(&mut page)?;
@@ -106,6 +115,6 @@ mod tests {
             assert!(file.contains(&format!("fB{key}fR = ")), "{key} is not in {file}");
             assert!(daemon.contains(&format!("fB--{flag}fR")), "{flag} is not in {daemon}");
         }
-        assert!(!daemon.contains("--man"), "{daemon}");
+        assert!(daemon.contains("fB--unitsfR") && !daemon.contains("--man"), "{daemon}");
     }
 }

@@ -182,6 +182,14 @@ pub fn successor(members: &Members, voter: RaftId) -> Option<RaftId> {
     wanted_voters(&gone).difference(&members.voters).next().copied()
 }
 
+/// Returns the nodes that may take over the only vote, best first: the reachable learners that are not demoted.
+pub fn stand_ins(members: &Members) -> Vec<RaftId> {
+    let reachable = members.learners.intersection(&members.alive).copied();
+    let mut able: Vec<RaftId> = reachable.filter(|id| rank(members, *id) > 0).collect();
+    able.sort_by_key(|id| Reverse(rank(members, *id)));
+    able
+}
+
 /// Returns whether a voter can be removed or, if `stays`, demoted. A majority of the remaining voters must respond. In
 /// addition, the remaining voters must be as many as [`seats`] returns, or tolerate a further loss.
 pub fn can_spare(members: &Members, voter: RaftId, stays: bool) -> bool {

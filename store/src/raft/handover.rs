@@ -20,12 +20,16 @@ impl RaftNode {
         let others = status.membership.voter_ids().filter(|id| *id != me && may(RaftId(*id))).filter(near);
         let Some(to) = others.max_by_key(|id| status.matched.get(id)) else { return };
         let start = now();
-        if self.raft.trigger().transfer_leader(to).await.is_err() {
-            return;
-        }
+        self.begin_transfer(RaftId(to)).await;
         if self.wait_leader(|leader| leader.is_some_and(|leader| leader != me)).await {
             tracing::info!(member = to, took = ?(now() - start), "handed over the leadership");
         }
+    }
+
+    /// Asks a voter to take over leadership, if this member leads. This member takes no more writes.
+    pub(crate) async fn begin_transfer(&self, to: RaftId) {
+        // Fails only after the end of Raft.
+        let _ = self.raft.trigger().transfer_leader(to.0).await;
     }
 }
 

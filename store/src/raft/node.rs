@@ -214,6 +214,12 @@ impl RaftNode {
         }
     }
 
+    /// Writes an entry without a command, as the leader. Returns its index, or `None` if this member does not lead.
+    pub(crate) async fn write_blank(&self) -> Option<LogIndex> {
+        self.idle.set(false);
+        Some(LogIndex(self.raft.write_blank().await.ok()?.log_id.index))
+    }
+
     /// Returns the read index, as the leader. Returns `None` if this member does not lead, or has no majority.
     pub(crate) async fn read_index(&self) -> Option<LogIndex> {
         let round = self.rounds.begin();
@@ -286,6 +292,14 @@ impl RaftNode {
     pub(crate) fn let_lead(&self, may_lead: bool) {
         self.signals.may_lead.store(may_lead, Ordering::Relaxed);
         self.raft.runtime_config().elect(may_lead);
+    }
+
+    /// Stands for election at once, if this member may lead.
+    pub(crate) async fn elect(&self) {
+        if self.signals.may_lead.load(Ordering::Relaxed) {
+            // Fails only after the end of Raft.
+            let _ = self.raft.trigger().elect(false).await;
+        }
     }
 
     /// Returns a function that reports a broken connection from a leader.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_proto::v1;
@@ -66,13 +67,24 @@ impl Standing {
 #[derive(Debug, Clone)]
 pub(crate) struct Gate {
     standing: Arc<Mutex<Standing>>,
+    /// True after the handover of the only vote.
+    closed: Arc<AtomicBool>,
     me: RaftId,
     confirmations: Confirmations,
 }
 
 impl Gate {
     pub(super) fn new(me: RaftId, confirmations: Confirmations, standing: Standing) -> Self {
-        Self { standing: Arc::new(Mutex::new(standing)), me, confirmations }
+        Self { standing: Arc::new(Mutex::new(standing)), closed: Arc::default(), me, confirmations }
+    }
+
+    /// Refuses all entries and heartbeats from now on, so that no leader counts this member as reachable.
+    pub(super) fn close(&self) {
+        self.closed.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Relaxed)
     }
 
     pub(super) fn standing(&self) -> MutexGuard<'_, Standing> {
@@ -98,8 +110,11 @@ impl Gate {
     ///
     /// # Errors
     ///
-    /// The member does not take part, or the heartbeat shows that the data folder is outdated.
+    /// The gate is closed, the member does not take part, or the heartbeat shows that the data folder is outdated.
     pub(crate) fn append(&self, vote: Leader, seen: &[v1::MemberConfirmed]) -> Result<(), Status> {
+        if self.is_closed() {
+            return Err(Status::unavailable("the host of this member shuts down"));
+        }
         for (member, confirmed) in convert::members_in(seen) {
             if member != self.me.0 {
                 self.confirmations.see(member, confirmed);

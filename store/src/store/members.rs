@@ -310,6 +310,10 @@ impl Store {
     async fn adjust_membership(&self) -> Result<(), TaskError> {
         let Some(consensus) = self.consensus() else { return Ok(()) };
         let _one_at_a_time = consensus.changing.lock().await;
+        if consensus.gate.is_closed() {
+            // This member has handed over its vote, and must not take the vote back.
+            return Ok(());
+        }
         let status = self.raft_status();
         if *status.membership.log_id() > status.applied {
             // Another change is in progress. An earlier leader may have started the change.

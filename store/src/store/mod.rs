@@ -13,6 +13,7 @@ mod heartbeat;
 mod known;
 mod members;
 mod observe;
+mod only_vote;
 mod open;
 mod periodic;
 mod propose;
@@ -79,6 +80,7 @@ use heartbeat::Heartbeats;
 pub use members::ExpelError;
 pub(crate) use observe::Coming;
 use observe::Observing;
+pub use only_vote::HandOverError;
 pub(crate) use open::LOG_FOLDER;
 pub use open::OpenError;
 pub use propose::{MissingVoter, ProposeError};
@@ -334,7 +336,7 @@ impl Store {
     /// follower.
     pub fn resign(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let Some(consensus) = self.consensus() else { return };
+            let Some(consensus) = self.consensus().filter(|consensus| !consensus.gate.is_closed()) else { return };
             if timeout(HAND_OVER_TIMEOUT, consensus.raft.hand_over(|_| true)).await.is_err() {
                 tracing::warn!("the leadership was not handed over in time");
             }

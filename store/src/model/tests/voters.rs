@@ -4,7 +4,7 @@ use crate::model::id::RaftId;
 use crate::model::object::Voting;
 use crate::model::voters::MembershipStep::{AddLearner, HandOver, Promote, Remove, Retire};
 use crate::model::voters::{
-    MAX_NODES, Members, MembershipStep, Traits, can_spare, most_nodes, next_step, quorum, seats, successor,
+    MAX_NODES, Members, MembershipStep, Traits, can_spare, most_nodes, next_step, quorum, seats, stand_ins, successor,
     tolerated_losses,
 };
 
@@ -398,4 +398,12 @@ fn the_seats_follow_the_nodes_and_the_limit() {
 #[test]
 fn after_a_removal_without_a_majority_the_leader_keeps_its_vote() {
     assert_eq!(next_step(&members([FIVE, &[1, 2, 3, 4, 5, 6], &[], &[1, 2]], 2)), promote(&[2]));
+}
+
+#[test]
+fn the_only_vote_goes_to_the_best_reachable_learner_that_is_not_demoted() {
+    // Node 5 is unreachable, node 6 is an observer, and learner 7 belongs to no node.
+    let all = members([&[1, 2, 3, 4, 5, 6], &[1], &[2, 3, 4, 5, 7], &[1, 2, 3, 4, 6, 7]], 1).limit(1);
+    let chosen = all.voting(&[2], Voting::Demoted).voting(&[4, 5], Voting::Promoted);
+    assert_eq!(stand_ins(&chosen), [RaftId(4), RaftId(3)]);
 }

@@ -123,3 +123,46 @@ async fn a_voter_is_not_spared_while_the_rest_would_not_go_on() {
     assert_eq!((outlook.voter, outlook.successor), (other.id(), None));
     assert!(lead.status().voters.contains(&other.id()));
 }
+
+/// Starts a cluster of two nodes. The first node is the only voter.
+async fn two() -> [Daemon; 2] {
+    let daemons = [Daemon::start(1).await, Daemon::start(2).await];
+    daemons[0].found().await;
+    daemons[1].join(&daemons[0]).await;
+    daemons[1].report().await;
+    daemons
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_vote_is_handed_over_and_returns_only_to_a_promoted_node_that_has_restarted() {
+    let mut daemons = two().await;
+    let (first, second) = (daemons[0].store(), daemons[1].store());
+    assert_eq!(second.hand_over_vote().await.unwrap(), None);
+    vote(&first, &first, Voting::Promoted).await;
+    assert_eq!(first.hand_over_vote().await.unwrap().as_deref(), Some("host-2"));
+    daemons[1].create("meanwhile").await.unwrap();
+    let node = first.node();
+    until("the first is down", || second.state().nodes[&node].state == NodeState::Down).await;
+    assert!(second.status().voters.iter().eq([&second.id()]), "{:?}", second.status());
+
+    drop(first);
+    let id = daemons[0].kill().await;
+    daemons[0].restart(id).await;
+    assert!(second.wait_voting(id, true, PATIENCE).await);
+    // The second node still leads, without a vote.
+    until("the first knows of its vote", || daemons[0].store().status().voters.iter().eq([&id])).await;
+    assert_eq!(daemons[0].store().hand_over_vote().await.unwrap().as_deref(), Some("host-2"));
+    daemons[0].kill().await;
+    daemons[1].create("later").await.unwrap();
+    assert_eq!(daemons[1].networks(), ["meanwhile", "later"]);
+}
+
+/// The leader still counts the dead node as reachable. A change of the voters would wait for that node.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_vote_stays_if_the_other_node_has_just_died() {
+    let mut daemons = two().await;
+    daemons[1].kill().await;
+    let handed = daemons[0].store().hand_over_vote().await;
+    assert!(matches!(handed, Err(crate::HandOverError::NoSuccessor)), "{handed:?}");
+    daemons[0].create("alone").await.unwrap();
+}
