@@ -1,8 +1,8 @@
 // Redirects a container's DNS queries from Docker's resolver to the daemon's sockets (docs/decisions/names.md).
 //
-// The program is attached to the container's network namespace. It runs when the kernel looks up a packet's socket.
-// It selects a socket and changes no packet. When the daemon exits, the program is detached, and queries reach
-// Docker's resolver again.
+// The program is attached to the container's network namespace. It runs when the kernel looks up the socket of a
+// datagram or of a new connection. It changes no packet. The program outlives the daemon: until its deadline, queries
+// get no answer, and afterwards they reach Docker's resolver again.
 //
 // `make bpf` compiles this file to steer.o. `make bpf-check` checks that steer.o matches this file.
 // The program calls no GPL-only helper, so it can use the project's licence.
@@ -11,12 +11,16 @@
 #include <linux/in.h>
 
 #define SEC(name) __attribute__((section(name), used))
+#define INLINE static inline __attribute__((always_inline))
 
+#define AF_INET 2
 // IPv4 addresses in network byte order, read as little-endian integers.
 #define DOCKER 0x0b00007f   // 127.0.0.11: Docker's resolver
 #define ONWARD 0x0c00007f   // 127.0.0.12: source address of queries that the daemon forwards to Docker's resolver
+#define MAPPED 0xffff0000   // third word of an IPv4-mapped IPv6 address
 
 static void *(*map_lookup)(void *map, const void *key) = (void *)BPF_FUNC_map_lookup_elem;
+static __u64 (*now)(void) = (void *)BPF_FUNC_ktime_get_ns;
 static long (*assign)(struct bpf_sk_lookup *ctx, void *sk, __u64 flags) = (void *)BPF_FUNC_sk_assign;
 static long (*release)(void *sk) = (void *)BPF_FUNC_sk_release;
 
@@ -24,25 +28,65 @@ struct map {
     __u32 type, key_size, value_size, max_entries, flags;
 };
 
-// The daemon's sockets in this namespace. Key 0 is UDP, key 1 is TCP.
-struct map SOCKETS SEC("maps") = {BPF_MAP_TYPE_SOCKMAP, sizeof(__u32), sizeof(__u32), 2, 0};
+struct address {
+    __u32 bits, words[4];
+};
 
-// Ports of Docker's resolver in this namespace, with the same keys. The daemon sets them before attaching the program.
+enum { UDP, TCP, SINK };
+enum { FENCED, ADMITTED };
+
+// The daemon's sockets in this namespace, and a socket that nobody reads. The kernel removes a closed socket.
+struct map SOCKETS SEC("maps") = {BPF_MAP_TYPE_SOCKMAP, sizeof(__u32), sizeof(__u32), 3, 0};
+
+// Ports of Docker's resolver in this namespace, for UDP and TCP. The daemon sets them before attaching the program.
 struct map PORTS SEC("maps") = {BPF_MAP_TYPE_ARRAY, sizeof(__u32), sizeof(__u32), 2, 0};
 
-SEC("sk_lookup") int steer(struct bpf_sk_lookup *ctx) {
-    if (ctx->family != 2 /* AF_INET */ || ctx->local_ip4 != DOCKER || ctx->remote_ip4 == ONWARD)
-        return SK_PASS;
-    __u32 key = ctx->protocol == IPPROTO_TCP;
-    __u32 *port = map_lookup(&PORTS, &key);
-    if (!port || *port != ctx->local_port)
-        return SK_PASS;
+// Time of CLOCK_MONOTONIC, in nanoseconds, from which the program does nothing. A working daemon postpones the time.
+struct map DEADLINE SEC("maps") = {BPF_MAP_TYPE_ARRAY, sizeof(__u32), sizeof(__u64), 1, 0};
+
+// The container's fenced addresses, and the addresses that may connect to them. An empty trie takes no memory.
+struct map FENCE SEC("maps") = {BPF_MAP_TYPE_LPM_TRIE, sizeof(struct address), sizeof(__u32), 65536, BPF_F_NO_PREALLOC};
+
+INLINE int is_late(void) {
+    __u32 key = 0;
+    __u64 *deadline = map_lookup(&DEADLINE, &key);
+    return !deadline || now() > *deadline;
+}
+
+// Selects a socket, also if the program of the previous daemon has selected one. Returns 0 without the socket.
+INLINE int select_socket(struct bpf_sk_lookup *ctx, __u32 key) {
     void *socket = map_lookup(&SOCKETS, &key);
-    if (socket) {
-        assign(ctx, socket, 0);
-        release(socket);
+    if (!socket)
+        return 0;
+    assign(ctx, socket, key == SINK ? 0 : BPF_SK_LOOKUP_F_REPLACE);
+    release(socket);
+    return 1;
+}
+
+INLINE int is_fenced(struct bpf_sk_lookup *ctx) {
+    // The verifier allows only loads of single words from the context.
+    volatile struct bpf_sk_lookup *packet = ctx;
+    struct address local = {128, {0, 0, MAPPED, packet->local_ip4}}, remote = {128, {0, 0, MAPPED, packet->remote_ip4}};
+    if (packet->family != AF_INET) {
+#pragma unroll
+        for (int word = 0; word < 4; word++) {
+            local.words[word] = packet->local_ip6[word];
+            remote.words[word] = packet->remote_ip6[word];
+        }
     }
-    return SK_PASS;
+    __u32 *kind = map_lookup(&FENCE, &local);
+    return kind && *kind == FENCED && !map_lookup(&FENCE, &remote);
+}
+
+SEC("sk_lookup") int steer(struct bpf_sk_lookup *ctx) {
+    __u32 key = ctx->protocol == IPPROTO_TCP ? TCP : UDP;
+    if (ctx->family != AF_INET || ctx->local_ip4 != DOCKER)
+        return key == TCP && is_fenced(ctx) && !is_late() ? SK_DROP : SK_PASS;
+    __u32 *port = map_lookup(&PORTS, &key);
+    if (ctx->remote_ip4 == ONWARD || !port || *port != ctx->local_port || is_late())
+        return SK_PASS;
+    // The kernel reports a dropped datagram to the client, and the client would give up at once. The sink is silent.
+    return select_socket(ctx, key) || (key == UDP && select_socket(ctx, SINK)) ? SK_PASS : SK_DROP;
 }
 
 char LICENCE[] SEC("license") = "MIT";

@@ -1,13 +1,18 @@
 //! Facts about this host's container engine that the cluster's state does not have.
 
+mod silence;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use pontoon_store::model::id::NetworkId;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
+
+pub(crate) use silence::{CLUSTER_TIMEOUT, Silence};
 
 /// Maximum age of a created container that is expected to start next. `docker run` starts a container within a second,
 /// on a busy host within a few seconds.
@@ -27,6 +32,8 @@ pub(crate) struct EngineFacts {
     pub(crate) starts: Starts,
     /// Networks that are being created or removed.
     pub(crate) networks: NetworkChanges,
+    /// Whether the cluster answers the engine's requests.
+    pub(crate) silence: Silence,
     version: Mutex<String>,
 }
 
@@ -143,22 +150,67 @@ impl Starts {
 pub(crate) struct NetworkChanges {
     /// Network that this daemon creates in the engine, until the cluster knows the engine's id of the network.
     creating: watch::Sender<Option<NetworkId>>,
-    /// Engine ids of networks whose removal the engine has announced, with the time.
-    removed: Mutex<BTreeMap<String, Instant>>,
+    /// Engine ids of networks whose removal the engine has announced, with the time, and true once the driver has answered.
+    removed: Mutex<BTreeMap<String, (Instant, bool)>>,
+    /// Networks that a user has created as copies of networks of the cluster, by engine id, until the cluster knows.
+    adopted: Mutex<BTreeMap<String, NetworkId>>,
+    /// Subnets that the cluster has chosen for new networks of the engine, until the engine releases them.
+    chosen: Mutex<BTreeSet<IpNet>>,
 }
 
 impl NetworkChanges {
     /// Records that the engine removes a network. The latest list of the engine's networks may still contain the
     /// network.
     pub(crate) fn removes(&self, network: &str) {
+        self.end_adoption(network);
         let mut removed = self.removed.lock();
-        removed.retain(|_, since| since.elapsed() < REMOVAL_TIMEOUT);
-        removed.insert(network.to_owned(), Instant::now());
+        removed.retain(|_, (since, _)| since.elapsed() < REMOVAL_TIMEOUT);
+        removed.insert(network.to_owned(), (Instant::now(), false));
+    }
+
+    /// Records that the driver no longer tries to remove a network from the cluster.
+    pub(crate) fn end_removal(&self, network: &str) {
+        self.removed.lock().entry(network.to_owned()).and_modify(|(_, has_ended)| *has_ended = true);
     }
 
     /// Returns whether the engine has announced the removal of a network within [`REMOVAL_TIMEOUT`].
     pub(crate) fn is_removed(&self, network: &str) -> bool {
-        self.removed.lock().get(network).is_some_and(|since| since.elapsed() < REMOVAL_TIMEOUT)
+        self.removed.lock().get(network).is_some_and(|(since, _)| since.elapsed() < REMOVAL_TIMEOUT)
+    }
+
+    /// Returns whether the driver has handled the removal of a network.
+    pub(crate) fn has_removed(&self, network: &str) -> bool {
+        self.removed.lock().get(network).is_some_and(|(_, has_ended)| *has_ended)
+    }
+
+    /// Records that a user's network of the engine is the copy of a network of the cluster, if the names are equal.
+    pub(crate) fn adopt(&self, copy: &str, network: NetworkId) {
+        self.adopted.lock().insert(copy.to_owned(), network);
+    }
+
+    /// Returns the network of the cluster for a copy that the cluster does not know yet.
+    pub(crate) fn adopted(&self, copy: &str) -> Option<NetworkId> {
+        self.adopted.lock().get(copy).copied()
+    }
+
+    /// Forgets a copy: the cluster knows the copy, or the copy is gone.
+    pub(crate) fn end_adoption(&self, copy: &str) {
+        self.adopted.lock().remove(copy);
+    }
+
+    /// Records whether the cluster has chosen the subnet of a new network. Otherwise the user has given the subnet.
+    pub(crate) fn set_chosen(&self, subnet: IpNet, is_chosen: bool) {
+        let mut chosen = self.chosen.lock();
+        if is_chosen {
+            chosen.insert(subnet)
+        } else {
+            chosen.remove(&subnet)
+        };
+    }
+
+    /// Returns whether the cluster has chosen the subnet of a new network.
+    pub(crate) fn is_chosen(&self, subnet: IpNet) -> bool {
+        self.chosen.lock().contains(&subnet)
     }
 
     /// Records that this daemon creates a network in the engine, until the returned guard is dropped.

@@ -29,27 +29,27 @@ impl NameService for NameQueries {
         let v1::QueryNameRequest { name, network } = request.into_inner();
         let member = self.0.member()?;
         let own = member.read_own(Some(v1::ReadOptions { stale: true })).await;
-        let ended = member.own.ended(member.store());
-        let state = own.look(&member);
-        let network = objects::find_network(&state, &network)?;
         let query = name.trim_end_matches('.').to_ascii_lowercase();
-        let directory = Directory::of_network(&state, network, &ended);
-        let meant = match query.parse::<IpAddr>() {
-            Ok(address) => directory.holder(address).map(|(endpoint, _)| endpoint).into_iter().collect(),
-            Err(_) => directory.serving(&query),
-        };
-        if meant.is_empty() {
-            let is_in_part = member.store().observes() && state.endpoints_of_network(network.id).next().is_none();
-            return Err(
-                unknown(&state, network, &name, directory.ever_called(&query).first().copied(), is_in_part).into()
-            );
-        }
-        Ok(Response::new(v1::QueryNameResponse {
-            network_name: network.name.clone(),
-            matches: meant.into_iter().map(|endpoint| name_match(&state, endpoint)).collect(),
-            ttl_s: TTL,
-            freshness: Some(own.of(&state)),
-        }))
+        self.0.names.with_facts(&member, |facts, ended| {
+            let state = own.look(&member);
+            let network = objects::find_network(&state, &network)?;
+            let directory = Directory::of_network(&state, network, ended).with(facts);
+            let meant = match query.parse::<IpAddr>() {
+                Ok(address) => directory.holder(address).map(|(endpoint, _)| endpoint).into_iter().collect(),
+                Err(_) => directory.serving(&query),
+            };
+            if meant.is_empty() {
+                let is_in_part = member.store().observes() && state.endpoints_of_network(network.id).next().is_none();
+                let stopped = directory.ever_called(&query).first().copied();
+                return Err(unknown(&state, network, &name, stopped, is_in_part).into());
+            }
+            Ok(Response::new(v1::QueryNameResponse {
+                network_name: network.name.clone(),
+                matches: meant.into_iter().map(|endpoint| name_match(&state, endpoint)).collect(),
+                ttl_s: TTL,
+                freshness: Some(own.of(&state)),
+            }))
+        })
     }
 }
 

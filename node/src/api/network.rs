@@ -24,6 +24,7 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::member::objects;
 use crate::member::read::ReadExtent;
+use crate::plan::engine::is_placeholder;
 
 /// Network service of the admin API.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ impl NetworkService for Networks {
         let member = self.0.member()?;
         let (freshness, counts) = member.read_counts(request.into_inner().read).await;
         let state = freshness.look(&member);
-        let networks = state.networks.values().map(|network| {
+        let networks = state.networks.values().filter(|network| !is_placeholder(&state, network)).map(|network| {
             let view = objects::network(&state, network);
             v1::NetworkView { endpoints: counts.get(&network.id).copied().unwrap_or(view.endpoints), ..view }
         });

@@ -16,7 +16,7 @@ use crate::member::{Member, hosts, objects, probe};
 use crate::plan;
 use crate::plan::doctor::{PathSizes, path_sizes};
 use crate::plan::hosts::Outage;
-use crate::plan::ping::{Sender, Target, TunnelWay, find, tunnel_to};
+use crate::plan::ping::{Sender, Target, TunnelWay, find_with, tunnel_to};
 
 /// Number of packets whose round-trip time is measured.
 const PACKETS: usize = 3;
@@ -26,11 +26,10 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
     let member = daemon.member()?;
     // The local state is enough, except on an observer.
     let read = member.read(Some(v1::ReadOptions { stale: !member.store().observes() }), ReadExtent::Endpoints).await;
-    let ended = member.own.ended(member.store());
-    let (mut response, node, sender, tunnel) = {
+    let (mut response, node, sender, tunnel) = daemon.names.with_facts(&member, |own, ended| {
         let state = read.look(&member);
         let network = (!request.network.is_empty()).then(|| objects::find_network(&state, &request.network));
-        let target = find(&state, member.node(), &request.target, network.transpose()?, &ended);
+        let target = find_with(&state, member.node(), &request.target, network.transpose()?, (Some(own), ended));
         let target = target.ok_or_else(|| unknown(&request))?;
         let tunnel = tunnel_to(&state, member.node(), &target);
         let vxlan_port = state.cluster.as_ref().map_or(0, |cluster| cluster.vxlan_port);
@@ -49,8 +48,8 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
             }
         };
         let node = state.nodes.get(&id).cloned().ok_or_else(|| unknown(&request))?;
-        (response, node, sender, tunnel)
-    };
+        Ok::<_, DaemonError>((response, node, sender, tunnel))
+    })?;
     response.node_name = node.name.clone();
     response.to = node.data_addr.to_string();
     match sender {

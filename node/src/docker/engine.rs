@@ -1,31 +1,25 @@
 //! Client of Docker's engine API.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use bollard::Docker;
-use bollard::errors::Error;
-use bollard::models::{
-    ContainerSummaryStateEnum, EndpointSettings, EventMessage, Ipam, IpamConfig, NetworkConnectRequest,
-    NetworkCreateRequest,
-};
-use bollard::query_parameters::{EventsOptions, ListContainersOptions, ListNetworksOptions};
-use futures::Stream;
+use futures::{Stream, stream};
+use hyper::Method;
 use ipnet::IpNet;
-use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::object::{Endpoint, Labels, LeaseState, Network, Written, WrittenSubnet};
-use pontoon_store::model::service::{Health, Service};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_store::model::object::{Labels, LeaseState, Network, Subnet, Written, WrittenSubnet};
 use pontoon_store::model::state::State;
+use pontoon_store::rt::wall_clock;
+use serde_json::{Value, json};
 use thiserror::Error;
 use tracing::warn;
 
-use super::ports::{exposed, published};
-use super::{CLUSTER_LABEL, CLUSTER_OPTION, DRIVER, NETWORK_LABEL, NETWORK_OPTION};
+use super::api::{Api, ApiError};
+use super::listed::{self, Event, Inspection, Ipam, IpamConfig};
+use super::{CLUSTER_LABEL, DRIVER, NETWORK_LABEL};
 use crate::plan::egress::{DOCKER_GATEWAY, host_of};
-use crate::plan::engine::{Links, SeenAttachment, SeenContainer, SeenEngine, SeenNetwork, is_name};
-
-/// Timeout of a request, in seconds. The engine may be busy starting many containers.
-const TIMEOUT_S: u64 = 60;
+use crate::plan::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
+use crate::plan::names::Observation;
 
 /// Request to the engine that failed.
 #[derive(Debug, Error)]
@@ -33,10 +27,10 @@ const TIMEOUT_S: u64 = 60;
 pub(super) struct EngineError {
     operation: String,
     #[source]
-    source: Error,
+    source: ApiError,
 }
 
-fn failed(operation: impl Into<String>) -> impl FnOnce(Error) -> EngineError {
+fn failed(operation: impl Into<String>) -> impl FnOnce(ApiError) -> EngineError {
     let operation = operation.into();
     move |source| EngineError { operation, source }
 }
@@ -54,35 +48,40 @@ pub(super) enum CheckScope {
 
 /// Connection to an engine.
 #[derive(Debug, Clone)]
-pub(super) struct Engine(Docker);
+pub(super) struct Engine {
+    api: Api,
+    /// Version of the engine.
+    pub(super) version: String,
+    /// Newest version of the engine's API, such as `1.41`.
+    pub(super) api_version: String,
+}
 
 impl Engine {
-    /// Connects, and negotiates the API version.
+    /// Connects, and reads the versions.
     pub(super) async fn connect(socket: &Path) -> Result<Self, EngineError> {
-        let path = socket.display().to_string();
-        let what = || format!("reach Docker at {path}");
-        let docker =
-            Docker::connect_with_unix(&path, TIMEOUT_S, bollard::API_DEFAULT_VERSION).map_err(failed(what()))?;
-        Ok(Self(docker.negotiate_version().await.map_err(failed(what()))?))
-    }
-
-    /// Returns a stream of network and container events.
-    pub(super) fn events(&self) -> impl Stream<Item = Result<EventMessage, Error>> + use<> {
-        let kinds = ["network", "container"].map(str::to_owned).to_vec();
-        let filters = HashMap::from([("type".to_owned(), kinds)]);
-        self.0.events(Some(EventsOptions { filters: Some(filters), ..EventsOptions::default() }))
-    }
-
-    /// Returns the version of the engine, and the newest version of its API.
-    pub(super) async fn version(&self) -> Result<(String, String), EngineError> {
-        let version = self.0.version().await.map_err(failed("read the engine's version"))?;
+        let api = Api::new(socket);
+        let found: listed::Version =
+            api.get("/version").await.map_err(failed(format!("reach Docker at {}", socket.display())))?;
         // The package podman-docker links Docker's socket to Podman's.
-        if version.components.iter().flatten().any(|component| component.name.starts_with("Podman")) {
+        if found.components.iter().any(|component| component.name.starts_with("Podman")) {
             let why = "the socket belongs to Podman, which has no network plugins of Docker; start pontoond with \
                        --docker off, and use pontoon attach";
             return Err(failed("use the engine")(std::io::Error::other(why).into()));
         }
-        Ok((version.version.unwrap_or_default(), version.api_version.unwrap_or_default()))
+        Ok(Self { api, version: found.version, api_version: found.api_version })
+    }
+
+    /// Returns the network and container events from now on. The stream ends when the connection fails.
+    pub(super) async fn events(&self) -> Result<impl Stream<Item = Event> + use<>, EngineError> {
+        // The engine answers before it subscribes. With `since`, the engine also sends the events in between.
+        let (now, filters) = (wall_clock().0, encoded(r#"{"type":["network","container"]}"#));
+        let path = format!("/events?since={}.{:03}&filters={filters}", now / 1000, now % 1000);
+        let lines = self.api.lines(&path).await.map_err(failed("subscribe to events"))?;
+        Ok(stream::unfold(lines, async |mut lines| {
+            // An unreadable event is an empty event, and causes a check of everything.
+            let event = serde_json::from_str(&lines.next_line().await.ok()??).unwrap_or_default();
+            Some((event, lines))
+        }))
     }
 
     /// Returns the firewall backend, such as `nftables` or `iptables+firewalld`. `None` before version 28.1 (API 1.49).
@@ -90,128 +89,132 @@ impl Engine {
         if !self.has_api(49) {
             return Ok(None);
         }
-        let info = self.0.info().await.map_err(failed("read the engine's firewall backend"))?;
-        Ok(info.firewall_backend.and_then(|backend| backend.driver))
+        let info: Value = self.api.get("/info").await.map_err(failed("read the engine's firewall backend"))?;
+        Ok(info["FirewallBackend"]["Driver"].as_str().map(str::to_owned))
     }
 
     /// Returns whether the engine has at least version 1.`minor` of the API.
-    fn has_api(&self, minor: usize) -> bool {
-        self.0.client_version().minor_version >= minor
+    fn has_api(&self, minor: u32) -> bool {
+        self.api_version.strip_prefix("1.").and_then(|has| has.parse().ok()).is_none_or(|has: u32| has >= minor)
     }
 
-    /// Lists the networks.
-    pub(super) async fn networks(&self) -> Result<Vec<SeenNetwork>, EngineError> {
-        let networks = self.0.list_networks(None::<ListNetworksOptions>).await.map_err(failed("list networks"))?;
-        Ok(networks.into_iter().map(network).collect())
+    /// Lists the networks, and the ids of the internal networks.
+    pub(super) async fn networks(&self) -> Result<(Vec<SeenNetwork>, BTreeSet<String>), EngineError> {
+        let networks: Vec<listed::Network> = self.api.get("/networks").await.map_err(failed("list networks"))?;
+        let internal = networks.iter().filter(|network| network.internal).map(|network| network.id.clone()).collect();
+        Ok((networks.into_iter().map(SeenNetwork::from).collect(), internal))
     }
 
-    /// Lists networks and containers. Containers on Pontoon's networks include their aliases and links. The engine's
-    /// container list has neither, so each new endpoint needs one more request.
-    pub(super) async fn observe_after(&self, before: &SeenEngine, look: CheckScope) -> Result<SeenEngine, EngineError> {
-        let networks = match look {
-            CheckScope::Everything => self.networks().await?,
-            CheckScope::Containers => before.networks.clone(),
-        };
-        let mut seen = self.containers(networks).await?;
-        let known = before.containers.iter().flat_map(|container| &container.attachments);
-        let known = known.filter(|known| !before.unanswered.contains(&known.endpoint));
-        let known: HashMap<&str, &SeenAttachment> = known.map(|known| (known.endpoint.as_str(), known)).collect();
-        let ours: BTreeSet<&str> = seen.networks.iter().filter(|net| net.ours).map(|net| net.id.as_str()).collect();
-        for container in &mut seen.containers {
-            let mut response = None;
-            let on_ours = |on: &&mut SeenAttachment| !on.endpoint.is_empty() && ours.contains(on.network.as_str());
-            for on in container.attachments.iter_mut().filter(on_ours) {
-                if let Some(known) = known.get(on.endpoint.as_str()) {
-                    (on.aliases, on.links) = (known.aliases.clone(), known.links.clone());
-                    continue;
-                }
-                if response.is_none() {
-                    response = Some(self.other_names(&container.id).await);
-                }
-                match response.as_ref().and_then(Option::as_ref) {
-                    Some(names) => (on.aliases, on.links) = names.get(&on.name).cloned().unwrap_or_default(),
-                    None => drop(seen.unanswered.insert(on.endpoint.clone())),
-                }
-            }
-        }
-        Ok(seen)
-    }
-
-    /// Returns a container's aliases and links, by network name. The map is empty if the container is gone. `None` if
-    /// the request failed.
-    async fn other_names(&self, container: &str) -> Option<HashMap<String, (Vec<String>, Links)>> {
-        let found = match self.0.inspect_container(container, None).await {
-            Ok(found) => found,
-            Err(Error::DockerResponseServerError { status_code: 404, .. }) => return Some(HashMap::new()),
-            Err(error) => {
-                // Continue without the aliases: the container's network matters more.
-                warn!(container, %error, "cannot read the other names of a container");
-                return None;
-            }
-        };
-        let networks = found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
-        let of = |(name, settings): (String, EndpointSettings)| {
-            (name, (aliases_of(container, settings.aliases), links_of(settings.links)))
-        };
-        Some(networks.into_iter().map(of).collect())
-    }
-
-    /// Lists networks and containers.
+    /// Lists networks and containers, without aliases and links.
     pub(super) async fn observe(&self) -> Result<SeenEngine, EngineError> {
-        let networks = self.networks().await?;
-        self.containers(networks).await
+        self.containers(self.networks().await?.0).await
     }
 
     /// Lists the engine's containers. Returns the containers together with `networks`.
     async fn containers(&self, networks: Vec<SeenNetwork>) -> Result<SeenEngine, EngineError> {
-        let all = ListContainersOptions { all: true, ..ListContainersOptions::default() };
-        let containers = self.0.list_containers(Some(all)).await.map_err(failed("list containers"))?;
-        let containers = containers.into_iter().map(|found| container(found, &networks)).collect();
+        let listed: Vec<listed::Container> =
+            self.api.get("/containers/json?all=true").await.map_err(failed("list containers"))?;
+        let containers = listed.into_iter().map(|found| found.seen(&networks)).collect();
         Ok(SeenEngine { networks, containers, needs_ipv4: !self.has_api(48), ..SeenEngine::default() })
+    }
+
+    /// Lists networks and containers, with the names on all networks of Pontoon's containers. The engine's container list
+    /// lacks these names, so each new or renamed container needs one more request.
+    pub(super) async fn observe_after(
+        &self,
+        before: &Observation,
+        look: CheckScope,
+    ) -> Result<Observation, EngineError> {
+        let (networks, internal) = match look {
+            CheckScope::Everything => self.networks().await?,
+            CheckScope::Containers => (before.seen.networks.clone(), before.internal.clone()),
+        };
+        let mut seen = self.containers(networks).await?;
+        let (wanted, known, mut inspected) = (with_names(&seen), attachments(before), BTreeMap::new());
+        for container in &mut seen.containers {
+            let mut inspection = None;
+            for on in container.attachments.iter_mut().filter(|on| !on.endpoint.is_empty()) {
+                let known = known.get(&(&*container.name, &*on.endpoint));
+                let facts = if let Some((known, facts)) = known.zip(before.inspected.get(&on.endpoint)) {
+                    (on.aliases, on.links) = (known.aliases.clone(), known.links.clone());
+                    Some(facts.clone())
+                } else if wanted.contains(&on.network) {
+                    if inspection.is_none() {
+                        inspection = Some(self.inspect_for_names(&container.id).await);
+                    }
+                    inspection.iter().flatten().find_map(|found| found.complete(on))
+                } else {
+                    continue;
+                };
+                match facts {
+                    Some(facts) => drop(inspected.insert(on.endpoint.clone(), facts)),
+                    None => drop(seen.unanswered.insert(on.endpoint.clone())),
+                }
+            }
+        }
+        Ok(Observation { seen, inspected, internal, internal_has_gateway: !self.has_api(44) })
+    }
+
+    /// Inspects a container. A failure does not end the check, because the container's network matters more than its names.
+    async fn inspect_for_names(&self, container: &str) -> Option<Inspection> {
+        let failed = |error: &EngineError| warn!(container, %error, "cannot read the other names of a container");
+        self.inspect(container).await.inspect_err(failed).ok().flatten()
+    }
+
+    /// Inspects a container; `None` if the container is gone. The engine answers when a running change of the container
+    /// is complete.
+    pub(super) async fn inspect(&self, container: &str) -> Result<Option<Inspection>, EngineError> {
+        match self.api.get(&format!("/containers/{}/json", encoded(container))).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => found.map(Some).map_err(failed(format!("inspect {container}"))),
+        }
+    }
+
+    /// Starts a stopped container.
+    pub(super) async fn start(&self, container: &SeenContainer) -> Result<(), EngineError> {
+        let path = format!("/containers/{}/start", encoded(&container.id));
+        self.api.call(Method::POST, &path, None).await.map(drop).map_err(failed(format!("start {}", container.name)))
     }
 
     /// Connects a stopped container again, after its network was removed and created again. The container keeps its
     /// `--ip`, aliases and options. The request contains the name of the network, not the id: if the network is
     /// replaced once more, the container starts on the latest network.
     pub(super) async fn reconnect(&self, container: &str, network: &str) -> Result<(), EngineError> {
-        let found = self.0.inspect_container(container, None).await.map_err(failed(format!("inspect {container}")))?;
-        let mut networks = found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
-        let (stopped, was) = (found.state.and_then(|state| state.running) == Some(false), networks.remove(network));
-        let Some(was) = was.filter(|_| stopped) else { return Ok(()) };
-        // Copy only the user's settings. The other settings describe the previous run of the container.
-        let settings = EndpointSettings {
-            ipam_config: was.ipam_config,
-            links: was.links,
-            aliases: was.aliases,
-            driver_opts: was.driver_opts,
-            gw_priority: was.gw_priority,
-            ..EndpointSettings::default()
+        let stopped = self.inspect(container).await?.filter(|found| !found.state.running);
+        let Some(was) = stopped.and_then(|mut found| found.network_settings.networks.remove(network)) else {
+            return Ok(());
         };
-        let request = NetworkConnectRequest { container: container.to_owned(), endpoint_config: Some(settings) };
+        let path = format!("/networks/{}/connect", encoded(network));
+        let request = json!({ "Container": container, "EndpointConfig": was });
         let operation = format!("connect {container} to {network}");
-        self.0.connect_network(network, request).await.map_err(failed(operation))
+        self.api.call(Method::POST, &path, Some(request)).await.map(drop).map_err(failed(operation))
     }
 
     /// Returns the file of a running container's network namespace, and whether the user has given the container a
     /// value for `tcp_mtu_probing`.
     pub(super) async fn sandbox(&self, container: &str) -> Result<Option<(String, bool)>, EngineError> {
-        let found = self.0.inspect_container(container, None).await.map_err(failed(format!("inspect {container}")))?;
-        let sysctls = found.host_config.and_then(|config| config.sysctls).unwrap_or_default();
-        let file = found.network_settings.and_then(|settings| settings.sandbox_key).filter(|key| !key.is_empty());
-        Ok(file.map(|file| (file, sysctls.contains_key("net.ipv4.tcp_mtu_probing"))))
+        let found = self.inspect(container).await?.filter(|found| !found.network_settings.sandbox_key.is_empty());
+        let has_probing = |found: &Inspection| found.host_config.sysctls.contains_key("net.ipv4.tcp_mtu_probing");
+        Ok(found.map(|found| (found.network_settings.sandbox_key.clone(), has_probing(&found))))
     }
 
-    /// Creates a network of the cluster, and returns the engine's id of the network.
-    pub(super) async fn create(&self, request: NetworkCreateRequest) -> Result<String, EngineError> {
-        let operation = format!("create network {}", request.name);
-        self.0.create_network(request).await.map(|created| created.id).map_err(failed(operation))
+    /// Creates a network, and returns the engine's id of the network.
+    pub(super) async fn create(&self, network: listed::Network) -> Result<String, EngineError> {
+        let mut request = json!(network);
+        // Engines before version 25 would otherwise create a second network with the name.
+        request["CheckDuplicate"] = true.into();
+        let created = async {
+            let answer = self.api.call(Method::POST, "/networks/create", Some(request)).await?;
+            Ok(serde_json::from_slice::<listed::Network>(&answer)?.id)
+        };
+        created.await.map_err(failed(format!("create network {}", network.name)))
     }
 
     /// Removes a network. A missing network is not an error.
     pub(super) async fn remove(&self, id: &str, name: &str) -> Result<(), EngineError> {
-        match self.0.remove_network(id).await {
-            Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(()),
-            result => result.map_err(failed(format!("remove network {name}"))),
+        match self.api.call(Method::DELETE, &format!("/networks/{}", encoded(id)), None).await {
+            Err(error) if error.is_not_found() => Ok(()),
+            result => result.map(drop).map_err(failed(format!("remove network {name}"))),
         }
     }
 
@@ -228,242 +231,100 @@ impl Engine {
         let options = [("name", DOCKER_GATEWAY), ("enable_icc", "false"), ("enable_ip_masquerade", "true")];
         let options = options.map(|(key, value)| (format!("com.docker.network.bridge.{key}"), value.to_owned()));
         let config = subnet.map(|subnet| IpamConfig {
-            subnet: Some(subnet.to_string()),
-            gateway: host_of(subnet, 1).map(|gateway| gateway.to_string()),
+            subnet: subnet.to_string(),
+            gateway: host_of(subnet, 1).map(|gateway| gateway.to_string()).unwrap_or_default(),
             ..IpamConfig::default()
         });
-        let request = NetworkCreateRequest {
+        let request = listed::Network {
             name: DOCKER_GATEWAY.to_owned(),
-            driver: Some("bridge".to_owned()),
+            driver: "bridge".to_owned(),
+            enable_ipv4: true,
             // Name the IPAM driver, as the docker command does. Otherwise the engine logs an error about a plugin
             // without a name.
-            ipam: Some(Ipam {
-                driver: Some("default".to_owned()),
-                config: config.map(|config| vec![config]),
-                ..Ipam::default()
-            }),
-            options: Some(options.into()),
-            ..NetworkCreateRequest::default()
+            ipam: Ipam { driver: "default".to_owned(), config: Vec::from_iter(config), ..Ipam::default() },
+            options: options.into(),
+            ..listed::Network::default()
         };
-        match self.0.create_network(request).await {
+        match self.create(request).await {
             // The engine has created the bridge for a container in the meantime.
-            Err(_) if is_among(&self.networks().await?) => Ok(()),
-            result => result.map(drop).map_err(failed(format!("create {DOCKER_GATEWAY}"))),
+            Err(_) if is_among(&self.networks().await?.0) => Ok(()),
+            result => result.map(drop),
         }
     }
 }
 
+fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+/// Returns the ids of the networks whose names matter: all networks of the containers on Pontoon's networks.
+fn with_names(seen: &SeenEngine) -> BTreeSet<String> {
+    let ours: BTreeSet<&str> = seen.networks.iter().filter(|net| net.ours).map(|net| net.id.as_str()).collect();
+    let is_ours = |on: &SeenAttachment| !on.endpoint.is_empty() && ours.contains(on.network.as_str());
+    let clients = seen.containers.iter().filter(|container| container.attachments.iter().any(is_ours));
+    clients.flat_map(|container| &container.attachments).map(|on| on.network.clone()).collect()
+}
+
+/// Returns the endpoints of a check, by the name of the container and the id of the endpoint.
+fn attachments(observed: &Observation) -> BTreeMap<(&str, &str), &SeenAttachment> {
+    let containers = observed.seen.containers.iter();
+    containers.flat_map(|c| c.attachments.iter().map(move |on| ((&*c.name, &*on.endpoint), on))).collect()
+}
+
 /// Returns the request that creates a network of the cluster in an engine. The request has the original settings of the
 /// network's creator, and Pontoon's labels.
-pub(super) fn request(state: &State, wanted: &Network) -> NetworkCreateRequest {
+pub(super) fn request(state: &State, wanted: &Network) -> listed::Network {
     let cluster = state.cluster.as_ref().map(|cluster| (CLUSTER_LABEL.to_owned(), cluster.id.to_string()));
     let network = (NETWORK_LABEL.to_owned(), wanted.id.to_string());
     let labels = wanted.labels.clone().into_iter().chain(cluster).chain([network]).collect();
-    let has_all = |written: &&Written| {
-        let prefixes = || written.subnets.iter().filter_map(|subnet| subnet.subnet.parse::<IpNet>().ok());
-        wanted.subnets.iter().all(|subnet| prefixes().any(|prefix| prefix.trunc() == subnet.cidr))
-    };
-    let written = wanted.written.as_ref();
-    let config = match written.filter(has_all) {
-        Some(written) => written.subnets.iter().map(config_of).collect(),
-        None => configs(state, wanted),
-    };
-    let options =
-        |of: fn(&Written) -> &Labels| written.map(|written| of(written).clone().into_iter().collect::<HashMap<_, _>>());
-    NetworkCreateRequest {
+    let Written { subnets, attachable, options, ipam_options } = wanted.written.clone().unwrap_or_default();
+    let prefixes: Vec<IpNet> = subnets.iter().filter_map(|subnet| subnet.subnet.parse().ok()).collect();
+    let has_all = wanted.subnets.iter().all(|subnet| prefixes.iter().any(|prefix| prefix.trunc() == subnet.cidr));
+    let config = if has_all { subnets.into_iter().map(config_of).collect() } else { configs(state, wanted) };
+    listed::Network {
+        id: String::new(),
         name: wanted.name.clone(),
-        driver: Some(DRIVER.to_owned()),
-        internal: Some(wanted.internal),
-        attachable: written.map(|written| written.attachable),
-        enable_ipv4: Some(wanted.subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv4())),
-        enable_ipv6: Some(wanted.subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv6())),
-        ipam: Some(Ipam {
-            driver: Some(DRIVER.to_owned()),
-            config: Some(config),
-            options: options(|written| &written.ipam_options),
-        }),
-        options: options(|written| &written.options),
-        labels: Some(labels),
-        ..NetworkCreateRequest::default()
+        driver: DRIVER.to_owned(),
+        internal: wanted.internal,
+        attachable,
+        enable_ipv4: wanted.subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv4()),
+        enable_ipv6: wanted.subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv6()),
+        ipam: Ipam { driver: DRIVER.to_owned(), config, options: ipam_options },
+        options,
+        labels,
     }
 }
 
 /// Converts a subnet to the engine's form, with exactly the values that the network's creator gave.
-fn config_of(written: &WrittenSubnet) -> IpamConfig {
-    let given = |text: &String| (!text.is_empty()).then(|| text.clone());
-    let aux: HashMap<String, String> = written.aux_addresses.clone().into_iter().collect();
-    IpamConfig {
-        subnet: given(&written.subnet),
-        ip_range: given(&written.ip_range),
-        gateway: given(&written.gateway),
-        auxiliary_addresses: (!aux.is_empty()).then_some(aux),
-    }
+fn config_of(written: WrittenSubnet) -> IpamConfig {
+    let WrittenSubnet { subnet, ip_range, gateway, aux_addresses } = written;
+    IpamConfig { subnet, ip_range, gateway, auxiliary_addresses: aux_addresses }
 }
 
 /// Returns the subnets of a network in the engine's form, from the values in the cluster's state.
 fn configs(state: &State, wanted: &Network) -> Vec<IpamConfig> {
-    let config = |subnet: &pontoon_store::model::object::Subnet| {
+    let config = |subnet: &Subnet| {
         let leases = state.leases_of_network(wanted.id).filter(|lease| subnet.cidr.contains(&lease.address));
         // Pass unused reserved addresses as auxiliary addresses. The engine requests these addresses at once, and again
         // after each restart.
         let reserved = leases.filter(|lease| lease.state == LeaseState::Reserved && lease.reserved_for.is_some());
-        let reserved: HashMap<String, String> = reserved.map(|l| (l.name.clone(), l.address.to_string())).collect();
+        let reserved: Labels = reserved.map(|lease| (lease.name.clone(), lease.address.to_string())).collect();
         IpamConfig {
-            subnet: Some(subnet.cidr.to_string()),
-            ip_range: subnet.ip_range.map(|range| range.to_string()),
-            gateway: Some(subnet.gateway.to_string()),
-            auxiliary_addresses: (!reserved.is_empty()).then_some(reserved),
+            subnet: subnet.cidr.to_string(),
+            ip_range: subnet.ip_range.map(|range| range.to_string()).unwrap_or_default(),
+            gateway: subnet.gateway.to_string(),
+            auxiliary_addresses: reserved,
         }
     };
     wanted.subnets.iter().map(config).collect()
 }
 
-fn network(found: bollard::models::Network) -> SeenNetwork {
-    let mut labels: Labels = found.labels.unwrap_or_default().into_iter().collect();
-    let mut options: Labels = found.options.unwrap_or_default().into_iter().collect();
-    let ipam = found.ipam.unwrap_or_default();
-    let mut ipam_options: Labels = ipam.options.unwrap_or_default().into_iter().collect();
-    // Earlier versions stored the ids of the network and the cluster in options instead of labels.
-    let mut take = |label: &str, option: &str| {
-        let among = [labels.remove(label), options.remove(option), ipam_options.remove(option)];
-        among.into_iter().flatten().next()
-    };
-    let (made_for, cluster) = (take(NETWORK_LABEL, NETWORK_OPTION), take(CLUSTER_LABEL, CLUSTER_OPTION));
-    let subnets = ipam.config.unwrap_or_default().into_iter().map(|config| WrittenSubnet {
-        subnet: config.subnet.unwrap_or_default(),
-        ip_range: config.ip_range.unwrap_or_default(),
-        // For an IPv6 subnet chosen by a driver, the engine lists the gateway with a prefix length.
-        gateway: config.gateway.unwrap_or_default().split('/').next().unwrap_or_default().to_owned(),
-        aux_addresses: config.auxiliary_addresses.unwrap_or_default().into_iter().collect(),
-    });
-    SeenNetwork {
-        made_for: made_for.and_then(|id| id.parse().ok()).map(NetworkId),
-        cluster: cluster.and_then(|id| id.parse().ok()),
-        ours: found.driver.as_deref() == Some(DRIVER),
-        id: found.id.unwrap_or_default(),
-        name: found.name.unwrap_or_default(),
-        written: Written {
-            subnets: subnets.collect(),
-            attachable: found.attachable.unwrap_or_default(),
-            options,
-            ipam_options,
-        },
-        labels,
-    }
-}
-
-fn container(found: bollard::models::ContainerSummary, networks: &[SeenNetwork]) -> SeenContainer {
-    let id = found.id.unwrap_or_default();
-    let attachment = |(name, settings): (String, bollard::models::EndpointSettings)| {
-        // A container that has never run lists its networks only by name.
-        let by_name = || networks.iter().find(|network| network.name == name).map(|network| network.id.clone());
-        let network = settings.network_id.filter(|id| !id.is_empty()).or_else(by_name).unwrap_or_default();
-        let given = settings.ipam_config.unwrap_or_default();
-        let fixed = [given.ipv4_address, given.ipv6_address].iter().flatten().any(|address| !address.is_empty());
-        SeenAttachment {
-            network,
-            name,
-            endpoint: settings.endpoint_id.unwrap_or_default(),
-            aliases: Vec::new(),
-            links: Links::new(),
-            fixed,
-        }
-    };
-    let attachments = found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
-    // The engine also lists names from links, such as `/web/db`. In addition, an engine allows longer names than the
-    // cluster. One such name would make the cluster reject the whole report.
-    let names = found.names.unwrap_or_default();
-    let name = names.iter().filter_map(|name| name.strip_prefix('/')).find(|name| is_name(name));
-    use ContainerSummaryStateEnum::{CREATED, EMPTY, EXITED, PAUSED, RUNNING, STOPPING};
-    let ports = found.ports.unwrap_or_default();
-    let stopped = [CREATED, EXITED];
-    let runs = [RUNNING, PAUSED, STOPPING];
-    SeenContainer {
-        name: name.map_or_else(|| Endpoint::short_id(&id), str::to_owned),
-        stopped: found.state.is_some_and(|state| stopped.contains(&state)),
-        // A container without a known state counts as running, so that its endpoints are kept.
-        idle: found.state.is_some_and(|state| state != EMPTY && !runs.contains(&state)),
-        attachments: attachments.into_iter().map(attachment).collect(),
-        service: Service { health: found.status.as_deref().and_then(health), ports: exposed(&ports) },
-        ports: published(ports),
-        id,
-    }
-}
-
-/// Returns the health in a status such as `Up 3 minutes (healthy)`. Engines before version 29 list the health only there.
-fn health(status: &str) -> Option<Health> {
-    match status.rsplit_once(" (")?.1 {
-        "healthy)" => Some(Health::Healthy),
-        "health: starting)" => Some(Health::Starting),
-        "unhealthy)" | "Paused)" => Some(Health::Unhealthy),
-        _ => None,
-    }
-}
-
-/// Returns the aliases that the cluster can store. Engines include the short container id, which is left out.
-fn aliases_of(container: &str, aliases: Option<Vec<String>>) -> Vec<String> {
-    let mut aliases = aliases.unwrap_or_default();
-    aliases.retain(|alias| is_alias(alias) && *alias != Endpoint::short_id(container));
-    aliases.sort();
-    aliases.dedup();
-    // With more aliases, the cluster would reject the report of the container.
-    aliases.truncate(Endpoint::MAX_ALIASES);
-    aliases
-}
-
-/// Returns the links of a container. A link is `NAME:ALIAS`, `NAME` or `/NAME:/ASKER/ALIAS`.
-fn links_of(links: Option<Vec<String>>) -> Links {
-    let parse = |link: String| {
-        let link = link.to_ascii_lowercase();
-        let (name, alias) = link.split_once(':').unwrap_or((&link, &link));
-        let alias = alias.rsplit('/').next().unwrap_or_default();
-        (alias.to_owned(), name.trim_start_matches('/').to_owned())
-    };
-    links.unwrap_or_default().into_iter().map(parse).filter(|(alias, _)| !alias.is_empty()).collect()
-}
-
-/// Returns whether the cluster accepts an alias. The cluster accepts fewer aliases until every node supports the names
-/// that engines allow.
-fn is_alias(name: &str) -> bool {
-    !name.trim().is_empty() && name.len() <= 255 && !name.chars().any(char::is_control)
-}
-
 #[cfg(test)]
 mod tests {
-    use bollard::models::{ContainerSummary, ContainerSummaryNetworkSettings};
+    use pontoon_store::model::id::NetworkId;
 
     use super::*;
-
-    fn seen(names: &[&str]) -> SeenContainer {
-        let networks = Some(HashMap::from([("web".to_owned(), EndpointSettings::default())]));
-        let found = ContainerSummary {
-            id: Some("0123456789abcdef".to_owned()),
-            names: Some(names.iter().map(|&name| name.to_owned()).collect()),
-            network_settings: Some(ContainerSummaryNetworkSettings { networks }),
-            ..ContainerSummary::default()
-        };
-        container(found, &[SeenNetwork { id: "w".to_owned(), name: "web".to_owned(), ..SeenNetwork::default() }])
-    }
-
-    #[test]
-    fn a_name_that_the_cluster_would_refuse_is_left_out() {
-        let long = format!("/{}", "x".repeat(256));
-        for (names, expected) in
-            [(&["/c1"][..], "c1"), (&["/other/c1", "/c1"], "c1"), (&[&long], "0123456789ab"), (&[], "0123456789ab")]
-        {
-            assert_eq!(seen(names).name, expected, "{names:?}");
-        }
-        assert_eq!(seen(&["/c1"]).attachments[0].network, "w", "it has never run, and names its network only");
-        // Report R4: the cluster accepts every alias that Docker accepts.
-        let aliases = ["web", "a b", "", " ", "-x", "0123456789ab", "db", "web", "a\nb"].map(str::to_owned).to_vec();
-        assert_eq!(aliases_of("0123456789abcdef", Some(aliases)), ["-x", "a b", "db", "web"]);
-        assert_eq!(aliases_of("0123456789abcdef", None), [""; 0]);
-        let links = ["mydb:DB", "web", "/mydb:/linked/db2"].map(str::to_owned).to_vec();
-        let known = [("db", "mydb"), ("web", "web"), ("db2", "mydb")].map(|(alias, name)| (alias.into(), name.into()));
-        assert_eq!(links_of(Some(links)), known.into());
-        let many = (0..Endpoint::MAX_ALIASES + 8).map(|n| format!("alias{n:03}")).collect();
-        assert_eq!(aliases_of("0123456789abcdef", Some(many)).len(), Endpoint::MAX_ALIASES);
-    }
+    use crate::docker::{CLUSTER_OPTION, NETWORK_OPTION};
 
     #[tokio::test]
     async fn podman_is_not_taken_for_docker() {
@@ -473,52 +334,38 @@ mod tests {
             async || r#"{"ApiVersion": "1.41", "Components": [{"Name": "Podman Engine", "Version": "4.3.1"}]}"#;
         let listener = tokio::net::UnixListener::bind(&socket).unwrap();
         tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
-        let error = Engine::connect(&socket).await.unwrap().version().await.unwrap_err();
+        let error = Engine::connect(&socket).await.unwrap_err();
         assert!(error.to_string().contains("belongs to Podman"), "{error}");
     }
 
-    fn texts(pairs: &[(&str, &str)]) -> HashMap<String, String> {
+    fn texts(pairs: &[(&str, &str)]) -> Labels {
         pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
-    }
-
-    /// Returns a created network as the engine lists it.
-    fn listed(request: NetworkCreateRequest) -> bollard::models::Network {
-        bollard::models::Network {
-            name: Some(request.name),
-            driver: request.driver,
-            ipam: request.ipam,
-            options: request.options,
-            labels: request.labels,
-            attachable: request.attachable,
-            ..bollard::models::Network::default()
-        }
     }
 
     /// Report R5: `Network "shop_back" needs to be recreated - option "pontoon.cluster" has changed`.
     #[test]
     fn a_network_is_made_elsewhere_as_its_maker_wrote_it() {
-        let subnet = IpamConfig { subnet: Some("10.50.0.0/24".to_owned()), ..IpamConfig::default() };
-        let ipam = Ipam { driver: Some(DRIVER.to_owned()), config: Some(vec![subnet]), options: Some(HashMap::new()) };
-        let maker = bollard::models::Network {
-            driver: Some(DRIVER.to_owned()),
-            ipam: Some(ipam.clone()),
-            options: Some(texts(&[("mtu", "1400")])),
-            labels: Some(texts(&[("com.docker.compose.project", "shop")])),
-            attachable: Some(true),
-            ..bollard::models::Network::default()
-        };
-        let seen = network(maker);
+        let subnet = IpamConfig { subnet: "10.50.0.0/24".to_owned(), ..IpamConfig::default() };
+        let ipam = Ipam { driver: DRIVER.to_owned(), config: vec![subnet], options: Labels::new() };
+        let seen = SeenNetwork::from(listed::Network {
+            driver: DRIVER.to_owned(),
+            ipam: ipam.clone(),
+            options: texts(&[("mtu", "1400")]),
+            labels: texts(&[("com.docker.compose.project", "shop")]),
+            attachable: true,
+            ..listed::Network::default()
+        });
         let state = crate::plan::tests::small_state();
         let mut wanted = state.networks.values().next().unwrap().clone();
         wanted.subnets.truncate(1);
         wanted.subnets[0].cidr = "10.50.0.0/24".parse().unwrap();
         let wanted = Network { labels: seen.labels.clone(), written: Some(seen.written.clone()), ..wanted };
         let made = request(&state, &wanted);
-        assert_eq!((made.ipam.as_ref(), made.attachable), (Some(&ipam), Some(true)), "no gateway: none was written");
-        assert_eq!(made.options, Some(texts(&[("mtu", "1400")])));
+        assert_eq!((&made.ipam, made.attachable), (&ipam, true), "no gateway: none was written");
+        assert_eq!(made.options, texts(&[("mtu", "1400")]));
         let foreign = |label: &&String| !label.starts_with("com.docker.");
-        assert_eq!(made.labels.as_ref().unwrap().keys().find(foreign), None);
-        let again = network(listed(made));
+        assert_eq!(made.labels.keys().find(foreign), None);
+        let again = SeenNetwork::from(made);
         assert_eq!((again.labels, again.written), (seen.labels, seen.written));
         assert_eq!(again.made_for, Some(wanted.id));
 
@@ -526,23 +373,18 @@ mod tests {
         // creator.
         for written in [None, Some(Written::default())] {
             let made = request(&state, &Network { written, ..wanted.clone() });
-            let config = made.ipam.unwrap().config.unwrap();
-            assert_eq!(config[0].subnet.as_deref(), Some("10.50.0.0/24"));
-            assert!(config[0].gateway.is_some() && made.options.unwrap_or_default().is_empty(), "{config:?}");
+            let config = made.ipam.config;
+            assert_eq!(config[0].subnet, "10.50.0.0/24");
+            assert!(!config[0].gateway.is_empty() && made.options.is_empty(), "{config:?}");
         }
     }
 
     #[test]
     fn a_network_that_an_earlier_version_has_made_is_known_still() {
         let ours = texts(&[(NETWORK_OPTION, "7"), (CLUSTER_OPTION, &"0".repeat(32))]);
-        let ipam = Ipam { options: Some(ours.clone()), ..Ipam::default() };
-        let found = bollard::models::Network {
-            driver: Some(DRIVER.to_owned()),
-            ipam: Some(ipam),
-            options: Some(ours),
-            ..bollard::models::Network::default()
-        };
-        let seen = network(found);
+        let ipam = Ipam { options: ours.clone(), ..Ipam::default() };
+        let found = listed::Network { driver: DRIVER.to_owned(), ipam, options: ours, ..listed::Network::default() };
+        let seen = SeenNetwork::from(found);
         assert_eq!((seen.made_for, seen.written), (Some(NetworkId(7)), Written::default()));
     }
 }

@@ -12,7 +12,7 @@ use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Family, LeaseState, Network};
 use pontoon_store::model::rejection::Reason;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
@@ -23,7 +23,9 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::{Member, WRITE_DEADLINE, report};
-use crate::plan::engine::{AddressRequest, is_cooling, is_name, likeliest, may_have_again, waits_for_name};
+use crate::plan::engine::{
+    AddressRequest, is_cooling, is_held_elsewhere, is_name, likeliest, may_have_again, stands_for, waits_for_name,
+};
 use crate::plan::observed::HostFacts;
 
 /// Option with the purpose of a requested address.
@@ -34,6 +36,11 @@ const GATEWAY: &str = "com.docker.network.gateway";
 const CONTAINER_NAME: &str = "com.docker.network.endpoint.name";
 /// Maximum time to wait for a cooling address. A released address is usually free again after about six seconds.
 const COOLING_TIMEOUT: Duration = Duration::from_millis(6_500);
+/// Maximum time to wait for an address of a container on another host. The user may have removed the container a moment
+/// ago, and that host has yet to report the removal.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Maximum time from another engine's claim of a subnet to the creation of its network.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before another request for a cooling address.
 const COOLING_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum time to wait for the name of a new network. An engine reports the name about 20 ms after creating the
@@ -64,10 +71,25 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
     let facts = facts_now(daemon, &member).await?;
     report::report(&member, &facts, &daemon.engine.version(), daemon.config.egress_subnet).await?;
     let wanted = ClaimSubnet { node: member.node(), family, cidr, ip_range };
-    match member.propose(Command::ClaimSubnet(wanted), None).await? {
-        Outcome::Claim(claim) => Ok(pool(claim.cidr)),
-        other => Err(DaemonError::unexpected(&other)),
+    match member.propose(Command::ClaimSubnet(wanted), None).await {
+        Ok(Outcome::Claim(claim)) => {
+            daemon.engine.networks.set_chosen(claim.cidr, cidr.is_none());
+            Ok(pool(claim.cidr))
+        }
+        Ok(other) => Err(DaemonError::unexpected(&other)),
+        Err(error) => match cidr.filter(|_| error.is(Reason::SubnetOverlap)) {
+            Some(cidr) if becomes_a_network(&member, cidr).await => Ok(pool(cidr)),
+            _ => Err(error),
+        },
     }
+}
+
+/// Returns whether a network has a subnet. Waits while the subnet is claimed: another engine may be creating the network
+/// that this engine is about to create.
+async fn becomes_a_network(member: &Member, cidr: IpNet) -> bool {
+    let is_claimed = || member.store().state().claims.contains_key(&cidr);
+    let _ = timeout(CLAIM_TIMEOUT, member.store().applied().wait_for(|_| !is_claimed())).await;
+    member.store().state().network_with_subnet(cidr).is_some()
 }
 
 /// Returns the current facts about the host. Runs a pass of the reconcile loop if the facts have changed since the
@@ -126,6 +148,7 @@ pub(super) async fn network_of_option(member: &Member, id: &str) -> Result<Netwo
 pub(super) async fn release_pool(daemon: &Daemon, request: ReleasePool) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
     let cidr = parse_cidr(&request.pool_id)?;
+    daemon.engine.networks.set_chosen(cidr, false);
     if member.store().state().network_with_subnet(cidr).is_some() {
         return Ok(());
     }
@@ -147,7 +170,7 @@ fn owner(member: &Member, cidr: IpNet) -> Option<Owner> {
 /// Returns an address for an engine: the gateway, an address reserved for a name, or an address for an endpoint.
 pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Result<Value, DaemonError> {
     let member = daemon.member()?;
-    let cidr = parse_cidr(&request.pool_id)?;
+    let mut cidr = parse_cidr(&request.pool_id)?;
     let wanted = (!request.address.is_empty()).then(|| parse_address(&request.address)).transpose()?;
     // A network can have an IPv4 and an IPv6 subnet. The address must be in the requested subnet.
     let wanted = wanted.map(|wanted| inside(cidr, wanted)).transpose()?;
@@ -160,13 +183,26 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
         Some(Owner::Network(id)) if is_gateway => gateway(&member, id, cidr, wanted)?,
         Some(Owner::Network(id)) => {
             let name = request.options.get(CONTAINER_NAME).map(String::as_str).filter(|name| is_name(name));
-            hold(daemon, &member, id, Family::of(cidr.addr()), wanted, name).await?
+            let (network, family) = (wait_named(&member, id).await?, Family::of(cidr.addr()));
+            cidr = subnet_of(&member, network, family).ok_or_else(|| no_pool(cidr))?;
+            hold(daemon, &member, network, family, wanted, name).await?
         }
         // The engine is still creating the network, so there is nothing to record here. The creation of the network
         // also reserves this address.
         Some(Owner::Claim) => wanted.map_or_else(|| first_host(cidr), Ok)?,
     };
     Ok(json!({ "Address": format!("{address}/{}", cidr.prefix_len()), "Data": {} }))
+}
+
+fn subnet_of(member: &Member, network: NetworkId, family: Family) -> Option<IpNet> {
+    let state = member.store().state();
+    state
+        .networks
+        .get(&network)?
+        .subnets
+        .iter()
+        .map(|subnet| subnet.cidr)
+        .find(|cidr| Family::of(cidr.addr()) == family)
 }
 
 fn no_pool(cidr: IpNet) -> DaemonError {
@@ -210,7 +246,6 @@ async fn hold(
     address: Option<IpAddr>,
     name: Option<&str>,
 ) -> Result<IpAddr, DaemonError> {
-    wait_named(member, network).await?;
     let starts = &daemon.engine.starts;
     let needs_name =
         name.is_none() && address.is_some_and(|address| waits_for_name(&member.store().state(), network, address));
@@ -236,7 +271,9 @@ async fn hold(
     };
     // A container gets its last address again, as long as the cluster answers.
     let had_address = member.store().state().has_released(network, member.node(), &name);
-    if !had_address && let Some(spare) = spare() {
+    if (!had_address || daemon.engine.silence.lasts())
+        && let Some(spare) = spare()
+    {
         return Ok(spare);
     }
     debug!(%network, ?address, name, "an engine requests an address");
@@ -244,7 +281,10 @@ async fn hold(
     match hold_once_cooled(member, wanted).await {
         Ok(Outcome::Lease(lease)) => Ok(lease.address),
         Ok(other) => Err(DaemonError::unexpected(&other)),
-        Err(error) if error.is_unanswered() => spare().ok_or(error),
+        Err(error) if error.is_unanswered() => {
+            daemon.engine.silence.begin();
+            spare().ok_or(error)
+        }
         Err(error) => Err(error),
     }
 }
@@ -266,14 +306,20 @@ pub(super) async fn hold_reserved(
 }
 
 /// Holds an address. Waits for a cooling address if the address was requested, or if the network has no free address.
-/// The alternative would be an error, and the user would run the command again.
+/// Waits a moment for the release of a requested address on another host. The alternative would be an error, and the user
+/// would run the command again.
 async fn hold_once_cooled(member: &Member, wanted: HoldAddress) -> Result<Outcome, DaemonError> {
-    let end = Instant::now() + COOLING_TIMEOUT;
+    let (begun, mut end) = (Instant::now(), Instant::now() + COOLING_TIMEOUT);
+    let is_elsewhere = |address| is_held_elsewhere(&member.store().state(), member.node(), wanted.network, address);
     loop {
         let (requested, command) = ((wanted.network, wanted.address.as_slice()), Command::HoldAddress(wanted.clone()));
         let held = member.propose_with_addresses(Instant::now() + WRITE_DEADLINE, requested, command, None).await;
         let waits = match &held {
             Err(error) if error.is(Reason::NetworkFull) => is_cooling(&member.store().state(), wanted.network, None),
+            Err(error) if error.is(Reason::AddressTaken) && wanted.address.is_some_and(is_elsewhere) => {
+                end = begun + RELEASE_TIMEOUT + COOLING_TIMEOUT;
+                begun.elapsed() < RELEASE_TIMEOUT
+            }
             Err(error) if error.is(Reason::AddressTaken) => {
                 is_cooling(&member.store().state(), wanted.network, wanted.address)
             }
@@ -287,13 +333,18 @@ async fn hold_once_cooled(member: &Member, wanted: HoldAddress) -> Result<Outcom
 }
 
 /// Waits until a network has its final name. Until then no endpoint gets an address, because another network may get
-/// the name first.
-async fn wait_named(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
+/// the name first. Returns the network, or the equal network that got the name.
+pub(super) async fn wait_named(member: &Member, network: NetworkId) -> Result<NetworkId, DaemonError> {
     let (end, mut applied) = (Instant::now() + NAME_TIMEOUT, member.store().applied());
+    let named = || {
+        let state = member.store().state();
+        let network = state.networks.get(&network)?;
+        Some(if network.provisional { stands_for(&state, network).map(|twin| twin.id) } else { Some(network.id) })
+    };
     loop {
-        match member.store().state().networks.get(&network) {
-            Some(network) if network.provisional => {}
-            Some(_) => return Ok(()),
+        match named() {
+            Some(Some(network)) => return Ok(network),
+            Some(None) => {}
             None => {
                 let message = "the network was removed: another network has the same name, or the engine did not \
                                complete the creation";
@@ -319,7 +370,7 @@ pub(super) async fn release_address(daemon: &Daemon, request: PoolAddress) -> Re
     let (cidr, address) = (parse_cidr(&request.pool_id)?, parse_address(&request.address)?);
     let held = {
         let state = member.store().state();
-        let network = state.network_with_subnet(cidr).map(|network| network.id);
+        let network = state.network_with_subnet(cidr).map(|network| stands_for(&state, network).unwrap_or(network).id);
         network.inspect(|network| daemon.engine.starts.take_back(*network, address));
         let lease = network.and_then(|network| state.leases.get(&(network, address)));
         let lease = lease.filter(|lease| lease.state == LeaseState::Pending && lease.held_for() == Some(member.node()));

@@ -27,8 +27,8 @@ const SPEC_FILES: [&str; 2] = ["/etc/docker/plugins/pontoon.spec", "/usr/lib/doc
 pub(crate) async fn engine(socket: &Path) -> EngineLook {
     let request = async {
         let engine = Engine::connect(socket).await?;
-        let (version, api) = engine.version().await?;
-        let (firewall, networks) = tokio::try_join!(engine.firewall(), engine.networks())?;
+        let (firewall, (networks, _)) = tokio::try_join!(engine.firewall(), engine.networks())?;
+        let (version, api) = (engine.version, engine.api_version);
         Ok::<_, super::engine::EngineError>(EngineLook::Answers { version, api, firewall, networks })
     };
     let why = match timeout(ENGINE_TIMEOUT, request).await {

@@ -4,7 +4,9 @@
 //! - `plugin`, `wire`: plugin socket and its messages
 //! - `network`, `ipam`: the two halves of the driver; `driver` has the shared checks
 //! - `rebind`: reuse of an endpoint by a restarted container, also without a majority
-//! - `engine`: client of the engine's API
+//! - `engine`: client of the engine's API; `api` has the transport, and `listed` the objects
+//! - `observer`: follows the engine's events, and lists its networks and containers
+//! - `revive`: containers that could not start without a majority
 //! - `leave`: cleanup in the engine when the node leaves its cluster
 //! - `look`: checks of the engine and of the plugin socket for `pontoon doctor`
 //! - `sync`: loop that keeps the engine in sync with the cluster; `plan::engine` decides
@@ -12,15 +14,19 @@
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
 //! responds.
 
+mod api;
 mod driver;
 mod engine;
 mod ipam;
 mod leave;
+mod listed;
 mod look;
 mod network;
+mod observer;
 mod plugin;
 mod ports;
 mod rebind;
+mod revive;
 mod sync;
 mod wire;
 

@@ -14,18 +14,21 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
-use super::ipam::{hold_reserved, network_of_option};
-use super::rebind::{CLUSTER_TIMEOUT, rebind, waiting};
+use super::ipam::{hold_reserved, network_of_option, wait_named};
+use super::rebind::{rebind, waiting};
 use super::wire::{self, Interface, InterfaceName, IpamData};
 use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
 use crate::daemon::Daemon;
+use crate::engine::CLUSTER_TIMEOUT;
 use crate::error::DaemonError;
 use crate::member::{Member, WRITE_DEADLINE, attach};
-use crate::plan::engine::{Chosen, chosen, gone, is_left_over, is_unused};
+use crate::plan::engine::{Chosen, chosen, gone, is_copy, is_left_over, is_unused};
 use crate::reconcile::PassReport;
 
 /// Maximum time to report a removed container to the cluster.
 const REMOVAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time for the sync loop to create a removed network again.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Option with the user's `-o` options.
 const GENERIC: &str = "com.docker.network.generic";
 /// Option for the user's `--internal`.
@@ -60,9 +63,25 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
         return Ok(());
     }
     let wanted = wanted_network(&member, &request, options)?;
+    if let Some(original) = original_of(&member, &wanted).await {
+        // The sync loop compares the names, and reports the engine's id.
+        daemon.engine.networks.adopt(&request.network_id, original);
+        return Ok(());
+    }
     let made = member.propose(Command::CreateNetwork(wanted), None).await?;
     info!(network = ?made, "an engine has created a network");
     Ok(())
+}
+
+/// Returns the network that another engine has created with the same subnets and settings, if this engine lacks it.
+async fn original_of(member: &Member, wanted: &CreateNetwork) -> Option<NetworkId> {
+    let original = {
+        let state = member.store().state();
+        let original = state.network_with_subnet(wanted.subnets.first()?.cidr)?;
+        let is_missing = !state.engine_networks.contains_key(&(original.id, member.node()));
+        (is_missing && original.engine.is_some() && is_copy(wanted, original)).then_some(original.id)?
+    };
+    wait_named(member, original).await.ok().filter(|named| *named == original)
 }
 
 /// Returns whether a request belongs to the network that this daemon is creating in the engine.
@@ -77,7 +96,9 @@ fn is_made_here(daemon: &Daemon, member: &Member, request: &wire::CreateNetwork)
 /// Returns the network with an id of the engine. The engine may use a new network before the sync loop has reported the id.
 async fn network_of_engine(daemon: &Daemon, member: &Member, id: &str) -> Option<Network> {
     let known = || member.store().state().network_of_engine(member.node(), id).cloned();
-    if known().is_none() {
+    if daemon.engine.networks.adopted(id).is_some() {
+        let _ = timeout(CLUSTER_TIMEOUT, member.store().applied().wait_for(|_| known().is_some())).await;
+    } else if known().is_none() {
         let _ = timeout(CLUSTER_TIMEOUT, daemon.engine.networks.wait_created()).await;
     }
     known()
@@ -190,15 +211,31 @@ fn number_of(name: &str, value: &Value) -> Result<u32, DaemonError> {
 ///
 /// A network that an engine created is removed from the cluster too. If the network is in use, or was created by
 /// `pontoon network create`, the network stays in the cluster, and the sync loop creates the network in the engine
-/// again.
+/// again. The answer waits for that copy, so that the user's next command finds the network.
 pub(super) async fn delete_network(daemon: &Daemon, request: wire::NetworkRef) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
-    daemon.engine.networks.removes(&request.network_id);
-    let Some(network) = network_of_engine(daemon, &member, &request.network_id).await else { return Ok(()) };
+    let id = request.network_id;
+    daemon.engine.networks.removes(&id);
+    let stays = remove_copy(daemon, &member, &id).await;
+    daemon.engine.networks.end_removal(&id);
+    if let Some(network) = stays?.filter(|_| !daemon.engine.version().is_empty()) {
+        let is_settled = || {
+            let state = member.store().state();
+            let copy = state.engine_networks.get(&(network, member.node()));
+            copy.is_some_and(|copy| copy.id != id) || !state.networks.contains_key(&network)
+        };
+        let _ = timeout(RETURN_TIMEOUT, member.store().applied().wait_for(|_| is_settled())).await;
+    }
+    Ok(())
+}
+
+/// Reports the removal of the engine's network with this id. Returns the network if the cluster keeps the network.
+async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Option<NetworkId>, DaemonError> {
+    let Some(network) = network_of_engine(daemon, member, id).await else { return Ok(None) };
     if network.engine.is_some() {
-        match remove_network(&member, network.id).await {
-            Ok(()) => return Ok(()),
-            Err(error) if error.is(Reason::NetworkNotFound) => return Ok(()),
+        match remove_network(member, network.id).await {
+            Ok(()) => return Ok(None),
+            Err(error) if error.is(Reason::NetworkNotFound) => return Ok(None),
             Err(error) if error.is(Reason::NetworkInUse) => {
                 warn!(
                     network = network.name,
@@ -218,7 +255,7 @@ pub(super) async fn delete_network(daemon: &Daemon, request: wire::NetworkRef) -
     member.propose(gone(network.id, member.node()), None).await?;
     let latest = format!("network {} was removed from Docker, and created there again", network.name);
     member.count_repair("docker-network", latest);
-    Ok(())
+    Ok(Some(network.id))
 }
 
 /// Removes a network from the cluster. If only stopped containers of this engine use the network, waits a moment: the
@@ -274,7 +311,7 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
     let had = if known.is_none() { find() } else { None };
     let found_spare = had.as_ref().is_some_and(Endpoint::is_spare);
     let had = match had {
-        Some(had) => match rebind(member, &had, &endpoint_id, mac).await {
+        Some(had) => match rebind((member, &daemon.engine.silence), &had, &endpoint_id, mac).await {
             // The endpoint has ended. A new endpoint on this node may use the cooling addresses at once.
             Err(error) if error.is(Reason::EndpointNotFound) => None,
             rebound => Some(rebound?),
@@ -371,14 +408,14 @@ pub(super) async fn end_endpoint(daemon: &Daemon, request: wire::EndpointRef) ->
     // If the endpoint was reused without a majority, only the journal has the reuse. Remove the journal entry, so that
     // the endpoint is stopped again.
     member.own.journal.settle(endpoint.id, &request.endpoint_id).await?;
+    let endpoints = [(endpoint.id, endpoint.epoch)];
     if member.own.is_left(endpoint.id, endpoint.epoch) {
         return Ok(member.reconciler.pass_now().await.map(drop)?);
     }
-    let endpoints = [(endpoint.id, endpoint.epoch)];
-    match attach::end_until(Instant::now() + CLUSTER_TIMEOUT, &member, &endpoints, Some(&by_engine())).await {
-        // A container must be able to stop without a majority. The interface is gone, and the background task `collect`
-        // ends the endpoint later.
-        Err(error) if error.is_unanswered() => Ok(()),
+    let (by, origin) = (Instant::now() + CLUSTER_TIMEOUT, by_engine());
+    match daemon.engine.silence.unless(attach::end_until(by, &member, &endpoints, Some(&origin))).await {
+        // A container must be able to stop without a majority.
+        Err(error) if error.is_unanswered() => attach::end_later(&member, &endpoints).await,
         result => result,
     }
 }

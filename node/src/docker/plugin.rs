@@ -31,6 +31,9 @@ const MAX_MESSAGE: usize = 1000;
 /// Timeout of a handler, because a user of the engine is waiting.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(9);
 
+/// Start of the errors for requests that may succeed later. The engine stores the error of a container's failed start.
+pub(super) const UNANSWERED: &str = "Pontoon cannot answer now: ";
+
 /// Serves the plugin socket until `stop`.
 pub(crate) async fn serve(daemon: Arc<Daemon>, listener: UnixListener, stop: CancellationToken) -> io::Result<()> {
     // Use a fallback handler, so that unknown paths also get a JSON response.
@@ -60,7 +63,11 @@ async fn call(
     let called = method.clone();
     let work = tokio::spawn(async move {
         let done = timeout(HANDLER_TIMEOUT, dispatch(&daemon, &called, &body)).await;
-        done.unwrap_or(Err(CallError::Late))
+        let done = done.unwrap_or(Err(CallError::Late));
+        if done.as_ref().is_err_and(CallError::is_unanswered) {
+            daemon.engine.silence.begin();
+        }
+        done
     });
     match work.await {
         Ok(Ok(value)) => answer(StatusCode::OK, &value),
@@ -68,7 +75,7 @@ async fn call(
         Ok(Err(CallError::Malformed(message))) => answer(StatusCode::BAD_REQUEST, &failure(&method, message)),
         Ok(Err(CallError::Late)) => {
             let message = format!(
-                "{method} was not complete within {} s; pontoon status may show the reason",
+                "{UNANSWERED}{method} was not complete within {} s; pontoon status may show the reason",
                 HANDLER_TIMEOUT.as_secs()
             );
             warn!("{message}");
@@ -77,7 +84,7 @@ async fn call(
         Ok(Err(CallError::Lost)) => {
             let again = "the engine has repeated a request without its content, because pontoond stopped before the \
                          answer";
-            let message = format!("{method}: {again}; run the command again");
+            let message = format!("{UNANSWERED}{method}: {again}; run the command again");
             warn!("{message}");
             answer(StatusCode::OK, &failure(&method, message))
         }
@@ -106,7 +113,8 @@ fn failure(method: &str, message: String) -> Value {
 
 /// Returns message and hint in a single line, as shown by an engine.
 fn text(error: &DaemonError) -> String {
-    if error.hint.is_empty() { error.message.clone() } else { format!("{}; {}", error.message, error.hint) }
+    let start = if error.is_unanswered() { UNANSWERED } else { "" };
+    format!("{start}{}{}{}", error.message, if error.hint.is_empty() { "" } else { "; " }, error.hint)
 }
 
 /// Reason why a call failed.
@@ -124,6 +132,17 @@ enum CallError {
     Late,
     /// Handler failed.
     Failed(DaemonError),
+}
+
+impl CallError {
+    /// Returns whether the cluster or this daemon did not answer in time.
+    fn is_unanswered(&self) -> bool {
+        match self {
+            Self::Lost | Self::Late => true,
+            Self::Failed(error) => error.is_unanswered(),
+            Self::Unknown | Self::Malformed(_) => false,
+        }
+    }
 }
 
 impl From<DaemonError> for CallError {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use bollard::models::{PortSummary, PortSummaryTypeEnum};
 use pontoon_store::model::service::{Protocol, Service};
+
+use super::listed::Port;
 
 /// Maximum number of ports or port ranges in the text. The text is informational, and an engine can publish any number
 /// of ports.
@@ -13,10 +14,10 @@ const MAX_SHOWN_PORTS: usize = 64;
 type PublishedPort = (String, String, u16, u16);
 
 /// Returns the first [`Service::MAX_PORTS`] ports inside the container: TCP before UDP, and low numbers first.
-pub(super) fn exposed(ports: &[PortSummary]) -> BTreeSet<(Protocol, u16)> {
-    let inside = |port: &PortSummary| match port.typ? {
-        PortSummaryTypeEnum::TCP => Some((Protocol::Tcp, port.private_port)),
-        PortSummaryTypeEnum::UDP => Some((Protocol::Udp, port.private_port)),
+pub(super) fn exposed(ports: &[Port]) -> BTreeSet<(Protocol, u16)> {
+    let inside = |port: &Port| match &*port.protocol {
+        "tcp" => Some((Protocol::Tcp, port.private_port)),
+        "udp" => Some((Protocol::Udp, port.private_port)),
         _ => None,
     };
     let sorted: BTreeSet<_> = ports.iter().filter_map(inside).collect();
@@ -25,11 +26,8 @@ pub(super) fn exposed(ports: &[PortSummary]) -> BTreeSet<(Protocol, u16)> {
 
 /// Returns published ports like `docker ps`, with adjacent ports as a range. Beyond [`MAX_SHOWN_PORTS`] ranges, only
 /// the number of remaining ports is given.
-pub(super) fn published(ports: Vec<PortSummary>) -> Vec<String> {
-    let published = |port: PortSummary| {
-        let kind = port.typ.map_or_else(String::new, |kind| format!("/{kind}"));
-        Some((port.ip.unwrap_or_default(), kind, port.public_port?, port.private_port))
-    };
+pub(super) fn published(ports: Vec<Port>) -> Vec<String> {
+    let published = |port: Port| Some((port.ip, format!("/{}", port.protocol), port.public_port?, port.private_port));
     let mut ports: Vec<PublishedPort> = ports.into_iter().filter_map(published).collect();
     ports.sort();
     ports.dedup();
@@ -69,14 +67,16 @@ mod tests {
 
     use super::*;
 
-    fn port(ip: &str, public: Option<u16>, private: u16, typ: PortSummaryTypeEnum) -> PortSummary {
-        PortSummary { ip: Some(ip.to_owned()), public_port: public, private_port: private, typ: Some(typ) }
+    const TCP: &str = "tcp";
+    const UDP: &str = "udp";
+
+    fn port(ip: &str, public: Option<u16>, private: u16, protocol: &str) -> Port {
+        Port { ip: ip.to_owned(), public_port: public, private_port: private, protocol: protocol.to_owned() }
     }
 
     /// R1: 150 ports on two addresses gave 300 texts, but the store accepts 256.
     #[test]
     fn many_published_ports_are_ranges() {
-        use PortSummaryTypeEnum::{TCP, UDP};
         let range = |ip| (10_000..10_150).map(move |number| port(ip, Some(number), number, UDP));
         let all = range("::").chain(range("0.0.0.0")).chain([
             port("0.0.0.0", Some(8080), 80, TCP),
@@ -100,7 +100,7 @@ mod tests {
     /// R1: excess ports are counted. The test publishes every second port, so no ranges form.
     #[test]
     fn of_too_many_ranges_the_rest_is_counted() {
-        let all = (0..2000).map(|number| port("0.0.0.0", Some(10_000 + 2 * number), 80, PortSummaryTypeEnum::TCP));
+        let all = (0..2000).map(|number| port("0.0.0.0", Some(10_000 + 2 * number), 80, TCP));
         let texts = published(all.collect());
         assert_eq!((texts.len(), texts.last().unwrap().as_str()), (MAX_SHOWN_PORTS + 1, "+1936 more"));
         assert!(texts.len() <= Endpoint::MAX_PORTS);

@@ -1,8 +1,6 @@
 //! Reuse of an endpoint when its container starts again, or of a spare. The endpoint belongs to this node, so a reuse
 //! needs no majority. Without a majority, the cluster learns of the reuse later.
 
-use std::time::Duration;
-
 use pontoon_store::model::command::{Command, Outcome, RebindEndpoint};
 use pontoon_store::model::id::Mac;
 use pontoon_store::model::object::Endpoint;
@@ -10,15 +8,12 @@ use pontoon_store::model::rejection::Reason;
 use tokio::time::Instant;
 use tracing::{error, info};
 
-use crate::engine::Starts;
+use crate::engine::{CLUSTER_TIMEOUT, Silence, Starts};
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::attach;
 use crate::member::own::has_id;
 use crate::member::{Member, WRITE_DEADLINE};
-use crate::plan::engine::Waiting;
-
-/// Maximum time to wait for the cluster: an election takes up to a second, and a user of the engine is waiting.
-pub(super) const CLUSTER_TIMEOUT: Duration = Duration::from_millis(2500);
+use crate::plan::engine::{Waiting, is_given_up};
 
 /// Calls `look` with the endpoints of this node's stopped containers.
 pub(super) fn waiting<R>(member: &Member, starts: &Starts, look: impl FnOnce(Waiting<'_>) -> R) -> R {
@@ -34,7 +29,7 @@ pub(super) fn waiting<R>(member: &Member, starts: &Starts, look: impl FnOnce(Wai
 
 /// Reuses the endpoint of a stopped container under a new engine id.
 pub(super) async fn rebind(
-    member: &Member,
+    (member, silence): (&Member, &Silence),
     endpoint: &Endpoint,
     engine_id: &str,
     mac: Option<Mac>,
@@ -42,7 +37,12 @@ pub(super) async fn rebind(
     let mac = mac.filter(|mac| *mac != endpoint.mac);
     let end = Instant::now() + CLUSTER_TIMEOUT;
     let mut endpoint = endpoint.clone();
-    let mut answer = propose(member, &endpoint, engine_id, mac, end).await;
+    // A new MAC address needs a majority, because another node may use the same address. A data folder that may be
+    // outdated also needs a majority: this node may have given up the endpoint.
+    let needs_majority = || mac.is_some() || member.store().may_be_older();
+    let first = propose(member, &endpoint, engine_id, mac, end);
+    let is_given_up = is_given_up(&member.own.journal.given_up(), endpoint.id, endpoint.epoch);
+    let mut answer = if needs_majority() || is_given_up { first.await } else { silence.unless(first).await };
     // The local state may lack an earlier reuse.
     if matches!(&answer, Err(error) if error.is(Reason::EpochMismatch)) && member.refresh().await.is_ok() {
         let newer = member.store().state().endpoints.get(&endpoint.id).cloned();
@@ -52,10 +52,8 @@ pub(super) async fn rebind(
         }
     }
     match answer {
-        // Record the reuse only in the journal. A new MAC address needs a majority, because another node may use the
-        // same address. A data folder that may be outdated also needs a majority: this node may have given up the
-        // endpoint.
-        Err(error) if error.is_unanswered() && mac.is_none() && !member.store().may_be_older() => {
+        // Record the reuse only in the journal.
+        Err(error) if error.is_unanswered() && !needs_majority() => {
             member.own.journal.rebind(endpoint.id, endpoint.epoch, engine_id).await?;
             info!(
                 name = endpoint.name,

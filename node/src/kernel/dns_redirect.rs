@@ -1,20 +1,20 @@
 //! Redirects DNS queries for Docker's resolver to our own sockets in the container's network namespace. The kernel runs
 //! a BPF program (`node/bpf/steer.c`) for each socket lookup; see docs/decisions/names.md.
 
+mod program;
+
 use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use aya::Ebpf;
-use aya::maps::{Array, SockMap};
-use aya::programs::SkLookup;
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, SockaddrIn, bind, sendmsg, socket,
 };
 
-use super::bpf;
+pub use program::Program;
+
 use super::error::KernelError;
 use super::netns::{self, run_in};
 
@@ -25,13 +25,6 @@ const FORWARDER_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);
 /// Address on which the daemon's sockets receive the redirected queries.
 const LISTENER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 13);
 
-/// BPF program, compiled by `make bpf`. Aligned, because the loader reads the bytes as ELF structures.
-static PROGRAM: &[u8] = aya::include_bytes_aligned!("../../bpf/steer.o");
-
-/// Keys of the BPF program's maps.
-const UDP: u32 = 0;
-const TCP: u32 = 1;
-
 /// Ports of Docker's resolver in a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Ports {
@@ -39,7 +32,7 @@ struct Ports {
     tcp: u16,
 }
 
-/// Redirection of DNS queries in a container's namespace. Ends when this value is dropped.
+/// Redirection of DNS queries in a container's namespace. See [`Program`] for the end of the redirection.
 #[derive(Debug)]
 pub struct Redirection {
     /// Receives queries by UDP. Send the answers with [`answer_from_docker`].
@@ -53,10 +46,6 @@ pub struct Redirection {
     /// Attached BPF program.
     pub program: Program,
 }
-
-/// BPF program, attached to a namespace. Detached when this value is dropped.
-#[derive(Debug)]
-pub struct Program(#[expect(dead_code, reason = "it is there to be dropped")] Ebpf);
 
 /// Access to Docker's resolver in a namespace.
 #[derive(Debug)]
@@ -76,9 +65,17 @@ impl Redirection {
         let namespace = netns::open(path)?;
         let made = run_in(&namespace, open).and_then(|made| made).map_err(failed("open sockets in", path))?;
         let Some((ports, udp, tcp, forwarder)) = made else { return Ok(None) };
-        let program = load(&namespace, ports, &udp, &tcp).map_err(failed("redirect DNS queries in", path))?;
+        let program =
+            Program::attach(&namespace, ports, &udp, &tcp).map_err(failed("redirect DNS queries in", path))?;
         let resolver = ResolverAccess { path: path.to_owned(), namespace, ports };
-        Ok(Some(Self { udp, tcp, forwarder, resolver, program: Program(program) }))
+        Ok(Some(Self { udp, tcp, forwarder, resolver, program }))
+    }
+
+    /// Lets the redirection outlive this process, and ends the redirection of a previous process.
+    pub(crate) fn pinned(self) -> Result<Self, KernelError> {
+        let path = &self.resolver.path;
+        let program = self.program.pinned(path).map_err(failed("pin the redirection of DNS queries in", path))?;
+        Ok(Self { program, ..self })
     }
 }
 
@@ -160,23 +157,6 @@ fn listening(table: &str, state: &str) -> io::Result<Vec<u16>> {
     Ok(fs::read_to_string(format!("/proc/thread-self/net/{table}"))?.lines().filter_map(of).collect())
 }
 
-fn load(namespace: &File, ports: Ports, udp: &UdpSocket, tcp: &TcpListener) -> Result<Ebpf, aya::EbpfError> {
-    let mut program = bpf::load(PROGRAM)?;
-    let known = program.map_mut("PORTS").expect("the program has this map");
-    let mut known = Array::try_from(known)?;
-    known.set(UDP, u32::from(ports.udp), 0)?;
-    known.set(TCP, u32::from(ports.tcp), 0)?;
-    let sockets = program.map_mut("SOCKETS").expect("the program has this map");
-    let mut sockets = SockMap::try_from(sockets)?;
-    sockets.set(UDP, udp, 0)?;
-    sockets.set(TCP, tcp, 0)?;
-    let lookup = program.program_mut("steer").expect("the program has this function");
-    let lookup: &mut SkLookup = lookup.try_into()?;
-    lookup.load()?;
-    lookup.attach(namespace)?;
-    Ok(program)
-}
-
 /// Attaches the program to a namespace for a moment, to test whether this kernel supports the program.
 ///
 /// # Errors
@@ -186,7 +166,9 @@ pub(super) fn try_in(namespace: &File) -> Result<(), KernelError> {
     let path = Path::new("a network namespace");
     let sockets = || Ok((UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?, TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?));
     let (udp, tcp) = run_in(namespace, sockets).and_then(|made| made).map_err(failed("open sockets in", path))?;
-    load(namespace, Ports { udp: 0, tcp: 0 }, &udp, &tcp).map(drop).map_err(failed("redirect DNS queries in", path))
+    Program::attach(namespace, Ports { udp: 0, tcp: 0 }, &udp, &tcp)
+        .map(drop)
+        .map_err(failed("redirect DNS queries in", path))
 }
 
 fn failed<E: Into<Box<dyn std::error::Error + Send + Sync>>>(

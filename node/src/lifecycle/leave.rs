@@ -61,6 +61,7 @@ pub async fn leave(
     // networks of the cluster, and no loop creates the networks again. Record the departure in the data folder last: an
     // interrupted `leave` can then be repeated.
     if let Some(docker) = &daemon.config.docker {
+        daemon.names.give_back();
         warnings.extend(docker::clean_up(&docker.socket, &networks).await);
     }
     data.leave(!left.is_empty())?;

@@ -149,10 +149,7 @@ pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) ->
 async fn undo(member: &Member, endpoint: &Endpoint, failure: &DaemonError, origin: Option<&Origin>) {
     let endpoints = [(endpoint.id, endpoint.epoch)];
     let undone = if failure.is_unanswered() {
-        // The cluster does not answer, so do not wait for a release of the lease. The collector releases the lease
-        // later.
-        let _guard = member.own.begin_ending(&endpoints);
-        member.reconciler.pass_now().await.map(drop).map_err(DaemonError::from)
+        end_later(member, &endpoints).await
     } else {
         end(member, &endpoints, origin).await
     };
@@ -263,6 +260,12 @@ pub(crate) async fn end_until(
     result
 }
 
+/// Removes the interfaces of endpoints now. The collector releases the leases later.
+pub(crate) async fn end_later(member: &Member, endpoints: &[(EndpointId, Epoch)]) -> Result<(), DaemonError> {
+    let _guard = member.own.begin_ending(endpoints);
+    Ok(member.reconciler.pass_now().await.map(drop)?)
+}
+
 /// Releases the leases of an endpoint, or reserves them if the endpoint belongs to a container of an engine. Succeeds
 /// if the endpoint has already ended.
 async fn release(
@@ -278,6 +281,9 @@ async fn release(
         Some(known) if known.container_id.is_some() => Command::StopEndpoint { endpoint, epoch },
         known => {
             if known.is_some() {
+                // Without a majority, the endpoint must stay usable: its container may have started just before a power
+                // cut, and starts again now.
+                member.store().read_barrier(by.saturating_duration_since(Instant::now())).await?;
                 member.own.journal.give_up(endpoint, epoch).await?;
             }
             Command::RemoveEndpoint { endpoint, epoch }

@@ -1,6 +1,6 @@
-//! Changes that an engine had accepted and the cluster refused later. The user had already got a positive answer.
+//! Changes that an engine had accepted and the cluster refused later, and starts that have failed unseen.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -12,12 +12,26 @@ const MAX_WARNINGS: usize = 20;
 
 /// Recently undone changes.
 #[derive(Debug, Default)]
-pub(crate) struct UndoneChanges(Mutex<VecDeque<(Instant, String)>>);
+pub(crate) struct UndoneChanges {
+    changes: Mutex<VecDeque<(Instant, String)>>,
+    /// Warnings about containers that could not start, by container id.
+    unstarted: Mutex<BTreeMap<String, String>>,
+}
 
 impl UndoneChanges {
+    /// Adds the warning about a container that could not start.
+    pub(crate) fn add_unstarted(&self, container: &str, text: String) {
+        self.unstarted.lock().insert(container.to_owned(), text);
+    }
+
+    /// Removes the warnings about containers that have started or are gone.
+    pub(crate) fn keep_unstarted(&self, is_stopped: impl Fn(&str) -> bool) {
+        self.unstarted.lock().retain(|container, _| is_stopped(container));
+    }
+
     /// Adds a warning, which names the object, the host, the reason and the cure.
     pub(crate) fn add(&self, text: String) {
-        let mut all = self.0.lock();
+        let mut all = self.changes.lock();
         all.push_back((Instant::now(), text));
         if all.len() > MAX_WARNINGS {
             all.pop_front();
@@ -30,9 +44,9 @@ impl UndoneChanges {
     }
 
     fn warnings_at(&self, now: Instant) -> Vec<String> {
-        let mut all = self.0.lock();
+        let mut all = self.changes.lock();
         all.retain(|(at, _)| now.saturating_duration_since(*at) < WARNING_AGE);
-        all.iter().map(|(_, text)| text.clone()).collect()
+        all.iter().map(|(_, text)| text).chain(self.unstarted.lock().values().take(MAX_WARNINGS)).cloned().collect()
     }
 }
 

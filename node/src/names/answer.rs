@@ -8,7 +8,6 @@ use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCo
 use hickory_proto::rr::rdata::{A, AAAA, PTR, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
-use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Endpoint, Family};
 
 use super::counts::AnswerKind;
@@ -17,6 +16,8 @@ use crate::plan::names::{Directory, addresses};
 /// Time to live of a response, in seconds. A released address is not leased again for at least this time, so a cached
 /// name never leads to another container.
 pub(crate) const TTL: u32 = 5;
+/// Time to live of the records for Docker's own names, in seconds (moby: `respTTL`).
+const DOCKER_TTL: u32 = 600;
 /// Length of a DNS header, in bytes (RFC 1035, section 4.1.1).
 pub(super) const HEADER_BYTES: usize = 12;
 /// Maximum length of a UDP response that every client accepts, in bytes (RFC 1035, section 2.3.4).
@@ -102,7 +103,6 @@ pub(super) fn find(query: &Query, directory: &Directory<'_>, round_robin: &Round
     match query.subject.as_ref()? {
         Subject::Address(address) => directory.name_at(*address).map(|name| pointer(&name, wanted)),
         Subject::Name(name) if wanted == RecordType::SRV => {
-            // A container on two networks of the client has two endpoints.
             let target =
                 |(endpoint, port): (&Endpoint, u16)| Some((Endpoint::short_id(endpoint.container_id.as_ref()?), port));
             let targets: BTreeSet<_> = directory.services(name).into_iter().filter_map(target).collect();
@@ -110,26 +110,23 @@ pub(super) fn find(query: &Query, directory: &Directory<'_>, round_robin: &Round
             (!found.is_empty() || !directory.called(name).is_empty()).then_some(found)
         }
         Subject::Name(name) => match directory.serving(name).as_slice() {
-            [] => None,
+            [] => matches!(families(wanted), [family] if directory.is_without(name, *family)).then(Vec::new),
             endpoints => Some(records(endpoints, wanted, round_robin)),
         },
     }
 }
 
-/// Returns the records of `container`, to which the client has a Docker link. Returns `None` if an engine of node `me`
-/// runs the container: if several containers have this name, only Docker's resolver knows the linked container.
-pub(super) fn find_linked(
-    query: &Query,
-    directory: &Directory<'_>,
-    container: &str,
-    me: NodeId,
-    round_robin: &RoundRobin,
-) -> Option<Vec<RData>> {
-    let endpoints = directory.serving(container);
-    let is_local =
-        directory.called(container).iter().any(|endpoint| endpoint.node == me && endpoint.engine_id.is_some());
-    let found = !endpoints.is_empty() && !is_local;
-    found.then(|| records(&endpoints, query.message.queries[0].query_type(), round_robin))
+/// Builds the query that asks Docker's resolver for the addresses of a query's name.
+pub(super) fn for_addresses(query: &Query) -> Option<Vec<u8>> {
+    let mut message = Message::new(rand::random(), MessageType::Query, OpCode::Query);
+    message.add_query(hickory_proto::op::Query::query(query.message.queries[0].name().clone(), RecordType::A));
+    message.to_vec().ok()
+}
+
+/// Returns whether Docker's resolver has answered from its own names. A forwarded answer has another time to live.
+pub(super) fn is_of_engine(response: &[u8]) -> bool {
+    let is_own = |message: Message| !message.answers.is_empty() && message.answers.iter().all(|a| a.ttl == DOCKER_TTL);
+    Message::from_vec(response).is_ok_and(is_own)
 }
 
 /// Builds the response with these records.
@@ -253,18 +250,22 @@ fn service((short_id, port): (String, u16)) -> Option<RData> {
     Some(RData::SRV(SRV::new(priority, weight, port, target)))
 }
 
-fn records(endpoints: &[&Endpoint], wanted: RecordType, round_robin: &RoundRobin) -> Vec<RData> {
-    let families: &[Family] = match wanted {
+/// Returns the address families that a query of this type asks for.
+fn families(wanted: RecordType) -> &'static [Family] {
+    match wanted {
         RecordType::A => &[Family::V4],
         RecordType::AAAA => &[Family::V6],
         RecordType::ANY => &[Family::V4, Family::V6],
         _ => &[],
-    };
+    }
+}
+
+fn records(endpoints: &[&Endpoint], wanted: RecordType, round_robin: &RoundRobin) -> Vec<RData> {
     let data = |address| match address {
         IpAddr::V4(address) => RData::A(A(address)),
         IpAddr::V6(address) => RData::AAAA(AAAA(address)),
     };
-    families.iter().flat_map(|family| round_robin.next(addresses(endpoints, *family))).map(data).collect()
+    families(wanted).iter().flat_map(|family| round_robin.next(addresses(endpoints, *family))).map(data).collect()
 }
 
 /// Round-robin counters for responses with several addresses. Each address family has a separate counter, because

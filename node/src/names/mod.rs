@@ -1,5 +1,6 @@
 //! DNS for containers across hosts. The queries that containers send to Docker's resolver are redirected to this
-//! daemon. The daemon answers from the replicated state, and forwards other queries to Docker's resolver.
+//! daemon. The daemon answers from the replicated state and from the report of its own engine, and forwards other queries
+//! to Docker's resolver.
 //!
 //! - `answer`: parses queries and builds responses; `plan::names` finds the endpoints
 //! - `serve`: sockets of one container
@@ -30,10 +31,9 @@ use tracing::{debug, info, warn};
 pub(crate) use answer::TTL;
 pub(crate) use counts::Counts;
 
-use crate::kernel::{KernelError, Redirection, ResolverAccess};
+use crate::kernel::{KernelError, Program, Redirection, ResolverAccess};
 use crate::member::Member;
-use crate::plan::engine::Links;
-use crate::plan::names::placed;
+use crate::plan::names::{LocalNames, Observation, OwnFacts, placed};
 use serve::Container;
 
 /// Interval between checks of the served containers. A check finds containers that are gone, and changed ports of
@@ -54,34 +54,53 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Resolver {
     /// Counters.
     pub(crate) counts: Counts,
-    /// Links of containers, by endpoint.
-    links: watch::Sender<BTreeMap<EndpointId, Links>>,
+    /// Latest look at the engine.
+    observed: watch::Sender<Option<Arc<Observation>>>,
+    /// Names of the engine's containers, from `observed`.
+    local: watch::Sender<Arc<LocalNames>>,
+    /// True if the local replica is up to date, or if no leader has confirmed the replica in time.
+    is_recent: watch::Sender<bool>,
 }
 
 impl Resolver {
-    /// Stores the links of the containers.
-    pub(crate) fn set_links(&self, links: BTreeMap<EndpointId, Links>) {
-        self.links.send_if_modified(|known| {
-            let is_news = *known != links;
-            *known = links;
-            is_news
-        });
+    /// Stores a look at the engine.
+    pub(crate) fn observed(&self, observation: Arc<Observation>) {
+        self.observed.send_if_modified(|known| known.replace(observation.clone()).is_none_or(|old| old != observation));
     }
 
-    /// Finds the first alias in `aliases` that is a Docker link. Returns the endpoint with the link, and the name of
-    /// the linked container. Waits at most until `until` for the links of all endpoints.
-    async fn linked(&self, aliases: &[(EndpointId, &str)], until: Instant) -> Option<(EndpointId, String)> {
-        let mut links = self.links.subscribe();
-        let known = links.wait_for(|links| aliases.iter().all(|(id, _)| links.contains_key(id)));
-        // If the engine does not respond in time, use the links that are known.
-        let _ = timeout_at(until, known).await;
-        let links = links.borrow();
-        aliases.iter().find_map(|(id, alias)| Some((*id, links.get(id)?.get(*alias)?.clone())))
+    /// Calls `look` with the facts that take precedence over the cluster's state, and with the endpoints that have ended.
+    pub(crate) fn with_facts<R>(
+        &self,
+        member: &Member,
+        look: impl FnOnce(OwnFacts<'_>, &BTreeSet<EndpointId>) -> R,
+    ) -> R {
+        let (local, rebound, dead) = (self.local.borrow().clone(), member.own.journal.rebound(), member.dead_hosts());
+        look(OwnFacts { local: &local, rebound: &rebound, dead: &dead }, &member.own.ended(member.store()))
+    }
+
+    /// Gives all names back to Docker at once. Call this after the member has stopped.
+    pub(crate) fn give_back(&self) {
+        self.observed.send_replace(None);
+        Program::unpin_others(std::iter::empty());
+    }
+
+    /// Waits until queries can be answered. After a start, the local replica can be outdated: an address may belong to
+    /// another container now.
+    async fn wait_recent(&self) {
+        if !*self.is_recent.borrow() {
+            // Cannot fail, because `self` has the sender.
+            let _ = self.is_recent.subscribe().wait_for(|is_recent| *is_recent).await;
+        }
+    }
+
+    /// Waits until the engine has reported the container with this namespace and these endpoints, at most until `until`.
+    async fn wait_known(&self, netns: &str, endpoints: &BTreeSet<EndpointId>, until: Instant) {
+        let _ = timeout_at(until, self.local.subscribe().wait_for(|local| local.knows(netns, endpoints))).await;
     }
 }
 
 /// Returns the endpoints whose DNS queries this daemon must answer, grouped by the path of their network namespace.
-fn wanted(member: &Member) -> BTreeMap<String, BTreeSet<EndpointId>> {
+fn wanted(member: &Member, local: &LocalNames) -> BTreeMap<String, BTreeSet<EndpointId>> {
     let view = member.view();
     let ended = view.ended();
     let mut wanted: BTreeMap<String, BTreeSet<EndpointId>> = BTreeMap::new();
@@ -96,6 +115,9 @@ fn wanted(member: &Member) -> BTreeMap<String, BTreeSet<EndpointId>> {
     for (id, netns) in member.own.joined(&view) {
         wanted.entry(netns).or_default().insert(id);
     }
+    for (id, netns) in local.placed(&view).filter(|(id, _)| !ended.contains(id)) {
+        wanted.entry(netns.to_owned()).or_default().insert(id);
+    }
     wanted
 }
 
@@ -107,28 +129,14 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
         containers: BTreeMap::new(),
         missing: BTreeMap::new(),
     };
-    let forever = async {
-        // After a start, the local replica can be outdated: an address may belong to another container now. Docker's
-        // resolver answers until the replica is up to date.
+    names.is_recent.send_replace(false);
+    let recovery = async {
         is_recent(member.store()).await;
-        let mut applied = member.store().applied();
-        let mut look = look_after(Vec::new());
-        loop {
-            applied.borrow_and_update();
-            task.begin();
-            task.end(served.follow(wanted(&member)).await);
-            tokio::select! {
-                changed = applied.changed() => if changed.is_err() { return },
-                () = member.own.placed() => {}
-                () = sleep_until(Cadence::default().after(served.pause())) => {}
-                gone = &mut look => {
-                    served.let_go(gone.unwrap_or_default());
-                    look = look_after(served.resolvers());
-                }
-            }
-        }
+        names.is_recent.send_replace(true);
     };
-    member.unless_stopped(forever).await;
+    member.unless_stopped(async { tokio::join!(recovery, served.keep_up(task)) }).await;
+    // Queries wait for the next member, which may be in another process.
+    served.renew();
 }
 
 /// Waits until the local replica is up to date, at most for [`RECOVERY_TIMEOUT`].
@@ -182,6 +190,61 @@ struct UnservedNamespace {
 }
 
 impl ServedContainers {
+    /// Follows the cluster's state and the engine.
+    async fn keep_up(&mut self, task: Task) {
+        let (member, names) = (self.member.clone(), self.names.clone());
+        let (mut applied, mut observed) = (member.store().applied(), names.observed.subscribe());
+        let (mut look, mut sweep) = (look_after(Vec::new()), Some(Instant::now() + Program::HOLD));
+        let mut is_news = true;
+        loop {
+            applied.borrow_and_update();
+            if is_news || names.local.borrow().is_partial() {
+                let observation = observed.borrow_and_update().clone();
+                let local = observation.map(|seen| LocalNames::new(&member.view(), member.node(), &seen));
+                names.local.send_replace(Arc::new(local.unwrap_or_default()));
+            }
+            let local = names.local.borrow().clone();
+            task.begin();
+            task.end(self.follow(wanted(&member, &local), &local).await);
+            is_news = false;
+            tokio::select! {
+                changed = applied.changed() => if changed.is_err() { return },
+                _ = observed.changed() => is_news = true,
+                () = member.own.placed() => {}
+                () = sleep_until(Cadence::default().after(self.pause())) => {}
+                gone = &mut look => {
+                    self.let_go(gone.unwrap_or_default());
+                    self.renew();
+                    // The programs that a previous daemon has left are past their deadline now.
+                    if sweep.take_if(|due| *due <= Instant::now()).is_some() {
+                        Program::unpin_others(self.containers.keys().map(Path::new));
+                    }
+                    look = look_after(self.resolvers());
+                }
+            }
+        }
+    }
+
+    /// Tells the programs that this daemon works.
+    fn renew(&mut self) {
+        for (netns, container) in &mut self.containers {
+            if let Err(error) = container.program.renew() {
+                warn!(netns, %error, "cannot renew the redirection of DNS queries");
+            }
+        }
+    }
+
+    /// Sets the fence of each container.
+    fn fence(&mut self, wanted: &BTreeMap<String, BTreeSet<EndpointId>>, local: &LocalNames) {
+        let (rebound, state) = (self.member.own.journal.rebound(), self.member.store().state());
+        for (netns, container) in &mut self.containers {
+            let fence = wanted.get(netns).map(|endpoints| local.fence(&state, &rebound, endpoints));
+            if let Err(error) = container.program.set_fence(fence.unwrap_or_default()) {
+                warn!(netns, %error, "cannot change the addresses that may connect to a container");
+            }
+        }
+    }
+
     /// Returns the time until the next attempt to find a resolver.
     fn pause(&self) -> Duration {
         let due = self.missing.values().map(|missing| missing.due.saturating_duration_since(Instant::now())).min();
@@ -195,14 +258,20 @@ impl ServedContainers {
     fn let_go(&mut self, gone: Vec<String>) {
         for netns in gone {
             debug!(netns, "the socket of Docker's resolver is gone");
-            self.containers.remove(&netns);
+            self.containers.remove(&netns).inspect(|gone| gone.program.unpin());
         }
     }
 
     /// Starts and ends DNS services, so that exactly the `wanted` namespaces have a service. Returns the error of a
     /// container that cannot be served.
-    async fn follow(&mut self, wanted: BTreeMap<String, BTreeSet<EndpointId>>) -> Result<(), Unserved> {
-        self.containers.retain(|netns, _| wanted.contains_key(netns));
+    async fn follow(
+        &mut self,
+        wanted: BTreeMap<String, BTreeSet<EndpointId>>,
+        local: &LocalNames,
+    ) -> Result<(), Unserved> {
+        self.containers
+            .extract_if(.., |netns, _| !wanted.contains_key(netns))
+            .for_each(|(_, left)| left.program.unpin());
         self.missing.retain(|netns, _| wanted.contains_key(netns));
         let now = Instant::now();
         for (netns, endpoints) in &wanted {
@@ -219,6 +288,7 @@ impl ServedContainers {
             let endpoints = wanted.get(&netns).cloned().unwrap_or_default();
             self.begun(netns, endpoints, begun);
         }
+        self.fence(&wanted, local);
         let problem = self.missing.iter().find_map(|(netns, missing)| Some((netns, missing.error.as_ref()?)));
         problem.map_or(Ok(()), |(netns, error)| Err(Unserved { netns: netns.clone(), why: error.to_string() }))
     }
@@ -231,7 +301,8 @@ impl ServedContainers {
         begun: Result<Option<Redirection>, KernelError>,
     ) {
         let served = begun.and_then(|redirection| {
-            let serve = |redirection| Container::serve(self.member.clone(), self.names.clone(), endpoints, redirection);
+            let client = (netns.clone(), endpoints);
+            let serve = |redirection| Container::serve(self.member.clone(), self.names.clone(), client, redirection);
             redirection.map(serve).transpose().map_err(|source| failed(&netns, source))
         });
         let error = match served {
@@ -263,7 +334,7 @@ async fn begin(netns: String) -> Result<Option<Redirection>, KernelError> {
         match Redirection::begin(path) {
             Err(KernelError::NoNamespace { .. }) => Ok(None),
             Err(_) if !path.exists() => Ok(None),
-            begun => begun,
+            begun => begun?.map(Redirection::pinned).transpose(),
         }
     });
     begun.await.unwrap_or_else(|error| Err(failed(&netns, io::Error::other(error))))
@@ -271,26 +342,4 @@ async fn begin(netns: String) -> Result<Option<Redirection>, KernelError> {
 
 fn failed(netns: &str, source: io::Error) -> KernelError {
     KernelError::Redirect { operation: "answer DNS queries in", path: netns.into(), source: source.into() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Report R6: link names of the querying container take precedence, also for a container that has just started.
-    #[tokio::test]
-    async fn a_question_waits_for_the_links_of_its_asker() {
-        let names = Arc::new(Resolver::default());
-        let long = Instant::now() + Duration::from_secs(60);
-        let (linked, plain) = (EndpointId(1), EndpointId(2));
-        assert_eq!(names.linked(&[(linked, "db")], Instant::now()).await, None, "the engine does not answer");
-        let waiting = names.clone();
-        let waiting = tokio::spawn(async move { waiting.linked(&[(linked, "db")], long).await });
-        let db = [("db".to_owned(), "mydb".to_owned())].into();
-        names.set_links([(linked, db), (plain, Links::new())].into());
-        let found = Some((linked, "mydb".to_owned()));
-        assert_eq!(waiting.await.unwrap(), found);
-        assert_eq!(names.linked(&[(linked, "db.app"), (linked, "db")], long).await, found);
-        assert_eq!(names.linked(&[(linked, "db.app"), (linked, "web"), (plain, "db")], long).await, None);
-    }
 }

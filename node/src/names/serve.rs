@@ -6,6 +6,7 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use hickory_proto::rr::RData;
 use parking_lot::RwLock;
 use pontoon_store::model::id::EndpointId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,7 +17,7 @@ use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Resolver;
-use super::answer::{Reaction, RoundRobin, Transport, answer, failure, find, find_linked, read};
+use super::answer::{Query, Reaction, RoundRobin, Transport, answer, failure, find, for_addresses, is_of_engine, read};
 use super::counts::AnswerKind;
 use super::forwarder::{Forwarder, NotForwarded, PendingQuery, QUERY_TIMEOUT};
 use crate::kernel::{Program, Redirection, ResolverAccess, answer_from_docker};
@@ -30,17 +31,20 @@ const MAX_CONNECTIONS: usize = 64;
 /// Idle timeout of a TCP connection to a client or to Docker's resolver. RFC 7766, section 6.2.3, leaves the value to
 /// the server.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum time to wait for the link names of a container that has just started. The engine reports the links within
-/// 100 ms.
-const LINKS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time to wait for the networks and links of a container that has just started. The engine reports them within
+/// 100 ms, but only after its own start.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time for Docker's resolver to answer from its own names. The answer takes less than a millisecond.
+const OWN_NAME_TIMEOUT: Duration = Duration::from_millis(200);
 /// Delay after a failed accept, for example because of too many open files.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// DNS service of one container. Dropping the value ends the service.
+/// DNS service of one container. Dropping the value closes the sockets.
 #[derive(Debug)]
 pub(super) struct Container {
     dns: Arc<ContainerDns>,
-    _program: Program,
+    /// Program that redirects the queries.
+    pub(super) program: Program,
     _tasks: [AbortOnDropHandle<()>; 3],
 }
 
@@ -48,8 +52,10 @@ pub(super) struct Container {
 #[derive(Debug)]
 struct ContainerDns {
     member: Arc<Member>,
-    /// Endpoints of the container.
-    endpoints: RwLock<BTreeSet<EndpointId>>,
+    /// File of the container's network namespace.
+    netns: String,
+    /// Endpoints of the container, and the time of their latest change.
+    endpoints: RwLock<(BTreeSet<EndpointId>, Instant)>,
     round_robin: RoundRobin,
     /// Permit for a lookup. A single permit keeps one container from using more than one core.
     looking: Semaphore,
@@ -57,43 +63,41 @@ struct ContainerDns {
     udp: UdpSocket,
     forwarder: Forwarder,
     resolver: Arc<ResolverAccess>,
-    /// Time until which queries wait for the link names of the container.
-    links_until: Instant,
 }
 
 impl Container {
-    /// Starts the DNS service of the container with these endpoints.
+    /// Starts the DNS service of the container with this namespace and these endpoints.
     pub(super) fn serve(
         member: Arc<Member>,
         names: Arc<Resolver>,
-        endpoints: BTreeSet<EndpointId>,
+        (netns, endpoints): (String, BTreeSet<EndpointId>),
         redirection: Redirection,
     ) -> io::Result<Self> {
         let Redirection { udp, tcp, forwarder, resolver, program } = redirection;
         let tcp = TcpListener::from_std(tcp)?;
         let dns = Arc::new(ContainerDns {
             member,
-            endpoints: RwLock::new(endpoints),
+            netns,
+            endpoints: RwLock::new((endpoints, Instant::now())),
             round_robin: RoundRobin::default(),
             looking: Semaphore::new(1),
             names,
             udp: UdpSocket::from_std(udp)?,
             forwarder: Forwarder::new(UdpSocket::from_std(forwarder)?),
             resolver: Arc::new(resolver),
-            links_until: Instant::now() + LINKS_TIMEOUT,
         });
         let tasks = [
             tokio::spawn(datagrams(dns.clone())),
             tokio::spawn(answers(dns.clone())),
             tokio::spawn(connections(dns.clone(), tcp)),
         ];
-        Ok(Self { dns, _program: program, _tasks: tasks.map(AbortOnDropHandle::new) })
+        Ok(Self { dns, program, _tasks: tasks.map(AbortOnDropHandle::new) })
     }
 
     /// Replaces the endpoints of the container.
     pub(super) fn is_now(&self, endpoints: &BTreeSet<EndpointId>) {
-        if *self.dns.endpoints.read() != *endpoints {
-            self.dns.endpoints.write().clone_from(endpoints);
+        if self.dns.endpoints.read().0 != *endpoints {
+            *self.dns.endpoints.write() = (endpoints.clone(), Instant::now());
         }
     }
 
@@ -111,45 +115,39 @@ impl ContainerDns {
             Ok(query) => query,
             Err(reaction) => return Some(reaction),
         };
-        let endpoints = self.endpoints.read().clone();
-        let found = self.look(&endpoints, |directory| find(&query, directory, &self.round_robin));
-        // A Docker link of this container takes precedence over a name of the cluster.
-        let linked = match query.name() {
-            Some(name) => self.linked(&endpoints, name, found.is_some()).await,
-            None => None,
-        };
-        let found = match linked {
-            Some((endpoint, container)) => {
-                let me = self.member.node();
-                self.look(&BTreeSet::from([endpoint]), |directory| {
-                    find_linked(&query, directory, &container, me, &self.round_robin)
-                })
+        self.names.wait_recent().await;
+        let (endpoints, since) = self.endpoints.read().clone();
+        let (mut found, mut is_known) = self.find(&query, &endpoints);
+        if !is_known && let Some(name) = query.name() {
+            // An unknown name with a dot is external, unless the name ends with `.NETWORK`.
+            let has_network = || aliases(&self.member.store().state(), &endpoints, name).len() > endpoints.len();
+            if found.is_some() || !name.contains('.') || has_network() {
+                self.names.wait_known(&self.netns, &endpoints, since + REPORT_TIMEOUT).await;
+                (found, is_known) = self.find(&query, &endpoints);
             }
-            None => found,
-        };
+            // The container may have links, or a network of its own with the name.
+            if !is_known && found.is_some() && self.engine_has(&query).await {
+                return None;
+            }
+        }
         found.map(|found| answer(&query, by, found))
     }
 
-    /// Returns the name of the container to which the querying container has a Docker link with the alias `name`, and
-    /// the endpoint with the link. `is_known`: true if the cluster has a container with the name `name`.
-    async fn linked(
-        &self,
-        endpoints: &BTreeSet<EndpointId>,
-        name: &str,
-        is_known: bool,
-    ) -> Option<(EndpointId, String)> {
-        let aliases = aliases(&self.member.store().state(), endpoints, name);
-        // An unknown name with a dot is external, unless the name ends with `.NETWORK`. A query for an external name
-        // does not wait for the container's links.
-        let may_wait = is_known || !name.contains('.') || aliases.len() > endpoints.len();
-        self.names.linked(&aliases, if may_wait { self.links_until } else { Instant::now() }).await
+    /// Returns the records for a query, and whether the engine has reported the container with these endpoints.
+    fn find(&self, query: &Query, endpoints: &BTreeSet<EndpointId>) -> (Option<Vec<RData>>, bool) {
+        self.names.with_facts(&self.member, |own, ended| {
+            let (state, is_known) = (self.member.store().state(), own.local.knows(&self.netns, endpoints));
+            let directory = Directory::of_container(&state, endpoints, ended).with(own);
+            let directory = if is_known { directory.asked_in(&self.netns) } else { directory };
+            (find(query, &directory, &self.round_robin), is_known)
+        })
     }
 
-    /// Calls `find` with the directory of names that the container with these endpoints can resolve.
-    fn look<R>(&self, endpoints: &BTreeSet<EndpointId>, find: impl FnOnce(&Directory<'_>) -> R) -> R {
-        let store = self.member.store();
-        let ended = self.member.own.ended(store);
-        find(&Directory::of_container(&store.state(), endpoints, &ended))
+    /// Returns whether Docker's resolver has a container for the query's name.
+    async fn engine_has(&self, query: &Query) -> bool {
+        let Some(message) = for_addresses(query) else { return false };
+        let response = timeout(OWN_NAME_TIMEOUT, self.pass_on(&mut None, &message)).await;
+        response.is_ok_and(|response| response.is_ok_and(|response| is_of_engine(&response)))
     }
 
     /// Sends a response by UDP. A response that the kernel rejects is lost, like any datagram.

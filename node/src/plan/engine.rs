@@ -20,15 +20,18 @@ use super::observed::HostFacts;
 mod cut_off;
 mod leaving;
 mod requests;
+mod twins;
 mod waiting;
 
 #[cfg(test)]
 mod tests;
 
 pub use leaving::{leaving, left_behind};
+pub(crate) use requests::is_held_elsewhere;
 pub use requests::{
     AddressRequest, Chosen, chosen, is_cooling, is_left_over, is_unused, may_have_again, waits_for_name,
 };
+pub(crate) use twins::{is_copy, is_placeholder, is_twin, stands_for, withheld};
 pub use waiting::{GivenUp, Waiting, is_given_up};
 
 /// A network of the engine.
@@ -207,6 +210,7 @@ pub enum Orphan {
     Network(NetworkId),
     /// A network that the engine no longer lists. When a user removes a network, the engine stops listing the network
     /// before the engine calls the driver. If the driver gets no call, the network is lost, and is created again.
+    /// Also an unused copy that lists other subnets than the cluster's network.
     Lost(NetworkId),
     /// An endpoint, with its epoch and the engine's id. Without a majority, the engine can reuse the endpoint under
     /// another engine id while the epoch stays the same.
@@ -320,9 +324,7 @@ impl EngineView<'_> {
                     labels: here.labels.clone(),
                     written: self.state.has_level(AS_WRITTEN).then(|| here.written.clone()),
                 }),
-                None if network.engine == Some(self.me) => {
-                    plan.orphans.insert(Orphan::Network(network.id));
-                }
+                None if network.engine == Some(self.me) => plan.orphans.extend(self.unfinished(network)),
                 None => {}
             }
             return;
@@ -339,6 +341,13 @@ impl EngineView<'_> {
             None if known.is_some() => drop(plan.orphans.insert(Orphan::Lost(network.id))),
             None => self.plan_missing(plan, network),
         }
+    }
+
+    /// Returns the orphan for a provisional network of this node that the engine lacks. A placeholder stays while its copy
+    /// has containers. An unused copy counts as lost, so that the engine gets a copy with the right subnets.
+    fn unfinished(&self, network: &Network) -> Option<Orphan> {
+        let Some(twin) = stands_for(self.state, network) else { return Some(Orphan::Network(network.id)) };
+        self.here.get(&twin.id).filter(|copy| containers_on(self.seen, copy).is_empty()).map(|_| Orphan::Lost(twin.id))
     }
 
     /// Plans a network that the engine lacks.

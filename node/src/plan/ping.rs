@@ -9,7 +9,7 @@ use pontoon_store::model::object::{Endpoint, Family, Network, Node, Sandbox};
 use pontoon_store::model::state::State;
 
 use super::doctor::sizes_up_to;
-use super::names::Directory;
+use super::names::{Directory, OwnFacts};
 use super::wireguard;
 
 /// Target of a ping.
@@ -47,13 +47,24 @@ pub fn find<'a>(
     network: Option<&'a Network>,
     ended: &'a BTreeSet<EndpointId>,
 ) -> Option<Target<'a>> {
+    find_with(state, me, name, network, (None, ended))
+}
+
+/// Finds a target like [`find`], with the facts of this node.
+pub(crate) fn find_with<'a>(
+    state: &'a State,
+    me: NodeId,
+    name: &str,
+    network: Option<&'a Network>,
+    (own, ended): (Option<OwnFacts<'a>>, &'a BTreeSet<EndpointId>),
+) -> Option<Target<'a>> {
     if let (None, Some(node)) = (network, state.find_node(name)) {
         return Some(Target::Node(node));
     }
     let name = name.to_ascii_lowercase();
     let networks = state.networks.values().filter(|one| network.is_none_or(|network| network.id == one.id));
     let containers = networks.flat_map(|network| {
-        let directory = Directory::of_network(state, network, ended);
+        let directory = own.into_iter().fold(Directory::of_network(state, network, ended), Directory::with);
         let found = match name.parse::<IpAddr>() {
             Ok(address) => directory.holder(address).map(|(endpoint, _)| endpoint).into_iter().collect(),
             Err(_) => directory.called(&name),

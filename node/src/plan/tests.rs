@@ -35,7 +35,7 @@ use crate::kernel::memory::Memory;
 
 mod firewall;
 
-const ME: NodeId = NodeId(1);
+pub(crate) const ME: NodeId = NodeId(1);
 
 pub(crate) fn node(id: u64, egress: &[&str]) -> Node {
     let address = IpAddr::V4(Ipv4Addr::new(192, 168, 140, 200 + u8::try_from(id).unwrap()));
@@ -58,7 +58,7 @@ pub(crate) fn network(id: u64, ipv6: bool, internal: bool) -> Network {
 }
 
 /// Returns an endpoint whose address and MAC derive from `id`. Endpoints with the same `place` share a sandbox.
-fn endpoint(id: u64, network: &Network, node: u64, place: u64, egress: Option<u32>) -> Endpoint {
+pub(crate) fn endpoint(id: u64, network: &Network, node: u64, place: u64, egress: Option<u32>) -> Endpoint {
     let number = u32::try_from(id % 250).unwrap() + 2;
     let addresses: Vec<IpAddr> =
         network.subnets.iter().filter_map(|s| super::egress::host_of(s.cidr, number)).collect();

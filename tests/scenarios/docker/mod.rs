@@ -1,5 +1,7 @@
 //! Docker hosts that share a network. The scenarios run the commands that an administrator would run.
 
+mod answers;
+mod boots;
 mod churn;
 mod containers;
 mod gateway;
@@ -13,6 +15,7 @@ mod recipes;
 mod refused;
 mod restarts;
 mod spares;
+mod sync;
 mod written;
 
 use std::fmt::Display;

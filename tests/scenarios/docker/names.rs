@@ -22,12 +22,12 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const GIVEN: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 140, 2));
 
 /// Returns a DNS client in a container.
-fn dns_client(cluster: &Cluster, host: usize, container: &str) -> Result<DnsClient> {
+pub(super) fn dns_client(cluster: &Cluster, host: usize, container: &str) -> Result<DnsClient> {
     DnsClient::in_container(cluster.engine(host), container)
 }
 
 /// Waits until a name resolves to exactly these addresses in a container, in any order.
-fn resolves(dns: &DnsClient, name: &str, to: &[IpAddr], within: Duration) -> Result<()> {
+pub(super) fn resolves(dns: &DnsClient, name: &str, to: &[IpAddr], within: Duration) -> Result<()> {
     wait_for(&format!("{name} to be {to:?}"), within, || {
         let mut found = dns.addresses(name)?;
         found.sort();
@@ -37,7 +37,7 @@ fn resolves(dns: &DnsClient, name: &str, to: &[IpAddr], within: Duration) -> Res
 }
 
 /// Returns a container's address on a network, according to the engine.
-fn address(cluster: &Cluster, host: usize, network: &str, container: &str) -> Result<IpAddr> {
+pub(super) fn address(cluster: &Cluster, host: usize, network: &str, container: &str) -> Result<IpAddr> {
     let format = format!("{{{{(index .NetworkSettings.Networks \"{network}\").IPAddress}}}}");
     Ok(cluster.engine(host).docker_args(&["inspect", "--format", &format, container])?.parse()?)
 }
@@ -146,6 +146,7 @@ fn names_go_on_when_the_daemon_is_killed() -> Result<()> {
             let dns = dns_client(cluster, host, &format!("a{host}"))?;
             resolves(&dns, &other, &[there], SOON)?;
             cluster.daemon(host).kill9()?;
+            wait_for("Docker to answer", SOON * 2, || dns.addresses(&own))?;
             for number in 0..200 {
                 resolves_outside(&dns, &format!("n{number}.example.com"), &lan)
                     .with_context(|| format!("after {number} names, with the daemon of h{} killed", host + 1))?;

@@ -6,6 +6,7 @@ mod random;
 mod reports;
 mod requests;
 mod sim;
+mod twins;
 mod waiting;
 
 use std::net::IpAddr;

@@ -1,0 +1,91 @@
+//! HTTP requests to the engine's socket. The paths have no version, so every engine answers in its newest format.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use thiserror::Error;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, Lines};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+use tokio_util::io::StreamReader;
+
+/// Timeout of a request. The engine may be busy starting many containers.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Reason why a request failed.
+#[derive(Debug, Error)]
+pub(super) enum ApiError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+    #[error("the answer is invalid: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("Docker responded with status code {}: {message}", status.as_u16())]
+    Refused { status: StatusCode, message: String },
+    #[error("no answer within {} s", TIMEOUT.as_secs())]
+    Late,
+}
+
+impl ApiError {
+    /// Returns whether the engine lacks the object.
+    pub(super) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, .. })
+    }
+}
+
+/// The API at a socket. Each request has its own connection.
+#[derive(Debug, Clone)]
+pub(super) struct Api(PathBuf);
+
+impl Api {
+    pub(super) fn new(socket: &Path) -> Self {
+        Self(socket.to_owned())
+    }
+
+    /// Requests a JSON value.
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
+        Ok(serde_json::from_slice(&self.call(Method::GET, path, None).await?)?)
+    }
+
+    /// Sends a request, and returns the whole answer.
+    pub(super) async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Bytes, ApiError> {
+        let whole = async { Ok(self.send(method, path, body).await?.collect().await?.to_bytes()) };
+        timeout(TIMEOUT, whole).await.unwrap_or(Err(ApiError::Late))
+    }
+
+    /// Requests an answer without an end, and returns its lines.
+    pub(super) async fn lines(&self, path: &str) -> Result<Lines<impl AsyncBufRead + Unpin + use<>>, ApiError> {
+        let body = timeout(TIMEOUT, self.send(Method::GET, path, None)).await.unwrap_or(Err(ApiError::Late))?;
+        Ok(StreamReader::new(body.into_data_stream().map_err(io::Error::other)).lines())
+    }
+
+    async fn send(&self, method: Method, path: &str, body: Option<Value>) -> Result<Incoming, ApiError> {
+        let stream = TokioIo::new(UnixStream::connect(&self.0).await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+        // The task ends with the answer, and the answer reports any error of the connection.
+        tokio::spawn(connection);
+        let request = Request::builder().method(method).uri(path).header(HOST, "docker");
+        let body = Full::new(Bytes::from(body.map(|body| body.to_string()).unwrap_or_default()));
+        let request = request.header(CONTENT_TYPE, "application/json").body(body).map_err(io::Error::other)?;
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        if status.is_success() || status == StatusCode::NOT_MODIFIED {
+            return Ok(response.into_body());
+        }
+        let text = response.into_body().collect().await?.to_bytes();
+        let message =
+            serde_json::from_slice::<Value>(&text).ok().and_then(|error| Some(error["message"].as_str()?.into()));
+        Err(ApiError::Refused { status, message: message.unwrap_or_else(|| String::from_utf8_lossy(&text).into()) })
+    }
+}

@@ -1,0 +1,376 @@
+//! Objects of the engine's API. Only the fields that Pontoon needs are read, and keywords are plain text: an unusual value
+//! of one container must not make the whole list unreadable.
+
+use std::collections::BTreeMap;
+
+use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::object::{Endpoint, Family, Labels, Written, WrittenSubnet};
+use pontoon_store::model::service::{Health, Service};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+use super::ports::{exposed, published};
+use super::wire::none_is_empty;
+use super::{CLUSTER_LABEL, CLUSTER_OPTION, DRIVER, NETWORK_LABEL, NETWORK_OPTION};
+use crate::plan::engine::{Links, SeenAttachment, SeenContainer, SeenNetwork, is_name};
+use crate::plan::names::Inspected;
+
+/// `GET /version`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Version {
+    pub(super) version: String,
+    pub(super) api_version: String,
+    #[serde(deserialize_with = "readable")]
+    pub(super) components: Vec<Named>,
+}
+
+/// Object of which only the name matters.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Named {
+    pub(super) name: String,
+}
+
+/// Entry of `GET /networks`, and body of `POST /networks/create`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Network {
+    #[serde(skip_serializing)]
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) driver: String,
+    pub(super) internal: bool,
+    pub(super) attachable: bool,
+    #[serde(rename = "EnableIPv4")]
+    pub(super) enable_ipv4: bool,
+    #[serde(rename = "EnableIPv6")]
+    pub(super) enable_ipv6: bool,
+    #[serde(rename = "IPAM", deserialize_with = "none_is_empty")]
+    pub(super) ipam: Ipam,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) options: Labels,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) labels: Labels,
+}
+
+/// Address management of a network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Ipam {
+    pub(super) driver: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) config: Vec<IpamConfig>,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) options: Labels,
+}
+
+/// Subnet of a network. An empty field is not given.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct IpamConfig {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) subnet: String,
+    #[serde(rename = "IPRange", skip_serializing_if = "String::is_empty")]
+    pub(super) ip_range: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) gateway: String,
+    #[serde(deserialize_with = "none_is_empty", skip_serializing_if = "Labels::is_empty")]
+    pub(super) auxiliary_addresses: Labels,
+}
+
+/// Entry of `GET /containers/json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Container {
+    id: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    names: Vec<String>,
+    state: String,
+    status: String,
+    #[serde(deserialize_with = "readable")]
+    ports: Vec<Port>,
+    #[serde(deserialize_with = "none_is_empty")]
+    network_settings: NetworkSettings,
+}
+
+/// Exposed or published port.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Port {
+    #[serde(rename = "IP")]
+    pub(super) ip: String,
+    pub(super) private_port: u16,
+    pub(super) public_port: Option<u16>,
+    /// Protocol. Engines accept any word.
+    #[serde(rename = "Type")]
+    pub(super) protocol: String,
+}
+
+/// Networks of a container, by name.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct NetworkSettings {
+    /// File of the container's network namespace; empty in a list, and while the container does not run.
+    pub(super) sandbox_key: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) networks: BTreeMap<String, Option<EndpointSettings>>,
+}
+
+/// A container's connection to a network. Only the user's settings are serialised: the others describe one run.
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct EndpointSettings {
+    #[serde(rename = "IPAMConfig")]
+    ipam_config: Value,
+    #[serde(deserialize_with = "none_is_empty")]
+    links: Vec<String>,
+    #[serde(deserialize_with = "none_is_empty")]
+    aliases: Vec<String>,
+    driver_opts: Value,
+    gw_priority: i64,
+    /// All names, since version 25. From version 26 on, only this field has the host name.
+    #[serde(rename = "DNSNames", deserialize_with = "none_is_empty", skip_serializing)]
+    dns_names: Vec<String>,
+    #[serde(rename = "NetworkID", skip_serializing)]
+    network_id: String,
+    #[serde(rename = "EndpointID", skip_serializing)]
+    endpoint_id: String,
+    #[serde(rename = "IPAddress", skip_serializing)]
+    address: String,
+    #[serde(rename = "GlobalIPv6Address", skip_serializing)]
+    address_ipv6: String,
+}
+
+/// `GET /containers/ID/json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Inspection {
+    id: String,
+    name: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) state: ContainerState,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) host_config: HostConfig,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) network_settings: NetworkSettings,
+}
+
+/// State of a container.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct ContainerState {
+    /// A word such as `created` or `exited`.
+    pub(super) status: String,
+    pub(super) running: bool,
+    /// Reason why the latest start has failed; empty after a successful start.
+    pub(super) error: String,
+}
+
+/// Settings of a container on its host.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct HostConfig {
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) sysctls: Labels,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) restart_policy: Named,
+}
+
+/// Line of `GET /events`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Event {
+    #[serde(rename = "Type")]
+    pub(super) kind: String,
+    pub(super) action: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) actor: Actor,
+}
+
+/// Object of an event.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Actor {
+    #[serde(rename = "ID")]
+    pub(super) id: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) attributes: Labels,
+}
+
+/// Deserialises the entries of a list that have the expected form.
+fn readable<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    let entries: Vec<Value> = none_is_empty(deserializer)?;
+    Ok(entries.into_iter().filter_map(|entry| serde_json::from_value(entry).ok()).collect())
+}
+
+impl From<Network> for SeenNetwork {
+    fn from(found: Network) -> Self {
+        let Network { id, name, driver, attachable, ipam, mut options, mut labels, .. } = found;
+        let mut ipam_options = ipam.options;
+        // Earlier versions stored the ids of the network and the cluster in options instead of labels.
+        let mut take = |label: &str, option: &str| {
+            let among = [labels.remove(label), options.remove(option), ipam_options.remove(option)];
+            among.into_iter().flatten().next()
+        };
+        let (made_for, cluster) = (take(NETWORK_LABEL, NETWORK_OPTION), take(CLUSTER_LABEL, CLUSTER_OPTION));
+        let subnets = ipam.config.into_iter().map(|config| WrittenSubnet {
+            subnet: config.subnet,
+            ip_range: config.ip_range,
+            // For an IPv6 subnet chosen by a driver, the engine lists the gateway with a prefix length.
+            gateway: config.gateway.split('/').next().unwrap_or_default().to_owned(),
+            aux_addresses: config.auxiliary_addresses,
+        });
+        Self {
+            made_for: made_for.and_then(|id| id.parse().ok()).map(NetworkId),
+            cluster: cluster.and_then(|id| id.parse().ok()),
+            ours: driver == DRIVER,
+            id,
+            name,
+            written: Written { subnets: subnets.collect(), attachable, options, ipam_options },
+            labels,
+        }
+    }
+}
+
+impl Container {
+    /// Returns the container without aliases and links, which the list lacks.
+    pub(super) fn seen(self, networks: &[SeenNetwork]) -> SeenContainer {
+        let attachment = |(name, settings): (String, Option<EndpointSettings>)| {
+            let settings = settings.unwrap_or_default();
+            let is_given = |family: &str| settings.ipam_config[family].as_str().is_some_and(|text| !text.is_empty());
+            let fixed = is_given("IPv4Address") || is_given("IPv6Address");
+            // A container that has never run lists its networks only by name.
+            let network = if settings.network_id.is_empty() { id_of(&name, networks) } else { settings.network_id };
+            SeenAttachment { network, name, endpoint: settings.endpoint_id, fixed, ..SeenAttachment::default() }
+        };
+        // The engine also lists names from links, such as `/web/db`. In addition, an engine allows longer names than the
+        // cluster. One such name would make the cluster reject the whole report.
+        let name = self.names.iter().filter_map(|name| name.strip_prefix('/')).find(|name| is_name(name));
+        let stopped = matches!(&*self.state, "created" | "exited");
+        SeenContainer {
+            name: name.map_or_else(|| Endpoint::short_id(&self.id), str::to_owned),
+            stopped,
+            // A container in an unknown state counts as running, so that its endpoints are kept.
+            idle: stopped || matches!(&*self.state, "restarting" | "removing" | "dead"),
+            attachments: self.network_settings.networks.into_iter().map(attachment).collect(),
+            service: Service { health: health(&self.status), ports: exposed(&self.ports) },
+            ports: published(self.ports),
+            id: self.id,
+        }
+    }
+}
+
+/// Returns the id of the network with a name. Engines before version 25 can have several such networks, and then none.
+fn id_of(name: &str, networks: &[SeenNetwork]) -> String {
+    let named: Vec<&SeenNetwork> = networks.iter().filter(|network| network.name == name).collect();
+    if let [only] = named[..] { only.id.clone() } else { String::new() }
+}
+
+impl Inspection {
+    /// Adds the aliases and links to an endpoint of the container, and returns the endpoint's other facts. Returns `None`
+    /// if the container no longer has the endpoint.
+    pub(super) fn complete(&self, on: &mut SeenAttachment) -> Option<Inspected> {
+        let mut all = self.network_settings.networks.values().flatten();
+        let settings = all.find(|settings| settings.endpoint_id == on.endpoint)?;
+        let further = settings.dns_names.iter().filter(|name| self.name.strip_prefix('/') != Some(name));
+        on.aliases = aliases_of(&self.id, settings.aliases.iter().chain(further).cloned().collect());
+        on.links = links_of(&settings.links);
+        let addresses = [(Family::V4, &settings.address), (Family::V6, &settings.address_ipv6)];
+        let families = addresses.iter().filter(|(_, text)| !text.is_empty()).map(|(family, _)| *family).collect();
+        Some(Inspected { netns: self.network_settings.sandbox_key.clone(), priority: settings.gw_priority, families })
+    }
+}
+
+/// Returns the health in a status such as `Up 3 minutes (healthy)`. Engines before version 29 list the health only there.
+fn health(status: &str) -> Option<Health> {
+    match status.rsplit_once(" (")?.1 {
+        "healthy)" => Some(Health::Healthy),
+        "health: starting)" => Some(Health::Starting),
+        "unhealthy)" | "Paused)" => Some(Health::Unhealthy),
+        _ => None,
+    }
+}
+
+/// Returns the aliases that the cluster can store. Engines include the short container id, which is left out.
+fn aliases_of(container: &str, mut aliases: Vec<String>) -> Vec<String> {
+    aliases.retain(|alias| is_alias(alias) && *alias != Endpoint::short_id(container));
+    aliases.sort();
+    aliases.dedup();
+    // With more aliases, the cluster would reject the report of the container.
+    aliases.truncate(Endpoint::MAX_ALIASES);
+    aliases
+}
+
+/// Returns the links of a container. A link is `NAME:ALIAS`, `NAME` or `/NAME:/ASKER/ALIAS`.
+fn links_of(links: &[String]) -> Links {
+    let parse = |link: &String| {
+        let link = link.to_ascii_lowercase();
+        let (name, alias) = link.split_once(':').unwrap_or((&link, &link));
+        let alias = alias.rsplit('/').next().unwrap_or_default();
+        (alias.to_owned(), name.trim_start_matches('/').to_owned())
+    };
+    links.iter().map(parse).filter(|(alias, _)| !alias.is_empty()).collect()
+}
+
+/// Returns whether the cluster accepts an alias. The cluster accepts fewer aliases until every node supports the names
+/// that engines allow.
+fn is_alias(name: &str) -> bool {
+    !name.trim().is_empty() && name.len() <= 255 && !name.chars().any(char::is_control)
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_store::model::service::Protocol;
+    use serde_json::json;
+
+    use super::*;
+
+    fn seen(more: Value) -> SeenContainer {
+        let mut listed = json!({ "Id": "0123456789abcdef", "NetworkSettings": { "Networks": { "web": {} } } });
+        listed.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        let web = SeenNetwork { id: "w".to_owned(), name: "web".to_owned(), ..SeenNetwork::default() };
+        serde_json::from_value::<Container>(listed).unwrap().seen(&[web])
+    }
+
+    #[test]
+    fn a_name_that_the_cluster_would_refuse_is_left_out() {
+        let long = format!("/{}", "x".repeat(256));
+        for (names, expected) in
+            [(&["/c1"][..], "c1"), (&["/other/c1", "/c1"], "c1"), (&[&long], "0123456789ab"), (&[], "0123456789ab")]
+        {
+            assert_eq!(seen(json!({ "Names": names })).name, expected, "{names:?}");
+        }
+        assert_eq!(seen(json!({})).attachments[0].network, "w", "it has never run, and names its network only");
+        // Report R4: the cluster accepts every alias that Docker accepts.
+        let aliases = ["web", "a b", "", " ", "-x", "0123456789ab", "db", "web", "a\nb"].map(str::to_owned).to_vec();
+        assert_eq!(aliases_of("0123456789abcdef", aliases), ["-x", "a b", "db", "web"]);
+        let links = ["mydb:DB", "web", "/mydb:/linked/db2"].map(str::to_owned);
+        let known = [("db", "mydb"), ("web", "web"), ("db2", "mydb")].map(|(alias, name)| (alias.into(), name.into()));
+        assert_eq!(links_of(&links), known.into());
+        let many = (0..Endpoint::MAX_ALIASES + 8).map(|n| format!("alias{n:03}")).collect();
+        assert_eq!(aliases_of("0123456789abcdef", many).len(), Endpoint::MAX_ALIASES);
+    }
+
+    #[test]
+    fn a_container_with_unknown_keywords_is_readable() {
+        let ports = json!([
+            { "PrivatePort": 8080, "Type": "0" },
+            { "PrivatePort": -1, "Type": "tcp" },
+            { "PrivatePort": 80, "Type": "tcp" },
+        ]);
+        let odd = seen(json!({ "State": "hibernating", "Ports": ports, "Names": null, "Mounts": [{ "Type": "new" }] }));
+        assert_eq!((odd.idle, odd.service.ports), (false, [(Protocol::Tcp, 80)].into()));
+    }
+
+    #[test]
+    fn the_host_name_is_an_alias_and_the_name_is_none() {
+        let settings =
+            json!({ "EndpointID": "e", "Aliases": ["mq"], "DNSNames": ["mq-a", "mq", "0123456789ab", "rabbit1"] });
+        let found = json!({ "Id": "0123456789abcdef", "Name": "/mq-a", "NetworkSettings": { "Networks": { "app": settings } } });
+        let mut on = SeenAttachment { endpoint: "e".to_owned(), ..SeenAttachment::default() };
+        serde_json::from_value::<Inspection>(found).unwrap().complete(&mut on).unwrap();
+        assert_eq!(on.aliases, ["mq", "rabbit1"]);
+    }
+}

@@ -1,0 +1,217 @@
+//! Looks at the engine after its events, and at regular intervals. A look never waits for the cluster, so the names of
+//! local containers are current also without a majority.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt};
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::engine::{CheckScope, Engine, EngineError};
+use super::listed::Event;
+use super::sync::EngineSync;
+use crate::engine::Starts;
+use crate::plan::engine::is_name;
+use crate::plan::names::Observation;
+
+/// Interval between complete checks of the engine. The engine drops events for a slow subscriber.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay after an event to collect further events.
+pub(super) const DEBOUNCE: Duration = Duration::from_millis(15);
+
+/// Result of the latest look.
+#[derive(Debug, Clone)]
+pub(super) struct Look {
+    /// Networks and containers.
+    pub(super) observed: Arc<Observation>,
+    /// Start of the latest look at everything.
+    pub(super) complete: Instant,
+}
+
+/// Observer of one engine, for the time of one connection.
+pub(super) struct Observer<'a> {
+    sync: &'a EngineSync,
+    engine: &'a Engine,
+    latest: watch::Sender<Look>,
+    /// Locked during a look, so that an older result never replaces a newer result.
+    looking: Mutex<()>,
+    happened: EngineEvents,
+}
+
+impl<'a> Observer<'a> {
+    /// Creates an observer, and takes the first look.
+    pub(super) async fn new(sync: &'a EngineSync, engine: &'a Engine) -> Result<Self, EngineError> {
+        let latest = watch::Sender::new(Look { observed: Arc::default(), complete: Instant::now() });
+        let observer = Self { sync, engine, latest, looking: Mutex::new(()), happened: EngineEvents::default() };
+        observer.look(CheckScope::Everything).await?;
+        Ok(observer)
+    }
+
+    /// Returns the results of the looks.
+    pub(super) fn looks(&self) -> watch::Receiver<Look> {
+        self.latest.subscribe()
+    }
+
+    /// Looks at the engine now.
+    pub(super) async fn look(&self, scope: CheckScope) -> Result<(), EngineError> {
+        let _looking = self.looking.lock().await;
+        let (begun, before, member) = (Instant::now(), self.latest.borrow().clone(), &self.sync.member);
+        let known = {
+            let state = member.store().state();
+            let here = state.engine_networks.values().filter(|known| known.node == member.node());
+            here.map(|known| known.id.clone()).collect()
+        };
+        let observed = self.engine.observe_after(&before.observed, scope).await?;
+        let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, known), ..observed });
+        self.sync.resolver.observed(observed.clone());
+        member.undone.keep_unstarted(|id| observed.seen.containers.iter().any(|c| c.id == id && c.stopped));
+        let complete = if scope == CheckScope::Everything { begun } else { before.complete };
+        self.latest.send_replace(Look { observed, complete });
+        Ok(())
+    }
+
+    /// Looks at the engine after events, and every [`CHECK_INTERVAL`].
+    pub(super) async fn follow(&self) -> Result<Infallible, EngineError> {
+        loop {
+            let due = self.latest.borrow().complete + CHECK_INTERVAL;
+            tokio::select! {
+                biased;
+                () = sleep_until(due) => self.look(CheckScope::Everything).await?,
+                () = self.happened.something.notified() => {
+                    // A new network ends the delay: a user may be waiting for the network on another host.
+                    let _ = timeout(DEBOUNCE, self.happened.created.subscribe().wait_for(|created| *created)).await;
+                    self.look(self.happened.scope()).await?;
+                }
+            }
+        }
+    }
+
+    /// Records events, also during a look. Ends when the connection fails.
+    pub(super) async fn listen(&self, events: impl Stream<Item = Event>) {
+        let (starts, mut unfinished) = (&self.sync.facts.starts, FuturesUnordered::new());
+        tokio::pin!(events);
+        loop {
+            tokio::select! {
+                event = events.next() => {
+                    let Some(event) = event else { return };
+                    note(starts, &event);
+                    let Some(scope) = look_for(&event, |container| starts.is_fresh(container)) else { continue };
+                    match still_changing(&event).map(str::to_owned) {
+                        // The engine answers when the change is complete. After a failure, a look fails too.
+                        Some(container) => unfinished.push(async move { drop(self.engine.inspect(&container).await) }),
+                        None => self.happened.note(scope, &event),
+                    }
+                }
+                Some(()) = unfinished.next() => self.happened.something.notify_one(),
+            }
+        }
+    }
+}
+
+/// Engine events since the last check.
+#[derive(Debug, Default)]
+struct EngineEvents {
+    something: Notify,
+    /// True if networks have been created or removed.
+    networks: AtomicBool,
+    /// True if a network has been created.
+    created: watch::Sender<bool>,
+}
+
+impl EngineEvents {
+    fn note(&self, scope: CheckScope, event: &Event) {
+        if scope == CheckScope::Everything {
+            self.networks.store(true, Ordering::Release);
+            self.created.send_modify(|created| *created |= event.action == "create");
+        }
+        self.something.notify_one();
+    }
+
+    /// Returns the scope of the next check, and resets it.
+    fn scope(&self) -> CheckScope {
+        self.created.send_replace(false);
+        if self.networks.swap(false, Ordering::AcqRel) { CheckScope::Everything } else { CheckScope::Containers }
+    }
+}
+
+/// Returns the scope of the check that an event needs, if any. Most events are irrelevant: each health check of a
+/// container causes three events. A container that is about to start for the first time is checked after its start.
+fn look_for(event: &Event, is_fresh: impl Fn(&str) -> bool) -> Option<CheckScope> {
+    let action = event.action.as_str();
+    if event.kind == "container" {
+        let changes_health = action.starts_with("health_status") || matches!(action, "pause" | "unpause");
+        let matters = changes_health || matches!(action, "create" | "start" | "die" | "destroy" | "rename");
+        return matters.then_some(CheckScope::Containers);
+    }
+    if !matches!(action, "connect" | "disconnect") {
+        return Some(CheckScope::Everything);
+    }
+    let starts = action == "connect" && event.actor.attributes.get("container").is_some_and(|id| is_fresh(id));
+    (!starts).then_some(CheckScope::Containers)
+}
+
+/// Returns the container of an event that the engine sends before its container list has the change (moby:
+/// `ConnectToNetwork`, `containerPause`).
+fn still_changing(event: &Event) -> Option<&str> {
+    match (&*event.kind, &*event.action) {
+        ("network", "connect" | "disconnect") => event.actor.attributes.get("container").map(String::as_str),
+        ("container", "pause" | "unpause") => Some(&event.actor.id),
+        _ => None,
+    }
+}
+
+/// Updates the set of containers that were created but have not started.
+fn note(starts: &Starts, event: &Event) {
+    match &*event.action {
+        "create" if event.kind == "container" => {
+            let name = event.actor.attributes.get("name").filter(|name| is_name(name));
+            starts.created(&event.actor.id, name.map_or("", String::as_str));
+        }
+        "start" | "die" | "destroy" => starts.started_or_gone(&event.actor.id),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::docker::listed::Actor;
+
+    #[test]
+    fn irrelevant_events_trigger_no_check() {
+        let (containers, everything) = (Some(CheckScope::Containers), Some(CheckScope::Everything));
+        for (kind, action, container, look) in [
+            ("container", "create", "", containers),
+            ("container", "start", "", containers),
+            ("container", "die", "", containers),
+            ("container", "destroy", "", containers),
+            ("container", "rename", "", containers),
+            ("container", "exec_create: /bin/true", "", None),
+            ("container", "exec_start: /bin/true", "", None),
+            ("container", "exec_die", "", None),
+            ("container", "health_status: healthy", "", containers),
+            ("container", "pause", "", containers),
+            ("container", "attach", "", None),
+            ("network", "connect", "fresh", None),
+            ("network", "connect", "running", containers),
+            ("network", "disconnect", "fresh", containers),
+            ("network", "disconnect", "running", containers),
+            // The engine does not name the container.
+            ("network", "connect", "", containers),
+            ("network", "create", "", everything),
+            ("network", "destroy", "", everything),
+            ("network", "prune", "", everything),
+            // The event is unreadable.
+            ("", "", "", everything),
+        ] {
+            let attributes = (!container.is_empty()).then(|| ("container".to_owned(), container.to_owned()));
+            let actor = Actor { id: String::new(), attributes: attributes.into_iter().collect() };
+            let event = Event { kind: kind.to_owned(), action: action.to_owned(), actor };
+            assert_eq!(look_for(&event, |id| id == "fresh"), look, "{kind} {action} {container}");
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Removes the objects of the cluster that the engine does not list, after a grace period.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pontoon_store::model::admin::Origin;
+use pontoon_store::model::command::Command;
+use pontoon_store::model::id::NetworkId;
+use tokio::time::Instant;
+use tracing::info;
+
+use super::{EngineSync, SyncError, input, propose};
+use crate::backoff::Backoff;
+use crate::member::attach;
+use crate::member::own::OwnEndpoints;
+use crate::plan::engine::{Orphan, gone, stands_for};
+
+/// Time before an orphan is removed: the engine may still be creating or removing the object.
+const ORPHAN_GRACE: Duration = Duration::from_secs(20);
+/// Maximum time from the creation of an endpoint to the start of its container: publishing a thousand ports takes most
+/// of a minute.
+const START_GRACE: Duration = Duration::from_secs(120);
+/// Time before an unused copy with the subnets of a placeholder is replaced. A deployment creates its containers sooner.
+const TWIN_GRACE: Duration = Duration::from_secs(5);
+
+/// Orphans, each with the time since which the engine has not listed the object.
+#[derive(Debug, Default)]
+pub(super) struct Orphans(BTreeMap<Orphan, Instant>);
+
+impl Orphans {
+    /// Returns the next end of a grace period after the look at `looked`. After a failed removal, the backoff determines
+    /// the time of the next attempt.
+    pub(super) fn due(&self, sync: &EngineSync, looked: Instant) -> Option<Instant> {
+        let waiting = self.0.iter().map(|(orphan, since)| (*since, patience(sync, orphan)));
+        waiting
+            .filter(|(_, grace)| !grace.is_zero())
+            .map(|(since, grace)| since + grace)
+            .filter(|due| *due > looked)
+            .min()
+    }
+
+    /// Removes the orphans that a look after their grace period has confirmed. `looked` is the start of the latest look
+    /// at everything. Returns the problems.
+    pub(super) async fn remove(
+        &mut self,
+        sync: &EngineSync,
+        (planned, looked): (&BTreeSet<Orphan>, Instant),
+        failed_steps: &mut Backoff<String>,
+    ) -> Vec<String> {
+        let mut problems = Vec::new();
+        self.0.retain(|orphan, _| planned.contains(orphan));
+        for orphan in planned {
+            let since = *self.0.entry(orphan.clone()).or_insert_with(Instant::now);
+            if looked.saturating_duration_since(since) < patience(sync, orphan) {
+                continue;
+            }
+            if let Some(why) = failed_steps.waits(&input(orphan), Instant::now()) {
+                problems.push(format!("cannot remove an object that the engine does not know: {why}"));
+                continue;
+            }
+            info!(
+                ?orphan,
+                "the engine has not known this object for a while: pontoond removes the object, or creates the network \
+                 in the engine again"
+            );
+            if let Err(error) = remove(sync, orphan).await {
+                problems.push(format!("cannot remove an object that the engine does not know: {error}"));
+                failed_steps.failed(input(orphan), error.to_string(), error.is_passing(), Instant::now());
+            }
+        }
+        problems
+    }
+}
+
+/// Returns the grace period of an orphan.
+fn patience(sync: &EngineSync, orphan: &Orphan) -> Duration {
+    match orphan {
+        Orphan::Lost(network) if has_twin(sync, *network) => TWIN_GRACE,
+        Orphan::Lost(network) if was_removed(sync, *network) => Duration::ZERO,
+        _ => grace(&sync.member.own, orphan),
+    }
+}
+
+/// Returns the grace period of an orphan, by the facts about endpoints.
+fn grace(own: &OwnEndpoints, orphan: &Orphan) -> Duration {
+    match orphan {
+        Orphan::Endpoint(_, _, engine_id) | Orphan::Unstarted(_, _, engine_id)
+            if own.has_ended_in_engine(engine_id) =>
+        {
+            Duration::ZERO
+        }
+        Orphan::Unstarted(..) => START_GRACE,
+        // While the engine publishes the ports of a container, the engine lists the container without its endpoint.
+        Orphan::Endpoint(_, _, engine_id) if own.is_starting(engine_id) => START_GRACE,
+        _ => ORPHAN_GRACE,
+    }
+}
+
+/// Returns whether the driver has answered the engine's removal of its copy of a network.
+fn was_removed(sync: &EngineSync, network: NetworkId) -> bool {
+    let state = sync.member.store().state();
+    let copy = state.engine_networks.get(&(network, sync.member.node()));
+    copy.is_some_and(|copy| sync.facts.networks.has_removed(&copy.id))
+}
+
+/// Returns whether the engine's copy of a network has the subnets of a placeholder.
+fn has_twin(sync: &EngineSync, network: NetworkId) -> bool {
+    let state = sync.member.store().state();
+    let mut own = state.networks.values().filter(|other| other.engine == Some(sync.member.node()));
+    own.any(|other| stands_for(&state, other).is_some_and(|twin| twin.id == network))
+}
+
+/// Removes and counts an orphan.
+async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
+    match orphan {
+        Orphan::Endpoint(id, epoch, engine_id) | Orphan::Unstarted(id, epoch, engine_id) => {
+            match sync.member.own.journal.rebound().get(id) {
+                Some(known) if known == engine_id => sync.member.own.journal.settle(*id, engine_id).await?,
+                // A container has started on the endpoint since the last check.
+                Some(_) => return Ok(()),
+                None => {}
+            }
+            let unknown = Origin { who: "pontoond".to_owned(), from: "unknown to the engine".to_owned() };
+            attach::end(&sync.member, &[(*id, *epoch)], Some(&unknown)).await?;
+        }
+        &Orphan::Address(network, address, epoch) => {
+            propose(sync, Command::ReleaseAddress { network, address, epoch }).await?;
+        }
+        &Orphan::Network(network) => propose(sync, Command::RemoveNetwork { network }).await?,
+        &Orphan::Lost(network) => return forget_copy(sync, network).await,
+    }
+    sync.member.count_reclaimed(1);
+    Ok(())
+}
+
+/// Reports that the engine has no copy of a network, so that the next pass creates one. A loss counts as a repair.
+async fn forget_copy(sync: &EngineSync, network: NetworkId) -> Result<(), SyncError> {
+    let is_loss = !has_twin(sync, network) && !was_removed(sync, network);
+    propose(sync, gone(network, sync.member.node())).await?;
+    let name = sync.member.store().state().networks.get(&network).map(|network| network.name.clone());
+    if let Some(name) = name.filter(|_| is_loss) {
+        let latest = format!("Docker had lost network {name}; pontoond creates the network there again");
+        sync.member.count_repair("docker-network", latest);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use pontoon_store::model::id::{EndpointId, Epoch};
+
+    use super::*;
+    use crate::member::journal::Journal;
+
+    /// R1: a container that needed more than 20 s to publish its ports lost its endpoint and did not start.
+    /// R3: a write was committed after the engine had received an error, and the lease stayed forever.
+    #[test]
+    fn a_container_that_starts_slowly_keeps_its_endpoint_until_the_engine_ends_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = OwnEndpoints::new(Arc::new(Journal::open(&dir.path().join("journal")).unwrap()));
+        let orphan = Orphan::Endpoint(EndpointId(1), Epoch(1), "e1".to_owned());
+        let usual = grace(&own, &orphan);
+        own.joins(EndpointId(1), "e1", String::new());
+        assert!(grace(&own, &orphan) >= usual * 5);
+        own.forget_starting();
+        assert_eq!(grace(&own, &orphan), usual);
+        own.joins(EndpointId(1), "e1", String::new());
+        own.ended_in_engine("e1");
+        assert!(grace(&own, &orphan).is_zero());
+        let [ended, slow] = ["e1", "e2"].map(|id| Orphan::Unstarted(EndpointId(1), Epoch(1), id.to_owned()));
+        assert_eq!(grace(&own, &ended), Duration::ZERO);
+        assert!(grace(&own, &slow) > Duration::from_secs(60), "a container may take long to start");
+    }
+}

@@ -1,0 +1,191 @@
+//! The BPF program of a namespace (`node/bpf/steer.c`): its maps, and the pin that lets the program outlive the daemon.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use aya::maps::lpm_trie::{Key, LpmTrie};
+use aya::maps::{Array, Map, MapError, SockMap};
+use aya::programs::SkLookup;
+use aya::programs::links::FdLink;
+use aya::{Ebpf, EbpfError};
+use nix::mount::{MsFlags, mount};
+use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
+use nix::time::{ClockId, clock_gettime};
+use sha2::{Digest, Sha256};
+use tracing::warn;
+
+use super::Ports;
+use crate::kernel::bpf;
+use crate::plan::names::Fence;
+
+/// BPF program, compiled by `make bpf`. Aligned, because the loader reads the bytes as ELF structures.
+static PROGRAM: &[u8] = aya::include_bytes_aligned!("../../../bpf/steer.o");
+
+/// Keys of the maps `SOCKETS` and `PORTS`.
+const UDP: u32 = 0;
+const TCP: u32 = 1;
+const SINK: u32 = 2;
+/// Values of the map `FENCE`.
+const FENCED: u32 = 0;
+const ADMITTED: u32 = 1;
+
+/// Mount point of the file system with the pins.
+const PINS: &str = "/run/pontoon/bpf";
+
+/// True if [`PINS`] is mounted.
+static HAS_PINS: LazyLock<bool> = LazyLock::new(|| {
+    let failed = |error: &io::Error| warn!(%error, "cannot mount {PINS}: a restart of pontoond interrupts names");
+    mount_pins().inspect_err(failed).is_ok()
+});
+
+/// Socket that takes the queries while no daemon runs, and the process that keeps the socket open.
+static SINK_SOCKET: LazyLock<Option<(UdpSocket, Child)>> = LazyLock::new(|| {
+    let failed = |error: &io::Error| warn!(%error, "cannot start sh: a restart of pontoond refuses DNS queries");
+    open_sink().inspect_err(failed).ok()
+});
+
+/// BPF program, attached to a namespace. A pinned program stays until [`Self::HOLD`] after the latest renewal. Another
+/// program is detached when this value is dropped.
+#[derive(Debug)]
+pub struct Program {
+    loaded: Ebpf,
+    link: FdLink,
+    pin: Option<PathBuf>,
+    fence: Fence,
+}
+
+impl Program {
+    /// Time for which queries wait for a daemon. A restart by systemd takes about 2 s, and the daemon renews the time
+    /// every 2 s.
+    pub(crate) const HOLD: Duration = Duration::from_secs(8);
+
+    /// Attaches the program to a namespace.
+    pub(super) fn attach(
+        namespace: &File,
+        ports: Ports,
+        udp: &UdpSocket,
+        tcp: &TcpListener,
+    ) -> Result<Self, EbpfError> {
+        let mut loaded = bpf::load(PROGRAM)?;
+        let mut known = Array::try_from(map(&mut loaded, "PORTS"))?;
+        known.set(UDP, u32::from(ports.udp), 0)?;
+        known.set(TCP, u32::from(ports.tcp), 0)?;
+        let mut sockets = SockMap::try_from(map(&mut loaded, "SOCKETS"))?;
+        sockets.set(UDP, udp, 0)?;
+        sockets.set(TCP, tcp, 0)?;
+        set_deadline(&mut loaded)?;
+        let lookup: &mut SkLookup = loaded.program_mut("steer").expect("the program has this function").try_into()?;
+        lookup.load()?;
+        let link = lookup.attach(namespace)?;
+        let link = lookup.take_link(link)?.into();
+        Ok(Self { loaded, link, pin: None, fence: Fence::default() })
+    }
+
+    /// Pins the program, and thereby detaches the previous daemon's program in the namespace at `netns`.
+    pub(super) fn pinned(mut self, netns: &Path) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        if !*HAS_PINS {
+            return Ok(self);
+        }
+        if let Some((sink, _)) = &*SINK_SOCKET {
+            SockMap::try_from(map(&mut self.loaded, "SOCKETS"))?.set(SINK, sink, 0)?;
+        }
+        let pin = pin_of(netns);
+        // There is no previous program at the first start of a container.
+        let _ = fs::remove_file(&pin);
+        let link = self.link.pin(&pin)?.into();
+        Ok(Self { link, pin: Some(pin), ..self })
+    }
+
+    /// Postpones the deadline to [`Self::HOLD`] from now.
+    pub(crate) fn renew(&mut self) -> Result<(), MapError> {
+        set_deadline(&mut self.loaded)
+    }
+
+    /// Replaces the fence.
+    pub(crate) fn set_fence(&mut self, fence: Fence) -> Result<(), MapError> {
+        if fence == self.fence {
+            return Ok(());
+        }
+        let mut trie = LpmTrie::try_from(map(&mut self.loaded, "FENCE"))?;
+        for address in fence.admitted.difference(&fence.fenced) {
+            trie.insert(&key(*address), ADMITTED, 0)?;
+        }
+        for address in &fence.fenced {
+            trie.insert(&key(*address), FENCED, 0)?;
+        }
+        let stays = |address: &&IpAddr| fence.fenced.contains(address) || fence.admitted.contains(address);
+        for address in self.fence.fenced.union(&self.fence.admitted).filter(|address| !stays(address)) {
+            trie.remove(&key(*address))?;
+        }
+        self.fence = fence;
+        Ok(())
+    }
+
+    /// Removes the pin, so that the drop of this value gives the names back to Docker.
+    pub(crate) fn unpin(&self) {
+        if let Some(pin) = &self.pin {
+            // Without the file, the program is not pinned.
+            let _ = fs::remove_file(pin);
+        }
+    }
+
+    /// Detaches the programs of earlier daemons, in all namespaces except those at `kept`.
+    pub(crate) fn unpin_others<'a>(kept: impl Iterator<Item = &'a Path>) {
+        let kept: BTreeSet<PathBuf> = kept.map(pin_of).collect();
+        // Without the folder, there is no pin. The kernel's own files in the folder have a dot in their names.
+        let pins = fs::read_dir(PINS).into_iter().flatten().flatten().map(|entry| entry.path());
+        for pin in pins.filter(|pin| pin.extension().is_none() && !kept.contains(pin)) {
+            let _ = fs::remove_file(pin);
+        }
+    }
+}
+
+fn map<'a>(loaded: &'a mut Ebpf, name: &str) -> &'a mut Map {
+    loaded.map_mut(name).expect("the program has this map")
+}
+
+fn set_deadline(loaded: &mut Ebpf) -> Result<(), MapError> {
+    let now = Duration::from(clock_gettime(ClockId::CLOCK_MONOTONIC).expect("Linux has this clock"));
+    let deadline = u64::try_from((now + Program::HOLD).as_nanos()).unwrap_or(u64::MAX);
+    Array::try_from(map(loaded, "DEADLINE"))?.set(0, deadline, 0)
+}
+
+fn key(address: IpAddr) -> Key<[u8; 16]> {
+    let address = match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    };
+    Key::new(128, address.octets())
+}
+
+/// Returns the pin for the namespace at `netns`. The file system allows no dot in a name.
+fn pin_of(netns: &Path) -> PathBuf {
+    Path::new(PINS).join(hex::encode(&Sha256::digest(netns.as_os_str().as_encoded_bytes())[..16]))
+}
+
+fn mount_pins() -> io::Result<()> {
+    fs::create_dir_all(PINS)?;
+    if statfs(PINS)?.filesystem_type() != BPF_FS_MAGIC {
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+        mount(Some("pontoon"), PINS, Some("bpf"), flags, Some("mode=700"))?;
+    }
+    Ok(())
+}
+
+/// Opens a socket that nobody reads. A socket ends with its last process, so a child keeps the socket open for
+/// [`Program::HOLD`] after the end of this process, also after SIGKILL. The child sees this end at its standard input.
+fn open_sink() -> io::Result<(UdpSocket, Child)> {
+    let sink = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let mut keeper = Command::new("/bin/sh");
+    keeper.args(["-c", &format!("read -r end; exec sleep {}", Program::HOLD.as_secs())]).process_group(0);
+    keeper.current_dir("/").stdin(Stdio::piped()).stdout(OwnedFd::from(sink.try_clone()?)).stderr(Stdio::null());
+    Ok((sink, keeper.spawn()?))
+}

@@ -1,0 +1,116 @@
+//! The sync loop keeps up with unusual containers, with a busy cluster, and with the user.
+
+use std::fs;
+use std::thread;
+
+use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::IMAGE;
+use pontoon_tests::{elapse, wait_for};
+use serde_json::{Value, json};
+
+use super::names::{address, dns_client, resolves};
+use super::restarts::{TWO, placed};
+use super::{CREATE, SOON, appears, on_engines, run_on};
+
+#[test]
+fn a_port_with_an_unknown_protocol_stops_nothing() -> Result<()> {
+    on_engines(&[TWO[1]], |cluster| {
+        let odd = json!({ "Image": IMAGE, "ExposedPorts": { "8080/http": {} } });
+        cluster.engine(0).api("POST /containers/create?name=odd", &odd)?;
+        cluster.engine(0).docker("start odd")?;
+        cluster.cli(0).run("network create app")?;
+        appears(cluster, 0, "app")?;
+        run_on(cluster, 0, "app", "c1", "")?;
+        placed(cluster, 1)
+    })
+}
+
+#[test]
+fn the_engine_is_checked_also_while_the_cluster_has_writes() -> Result<()> {
+    on_engines(&[TWO[1]], |cluster| {
+        cluster.engine_mut(0).stop()?;
+        cluster.engine_mut(0).args_mut().push("--debug".into());
+        cluster.engine_mut(0).start()?;
+        cluster.cli(0).run("network create app --wait")?;
+        elapse(SOON / 5);
+        let lists =
+            || Ok::<_, anyhow::Error>(fs::read_to_string(cluster.engine(0).log())?.matches("GET /networks").count());
+        let before = lists()?;
+        wait_for("a check without an event", SOON * 4, || {
+            cluster.cli(0).run("token create")?;
+            elapse(SOON / 5);
+            ensure!(lists()? > before);
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn a_moved_container_waits_for_its_address() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        cluster.cli(0).run("network create app --subnet 10.7.0.0/24 --wait")?;
+        run_on(cluster, 1, "app", "db", "--ip 10.7.0.9")?;
+        placed(cluster, 1)?;
+        cluster.engine(0).docker(&format!("create --name db --net app --ip 10.7.0.9 {IMAGE}"))?;
+        cluster.engine(1).docker("stop db")?;
+        let (old, new) = (cluster.engine(1), cluster.engine(0));
+        thread::scope(|scope| {
+            // The request for the address comes before the report of the removal.
+            let start = scope.spawn(|| new.api("POST /containers/db/start", &Value::Null));
+            elapse(SOON / 30);
+            old.api("DELETE /containers/db", &Value::Null)?;
+            start.join().ok().context("the client panicked")?.map(drop)
+        })
+    })
+}
+
+#[test]
+fn a_removed_network_that_another_host_uses_is_back_when_the_command_ends() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        cluster.engine(0).docker(&format!("{CREATE} app"))?;
+        appears(cluster, 1, "app")?;
+        for host in [0, 1] {
+            run_on(cluster, 1 - host, "app", "c1", "")?;
+            placed(cluster, 1)?;
+            for _ in 0..3 {
+                cluster.engine(host).api("DELETE /networks/app", &Value::Null)?;
+                cluster.engine(host).get("/networks/app")?;
+            }
+            cluster.engine(1 - host).docker("rm -f c1")?;
+        }
+        Ok(())
+    })
+}
+
+/// The label keeps the first network from the second engine, so that both engines create the network.
+#[test]
+fn equal_networks_of_two_hosts_are_one_network() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        for (name, config) in [("given", json!([{ "Subnet": "10.7.0.0/24" }])), ("chosen", json!([]))] {
+            let (ipam, labels) =
+                (json!({ "Driver": "pontoon", "Config": config }), json!({ "com.docker.compose.project": "p" }));
+            let network = json!({ "Name": name, "Driver": "pontoon", "IPAM": ipam, "Labels": labels });
+            cluster.engine(0).api("POST /networks/create", &network)?;
+            wait_for("the name", SOON, || cluster.cli(1).run(&format!("network inspect {name}")))?;
+            cluster.engine(1).api("POST /networks/create", &network)?;
+            [1, 0]
+                .into_iter()
+                .try_for_each(|host| run_on(cluster, host, name, &format!("{name}{host}"), "--restart always"))?;
+            let (there, dns) =
+                (address(cluster, 1, name, &format!("{name}1"))?, dns_client(cluster, 0, &format!("{name}0"))?);
+            resolves(&dns, &format!("{name}1"), &[there], SOON)?;
+            super::reaches(cluster, 0, &format!("{name}0"), there)?;
+        }
+        let networks = cluster.cli(0).run("network ls")?["networks"].clone();
+        ensure!(networks.as_array().is_some_and(|all| all.len() == 2), "{networks}");
+        // The second engine's copy has a subnet of its own, which must survive a boot, and goes with the containers.
+        cluster.cut_power(1)?;
+        cluster.boot(1)?;
+        super::reaches(cluster, 1, "chosen1", "chosen0")?;
+        cluster.engine(1).docker("rm -f chosen1")?;
+        let subnet = |host: usize| {
+            Ok::<_, anyhow::Error>(cluster.engine(host).get("/networks/chosen")?["IPAM"]["Config"][0]["Subnet"].clone())
+        };
+        wait_for("equal subnets", SOON * 2, || (subnet(0)? == subnet(1)?).then_some(()).context("they differ"))
+    })
+}
