@@ -25,7 +25,9 @@ const WATCHERS: usize = 8;
 /// Number of writes before the measurement. Exceeds the maximum number of entries in memory: a daemon takes a snapshot
 /// after 10,000 entries, and purges the log down to 1,000.
 const WARM_WRITES: u64 = 12_000;
-/// Timeout for the warm-up. Daemons without optimisation need over four minutes on two cores.
+/// Number of writes before the networks and containers begin. A label fills the log at a fraction of the cost.
+pub(crate) const LABELS_ALONE: u64 = WARM_WRITES - 1_000;
+/// Timeout for the warm-up, with room for daemons without optimisation on a busy machine.
 const WARM_UP: Duration = Duration::from_secs(900);
 
 /// State that all clients share.
