@@ -40,7 +40,7 @@ const OWN_PLACE: [(&str, &[&str]); 10] = [
     ("netlink_sys", &["node/src/kernel"]),
     ("rtnetlink", &["node/src/kernel"]),
     ("aya", &["node/src/kernel"]),
-    ("bollard", &["node/src/docker"]),
+    ("hyper", &["node/src/docker"]),
     ("axum", &["node/src/docker", "node/src/http"]),
     ("hickory_proto", &["node/src/names"]),
 ];

@@ -19,7 +19,7 @@ use super::listed::{self, Event, Inspection, Ipam, IpamConfig};
 use super::{CLUSTER_LABEL, DRIVER, NETWORK_LABEL};
 use crate::plan::egress::{DOCKER_GATEWAY, host_of};
 use crate::plan::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
-use crate::plan::names::Observation;
+use crate::plan::names::{NetworkKind, Observation};
 
 /// Request to the engine that failed.
 #[derive(Debug, Error)]
@@ -98,11 +98,13 @@ impl Engine {
         self.api_version.strip_prefix("1.").and_then(|has| has.parse().ok()).is_none_or(|has: u32| has >= minor)
     }
 
-    /// Lists the networks, and the ids of the internal networks.
-    pub(super) async fn networks(&self) -> Result<(Vec<SeenNetwork>, BTreeSet<String>), EngineError> {
+    /// Lists the networks, and their kinds by id.
+    pub(super) async fn networks(&self) -> Result<(Vec<SeenNetwork>, BTreeMap<String, NetworkKind>), EngineError> {
         let networks: Vec<listed::Network> = self.api.get("/networks").await.map_err(failed("list networks"))?;
-        let internal = networks.iter().filter(|network| network.internal).map(|network| network.id.clone()).collect();
-        Ok((networks.into_iter().map(SeenNetwork::from).collect(), internal))
+        let kind =
+            |network: &listed::Network| NetworkKind { internal: network.internal, of_swarm: network.scope == "swarm" };
+        let kinds = networks.iter().map(|network| (network.id.clone(), kind(network))).collect();
+        Ok((networks.into_iter().map(SeenNetwork::from).collect(), kinds))
     }
 
     /// Lists networks and containers, without aliases and links.
@@ -125,9 +127,9 @@ impl Engine {
         before: &Observation,
         look: CheckScope,
     ) -> Result<Observation, EngineError> {
-        let (networks, internal) = match look {
+        let (networks, kinds) = match look {
             CheckScope::Everything => self.networks().await?,
-            CheckScope::Containers => (before.seen.networks.clone(), before.internal.clone()),
+            CheckScope::Containers => (before.seen.networks.clone(), before.kinds.clone()),
         };
         let mut seen = self.containers(networks).await?;
         let (wanted, known, mut inspected) = (with_names(&seen), attachments(before), BTreeMap::new());
@@ -152,7 +154,7 @@ impl Engine {
                 }
             }
         }
-        Ok(Observation { seen, inspected, internal, internal_has_gateway: !self.has_api(44) })
+        Ok(Observation { seen, inspected, kinds, internal_has_gateway: !self.has_api(44) })
     }
 
     /// Inspects a container. A failure does not end the check, because the container's network matters more than its names.
@@ -283,6 +285,7 @@ pub(super) fn request(state: &State, wanted: &Network) -> listed::Network {
     let config = if has_all { subnets.into_iter().map(config_of).collect() } else { configs(state, wanted) };
     listed::Network {
         id: String::new(),
+        scope: String::new(),
         name: wanted.name.clone(),
         driver: DRIVER.to_owned(),
         internal: wanted.internal,

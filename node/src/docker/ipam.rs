@@ -24,7 +24,7 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::{Member, WRITE_DEADLINE, report};
 use crate::plan::engine::{
-    AddressRequest, is_cooling, is_held_elsewhere, is_name, likeliest, may_have_again, stands_for, waits_for_name,
+    AddressRequest, is_cooling, is_kept_elsewhere, is_name, likeliest, may_have_again, stands_for, waits_for_name,
 };
 use crate::plan::observed::HostFacts;
 
@@ -36,9 +36,11 @@ const GATEWAY: &str = "com.docker.network.gateway";
 const CONTAINER_NAME: &str = "com.docker.network.endpoint.name";
 /// Maximum time to wait for a cooling address. A released address is usually free again after about six seconds.
 const COOLING_TIMEOUT: Duration = Duration::from_millis(6_500);
-/// Maximum time to wait for an address of a container on another host. The user may have removed the container a moment
-/// ago, and that host has yet to report the removal.
-const RELEASE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Maximum time to wait for the address of a stopped container on another host. The user may have removed the container a
+/// moment ago, and that host has yet to report the removal.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for such a release and the cooling afterwards. A handler has 9 s.
+const MOVE_TIMEOUT: Duration = Duration::from_millis(8_400);
 /// Maximum time from another engine's claim of a subnet to the creation of its network.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before another request for a cooling address.
@@ -278,7 +280,7 @@ async fn hold(
     }
     debug!(%network, ?address, name, "an engine requests an address");
     let wanted = HoldAddress { network, node: member.node(), family, address, name: name.clone() };
-    match hold_once_cooled(member, wanted).await {
+    match hold_once_cooled(member, wanted, daemon.engine.silence.timeout(WRITE_DEADLINE)).await {
         Ok(Outcome::Lease(lease)) => Ok(lease.address),
         Ok(other) => Err(DaemonError::unexpected(&other)),
         Err(error) if error.is_unanswered() => {
@@ -308,16 +310,16 @@ pub(super) async fn hold_reserved(
 /// Holds an address. Waits for a cooling address if the address was requested, or if the network has no free address.
 /// Waits a moment for the release of a requested address on another host. The alternative would be an error, and the user
 /// would run the command again.
-async fn hold_once_cooled(member: &Member, wanted: HoldAddress) -> Result<Outcome, DaemonError> {
+async fn hold_once_cooled(member: &Member, wanted: HoldAddress, timeout: Duration) -> Result<Outcome, DaemonError> {
     let (begun, mut end) = (Instant::now(), Instant::now() + COOLING_TIMEOUT);
-    let is_elsewhere = |address| is_held_elsewhere(&member.store().state(), member.node(), wanted.network, address);
+    let is_elsewhere = |address| is_kept_elsewhere(&member.store().state(), member.node(), wanted.network, address);
     loop {
         let (requested, command) = ((wanted.network, wanted.address.as_slice()), Command::HoldAddress(wanted.clone()));
-        let held = member.propose_with_addresses(Instant::now() + WRITE_DEADLINE, requested, command, None).await;
+        let held = member.propose_with_addresses(Instant::now() + timeout, requested, command, None).await;
         let waits = match &held {
             Err(error) if error.is(Reason::NetworkFull) => is_cooling(&member.store().state(), wanted.network, None),
             Err(error) if error.is(Reason::AddressTaken) && wanted.address.is_some_and(is_elsewhere) => {
-                end = begun + RELEASE_TIMEOUT + COOLING_TIMEOUT;
+                end = begun + MOVE_TIMEOUT;
                 begun.elapsed() < RELEASE_TIMEOUT
             }
             Err(error) if error.is(Reason::AddressTaken) => {

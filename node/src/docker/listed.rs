@@ -39,6 +39,8 @@ pub(super) struct Named {
 pub(super) struct Network {
     #[serde(skip_serializing)]
     pub(super) id: String,
+    #[serde(skip_serializing)]
+    pub(super) scope: String,
     pub(super) name: String,
     pub(super) driver: String,
     pub(super) internal: bool,

@@ -26,7 +26,7 @@ use crate::plan::engine::{Chosen, chosen, gone, is_copy, is_left_over, is_unused
 use crate::reconcile::PassReport;
 
 /// Maximum time to report a removed container to the cluster.
-const REMOVAL_TIMEOUT: Duration = Duration::from_millis(500);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for the sync loop to create a removed network again.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Option with the user's `-o` options.

@@ -31,7 +31,7 @@ const MAX_MESSAGE: usize = 1000;
 /// Timeout of a handler, because a user of the engine is waiting.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(9);
 
-/// Start of the errors for requests that may succeed later. The engine stores the error of a container's failed start.
+/// Part of the errors for requests that may succeed later. The engine stores the error of a container's failed start.
 pub(super) const UNANSWERED: &str = "Pontoon cannot answer now: ";
 
 /// Serves the plugin socket until `stop`.
@@ -65,7 +65,7 @@ async fn call(
         let done = timeout(HANDLER_TIMEOUT, dispatch(&daemon, &called, &body)).await;
         let done = done.unwrap_or(Err(CallError::Late));
         if done.as_ref().is_err_and(CallError::is_unanswered) {
-            daemon.engine.silence.begin();
+            daemon.engine.silence.refused();
         }
         done
     });
@@ -84,7 +84,7 @@ async fn call(
         Ok(Err(CallError::Lost)) => {
             let again = "the engine has repeated a request without its content, because pontoond stopped before the \
                          answer";
-            let message = format!("{UNANSWERED}{method}: {again}; run the command again");
+            let message = format!("{method}: {UNANSWERED}{again}; run the command again");
             warn!("{message}");
             answer(StatusCode::OK, &failure(&method, message))
         }

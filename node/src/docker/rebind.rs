@@ -35,7 +35,7 @@ pub(super) async fn rebind(
     mac: Option<Mac>,
 ) -> Result<Endpoint, DaemonError> {
     let mac = mac.filter(|mac| *mac != endpoint.mac);
-    let end = Instant::now() + CLUSTER_TIMEOUT;
+    let end = Instant::now() + silence.timeout(CLUSTER_TIMEOUT);
     let mut endpoint = endpoint.clone();
     // A new MAC address needs a majority, because another node may use the same address. A data folder that may be
     // outdated also needs a majority: this node may have given up the endpoint.

@@ -1,6 +1,7 @@
 //! Remembers that the cluster does not answer. Docker starts containers one after the other, so a timeout for each
 //! request would lengthen a boot by seconds for each container.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -11,6 +12,8 @@ use crate::member::Member;
 
 /// Maximum time to wait for the cluster: an election takes up to a second, and a user of the engine is waiting.
 pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Maximum time to wait for the cluster after a refusal. Enough to find the missing voters for the error.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause between two attempts to reach the leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -21,6 +24,8 @@ pub(crate) struct Silence {
     /// Number of ends. The first answer to a member counts too.
     ends: watch::Sender<u64>,
     begun: Notify,
+    /// True if the driver has refused a request during this silence.
+    has_refused: AtomicBool,
 }
 
 impl Silence {
@@ -32,6 +37,7 @@ impl Silence {
                 sleep(RETRY_DELAY).await;
             }
             self.lasts.send_replace(false);
+            self.has_refused.store(false, Ordering::Relaxed);
             self.ends.send_modify(|ends| *ends += 1);
             self.begun.notified().await;
         }
@@ -41,6 +47,17 @@ impl Silence {
     pub(crate) fn begin(&self) {
         self.lasts.send_replace(true);
         self.begun.notify_one();
+    }
+
+    /// Records that the driver has refused a request for want of an answer.
+    pub(crate) fn refused(&self) {
+        self.has_refused.store(true, Ordering::Relaxed);
+        self.begin();
+    }
+
+    /// Returns the timeout of a request that needs a majority: `usual` until the first refusal of a silence.
+    pub(crate) fn timeout(&self, usual: Duration) -> Duration {
+        if self.has_refused.load(Ordering::Relaxed) { SHORT_TIMEOUT } else { usual }
     }
 
     /// Returns whether the cluster is known not to answer.

@@ -33,7 +33,7 @@ pub(crate) use counts::Counts;
 
 use crate::kernel::{KernelError, Program, Redirection, ResolverAccess};
 use crate::member::Member;
-use crate::plan::names::{LocalNames, Observation, OwnFacts, placed};
+use crate::plan::names::{Fences, LocalNames, Observation, OwnFacts, placed};
 use serve::Container;
 
 /// Interval between checks of the served containers. A check finds containers that are gone, and changed ports of
@@ -48,6 +48,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to wait for an up-to-date state before queries are answered: an election takes up to a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time without a run after which the daemon counts as paused. Other hosts need longer to stop and start two containers.
+const STANDSTILL: Duration = Duration::from_secs(2);
 
 /// Data shared between the Docker plugin, the DNS listeners and the metrics.
 #[derive(Debug, Default)]
@@ -58,8 +60,8 @@ pub(crate) struct Resolver {
     observed: watch::Sender<Option<Arc<Observation>>>,
     /// Names of the engine's containers, from `observed`.
     local: watch::Sender<Arc<LocalNames>>,
-    /// True if the local replica is up to date, or if no leader has confirmed the replica in time.
-    is_recent: watch::Sender<bool>,
+    /// Time until which queries are answered without a look at the age of the local replica; `None` during that look.
+    recent_until: watch::Sender<Option<Instant>>,
 }
 
 impl Resolver {
@@ -84,12 +86,25 @@ impl Resolver {
         Program::unpin_others(std::iter::empty());
     }
 
-    /// Waits until queries can be answered. After a start, the local replica can be outdated: an address may belong to
-    /// another container now.
+    /// Waits until queries can be answered. After a start or a pause of the daemon, the local replica can be outdated: an
+    /// address may belong to another container now.
     async fn wait_recent(&self) {
-        if !*self.is_recent.borrow() {
+        let is_recent = |until: &Option<Instant>| until.is_some_and(|until| Instant::now() < until);
+        if !is_recent(&self.recent_until.borrow()) {
             // Cannot fail, because `self` has the sender.
-            let _ = self.is_recent.subscribe().wait_for(|is_recent| *is_recent).await;
+            let _ = self.recent_until.subscribe().wait_for(is_recent).await;
+        }
+    }
+
+    /// Keeps `recent_until` ahead. Waits for the leader first, and whenever this process has stood still.
+    async fn keep_recent(&self, store: &Store) {
+        self.recent_until.send_replace(None);
+        loop {
+            if self.recent_until.borrow().is_none_or(|until| until <= Instant::now()) {
+                is_recent(store).await;
+            }
+            self.recent_until.send_replace(Some(Instant::now() + STANDSTILL));
+            sleep_until(Cadence::default().after(STANDSTILL / 2)).await;
         }
     }
 
@@ -128,13 +143,10 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
         names: names.clone(),
         containers: BTreeMap::new(),
         missing: BTreeMap::new(),
+        fences: Fences::default(),
+        begun: Instant::now(),
     };
-    names.is_recent.send_replace(false);
-    let recovery = async {
-        is_recent(member.store()).await;
-        names.is_recent.send_replace(true);
-    };
-    member.unless_stopped(async { tokio::join!(recovery, served.keep_up(task)) }).await;
+    member.unless_stopped(async { tokio::join!(names.keep_recent(member.store()), served.keep_up(task)) }).await;
     // Queries wait for the next member, which may be in another process.
     served.renew();
 }
@@ -177,6 +189,9 @@ struct ServedContainers {
     names: Arc<Resolver>,
     containers: BTreeMap<String, Container>,
     missing: BTreeMap<String, UnservedNamespace>,
+    fences: Fences,
+    /// Start of the times in `fences`.
+    begun: Instant,
 }
 
 /// Namespace that should be served but is not.
@@ -205,7 +220,7 @@ impl ServedContainers {
             }
             let local = names.local.borrow().clone();
             task.begin();
-            task.end(self.follow(wanted(&member, &local), &local).await);
+            task.end(self.follow(wanted(&member, &local)).await);
             is_news = false;
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
@@ -235,14 +250,17 @@ impl ServedContainers {
     }
 
     /// Sets the fence of each container.
-    fn fence(&mut self, wanted: &BTreeMap<String, BTreeSet<EndpointId>>, local: &LocalNames) {
-        let (rebound, state) = (self.member.own.journal.rebound(), self.member.store().state());
-        for (netns, container) in &mut self.containers {
-            let fence = wanted.get(netns).map(|endpoints| local.fence(&state, &rebound, endpoints));
-            if let Err(error) = container.program.set_fence(fence.unwrap_or_default()) {
-                warn!(netns, %error, "cannot change the addresses that may connect to a container");
+    fn fence(&mut self, wanted: &BTreeMap<String, BTreeSet<EndpointId>>) {
+        self.names.with_facts(&self.member, |own, _| {
+            let state = self.member.store().state();
+            self.fences.note(&state, self.member.node(), own, self.begun.elapsed());
+            for (netns, container) in &mut self.containers {
+                let fence = wanted.get(netns).map(|endpoints| self.fences.around(&state, own, endpoints));
+                if let Err(error) = container.program.set_fence(fence.unwrap_or_default()) {
+                    warn!(netns, %error, "cannot change the addresses that may connect to a container");
+                }
             }
-        }
+        });
     }
 
     /// Returns the time until the next attempt to find a resolver.
@@ -264,11 +282,7 @@ impl ServedContainers {
 
     /// Starts and ends DNS services, so that exactly the `wanted` namespaces have a service. Returns the error of a
     /// container that cannot be served.
-    async fn follow(
-        &mut self,
-        wanted: BTreeMap<String, BTreeSet<EndpointId>>,
-        local: &LocalNames,
-    ) -> Result<(), Unserved> {
+    async fn follow(&mut self, wanted: BTreeMap<String, BTreeSet<EndpointId>>) -> Result<(), Unserved> {
         self.containers
             .extract_if(.., |netns, _| !wanted.contains_key(netns))
             .for_each(|(_, left)| left.program.unpin());
@@ -288,7 +302,7 @@ impl ServedContainers {
             let endpoints = wanted.get(&netns).cloned().unwrap_or_default();
             self.begun(netns, endpoints, begun);
         }
-        self.fence(&wanted, local);
+        self.fence(&wanted);
         let problem = self.missing.iter().find_map(|(netns, missing)| Some((netns, missing.error.as_ref()?)));
         problem.map_or(Ok(()), |(netns, error)| Err(Unserved { netns: netns.clone(), why: error.to_string() }))
     }

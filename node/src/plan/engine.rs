@@ -27,7 +27,7 @@ mod waiting;
 mod tests;
 
 pub use leaving::{leaving, left_behind};
-pub(crate) use requests::is_held_elsewhere;
+pub(crate) use requests::is_kept_elsewhere;
 pub use requests::{
     AddressRequest, Chosen, chosen, is_cooling, is_left_over, is_unused, may_have_again, waits_for_name,
 };

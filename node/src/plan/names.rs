@@ -1,5 +1,6 @@
 //! Names of containers on the networks of a client, and the addresses behind the names.
 
+mod fence;
 mod local;
 #[cfg(test)]
 mod tests;
@@ -12,7 +13,8 @@ use pontoon_store::model::object::{Endpoint, Family, Network, NodeState};
 use pontoon_store::model::service::{Health, Protocol};
 use pontoon_store::model::state::State;
 
-pub(crate) use local::{Fence, Inspected, LocalNames, Observation};
+pub(crate) use fence::{Fence, Fences};
+pub(crate) use local::{Inspected, LocalNames, NetworkKind, Observation};
 
 use super::engine::Links;
 use local::Rank;

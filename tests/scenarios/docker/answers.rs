@@ -22,13 +22,14 @@ const NEWER_FIRST: [EngineKind; 2] = [TWO[1], TWO[0]];
 #[test]
 fn a_foreign_container_does_not_take_the_name_of_an_own_service() -> Result<()> {
     on_engines(&NEWER_FIRST, |cluster| {
-        for network in ["shared --ipv6", "back --ipv6"] {
+        for network in ["shared", "back --ipv6 --internal"] {
             cluster.cli(0).run(&format!("network create {network} --wait"))?;
         }
         cluster.engine(0).docker("network create blog_default")?;
         run_on(cluster, 1, "shared", "foreign", "--network-alias db --network-alias cache")?;
-        run_on(cluster, 1, "back", "cache", "")?;
+        run_on(cluster, 1, "back", "cache", "--network-alias db")?;
         run_on(cluster, 0, "blog_default", "own", "--network-alias db")?;
+        run_on(cluster, 0, "back", "beside", "--network-alias db")?;
         run_on(cluster, 0, "shared", "web", "--hostname rabbit1")?;
         for network in ["blog_default", "back"] {
             cluster.engine(0).docker(&format!("network connect {network} web"))?;
@@ -38,7 +39,7 @@ fn a_foreign_container_does_not_take_the_name_of_an_own_service() -> Result<()> 
         resolves(&dns, "db", &[address(cluster, 0, "blog_default", "own")?], SOON)?;
         let other_family = dns.query("db", RecordType::AAAA)?;
         ensure!(other_family.answers.is_empty(), "{other_family:?}");
-        resolves(&dns, "cache", &[address(cluster, 1, "back", "cache")?], SOON)?;
+        resolves(&dns, "cache", &[foreign], SOON)?;
         // From version 26 on, the engine lists the host name in another field.
         resolves(&dns_client(cluster, 1, "foreign")?, "rabbit1", &[address(cluster, 0, "shared", "web")?], SOON)
     })
@@ -148,7 +149,7 @@ fn a_restart_of_the_daemon_never_denies_a_name() -> Result<()> {
                 if crash {
                     cluster.daemon(1).kill9()?
                 } else {
-                    drop(cluster.daemon(1).term()?)
+                    cluster.daemon(1).term().map(drop)?
                 }
                 elapse(Duration::from_secs(1));
                 cluster.daemon(1).up()?;

@@ -38,7 +38,7 @@ const FENCED: u32 = 0;
 const ADMITTED: u32 = 1;
 
 /// Mount point of the file system with the pins.
-const PINS: &str = "/run/pontoon/bpf";
+const PINS: &str = "/run/pontoon-bpf";
 
 /// True if [`PINS`] is mounted.
 static HAS_PINS: LazyLock<bool> = LazyLock::new(|| {

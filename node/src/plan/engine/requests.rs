@@ -81,10 +81,10 @@ pub fn is_cooling(state: &State, network: NetworkId, address: Option<IpAddr>) ->
     leases.any(|lease| matches!(lease.state, LeaseState::Cooling { .. }))
 }
 
-/// Returns whether a container of another node than `me` has an address.
-pub(crate) fn is_held_elsewhere(state: &State, me: NodeId, network: NetworkId, address: IpAddr) -> bool {
+/// Returns whether a stopped container of another node than `me` has an address.
+pub(crate) fn is_kept_elsewhere(state: &State, me: NodeId, network: NetworkId, address: IpAddr) -> bool {
     let lease = state.leases.get(&(network, address));
-    lease.is_some_and(|lease| matches!(lease.state, LeaseState::Active | LeaseState::Kept) && lease.node != Some(me))
+    lease.is_some_and(|lease| lease.state == LeaseState::Kept && lease.node != Some(me))
 }
 
 /// Returns whether only stopped containers of the engine of node `me` are on a network.

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_store::model::object::{Endpoint, EndpointState, Family, Network};
@@ -25,6 +24,15 @@ pub(crate) struct Inspected {
     pub(crate) families: Vec<Family>,
 }
 
+/// Properties of an engine's network that decide its rank.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct NetworkKind {
+    /// True if the network has no way out.
+    pub(crate) internal: bool,
+    /// True for a network of Swarm.
+    pub(crate) of_swarm: bool,
+}
+
 /// Result of a look at the engine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Observation {
@@ -32,8 +40,8 @@ pub(crate) struct Observation {
     pub(crate) seen: SeenEngine,
     /// Further facts, by the engine's id of the endpoint.
     pub(crate) inspected: BTreeMap<String, Inspected>,
-    /// The engine's ids of internal networks.
-    pub(crate) internal: BTreeSet<String>,
+    /// Kinds of the networks, by the engine's id.
+    pub(crate) kinds: BTreeMap<String, NetworkKind>,
     /// True if an internal bridge has a gateway: before version 25.
     pub(crate) internal_has_gateway: bool,
 }
@@ -41,6 +49,7 @@ pub(crate) struct Observation {
 /// Place of a network among those of a container, as Docker would sort a bridge (moby: `Endpoint.Less`).
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank<'a> {
+    of_swarm: Reverse<bool>,
     priority: Reverse<i64>,
     internal: bool,
     gateways: Reverse<usize>,
@@ -51,15 +60,28 @@ impl<'a> Rank<'a> {
     /// Returns the rank of a network for a container without priorities.
     pub(super) fn of(network: &'a Network) -> Self {
         let gateways = Reverse(if network.internal { 0 } else { network.subnets.len() });
-        Self { priority: Reverse(0), internal: network.internal, gateways, name: &network.name }
+        Self {
+            of_swarm: Reverse(false),
+            priority: Reverse(0),
+            internal: network.internal,
+            gateways,
+            name: &network.name,
+        }
     }
 }
 
 impl Observation {
     fn rank<'a>(&self, on: &'a SeenAttachment) -> Option<Rank<'a>> {
-        let (inspected, internal) = (self.inspected.get(&on.endpoint)?, self.internal.contains(&on.network));
+        let inspected = self.inspected.get(&on.endpoint)?;
+        let NetworkKind { internal, of_swarm } = self.kinds.get(&on.network).copied().unwrap_or_default();
         let gateways = Reverse(if internal && !self.internal_has_gateway { 0 } else { inspected.families.len() });
-        Some(Rank { priority: Reverse(inspected.priority), internal, gateways, name: &on.name })
+        Some(Rank {
+            of_swarm: Reverse(of_swarm),
+            priority: Reverse(inspected.priority),
+            internal,
+            gateways,
+            name: &on.name,
+        })
     }
 }
 
@@ -79,15 +101,6 @@ struct ClientNetwork {
     id: Option<NetworkId>,
     families: Vec<Family>,
     links: Links,
-}
-
-/// Addresses of a container that accept new TCP connections only from some addresses.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Fence {
-    /// Addresses of the container.
-    pub(crate) fenced: BTreeSet<IpAddr>,
-    /// Addresses that may connect.
-    pub(crate) admitted: BTreeSet<IpAddr>,
 }
 
 /// The running containers of this node's engine. The default is the value before the engine has answered.
@@ -189,30 +202,6 @@ impl LocalNames {
             };
             client.endpoints.iter().filter(is_same).map(|(id, _)| (*id, netns.as_str()))
         })
-    }
-
-    /// Returns the fence of a container. Without a majority, a container can start on the endpoint of another container.
-    /// The other hosts then have the address under the wrong name, and must not connect until the cluster knows.
-    /// `state` is the cluster's state, without the endpoints in `rebound`.
-    pub(crate) fn fence(
-        &self,
-        state: &State,
-        rebound: &BTreeMap<EndpointId, String>,
-        endpoints: &BTreeSet<EndpointId>,
-    ) -> Fence {
-        let is_mistaken = |known: &&Endpoint| {
-            let engine_id = rebound.get(&known.id);
-            let local = self.endpoints.endpoints.get(&known.id).filter(|local| local.engine_id.as_ref() == engine_id);
-            let is_unreported = engine_id.is_some() && known.engine_id.as_ref() != engine_id;
-            is_unreported && !known.is_spare() && local.is_none_or(|local| local.name != known.name)
-        };
-        let mut fence = Fence::default();
-        for known in endpoints.iter().filter_map(|id| state.endpoints.get(id)).filter(is_mistaken) {
-            fence.fenced.extend(&known.addresses);
-            let beside = state.endpoints_of_node(known.node).filter(|other| other.network == known.network);
-            fence.admitted.extend(beside.flat_map(|other| &other.addresses));
-        }
-        fence
     }
 }
 

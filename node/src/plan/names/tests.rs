@@ -1,7 +1,5 @@
 //! Tests of the names with the report of the local engine.
 
-use pontoon_store::model::object::EndpointState;
-
 use super::*;
 use crate::plan::engine::{SeenAttachment, SeenContainer, SeenNetwork};
 use crate::plan::tests::{ME, endpoint, network, state};
@@ -77,10 +75,14 @@ impl World {
 fn the_first_network_with_the_name_answers_alone() {
     let mut world = World::new();
     assert_eq!((world.answer("db"), world.answer("db.net2")), (vec![3, 4], vec![5]));
-    world.observed.internal.insert("net1".to_owned());
+    world.observed.kinds.insert("net1".to_owned(), NetworkKind { internal: true, of_swarm: false });
     assert_eq!(world.answer("db"), [5]);
     world.observed.inspected.get_mut("e1").unwrap().priority = 1;
     assert_eq!(world.answer("db"), [3, 4]);
+    world.connect("web", "stack", "s1");
+    world.connect("db", "stack", "s2");
+    world.observed.kinds.insert("stack".to_owned(), NetworkKind { internal: true, of_swarm: true });
+    assert!(world.answer("db").is_empty());
 }
 
 #[test]
@@ -129,22 +131,38 @@ fn a_replica_on_a_dead_host_stays_only_as_the_last() {
     assert_eq!((world.answer("db"), world.answer("db.net2")), (vec![3], vec![5]));
 }
 
+/// Returns the endpoints whose addresses may connect to endpoint 3 at a time; `None` without a fence.
+fn admitted(world: &World, fences: &mut Fences, seconds: u64) -> Option<Vec<u64>> {
+    let own = OwnFacts { local: &world.local(), rebound: &world.rebound, dead: &world.dead };
+    fences.note(&world.state, ME, own, std::time::Duration::from_secs(seconds));
+    let fence = fences.around(&world.state, own, &[EndpointId(3)].into());
+    let admitted = world.state.endpoints.values().filter(|other| fence.admitted.contains(&other.addresses[0]));
+    fence
+        .fenced
+        .contains(&world.state.endpoints[&EndpointId(3)].addresses[0])
+        .then(|| admitted.map(|e| e.id.0).collect())
+}
+
 #[test]
-fn a_container_on_the_endpoint_of_another_is_fenced_until_the_cluster_knows() {
-    let (mut world, id) = (World::new(), EndpointId(3));
-    let fence = |world: &World| world.local().fence(&world.state, &world.rebound, &[id].into());
-    let addresses = |ids: &[u64]| ids.iter().map(|id| world.state.endpoints[&EndpointId(*id)].addresses[0]).collect();
-    let expected = Fence { fenced: addresses(&[3]), admitted: addresses(&[1, 3]) };
-    assert_eq!(fence(&world), Fence::default());
+fn a_container_on_the_endpoint_of_another_is_fenced_until_the_other_nodes_know() {
+    let (mut world, id, fences) = (World::new(), EndpointId(3), &mut Fences::default());
+    let known = Endpoint { container_id: Some("db-id".to_owned()), ..world.state.endpoints[&id].clone() };
+    world.state.endpoints.insert(id, known.clone());
+    assert_eq!(admitted(&world, fences, 0), None);
     world.rebound.insert(id, "again".to_owned());
-    assert_eq!(fence(&world), expected, "the container is unknown");
+    assert_eq!(admitted(&world, fences, 1), Some(vec![1, 3]), "the container is unknown");
     world.observed.seen.containers[1].attachments[0].endpoint = "again".to_owned();
-    assert_eq!(fence(&world), Fence::default(), "the container is the same");
+    assert_eq!(admitted(&world, fences, 2), None, "the container is the same");
     world.observed.seen.containers[1].name = "cache".to_owned();
-    assert_eq!(fence(&world), expected);
-    let known = world.state.endpoints[&id].clone();
-    for harmless in [Endpoint { state: EndpointState::Spare, ..known.clone() }, known.rebound("again".to_owned())] {
-        world.state.endpoints.insert(id, harmless);
-        assert_eq!(fence(&world), Fence::default());
-    }
+    assert_eq!(admitted(&world, fences, 3), Some(vec![1, 3]));
+    world.rebound.clear();
+    let placed = Endpoint { name: "cache".to_owned(), engine_id: Some("again".to_owned()), ..known };
+    world.state.endpoints.insert(id, placed);
+    assert_eq!(admitted(&world, fences, 4), None, "all nodes know");
+    world.dead.insert(OTHER);
+    assert_eq!([12, 100].map(|second| admitted(&world, fences, second)), [Some(vec![1, 3]), Some(vec![1, 3])]);
+    world.dead.clear();
+    assert_eq!([102, 103].map(|second| admitted(&world, fences, second)), [Some(vec![1, 3]), None]);
+    world.dead.insert(OTHER);
+    assert_eq!(admitted(&world, fences, 104), None, "the node has had the change");
 }

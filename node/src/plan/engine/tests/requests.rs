@@ -131,3 +131,14 @@ fn the_answer_has_only_what_the_engine_did_not_choose() {
     assert_eq!(chosen(&world.state, &endpoint, &[v6], None), Chosen { address_ipv6: nothing.clone(), ..all.clone() });
     assert_eq!(chosen(&world.state, &endpoint, &[v4, v6], Some(endpoint.mac)), Chosen::default());
 }
+
+#[test]
+fn only_the_address_of_a_stopped_container_on_another_node_may_be_released_soon() {
+    let mut world = World::new();
+    let network = world.network("app");
+    let db = world.runs(world.other, &network, "db");
+    let is_kept = |world: &World, me| is_kept_elsewhere(&world.state, me, network.id, db.addresses[0]);
+    assert!(!is_kept(&world, world.me));
+    world.stops(&db);
+    assert!(is_kept(&world, world.me) && !is_kept(&world, world.other));
+}
