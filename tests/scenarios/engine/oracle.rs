@@ -2,6 +2,9 @@
 //! two hosts with Pontoon's networks. For each client and each name, both runs must lead to the same containers on the
 //! same network.
 //!
+//! Two differences are intended. Pontoon ignores the case of links and networks, so no question depends on that case.
+//! Pontoon takes the addresses of both families from one network: see [`expect`].
+//!
 //! `PONTOON_SEEDS=FIRST-LAST` selects the seeds; `make oracle` sets the variable.
 
 mod layout;
@@ -13,6 +16,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use hickory_proto::rr::RecordType;
 use pontoon_tests::lab::dns::Resolver;
 use pontoon_tests::lab::{Cluster, EngineKind, EnginesStart, Options, run_with};
 use pontoon_tests::wait_for;
@@ -98,9 +102,20 @@ fn run(layout: &Layout, bridges: &mut Site, pontoon: &mut Site) -> Result<usize>
     Ok(answers)
 }
 
+/// Returns the answer of the bridges. Before version 28, Docker takes IPv6 addresses from a later network if the first
+/// network with the name has no IPv6. Pontoon never mixes networks, so such addresses are not expected.
+fn expect(question: &Question, bridges: &Survey) -> Result<Answer> {
+    let mut answer = bridges.ask(question)?;
+    if question.record == RecordType::AAAA && question.shared && !answer.is_empty() {
+        let first = bridges.ask(&Question { record: RecordType::A, ..question.clone() })?;
+        answer.retain(|owner| first.contains(owner));
+    }
+    Ok(answer)
+}
+
 /// Waits until Pontoon gives all the answers of the bridges in one pass.
 fn compare(questions: &[Question], bridges: &Survey, pontoon: &Survey) -> Result<()> {
-    let expected = questions.iter().map(|question| Ok((question, bridges.ask(question)?)));
+    let expected = questions.iter().map(|question| Ok((question, expect(question, bridges)?)));
     let expected: Vec<(&Question, Answer)> = expected.collect::<Result<_>>()?;
     ensure!(expected.iter().any(|(_, answer)| !answer.is_empty()), "the bridges have no name at all");
     let difference = |(question, expected): &(&Question, Answer)| match pontoon.ask(question) {

@@ -81,13 +81,15 @@ pub(super) enum Subject {
 }
 
 /// A DNS query of a container. A role is the number of a container, in the order of creation.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Question {
     pub(super) client: usize,
     pub(super) subject: Subject,
     /// Empty, or a dot and the name of a network.
     pub(super) suffix: String,
     pub(super) record: RecordType,
+    /// True if the client is on a shared network.
+    pub(super) shared: bool,
 }
 
 /// Steps, and the questions after these steps.
@@ -132,8 +134,23 @@ struct Container {
     name: &'static str,
     host: usize,
     networks: Vec<&'static Network>,
+    /// Names of the container's links, also of earlier links.
+    links: Vec<&'static str>,
     running: bool,
     removed: bool,
+}
+
+impl Container {
+    /// Returns whether a name has one of the container's links or networks in another case. Docker compares these two
+    /// with case, and Pontoon without.
+    fn differs_by_case(&self, name: &str) -> bool {
+        let differs = |part: &str, own: &str| part != own && part.eq_ignore_ascii_case(own);
+        let splits = name.match_indices('.').map(|(dot, _)| (&name[..dot], &name[dot + 1..]));
+        splits.chain([(name, "")]).any(|(first, rest)| {
+            self.links.iter().any(|link| differs(first, link))
+                || self.networks.iter().any(|network| differs(rest, network.name))
+        })
+    }
 }
 
 struct Generator {
@@ -192,6 +209,7 @@ impl Generator {
             self.roles(|other| other.host == host && other.name != name && other.networks.contains(&network));
         let target = self.pick(&neighbours).filter(|_| self.rng.random_bool(0.3));
         let links = target.map(|target| (self.containers[target].name, self.word()));
+        self.containers[role].links.extend(links.map(|(_, name)| name));
         let links = links.map(|(target, name)| format!("{target}:{name}")).into_iter().collect();
         let priority = self.pick(&[0, 0, 0, 1, 100, -1]).filter(|_| self.priorities).unwrap_or_default();
         Some(Endpoint { network, aliases: aliases.into_iter().collect(), links, priority })
@@ -206,7 +224,14 @@ impl Generator {
     /// Creates a container on up to three networks and starts the container, as Compose does.
     fn run(&mut self, host: usize) {
         let (role, name) = (self.containers.len(), self.free_name());
-        self.containers.push(Container { name, host, networks: Vec::new(), running: true, removed: false });
+        self.containers.push(Container {
+            name,
+            host,
+            networks: Vec::new(),
+            links: Vec::new(),
+            running: true,
+            removed: false,
+        });
         let hostname = match self.rng.random_range(0..6) {
             0 => Some(self.word()),
             1 => Some(self.free_name()),
@@ -283,17 +308,21 @@ impl Generator {
                 _ => (Subject::Word(other_case), String::new()),
             });
         }
+        names.retain(|(subject, suffix)| {
+            !matches!(subject, Subject::Word(word) if self.containers[client].differs_by_case(&format!("{word}{suffix}")))
+        });
         for role in 0..self.containers.len() {
             let network = own[self.rng.random_range(0..own.len())].name;
             names.extend([String::new(), format!(".{network}")].map(|suffix| (Subject::Id(role), suffix)));
         }
+        let shared = own.iter().any(|network| network.host.is_none());
         let mut questions = Vec::new();
         for (subject, suffix) in names {
             if own.iter().any(|network| network.ipv6) {
                 let (subject, suffix) = (subject.clone(), suffix.clone());
-                questions.push(Question { client, subject, suffix, record: RecordType::AAAA });
+                questions.push(Question { client, subject, suffix, record: RecordType::AAAA, shared });
             }
-            questions.push(Question { client, subject, suffix, record: RecordType::A });
+            questions.push(Question { client, subject, suffix, record: RecordType::A, shared });
         }
         questions
     }
@@ -346,7 +375,7 @@ impl fmt::Display for Step {
 
 impl fmt::Display for Question {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { client, subject, suffix, record } = self;
+        let Self { client, subject, suffix, record, .. } = self;
         match subject {
             Subject::Word(word) => write!(f, "c{client} asks {record} {word}{suffix}"),
             Subject::Id(role) => write!(f, "c{client} asks {record} (short id of c{role}){suffix}"),

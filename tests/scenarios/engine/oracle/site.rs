@@ -141,7 +141,7 @@ pub(super) struct Survey {
 
 impl Survey {
     /// Sends a query from inside its container. An address of no running container stays an address in the answer.
-    pub(super) fn ask(&self, Question { client, subject, suffix, record }: &Question) -> Result<Answer> {
+    pub(super) fn ask(&self, Question { client, subject, suffix, record, .. }: &Question) -> Result<Answer> {
         let subject = match subject {
             Subject::Word(word) => word,
             Subject::Id(role) => &self.ids[role][..SHORT_ID],
