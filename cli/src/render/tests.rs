@@ -463,7 +463,7 @@ fn the_status_of_a_node_alone_or_without_leader() {
     golden(&text, "failure: this host is in no cluster: use pontoon init or pontoon join\n\nVersion: 0.1.0\n");
     let alone = StatusResponse { members: vec![member(1)], quorum: 1, tolerates: 0, leader: 0, ..status() };
     let text = status::status(&alone, false, now());
-    assert!(text.contains("\nQuorum:        1 of 1 voter; none may fail\n"), "{text}");
+    assert!(text.contains("\nQuorum:        1 of 1 voter; not reached now\n"), "{text}");
     assert!(text.contains("\nLeader:        none known: the cluster rejects changes\n"), "{text}");
 }
 

@@ -94,7 +94,7 @@ pub(super) fn describe(daemon: &Daemon, member: Option<&Member>, answers: &Answe
 }
 
 fn describe_member(member: &Member, names: Names, answers: &Answers, response: &mut v1::StatusResponse) -> Finding {
-    let outlook = member.store().outlook();
+    let (outlook, is_stalled) = (member.store().outlook(), member.store().is_commit_stalled());
     member.with_reach(&answers.contact, |reach, status| {
         let state = reach.place.state;
         describe_store(member, state, status, response);
@@ -107,6 +107,7 @@ fn describe_member(member: &Member, names: Names, answers: &Answers, response: &
         let condition = Condition {
             is_apart: !matches!(status.standing, Standing::Sound | Standing::Alone { .. }),
             disk_full: answers.others.disk_full,
+            is_stalled,
             failed_steps: plane.first_pass_done.then_some(plane.failures.len()),
             warnings: response.warnings.len() + warnings::of_tasks(&response.tasks).count(),
         };

@@ -39,6 +39,8 @@ pub struct Condition {
     pub is_apart: bool,
     /// True if the disk of the leader is too full for writes.
     pub disk_full: bool,
+    /// True if writes have waited for the disks of a majority for seconds.
+    pub is_stalled: bool,
     /// Number of failed steps in the latest pass of the reconcile loop. `None` before the end of the first pass.
     pub failed_steps: Option<usize>,
     /// Number of warnings of all nodes, with the failing background tasks.
@@ -100,6 +102,9 @@ fn obstacle(reach: &Reach<'_>, condition: &Condition) -> Option<(String, String)
         _ if condition.disk_full => {
             ("the disk of the leader is full, and the cluster rejects changes".into(), "free disk space on the leader")
         }
+        _ if condition.is_stalled => {
+            ("the voters do not store changes, and writes fail".into(), "check the disks of the voters")
+        }
         _ if condition.is_apart => ("this node takes no part in the cluster yet".into(), WAIT_CURE),
         (None | Some(NodeState::Joining), _) => ("this node is still joining the cluster".into(), WAIT_CURE),
         (Some(NodeState::Down), _) => ("the leader still lists this node as down".into(), WAIT_CURE),
@@ -115,13 +120,15 @@ fn obstacle(reach: &Reach<'_>, condition: &Condition) -> Option<(String, String)
 impl Reach<'_> {
     /// Returns whether a node is down. Without a leader, the state is outdated, and the tests of this node count.
     pub fn is_down(&self, node: &Node) -> bool {
-        let ClusterPlace { leader, me, older, .. } = self.place;
+        let ClusterPlace { leader, me, older, voters, .. } = self.place;
         match leader {
             Some(_) => node.state == NodeState::Down,
             None if node.id == me => false,
             None => {
                 let is_missing = self.missing.contains(&node.raft_id) && !older.contains(&node.raft_id);
-                is_missing || self.outages.contains_key(&node.id) || node.state == NodeState::Down
+                // No request has asked a node without a vote, so its last state counts too.
+                let was_down = node.state == NodeState::Down && !voters.contains(&node.raft_id);
+                is_missing || was_down || self.outages.contains_key(&node.id)
             }
         }
     }

@@ -124,10 +124,14 @@ impl StoreSlot {
 
     pub(crate) fn hello(&self) -> v1::HelloResponse {
         let store = self.get();
+        let name_in = |store: &Store| {
+            let node = store.node();
+            Some(store.state().nodes.get(&node)?.name.clone())
+        };
         v1::HelloResponse {
             cluster_id: store.as_ref().map(|store| store.cluster().to_string()).unwrap_or_default(),
             node_id: store.as_ref().map_or(0, |store| store.node().0),
-            name: self.name.clone(),
+            name: store.as_ref().and_then(name_in).unwrap_or_else(|| self.name.clone()),
             time_ms: (self.clock)().0,
             raft_id: store.as_ref().map_or(0, |store| store.id().0),
         }

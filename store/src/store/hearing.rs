@@ -96,6 +96,8 @@ pub(super) struct Hearing {
 struct Found {
     /// Progress of this node's own copy.
     own: Option<Progress>,
+    /// Progress of the committed entries towards the end of this member's log.
+    commits: Option<Progress>,
     /// Index of the leader's last entry, if the leader answers but sends nothing.
     unheard: Option<LogIndex>,
     /// Progress of the other nodes, as known to the leader.
@@ -148,6 +150,14 @@ impl Store {
         own.filter(|own| own.applied == applied)?.standstill(now())
     }
 
+    /// Returns whether entries in this member's log have waited for a majority for seconds. A leader with a hung disk
+    /// still answers heartbeats and reads. An observer has no log, and returns false.
+    pub fn is_commit_stalled(&self) -> bool {
+        let committed = index_of(self.raft_status().committed);
+        let commits = self.0.hearing.found().commits.filter(|commits| commits.applied == committed);
+        commits.is_some_and(|commits| commits.standstill(now()).is_some())
+    }
+
     /// Returns the number of entries that each other node lacks and does not receive. Empty unless this member leads.
     pub fn standing_still(&self) -> BTreeMap<RaftId, u64> {
         let at = now();
@@ -178,11 +188,13 @@ impl Store {
 
     async fn look_at_hearing(&self) {
         let unheard = if self.is_unheard() { self.index_of_silent_leader().await } else { None };
-        let committed = index_of(self.raft_status().committed);
+        let status = self.raft_status();
+        let committed = index_of(status.committed);
         let applied = *self.applied().borrow();
         let others = self.progress_of_others(committed);
         let mut found = self.0.hearing.found();
         found.own = Some(note(found.own.as_ref(), applied, committed.max(unheard.unwrap_or_default())));
+        found.commits = Some(note(found.commits.as_ref(), committed, status.last_index));
         found.unheard = unheard;
         found.others =
             others.into_iter().map(|(id, applied)| (id, note(found.others.get(&id), applied, committed))).collect();

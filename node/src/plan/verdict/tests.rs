@@ -7,7 +7,8 @@ use pontoon_store::model::state::State;
 use super::*;
 use crate::plan::tests;
 
-const WELL: Condition = Condition { is_apart: false, disk_full: false, failed_steps: Some(0), warnings: 0 };
+const WELL: Condition =
+    Condition { is_apart: false, disk_full: false, is_stalled: false, failed_steps: Some(0), warnings: 0 };
 
 /// Cluster as node 2 sees it.
 struct Case {
@@ -99,6 +100,7 @@ fn each_obstacle_on_this_node_is_a_failure_with_a_reason() {
         (case().with_state(2, NodeState::Joining).line(WELL), "still joining"),
         (case().with_state(2, NodeState::Down).line(WELL), "as down"),
         (case().line(Condition { disk_full: true, ..WELL }), "disk of the leader"),
+        (case().line(Condition { is_stalled: true, ..WELL }), "do not store"),
         (case().line(Condition { is_apart: true, ..WELL }), "takes no part"),
         (case().line(Condition { failed_steps: None, ..WELL }), "has not prepared"),
         (case().line(Condition { failed_steps: Some(2), ..WELL }), "2 of the latest steps"),
@@ -121,6 +123,8 @@ fn a_lost_majority_names_the_host_for_the_recovery() {
     let observer = Case { members: [RaftId(1)].into(), ..Case::new(2, 1).without(&[1], Outage::HostDown) };
     assert!(cure(observer).ends_with("pontoon restore with a backup"));
     assert!(!cure(Case::new(3, 3).without(&[1], Outage::HostDown)).contains("recover"), "an election follows");
+    let returned = Case::new(3, 3).with_state(3, NodeState::Down).without(&[1], Outage::HostDown);
+    assert!(!cure(returned).contains("recover"), "the state is outdated");
 }
 
 #[test]
