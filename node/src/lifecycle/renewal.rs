@@ -67,7 +67,11 @@ pub(crate) fn follow(daemon: &Arc<Daemon>, cluster: ClusterId, node: NodeId) {
             let may_doubt = doubted.is_none_or(|since| since.elapsed() >= REJECTED_INTERVAL);
             let next = |member: &Member| next(member, place, may_doubt);
             let wait = match next(&member) {
-                None => CHECK_INTERVAL,
+                None => {
+                    // A step that failed for want of an answer may have had its effect.
+                    task.end(Ok::<(), DaemonError>(()));
+                    CHECK_INTERVAL
+                }
                 Some(step) => {
                     if member.store().is_certificate_rejected() {
                         doubted = Some(Instant::now());

@@ -87,6 +87,7 @@ async fn rounds(member: &Member) {
     let (me, mut testing, mut tests) = (member.node(), BTreeSet::new(), FuturesUnordered::new());
     // A daemon that has just started cannot have heard a leader yet.
     let (mut last, mut has_leader) = (me, true);
+    let (mut leader, mut former_leader) = (None, None);
     loop {
         let outages = member.outages();
         let chosen = {
@@ -94,7 +95,7 @@ async fn rounds(member: &Member) {
             for removed in outages.keys().filter(|id| !state.nodes.contains_key(id)) {
                 member.hosts.note(*removed, None);
             }
-            suspects(&state, &Suspicion { me, has_leader, outages: &outages, testing: &testing, last })
+            suspects(&state, &Suspicion { me, has_leader, former_leader, outages: &outages, testing: &testing, last })
         };
         for node in chosen {
             testing.insert(node);
@@ -114,7 +115,8 @@ async fn rounds(member: &Member) {
                 Some(node) = tests.next() => drop(testing.remove(&node)),
             }
         }
-        has_leader = member.store().live_leader().is_some();
+        let before = std::mem::replace(&mut leader, member.store().live_leader());
+        (has_leader, former_leader) = (leader.is_some(), before.filter(|_| before != leader));
     }
 }
 

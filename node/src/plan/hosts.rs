@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pontoon_store::model::id::NodeId;
+use pontoon_store::model::id::{NodeId, RaftId};
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::model::state::State;
 
@@ -51,6 +51,8 @@ pub struct Suspicion<'a> {
     pub me: NodeId,
     /// True if this node is in contact with a leader. The leader then records the silent nodes in the state.
     pub has_leader: bool,
+    /// Leader of the previous round, if it no longer leads. The new leader needs seconds to list the node as down.
+    pub former_leader: Option<RaftId>,
     /// Results of earlier tests.
     pub outages: &'a Outages,
     /// Nodes with a test in progress.
@@ -62,7 +64,10 @@ pub struct Suspicion<'a> {
 /// Returns the nodes to test in the next round. A healthy cluster needs no test.
 pub fn suspects(state: &State, known: &Suspicion<'_>) -> Vec<NodeId> {
     let is_out = |id: &NodeId| known.outages.contains_key(id);
-    let is_suspect = |node: &&Node| !known.has_leader || node.state == NodeState::Down || is_out(&node.id);
+    let is_suspect = |node: &&Node| {
+        let has_led = known.former_leader == Some(node.raft_id);
+        !known.has_leader || has_led || node.state == NodeState::Down || is_out(&node.id)
+    };
     let later = state.nodes.values().filter(|node| node.id > known.last);
     let in_turn = later.chain(state.nodes.values().filter(|node| node.id <= known.last));
     let ids = in_turn.filter(is_suspect).map(|node| node.id);
@@ -84,7 +89,7 @@ mod tests {
         let mut state = small_state();
         let model = state.nodes.values().next().unwrap().clone();
         let of = |id: u64| if down.contains(&id) { NodeState::Down } else { NodeState::Ready };
-        let node = |id| (NodeId(id), Node { id: NodeId(id), state: of(id), ..model.clone() });
+        let node = |id| (NodeId(id), Node { id: NodeId(id), raft_id: RaftId(id), state: of(id), ..model.clone() });
         state.nodes = (1..=nodes).map(node).collect();
         state
     }
@@ -92,7 +97,7 @@ mod tests {
     fn chosen(state: &State, has_leader: bool, out: &[u64], testing: &[u64], last: u64) -> Vec<u64> {
         let outages = &out.iter().map(|id| (NodeId(*id), Outage::HostDown)).collect();
         let testing = &testing.iter().copied().map(NodeId).collect();
-        let known = Suspicion { me: NodeId(2), has_leader, outages, testing, last: NodeId(last) };
+        let known = Suspicion { me: NodeId(2), has_leader, former_leader: None, outages, testing, last: NodeId(last) };
         suspects(state, &known).into_iter().map(|id| id.0).collect()
     }
 
@@ -105,6 +110,13 @@ mod tests {
     fn a_host_is_tested_while_it_is_down_or_has_an_outage() {
         let state = cluster(6, &[2, 4, 5]);
         assert_eq!(chosen(&state, true, &[1], &[5], 2), [4, 1]);
+    }
+
+    #[test]
+    fn a_former_leader_is_tested_before_it_is_listed_as_down() {
+        let (me, outages, testing) = (NodeId(2), &Outages::new(), &BTreeSet::new());
+        let known = Suspicion { me, has_leader: true, former_leader: Some(RaftId(1)), outages, testing, last: me };
+        assert_eq!(suspects(&cluster(3, &[]), &known), [NodeId(1)]);
     }
 
     #[test]

@@ -89,7 +89,7 @@ fn rejection(reach: &Reach<'_>) -> Option<(String, String)> {
         ));
     }
     if standstill.is_some_and(|standstill| standstill.unheard || leader.is_none()) {
-        let summary = "this node does not receive the changes of the cluster, and rejects changes";
+        let summary = "this node receives no entries from a leader, and rejects changes";
         return Some((summary.into(), "pontoon doctor shows the cause".into()));
     }
     leader.is_none().then(|| ("the cluster has no leader, and rejects changes".into(), reach.leader_cure()))
@@ -103,7 +103,7 @@ fn obstacle(reach: &Reach<'_>, condition: &Condition) -> Option<(String, String)
             ("the disk of the leader is full, and the cluster rejects changes".into(), "free disk space on the leader")
         }
         _ if condition.is_stalled => {
-            ("the voters do not store changes, and writes fail".into(), "check the disks of the voters")
+            ("no majority of the voters stores changes, so writes fail".into(), "check the disks of the voters")
         }
         _ if condition.is_apart => ("this node takes no part in the cluster yet".into(), WAIT_CURE),
         (None | Some(NodeState::Joining), _) => ("this node is still joining the cluster".into(), WAIT_CURE),

@@ -100,7 +100,7 @@ fn each_obstacle_on_this_node_is_a_failure_with_a_reason() {
         (case().with_state(2, NodeState::Joining).line(WELL), "still joining"),
         (case().with_state(2, NodeState::Down).line(WELL), "as down"),
         (case().line(Condition { disk_full: true, ..WELL }), "disk of the leader"),
-        (case().line(Condition { is_stalled: true, ..WELL }), "do not store"),
+        (case().line(Condition { is_stalled: true, ..WELL }), "no majority"),
         (case().line(Condition { is_apart: true, ..WELL }), "takes no part"),
         (case().line(Condition { failed_steps: None, ..WELL }), "has not prepared"),
         (case().line(Condition { failed_steps: Some(2), ..WELL }), "2 of the latest steps"),
