@@ -48,6 +48,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to wait for an up-to-date state before queries are answered: an election takes up to a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same time after the return of another daemon. By then, a leader has noticed that it does not reach this node, and
+/// the other nodes fence their changed addresses.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time without a run after which the daemon counts as paused. Other hosts need longer to stop and start two containers.
 const STANDSTILL: Duration = Duration::from_secs(2);
 
@@ -96,12 +99,17 @@ impl Resolver {
         }
     }
 
-    /// Keeps `recent_until` ahead. Waits for the leader first, and whenever this process has stood still.
-    async fn keep_recent(&self, store: &Store) {
+    /// Keeps `recent_until` ahead. Waits for the leader first, whenever this process has stood still, and whenever another
+    /// daemon is back: that daemon may have a majority without this node, and its containers may change their addresses.
+    async fn keep_recent(&self, member: &Member) {
+        let mut away = member.outages();
         self.recent_until.send_replace(None);
         loop {
-            if self.recent_until.borrow().is_none_or(|until| until <= Instant::now()) {
-                is_recent(store).await;
+            let before = std::mem::replace(&mut away, member.outages());
+            let is_back = before.keys().any(|node| !away.contains_key(node));
+            if is_back || self.recent_until.borrow().is_none_or(|until| until <= Instant::now()) {
+                self.recent_until.send_replace(None);
+                is_recent(member.store(), if is_back { RETURN_TIMEOUT } else { RECOVERY_TIMEOUT }).await;
             }
             self.recent_until.send_replace(Some(Instant::now() + STANDSTILL));
             sleep_until(Cadence::default().after(STANDSTILL / 2)).await;
@@ -146,14 +154,14 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
         fences: Fences::default(),
         begun: Instant::now(),
     };
-    member.unless_stopped(async { tokio::join!(names.keep_recent(member.store()), served.keep_up(task)) }).await;
+    member.unless_stopped(async { tokio::join!(names.keep_recent(&member), served.keep_up(task)) }).await;
     // Queries wait for the next member, which may be in another process.
     served.renew();
 }
 
-/// Waits until the local replica is up to date, at most for [`RECOVERY_TIMEOUT`].
-async fn is_recent(store: &Store) {
-    let end = Instant::now() + RECOVERY_TIMEOUT;
+/// Waits until the local replica is up to date, at most for `timeout`.
+async fn is_recent(store: &Store, timeout: Duration) {
+    let end = Instant::now() + timeout;
     while Instant::now() < end && store.read_barrier(end.saturating_duration_since(Instant::now())).await.is_err() {
         sleep(RETRY_DELAY).await;
     }
