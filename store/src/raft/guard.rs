@@ -7,24 +7,24 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use crate::model::state::State;
 
 /// Read access to the state. No entry is applied while the guard exists. A second guard in the same thread can deadlock
-/// with a waiting write, so debug builds always panic on a second guard.
+/// with a waiting write, so debug builds and the simulation always panic on a second guard.
 #[derive(Debug)]
 pub struct StateGuard<'a> {
     state: RwLockReadGuard<'a, State>,
-    #[cfg(debug_assertions)]
+    #[cfg(any(debug_assertions, feature = "sim"))]
     _only: once::Only,
 }
 
 /// Panics in debug builds if this thread holds a guard for the state. Called before a write.
 pub(super) fn check_not_looking(_state: &RwLock<State>) {
-    #[cfg(debug_assertions)]
+    #[cfg(any(debug_assertions, feature = "sim"))]
     drop(once::Only::begin(std::ptr::from_ref(_state).addr()));
 }
 
 impl<'a> StateGuard<'a> {
     pub(super) fn new(state: &'a RwLock<State>) -> Self {
         Self {
-            #[cfg(debug_assertions)]
+            #[cfg(any(debug_assertions, feature = "sim"))]
             _only: once::Only::begin(std::ptr::from_ref(state).addr()),
             state: state.read(),
         }
@@ -39,7 +39,7 @@ impl Deref for StateGuard<'_> {
     }
 }
 
-#[cfg(debug_assertions)]
+#[cfg(any(debug_assertions, feature = "sim"))]
 mod once {
     use std::cell::RefCell;
 

@@ -27,8 +27,8 @@ use pontoon_store::rt::sim::{Host, Run, SimRng, settle};
 use pontoon_store::rt::{fs, sleep, spawn, timeout, wall_clock};
 use pontoon_store::tasks::TaskBoard;
 use pontoon_store::{
-    JoinClient, NextRole, NodeKey, Peer, PeerServer, ProposeError, Requests, Store, StoreOptions, StoreSlot, Timing,
-    Witness,
+    HandOverError, JoinClient, NextRole, NodeKey, Peer, PeerServer, ProposeError, Requests, Store, StoreOptions,
+    StoreSlot, Timing, Witness,
 };
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -321,10 +321,25 @@ impl Daemon {
         *self.kernel.lock() = Arc::default();
     }
 
-    /// Shuts the daemon down gracefully, and waits for the end.
-    pub(crate) async fn stop(&self) {
+    /// Shuts the daemon down gracefully, and waits for the end. With `reboot`, also restarts the host.
+    pub(crate) async fn stop(&self, reboot: bool) {
         self.on(Store::shutdown).await;
-        self.kill(false);
+        self.kill(reboot);
+    }
+
+    /// Hands over the only vote, like a real daemon whose host shuts down (node/src/lib.rs). Returns true if another
+    /// node has taken the vote.
+    pub(crate) async fn hand_over_vote(&self) -> bool {
+        let handed = self.on(|store| async move { store.hand_over_vote().await }).await;
+        let outcome = match &handed {
+            Some(Ok(None)) => return false,
+            Some(Ok(Some(_))) => "handovers of the only vote",
+            Some(Err(HandOverError::NoSuccessor)) => "handovers without a successor",
+            Some(Err(_)) | None => "handovers that were interrupted",
+        };
+        self.notes.count(outcome);
+        self.notes.event(format!("{outcome}: {}", self.number));
+        matches!(handed, Some(Ok(_)))
     }
 
     /// Creates the cluster.

@@ -1,9 +1,11 @@
 //! Injection of faults: hosts crash, lose their disks, pause, lose connections, and have slow disks and links.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::object::Voting;
@@ -28,6 +30,11 @@ const FAR: (Duration, Duration) = (Duration::from_millis(2), Duration::from_mill
 /// Time after which all members know the latest vote and log entry that a stopped member has confirmed, even after a
 /// pause.
 const REMEMBERING: Duration = Duration::from_secs(4);
+/// Maximum time to wait for the change of the membership in a handover of the only vote, and the interval of the checks.
+const CHANGE_BEGINS: Duration = Duration::from_millis(300);
+const CHANGE_POLL: Duration = Duration::from_micros(500);
+/// Duration of the rest of that handover on healthy hosts, in microseconds.
+const CHANGE_MICROS: u64 = 6_000;
 /// Delay before an administrator's retry.
 const AGAIN: Duration = Duration::from_millis(200);
 
@@ -44,12 +51,15 @@ pub(crate) struct Nemesis {
     /// 1 while the other members learn the latest confirmations of a stopped member, else 0. Meanwhile, no daemon is
     /// killed or paused.
     spared: Arc<AtomicUsize>,
+    /// Numbers of the hosts that are shutting down in order.
+    shutting_down: Arc<Mutex<BTreeSet<u64>>>,
     bug: Option<Bug>,
 }
 
 impl Nemesis {
     pub(crate) fn new(daemons: Vec<Arc<Daemon>>, net: Net, clients: Clients, bug: Option<Bug>) -> Self {
-        Self { daemons, net, clients, open: Arc::default(), replacing: Arc::default(), spared: Arc::default(), bug }
+        let (open, replacing, spared, shutting_down) = Default::default();
+        Self { daemons, net, clients, open, replacing, spared, shutting_down, bug }
     }
 
     /// Injects random faults until `end`.
@@ -68,6 +78,7 @@ impl Nemesis {
                 _ if aims_at(Bug::GroupAcknowledgedEarly) => {
                     self.kill_all_after_burst(daemon, SimRng::new(rng.below(u64::MAX)));
                 }
+                _ if self.daemons.len() == 2 && rng.once_in(2) => self.shut_down_voter(daemon, &mut rng, pause),
                 0..=2 => self.kill(daemon, rng.once_in(2), pause),
                 3 => self.kill_all(&mut rng),
                 4 => self.kill_all_after_burst(daemon, SimRng::new(rng.below(u64::MAX))),
@@ -79,7 +90,7 @@ impl Nemesis {
                 13..=14 => self.restart(daemon, pause),
                 15 => self.replace(daemon, pause),
                 16..=17 if !reuses_ids => self.go_back(daemon, rng.once_in(2), pause),
-                _ => self.set_voting(&daemon, rng.once_in(2), rng.below(self.daemons.len() as u64)),
+                _ => self.set_voting(&daemon, self.some_voting(&mut rng), rng.below(self.daemons.len() as u64)),
             }
         }
     }
@@ -200,16 +211,84 @@ impl Nemesis {
         }
         self.begin("restarts", format!(": {}", daemon.number));
         self.meanwhile(async move {
-            daemon.stop().await;
+            daemon.stop(false).await;
             sleep(pause / 4).await;
             daemon.start();
         });
     }
 
+    /// Shuts the host of the only voter down in order, mostly with a fault in the middle of the handover. The fault
+    /// hits `victim`, which is either of the two hosts.
+    fn shut_down_voter(&self, victim: Arc<Daemon>, rng: &mut SimRng, pause: Duration) {
+        let votes = |daemon: &Arc<Daemon>| daemon.up().is_some_and(|(_, store)| store.has_only_vote());
+        let Some(voter) = self.daemons.iter().find(|daemon| votes(daemon)).cloned() else { return };
+        if !self.shut_down(voter, pause / 2) {
+            return;
+        }
+        let (this, mut rng) = (self.clone(), SimRng::new(rng.below(u64::MAX)));
+        self.meanwhile(async move {
+            let is_joint = || this.daemons.iter().all(votes);
+            // Three of four faults wait for the change. The others hit the search for a successor.
+            let end = if rng.once_in(4) { now() } else { now() + CHANGE_BEGINS };
+            while now() < end && !is_joint() {
+                sleep(CHANGE_POLL).await;
+            }
+            sleep(Duration::from_micros(rng.below(CHANGE_MICROS))).await;
+            let fault = rng.below(9);
+            if fault <= 5 && is_joint() {
+                this.clients.notes.count("faults between the two entries of a handover");
+            }
+            match fault {
+                0..=2 => this.kill(victim, true, pause / 4),
+                3 => this.kill_all(&mut rng),
+                4 => this.cut_off(&victim, &mut rng, pause),
+                5 => this.stand_still(&victim, pause),
+                6..=7 => _ = this.shut_down(victim, pause / 4),
+                _ => {}
+            }
+        });
+    }
+
+    /// Reboots a host in order. After a handover, the other daemon must know that it alone votes. Returns false if the
+    /// host is off, or shuts down already.
+    fn shut_down(&self, daemon: Arc<Daemon>, pause: Duration) -> bool {
+        if daemon.up().is_none() || !self.shutting_down.lock().insert(daemon.number) {
+            return false;
+        }
+        self.begin("shutdowns", format!(": {}", daemon.number));
+        let this = self.clone();
+        self.meanwhile(async move {
+            if daemon.hand_over_vote().await {
+                let others = this.daemons.iter().filter(|other| other.number != daemon.number);
+                for (_, store) in others.filter_map(|other| other.up()) {
+                    let voters = store.status().voters;
+                    if !voters.iter().eq([&store.id()]) {
+                        this.clients.notes.violation(format!("the voters after a handover are {voters:?}"));
+                    }
+                }
+            }
+            daemon.stop(true).await;
+            this.shutting_down.lock().remove(&daemon.number);
+            sleep(pause).await;
+            daemon.start();
+        });
+        true
+    }
+
+    /// Returns an administrator's choice for a node. Of two hosts, a promoted host takes the vote back after a handover.
+    fn some_voting(&self, rng: &mut SimRng) -> Voting {
+        if self.daemons.len() == 2 && rng.once_in(2) {
+            Voting::Promoted
+        } else if rng.once_in(2) {
+            Voting::Demoted
+        } else {
+            Voting::Auto
+        }
+    }
+
     /// Promotes or demotes a node, like an administrator.
-    fn set_voting(&self, daemon: &Daemon, demote: bool, through: u64) {
+    fn set_voting(&self, daemon: &Daemon, voting: Voting, through: u64) {
         let (Some(node), through) = (daemon.node(), Arc::clone(&self.daemons[through as usize])) else { return };
-        let voting = if demote { Voting::Demoted } else { Voting::Auto };
         self.begin("promotions and demotions", format!(": {} {voting:?}", daemon.number));
         self.meanwhile(async move {
             let command = Command::SetVoting { node, voting };

@@ -24,6 +24,8 @@ use crate::nemesis::{Nemesis, has_its_members};
 use crate::notes::Notes;
 use crate::watcher::Follower;
 
+/// Every fifth seed has a cluster of two hosts, with one voter.
+const PAIR_EACH: u64 = 5;
 /// Number of clients.
 const CLIENTS: u64 = 5;
 /// Number of watchers.
@@ -119,7 +121,7 @@ async fn play(plan: Plan, net: &Net, notes: Notes) -> anyhow::Result<()> {
         keep_entries: 1 + rng.below(40),
         bug: plan.bug,
     };
-    let number = 3 + rng.below(3);
+    let number = if plan.seed.is_multiple_of(PAIR_EACH) { 2 } else { 3 + rng.below(3) };
     let daemons = (1..=number).map(|number| Daemon::new(number, net, &settings, &notes));
     let daemons: Vec<Arc<Daemon>> = daemons.collect::<Result<_, _>>()?;
     let clients = Clients::new(daemons.clone(), notes.clone(), plan.bug);

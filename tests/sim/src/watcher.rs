@@ -25,6 +25,9 @@ use crate::notes::Notes;
 const AGAIN: Duration = Duration::from_millis(20);
 /// Average number of messages after which the watcher switches to another daemon, even without a failure.
 const RESTLESS: u64 = 60;
+/// Number of log entries between two comparisons with the state. A comparison converts every object, and a wrong object
+/// stays in the mirror until its next change.
+const COMPARE_EACH: u64 = 8;
 
 type Key = (i32, u64, u64, u64, String, String);
 type Mirror = BTreeMap<Key, v1::Object>;
@@ -136,7 +139,8 @@ impl Follower {
         }
         let index = seen.index;
         drop(seen);
-        if let Some((_, store)) = daemon.up()
+        if index.0.is_multiple_of(COMPARE_EACH)
+            && let Some((_, store)) = daemon.up()
             && !store.observes()
             && store.state().applied_index == index
         {
