@@ -250,7 +250,7 @@ impl Engine {
         match self.create(request).await {
             // The engine has created the bridge for a container in the meantime.
             Err(_) if is_among(&self.networks().await?.0) => Ok(()),
-            result => result.map(drop),
+            result => result.map(drop).map_err(|error| failed(format!("create {DOCKER_GATEWAY}"))(error.source)),
         }
     }
 }

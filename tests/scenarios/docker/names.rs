@@ -278,9 +278,8 @@ fn sends_rubbish(cluster: &Cluster, bad: &DnsClient, usual: &[u8]) -> Result<()>
     whole.write_all(&[255; 2 + 65_535])?;
     let mut rest = bad.connect()?;
     rest.write_all(&[255, 255, 1, 2, 3])?;
-    let mut open = Vec::new();
+    let open = (0..70).map(|_| bad.connect()).collect::<Result<Vec<_>>>()?;
     wait_for("connections to be refused", SOON, || {
-        open.push(bad.connect()?);
         ensure!(counted(cluster, "busy")? > 0.0);
         Ok(())
     })?;
