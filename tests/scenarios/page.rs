@@ -184,7 +184,8 @@ fn it_is_where_it_was_asked_for_or_the_daemon_does_not_start() -> Result<()> {
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().args = ["--page", "192.168.140.200:7380"].map(str::to_owned).to_vec();
         cluster.daemon(0).up()?;
-        let answer = send_request(&host, "192.168.140.200:7380", "GET / HTTP/1.1\r\nHost: 192.168.140.200:7380")?;
+        let request = "GET / HTTP/1.1\r\nHost: 192.168.140.200:7380";
+        let answer = wait_for("the page", SHOWN, || send_request(&host, "192.168.140.200:7380", request))?;
         ensure!(answer.contains("in no cluster"), "{answer}");
         ensure!(!listening()?.contains(":7301"), "it is at the default address too");
         cluster.daemon(0).term()?;

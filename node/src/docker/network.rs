@@ -22,7 +22,7 @@ use crate::daemon::Daemon;
 use crate::engine::CLUSTER_TIMEOUT;
 use crate::error::DaemonError;
 use crate::member::{Member, WRITE_DEADLINE, attach};
-use crate::plan::engine::{Chosen, chosen, gone, is_copy, is_left_over, is_unused};
+use crate::plan::engine::{Chosen, chosen, gone, is_copy, is_idle, is_unused};
 use crate::reconcile::PassReport;
 
 /// Maximum time to report a removed container to the cluster.
@@ -258,8 +258,8 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
     Ok(Some(network.id))
 }
 
-/// Removes a network from the cluster. If only stopped containers of this engine use the network, waits a moment: the
-/// sync loop may still have to report their removal.
+/// Removes a network from the cluster. If only stopped containers use the network, waits a moment: the sync loops may
+/// still have to report their removal.
 async fn remove_network(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
     let command = Command::RemoveNetwork { network };
     let remove = async || member.propose(command.clone(), Some(&by_engine())).await.map(drop);
@@ -267,8 +267,8 @@ async fn remove_network(member: &Member, network: NetworkId) -> Result<(), Daemo
         Err(error) if error.is(Reason::NetworkInUse) => {
             let mut applied = member.store().applied();
             let unused = applied.wait_for(|_| is_unused(&member.store().state(), network));
-            let is_left_over = is_left_over(&member.store().state(), member.node(), network);
-            let is_unused = is_left_over && matches!(timeout(REMOVAL_TIMEOUT, unused).await, Ok(Ok(_)));
+            let is_idle = is_idle(&member.store().state(), network);
+            let is_unused = is_idle && matches!(timeout(REMOVAL_TIMEOUT, unused).await, Ok(Ok(_)));
             if is_unused { remove().await } else { Err(error) }
         }
         result => result,

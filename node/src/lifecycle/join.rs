@@ -135,8 +135,13 @@ async fn first_client(
                     token's cluster";
         return Err(DaemonError::new(ErrorKind::TokenOtherCluster, message, hint));
     }
-    let hint = "add the advertise address of a node of the cluster after the token; pontoon node ls on a node of the \
-                cluster shows the addresses";
+    let mut hint =
+        "add the advertise address of a node of the cluster after the token; pontoon node ls on a node of the \
+                    cluster shows the addresses"
+            .to_owned();
+    if errors.iter().any(|error| matches!(error, AdmitError::NoCluster { key, .. } if *key == me.public())) {
+        hint.push_str("; if this host was the only voter and has lost its data, run pontoon recover on another host");
+    }
     Err(DaemonError::new(ErrorKind::NoMember, message, hint))
 }
 

@@ -27,10 +27,10 @@ mod waiting;
 mod tests;
 
 pub use leaving::{leaving, left_behind};
-pub(crate) use requests::is_kept_elsewhere;
 pub use requests::{
     AddressRequest, Chosen, chosen, is_cooling, is_left_over, is_unused, may_have_again, waits_for_name,
 };
+pub(crate) use requests::{is_idle, is_kept_elsewhere};
 pub(crate) use twins::{is_copy, is_placeholder, is_twin, stands_for, withheld};
 pub use waiting::{GivenUp, Waiting, is_given_up};
 

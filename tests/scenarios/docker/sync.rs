@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::names::{address, dns_client, resolves};
 use super::restarts::{TWO, placed};
-use super::{CREATE, SOON, appears, on_engines, run_on};
+use super::{CREATE, SOON, appears, disappears, on_engines, run_on};
 
 #[test]
 fn a_port_with_an_unknown_protocol_stops_nothing() -> Result<()> {
@@ -79,6 +79,25 @@ fn a_removed_network_that_another_host_uses_is_back_when_the_command_ends() -> R
             cluster.engine(1 - host).docker("rm -f c1")?;
         }
         Ok(())
+    })
+}
+
+#[test]
+fn a_network_goes_although_another_host_removes_its_container_a_moment_later() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        cluster.engine(0).docker(&format!("{CREATE} app"))?;
+        appears(cluster, 1, "app")?;
+        run_on(cluster, 1, "app", "c1", "")?;
+        placed(cluster, 1)?;
+        cluster.engine(1).docker("stop c1")?;
+        let (first, second) = (cluster.engine(0), cluster.engine(1));
+        thread::scope(|scope| {
+            let removal = scope.spawn(|| first.api("DELETE /networks/app", &Value::Null));
+            elapse(SOON / 50);
+            second.api("DELETE /containers/c1", &Value::Null)?;
+            removal.join().ok().context("the client panicked")?
+        })?;
+        disappears(cluster, 1, "app")
     })
 }
 

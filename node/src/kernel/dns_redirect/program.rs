@@ -63,9 +63,9 @@ pub struct Program {
 }
 
 impl Program {
-    /// Time for which queries wait for a daemon. A restart by systemd takes about 2 s, and the daemon renews the time
-    /// every 2 s.
-    pub(crate) const HOLD: Duration = Duration::from_secs(8);
+    /// Time for which queries wait for a daemon. The daemon renews the time every 2 s. systemd's watchdog needs 5 s to
+    /// notice a hung daemon, and the restart takes about 2 s.
+    pub(crate) const HOLD: Duration = Duration::from_secs(10);
 
     /// Attaches the program to a namespace.
     pub(super) fn attach(

@@ -93,6 +93,11 @@ pub fn is_left_over(state: &State, me: NodeId, network: NetworkId) -> bool {
         && state.engines_of_network(network).all(|known| known.node == me || known.containers.is_empty())
 }
 
+/// Returns whether no container runs on a network.
+pub(crate) fn is_idle(state: &State, network: NetworkId) -> bool {
+    state.endpoints_of_network(network).all(|endpoint| !endpoint.is_up())
+}
+
 /// Returns whether no container is on a network.
 pub fn is_unused(state: &State, network: NetworkId) -> bool {
     state.endpoints_of_network(network).next().is_none()

@@ -138,7 +138,8 @@ fn only_the_address_of_a_stopped_container_on_another_node_may_be_released_soon(
     let network = world.network("app");
     let db = world.runs(world.other, &network, "db");
     let is_kept = |world: &World, me| is_kept_elsewhere(&world.state, me, network.id, db.addresses[0]);
-    assert!(!is_kept(&world, world.me));
+    assert!(!is_kept(&world, world.me) && !is_idle(&world.state, network.id));
     world.stops(&db);
+    assert!(is_idle(&world.state, network.id));
     assert!(is_kept(&world, world.me) && !is_kept(&world, world.other));
 }
