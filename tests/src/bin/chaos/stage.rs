@@ -167,8 +167,8 @@ impl<'a> Stage<'a> {
 
     /// Prints the state of all containers, and replaces the containers, so that the run can continue.
     fn repair(&self) -> Result<()> {
-        for host in 0..self.writes.len() {
-            for service in SERVICES[host] {
+        for (host, services) in SERVICES.iter().enumerate().take(self.writes.len()) {
+            for service in *services {
                 let name = app::container(service, host);
                 let found = self.cluster.engine(host).get(&format!("/containers/{name}/json")).unwrap_or_default();
                 let (state, address) = (&found["State"], &found["NetworkSettings"]["Networks"][NETWORK]["IPAddress"]);
