@@ -52,7 +52,7 @@ static SINK_SOCKET: LazyLock<Option<(UdpSocket, Child)>> = LazyLock::new(|| {
     open_sink().inspect_err(failed).ok()
 });
 
-/// BPF program, attached to a namespace. A pinned program stays until [`Self::HOLD`] after the latest renewal. Another
+/// BPF program, attached to a namespace. A pinned program stays until `HOLD` after the latest renewal. Another
 /// program is detached when this value is dropped.
 #[derive(Debug)]
 pub struct Program {
