@@ -331,6 +331,8 @@ fn objects(cluster: &Cluster) -> Result<Value> {
     endpoints.retain(|view| view["node_name"] == "h3");
     let mut leases = list("lease ls --state active", "leases")?;
     leases.retain(|view| view["node_name"] == "h3");
+    // The daemon observes whether a host is down, and does not store that.
+    endpoints.iter_mut().chain(&mut leases).for_each(|view| remove(view, &["node_down"]));
     // A map, because a restore adds an entry.
     let audit = list("audit --limit 1000", "audit")?;
     let audit: Map<String, Value> = audit.into_iter().map(|entry| (entry["index"].to_string(), entry)).collect();

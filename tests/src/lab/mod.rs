@@ -128,6 +128,20 @@ impl Host {
     }
 }
 
+/// Creates the folder of a new lab, and returns the lab's prefix with it. A reboot in the middle of a test leaves a
+/// folder behind, and a later process may have the same ID.
+fn make_folder() -> Result<(String, PathBuf)> {
+    loop {
+        let prefix = format!("pt{:x}-{}", process::id(), LABS.fetch_add(1, Ordering::Relaxed));
+        let dir = env::temp_dir().join(format!("pontoon-{prefix}"));
+        match std::fs::create_dir(&dir) {
+            Ok(()) => return Ok((prefix, dir)),
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error).with_context(|| format!("cannot make the lab's folder {}", dir.display())),
+        }
+    }
+}
+
 impl Lab {
     /// Creates a lab with 1 to 50 hosts.
     ///
@@ -137,10 +151,7 @@ impl Lab {
     pub fn new(hosts: usize) -> Result<Self> {
         ensure!(nix::unistd::geteuid().is_root(), "the lab makes network namespaces: run the tests as root");
         ensure!((1..=50).contains(&hosts), "a lab has 1 to 50 hosts, not {hosts}");
-        let number = LABS.fetch_add(1, Ordering::Relaxed);
-        let prefix = format!("pt{:x}-{number}", process::id());
-        let dir = env::temp_dir().join(format!("pontoon-{prefix}"));
-        std::fs::create_dir(&dir).with_context(|| format!("cannot make the lab's folder {}", dir.display()))?;
+        let (prefix, dir) = make_folder()?;
         let guard = Guard::new(&prefix, &dir)?;
         let netns = |name: &str| Netns::create(&format!("{prefix}-{name}"));
         let mut lab = Self {
