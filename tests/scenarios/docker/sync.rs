@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::IMAGE;
+use pontoon_tests::lab::{Cluster, IMAGE};
 use pontoon_tests::{elapse, wait_for};
 use serde_json::{Value, json};
 
@@ -101,17 +102,39 @@ fn a_network_goes_although_another_host_removes_its_container_a_moment_later() -
     })
 }
 
-/// The label keeps the first network from the second engine, so that both engines create the network.
+/// Creates a network on both engines. The label keeps the first network from the second engine.
+fn create_on_both(cluster: &Cluster, name: &str, config: &Value) -> Result<()> {
+    let (ipam, labels) =
+        (json!({ "Driver": "pontoon", "Config": config }), json!({ "com.docker.compose.project": "p" }));
+    let network = json!({ "Name": name, "Driver": "pontoon", "IPAM": ipam, "Labels": labels });
+    cluster.engine(0).api("POST /networks/create", &network)?;
+    wait_for("the name", SOON, || cluster.cli(1).run(&format!("network inspect {name}")))?;
+    cluster.engine(1).api("POST /networks/create", &network).map(drop)
+}
+
+/// The report of the container's removal races with the report of the network's removal.
+#[test]
+fn a_removed_network_that_two_hosts_created_is_back_when_the_command_ends() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        for round in 0..4 {
+            let name = format!("n{round}");
+            create_on_both(cluster, &name, &json!([]))?;
+            [1, 0].into_iter().try_for_each(|host| run_on(cluster, host, &name, &format!("{name}h{host}"), ""))?;
+            let engine = cluster.engine(1);
+            engine.api(&format!("DELETE /containers/{name}h1?force=true"), &Value::Null)?;
+            elapse(Duration::from_millis(round * 10));
+            engine.api(&format!("DELETE /networks/{name}"), &Value::Null)?;
+            engine.get(&format!("/networks/{name}")).with_context(|| format!("round {round}"))?;
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn equal_networks_of_two_hosts_are_one_network() -> Result<()> {
     on_engines(&TWO, |cluster| {
         for (name, config) in [("given", json!([{ "Subnet": "10.7.0.0/24" }])), ("chosen", json!([]))] {
-            let (ipam, labels) =
-                (json!({ "Driver": "pontoon", "Config": config }), json!({ "com.docker.compose.project": "p" }));
-            let network = json!({ "Name": name, "Driver": "pontoon", "IPAM": ipam, "Labels": labels });
-            cluster.engine(0).api("POST /networks/create", &network)?;
-            wait_for("the name", SOON, || cluster.cli(1).run(&format!("network inspect {name}")))?;
-            cluster.engine(1).api("POST /networks/create", &network)?;
+            create_on_both(cluster, name, &config)?;
             [1, 0]
                 .into_iter()
                 .try_for_each(|host| run_on(cluster, host, name, &format!("{name}{host}"), "--restart always"))?;

@@ -79,7 +79,10 @@ pub(super) async fn name(
             propose(sync, gone(network, sync.member.node())).await?;
         }
         // Engines before version 25 can create two networks with one name.
-        Some((_, true)) => engine.remove(id, name).await?,
+        Some((_, true)) => {
+            info!(name, "removing a network from the engine, because the engine already has a copy of the network");
+            engine.remove(id, name).await?;
+        }
         None => {
             warn!(name, error = %error.message, "removing a network from the engine, because the cluster cannot accept its name");
             engine.remove(id, name).await?;
@@ -94,7 +97,9 @@ fn twin(sync: &EngineSync, new: NetworkId, name: &str, labels: &Labels) -> Optio
     let state = sync.member.store().state();
     let (new, existing) = (state.networks.get(&new)?, state.network_named(name)?);
     let is_chosen = new.subnets.iter().all(|subnet| sync.facts.networks.is_chosen(subnet.cidr));
-    let has_copy = state.engine_networks.contains_key(&(existing.id, sync.member.node()));
+    // A late report of the containers can bring a removed copy back into the state.
+    let copy = state.engine_networks.get(&(existing.id, sync.member.node()));
+    let has_copy = copy.is_some_and(|copy| !sync.facts.networks.is_removed(&copy.id));
     (is_chosen && is_twin(new, labels, existing)).then_some((existing.id, has_copy))
 }
 

@@ -75,8 +75,8 @@ impl Orphans {
 /// Returns the grace period of an orphan.
 fn patience(sync: &EngineSync, orphan: &Orphan) -> Duration {
     match orphan {
-        Orphan::Lost(network) if has_twin(sync, *network) => TWIN_GRACE,
         Orphan::Lost(network) if was_removed(sync, *network) => Duration::ZERO,
+        Orphan::Lost(network) if has_twin(sync, *network) => TWIN_GRACE,
         _ => grace(&sync.member.own, orphan),
     }
 }
