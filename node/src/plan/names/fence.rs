@@ -29,18 +29,28 @@ pub(crate) struct Fence {
 /// Endpoint that may have another container than before.
 #[derive(Debug)]
 struct Reuse {
-    /// Name of the previous container.
-    former: String,
+    /// Name of the previous containers; `None` if their names differ.
+    former: Option<String>,
     /// Latest time at which the cluster did not know the present container.
     unknown_at: Duration,
     /// True if the cluster does not know the reuse itself.
     is_unreported: bool,
 }
 
+/// Latest container with an address of this node.
+#[derive(Debug)]
+struct Holder {
+    id: String,
+    name: String,
+    /// Latest time at which the container had the address.
+    until: Duration,
+}
+
 /// Reused endpoints of this node, and the nodes that may not know them. All times count from the same moment.
 #[derive(Debug, Default)]
 pub(crate) struct Fences {
     reuses: BTreeMap<EndpointId, Reuse>,
+    holders: BTreeMap<IpAddr, Holder>,
     /// Latest time at which each node was down.
     away: BTreeMap<NodeId, Duration>,
 }
@@ -49,13 +59,16 @@ impl Fences {
     /// Follows the cluster's state, which lacks the reuses without a majority.
     pub(crate) fn note(&mut self, state: &State, me: NodeId, own: OwnFacts<'_>, now: Duration) {
         self.reuses.values_mut().for_each(|reuse| reuse.is_unreported = false);
-        for known in state.endpoints_of_node(me).filter(|known| known.container_id.is_some()) {
+        for known in state.endpoints_of_node(me) {
             let is_unreported = own.rebound.get(&known.id).is_some_and(|id| known.engine_id.as_ref() != Some(id));
-            if is_unreported || known.is_up() && !known.is_placed() {
-                let former = self.reuses.remove(&known.id).map_or_else(|| known.name.clone(), |reuse| reuse.former);
-                self.reuses.insert(known.id, Reuse { former, unknown_at: now, is_unreported });
+            if let Some(name) = self.former(known, is_unreported) {
+                let is_same = self.reuses.get(&known.id).is_none_or(|reuse| reuse.former.as_ref() == Some(&name));
+                self.reuses.insert(known.id, Reuse { former: is_same.then_some(name), unknown_at: now, is_unreported });
             }
+            let holder = || Some(Holder { id: known.container_id.clone()?, name: known.name.clone(), until: now });
+            self.holders.extend(known.addresses.iter().filter_map(|address| Some((*address, holder()?))));
         }
+        self.holders.retain(|_, holder| now < holder.until + NOTICING);
         if self.reuses.is_empty() {
             return self.away.clear();
         }
@@ -66,6 +79,17 @@ impl Fences {
             let is_doubted = now < reuse.unknown_at + NOTICING || !self.away.is_empty();
             is_doubted && state.endpoints.contains_key(id)
         });
+    }
+
+    /// Returns the name of the container whose addresses an endpoint may have passed on. The addresses can also pass to a
+    /// new endpoint, and a busy daemon can miss the states in between.
+    fn former(&self, known: &Endpoint, is_unreported: bool) -> Option<String> {
+        let mut holders = known.addresses.iter().filter_map(|address| self.holders.get(address));
+        if let Some(other) = holders.find(|holder| known.container_id.as_ref() != Some(&holder.id)) {
+            return Some(other.name.clone());
+        }
+        let starts = is_unreported || known.is_up() && !known.is_placed();
+        (starts && known.container_id.is_some()).then(|| known.name.clone())
     }
 
     /// Returns the fence of the container with these endpoints.
@@ -81,7 +105,7 @@ impl Fences {
             let others = || state.endpoints_of_network(known.network);
             // Without a majority, the state can lack the containers of other nodes.
             let is_needed = reuse.is_unreported || !self.away.is_empty() && !others().all(|other| knows(&other));
-            if is_needed && local.is_none_or(|local| local.name != reuse.former) {
+            if is_needed && local.is_none_or(|local| Some(&local.name) != reuse.former.as_ref()) {
                 fence.fenced.extend(&known.addresses);
                 fence.admitted.extend(others().filter(knows).flat_map(|other| &other.addresses));
             }

@@ -166,3 +166,39 @@ fn a_container_on_the_endpoint_of_another_is_fenced_until_the_other_nodes_know()
     world.dead.insert(OTHER);
     assert_eq!(admitted(&world, fences, 104), None, "the node has had the change");
 }
+
+/// Gives endpoint 3 to a container, in one step.
+fn hand_to(world: &mut World, name: &str) {
+    let known = world.state.endpoints[&EndpointId(3)].clone();
+    let placed = Endpoint { name: name.to_owned(), container_id: Some(format!("{name}-id")), ..known };
+    world.state.endpoints.insert(placed.id, placed);
+    name.clone_into(&mut world.observed.seen.containers[1].name);
+}
+
+#[test]
+fn an_address_that_passes_to_a_new_endpoint_is_fenced() {
+    let (mut world, fences) = (World::new(), &mut Fences::default());
+    hand_to(&mut world, "db");
+    let with_new = world.state.clone();
+    let old = world.state.endpoints.remove(&EndpointId(3)).unwrap();
+    world.state.endpoints.insert(EndpointId(9), Endpoint { id: EndpointId(9), ..old });
+    world.state.reindex();
+    world.dead.insert(OTHER);
+    let own = OwnFacts { local: &world.local(), rebound: &world.rebound, dead: &world.dead };
+    fences.note(&world.state, ME, own, std::time::Duration::ZERO);
+    world.state = with_new;
+    hand_to(&mut world, "cache");
+    assert_eq!([1, 100].map(|second| admitted(&world, fences, second)), [Some(vec![1, 3]), Some(vec![1, 3])]);
+}
+
+#[test]
+fn an_address_that_returns_to_its_first_container_stays_fenced() {
+    let (mut world, fences) = (World::new(), &mut Fences::default());
+    hand_to(&mut world, "db");
+    assert_eq!(admitted(&world, fences, 0), None);
+    hand_to(&mut world, "cache");
+    assert_eq!(admitted(&world, fences, 1), None, "all nodes know");
+    world.dead.insert(OTHER);
+    hand_to(&mut world, "db");
+    assert_eq!(admitted(&world, fences, 2), Some(vec![1, 3]), "the other node knows only cache");
+}
