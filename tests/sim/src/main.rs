@@ -27,6 +27,10 @@ use parking_lot::Mutex;
 use bug::Bug;
 use run::{Plan, run};
 
+/// A run spends a sixth of its time in the allocator of glibc.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Run simulated clusters with faults
 #[derive(Debug, Parser)]
 struct Args {

@@ -19,7 +19,13 @@ fn plan(seed: u64) -> Plan {
 
 /// Returns a seed that finds a rare bug, which saves the search as long as the seed's run stays the same.
 fn known_seed(bug: Bug) -> Option<u64> {
-    matches!(bug, Bug::IdReused).then_some(12)
+    match bug {
+        Bug::GroupAcknowledgedEarly | Bug::SledAheadOfLog => Some(3),
+        Bug::VoteWithOldDisk => Some(4),
+        Bug::SwitchTooEarly => Some(5),
+        Bug::IdReused => Some(12),
+        _ => None,
+    }
 }
 
 /// Checks that a run finds the planted bug, with a violation that contains one of `signs`.
