@@ -4,6 +4,7 @@
 //! The benchmarks are not tests: a slow result is no failure.
 
 mod beside;
+mod boot;
 mod calls;
 mod catch_up;
 mod docker;
@@ -81,6 +82,8 @@ enum Part {
     Names,
     /// `docker run` and `docker network create`, compared with the engine's bridge and Swarm
     Docker,
+    /// Boot of a host with ten containers without a majority, compared with a boot with one
+    Boot,
     /// Networks and voter replacement on 27 nodes, mostly observers
     Observers,
     /// New endpoints among up to 20,000 endpoints on up to 1,000 nodes
@@ -115,6 +118,7 @@ fn main() -> Result<()> {
             Part::Memory => vec![memory::measure(&runtime)?],
             Part::Names => names::measure()?,
             Part::Docker => docker::measure()?,
+            Part::Boot => vec![boot::measure()?],
             Part::Observers => observers::measure(&runtime)?,
             Part::Scale => vec![scale::measure(line.markdown.as_deref().and_then(Path::parent))?],
         };
