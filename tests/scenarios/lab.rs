@@ -59,6 +59,10 @@ fn nothing_is_left_of_a_lab() -> Result<()> {
     let lab = Lab::new(1)?;
     let (prefix, dir) = (lab.prefix().to_owned(), lab.dir().to_owned());
     let mut process = lab.hosts()[0].netns.command("cat").stdin(std::process::Stdio::piped()).spawn()?;
+    wait_for("the process to enter the host", Duration::from_secs(5), || {
+        ensure!(fs::read_to_string(format!("/proc/{}/comm", process.id()))? == "cat\n");
+        Ok(())
+    })?;
     drop(lab);
     wait_for("its process to end", Duration::from_secs(5), || {
         ensure!(process.try_wait()?.is_some(), "it runs");

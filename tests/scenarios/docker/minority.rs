@@ -119,7 +119,9 @@ fn containers_start_again(kinds: &[EngineKind]) -> Result<()> {
             loses_nothing(cluster, 1, "c2", first)?;
         }
 
-        goes_on(cluster, &[first, second, third, fourth])?;
+        // On a busy host, the new container can get the address of the stopped `c4`.
+        let running = [first, address(cluster, 1, "c2")?, third];
+        goes_on(cluster, &running)?;
         cluster.engine(1).docker("start c4")?;
         placed(cluster, 5)?;
         loses_nothing(cluster, 1, "c4", first)?;
