@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build optimised demo demo-docker unit test test-slow test-sim test-upgrade test-engines test-packages test-kernels \
+.PHONY: help build demo demo-docker unit test test-slow test-sim test-upgrade test-engines test-packages test-kernels \
   test-tunnels sim oracle chaos test-compose soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
@@ -31,9 +31,6 @@ ROOT := tests/as-root.sh
 BUILD := $(CARGO) build --locked --workspace --examples --bin pontoond --bin pontoon
 # Runs a scenario without the time limits of nextest.
 SCENARIO = $$(jq -r '."rust-binaries"."pontoon-tests::scenarios"."binary-path"' $(TARGET)/nextest/binaries.json) --nocapture
-# The programs under test. OPTIMISED=1 takes minutes to build, and pays in long runs.
-PROGRAMS := $(or $(PONTOON_BIN_DIR),$(if $(OPTIMISED),$(abspath $(TARGET))/optimised,$(DEBUG)))
-TESTED := PONTOON_BIN_DIR=$(PROGRAMS)
 export PATH := $(abspath $(TARGET))/tools/bin:$(PATH):/usr/sbin:/sbin
 
 help: ## List the targets
@@ -41,9 +38,6 @@ help: ## List the targets
 
 build: ## Build pontoond and pontoon for development, in target/debug
 	@$(BUILD)
-
-optimised:
-	@$(CARGO) build --locked --profile optimised --package pontoon-node --package pontoon-cli --bins
 
 demo: ## Three hosts, one overlay, and a leader that dies (KEEP=1 leaves the hosts up)
 	@tests/setup.sh demo
@@ -65,12 +59,12 @@ test: ## The unit tests, and the tests with real daemons, Docker Engines and ker
 
 # Packages of the programs under test, in target/test-packages/NUMBER. The number counts the packagings of the version.
 test-package-%: build
-	@BIN=$(PROGRAMS) OUT=$(TARGET)/test-packages/$* RELEASE=$* LEVEL=1 packaging/build.sh >/dev/null
+	@BIN=$(DEBUG) OUT=$(TARGET)/test-packages/$* RELEASE=$* LEVEL=1 packaging/build.sh >/dev/null
 
-test-slow: $(if $(OPTIMISED),optimised) ## The long scenarios: churn, crashes, voters, packages, demos, recipes
+test-slow: ## The long scenarios: churn, crashes, voters, packages, demos, recipes
 	@tests/setup.sh slow
 	@$(MAKE) --no-print-directory test-package-1
-	@$(TESTED) tests/run.sh slow
+	@tests/run.sh slow
 
 test-sim: ## Fifty simulated clusters, and the search for the planted bugs
 	@tests/setup.sh unit
@@ -103,28 +97,28 @@ sim: ## SEEDS=500 whole clusters in a simulated world in which much goes wrong (
 	  $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(BUG),--bug $(BUG))
 
 oracle: SEEDS = 50
-oracle: $(if $(OPTIMISED),optimised) ## Compare the names of SEEDS=50 layouts with those on Docker's bridges (ENGINE=20.10, 26.1 or newest; SEED=7: that one)
+oracle: ## Compare the names of SEEDS=50 layouts with those on Docker's bridges (ENGINE=20.10, 26.1 or newest; SEED=7: that one)
 	@[[ $(ENGINE) =~ ^(20\.10|26\.1|newest)$$ ]] || { echo "ENGINE is 20.10, 26.1 or newest" >&2; exit 2; }
 	@tests/setup.sh $(if $(filter newest,$(ENGINE)),engines,test)
 	@tests/run.sh
-	@$(TESTED) $(ROOT) env PONTOON_SEEDS=$(if $(SEED),$(SEED)-$(SEED),1-$(SEEDS)) $(SCENARIO) \
+	@$(ROOT) env PONTOON_SEEDS=$(if $(SEED),$(SEED)-$(SEED),1-$(SEEDS)) $(SCENARIO) \
 	  engine::oracle::names_are_as_on_bridges_with_$(subst .,_,$(ENGINE))
 
 chaos: MINUTES = 20
-chaos: $(if $(OPTIMISED),optimised) ## MINUTES=20 of power cuts, partitions and deployments, judged by what a user sees (SEED=7: that schedule; HOSTS=2 or 3)
+chaos: ## MINUTES=20 of power cuts, partitions and deployments, judged by what a user sees (SEED=7: that schedule; HOSTS=2 or 3)
 	@tests/setup.sh test
 	@$(BUILD) --bin chaos
-	$(TESTED) $(ROOT) $(DEBUG)/chaos --minutes $(MINUTES) --hosts $(HOSTS) $(SEED:%=--seed %)
+	PONTOON_BIN_DIR=$(or $(PONTOON_BIN_DIR),$(DEBUG)) $(ROOT) $(DEBUG)/chaos --minutes $(MINUTES) --hosts $(HOSTS) $(SEED:%=--seed %)
 
-test-compose: $(if $(OPTIMISED),optimised) ## ROUNDS=30 of `down` and `up` beside another host, and of `up` on two hosts at once, with Compose 1 and 2
+test-compose: ## ROUNDS=30 of `down` and `up` beside another host, and of `up` on two hosts at once, with Compose 1 and 2
 	@tests/setup.sh test
 	@tests/run.sh
-	@$(TESTED) $(ROOT) env PONTOON_ROUNDS=$(ROUNDS) $(SCENARIO) engine::deployments::
+	@$(ROOT) env PONTOON_ROUNDS=$(ROUNDS) $(SCENARIO) engine::deployments::
 
-soak: $(if $(OPTIMISED),optimised) ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must stay flat, and nothing acknowledged be lost (FULL_LOAD=1: no faults, and no election)
+soak: ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must stay flat, and nothing acknowledged be lost (FULL_LOAD=1: no faults, and no election)
 	@tests/setup.sh demo
 	@$(BUILD) --bin soak
-	$(TESTED) $(ROOT) $(DEBUG)/soak --minutes $(MINUTES) $(if $(FULL_LOAD),--full-load)
+	PONTOON_BIN_DIR=$(DEBUG) $(ROOT) $(DEBUG)/soak --minutes $(MINUTES) $(if $(FULL_LOAD),--full-load)
 
 mutants: ## Plant bugs in the pure folders, and check that the unit tests catch them (ARGS="--file alloc.rs")
 	@tests/setup.sh mutants

@@ -8,10 +8,8 @@ source "${BASH_SOURCE[0]%/*}/setup/cache.sh"
 check_cargo
 cd "$root"
 
-folder=debug
-[[ " $* " != *" --profile optimised "* ]] || folder=optimised
-built=$target/$folder
-saved=$cache/dependencies/$folder-$(rustc -vV | sha256sum | cut -c-12)
+built=$target/debug
+saved=$cache/dependencies/debug-$(rustc -vV | sha256sum | cut -c-12)
 
 # Lists the finished compilations of dependencies in a folder, with their times.
 units() {
