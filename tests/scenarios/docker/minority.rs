@@ -18,8 +18,7 @@ fn what_is_new_is_refused(cluster: &Cluster, more: &str) -> Result<()> {
     cluster.engine(1).docker("rm -f new").map(drop)
 }
 
-/// Restarts the voter, and checks that a new container starts with no address of a running container. On a busy host,
-/// the new container can get the address of a stopped container.
+/// Restarts the voter, and checks that a new container starts with a free address.
 fn goes_on(cluster: &mut Cluster, taken: &[IpAddr]) -> Result<()> {
     cluster.daemon(0).up()?;
     wait_for("new containers to be taken again", SOON, || {
@@ -120,7 +119,7 @@ fn containers_start_again(kinds: &[EngineKind]) -> Result<()> {
             loses_nothing(cluster, 1, "c2", first)?;
         }
 
-        goes_on(cluster, &[first, address(cluster, 1, "c2")?, third])?;
+        goes_on(cluster, &[first, second, third, fourth])?;
         cluster.engine(1).docker("start c4")?;
         placed(cluster, 5)?;
         loses_nothing(cluster, 1, "c4", first)?;
