@@ -52,7 +52,7 @@ fn row(cluster: &mut Cluster) -> Result<Vec<String>> {
         cluster.boot(0)?;
     }
     let (with, without) = (median(&with), median(&without));
-    let version = cluster.engine(1).get("/version")?["Version"].as_str().unwrap_or_default().to_owned();
+    let version = cluster.engine(1).version()?;
     let version = version.split('+').next().unwrap_or_default().to_owned();
     Ok(vec![version, number(with), number(without), ratio(without, with)])
 }
