@@ -4,8 +4,13 @@
 use data_encoding::BASE32_NOPAD;
 use zeroize::Zeroizing;
 
+use crate::value::is_blank;
+
 /// Length of the checksum, in bytes.
 pub(crate) const CHECKSUM: usize = 4;
+
+/// Maximum number of characters of a secret. A token with five IPv6 addresses has 236.
+const MAX_CHARACTERS: usize = 4096;
 
 /// Errors of decoding a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,20 +32,40 @@ pub(crate) fn encode(prefix: &str, bytes: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(format!("{prefix}{}", *encoded))
 }
 
-/// Decodes a text and verifies the checksum.
+/// Finds a secret in a text, and verifies the checksum. Mail and chat may have wrapped or quoted the secret. Any text may
+/// precede the secret, and other lines may follow.
 pub(crate) fn decode(prefix: &str, text: &str) -> Result<Zeroizing<Vec<u8>>, Wrong> {
-    let text = Zeroizing::new(text.trim().to_ascii_uppercase());
-    let encoded = text.strip_prefix(prefix).ok_or(Wrong::Prefix)?;
-    let strange = |character: char| !matches!(character, 'A'..='Z' | '2'..='7');
-    if let Some(at) = encoded.chars().position(strange) {
-        return Err(Wrong::Character(prefix.len() + at + 1));
+    // Word processors replace the hyphen of the prefix.
+    let plain = |c: char| if matches!(c, '\u{2010}'..='\u{2015}') { '-' } else { c.to_ascii_uppercase() };
+    let text = Zeroizing::new(text.chars().map(plain).collect::<String>());
+    let (_, rest) = text.split_once(prefix).ok_or(Wrong::Prefix)?;
+    let mut encoded = Zeroizing::new(String::new());
+    for (number, line) in rest.split(['\n', '\r']).enumerate() {
+        let line = line.trim_matches(|c| is_blank(c) || is_markup(c));
+        for character in line.chars().filter(|character| !is_blank(*character)) {
+            match character {
+                'A'..='Z' | '2'..='7' if encoded.len() < MAX_CHARACTERS => encoded.push(character),
+                _ if number == 0 => return Err(Wrong::Character(prefix.len() + encoded.len() + 1)),
+                _ => return Err(Wrong::Mistyped),
+            }
+        }
+        if let Some(bytes) = (!line.is_empty()).then(|| verified(&encoded)).flatten() {
+            return Ok(bytes);
+        }
     }
-    let mut bytes = Zeroizing::new(BASE32_NOPAD.decode(encoded.as_bytes()).map_err(|_| Wrong::Mistyped)?);
-    let (body, checksum) = bytes.split_last_chunk::<CHECKSUM>().ok_or(Wrong::Mistyped)?;
-    if crc32c::crc32c(body).to_be_bytes() != *checksum {
-        return Err(Wrong::Mistyped);
-    }
-    let length = body.len();
+    Err(Wrong::Mistyped)
+}
+
+/// Returns whether shells, mail or chat put a character around a text, or at the ends of its lines.
+fn is_markup(character: char) -> bool {
+    "\"'`\u{2018}\u{2019}\u{201c}\u{201d}\u{201e}<>*\\=.,;)".contains(character)
+}
+
+/// Returns the encoded bytes without their checksum, if the checksum is correct.
+fn verified(encoded: &str) -> Option<Zeroizing<Vec<u8>>> {
+    let mut bytes = Zeroizing::new(BASE32_NOPAD.decode(encoded.as_bytes()).ok()?);
+    let (body, checksum) = bytes.split_last_chunk::<CHECKSUM>()?;
+    let length = (crc32c::crc32c(body).to_be_bytes() == *checksum).then_some(body.len())?;
     bytes.truncate(length);
-    Ok(bytes)
+    Some(bytes)
 }

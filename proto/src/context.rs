@@ -4,7 +4,10 @@ use std::fmt;
 
 use jiff::Timestamp;
 use pem::{EncodeConfig, LineEnding, Pem};
+use thiserror::Error;
 use zeroize::Zeroizing;
+
+use crate::value::{self, ValueError, is_blank};
 
 /// First line of each context file. The digit is the version of the format.
 const FIRST_LINE: &str = "Pontoon-Context: 1";
@@ -35,32 +38,59 @@ pub struct ContextFile {
     pub key: Zeroizing<Vec<u8>>,
 }
 
+/// Reason why a file is not a context file. The message contains no part of the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum ContextError {
+    /// The file is not text.
+    #[error(transparent)]
+    Encoding(#[from] ValueError),
+    /// A line is missing, or has an invalid value.
+    #[error("the line {0:?} is missing or damaged")]
+    Line(&'static str),
+    /// A certificate or the key is missing, or is not valid PEM.
+    #[error("the {0} is missing, damaged or cut off")]
+    Block(&'static str),
+}
+
 impl ContextFile {
-    /// Parses a file. Unknown lines and PEM blocks are ignored. `None`: the text is not a context file.
+    /// Parses a text like [`Self::read`]. `None`: the text is not a context file.
     pub fn parse(text: &str) -> Option<Self> {
-        let (head, blocks) = text.split_at(text.find("\n-----BEGIN ")? + 1);
-        if head.lines().next()? != FIRST_LINE {
-            return None;
+        Self::read(text.as_bytes()).ok()
+    }
+
+    /// Parses a file. Unknown lines and PEM blocks are ignored, and so are indentation and the quotation marks of mail.
+    ///
+    /// # Errors
+    ///
+    /// The file is not a context file.
+    pub fn read(bytes: &[u8]) -> Result<Self, ContextError> {
+        let text = Zeroizing::new(value::text(bytes)?.into_owned());
+        let lines = text.split(['\n', '\r']).map(|line| line.trim_matches(|c| is_blank(c) || c == '>'));
+        let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).skip_while(|line| *line != FIRST_LINE).collect();
+        if lines.is_empty() {
+            return Err(ContextError::Line(FIRST_LINE));
         }
-        let values = |name: &'static str| {
-            head.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix(": ").map(str::to_owned))
-        };
-        let blocks = pem::parse_many(blocks).ok()?;
+        let (head, blocks) = lines.split_at(lines.iter().take_while(|line| !line.starts_with("-----BEGIN ")).count());
+        let values = |name| head.iter().filter_map(move |line| line.strip_prefix(name).map(value::trimmed));
+        let first = |name| values(name).next().map(str::to_owned).ok_or(ContextError::Line(name));
+        let blocks = pem::parse_many(Zeroizing::new(blocks.join("\n") + "\n").as_bytes());
+        let blocks = blocks.map_err(|_| ContextError::Block("text of a certificate or of the key"))?;
         let contents = |label: &'static str| {
             blocks.iter().filter(move |block| block.tag() == label).map(|block| block.contents().to_vec())
         };
         let mut certificates = contents(CERTIFICATE);
         let file = Self {
-            cluster: values("Cluster").next()?,
-            admin: values("Name").next()?,
-            role: values("Role").next()?,
-            until: values("Until").next()?.parse().ok()?,
-            addresses: values("Address").collect(),
-            certificate: certificates.next()?,
+            cluster: first("Cluster:")?,
+            admin: first("Name:")?,
+            role: first("Role:")?,
+            until: first("Until:")?.parse().map_err(|_| ContextError::Line("Until:"))?,
+            addresses: first("Address:").map(|_| values("Address:").map(str::to_owned).collect())?,
+            certificate: certificates.next().ok_or(ContextError::Block("certificate"))?,
             authorities: certificates.collect(),
-            key: contents(PRIVATE_KEY).next()?.into(),
+            key: contents(PRIVATE_KEY).next().ok_or(ContextError::Block("private key"))?.into(),
         };
-        (!file.addresses.is_empty() && !file.authorities.is_empty()).then_some(file)
+        if file.authorities.is_empty() { Err(ContextError::Block("certificate of the authority")) } else { Ok(file) }
     }
 
     /// Returns the certificate of the administrator (PEM).
@@ -153,6 +183,38 @@ AwM=
     }
 
     #[test]
+    fn a_file_survives_mail_and_windows_editors() {
+        let each_line = |before: &str, after: &str| FILE.lines().map(|line| format!("{before}{line}{after}")).collect();
+        let texts: [String; 4] = [
+            format!("\u{feff}{FILE}"),
+            format!("\nHere is your file:\n```\n{FILE}```\nRegards"),
+            each_line("    ", " \t\r\n"),
+            each_line("> ", "\n\n"),
+        ];
+        for text in &texts {
+            assert_eq!(ContextFile::read(text.as_bytes()), Ok(file()), "{text}");
+        }
+        let utf16: Vec<u8> = texts[0].encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(ContextFile::read(&utf16), Ok(file()));
+    }
+
+    #[test]
+    fn fuzz_context_file() {
+        pontoon_fuzz::run(&[FILE.into(), FILE.encode_utf16().flat_map(u16::to_le_bytes).collect()], |bytes| {
+            if let Ok(file) = ContextFile::read(bytes) {
+                assert_eq!(ContextFile::parse(&file.to_string()), Some(file));
+            }
+        });
+    }
+
+    #[test]
+    fn a_refusal_names_the_missing_part() {
+        let cause = |text: &str| ContextFile::read(text.as_bytes()).unwrap_err().to_string();
+        assert_eq!(cause(&FILE.replace("Role: ", "Rolle: ")), r#"the line "Role:" is missing or damaged"#);
+        assert_eq!(cause(&FILE[..FILE.len() - 9]), "the private key is missing, damaged or cut off");
+    }
+
+    #[test]
     fn an_incomplete_file_is_refused() {
         let certificate = "-----BEGIN CERTIFICATE-----\nAQE=\n-----END CERTIFICATE-----\n";
         let without_authority = FILE.replace(certificate, "").replace(&certificate.replace("AQE", "AgI"), "");
@@ -181,7 +243,7 @@ AwM=
     }
 
     fn any_file() -> impl Strategy<Value = ContextFile> {
-        let text = || "[^\r\n]{0,40}";
+        let text = || r"[\w.:\[\]@]{0,20}( \w{1,20})?".prop_map(|text| value::trimmed(&text).to_owned());
         let der = || vec(any::<u8>(), 0..200);
         let head = (text(), text(), text(), 0..4_000_000_000_i64, vec(text(), 1..4));
         (head, der(), vec(der(), 1..4), der()).prop_map(|(head, certificate, authorities, key)| {

@@ -6,8 +6,9 @@ mod json;
 mod printable;
 mod token;
 mod unlock;
+pub mod value;
 
-pub use context::ContextFile;
+pub use context::{ContextError, ContextFile};
 pub use json::ShortName;
 pub use printable::{one_line, printable};
 pub use token::{JoinToken, Secret, TokenError};

@@ -67,8 +67,10 @@ impl fmt::Debug for Secret {
 /// Errors of parsing a join token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TokenError {
-    /// The text does not begin with the prefix of join tokens.
-    #[error("the text does not begin with PTN1-: use a join token from pontoon init or pontoon token create")]
+    /// The text lacks the prefix of join tokens.
+    #[error(
+        "the text contains no token, which begins with PTN1-: use a join token from pontoon init or pontoon token create"
+    )]
     NoToken,
     /// The character at this position, from 1, is invalid.
     #[error("character {0} of the join token is invalid: copy the token again")]
@@ -187,6 +189,26 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_token_survives_mail_and_chat() {
+        let text = token().to_string();
+        let (start, end) = text.split_at(60);
+        for typed in [
+            format!("{start}\r\n{end}"),
+            format!("> {start}\n> {end}\n> Regards"),
+            format!("{start} \\\n  {end}"),
+            format!("{start}=\n{end}"),
+            format!("{start}\u{200b}{end}"),
+            format!("\u{feff}\n\"{text}\"\n"),
+            format!("\u{201c}{}\u{201d}.", text.replace('-', "\u{2013}")),
+            format!("Run this:\n\n    sudo pontoon join {text}\n\nThis token is valid for 24 hours."),
+        ] {
+            assert_eq!(typed.parse(), Ok(token()), "{typed}");
+        }
+        let with_option = format!("pontoon join {text} --name h2").parse::<JoinToken>();
+        assert_eq!(with_option, Err(TokenError::Character(text.len() + 1)), "the option would be lost");
+    }
+
     /// The checksum detects every single wrong character, before the host connects to a node.
     #[test]
     fn each_wrong_character_is_found() {
@@ -215,6 +237,18 @@ mod tests {
         let token = token();
         let shown = format!("{token:?} {:?}", token.secret);
         assert!(!shown.contains("9, 9") && !shown.contains(&token.to_string()), "{shown}");
+    }
+
+    #[test]
+    fn fuzz_token() {
+        let text = token().to_string();
+        let samples = [token().body().to_vec(), format!("> {}\n> {}", &text[..60], &text[60..]).into(), text.into()];
+        pontoon_fuzz::run(&samples, |bytes| {
+            let with_checksum = crate::checked::encode(PREFIX, bytes);
+            for text in [&crate::value::text(bytes).unwrap_or_default(), with_checksum.as_str()] {
+                assert!(text.parse::<JoinToken>().iter().all(|token| token.to_string().parse().as_ref() == Ok(token)));
+            }
+        });
     }
 
     proptest! {

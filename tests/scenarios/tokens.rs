@@ -56,7 +56,7 @@ fn a_typing_error_is_no_time_out() -> Result<()> {
             (mistyped.as_str(), "wrong character"),
             (cut, "cut off"),
             ("PTN1-0O", "character 6"),
-            ("192.168.140.200", "does not begin with PTN1-"),
+            ("192.168.140.200", "no token, which begins with PTN1-"),
         ] {
             let start = Instant::now();
             let error = cluster.cli(1).refused(&format!("join {wrong}"))?;
