@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-upgrade test-engines test-packages test-kernels \
-  test-tunnels sim oracle chaos test-compose soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean clean-cache
+  test-tunnels test-clients fuzz sim oracle chaos test-compose soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -18,7 +18,7 @@ ENGINE ?= 26.1
 HOSTS ?= 2
 ROUNDS ?= 30
 MINUTES ?= 60
-KERNELS ?= bookworm trixie
+KERNELS ?= bullseye bookworm trixie
 # Commit of the last release.
 FROM ?= c5b1424
 SIM := --package pontoon-sim --features sim --config tests/sim/profile.toml
@@ -84,13 +84,22 @@ test-packages: ## Install, upgrade and remove the packages on Debian 12 and with
 	@$(MAKE) --no-print-directory test-package-1 test-package-2
 	@tests/run.sh packages
 
-test-kernels: ## Test on the kernels of Debian releases, in QEMU without KVM (KERNELS="bookworm trixie")
+test-clients: ## Run the examples of docs/api.md with grpcurl and Python; test with promtool and the oldest nft
+	@tests/setup.sh clients
+	@tests/run.sh clients
+
+test-kernels: ## Test on the kernels of Debian releases, in QEMU without KVM (KERNELS="bullseye bookworm trixie")
 	@tests/setup.sh kernels $(KERNELS)
 	@tests/kernels/run.sh $(KERNELS)
 
 test-tunnels: ## Bad days of encrypted networks, on the same kernels
 	@tests/setup.sh kernels $(KERNELS)
 	@FILTER=tunnels:: LIMIT=2400 tests/kernels/run.sh $(KERNELS)
+
+fuzz: MINUTES = 5
+fuzz: ## Feed each parser with damaged input for MINUTES=5 (FILTER=backup selects targets)
+	@tests/setup.sh test
+	@PONTOON_FUZZ_SECONDS=$$(($(MINUTES) * 60)) tests/run.sh fuzz
 
 sim: ## SEEDS=500 whole clusters in a simulated world in which much goes wrong (SEED=7: that one, told; BUG=stale-read: planted)
 	$(CARGO) run --quiet --locked $(SIM) -- \

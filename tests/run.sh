@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the tests as the present user, and runs groups of tests: `tests/run.sh GROUP…`. FILTER selects tests by a part of
-# their names. The groups do not overlap, and `slow` has every test that no other group has.
+# their names. The groups do not overlap, except for `fuzz`, and `slow` has every test that no other group has.
 #
 #   group       make target    tests
 #   unit        unit           need no root and no cluster
@@ -9,6 +9,8 @@
 #   upgrade     test-upgrade   need the daemon of an earlier commit
 #   engines     test-engines   need the newest Docker Engine
 #   packages    test-packages  need further distributions
+#   clients     test-clients   need foreign clients
+#   fuzz        fuzz           the fuzz targets of `unit` and `system`
 #
 # Without a group, the script only builds. The modules `kernels` and `tunnels` run in QEMU: tests/kernels/run.sh.
 set -euo pipefail
@@ -24,9 +26,12 @@ declare -A groups=(
   [upgrade]='binary(scenarios) & test(old_daemon)'
   [engines]='binary(scenarios) & test(newest_engine)'
   [packages]='binary(scenarios) & test(/on_debian_12|with_dnf/)'
+  [clients]='binary(scenarios) & test(/^clients::/)'
+  [fuzz]='test(/::fuzz(_|::random)/)'
 )
 emulated='binary(scenarios) & test(/^(kernels|tunnels)::/)'
 groups[slow]="not (default() | (${groups[upgrade]}) | (${groups[engines]}) | (${groups[packages]}) | ($emulated))"
+groups[slow]+=" - (${groups[clients]})"
 
 # With these two files, nextest needs no cargo, and root builds nothing.
 mkdir -p "$target/nextest"

@@ -73,6 +73,12 @@ case ${1:-} in
     keep kernels/qemu qemu
     for release in "${@:2}"; do keep "kernels/$release" kernel "$release"; done
     ;;
+  clients)
+    packages "${hosts[@]}" "$keyring:debian-archive-keyring" pip3:python3-pip
+    keep tools/clients clients "$(python3 --version)"
+    keep tools/oldest-nft oldest_nft
+    nextest
+    ;;
   bench) packages "${scenarios[@]}" sockperf:sockperf; engines; is_there etcd || keep tools/bin/etcd etcd ;;
   packages) packages "${packaging[@]}"; nfpm ;;
   release) packages "${packaging[@]}" lintian:lintian; nfpm ;;

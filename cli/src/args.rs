@@ -2,31 +2,36 @@
 
 mod admin;
 mod cluster;
+mod examples;
 mod filter;
+mod habits;
 mod node;
 mod token;
+mod value;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
-use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use jiff::SignedDuration;
 use pontoon_proto::v1::{LeaseState, ObjectKind};
+use pontoon_proto::value::{duration, switch};
 
 use crate::host::Host;
+use value::{label, mtu, not_empty, number, one_of};
 
 pub(crate) use admin::{AdminCommand, AuditArgs, CertCommand, ContextCommand};
 pub(crate) use cluster::{
-    BackupArgs, ClusterCommand, FirstNodeArgs, InitArgs, JoinArgs, JoinWith, LeaveArgs, RecoverArgs, RestoreArgs,
-    Setting, StatusArgs,
+    BackupArgs, ClusterCommand, FirstNodeArgs, InitArgs, JoinArgs, JoinWith, LeaveArgs, RecoverArgs, ResetArgs,
+    RestoreArgs, Setting, StatusArgs,
 };
 pub(crate) use filter::accepts;
 pub(crate) use node::{LabelChange, NodeCommand};
 pub(crate) use token::TokenCommand;
+pub(crate) use value::{Pair, map};
 
 /// Manage container networks that span many hosts
 #[derive(Debug, Parser)]
@@ -39,13 +44,30 @@ pub(crate) struct Cli {
 }
 
 impl Cli {
-    /// Checks the command line for a key that is given twice, and for an invalid join token. clap does not check the
-    /// token, because clap would print the text, and the text may contain a secret.
+    /// Returns the commands with their help.
+    pub(crate) fn help() -> clap::Command {
+        examples::with_examples(Self::command(), "")
+    }
+
+    /// Parses a command line.
     ///
     /// # Errors
     ///
-    /// A usage error that contains the key, or the problem with the token.
-    pub(crate) fn check(&self) -> Result<(), clap::Error> {
+    /// A usage error, or the help that the user has requested.
+    pub(crate) fn read(words: &[OsString]) -> Result<Self, clap::Error> {
+        let mut words = habits::joined(words);
+        let cli = loop {
+            match Self::help().try_get_matches_from(&words) {
+                Ok(matches) => break Self::from_arg_matches(&matches)?,
+                Err(error) => words = habits::translated(&words, &error).ok_or(error)?,
+            }
+        };
+        cli.check().map(|()| cli)
+    }
+
+    /// Checks the command line for a key that is given twice, and for an invalid join token. clap does not check the
+    /// token, because clap would print the text, and the text may contain a secret.
+    fn check(&self) -> Result<(), clap::Error> {
         let wrong = match &self.command {
             Command::Network(NetworkCommand::Create(create)) => {
                 twice(create.labels.iter().map(|pair| &pair.key)).map(|key| format!("--label sets {key:?} twice"))
@@ -58,7 +80,7 @@ impl Cli {
                 twice(changed.chain(rm)).map(|key| format!("label {key:?} is changed twice"))
             }
             Command::Cluster(ClusterCommand::Set { settings }) => {
-                let keys: Vec<String> = settings.iter().map(|setting| setting.key().to_owned()).collect();
+                let keys: Vec<String> = settings.iter().map(Setting::key).collect();
                 twice(keys.iter()).map(|key| format!("{key} is set twice"))
             }
             Command::Join(JoinArgs { token: JoinWith::Wrong(error), .. }) => Some(error.to_string()),
@@ -86,7 +108,7 @@ pub(crate) struct Global {
     #[arg(short, long, global = true, value_name = "CONTEXT", conflicts_with = "host")]
     pub(crate) context: Option<String>,
     /// Output format
-    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value_t = Format::Table)]
+    #[arg(short, long, alias = "format", global = true, value_name = "FORMAT", default_value = "table", value_parser = one_of::<Format>())]
     pub(crate) output: Format,
     /// Maximum time to wait for an answer, such as 500ms, 30s, 2m [default: 10s; 60s for slow commands]
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
@@ -113,6 +135,8 @@ pub(crate) enum Command {
     Join(JoinArgs),
     /// Remove this host from its cluster
     Leave(LeaveArgs),
+    /// Give a cloned host its own identity, without a change to the original or its cluster
+    Reset(ResetArgs),
     /// Write the replicated state of the cluster to a file
     Backup(BackupArgs),
     /// Create a cluster from a backup, with this host as the first node
@@ -128,6 +152,8 @@ pub(crate) enum Command {
     Upgrade(UpgradeCommand),
     /// Find problems on this host and in its cluster, and suggest solutions
     Doctor,
+    /// List the containers of all hosts
+    Ps(PsArgs),
     /// Test the path to a node or a container; show its kind, the round-trip time and the largest packet
     Ping(PingArgs),
     /// Collect information for a problem report
@@ -168,6 +194,7 @@ pub(crate) enum Command {
     /// Print the completion script for a shell, as in: `source <(pontoon completion bash)`
     Completion {
         /// Name of the shell
+        #[arg(value_parser = one_of::<Shell>())]
         shell: Shell,
     },
     /// Write a manual page for each command to a folder
@@ -198,7 +225,7 @@ pub(crate) enum NetworkCommand {
     /// List networks
     #[command(visible_alias = "list")]
     Ls {
-        /// List only networks with this label: label=KEY or label=KEY=VALUE; may be repeated
+        /// List only matching networks: name=TEXT, id=ID, label=KEY or label=KEY=VALUE; may be repeated
         #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::NETWORKS))]
         filters: Vec<Pair>,
         /// Print only names
@@ -242,28 +269,32 @@ pub(crate) struct CreateArgs {
     /// Address to reserve for the container with this name; may be repeated
     #[arg(long = "reserve", value_name = "NAME=IP")]
     pub(crate) reservations: Vec<Pair>,
-    /// MTU of the containers' interfaces, in bytes [default: the largest that fits all known paths]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    /// MTU of the containers' interfaces, in bytes; auto: lowered when a path shrinks [default: the largest that fits
+    /// all known paths]
+    #[arg(long, value_name = "N|auto", value_parser = mtu)]
     pub(crate) mtu: Option<u32>,
     /// VXLAN network identifier [default: the lowest free one from 65536]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = number(1..))]
     pub(crate) vni: Option<u32>,
     /// Encrypt the traffic between hosts [default: the cluster's encryption setting, at first off]
-    #[arg(long, value_name = "on|off", num_args = 0..=1, require_equals = true, default_missing_value = "on", value_parser = on_off)]
+    #[arg(long, value_name = "on|off", num_args = 0..=1, require_equals = true, default_missing_value = "on", value_parser = switch)]
     pub(crate) encrypted: Option<bool>,
     /// Block external traffic: containers reach only each other
     #[arg(long)]
     pub(crate) internal: bool,
     /// Label; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE")]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub(crate) labels: Vec<Pair>,
+    /// Description
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) description: Option<String>,
     /// Use --ipv4=false with --ipv6 for a network without IPv4 (Docker 28 or later)
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", hide_possible_values = true, action = clap::ArgAction::Set)]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", value_parser = switch, action = clap::ArgAction::Set)]
     pub(crate) ipv4: bool,
     /// Add an IPv6 subnet
     #[arg(long)]
     pub(crate) ipv6: bool,
-    /// Create the network even if a subnet overlaps a route of a node
+    /// Create the network even if a subnet overlaps a route of a node, Docker reserves the name, or no node can encrypt
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Wait until the container engine of every ready node has the network
@@ -287,7 +318,7 @@ pub(crate) struct SetArgs {
     #[arg(long, group = "change", value_name = "TEXT")]
     pub(crate) description: Option<String>,
     /// Switch the encryption of the traffic between hosts; on lowers the MTU if necessary
-    #[arg(long, group = "change", value_name = "on|off", value_parser = on_off)]
+    #[arg(long, group = "change", value_name = "on|off", num_args = 0..=1, default_missing_value = "on", value_parser = switch)]
     pub(crate) encrypted: Option<bool>,
     /// Switch without this node, whose containers are cut off until its daemon follows; may be repeated
     #[arg(long, value_name = "NODE", value_delimiter = ',', requires = "encrypted")]
@@ -297,26 +328,9 @@ pub(crate) struct SetArgs {
     pub(crate) detach: bool,
 }
 
-fn on_off(text: &str) -> Result<bool, &'static str> {
-    match text {
-        "on" | "true" => Ok(true),
-        "off" | "false" => Ok(false),
-        _ => Err("use on or off"),
-    }
-}
-
-/// Parses an MTU. Returns 0 for `auto`, as the API expects.
-fn mtu(text: &str) -> Result<u32, &'static str> {
-    match text.parse() {
-        Ok(mtu @ 1..) => Ok(mtu),
-        _ if text == "auto" => Ok(0),
-        _ => Err("use a number of bytes, such as 1400, or auto"),
-    }
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
-    /// List the addresses of containers; --state free lists released addresses
+    /// List the addresses of containers; --state also lists spare and free addresses
     #[command(visible_alias = "list")]
     Ls {
         /// Name or id of a network, to list only its leases
@@ -326,7 +340,7 @@ pub(crate) enum LeaseCommand {
         #[arg(long)]
         node: Option<String>,
         /// State of the leases to list
-        #[arg(long, value_enum)]
+        #[arg(long, value_parser = one_of::<StateArg>())]
         state: Option<StateArg>,
         /// List only matching leases: network=NETWORK, node=NODE or state=STATE; may be repeated
         #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::LEASES))]
@@ -354,15 +368,27 @@ pub(crate) enum DnsCommand {
         /// Name, alias, id or address of a container
         #[arg(value_parser = not_empty)]
         name: String,
-        /// Name or id of the network to search
+        /// Name or id of the network to search [default: all networks]
         #[arg(long)]
-        network: String,
+        network: Option<String>,
     },
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct PsArgs {
+    /// List stopped containers, too
+    #[arg(short, long)]
+    pub(crate) all: bool,
+    /// Print only names
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) read: ReadArgs,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct PingArgs {
-    /// Name or id of a node, or name, alias, id or address of a container
+    /// Name, id or address of a node, or name, alias, id or address of a container
     #[arg(value_parser = not_empty)]
     pub(crate) target: String,
     /// Name or id of the container's network
@@ -418,7 +444,7 @@ pub(crate) struct WatchArgs {
     #[arg(long = "network", value_name = "NETWORK")]
     pub(crate) networks: Vec<String>,
     /// Kind of objects to show; may be repeated [default: all permitted kinds except audited]
-    #[arg(long = "kind", value_enum, value_name = "KIND")]
+    #[arg(long = "kind", value_name = "KIND", value_parser = one_of::<KindArg>())]
     pub(crate) kinds: Vec<KindArg>,
     /// Show only changes after this index; 0 shows all existing objects first
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
@@ -473,11 +499,11 @@ pub(crate) struct AttachArgs {
     /// Name or id of the network
     #[arg(long)]
     pub(crate) network: String,
-    /// File of the network namespace, such as /run/netns/c1
+    /// Name or file of the network namespace, such as c1 or /run/netns/c1
     #[arg(long, group = "namespace", value_name = "PATH", value_parser = not_empty)]
     pub(crate) netns: Option<String>,
     /// Id of a process in the network namespace
-    #[arg(long, group = "namespace", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, group = "namespace", value_parser = number(1..))]
     pub(crate) pid: Option<u32>,
     /// Name of the container [default: the last part of PATH, or pid-PID]
     #[arg(long, value_name = "CONTAINER")]
@@ -502,57 +528,15 @@ pub(crate) struct DetachArgs {
     /// Name or id of the network [default: all networks of the container]
     #[arg(long)]
     pub(crate) network: Option<String>,
-    /// File of the network namespace, such as /run/netns/c1
+    /// Name or file of the network namespace, such as c1 or /run/netns/c1
     #[arg(long, group = "container", value_name = "PATH", value_parser = not_empty)]
     pub(crate) netns: Option<String>,
     /// Id of a process in the network namespace
-    #[arg(long, group = "container", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, group = "container", value_parser = number(1..))]
     pub(crate) pid: Option<u32>,
     /// Name of the container on this host
     #[arg(long, group = "container", value_name = "CONTAINER", value_parser = not_empty)]
     pub(crate) name: Option<String>,
-}
-
-/// `KEY=VALUE`. The key is never empty, but the value may be empty.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Pair {
-    /// Text before the first `=`.
-    pub(crate) key: String,
-    /// Text after the first `=`.
-    pub(crate) value: String,
-}
-
-impl FromStr for Pair {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once('=') {
-            Some((key, value)) if !key.is_empty() => Ok(Self { key: key.to_owned(), value: value.to_owned() }),
-            Some(_) => Err("the key before the = is empty".to_owned()),
-            None => Err("the = is missing".to_owned()),
-        }
-    }
-}
-
-/// Converts pairs to a map for an API request.
-pub(crate) fn map(pairs: &[Pair]) -> BTreeMap<String, String> {
-    pairs.iter().map(|pair| (pair.key.clone(), pair.value.clone())).collect()
-}
-
-/// Parses a duration such as `500ms`, `30s` or `2m`. A number without a unit is in seconds.
-fn duration(text: &str) -> Result<Duration, String> {
-    let parsed = match text.parse::<u32>() {
-        Ok(seconds) => SignedDuration::from_secs(seconds.into()),
-        Err(_) => text.parse().map_err(|_| "not a duration such as 500ms, 30s or 2m".to_owned())?,
-    };
-    match Duration::try_from(parsed) {
-        Ok(duration) if !duration.is_zero() => Ok(duration),
-        _ => Err("must be longer than 0 s".to_owned()),
-    }
-}
-
-fn not_empty(text: &str) -> Result<String, String> {
-    if text.trim().is_empty() { Err("is empty".to_owned()) } else { Ok(text.trim().to_owned()) }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Contexts: addresses and credentials for remote clusters. `pontoon admin cert create` writes the context file, and
 //! `pontoon context add` copies the file to the user's configuration folder.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -14,8 +14,8 @@ use crate::file;
 
 /// Name of the context for this host's own daemon.
 pub(crate) const LOCAL_CONTEXT: &str = "default";
-/// Advice after an invalid context file.
-const HINT: &str = "use a file that pontoon admin cert create has written";
+/// Number of bytes that are read from a new context file. A file has a few kilobytes.
+const MAX_BYTES: u64 = 1 << 20;
 
 /// Access to a remote cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,11 +51,13 @@ impl Context {
     /// When the file is no context, or the name is taken.
     pub(crate) fn add(name: &str, path: &Path) -> Result<Self, Failure> {
         check_name(name)?;
-        let text = if path == Path::new("-") { io::read_to_string(io::stdin()) } else { fs::read_to_string(path) };
-        let text = text.map_err(|error| cannot("read", path, &error))?;
-        let file = ContextFile::parse(&text).ok_or_else(|| {
-            Failure::local("INVALID_CONTEXT", format!("{} is not a context file", path.display()), HINT)
-        })?;
+        let mut bytes = Vec::new();
+        let read = match path == Path::new("-") {
+            true => io::stdin().take(MAX_BYTES).read_to_end(&mut bytes),
+            false => fs::File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes)),
+        };
+        read.map_err(|error| cannot("read", path, &error))?;
+        let file = parse(&bytes, path)?;
         let path = folder()?.join(name);
         if path.exists() {
             let message = format!("a context {name} already exists");
@@ -63,7 +65,7 @@ impl Context {
             return Err(Failure::local("CONTEXT_EXISTS", message, hint));
         }
         let first = names()?.is_empty() && current()?.is_none();
-        write(&path, text.as_bytes())?;
+        write(&path, &bytes)?;
         if first {
             use_from_now_on(name)?;
         }
@@ -78,15 +80,19 @@ impl Context {
     pub(crate) fn named(name: &str) -> Result<Self, Failure> {
         check_name(name)?;
         let path = folder()?.join(name);
-        let text = match fs::read_to_string(&path) {
+        let bytes = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(no_context(name)),
             read => read.map_err(|error| cannot("read", &path, &error))?,
         };
-        let file = ContextFile::parse(&text).ok_or_else(|| {
-            Failure::local("INVALID_CONTEXT", format!("{} is not a valid context file", path.display()), HINT)
-        })?;
-        Ok(Self { name: name.to_owned(), file })
+        Ok(Self { name: name.to_owned(), file: parse(&bytes, &path)? })
     }
+}
+
+fn parse(bytes: &[u8], path: &Path) -> Result<ContextFile, Failure> {
+    ContextFile::read(bytes).map_err(|error| {
+        let hint = "use a file that pontoon admin cert create has written";
+        Failure::local("INVALID_CONTEXT", format!("{} is not a context file: {error}", path.display()), hint)
+    })
 }
 
 /// Returns all contexts. This host's daemon comes first.

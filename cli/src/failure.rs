@@ -79,6 +79,7 @@ impl Failure {
             Code::Unimplemented => {
                 "pontoon and pontoond have different versions: compare `pontoon --version` with `pontoon status`"
             }
+            Code::OutOfRange => "a request may have 1 MiB: use fewer or shorter labels, aliases and reservations",
             _ => "see the daemon's log",
         };
         let message = match status.message() {

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::{env, fmt};
 
+use pontoon_proto::value::trimmed;
+
 use crate::args::Global;
 use crate::context::{self, Context, LOCAL_CONTEXT};
 use crate::failure::Failure;
@@ -28,7 +30,8 @@ impl Host {
     ///
     /// When the context does not exist, or the environment has an invalid address.
     pub(crate) fn of(global: &Global) -> Result<Self, Failure> {
-        let environment = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+        let environment =
+            |name: &str| env::var(name).ok().map(|value| trimmed(&value).to_owned()).filter(|value| !value.is_empty());
         let host = match (&global.host, &global.context) {
             (None, None) => environment("PONTOON_HOST").map(|text| text.parse()).transpose(),
             (host, _) => Ok(host.clone()),

@@ -12,13 +12,13 @@ mod file;
 mod host;
 mod output;
 mod render;
+mod secret;
 mod session;
 
-use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
+use std::{env, fs};
 
-use clap::{CommandFactory, Parser};
 use clap_complete::CompleteEnv;
 
 use args::{Cli, Command, SupportCommand};
@@ -28,13 +28,10 @@ use session::Session;
 
 fn main() -> ExitCode {
     CompleteEnv::with_factory(complete::command).var(complete::VARIABLE).complete();
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::read(&Vec::from_iter(env::args_os())) {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };
-    if let Err(error) = cli.check() {
-        return usage(&error);
-    }
     let output = Output::new(cli.global.output);
     if let Command::Completion { shell } = cli.command {
         return finish(&output, output.bytes(complete::script(shell).as_bytes()));
@@ -68,7 +65,7 @@ fn usage(error: &clap::Error) -> ExitCode {
 
 /// Writes the manual pages, one file for each command.
 fn manual(folder: &Path) -> Result<(), Failure> {
-    let written = fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder));
+    let written = fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Cli::help(), folder));
     written.map_err(|error| {
         let message = format!("cannot write the manual pages into {}: {error}", folder.display());
         Failure::local("LOCAL", message, "use a folder with write access")
@@ -82,6 +79,9 @@ async fn run(cli: &Cli, output: &Output) -> Result<(), Failure> {
             command::bundle(file.as_deref(), &cli.global, output).await
         }
         Command::Version => command::version(&cli.global, output).await,
+        Command::Doctor => command::doctor(&cli.global, output).await,
+        Command::Ping(args) => command::ping(args, &cli.global, output).await,
+        Command::Reset(args) => command::reset(args, &cli.global, output).await,
         command => command::run(command, &Session::open(&cli.global).await?, output).await,
     }
 }

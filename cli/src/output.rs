@@ -87,6 +87,11 @@ impl Output {
         Ok(())
     }
 
+    /// Returns whether the output is text for people.
+    pub(crate) fn is_text(&self) -> bool {
+        self.format == Format::Table
+    }
+
     /// Returns whether the reader of standard output has closed the pipe.
     pub(crate) fn closed(&self) -> bool {
         self.closed.get()

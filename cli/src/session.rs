@@ -10,6 +10,7 @@ use futures::future::select_ok;
 use hyper_util::rt::TokioIo;
 use indicatif::{ProgressBar, ProgressStyle};
 use pontoon_proto::ContextFile;
+use pontoon_proto::v1::StatusRequest;
 use pontoon_proto::v1::admin_service_client::AdminServiceClient;
 use pontoon_proto::v1::cluster_service_client::ClusterServiceClient;
 use pontoon_proto::v1::diagnosis_service_client::DiagnosisServiceClient;
@@ -22,7 +23,7 @@ use pontoon_proto::v1::watch_service_client::WatchServiceClient;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use tonic::{Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 use tower::service_fn;
 
 use crate::args::Global;
@@ -43,6 +44,13 @@ const NEXT_NODE_DELAY: Duration = Duration::from_millis(250);
 
 /// Delay before a spinner appears.
 const SPINNER_DELAY: Duration = Duration::from_secs(1);
+
+/// Major and minor number of a release.
+type Release = [u32; 2];
+/// Release 0.2.
+pub(crate) const V0_2: Release = [0, 2];
+/// Release 0.3.
+pub(crate) const V0_3: Release = [0, 3];
 
 /// Kind of a request: the default timeout, and the possible effect of a request without an answer.
 #[derive(Debug, Clone, Copy)]
@@ -104,7 +112,44 @@ impl Session {
         let limit = self.limit.unwrap_or(kind.limit);
         let answer = timeout(limit, with_spinner(waiting, request)).await;
         let answer = answer.map_err(|_| Failure::timeout(&self.host, limit, kind.effect))?;
-        answer.map(Response::into_inner).map_err(|status| Failure::from_status(&status, &self.host, kind.effect))
+        let status = match answer {
+            Ok(answer) => return Ok(answer.into_inner()),
+            Err(status) => status,
+        };
+        // A remote daemon gives this answer also to an unknown admin, who cannot read the version.
+        if status.code() == Code::Unimplemented
+            && let Some(version) = self.version().await
+        {
+            let failure = Failure::ignored(format!("pontoond {version} does not have this command"));
+            return Err(Failure { reason: "UNIMPLEMENTED".to_owned(), ..failure });
+        }
+        Err(Failure::from_status(&status, &self.host, kind.effect))
+    }
+
+    /// Checks that the daemon knows the options of a request, because an old daemon ignores unknown fields. Each option
+    /// has three parts: whether the user has given it, its name, and its first release.
+    ///
+    /// # Errors
+    ///
+    /// When the daemon is too old for an option.
+    pub(crate) async fn require(&self, options: &[(bool, &str, Release)]) -> Result<(), Failure> {
+        let given = options.iter().filter(|(is_given, ..)| *is_given);
+        let Some((_, option, [major, minor])) = given.max_by_key(|(.., release)| release) else { return Ok(()) };
+        let answer = match self.call(Kind::READ, "reading the version", self.cluster().status(StatusRequest {})).await {
+            Err(failure) if failure.reason == "UNIMPLEMENTED" => return Ok(()),
+            answer => answer?,
+        };
+        let numbers: Vec<u32> = answer.version.split('.').map_while(|number| number.parse().ok()).collect();
+        if numbers.is_empty() || numbers.as_slice() >= &[*major, *minor] {
+            return Ok(());
+        }
+        Err(Failure::ignored(format!("{option} needs pontoond {major}.{minor}, and {} runs", answer.version)))
+    }
+
+    /// Returns the version of the daemon, if the daemon tells it.
+    async fn version(&self) -> Option<String> {
+        let answer = timeout(self.limit.unwrap_or(SHORT_TIMEOUT), self.cluster().status(StatusRequest {})).await;
+        Some(answer.ok()?.ok()?.into_inner().version)
     }
 
     /// Waits for the next message of a stream without a timeout. Returns `None` at the end of the stream.

@@ -77,6 +77,8 @@ fn create_prints_the_name_and_passes_everything_on() {
         no_ipv4: false,
         force: true,
         wait: true,
+        description: String::new(),
+        mtu_auto: false,
     };
     assert_eq!(*daemon.seen.create.lock().unwrap(), Some(expected));
 }
@@ -445,7 +447,7 @@ fn a_name_is_explained() {
     let done = run(&daemon, "dns query missing --network my-overlay");
     assert_eq!((done.code, done.stdout.as_str()), (Some(1), ""));
     assert!(done.stderr.starts_with("error:") && done.stderr.contains("hint:"), "{}", done.stderr);
-    assert_eq!(run(&daemon, "dns query centos2").code, Some(2));
+    assert_eq!(run(&daemon, "dns query centos2").stdout.matches("10.0.0.3").count(), 2, "one answer for each network");
 }
 
 #[test]

@@ -21,6 +21,7 @@ use crate::member::switching::Switching;
 use crate::member::tunnels::TunnelTests;
 use crate::member::{AtWork, Background, Member, attach, clock, hosts, path_mtu, probe, report};
 use crate::periodic::{Periodic, repeat};
+use crate::plan::observed::HostFacts;
 use crate::plan::switching::may_have_missed_a_switch;
 use crate::reconcile::{self, StateSource};
 use crate::{docker, names};
@@ -87,7 +88,7 @@ pub(crate) fn start(
     let reports = report::Reports {
         member: member.clone(),
         passes: member.reconciler.status(),
-        engine: move || engine.version(),
+        engine: move |facts: &mut HostFacts| engine.describe(facts),
         egress_subnet: daemon.config.egress_subnet,
         reported: None,
     };

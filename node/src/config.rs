@@ -3,20 +3,22 @@
 
 pub mod manual;
 pub mod units;
+pub(crate) mod value;
 
-use std::fs;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::{env, fmt, fs, io};
 
-use clap::{Args, Parser, ValueEnum};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, ValueEnum};
 use ipnet::IpNet;
+use pontoon_proto::value::{switch, text, trimmed};
 use pontoon_proto::{DEFAULT_PEER_PORT, DEFAULT_TUNNEL_PORT, DEFAULT_VXLAN_PORT};
 use serde::Deserialize;
 use thiserror::Error;
 
 use crate::plan::desired::Names;
 use crate::plan::switching::TunnelOptions;
+use value::{FromText, from_file};
 
 /// Default path of the configuration file. The file is optional.
 pub const DEFAULT_FILE: &str = "/etc/pontoon/pontoon.toml";
@@ -24,9 +26,16 @@ pub const DEFAULT_FILE: &str = "/etc/pontoon/pontoon.toml";
 /// Default port of the status page: the next port after [`DEFAULT_PEER_PORT`].
 const DEFAULT_PAGE_PORT: u16 = DEFAULT_PEER_PORT + 1;
 
+/// Port of the metrics if the option names none.
+const DEFAULT_METRICS_PORT: u16 = DEFAULT_PEER_PORT + 2;
+
+/// Default socket of Docker's API.
+const DOCKER_SOCKET: &str = "/run/docker.sock";
+
 /// All arguments of `pontoond`.
 #[derive(Debug, Parser)]
 #[command(name = "pontoond", version, about = "Pontoon's daemon: one on each host")]
+#[command(after_help = "Example:\n  pontoond --listen ens33 --metrics :7302 --check-config")]
 #[non_exhaustive]
 pub struct Arguments {
     /// Configuration of the daemon.
@@ -36,6 +45,29 @@ pub struct Arguments {
     /// Write the files for systemd below this folder, such as /usr/local/lib, and exit
     #[arg(long, value_name = "FOLDER")]
     pub units: Option<PathBuf>,
+
+    /// Check the options and the configuration file, print the result, and exit
+    #[arg(long)]
+    pub check_config: bool,
+
+    /// Examine this host for pontoon doctor, and exit
+    #[arg(long, hide = true)]
+    pub examine: bool,
+}
+
+impl Arguments {
+    /// Parses the arguments and the environment of this process, and exits after an error. An empty variable sets nothing.
+    pub fn of_process() -> Self {
+        let is_empty = |name| env::var(name).is_ok_and(|value| trimmed(&value).is_empty());
+        let command = Self::command().mut_args(|option| {
+            if option.get_env().map(ToOwned::to_owned).is_some_and(is_empty) {
+                option.env(None::<&str>)
+            } else {
+                option
+            }
+        });
+        Self::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
+    }
 }
 
 /// The command line of `pontoond`.
@@ -67,41 +99,50 @@ pub struct Options {
     #[arg(long, env = "PONTOON_SOCKET", value_name = "PATH")]
     pub socket: Option<PathBuf>,
 
-    /// Address and TCP port for the other nodes [default: port 7300 on all addresses]
-    #[arg(long, env = "PONTOON_LISTEN", value_name = "ADDR:PORT")]
+    /// Address or interface, and TCP port, for the other nodes [default: port 7300 on all addresses]
+    #[arg(long, env = "PONTOON_LISTEN", value_name = "ADDR:PORT", value_parser = SocketAddr::from_text)]
+    #[serde(default, deserialize_with = "from_file")]
     pub listen: Option<SocketAddr>,
 
     /// UDP port of VXLAN, for a cluster that this daemon creates [default: 4789]
-    #[arg(long, env = "PONTOON_VXLAN_PORT", value_name = "PORT")]
+    #[arg(long, env = "PONTOON_VXLAN_PORT", value_name = "PORT", value_parser = u16::from_text)]
+    #[serde(default, deserialize_with = "from_file")]
     pub vxlan_port: Option<u16>,
 
     /// First of the two UDP ports for encrypted traffic [default: 51871]
-    #[arg(long, env = "PONTOON_TUNNEL_PORT", value_name = "PORT")]
+    #[arg(long, env = "PONTOON_TUNNEL_PORT", value_name = "PORT", value_parser = u16::from_text)]
+    #[serde(default, deserialize_with = "from_file")]
     pub tunnel_port: Option<u16>,
 
     /// Public address at which the other nodes reach these two ports [default: the data address]
-    #[arg(long, env = "PONTOON_TUNNEL_ADDR", value_name = "ADDR")]
+    #[arg(long, env = "PONTOON_TUNNEL_ADDR", value_name = "ADDR", value_parser = IpAddr::from_text)]
+    #[serde(default, deserialize_with = "from_file")]
     pub tunnel_addr: Option<IpAddr>,
 
     /// Network namespace of the overlay bridges [default: pontoon]
-    #[arg(long, env = "PONTOON_NETNS", value_name = "NAME")]
+    #[arg(long, env = "PONTOON_NETNS", value_name = "NAME", value_parser = String::from_text)]
+    #[serde(default, deserialize_with = "from_file")]
     pub netns: Option<String>,
 
     /// Bridge for the external traffic of containers [default: pontoon_gw]
-    #[arg(long, env = "PONTOON_GATEWAY_BRIDGE", value_name = "NAME")]
+    #[arg(long, env = "PONTOON_GATEWAY_BRIDGE", value_name = "NAME", value_parser = String::from_text)]
+    #[serde(default, deserialize_with = "from_file")]
     pub gateway_bridge: Option<String>,
 
     /// IPv4 subnet of the gateway bridge [default: the first free of 172.18.0.0/16 to 172.31.0.0/16, then of the /20s
     /// of 192.168.0.0/16]
-    #[arg(long, env = "PONTOON_EGRESS_SUBNET", value_name = "CIDR")]
+    #[arg(long, env = "PONTOON_EGRESS_SUBNET", value_name = "CIDR", value_parser = IpNet::from_text)]
+    #[serde(default, deserialize_with = "from_file")]
     pub egress_subnet: Option<IpNet>,
 
     /// Forward the frames of containers past the bridges, where the kernel can [default: on]
-    #[arg(long, env = "PONTOON_FAST_PATH", value_name = "on|off", hide_possible_values = true)]
+    #[arg(long, env = "PONTOON_FAST_PATH", value_name = "on|off", value_parser = Switch::from_text)]
+    #[serde(default, deserialize_with = "from_file")]
     pub fast_path: Option<Switch>,
 
     /// Socket of Docker's API; "off": do not work with Docker [default: /run/docker.sock]
     #[arg(long, env = "PONTOON_DOCKER", value_name = "PATH|off")]
+    #[serde(default, deserialize_with = "from_file")]
     pub docker: Option<PathBuf>,
 
     /// Socket of this daemon's Docker drivers; the file name is the driver name [default:
@@ -111,14 +152,17 @@ pub struct Options {
 
     /// Address and port of the status page for browsers; "off": no page [default: 127.0.0.1:7301]
     #[arg(long, env = "PONTOON_PAGE", value_name = "ADDR:PORT|off")]
+    #[serde(default, deserialize_with = "from_file")]
     pub page: Option<String>,
 
     /// Address and port of the metrics for Prometheus; "off": no metrics [default: off]
     #[arg(long, env = "PONTOON_METRICS", value_name = "ADDR:PORT|off")]
+    #[serde(default, deserialize_with = "from_file")]
     pub metrics: Option<String>,
 
-    /// Format of the log lines [default: text]
-    #[arg(long, env = "PONTOON_LOG_FORMAT", value_name = "FORMAT")]
+    /// Format of the log lines [default: text] [possible values: text, json]
+    #[arg(long, env = "PONTOON_LOG_FORMAT", value_name = "FORMAT", value_parser = LogFormat::from_text)]
+    #[serde(default, deserialize_with = "from_file")]
     pub log_format: Option<LogFormat>,
 
     /// Log level, or directives such as info,pontoon_store=debug [default: info,openraft=error,netlink_proto=off]
@@ -205,11 +249,39 @@ impl Config {
     }
 }
 
+/// Prints the options in the form of the file.
+impl fmt::Display for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = |path: &Path| path.display().to_string();
+        let or_off = |value: Option<String>| Some(value.unwrap_or_else(|| "off".to_owned()));
+        let options = [
+            ("data_dir", Some(path(&self.data_dir))),
+            ("socket", Some(path(&self.socket))),
+            ("listen", Some(self.listen.to_string())),
+            ("vxlan_port", Some(self.vxlan_port.to_string())),
+            ("tunnel_port", Some(self.tunnel.port.to_string())),
+            ("tunnel_addr", self.tunnel.public_addr.map(|address| address.to_string())),
+            ("netns", Some(self.netns.clone())),
+            ("gateway_bridge", Some(self.gateway_bridge.clone())),
+            ("egress_subnet", self.egress_subnet.map(|subnet| subnet.to_string())),
+            ("fast_path", or_off(self.fast_path.then(|| "on".to_owned()))),
+            ("docker", or_off(self.docker.as_ref().map(|docker| path(&docker.socket)))),
+            ("docker_plugin", self.docker.as_ref().map(|docker| path(&docker.plugin))),
+            ("page", or_off(self.page.map(|page| page.address.to_string()))),
+            ("metrics", or_off(self.metrics.map(|address| address.to_string()))),
+            ("log_format", Some(format!("{:?}", self.log_format).to_lowercase())),
+            ("log_level", Some(self.log_level.clone())),
+        ];
+        let mut set = options.into_iter().filter_map(|(key, value)| Some((key, toml::Value::String(value?))));
+        set.try_for_each(|(key, value)| writeln!(f, "{key} = {value}"))
+    }
+}
+
 /// Error in the configuration.
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("cannot read the configuration file {path}: {source}; use another file with --config")]
+    #[error("cannot read the configuration file {path}: {source}; or use another file with --config")]
     Read {
         /// Path of the file.
         path: PathBuf,
@@ -248,14 +320,16 @@ pub fn load(command_line: CommandLine) -> Result<Config, ConfigError> {
 }
 
 fn read_file(path: &Path) -> Result<Options, ConfigError> {
-    let text = fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
+    let unread = |source| ConfigError::Read { path: path.into(), source };
+    let bytes = fs::read(path).map_err(unread)?;
+    let text = text(&bytes).map_err(|error| unread(io::Error::new(io::ErrorKind::InvalidData, error)))?;
     toml::from_str(&text).map_err(|source| ConfigError::Parse { path: path.into(), source: Box::new(source) })
 }
 
 fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
     let config = Config {
-        data_dir: given.data_dir.or(file.data_dir).unwrap_or_else(|| "/var/lib/pontoon".into()),
-        socket: given.socket.or(file.socket).unwrap_or_else(|| "/run/pontoon/pontoon.sock".into()),
+        data_dir: given.data_dir.or(file.data_dir).map_or_else(|| "/var/lib/pontoon".into(), value::path),
+        socket: given.socket.or(file.socket).map_or_else(|| "/run/pontoon/pontoon.sock".into(), value::path),
         listen: given.listen.or(file.listen).unwrap_or_else(|| ([0u16; 8], DEFAULT_PEER_PORT).into()),
         vxlan_port: given.vxlan_port.or(file.vxlan_port).unwrap_or(DEFAULT_VXLAN_PORT),
         tunnel: TunnelOptions {
@@ -266,20 +340,32 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
         gateway_bridge: given.gateway_bridge.or(file.gateway_bridge).unwrap_or_else(|| "pontoon_gw".into()),
         egress_subnet: given.egress_subnet.or(file.egress_subnet),
         fast_path: given.fast_path.or(file.fast_path) != Some(Switch::Off),
-        docker: docker(given.docker.or(file.docker), given.docker_plugin.or(file.docker_plugin)),
+        docker: docker(given.docker.or(file.docker), given.docker_plugin.or(file.docker_plugin))?,
         page: page(given.page.or(file.page))?,
         metrics: metrics(given.metrics.or(file.metrics))?,
         log_format: given.log_format.or(file.log_format).unwrap_or_default(),
-        log_level: given.log_level.or(file.log_level).unwrap_or_else(|| "info,openraft=error,netlink_proto=off".into()),
+        log_level: log_level(given.log_level.or(file.log_level))?,
     };
     check(&config)?;
     Ok(config)
 }
 
-fn docker(socket: Option<PathBuf>, plugin: Option<PathBuf>) -> Option<DockerConfig> {
-    let socket = socket.unwrap_or_else(|| "/run/docker.sock".into());
-    let plugin = plugin.unwrap_or_else(|| "/run/docker/plugins/pontoon.sock".into());
-    (socket != Path::new("off")).then_some(DockerConfig { socket, plugin })
+fn docker(socket: Option<PathBuf>, plugin: Option<PathBuf>) -> Result<Option<DockerConfig>, ConfigError> {
+    let plugin = plugin.map_or_else(|| "/run/docker/plugins/pontoon.sock".into(), value::path);
+    let socket = socket.map_or_else(|| DOCKER_SOCKET.into(), value::path);
+    let text = socket.to_string_lossy();
+    let socket = match (switch(&text), text.split_once("://")) {
+        (Ok(false), _) => return Ok(None),
+        (Ok(true), _) => DOCKER_SOCKET.into(),
+        (_, Some(("unix", path))) => path.into(),
+        // A word that names no file is a mistyped switch.
+        (_, None) if text.contains(['/', '.']) || socket.exists() => socket.clone(),
+        _ => {
+            let why = "use the path of a unix socket, such as /run/docker.sock, or off";
+            return Err(ConfigError::Value { option: "docker", value: text.into_owned(), why });
+        }
+    };
+    Ok(Some(DockerConfig { socket, plugin }))
 }
 
 fn page(given: Option<String>) -> Result<Option<PageConfig>, ConfigError> {
@@ -287,20 +373,31 @@ fn page(given: Option<String>) -> Result<Option<PageConfig>, ConfigError> {
         return Ok(Some(PageConfig { address: (Ipv4Addr::LOCALHOST, DEFAULT_PAGE_PORT).into(), given: false }));
     };
     let why = "use an address and a port, such as 127.0.0.1:7301, or off";
-    Ok(address("page", value, why)?.map(|address| PageConfig { address, given: true }))
+    Ok(address("page", value, DEFAULT_PAGE_PORT, why)?.map(|address| PageConfig { address, given: true }))
 }
 
 fn metrics(given: Option<String>) -> Result<Option<SocketAddr>, ConfigError> {
     let why = "use an address and a port, such as 127.0.0.1:7302, or off";
-    given.map_or(Ok(None), |value| address("metrics", value, why))
+    given.map_or(Ok(None), |value| address("metrics", value, DEFAULT_METRICS_PORT, why))
 }
 
-/// Returns the address and the port in a value. `None`: the value is `off`.
-fn address(option: &'static str, value: String, why: &'static str) -> Result<Option<SocketAddr>, ConfigError> {
-    if value == "off" {
-        return Ok(None);
+/// Returns the address and the port in a value. `on` stands for loopback, and `off` for no address.
+fn address(
+    option: &'static str,
+    value: String,
+    port: u16,
+    why: &'static str,
+) -> Result<Option<SocketAddr>, ConfigError> {
+    match switch(&value) {
+        Ok(on) => Ok(on.then(|| (Ipv4Addr::LOCALHOST, port).into())),
+        Err(_) => value::socket_address(&value, port).map(Some).ok_or(ConfigError::Value { option, value, why }),
     }
-    value.parse().map(Some).map_err(|_| ConfigError::Value { option, value, why })
+}
+
+fn log_level(given: Option<String>) -> Result<String, ConfigError> {
+    let Some(value) = given else { return Ok("info,openraft=error,netlink_proto=off".into()) };
+    let why = "use error, warn, info, debug or trace, or directives such as info,pontoon_store=debug";
+    value::log_level(&value).ok_or(ConfigError::Value { option: "log-level", value, why })
 }
 
 fn check(config: &Config) -> Result<(), ConfigError> {
@@ -340,104 +437,4 @@ fn is_plain_name(name: &str, max: usize) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse(text: &str) -> Result<Options, toml::de::Error> {
-        toml::from_str(text)
-    }
-
-    #[test]
-    fn given_beats_file_beats_default() {
-        let file = parse("netns = 'from-file'\nvxlan_port = 8472\nlog_format = 'json'").unwrap();
-        let given = Options { netns: Some("given".into()), ..Options::default() };
-        let config = resolve(given, file).unwrap();
-        assert_eq!((config.netns.as_str(), config.vxlan_port), ("given", 8472));
-        assert_eq!(config.log_format, LogFormat::Json);
-        assert_eq!(config.listen.to_string(), "[::]:7300");
-        assert_eq!(config.data_dir, Path::new("/var/lib/pontoon"));
-    }
-
-    #[test]
-    fn a_flag_beats_its_environment_variable() {
-        let line = CommandLine::try_parse_from(["pontoond", "--netns", "flag"]).unwrap();
-        assert_eq!(line.options.netns.as_deref(), Some("flag"));
-        let names: Vec<_> = <CommandLine as clap::CommandFactory>::command()
-            .get_arguments()
-            .filter_map(|arg| Some((arg.get_long()?.to_owned(), arg.get_env().map(ToOwned::to_owned))))
-            .filter(|(long, env)| env.is_none() && !matches!(long.as_str(), "help" | "version" | "man"))
-            .collect();
-        assert!(names.is_empty(), "options without an environment variable: {names:?}");
-    }
-
-    #[test]
-    fn the_page_is_at_loopback_elsewhere_or_nowhere() {
-        let page = |given: Option<&str>, file: &str| {
-            let given = Options { page: given.map(str::to_owned), ..Options::default() };
-            let page = resolve(given, parse(file).unwrap()).unwrap().page;
-            page.map(|page| (page.address.to_string(), page.given))
-        };
-        let at = |address: &str, given| Some((address.to_owned(), given));
-        assert_eq!(page(None, ""), at("127.0.0.1:7301", false));
-        assert_eq!(page(None, "page = '0.0.0.0:80'"), at("0.0.0.0:80", true));
-        assert_eq!(page(Some("127.0.0.1:7301"), "page = 'off'"), at("127.0.0.1:7301", true));
-        assert_eq!(page(Some("[::1]:0"), "page = '0.0.0.0:80'"), at("[::1]:0", true));
-        assert_eq!(page(Some("off"), "page = '0.0.0.0:80'"), None);
-        assert_eq!(page(None, "page = 'off'"), None);
-    }
-
-    #[test]
-    fn metrics_are_nowhere_unless_asked_for() {
-        let metrics = |given: Option<&str>, file: &str| {
-            let given = Options { metrics: given.map(str::to_owned), ..Options::default() };
-            resolve(given, parse(file).unwrap()).unwrap().metrics.map(|address| address.to_string())
-        };
-        assert_eq!(metrics(None, ""), None);
-        assert_eq!(metrics(None, "metrics = '[::]:7302'").as_deref(), Some("[::]:7302"));
-        assert_eq!(metrics(Some("127.0.0.1:0"), "metrics = 'off'").as_deref(), Some("127.0.0.1:0"));
-        assert_eq!(metrics(Some("off"), "metrics = '[::]:7302'"), None);
-    }
-
-    #[test]
-    fn the_packaged_file_shows_the_defaults() {
-        let file = include_str!("../../packaging/pontoon.toml");
-        let keys: String = file
-            .lines()
-            .filter_map(|line| line.strip_prefix('#'))
-            .filter(|line| !line.starts_with(' '))
-            .map(|line| format!("{line}\n"))
-            .collect();
-        let shown = resolve(Options::default(), parse(&keys).unwrap()).unwrap();
-        let default = resolve(Options::default(), parse(file).unwrap()).unwrap();
-        assert_eq!(shown.page.unwrap().address, default.page.unwrap().address);
-        assert_eq!(format!("{:?}", Config { page: None, ..shown }), format!("{:?}", Config { page: None, ..default }));
-    }
-
-    #[test]
-    fn unknown_keys_are_refused_by_name() {
-        let error = parse("netns = 'a'\nnetnz = 'b'").unwrap_err().to_string();
-        assert!(error.contains("netnz") && error.contains("netns"), "{error}");
-    }
-
-    #[test]
-    fn values_out_of_range_are_refused_by_name() {
-        let wrong = [
-            ("vxlan_port = 0", "vxlan-port"),
-            ("netns = '../x'", "netns"),
-            ("netns = ''", "netns"),
-            ("gateway_bridge = 'much-too-long-name'", "gateway-bridge"),
-            ("egress_subnet = '172.18.0.1/16'", "egress-subnet"),
-            ("egress_subnet = '172.18.0.0/30'", "egress-subnet"),
-            ("egress_subnet = 'fd00::/64'", "egress-subnet"),
-            ("page = 'localhost:7301'", "page"),
-            ("page = '7301'", "page"),
-            ("page = ''", "page"),
-            ("metrics = '7302'", "metrics"),
-            ("metrics = 'localhost:7302'", "metrics"),
-        ];
-        for (text, option) in wrong {
-            let error = resolve(Options::default(), parse(text).unwrap()).unwrap_err().to_string();
-            assert!(error.starts_with(option), "{text}: {error}");
-        }
-    }
-}
+mod tests;

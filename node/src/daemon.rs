@@ -15,6 +15,7 @@ use crate::engine::EngineFacts;
 use crate::error::{DaemonError, ErrorKind};
 use crate::host;
 use crate::identity::DataDir;
+use crate::kernel::NeighbourLimits;
 use crate::member::Member;
 use crate::names::Resolver;
 
@@ -31,6 +32,10 @@ pub struct Daemon {
     pub slot: StoreSlot,
     /// Stops the daemon.
     pub stop: CancellationToken,
+    /// Ends the process, so that a new process takes over.
+    pub(crate) restart: CancellationToken,
+    /// Neighbour tables of the host.
+    pub(crate) neighbours: NeighbourLimits,
     /// Facts about Docker that the cluster's state does not have.
     pub(crate) engine: Arc<EngineFacts>,
     /// DNS names of containers.
@@ -41,6 +46,8 @@ pub struct Daemon {
     /// Task that renews this member's certificate.
     renewal: Renewing,
     settled: SetOnce<()>,
+    /// Answer to all requests, if the data folder is a copy of another host's folder.
+    copy: SetOnce<DaemonError>,
 }
 
 impl Daemon {
@@ -57,18 +64,33 @@ impl Daemon {
             member: RwLock::new(None),
             renewal: Renewing::default(),
             settled: SetOnce::new(),
+            copy: SetOnce::new(),
+            restart: CancellationToken::new(),
+            neighbours: NeighbourLimits::default(),
         }
     }
 
     /// Returns the member, or an error outside a cluster.
     pub fn member(&self) -> Result<Arc<Member>, DaemonError> {
+        self.check_original()?;
         self.try_member().ok_or_else(|| {
             DaemonError::new(
                 ErrorKind::NotInCluster,
                 "this node is in no cluster",
-                "pontoon init --advertise ADDR creates a cluster; pontoon join TOKEN joins an existing cluster",
+                "pontoon init creates a cluster; pontoon join TOKEN joins an existing cluster",
             )
         })
+    }
+
+    /// Returns an error if the data folder is a copy of another host's folder.
+    pub(crate) fn check_original(&self) -> Result<(), DaemonError> {
+        self.copy.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Records that the data folder is a copy, until the process ends.
+    pub(crate) fn set_copy(&self, error: DaemonError) {
+        // A second call has no effect.
+        let _ = self.copy.set(error);
     }
 
     /// Returns the member, or `None` outside a cluster.

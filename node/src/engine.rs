@@ -9,9 +9,11 @@ use std::time::Duration;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::object::Route;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::plan::observed::HostFacts;
 pub(crate) use silence::{CLUSTER_TIMEOUT, Silence};
 
 /// Maximum age of a created container that is expected to start next. `docker run` starts a container within a second,
@@ -35,12 +37,23 @@ pub(crate) struct EngineFacts {
     /// Whether the cluster answers the engine's requests.
     pub(crate) silence: Silence,
     version: Mutex<String>,
+    /// Ranges from which the engine takes the subnets of its own networks.
+    pub(crate) pools: Mutex<Vec<IpNet>>,
 }
 
 impl EngineFacts {
     /// Returns name and version of the engine. Empty if the engine is unreachable.
     pub(crate) fn version(&self) -> String {
         self.version.lock().clone()
+    }
+
+    /// Adds the engine's pools to the routes of the host. Returns name and version of the engine.
+    pub(crate) fn describe(&self, facts: &mut HostFacts) -> String {
+        let route = |pool: &IpNet| Route { destination: pool.trunc(), device: Route::ENGINE_POOL.to_owned() };
+        facts.routes.extend(self.pools.lock().iter().map(route));
+        facts.routes.sort();
+        facts.routes.dedup();
+        self.version()
     }
 
     /// Sets name and version of the engine. Empty: the engine is unreachable.

@@ -6,10 +6,10 @@ use std::path::Path;
 use ipnet::IpNet;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
-use nix::sys::socket::SockaddrStorage;
 use nix::unistd::gethostname;
 use pontoon_store::model::rejection::Reason;
 
+use crate::config::value::ip;
 use crate::error::{DaemonError, ErrorKind};
 use crate::plan::doctor::HostAddress;
 
@@ -40,18 +40,15 @@ pub fn source_address(peer: SocketAddr) -> Result<IpAddr, DaemonError> {
 
 /// Returns an error unless the address belongs to this host. VXLAN packets need a local source address.
 pub fn require_local(address: IpAddr) -> Result<(), DaemonError> {
-    let local = addresses()?;
-    if local.contains(&address) {
+    let local = interface_addresses()?;
+    if local.iter().any(|known| known.address.addr() == address) {
         return Ok(());
     }
-    let local: Vec<String> = local.iter().filter(|ip| !ip.is_loopback()).map(ToString::to_string).collect();
+    let usable = local.iter().filter(|known| known.is_reachable());
+    let usable: Vec<String> = usable.map(|known| known.address.addr().to_string()).collect();
     let message = format!("the data address {address} is not an address of this host");
-    let hint = format!("use one of {} with --data-addr", local.join(", "));
+    let hint = format!("use one of {} with --data-addr", usable.join(", "));
     Err(DaemonError::new(Reason::InvalidNodeAddress, message, hint))
-}
-
-fn addresses() -> Result<Vec<IpAddr>, DaemonError> {
-    Ok(interface_addresses()?.into_iter().map(|known| known.address.addr()).collect())
 }
 
 /// Returns the addresses of this host's interfaces.
@@ -62,10 +59,6 @@ pub fn interface_addresses() -> Result<Vec<HostAddress>, DaemonError> {
     let interfaces = getifaddrs().map_err(|error| {
         DaemonError::new(ErrorKind::Kernel, format!("cannot list this host's addresses: {error}"), "")
     })?;
-    let ip = |address: SockaddrStorage| {
-        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-        v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
-    };
     let address = |found: InterfaceAddress| {
         let address = ip(found.address?)?;
         // Without a mask, the subnet contains only the address.

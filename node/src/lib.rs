@@ -94,6 +94,9 @@ pub enum RunError {
         /// Advice to the user.
         hint: String,
     },
+    /// The host has a new identity, which needs a new process.
+    #[error("pontoond must start again after a reset")]
+    Restart,
 }
 
 /// Logs the start with the main options.
@@ -143,6 +146,7 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
     daemon.settle();
     let serving = serve::serve_admin(daemon.clone(), admin, of_admins, stop.clone());
     let mut admins = tokio::spawn(shown(daemon.tasks.task("admin"), serving));
+    tokio::spawn(lifecycle::copy::watch(daemon.clone()));
     tokio::spawn(http::page::run(daemon.clone(), page));
     tokio::spawn(http::metrics::run(daemon.clone(), metrics));
     systemd::notify(NotifyState::Ready);
@@ -150,6 +154,7 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
 
     let (ended, reason) = tokio::select! {
         reason = stop_signal => (Ok(()), reason),
+        () = daemon.restart.cancelled() => (Err(RunError::Restart), StopReason::Unknown),
         result = &mut peers => (served(result), StopReason::Unknown),
         result = &mut admins => (served(result), StopReason::Unknown),
         result = &mut plugins => (served(result), StopReason::Unknown),
@@ -169,13 +174,17 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
         warn!("interrupted pending requests");
         Ok(())
     });
+    stop_member(&daemon).await;
+    ended.and(drained)
+}
+
+async fn stop_member(daemon: &Daemon) {
     if let Some(member) = daemon.set_member(None)
         && tokio::time::timeout(MEMBER_TIMEOUT, member.stop()).await.is_err()
     {
         warn!("stopping before all background work is complete; the next start continues from the data on disk");
     }
     info!("pontoond has stopped; containers keep their network");
-    ended.and(drained)
 }
 
 /// Reason why the daemon stops.

@@ -1,11 +1,13 @@
 //! `pontoond`: Pontoon's daemon.
 
+use std::env;
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
-use clap::Parser;
 use pontoon_node::config::{self, Arguments, manual, units};
-use pontoon_node::log;
+use pontoon_node::{RunError, api, log};
 
 /// The allocator, chosen in docs/decisions/memory.md.
 #[cfg(feature = "jemalloc")]
@@ -33,7 +35,7 @@ fn main() -> ExitCode {
 }
 
 fn start() -> Result<(), String> {
-    let Arguments { command_line, units, .. } = Arguments::parse();
+    let Arguments { command_line, units, check_config, examine, .. } = Arguments::of_process();
     if let Some(folder) = &units {
         return write_units(folder);
     }
@@ -41,21 +43,46 @@ fn start() -> Result<(), String> {
         return manual::write(folder)
             .map_err(|error| format!("cannot write the manual pages into {}: {error}", folder.display()));
     }
-    let config = config::load(command_line).map_err(|error| error.to_string())?;
+    let config = config::load(command_line);
+    if examine {
+        return print(&runtime()?.block_on(api::stopped::examine(config)));
+    }
+    let config = config.map_err(|error| error.to_string())?;
+    if check_config {
+        return print(format!("# The configuration is valid.\n{config}").as_bytes());
+    }
     log::start(&config)?;
     end_on_panic();
-    // Workers wake each other for most tasks. The threads for the disk and for the kernel need processors, too.
-    let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, MAX_WORKERS));
     pontoon_store::rt::origin();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers)
-        .enable_all()
-        .build()
-        .map_err(|error| format!("cannot start the threads: {error}"))?;
-    let result = runtime.block_on(pontoon_node::run(config)).map_err(|error| error.to_string());
+    let runtime = runtime()?;
+    let result = runtime.block_on(pontoon_node::run(config));
     // Tasks that still block a thread have had enough time to end.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
-    result
+    match result {
+        Err(RunError::Restart) => restart(),
+        result => result.map_err(|error| error.to_string()),
+    }
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, String> {
+    // Workers wake each other for most tasks. The threads for the disk and for the kernel need processors, too.
+    let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, MAX_WORKERS));
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
+    runtime.map_err(|error| format!("cannot start the threads: {error}"))
+}
+
+fn print(bytes: &[u8]) -> Result<(), String> {
+    io::stdout().write_all(bytes).map_err(|error| format!("cannot write to standard output: {error}"))
+}
+
+/// Starts this program again. Under systemd, the process only ends: the unit restarts it, and passes the socket again.
+fn restart() -> Result<(), String> {
+    if env::var_os("LISTEN_FDS").is_some() {
+        return Ok(());
+    }
+    let error =
+        env::current_exe().map_or_else(|error| error, |own| Command::new(own).args(env::args_os().skip(1)).exec());
+    Err(format!("{}: {error}", RunError::Restart))
 }
 
 /// Writes the files for systemd, and prints their paths and the next step.

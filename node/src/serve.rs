@@ -1,5 +1,7 @@
 //! Listeners of the daemon: the admin socket, the plugin socket, the peer port, the status page and the metrics port.
 
+mod authority;
+
 use std::fs::Permissions;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use nix::sys::socket::sockopt::{AcceptConn, SockType as TypeOf, TcpMaxSeg};
+use futures::{StreamExt, TryStreamExt};
+use nix::sys::socket::sockopt::{AcceptConn, IpFreebind, SockType as TypeOf, TcpMaxSeg};
 use nix::sys::socket::{SockType, getsockopt, setsockopt};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
@@ -26,7 +28,7 @@ use pontoon_proto::v1::token_service_server::TokenServiceServer;
 use pontoon_proto::v1::watch_service_server::WatchServiceServer;
 use pontoon_store::Connection;
 use thiserror::Error;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tokio_util::sync::CancellationToken;
@@ -48,6 +50,7 @@ use crate::api::token::Tokens;
 use crate::api::warnings;
 use crate::api::watch::Watch;
 use crate::daemon::Daemon;
+use authority::AdminConnection;
 
 /// Maximum size of a request on the admin socket, in bytes.
 const MAX_ADMIN_REQUEST: usize = 1 << 20;
@@ -166,14 +169,34 @@ pub enum ServeError {
 /// report of a path that loses large packets must itself cross that path.
 const PEER_MSS: u32 = 1220;
 
-/// Opens the peer port. Without IPv6, the default address falls back to IPv4.
-pub async fn bind_peer(address: SocketAddr) -> Result<TcpListener, ServeError> {
-    let no_ipv6 = |error: &io::Error| error.raw_os_error() == Some(libc::EAFNOSUPPORT);
-    let bound = match TcpListener::bind(address).await {
-        Err(error) if address.ip().is_unspecified() && no_ipv6(&error) => {
+/// Length of the queue of a TCP listener, as tokio's own listeners have it.
+const BACKLOG: u32 = 128;
+
+/// Opens a TCP port. Without IPv6, "all addresses" falls back to IPv4.
+async fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    match TcpListener::bind(address).await {
+        Err(error) if address.ip().is_unspecified() && error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
             TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
         }
         result => result,
+    }
+}
+
+/// Opens a TCP port at an address that the host does not have yet.
+fn bind_ahead(address: SocketAddr) -> io::Result<TcpListener> {
+    warn!(%address, "no interface of this host has the address: the port opens when the address appears");
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    setsockopt(&socket, IpFreebind, &true)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Opens the peer port. A VPN or DHCP may bring the address after the daemon's start.
+pub async fn bind_peer(address: SocketAddr) -> Result<TcpListener, ServeError> {
+    let bound = match bind_tcp(address).await {
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => bind_ahead(address),
+        bound => bound,
     };
     let clamp = |listener| Ok(setsockopt(&listener, TcpMaxSeg, &PEER_MSS).map(|()| listener)?);
     bound.and_then(clamp).map_err(|source| ServeError::Peer { address, source })
@@ -181,12 +204,12 @@ pub async fn bind_peer(address: SocketAddr) -> Result<TcpListener, ServeError> {
 
 /// Opens the port of the status page.
 pub async fn bind_page(address: SocketAddr) -> Result<TcpListener, ServeError> {
-    TcpListener::bind(address).await.map_err(|why| ServeError::Page { address, why })
+    bind_tcp(address).await.map_err(|why| ServeError::Page { address, why })
 }
 
 /// Opens the metrics port.
 pub async fn bind_metrics(address: SocketAddr) -> Result<TcpListener, ServeError> {
-    TcpListener::bind(address).await.map_err(|why| ServeError::Metrics { address, why })
+    bind_tcp(address).await.map_err(|why| ServeError::Metrics { address, why })
 }
 
 /// Name of the group with access to the admin socket. Members of the group have the same rights on the socket as root.
@@ -275,6 +298,18 @@ fn make_public(dir: &Path) -> io::Result<()> {
     })
 }
 
+/// Describes the services of the admin API, and the details of its errors.
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    let own = ["Admin", "Cluster", "Diagnosis", "Endpoint", "Name", "Network", "Node", "Token", "Watch"];
+    let own = own.map(|name| format!("pontoon.v1.{name}Service"));
+    let general = ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"].map(str::to_owned);
+    let builder = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(pontoon_proto::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET);
+    general.into_iter().chain(own).fold(builder, tonic_reflection::server::Builder::with_service_name)
+}
+
 /// Serves the admin API until `stop`, on the admin socket and to remote administrators.
 pub async fn serve_admin(
     daemon: Arc<Daemon>,
@@ -284,11 +319,8 @@ pub async fn serve_admin(
 ) -> Result<(), ServeError> {
     let broke =
         |source: Box<dyn std::error::Error + Send + Sync>| ServeError::Broke { listener: "admin socket", source };
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(pontoon_proto::DESCRIPTORS)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        .build_v1()
-        .map_err(|error| broke(error.into()))?;
+    let (current, older) = (reflection().build_v1(), reflection().build_v1alpha());
+    let (current, older) = (current.map_err(|error| broke(error.into()))?, older.map_err(|error| broke(error.into()))?);
     tokio::spawn(warnings::post(daemon.clone()));
     let checked = daemon.clone();
     let access = layer_fn(move |inner| Access { daemon: checked.clone(), inner });
@@ -297,7 +329,8 @@ pub async fn serve_admin(
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .layer(access)
-        .add_service(reflection)
+        .add_service(current)
+        .add_service(older)
         .add_service(HealthServer::new(HealthChecks(daemon.clone())))
         .add_service(AdminServiceServer::new(Admins(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(ClusterServiceServer::new(Cluster(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
@@ -310,7 +343,8 @@ pub async fn serve_admin(
         .add_service(DiagnosisServiceServer::new(Diagnosis(daemon)).max_decoding_message_size(MAX_ADMIN_REQUEST));
     let remote = ReceiverStream::new(remote_connections).map(Ok::<_, io::Error>);
     let remote = server.clone().serve_with_incoming_shutdown(remote, stop.clone().cancelled_owned());
-    let here = server.serve_with_incoming_shutdown(UnixListenerStream::new(listener), stop.cancelled_owned());
+    let local = UnixListenerStream::new(listener).map_ok(AdminConnection::from);
+    let here = server.serve_with_incoming_shutdown(local, stop.cancelled_owned());
     futures::future::try_join(here, remote).await.map(drop).map_err(|source| broke(source.into()))
 }
 

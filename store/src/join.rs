@@ -1,7 +1,9 @@
 //! Client side of joining a cluster.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -152,6 +154,21 @@ pub fn hello(
             answer.map_err(|_| late(address, deadline))?.map_err(|status| failed(address, &status))?;
         identified_as(address, response, public_key)
     })
+}
+
+/// Returns whether another process with this daemon's key answers at an address. This daemon itself may answer there,
+/// through an address translation.
+pub fn has_same_key(key: &NodeKey, address: SocketAddr, deadline: Duration) -> BoxFuture<'_, bool> {
+    Box::pin(async move {
+        let answer = timeout(deadline, greet(key, address)).await;
+        matches!(answer, Ok(Ok((response, theirs))) if theirs == key.public() && response.process != process())
+    })
+}
+
+/// Returns the random number of this process.
+pub(crate) fn process() -> u64 {
+    static NUMBER: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
+    *NUMBER
 }
 
 /// Asks for the identity of another member on the standing connection, which saves a TLS handshake. Returns `None` if this

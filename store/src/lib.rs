@@ -30,7 +30,7 @@ pub use cadence::Cadence;
 pub use change_log::{Changes, Compacted, KeptObject};
 pub use disk::durable::write_durably;
 pub use disk::witness::Witness;
-pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, hello, hello_member};
+pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, has_same_key, hello, hello_member};
 pub use port::warnings::WARNING_LIFE;
 pub use port::{PeerServer, StoreSlot};
 pub use raft::guard::StateGuard;
@@ -44,8 +44,8 @@ pub use store::{
     StoreOptions, StoreStatus,
 };
 pub use tls::{
-    Authority, AuthorityError, Certificate, CertificateError, Certified, ClusterKey, Connection, HeldKey, KeyError,
-    NodeKey, PresentedChain, PublicKey, server_name,
+    AdminKey, Authority, AuthorityError, Certificate, CertificateError, Certified, ClusterKey, Connection, HeldKey,
+    KeyError, NodeKey, PresentedChain, PublicKey, server_name,
 };
 pub use watch::{RemoteWatch, WatchError, WatchReason, Watching};
 

@@ -64,6 +64,7 @@ fn walk(file: &str, line: &str, facts: &mut Facts) -> Result<()> {
                 values(&argument, &entry, facts);
                 facts.insert(argument);
             }
+            "Examples:" => {}
             "Global options:" if line.contains(' ') => option("pontoon COMMAND", &entry, facts),
             _ if entry.names == "-h, --help" && line.contains(' ') => {}
             _ => option(line, &entry, facts),
@@ -133,9 +134,16 @@ pub(crate) fn configuration(daemon: &str) -> Result<Facts> {
     };
     let unknown = error("")?;
     let (_, keys) = unknown.split_once("expected one of").with_context(|| format!("no keys in {unknown:?}"))?;
-    let facts = keys.split('`').skip(1).step_by(2).map(|key| {
-        let is_number = error(&format!("{key} = 1"))?.contains("unknown field `zzz`");
-        Ok(format!("{key} = {}", if is_number { "NUMBER" } else { "TEXT" }))
-    });
-    facts.collect()
+    let mut facts = Facts::new();
+    for key in keys.split('`').skip(1).step_by(2) {
+        // The daemon reaches the unknown key only after a value of a valid type.
+        let texts = ["on", "text", "1", "192.0.2.0/24"].map(|text| ("TEXT", format!("{text:?}")));
+        for (kind, value) in texts.into_iter().chain([("NUMBER", "1".to_owned())]) {
+            let fact = format!("{key} = {kind}");
+            if !facts.contains(&fact) && error(&format!("{key} = {value}"))?.contains("unknown field `zzz`") {
+                facts.insert(fact);
+            }
+        }
+    }
+    Ok(facts)
 }

@@ -93,7 +93,8 @@ fn a_socket_of_another_name_is_left_alone() -> Result<()> {
         listen(cluster)?;
         UnixStream::connect(path(cluster, "/run/other.sock"))?;
         cluster.daemon(0).wait_ready()?;
-        let answer = send_request(cluster, "Plugin.Activate", &json!({}))?;
+        // The daemon opens its own plugin socket after the admin socket.
+        let answer = wait_for("the plugin socket", SOON, || send_request(cluster, "Plugin.Activate", &json!({})))?;
         ensure!(answer["Implements"] == json!(["NetworkDriver", "IpamDriver"]), "{answer}");
         Ok(())
     })

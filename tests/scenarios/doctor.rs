@@ -85,7 +85,13 @@ pub(crate) fn finds(
 }
 
 /// Waits for a finding, runs the command of the cure on a host, and waits until no problem is left.
-fn cures(cluster: &Cluster, found: (usize, &str, &str, &str), words: &[&str], on: usize, command: &str) -> Result<()> {
+pub(crate) fn cures(
+    cluster: &Cluster,
+    found: (usize, &str, &str, &str),
+    words: &[&str],
+    on: usize,
+    command: &str,
+) -> Result<()> {
     let (host, check, level, subject) = found;
     finds(cluster, host, check, level, subject, words)?;
     let cures: Vec<String> =
@@ -177,7 +183,7 @@ fn a_cluster_in_good_health() -> Result<()> {
         let first = is_well(cluster, 0)?;
         first.has("cluster", "ok", "", &["node h1", "2 nodes"])?;
         // Only one of the two nodes votes: a warning, not a failure.
-        first.has("quorum", "warning", "", &["1 of 1 voter", "none may fail"])?;
+        first.has("quorum", "warning", "", &["the only voter", "none may fail"])?;
         first.has("engine", "ok", "", &["Docker 26.1", "/run/docker.sock"])?;
         first.has("driver", "ok", "", &["/run/docker/plugins/pontoon.sock", "1 network of the driver pontoon"])?;
         first.has("kernel", "ok", "", &["network namespaces, bridge, VXLAN, veth, nftables, DNS redirect work"])?;

@@ -1,6 +1,8 @@
 //! Tests on the kernels of Debian releases. `make test-kernels` boots each kernel in QEMU, and runs all tests of this
 //! module in the same boot (`tests/kernels/run.sh`).
 
+mod defaults;
+
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
@@ -76,8 +78,25 @@ fn encryption_loses_nothing_and_leaks_nothing() -> Result<()> {
         ensure!(!forged_frame_arrives(cluster, one, first)?);
         let tunnel = &cli.run("node inspect h2")?["tunnels"][0];
         ensure!(tunnel["clear_packets"] == 1 && tunnel["handshake_ms"] != 0 && tunnel["sent_bytes"] != 0, "{tunnel}");
+        threaded_napi_is_switched_off(cluster)?;
         removal_ends_the_tunnel(cluster)
     })
+}
+
+/// Version 0.2.0 has switched the mode on, and the devices survive an upgrade. Linux 5.10 lacks the mode.
+fn threaded_napi_is_switched_off(cluster: &mut Cluster) -> Result<()> {
+    let overlay = cluster.overlay(0).clone();
+    let with_file = |command: &str| {
+        let script =
+            format!("mount -t sysfs sysfs /sys; cd /sys/class/net/pontoon_wg1; [ ! -e threaded ] || {command}");
+        overlay.run("unshare", &["-m", "sh", "-ec", &script])
+    };
+    with_file("grep -x 0 threaded")?;
+    cluster.daemon(0).term()?;
+    with_file("echo 1 >threaded")?;
+    cluster.daemon(0).up()?;
+    wait_for("the end of threaded NAPI", SOON, || with_file("grep -x 0 threaded"))?;
+    cluster.wait_all_ready()
 }
 
 /// Removes the third node, which keeps its key and its device. Measures the time from the log entry to the last answer.

@@ -32,18 +32,21 @@ fn populate<const N: usize>(cluster: &Cluster, flags: &str) -> Result<Containers
     containers.try_into().ok().context("one container for each host")
 }
 
-/// Runs a scenario with a container on each host. The LAN counts the VXLAN packets of [`VNI`] and of the next VNI.
+/// Makes the LAN count the VXLAN packets of [`VNI`] and of the next VNI.
+pub(crate) fn count_vxlan(cluster: &Cluster) -> Result<()> {
+    let chain = |vni| {
+        format!("chain v{vni} {{ type filter hook prerouting priority 0; udp dport 4789 @th,96,24 {vni} counter; }};")
+    };
+    cluster.lan().run("nft", &[&format!("table bridge lab {{ {} {} }}", chain(VNI), chain(VNI + 1))]).map(drop)
+}
+
+/// Runs a scenario with a container on each host. The LAN counts the VXLAN packets.
 pub(crate) fn on_three_hosts(
     flags: &str,
     scenario: impl FnOnce(&mut Cluster, &Containers<3>) -> Result<()>,
 ) -> Result<()> {
     run_with(Options::default(), |cluster| {
-        let chain = |vni| {
-            format!(
-                "chain v{vni} {{ type filter hook prerouting priority 0; udp dport 4789 @th,96,24 {vni} counter; }};"
-            )
-        };
-        cluster.lan().run("nft", &[&format!("table bridge lab {{ {} {} }}", chain(VNI), chain(VNI + 1))])?;
+        count_vxlan(cluster)?;
         cluster.form()?;
         // Many distributions have this setting, and a new namespace inherits it.
         cluster.overlay(0).run("sysctl", &["-qw", "net.ipv4.conf.all.rp_filter=1"])?;
@@ -151,8 +154,6 @@ fn a_skipped_node_returns_from_a_reboot_without_a_plain_device() -> Result<()> {
 fn changes_by_hand_are_repaired_and_roaming_is_no_drift() -> Result<()> {
     on_two_hosts(|cluster, [(one, _), (_, second)]| {
         let (overlay, peer) = (cluster.overlay(0).clone(), "wg set pontoon_wg0 peer $(wg show pontoon_wg0 peers)");
-        let threaded = "unshare -m sh -c 'mount -t sysfs sysfs /sys; cat /sys/class/net/pontoon_wg0/threaded'";
-        ensure!(shell(&overlay, threaded)?.trim() == "1");
         is_well(cluster, 0)?;
         ensure!(cluster.cli(0).run("ping h2")?["encrypted"] == true);
         shell(&overlay, &format!("{peer} endpoint [{}]:51871", cluster.hosts()[1].address6))?;

@@ -24,9 +24,6 @@ pub(crate) const OLD: &str = "pontoond-old";
 /// Daemon with format 1 of the data folder, and with a feature level before encryption.
 const OLDEST: &str = "pontoond-089c671";
 
-/// Feature level with all features that [`fill`] uses.
-const FILLED_LEVEL: u64 = 12;
-
 /// Folder with archives from [`write_files`]. `make test-upgrade FROM=COMMIT RECORD=NAME` adds an archive. The keys in
 /// the archives belong to no other cluster.
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/upgrade");
@@ -110,7 +107,12 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
 fn old_daemons_of_a_lower_feature_level_prevent_encryption() -> Result<()> {
     join_each_other(OLDEST, |cluster| {
         cluster.cli(1).refuses("network set n --encrypted on", "FEATURE_LEVEL", &["h1"])?;
-        cluster.cli(0).refuses("network create e --encrypted", "FEATURE_LEVEL", &["is not encrypted"])?;
+        for option in ["--encrypted", "--ipv6 --ipv4=false", "--description x"] {
+            cluster.cli(0).refuses(&format!("network create e {option}"), "FEATURE_LEVEL", &["too old", "0.1.0"])?;
+        }
+        cluster.cli(0).refuses("network inspect e", "NETWORK_NOT_FOUND", &[])?;
+        cluster.cli(0).refuses("ping h2", "UNIMPLEMENTED", &["too old"])?;
+        cluster.cli(1).refuses("cluster set add-pool=192.0.2.0/24", "FEATURE_LEVEL", &["h1"])?;
         ensure!(cluster.status(1)?["warnings"].to_string().contains("all networks stay in clear"));
         Ok(())
     })
@@ -246,13 +248,18 @@ fn fill(cluster: &Cluster) -> Result<()> {
         cli.run(&format!("admin cert create {name} --role viewer --out {}", cluster.file(name).display()))?;
     }
     cli.run("admin cert rm otto")?;
-    if cluster.status(0)?["cluster"]["feature_level"].as_u64() >= Some(FILLED_LEVEL) {
+    let level = cluster.status(0)?["cluster"]["feature_level"].as_u64();
+    if level >= Some(12) {
         run(&[
             "network create six --ipv4=false --ipv6",
             "network set chosen --mtu auto --description text --label c=d",
             // A rotation would change the recorded settings, so the interval is long.
             "cluster set fast-path=off rotate-keys=3650",
         ])?;
+    }
+    if level >= Some(13) {
+        run(&["cluster set add-pool=192.0.2.0/24,size=26", "network create sized --subnet 0.0.0.0/28"])?;
+        cli.run("admin cert create josé@example.com --role operator --out -")?;
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ lock() { flock --wait 2 "$1" || { say "waiting for $2" >&2; flock "$1"; }; }
 # Removes the entries of the cache, whose names end with a digest. Other files in the folder stay.
 clean_cache() {
   local folder entry
-  for folder in "$cache"/{dependencies,engines,kernels,old,tools/bin}; do
+  for folder in "$cache"/{dependencies,engines,kernels,old,tools/bin,tools}; do
     for entry in "$folder"/*; do
       [[ ${entry##*/} =~ -[0-9a-f]{12}(\.lock|\.making.*)?$ ]] || continue
       [[ $entry == *.lock ]] || say "removing $entry"

@@ -151,6 +151,19 @@ servers() {
   remove "$1.unpacked"
 }
 
+# The nft of Debian 11, version 0.9.8, as a script in `bin` that selects its own libraries.
+oldest_nft() {
+  say "unpacking the nft of Debian 11 into ${1%/*}, once"
+  unpack "$1" bullseye nftables libnftables1 libnftnl11 libmnl0 libjansson4 libxtables12 libgmp10 libedit2 libbsd0 libmd0 libtinfo6
+  mkdir -p "$1/bin"
+  cat >"$1/bin/nft" <<'END'
+#!/bin/sh
+root=${0%/bin/nft} arch=$(uname -m)-linux-gnu
+LD_LIBRARY_PATH=$root/lib/$arch:$root/usr/lib/$arch exec "$root/usr/sbin/nft" "$@"
+END
+  chmod +x "$1/bin/nft"
+}
+
 # As a package, etcd would start as a service of this machine.
 etcd() {
   say "unpacking etcd into ${1%/*}, once"

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{Pair, ReadArgs, duration, filter};
+use super::{Pair, ReadArgs, duration, filter, number, one_of};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
@@ -21,9 +21,9 @@ pub(crate) enum CertCommand {
         /// Name of the admin
         name: String,
         /// Role of the admin
-        #[arg(long, value_enum)]
+        #[arg(long, value_parser = one_of::<RoleArg>())]
         role: RoleArg,
-        /// Lifetime of the certificate, from 1m to 87600h
+        /// Lifetime of the certificate, from 1m to 3650d
         #[arg(long, value_name = "DURATION", default_value = "2160h", value_parser = duration)]
         ttl: Duration,
         /// Output file, which contains a private key; - is the standard output [default: NAME.context]
@@ -33,7 +33,7 @@ pub(crate) enum CertCommand {
     /// List remote admins
     #[command(visible_alias = "list")]
     Ls {
-        /// List only admins with a valid or an expired certificate: state=valid or state=ended
+        /// List only matching admins: name=TEXT, role=ROLE, state=valid or state=ended
         #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::ADMINS))]
         filters: Vec<Pair>,
         /// Print only names
@@ -75,7 +75,7 @@ impl From<RoleArg> for pontoon_proto::v1::Role {
 #[derive(Debug, Args)]
 pub(crate) struct AuditArgs {
     /// Number of latest entries to show
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = number(1..=10_000))]
     pub(crate) limit: u32,
     #[command(flatten)]
     pub(crate) read: ReadArgs,

@@ -5,17 +5,19 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use pontoon_proto::v1::Encryption;
+use pontoon_proto::v1::{Encryption, Pool};
+use pontoon_proto::value::{keyword, switch, trimmed};
 use pontoon_proto::{JoinToken, TokenError};
 
-use super::{duration, not_empty};
+use super::{duration, not_empty, number};
 
 /// Options for the first node of a new cluster.
 #[derive(Debug, Args)]
 pub(crate) struct FirstNodeArgs {
-    /// Address of this daemon for the other nodes, with or without port [default port: 7300]
-    #[arg(long, value_name = "ADDR")]
-    pub(crate) advertise: String,
+    /// Address or interface of this daemon for the other nodes, with or without port [default: the only address of this
+    /// host, port 7300]
+    #[arg(long, alias = "advertise-addr", value_name = "ADDR")]
+    pub(crate) advertise: Option<String>,
     /// Address for the containers' traffic (VTEP) [default: the advertise address]
     #[arg(long, value_name = "ADDR")]
     pub(crate) data_addr: Option<String>,
@@ -26,7 +28,7 @@ pub(crate) struct FirstNodeArgs {
     #[arg(long)]
     pub(crate) voter_only: bool,
     /// Number of hosts that may join with the printed token, at most 1000 [default: 1]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, value_name = "N", value_parser = number(1..=1000))]
     pub(crate) token_uses: Option<u32>,
 }
 
@@ -34,11 +36,12 @@ pub(crate) struct FirstNodeArgs {
 pub(crate) struct InitArgs {
     #[command(flatten)]
     pub(crate) first: FirstNodeArgs,
-    /// Address range for the subnets of networks; may be repeated [default: 10.0.0.0/8]
+    /// Address range for the subnets of networks; may be repeated; if this host uses the default, another range is
+    /// chosen [default: 10.0.0.0/8]
     #[arg(long = "pool", value_name = "CIDR")]
     pub(crate) pools: Vec<String>,
     /// Prefix length of the subnets from the pools
-    #[arg(long, value_name = "N", requires = "pools", default_value_t = 24)]
+    #[arg(long, value_name = "N", requires = "pools", default_value_t = 24, value_parser = number(0..))]
     pub(crate) pool_prefix: u32,
     /// Hosts to ask first: the command fails if one of these hosts is in a cluster; may be repeated
     #[arg(long = "seed", value_delimiter = ',', value_name = "ADDR", value_parser = not_empty)]
@@ -55,8 +58,9 @@ pub(crate) struct JoinArgs {
     /// Name or id of the node to restore after this host has lost its data folder; the node must be down
     #[arg(long, value_name = "NODE", value_parser = not_empty)]
     pub(crate) replace: Option<String>,
-    /// Address of this daemon for the other nodes [default: the local address of the connection to the cluster]
-    #[arg(long, value_name = "ADDR")]
+    /// Address or interface of this daemon for the other nodes [default: the local address of the connection to the
+    /// cluster]
+    #[arg(long, alias = "advertise-addr", value_name = "ADDR")]
     pub(crate) advertise: Option<String>,
     /// Address for the containers' traffic (VTEP) [default: the advertise address]
     #[arg(long, value_name = "ADDR")]
@@ -136,16 +140,28 @@ pub(crate) struct LeaveArgs {
     pub(crate) force: bool,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct ResetArgs {
+    /// Reset a node of a cluster although the original does not answer
+    #[arg(short, long)]
+    pub(crate) force: bool,
+}
+
+/// Help of `pontoon cluster set`.
+const SETTINGS: &str = "\
+voters=auto|1|3|5               maximum number of voters (auto)
+replace-after=DURATION|default  silence before a voter is replaced (5m)
+fast-path=on|off                forward frames past the bridges (on)
+encryption=off|wanted|required  rule for networks (off)
+rotate-keys=DAYS|off            rotation of all tunnel keys (off)
+add-pool=CIDR[,size=N]          add a range for /N subnets (24)
+remove-pool=CIDR                remove a range; its networks stay";
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Change settings of the cluster; pontoon status shows them
     Set {
-        /// voters=auto|1|3|5: maximum number of voters (default: auto).
-        /// replace-after=DURATION|default: time without an answer before a voter is replaced, 5s to 720h (default: 5m).
-        /// fast-path=on|off: forward frames past the bridges, where the kernel can (default: on).
-        /// encryption=off|wanted|required: new networks are plain; are encrypted; nothing may be plain (default: off).
-        /// rotate-keys=DAYS|off: days between two rotations of all tunnel keys (default: off)
-        #[arg(required = true, value_name = "KEY=VALUE")]
+        #[arg(required = true, value_name = "KEY=VALUE", help = SETTINGS)]
         settings: Vec<Setting>,
     },
     /// Lock the cluster: print a new unlock key, and store the key on no disk (revokes all tokens)
@@ -161,7 +177,7 @@ pub(crate) enum ClusterCommand {
 }
 
 /// A setting of the cluster, with the new value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Setting {
     /// Maximum number of voters. 0: depends on the number of nodes.
     Voters(u32),
@@ -173,18 +189,24 @@ pub(crate) enum Setting {
     Encryption(Encryption),
     /// Number of days between two rotations of all tunnel keys. 0: only on request.
     RotateKeys(u32),
+    /// New pool.
+    AddPool(Pool),
+    /// Range of a pool to remove.
+    RemovePool(String),
 }
 
 impl Setting {
-    /// Returns the name of the setting on the command line.
-    pub(super) fn key(self) -> &'static str {
+    /// Returns the name of the setting on the command line. The name of a pool is its range.
+    pub(super) fn key(&self) -> String {
         match self {
             Self::Voters(_) => "voters",
             Self::ReplaceAfter(_) => "replace-after",
             Self::FastPath(_) => "fast-path",
             Self::Encryption(_) => "encryption",
             Self::RotateKeys(_) => "rotate-keys",
+            Self::AddPool(Pool { cidr, .. }) | Self::RemovePool(cidr) => cidr,
         }
+        .to_owned()
     }
 }
 
@@ -192,28 +214,47 @@ impl FromStr for Setting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (key, value) = text.split_once('=').ok_or("the = is missing")?;
-        match (key, value) {
+        let (key, typed) = text.split_once('=').ok_or("the = is missing")?;
+        let (key, value, is_off) = (keyword(key).replace('_', "-"), keyword(typed), switch(typed) == Ok(false));
+        match (key.as_str(), value.as_str()) {
             ("voters", "auto") => Ok(Self::Voters(0)),
             ("voters", "1" | "3" | "5") => Ok(Self::Voters(value.parse().map_err(|_| "not a number")?)),
             ("voters", _) => Err("voters must be auto, 1, 3 or 5".to_owned()),
             ("replace-after", "default") => Ok(Self::ReplaceAfter(0)),
             ("replace-after", _) => {
-                let millis = duration(value).map_err(|error| format!("replace-after: {error}"))?.as_millis();
+                let millis = duration(typed).map_err(|error| format!("replace-after: {error}"))?.as_millis();
                 Ok(Self::ReplaceAfter(u64::try_from(millis).unwrap_or(u64::MAX)))
             }
-            ("fast-path", "on" | "off") => Ok(Self::FastPath(value == "on")),
-            ("fast-path", _) => Err("fast-path must be on or off".to_owned()),
-            ("encryption", "off") => Ok(Self::Encryption(Encryption::Off)),
+            ("fast-path", _) => switch(typed).map(Self::FastPath).map_err(|_| "fast-path must be on or off".to_owned()),
+            ("encryption", _) if is_off => Ok(Self::Encryption(Encryption::Off)),
             ("encryption", "wanted") => Ok(Self::Encryption(Encryption::Wanted)),
             ("encryption", "required") => Ok(Self::Encryption(Encryption::Required)),
             ("encryption", _) => Err("encryption must be off, wanted or required".to_owned()),
-            ("rotate-keys", "off") => Ok(Self::RotateKeys(0)),
-            ("rotate-keys", _) => match value.strip_suffix('d').unwrap_or(value).parse() {
-                Ok(days @ 1..) => Ok(Self::RotateKeys(days)),
-                _ => Err("rotate-keys must be a number of days, such as 30, or off".to_owned()),
-            },
-            _ => Err("unknown setting: use voters, replace-after, fast-path, encryption or rotate-keys".to_owned()),
+            ("rotate-keys", _) if is_off => Ok(Self::RotateKeys(0)),
+            ("rotate-keys", _) => days(typed)
+                .map(Self::RotateKeys)
+                .ok_or_else(|| "rotate-keys must be a number of days, such as 30, or off".to_owned()),
+            ("add-pool", _) => pool(&value)
+                .map(Self::AddPool)
+                .ok_or_else(|| "add-pool must be CIDR or CIDR,size=N, such as 172.28.0.0/16,size=24".to_owned()),
+            ("remove-pool", _) => Ok(Self::RemovePool(value)),
+            _ => Err("unknown setting: use voters, replace-after, fast-path, encryption, rotate-keys, add-pool or \
+                      remove-pool"
+                .to_owned()),
         }
     }
+}
+
+/// Parses a number of days, or a duration of whole days.
+fn days(text: &str) -> Option<u32> {
+    const DAY: u64 = 86_400;
+    let seconds = trimmed(text).parse::<u32>().map(|days| u64::from(days) * DAY).ok();
+    let seconds = seconds.or_else(|| Some(duration(text).ok()?.as_secs()))?;
+    u32::try_from(seconds / DAY).ok().filter(|days| *days > 0 && seconds.is_multiple_of(DAY))
+}
+
+/// Parses a pool. The prefix length 0 selects the default.
+fn pool(text: &str) -> Option<Pool> {
+    let (cidr, size) = text.split_once(',').unwrap_or((text, "size=0"));
+    Some(Pool { cidr: trimmed(cidr).to_owned(), prefix: trimmed(size).strip_prefix("size=")?.parse().ok()? })
 }

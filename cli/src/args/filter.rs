@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_proto::value::keyword;
+
 use super::{AdminCommand, CertCommand, Command, LeaseCommand, NetworkCommand, NodeCommand, Pair, TokenCommand};
 
 /// Keys of a list's filters, with the possible values. An empty list of values allows any value.
@@ -11,27 +13,38 @@ pub(super) type Keys = &'static [(&'static str, &'static [&'static str])];
 const LABEL: &str = "label";
 
 /// Filters of `pontoon network ls`.
-pub(super) const NETWORKS: Keys = &[(LABEL, &[])];
+pub(super) const NETWORKS: Keys = &[("id", &[]), (LABEL, &[]), ("name", &[])];
 /// Filters of `pontoon node ls`.
-pub(super) const NODES: Keys = &[(LABEL, &[]), ("state", &["joining", "ready", "down", "waiting", "older-disk"])];
+pub(super) const NODES: Keys = &[
+    ("id", &[]),
+    (LABEL, &[]),
+    ("name", &[]),
+    ("role", &["leader", "voter", "learner", "observer"]),
+    ("state", &["joining", "ready", "down", "waiting", "older-disk"]),
+];
 /// Filters of `pontoon lease ls`.
-pub(super) const LEASES: Keys =
-    &[("network", &[]), ("node", &[]), ("state", &["reserved", "pending", "active", "kept", "cooling", "free"])];
+pub(super) const LEASES: Keys = &[
+    ("network", &[]),
+    ("node", &[]),
+    ("state", &["reserved", "pending", "active", "kept", "spare", "cooling", "free"]),
+];
 /// Filters of `pontoon token ls`.
 pub(super) const TOKENS: Keys = &[("state", &["valid", "used", "ended", "revoked"])];
 /// Filters of `pontoon admin cert ls`.
-pub(super) const ADMINS: Keys = &[("state", &["valid", "ended"])];
+pub(super) const ADMINS: Keys =
+    &[("name", &[]), ("role", &["viewer", "operator", "admin"]), ("state", &["valid", "ended"])];
 
 /// Returns a parser that accepts only these filters.
 pub(super) fn parser(keys: Keys) -> impl Fn(&str) -> Result<Pair, String> + Clone + Send + Sync + 'static {
     move |text| {
         let filter: Pair = text.parse()?;
-        let Some((key, values)) = keys.iter().find(|(key, _)| *key == filter.key) else {
+        let Some((key, values)) = keys.iter().find(|(key, _)| *key == keyword(&filter.key)) else {
             let known: Vec<&str> = keys.iter().map(|(key, _)| *key).collect();
             return Err(format!("unknown key: use {}", known.join(", ")));
         };
-        if values.is_empty() || values.contains(&filter.value.as_str()) {
-            return Ok(filter);
+        let value = if values.is_empty() { filter.value } else { keyword(&filter.value) };
+        if values.is_empty() || values.contains(&value.as_str()) {
+            return Ok(Pair { key: (*key).to_owned(), value });
         }
         Err(format!("{key} must be one of {}", values.join(", ")))
     }
@@ -56,11 +69,13 @@ pub(super) fn keys(command: &Command) -> Vec<String> {
     keys
 }
 
-/// Returns whether an object with these labels and this state passes all filters.
-pub(crate) fn accepts(filters: &[Pair], labels: &BTreeMap<String, String>, state: &str) -> bool {
+/// Returns whether an object with these labels and these values for the other keys passes all filters. As in
+/// Docker, a part of a name is enough.
+pub(crate) fn accepts(filters: &[Pair], labels: &BTreeMap<String, String>, fields: &[(&str, &str)]) -> bool {
     filters.iter().all(|Pair { key, value: wanted }| {
         if key != LABEL {
-            return wanted == state;
+            let mut values = fields.iter().filter(|(name, _)| name == key).map(|(_, value)| *value);
+            return values.any(|value| if key == "name" { value.contains(wanted) } else { value == wanted });
         }
         let (wanted, value) = wanted.split_once('=').map_or((wanted.as_str(), None), |(key, value)| (key, Some(value)));
         labels.get(wanted).is_some_and(|found| value.is_none_or(|value| value == found))
@@ -79,6 +94,9 @@ mod tests {
             ("", true),
             ("state=ready", true),
             ("state=down", false),
+            ("State=READY name=st2 id=12", true),
+            ("name=ready", false),
+            ("id=1", false),
             ("label=rack", true),
             ("label=rack=a label=zone state=ready", true),
             ("label=rack=a label=zone=b", false),
@@ -88,14 +106,18 @@ mod tests {
             ("label=row", false),
         ] {
             let parsed: Vec<Pair> = filters.split_whitespace().map(|filter| parse(filter).unwrap()).collect();
-            assert_eq!(accepts(&parsed, &labels, "ready"), passes, "{filters}");
+            assert_eq!(
+                accepts(&parsed, &labels, &[("state", "ready"), ("name", "host2"), ("id", "12")]),
+                passes,
+                "{filters}"
+            );
         }
     }
 
     #[test]
     fn a_refused_filter_names_the_alternatives() {
         let refused = |text: &str| parser(NODES)(text).unwrap_err();
-        assert_eq!(refused("network=a"), "unknown key: use label, state");
+        assert_eq!(refused("network=a"), "unknown key: use id, label, name, role, state");
         assert_eq!(refused("state=up"), "state must be one of joining, ready, down, waiting, older-disk");
         assert_eq!(refused("ready"), "the = is missing");
     }

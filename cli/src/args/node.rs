@@ -12,7 +12,7 @@ pub(crate) enum NodeCommand {
     /// List nodes
     #[command(visible_alias = "list")]
     Ls {
-        /// List only nodes with this state or label: state=ready, state=down, label=KEY, label=KEY=VALUE; may be repeated
+        /// List only matching nodes: name=TEXT, id=ID, role=ROLE, state=STATE, label=KEY or label=KEY=VALUE; may be repeated
         #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::NODES))]
         filters: Vec<Pair>,
         /// Print only names
@@ -70,7 +70,7 @@ pub(crate) enum NodeCommand {
     },
     /// Change the addresses of this node in the cluster
     Move {
-        /// New address of this daemon for the other nodes, with or without port
+        /// New address or interface of this daemon for the other nodes, with or without port
         #[arg(long, value_name = "ADDR", required_unless_present = "data_addr")]
         advertise: Option<String>,
         /// New address for the containers' traffic (VTEP) [default: the new advertise address if both addresses were

@@ -3,9 +3,7 @@ use clap::error::ErrorKind;
 use super::*;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
-    let cli = Cli::try_parse_from(line.split(' '))?;
-    cli.check()?;
-    Ok(cli)
+    Cli::read(&Vec::from_iter(line.split(' ').map(OsString::from)))
 }
 
 #[test]
@@ -15,6 +13,8 @@ fn the_command_line_is_well_formed() {
 
 /// Valid command lines.
 const VALID: &[&str] = &[
+    "pontoon init",
+    "pontoon restore /tmp/b",
     "pontoon init --advertise 192.168.140.200",
     "pontoon init --advertise [fd00::1]:7300 --data-addr 10.1.0.1 --name h1 --pool 10.0.0.0/8 --pool-prefix 24",
     "pontoon init --advertise h1 --pool 10.0.0.0/8 --pool 172.20.0.0/14",
@@ -118,7 +118,6 @@ const INVALID: &[(&str, ErrorKind)] = {
         ("pontoon node ls -f state=ready -f state=down", ValueValidation),
         ("pontoon lease ls --network a --filter network=b", ValueValidation),
         ("pontoon network inspect --force", UnknownArgument),
-        ("pontoon init", MissingRequiredArgument),
         ("pontoon init --advertise a --pool-prefix 24", MissingRequiredArgument),
         ("pontoon join", MissingRequiredArgument),
         ("pontoon join 192.168.140.200", ValueValidation),
@@ -127,7 +126,12 @@ const INVALID: &[(&str, ErrorKind)] = {
         ("pontoon token create --uses 1001", ValueValidation),
         ("pontoon token create --role king", InvalidValue),
         ("pontoon backup", MissingRequiredArgument),
-        ("pontoon restore /tmp/b", MissingRequiredArgument),
+        ("pontoon restore", MissingRequiredArgument),
+        ("pontoon network create --encrypted off", MissingRequiredArgument),
+        ("pontoon network create n --internal=maybe", ErrorKind::TooManyValues),
+        ("pontoon token create --expires 3M", ValueValidation),
+        ("pontoon cluster set rotate-keys=36h", ValueValidation),
+        ("pontoon cluster set add-pool=10.0.0.0/8,26", ValueValidation),
         ("pontoon recover h1", UnknownArgument),
         ("pontoon token rotate", MissingRequiredArgument),
         ("pontoon ping", MissingRequiredArgument),
@@ -155,7 +159,7 @@ const INVALID: &[(&str, ErrorKind)] = {
         ("pontoon network create n --mtu 0", ValueValidation),
         ("pontoon network set n --mtu 0", ValueValidation),
         ("pontoon network set n", MissingRequiredArgument),
-        ("pontoon cluster set fast-path=yes", ValueValidation),
+        ("pontoon cluster set fast-path=maybe", ValueValidation),
         ("pontoon network create n --vni many", ValueValidation),
         ("pontoon network rm n --stale", UnknownArgument),
         ("pontoon network make n", InvalidSubcommand),
@@ -215,15 +219,51 @@ fn labels_are_set_and_removed() {
     }
 }
 
+/// Lines as people type them, with their clean forms.
+const TYPED: &[(&str, &str)] = &[
+    ("token create --expires 1w --role Observer --uses \t2", "token create --expires 168h --role observer --uses 2"),
+    ("admin cert create a --role Admin --ttl 90d", "admin cert create a --role admin --ttl 2160h"),
+    ("network set n --encrypted ON --mtu AUTO", "network set n --encrypted on --mtu auto"),
+    ("network set n --encrypted", "network set n --encrypted 1"),
+    ("network create n --encrypted No --label foo", "network create n --encrypted=off --label foo="),
+    ("network create n --ipv4=off --ipv6=true --internal=false", "network create n --ipv4=false --ipv6"),
+    ("network create --encrypted 1", "network create 1 --encrypted=on"),
+    ("cluster set Fast-Path=true voters=AUTO rotate-keys=2w", "cluster set fast-path=on voters=auto rotate-keys=14"),
+    ("lease ls --state Active -o JSON", "lease ls --state active -o json"),
+    ("network ls --format json", "network ls -o json"),
+    ("--json status", "status -o json"),
+    ("join h1 --token -", "join - h1"),
+    ("join --token=- h1", "join - h1"),
+];
+
 #[test]
-fn durations() {
-    let cases = [("3", 3_000), ("500ms", 500), ("30s", 30_000), ("2m", 120_000), ("1h30m", 5_400_000), ("1.5s", 1_500)];
-    for (text, ms) in cases {
-        assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
+fn a_typed_line_equals_its_clean_form() {
+    let parsed =
+        |line: &str| format!("{:?}", parse(&format!("pontoon {line}")).unwrap_or_else(|error| panic!("{error}")));
+    for (typed, clean) in TYPED {
+        assert_eq!(parsed(typed), parsed(clean), "{typed}");
     }
-    for text in ["", "0", "0s", "-1s", "5 parsecs", "4294967296"] {
-        assert!(duration(text).is_err(), "{text}");
+}
+
+#[test]
+fn help_is_a_command() {
+    for (line, usage) in [("help", "pontoon [OPT"), ("help network ls", "network ls [OPT"), ("node help", "node [OPT")]
+    {
+        let help = parse(&format!("pontoon {line}")).unwrap_err();
+        assert!(help.exit_code() == 0 && help.to_string().contains(usage), "{line}: {help}");
     }
+}
+
+#[test]
+fn a_token_may_arrive_in_several_words() {
+    let token =
+        pontoon_proto::JoinToken { secret: pontoon_proto::Secret::new([7; _]), digest: [9; _], addresses: Vec::new() };
+    let text = token.to_string();
+    let Command::Join(join) = parse(&format!("pontoon join {} {} h1", &text[..40], &text[40..])).unwrap().command
+    else {
+        panic!("another command")
+    };
+    assert_eq!((join.token, join.peers), (JoinWith::Token(token), vec!["h1".to_owned()]));
 }
 
 /// Text of docs/cli.md.

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{Pair, ReadArgs, duration, filter};
+use super::{Pair, ReadArgs, duration, filter, number, one_of};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Create a token, and print the join command
     Create {
         /// Number of hosts that may join with the token, at most 1000
-        #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
+        #[arg(long, value_name = "N", default_value_t = 1, value_parser = number(1..=1000))]
         uses: u32,
-        /// Lifetime of the token, from 1s to 8760h
+        /// Lifetime of the token, from 1s to 365d
         #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
         expires: Duration,
         /// Role of the hosts that join with the token
-        #[arg(long, value_enum, default_value_t = RoleArg::Voter)]
+        #[arg(long, default_value = "voter", value_parser = one_of::<RoleArg>())]
         role: RoleArg,
         #[command(flatten)]
         print: TokenPrint,

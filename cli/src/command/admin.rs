@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use pontoon_proto::ShortName;
 use pontoon_proto::v1::{
     CreateAdminRequest, CreateAdminResponse, ListAdminsRequest, ListAuditRequest, ReadOptions, RemoveAdminRequest, Role,
 };
@@ -80,7 +81,10 @@ async fn list(
     let request = ListAdminsRequest { read: Some(read) };
     let mut answer = session.call(Kind::READ, "listing admins", session.admins().list_admins(request)).await?;
     let now = Timestamp::now();
-    answer.admins.retain(|admin| accepts(filters, &BTreeMap::new(), render::admin::state_name(admin.until_ms, now)));
+    answer.admins.retain(|admin| {
+        let (role, state) = (admin.role().short_name(), render::admin::state_name(admin.until_ms, now));
+        accepts(filters, &BTreeMap::new(), &[("name", &admin.name), ("role", &role), ("state", state)])
+    });
     output.freshness(answer.freshness.as_ref());
     output.message(&answer, || {
         if quiet {

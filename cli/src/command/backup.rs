@@ -1,14 +1,15 @@
 //! `pontoon backup`, `restore` and `recover`.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::path::Path;
 
 use futures::stream;
 use jiff::Timestamp;
 use pontoon_proto::BACKUP_PART_BYTES;
-use pontoon_proto::v1::{BackupRequest, Freshness, InitRequest, RecoverRequest, RestoreRequest};
+use pontoon_proto::v1::{BackupRequest, Freshness, RecoverRequest, RestoreRequest};
 
+use super::cluster::first_node;
 use crate::args::{BackupArgs, RecoverArgs, RestoreArgs};
 use crate::failure::Failure;
 use crate::file;
@@ -17,6 +18,10 @@ use crate::render;
 use crate::session::{Kind, Session, with_spinner};
 
 pub(super) async fn backup(args: &BackupArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    if args.file == Path::new("-") && io::stdout().is_terminal() {
+        let hint = "name a file, or redirect the output: pontoon backup cluster.backup";
+        return Err(Failure::local("FILE", "cannot write a backup to a terminal: a backup is not text", hint));
+    }
     let request = BackupRequest { stale: args.stale };
     let mut parts = session.call(Kind::READ, "reading the state", session.cluster().backup(request)).await?;
     let (mut content, mut freshness) = (Vec::new(), Freshness::default());
@@ -41,7 +46,7 @@ pub(super) async fn backup(args: &BackupArgs, session: &Session, output: &Output
 
 pub(super) async fn restore(args: &RestoreArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let file = read(&args.file).map_err(|error| unusable("read", &args.file, &error))?;
-    let init = InitRequest::from(&args.first);
+    let init = first_node(&args.first, session).await?;
     let first = RestoreRequest { init: Some(init), data: Vec::new() };
     let parts: Vec<_> =
         file.chunks(BACKUP_PART_BYTES).map(|part| RestoreRequest { init: None, data: part.to_vec() }).collect();

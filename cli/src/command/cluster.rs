@@ -1,40 +1,39 @@
 //! `pontoon init`, `join`, `leave`, `upgrade` and `cluster`.
 
-use std::fmt::Display;
-use std::io;
-
 use pontoon_proto::v1::{
-    ConfigureRequest, InitRequest, JoinRequest, LeaveRequest, ListNodesRequest, LockRequest, Pool,
-    RotateAuthorityRequest, StatusRequest, UnlockRequest,
+    ConfigurePoolsRequest, ConfigureRequest, ConfigureResponse, InitRequest, JoinRequest, LeaveRequest,
+    ListNodesRequest, LockRequest, Pool, ResetRequest, RotateAuthorityRequest, StatusRequest, UnlockRequest,
 };
-use pontoon_proto::{JoinToken, TokenError, UnlockKey, UnlockKeyError};
+use pontoon_proto::{JoinToken, UnlockKey};
 use serde::Serialize;
 
-use crate::args::{ClusterCommand, FirstNodeArgs, InitArgs, JoinArgs, JoinWith, LeaveArgs, Setting};
+use super::status::wait_for_restart;
+use crate::args::{ClusterCommand, FirstNodeArgs, Global, InitArgs, JoinArgs, JoinWith, LeaveArgs, ResetArgs, Setting};
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::render;
-use crate::session::{Kind, Session};
+use crate::session::{Kind, Session, V0_2, V0_3};
+use crate::{render, secret};
 
 pub(super) async fn init(args: &InitArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let pools = args.pools.iter().map(|cidr| Pool { cidr: cidr.clone(), prefix: args.pool_prefix }).collect();
-    let request = InitRequest { pools, seeds: args.seeds.clone(), ..(&args.first).into() };
+    let request = InitRequest { pools, seeds: args.seeds.clone(), ..first_node(&args.first, session).await? };
     let answer = session.call(Kind::WORK, "creating the cluster", session.cluster().init(request)).await?;
+    output.warnings(&answer.warnings);
     output.message(&answer, || render::cluster::init(&answer, args.first.token_uses.unwrap_or(1)))
 }
 
-impl From<&FirstNodeArgs> for InitRequest {
-    fn from(args: &FirstNodeArgs) -> Self {
-        Self {
-            advertise: args.advertise.clone(),
-            data_addr: args.data_addr.clone().unwrap_or_default(),
-            name: args.name.clone().unwrap_or_default(),
-            voter_only: args.voter_only,
-            token_uses: args.token_uses.unwrap_or_default(),
-            pools: Vec::new(),
-            seeds: Vec::new(),
-        }
-    }
+/// Returns the request for the first node of a cluster.
+pub(super) async fn first_node(args: &FirstNodeArgs, session: &Session) -> Result<InitRequest, Failure> {
+    session.require(&[(args.advertise.is_none(), "a new cluster without --advertise", V0_3)]).await?;
+    Ok(InitRequest {
+        advertise: args.advertise.clone().unwrap_or_default(),
+        data_addr: args.data_addr.clone().unwrap_or_default(),
+        name: args.name.clone().unwrap_or_default(),
+        voter_only: args.voter_only,
+        token_uses: args.token_uses.unwrap_or_default(),
+        pools: Vec::new(),
+        seeds: Vec::new(),
+    })
 }
 
 pub(super) async fn join(args: &JoinArgs, session: &Session, output: &Output) -> Result<(), Failure> {
@@ -43,6 +42,7 @@ pub(super) async fn join(args: &JoinArgs, session: &Session, output: &Output) ->
         JoinWith::Stdin => read_token()?,
         JoinWith::Wrong(error) => return Err(Failure::local("MALFORMED_TOKEN", error.to_string(), "")),
     };
+    session.require(&[(args.behind_nat, "--behind-nat", V0_2)]).await?;
     let request = JoinRequest {
         peers: args.peers.clone(),
         advertise: args.advertise.clone().unwrap_or_default(),
@@ -61,15 +61,25 @@ pub(super) async fn join(args: &JoinArgs, session: &Session, output: &Output) ->
     output.message(&answer, || render::cluster::join(&answer))
 }
 
-/// Reads the token from standard input, which keeps the token out of process lists and the shell history.
 fn read_token() -> Result<JoinToken, Failure> {
-    let mut text = String::new();
-    let none = |why: &dyn Display| {
+    secret::read().map_err(|why| {
         let hint = "pipe the output of pontoon token create -q into this command";
         Failure::local("MALFORMED_TOKEN", format!("no join token on the standard input: {why}"), hint)
-    };
-    io::stdin().read_line(&mut text).map_err(|error| none(&error))?;
-    text.parse().map_err(|error: TokenError| none(&error))
+    })
+}
+
+/// Runs `pontoon reset`.
+///
+/// # Errors
+///
+/// When the daemon refuses, or does not return after its restart.
+pub(crate) async fn reset(args: &ResetArgs, global: &Global, output: &Output) -> Result<(), Failure> {
+    let (session, request) = (Session::open(global).await?, ResetRequest { force: args.force });
+    let answer = session.call(Kind::WORK, "resetting this host", session.cluster().reset(request)).await?;
+    drop(session);
+    output.warnings(&answer.warnings);
+    wait_for_restart(global).await?;
+    output.message(&answer, || "This host has a new identity, and is in no cluster. Next: pontoon join\n".to_owned())
 }
 
 pub(super) async fn leave(args: &LeaveArgs, session: &Session, output: &Output) -> Result<(), Failure> {
@@ -131,38 +141,56 @@ async fn lock_off(session: &Session, output: &Output) -> Result<(), Failure> {
 }
 
 async fn unlock(session: &Session, output: &Output) -> Result<(), Failure> {
-    let none = |why: &dyn Display| {
+    let key: UnlockKey = secret::read().map_err(|why| {
         let hint = "pipe the output of pontoon cluster lock into this command";
         Failure::local("WRONG_KEY", format!("no unlock key on the standard input: {why}"), hint)
-    };
-    let mut text = String::new();
-    io::stdin().read_line(&mut text).map_err(|error| none(&error))?;
-    let key: UnlockKey = text.parse().map_err(|error: UnlockKeyError| none(&error))?;
+    })?;
     let request = UnlockRequest { key: key.bytes().to_vec() };
     let answer = session.call(Kind::WRITE, "unlocking this daemon", session.cluster().unlock(request)).await?;
     output.message(&answer, || "This daemon can issue certificates until its next restart\n".to_owned())
 }
 
 pub(super) async fn run(command: &ClusterCommand, session: &Session, output: &Output) -> Result<(), Failure> {
-    let settings = match command {
-        ClusterCommand::Set { settings } => settings,
-        ClusterCommand::Lock { off: true } => return lock_off(session, output).await,
-        ClusterCommand::Lock { off: false } => return lock(session, output).await,
-        ClusterCommand::Unlock => return unlock(session, output).await,
-        ClusterCommand::RotateAuthority => return rotate_authority(session, output).await,
-    };
-    let mut request = ConfigureRequest::default();
-    for setting in settings {
-        match *setting {
+    match command {
+        ClusterCommand::Set { settings } => set(settings, session, output).await,
+        ClusterCommand::Lock { off: true } => lock_off(session, output).await,
+        ClusterCommand::Lock { off: false } => lock(session, output).await,
+        ClusterCommand::Unlock => unlock(session, output).await,
+        ClusterCommand::RotateAuthority => rotate_authority(session, output).await,
+    }
+}
+
+async fn set(settings: &[Setting], session: &Session, output: &Output) -> Result<(), Failure> {
+    let (mut request, mut pools) = (ConfigureRequest::default(), ConfigurePoolsRequest::default());
+    for setting in settings.iter().cloned() {
+        match setting {
             Setting::Voters(voters) => request.voters = Some(voters),
             Setting::ReplaceAfter(millis) => request.replace_after_ms = Some(millis),
             Setting::FastPath(on) => request.fast_path = Some(on),
             Setting::Encryption(rule) => request.set_encryption(rule),
             Setting::RotateKeys(days) => request.rotate_keys_days = Some(days),
+            Setting::AddPool(pool) => pools.add.push(pool),
+            Setting::RemovePool(cidr) => pools.remove.push(cidr),
         }
     }
-    let waiting = "changing the settings of the cluster";
-    let answer = session.call(Kind::WRITE, waiting, session.cluster().configure(request)).await?;
+    let has_pools = pools != ConfigurePoolsRequest::default();
+    let options = [
+        (request.fast_path.is_some(), "fast-path", V0_2),
+        (request.encryption.is_some(), "encryption", V0_2),
+        (request.rotate_keys_days.is_some(), "rotate-keys", V0_2),
+    ];
+    session.require(&options).await?;
+    let (waiting, mut answer) = ("changing the settings of the cluster", ConfigureResponse::default());
+    if has_pools {
+        let changed = session.call(Kind::WRITE, waiting, session.cluster().configure_pools(pools)).await?;
+        output.warnings(&changed.warnings);
+        answer.cluster = changed.cluster;
+    }
+    if request != ConfigureRequest::default() {
+        let done = if has_pools { "the pools are changed, but " } else { "" };
+        let changed = session.call(Kind::WRITE, waiting, session.cluster().configure(request)).await;
+        answer = changed.map_err(|failure| Failure { message: format!("{done}{}", failure.message), ..failure })?;
+    }
     let cluster = answer.cluster.clone().unwrap_or_default();
     if request.fast_path == Some(cluster.fast_path_off)
         || request.encryption.is_some_and(|rule| rule != cluster.encryption)
@@ -170,5 +198,5 @@ pub(super) async fn run(command: &ClusterCommand, session: &Session, output: &Ou
     {
         return Err(Failure::ignored("fast-path, encryption and rotate-keys are unchanged"));
     }
-    output.message(&answer, || render::cluster::settings(&request, &cluster))
+    output.message(&answer, || render::cluster::settings(&request, has_pools, &cluster))
 }

@@ -1,6 +1,6 @@
 //! `pontoon attach` and `detach`.
 
-use std::path;
+use std::path::{self, Path};
 
 use pontoon_proto::v1::{AttachRequest, DetachRequest};
 
@@ -37,10 +37,12 @@ pub(super) async fn detach(args: &DetachArgs, session: &Session, output: &Output
     output.message(&answer, || render::endpoint::detached(&answer))
 }
 
-/// Makes the path absolute, because the daemon has another working directory.
+/// Makes the path absolute, because the daemon has another working directory. A name of `ip netns` is enough.
 fn absolute(netns: Option<&str>) -> Result<String, Failure> {
     let Some(netns) = netns else { return Ok(String::new()) };
-    let path = path::absolute(netns).map_err(|error| {
+    let named = Path::new("/run/netns").join(netns);
+    let is_name = !Path::new(netns).is_file() && named.exists();
+    let path = path::absolute(if is_name { &named } else { Path::new(netns) }).map_err(|error| {
         let message = format!("cannot convert {netns} to an absolute path: {error}");
         Failure::local("LOCAL", message, "use an absolute path with --netns")
     })?;

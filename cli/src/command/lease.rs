@@ -32,7 +32,11 @@ pub(super) async fn run(command: &LeaseCommand, session: &Session, output: &Outp
 }
 
 async fn list(request: ListLeasesRequest, quiet: bool, session: &Session, output: &Output) -> Result<(), Failure> {
-    let answer = session.call(Kind::READ, "listing leases", session.networks().list_leases(request)).await?;
+    let wanted = request.state();
+    let mut answer = session.call(Kind::READ, "listing leases", session.networks().list_leases(request)).await?;
+    // Version 0.2.0 lists spares without a request, and 0.1.0 ignores the request.
+    let is_spare = |view: &LeaseView| view.lease.iter().any(|lease| lease.state() == LeaseState::Spare);
+    answer.leases.retain(|view| is_spare(view) == (wanted == LeaseState::Spare));
     output.freshness(answer.freshness.as_ref());
     output.message(&answer, || {
         if quiet {

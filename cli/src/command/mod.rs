@@ -10,6 +10,7 @@ mod lease;
 mod network;
 mod node;
 mod ping;
+mod ps;
 mod status;
 mod support;
 mod token;
@@ -23,6 +24,9 @@ use crate::output::Output;
 use crate::session::Session;
 
 pub(crate) use admin::context;
+pub(crate) use cluster::reset;
+pub(crate) use doctor::doctor;
+pub(crate) use ping::ping;
 pub(crate) use status::{status, version};
 pub(crate) use support::bundle;
 
@@ -40,8 +44,7 @@ pub(crate) async fn run(command: &Command, session: &Session, output: &Output) -
         Command::Restore(args) => backup::restore(args, session, output).await,
         Command::Recover(args) => backup::recover(args, session, output).await,
         Command::Upgrade(UpgradeCommand::Check) => cluster::check_upgrade(session, output).await,
-        Command::Doctor => doctor::run(session, output).await,
-        Command::Ping(args) => ping::run(args, session, output).await,
+        Command::Ps(args) => ps::run(args, session, output).await,
         Command::Watch(args) => watch::run(args, session, output).await,
         Command::Cluster(command) => cluster::run(command, session, output).await,
         Command::Admin(command) => admin::run(command, session, output).await,
@@ -53,8 +56,11 @@ pub(crate) async fn run(command: &Command, session: &Session, output: &Output) -
         Command::Dns(command) => dns::run(command, session, output).await,
         Command::Attach(args) => endpoint::attach(args, session, output).await,
         Command::Detach(args) => endpoint::detach(args, session, output).await,
-        // `main` runs these commands, which can do without a daemon.
+        // `main` runs these commands, which need no connection, or open their own.
         Command::Status(_)
+        | Command::Doctor
+        | Command::Ping(_)
+        | Command::Reset(_)
         | Command::Support(_)
         | Command::Version
         | Command::Context(_)

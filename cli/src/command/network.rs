@@ -11,7 +11,7 @@ use crate::args::{CreateArgs, LabelChange, NetworkCommand, Pair, SetArgs, accept
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
-use crate::session::{Kind, Session};
+use crate::session::{Kind, Session, V0_2, V0_3};
 
 pub(super) async fn run(command: &NetworkCommand, session: &Session, output: &Output) -> Result<(), Failure> {
     match command {
@@ -30,6 +30,13 @@ pub(super) async fn run(command: &NetworkCommand, session: &Session, output: &Ou
 }
 
 async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let options = [
+        (!args.ipv4, "--ipv4=false", V0_2),
+        (args.encrypted == Some(true), "--encrypted", V0_2),
+        (args.description.is_some(), "--description", V0_3),
+        (args.mtu == Some(0), "--mtu auto", V0_3),
+    ];
+    session.require(&options).await?;
     let request = CreateNetworkRequest {
         name: args.name.clone(),
         subnets: args.subnets.clone(),
@@ -45,6 +52,8 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         force: args.force,
         wait: args.wait,
         encrypted: args.encrypted,
+        description: args.description.clone().unwrap_or_default(),
+        mtu_auto: args.mtu == Some(0),
     };
     let waiting = format!("creating network {}", args.name);
     let kind = if args.wait { Kind::WORK } else { Kind::WRITE };
@@ -74,7 +83,10 @@ async fn list(
 ) -> Result<(), Failure> {
     let request = ListNetworksRequest { read: Some(read) };
     let mut answer = session.call(Kind::READ, "listing networks", session.networks().list_networks(request)).await?;
-    answer.networks.retain(|view| view.network.as_ref().is_some_and(|network| accepts(filters, &network.labels, "")));
+    let passes = |network: &Network| {
+        accepts(filters, &network.labels, &[("id", &network.id.to_string()), ("name", &network.name)])
+    };
+    answer.networks.retain(|view| view.network.iter().any(passes));
     output.freshness(answer.freshness.as_ref());
     output.message(&answer, || {
         if quiet {

@@ -97,7 +97,12 @@ async fn list(
     let mut answer = session.call(Kind::READ, "listing nodes", session.nodes().list_nodes(request)).await?;
     answer.nodes.retain(|member| {
         let state = render::node::state_name(member).replace(' ', "-");
-        member.node.as_ref().is_some_and(|node| accepts(filters, &node.labels, &state))
+        let votes = if member.voter { "voter" } else { "" };
+        member.node.iter().any(|node| {
+            let id = node.id.to_string();
+            let roles = [("role", member.role()), ("role", votes)];
+            accepts(filters, &node.labels, &[roles[0], roles[1], ("id", &id), ("name", &node.name), ("state", &state)])
+        })
     });
     output.freshness(answer.freshness.as_ref());
     output.message(&answer, || {

@@ -2,13 +2,24 @@
 
 use pontoon_proto::v1::{Level, PingRequest};
 
-use crate::args::PingArgs;
+use crate::args::{Global, PingArgs};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
 use crate::session::{Kind, Session};
 
-pub(super) async fn run(args: &PingArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+/// Runs `pontoon ping`.
+///
+/// # Errors
+///
+/// When the daemon does not answer, or does not know the target.
+pub(crate) async fn ping(args: &PingArgs, global: &Global, output: &Output) -> Result<(), Failure> {
+    let session = Session::open(global).await.map_err(|mut failure| {
+        if failure.reason == "CONTEXT_NOT_FOUND" && global.context.iter().any(|name| name.parse::<u32>().is_ok()) {
+            failure.hint = format!("-c selects a context, and the count is fixed: pontoon ping {}", args.target);
+        }
+        failure
+    })?;
     let request = PingRequest { target: args.target.clone(), network: args.network.clone().unwrap_or_default() };
     let waiting = format!("testing the path to {}", args.target);
     let answer = session.call(Kind::READ, &waiting, session.diagnosis().ping(request)).await?;

@@ -1,6 +1,6 @@
 //! `pontoon status` and `version`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use pontoon_proto::v1::{Level, StatusRequest, StatusResponse};
@@ -58,6 +58,18 @@ async fn wait(global: &Global) -> Result<StatusResponse, Failure> {
     let message = format!("this node does not work after {limit:?}: {latest}");
     let cure = if cure.is_empty() { "pontoon doctor looks for the cause" } else { &cure };
     Err(Failure::local("NOT_READY", message, format!("{cure}; --timeout waits longer")))
+}
+
+/// Waits until a daemon that has announced its restart answers again.
+pub(super) async fn wait_for_restart(global: &Global) -> Result<(), Failure> {
+    let deadline = Instant::now() + global.timeout.unwrap_or(WAIT_TIMEOUT);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        match ask(global).await {
+            Err(error) if error.may_pass() && Instant::now() < deadline => {}
+            answer => return answer.map(drop),
+        }
+    }
 }
 
 /// Runs `pontoon version`. Prints the version of this command also without a daemon.

@@ -54,7 +54,9 @@ async fn list(
     let request = ListTokensRequest { read: Some(read) };
     let mut answer = session.call(Kind::READ, "listing tokens", session.tokens().list_tokens(request)).await?;
     let now = Timestamp::now();
-    answer.tokens.retain(|token| accepts(filters, &BTreeMap::new(), render::token::state_name(token, now)));
+    answer
+        .tokens
+        .retain(|token| accepts(filters, &BTreeMap::new(), &[("state", render::token::state_name(token, now))]));
     output.freshness(answer.freshness.as_ref());
     output.message(&answer, || {
         if quiet {

@@ -1,11 +1,14 @@
 //! `pontoon watch`.
 
-use pontoon_proto::v1::{ObjectKind, WatchRequest};
+use std::mem;
+
+use pontoon_proto::v1::object::Object;
+use pontoon_proto::v1::{ListNetworksRequest, ListNodesRequest, ObjectKind, ReadOptions, WatchRequest};
 
 use crate::args::WatchArgs;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::render;
+use crate::render::watch::{self, Names};
 use crate::session::{Kind, Session};
 
 pub(super) async fn run(args: &WatchArgs, session: &Session, output: &Output) -> Result<(), Failure> {
@@ -16,10 +19,27 @@ pub(super) async fn run(args: &WatchArgs, session: &Session, output: &Output) ->
         kinds: args.kinds.iter().map(|kind| ObjectKind::from(*kind).into()).collect(),
     };
     let mut events = session.call(Kind::READ, "starting to watch", session.watch().watch(request)).await?;
+    let mut names = Names::default();
     while !output.closed()
         && let Some(event) = session.next(&mut events).await?
     {
-        output.one_of_many(&event, || render::watch::event(&event))?;
+        let mut text = watch::event(&event, &mut names);
+        if output.is_text() && !mem::take(&mut names.missed).is_empty() {
+            learn(&mut names, session).await?;
+            text = watch::event(&event, &mut names);
+        }
+        output.one_of_many(&event, || text)?;
     }
+    Ok(())
+}
+
+/// Reads the names of all networks and nodes. The watch omits them with `--kind` and `--from`.
+async fn learn(names: &mut Names, session: &Session) -> Result<(), Failure> {
+    let (waiting, read) = ("reading names", Some(ReadOptions { stale: true }));
+    let listed =
+        session.call(Kind::READ, waiting, session.networks().list_networks(ListNetworksRequest { read })).await?;
+    listed.networks.into_iter().filter_map(|view| view.network).for_each(|found| names.learn(&Object::Network(found)));
+    let listed = session.call(Kind::READ, waiting, session.nodes().list_nodes(ListNodesRequest { read })).await?;
+    listed.nodes.into_iter().filter_map(|member| member.node).for_each(|found| names.learn(&Object::Node(found)));
     Ok(())
 }

@@ -4,8 +4,8 @@ use jiff::SignedDuration;
 use pontoon_proto::ShortName;
 use pontoon_proto::v1::{Cluster, ConfigureRequest, InitResponse, JoinResponse};
 
-use super::block;
 use super::token::invite;
+use super::{block, list};
 
 /// Default time without an answer after which a voter is replaced.
 const DEFAULT_REPLACE_AFTER: SignedDuration = SignedDuration::from_mins(5);
@@ -29,8 +29,8 @@ pub(crate) fn join(answer: &JoinResponse) -> String {
 }
 
 /// Formats the settings that a request has changed.
-pub(crate) fn settings(request: &ConfigureRequest, cluster: &Cluster) -> String {
-    let mut lines = Vec::new();
+pub(crate) fn settings(request: &ConfigureRequest, has_pools: bool, cluster: &Cluster) -> String {
+    let mut lines = Vec::from_iter(has_pools.then(|| ("Pools", pools(cluster))));
     if request.voters.is_some() || request.replace_after_ms.is_some() {
         lines.push(("Voters", voters(cluster)));
     }
@@ -41,6 +41,13 @@ pub(crate) fn settings(request: &ConfigureRequest, cluster: &Cluster) -> String 
         lines.push(("Encryption", encryption(cluster)));
     }
     block(&lines)
+}
+
+/// Formats the pools.
+pub(super) fn pools(cluster: &Cluster) -> String {
+    let mut pools: Vec<_> = cluster.pools.iter().map(|pool| format!("{} in /{}", pool.cidr, pool.prefix)).collect();
+    pools.extend((!cluster.pool6.is_empty()).then(|| cluster.pool6.clone()));
+    list(&pools)
 }
 
 /// Formats the settings for encryption.

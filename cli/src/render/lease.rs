@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use pontoon_proto::v1::{InspectLeaseResponse, LeaseView, PastHolder};
 
-use super::{ago, block, container, or_none, section, since, table, time};
+use super::{ago, block, container, or_none, quoted, section, since, table, time};
 
 /// Formats all leases.
 pub(crate) fn list(leases: &[LeaseView], now: Timestamp) -> String {
@@ -13,7 +13,7 @@ pub(crate) fn list(leases: &[LeaseView], now: Timestamp) -> String {
         let lease = view.lease.clone().unwrap_or_default();
         let (state, holder) = (view.condition(), container(&lease.name));
         let (node, mac) = (or_none(&view.node_name), or_none(&view.mac));
-        [view.network_name.clone(), lease.address, state, holder, node, mac, ago(lease.since_ms, now)]
+        [quoted(&view.network_name), lease.address, state, holder, node, mac, ago(lease.since_ms, now)]
     });
     table(&["NETWORK", "ADDRESS", "STATE", "NAME", "NODE", "MAC", "SINCE"], rows)
 }

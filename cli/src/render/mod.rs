@@ -10,6 +10,7 @@ pub(crate) mod lease;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod ping;
+pub(crate) mod ps;
 pub(crate) mod status;
 pub(crate) mod token;
 pub(crate) mod upgrade;
@@ -90,7 +91,7 @@ fn ago(ms: u64, now: Timestamp) -> String {
     let Some(then) = timestamp(ms) else { return format!("{ms} ms") };
     let seconds = now.duration_since(then).as_secs();
     let printer = SpanPrinter::new().designator(Designator::Verbose).spacing(Spacing::BetweenUnitsAndDesignators);
-    let text = printer.span_to_string(&largest_unit(seconds.abs()));
+    let text = printer.span_to_string(&largest_unit(seconds.abs(), seconds < 0));
     if seconds < 0 { format!("in {text}") } else { format!("{text} ago") }
 }
 
@@ -108,8 +109,9 @@ fn timestamp(ms: u64) -> Option<Timestamp> {
     Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()
 }
 
-/// Converts seconds to the largest unit that is at least 1. Hours are used up to two days.
-fn largest_unit(seconds: i64) -> Span {
+/// Converts seconds to the largest unit that is at least 1. Hours are used up to two days. With `rounds`, hours and
+/// days are rounded: a new certificate of 90 days has 90 days left.
+fn largest_unit(seconds: i64, rounds: bool) -> Span {
     const MINUTE: i64 = 60;
     const HOUR: i64 = 60 * MINUTE;
     const DAY: i64 = 24 * HOUR;
@@ -119,9 +121,9 @@ fn largest_unit(seconds: i64) -> Span {
     } else if seconds < HOUR {
         span.minutes(seconds / MINUTE)
     } else if seconds < 2 * DAY {
-        span.hours(seconds / HOUR)
+        span.hours((seconds + i64::from(rounds) * HOUR / 2) / HOUR)
     } else {
-        span.days(seconds / DAY)
+        span.days((seconds + i64::from(rounds) * DAY / 2) / DAY)
     }
 }
 
@@ -140,6 +142,11 @@ fn labels(labels: &BTreeMap<String, String>) -> String {
 fn container(name: &str) -> String {
     let is_id = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     or_none(if is_id { &name[..12] } else { name })
+}
+
+/// Returns a network's name. A name with a blank at one end is in quotes, because the blank is invisible.
+fn quoted(name: &str) -> String {
+    if name == name.trim() { name.to_owned() } else { format!("\"{name}\"") }
 }
 
 /// Returns the text, or a placeholder for an empty text.

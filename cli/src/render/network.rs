@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use pontoon_proto::ShortName;
 use pontoon_proto::v1::{DataPath, InspectNetworkResponse, Lease, Network, NetworkView, Subnet};
 
-use super::{ago, block, endpoint, labels, list as join, or_none, section, since, table};
+use super::{ago, block, endpoint, labels, list as join, or_none, quoted, section, since, table};
 
 /// Formats all networks.
 pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> String {
@@ -17,7 +17,7 @@ pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> String {
         let (containers, created) = (view.endpoints.to_string(), ago(created_ms, now));
         [
             id.to_string(),
-            name,
+            quoted(&name),
             vni.to_string(),
             join(&subnets),
             mtu.to_string(),
@@ -39,7 +39,7 @@ pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String
         encrypted += &format!(": step {}, waiting for {}", switch.step().short_name(), join(&answer.waiting_for));
     }
     let mut lines = vec![
-        ("Name", network.name),
+        ("Name", quoted(&network.name)),
         ("Id", network.id.to_string()),
         ("VNI", network.vni.to_string()),
         ("Subnets", or_none(&subnets.join("\n"))),

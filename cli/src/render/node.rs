@@ -30,7 +30,11 @@ pub(crate) fn state_name(member: &Member) -> String {
 /// Returns the node's state, with the number of log entries that the node lacks.
 pub(super) fn state_of(member: &Member) -> String {
     let state = state_name(member);
-    if member.missing == 0 { state } else { format!("{state}, {} entries behind", member.missing) }
+    match member.missing {
+        0 => state,
+        1 => format!("{state}, 1 entry behind"),
+        missing => format!("{state}, {missing} entries behind"),
+    }
 }
 
 /// Returns the settings for a node's vote.

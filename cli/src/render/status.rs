@@ -80,13 +80,11 @@ fn summary(answer: &StatusResponse, now: Timestamp) -> Vec<(&'static str, String
         ("Quorum", quorum(answer)),
     ];
     if let Some(cluster) = &answer.cluster {
-        let mut pools: Vec<_> = cluster.pools.iter().map(|pool| format!("{} in /{}", pool.cidr, pool.prefix)).collect();
-        pools.extend((!cluster.pool6.is_empty()).then(|| cluster.pool6.clone()));
         lines.push(("Authority", authority(answer, cluster)));
         let underlay = name::<AddressFamily>(cluster.underlay);
         lines.extend([
             ("Voters", voters(cluster)),
-            ("Pools", list(&pools)),
+            ("Pools", super::cluster::pools(cluster)),
             ("Underlay", format!("{underlay}, VXLAN port {}", cluster.vxlan_port)),
             ("Encryption", encryption(cluster)),
             ("Feature level", cluster.feature_level.to_string()),

@@ -82,7 +82,12 @@ mod tests {
     #[test]
     fn a_new_cluster_says_how_to_join_it() {
         let node = Node { name: "host1".into(), id: 1, ..Node::default() };
-        let answer = InitResponse { cluster_id: "00ff".into(), node: Some(node), join_token: "PTN1-ABC".into() };
+        let answer = InitResponse {
+            warnings: Vec::new(),
+            cluster_id: "00ff".into(),
+            node: Some(node),
+            join_token: "PTN1-ABC".into(),
+        };
         let expected = "\
 Created cluster 00ff with node host1 (id 1).
 

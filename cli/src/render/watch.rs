@@ -1,22 +1,59 @@
 //! `pontoon watch`: one line for each changed object.
 
+use std::collections::BTreeMap;
+
 use pontoon_proto::v1::object::Object as Kind;
 use pontoon_proto::v1::watch_response::Event;
 use pontoon_proto::v1::{EndpointState, LeaseState, NodeState, Object, ObjectKey, ObjectKind, Role, WatchResponse};
 
-use super::{list, name, or_none};
+use super::{list, name, or_none, quoted};
+
+/// Names of networks, nodes and endpoints, by their ids.
+#[derive(Debug, Default)]
+pub(crate) struct Names {
+    known: BTreeMap<(ObjectKind, u64), String>,
+    /// Networks and nodes that a line has shown by their ids.
+    pub(crate) missed: Vec<(ObjectKind, u64)>,
+}
+
+impl Names {
+    /// Records the name of an object.
+    pub(crate) fn learn(&mut self, object: &Kind) {
+        self.known.extend(match object {
+            Kind::Network(network) => Some(((ObjectKind::Network, network.id), quoted(&network.name))),
+            Kind::Node(node) => Some(((ObjectKind::Node, node.id), node.name.clone())),
+            Kind::Endpoint(endpoint) => Some(((ObjectKind::Endpoint, endpoint.id), endpoint.name.clone())),
+            _ => None,
+        });
+    }
+
+    /// Returns the name of a network or node, or else its id.
+    fn of(&mut self, kind: ObjectKind, id: u64) -> String {
+        let unknown = || {
+            self.missed.push((kind, id));
+            id.to_string()
+        };
+        self.known.entry((kind, id)).or_insert_with(unknown).clone()
+    }
+
+    /// Returns the last name of a removed object. Forgets endpoints, which come and go without end.
+    fn last(&mut self, key: &ObjectKey) -> Option<String> {
+        let key = (key.kind(), key.id);
+        if key.0 == ObjectKind::Endpoint { self.known.remove(&key) } else { self.known.get(&key).cloned() }
+    }
+}
 
 /// Formats an event: existing, changed or removed objects.
-pub(crate) fn event(response: &WatchResponse) -> String {
-    match &response.event {
-        Some(Event::Snapshot(part)) => part.objects.iter().map(|object| put(part.index, "is", object)).collect(),
-        Some(Event::Changes(changes)) => {
-            let made = changes.put.iter().map(|object| put(changes.index, "put", object));
-            made.chain(changes.deleted.iter().map(|key| deleted(changes.index, key))).collect()
-        }
+pub(crate) fn event(response: &WatchResponse, names: &mut Names) -> String {
+    let (index, what, objects, gone) = match &response.event {
+        Some(Event::Snapshot(part)) => (part.index, "is", &part.objects, &[][..]),
+        Some(Event::Changes(changes)) => (changes.index, "put", &changes.put, &changes.deleted[..]),
         // Progress events have no objects.
-        Some(Event::Progress(_)) | None => String::new(),
-    }
+        Some(Event::Progress(_)) | None => return String::new(),
+    };
+    objects.iter().flat_map(|object| &object.object).for_each(|object| names.learn(object));
+    let made: String = objects.iter().map(|object| put(index, what, object, names)).collect();
+    made + &gone.iter().map(|key| deleted(index, key, names)).collect::<String>()
 }
 
 fn line(index: u64, what: &str, kind: &str, about: &str, details: &str) -> String {
@@ -24,7 +61,7 @@ fn line(index: u64, what: &str, kind: &str, about: &str, details: &str) -> Strin
     format!("{}\n", line.trim_end())
 }
 
-fn put(index: u64, what: &str, object: &Object) -> String {
+fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
     let line = |kind: &str, about: &str, details: String| line(index, what, kind, about, &details);
     match &object.object {
         Some(Kind::Cluster(cluster)) => line("cluster", &cluster.id, String::new()),
@@ -37,17 +74,20 @@ fn put(index: u64, what: &str, object: &Object) -> String {
         }
         Some(Kind::Endpoint(endpoint)) => {
             let state = name::<EndpointState>(endpoint.state);
-            let on = format!("on network {} and node {}", endpoint.network, endpoint.node);
+            let network = names.of(ObjectKind::Network, endpoint.network);
+            let on = format!("on network {network} and node {}", names.of(ObjectKind::Node, endpoint.node));
             line("endpoint", &endpoint.name, format!("{} {state} {on}", list(&endpoint.addresses)))
         }
         Some(Kind::Lease(lease)) => {
             let state = name::<LeaseState>(lease.state);
-            line("lease", &lease.address, format!("{state} {} of network {}", or_none(&lease.name), lease.network))
+            let network = names.of(ObjectKind::Network, lease.network);
+            line("lease", &lease.address, format!("{state} {} of network {network}", or_none(&lease.name)))
         }
-        Some(Kind::Claim(claim)) => line("claim", &claim.cidr, format!("by node {}", claim.node)),
+        Some(Kind::Claim(claim)) => {
+            line("claim", &claim.cidr, format!("by node {}", names.of(ObjectKind::Node, claim.node)))
+        }
         Some(Kind::EngineNetwork(known)) => {
-            let containers = known.containers.len();
-            let details = format!("of network {} on node {}, {containers} containers", known.network, known.node);
+            let details = format!("{}, {} containers", place(known.network, known.node, names), known.containers.len());
             line("engine-network", &known.id, details)
         }
         Some(Kind::Token(token)) => line("token", &token.id, format!("used by {} of {}", token.used, token.uses)),
@@ -61,16 +101,20 @@ fn put(index: u64, what: &str, object: &Object) -> String {
     }
 }
 
-fn deleted(index: u64, key: &ObjectKey) -> String {
+fn place(network: u64, node: u64, names: &mut Names) -> String {
+    format!("of network {} on node {}", names.of(ObjectKind::Network, network), names.of(ObjectKind::Node, node))
+}
+
+fn deleted(index: u64, key: &ObjectKey, names: &mut Names) -> String {
     let line = |about: &str, details: String| {
         line(index, "gone", &name::<ObjectKind>(key.kind).replace('_', "-"), about, &details)
     };
     match key.kind() {
-        ObjectKind::Lease => line(&key.address, format!("of network {}", key.network)),
+        ObjectKind::Lease => line(&key.address, format!("of network {}", names.of(ObjectKind::Network, key.network))),
         ObjectKind::Claim => line(&key.cidr, String::new()),
         ObjectKind::Token => line(&format!("{:016x}", key.id), String::new()),
-        ObjectKind::EngineNetwork => line("-", format!("of network {} on node {}", key.network, key.node)),
-        _ => line(&key.id.to_string(), String::new()),
+        ObjectKind::EngineNetwork => line("-", place(key.network, key.node, names)),
+        _ => line(&names.last(key).unwrap_or_else(|| key.id.to_string()), String::new()),
     }
 }
 
@@ -80,14 +124,12 @@ mod tests {
 
     use super::*;
 
-    fn shown(event: Event) -> String {
-        super::event(&WatchResponse { event: Some(event) })
-    }
-
     #[test]
-    fn each_object_has_a_line() {
+    fn each_object_has_a_line_with_names() {
+        let mut names = Names::default();
+        let mut shown = |event| super::event(&WatchResponse { event: Some(event) }, &mut names);
         let subnets = vec![Subnet { cidr: "10.0.0.0/24".into(), ..Subnet::default() }];
-        let network = Network { name: "web".into(), subnets, vni: 65_536, ..Network::default() };
+        let network = Network { id: 12, name: "web".into(), subnets, vni: 65_536, ..Network::default() };
         let object = |object| Object { object: Some(object) };
         let there = WatchSnapshot {
             index: 12,
@@ -97,6 +139,7 @@ mod tests {
         };
         assert_eq!(shown(Event::Snapshot(there)), "      12  is    network         web  10.0.0.0/24 vni 65536\n");
         let endpoint = Endpoint {
+            id: 19,
             name: "c1".into(),
             addresses: vec!["10.0.0.2".into()],
             state: EndpointState::Stopped.into(),
@@ -119,14 +162,15 @@ mod tests {
             more: false,
         };
         let lines = [
-            "      20  put   endpoint        c1  10.0.0.2 stopped on network 12 and node 2",
-            "      20  put   lease           10.0.0.2  kept - of network 12",
+            "      20  put   endpoint        c1  10.0.0.2 stopped on network web and node 2",
+            "      20  put   lease           10.0.0.2  kept - of network web",
             "      20  put   ?               -",
-            "      20  gone  endpoint        19",
-            "      20  gone  engine-network  -  of network 12 on node 2",
-            "      20  gone  lease           10.0.0.3  of network 12",
+            "      20  gone  endpoint        c1",
+            "      20  gone  engine-network  -  of network web on node 2",
+            "      20  gone  lease           10.0.0.3  of network web",
         ];
         assert_eq!(shown(Event::Changes(changes)).lines().collect::<Vec<_>>(), lines);
         assert_eq!(shown(Event::Progress(WatchProgress { index: 99, time_ms: 1 })), "");
+        assert_eq!(names.missed, [(ObjectKind::Node, 2)]);
     }
 }

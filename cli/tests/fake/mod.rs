@@ -173,6 +173,14 @@ impl ClusterService for Canned {
         Ok(Response::new(LeaveResponse { warnings: vec!["remove it by hand".into()] }))
     }
 
+    async fn reset(&self, _: Request<ResetRequest>) -> Answer<ResetResponse> {
+        unknown()
+    }
+
+    async fn configure_pools(&self, _: Request<ConfigurePoolsRequest>) -> Answer<ConfigurePoolsResponse> {
+        unknown()
+    }
+
     async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
         let mut answers = self.seen.status.lock().unwrap();
         let answer = if answers.len() > 1 { answers.pop() } else { answers.first().cloned() };

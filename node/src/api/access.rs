@@ -44,10 +44,12 @@ fn needs(path: &str) -> Needs {
         | ("DiagnosisService", "Examine" | "Ping")
         | ("WatchService", "Watch")
         | ("grpc.health.v1.Health", _)
-        | ("grpc.reflection.v1.ServerReflection", _) => Needs::Role(Role::Viewer),
+        | ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _) => {
+            Needs::Role(Role::Viewer)
+        }
         ("NodeService", "LabelNode" | "SetVoting")
         | ("NetworkService", "CreateNetwork" | "ConfigureNetwork" | "RemoveNetwork") => Needs::Role(Role::Operator),
-        ("ClusterService", "Configure" | "RotateAuthority" | "Lock" | "Backup")
+        ("ClusterService", "Configure" | "ConfigurePools" | "RotateAuthority" | "Lock" | "Backup")
         | ("NodeService", "RemoveNode" | "RotateKeys")
         | ("TokenService" | "AdminService", _) => Needs::Role(Role::Admin),
         _ => Needs::Host,
@@ -268,7 +270,7 @@ mod tests {
             service.method.iter().map(|method| format!("/pontoon.v1.{}/{}", service.name(), method.name()))
         });
         let of_host: Vec<String> = methods.filter(|path| needs(path) == Needs::Host).collect();
-        let expected = ["Init", "Join", "Move", "Leave", "Unlock", "Restore", "Recover"]
+        let expected = ["Init", "Join", "Move", "Leave", "Reset", "Unlock", "Restore", "Recover"]
             .map(|name| format!("ClusterService/{name}"));
         let expected = expected.into_iter().chain(["EndpointService/Attach".into(), "EndpointService/Detach".into()]);
         assert_eq!(of_host, expected.map(|path| format!("/pontoon.v1.{path}")).collect::<Vec<_>>());

@@ -6,10 +6,10 @@ use std::time::Duration;
 use pontoon_proto::v1::admin_service_server::AdminService;
 use pontoon_proto::{ContextFile, v1};
 use pontoon_store::model::admin::{Admin, CreateAdmin, Origin, Role};
-use pontoon_store::model::command::{Command, Outcome};
+use pontoon_store::model::command::{Command, ECDSA_ADMINS, Outcome};
 use pontoon_store::model::id::AdminId;
 use pontoon_store::model::rejection::Reason;
-use pontoon_store::{Certificate, KeyError, NodeKey, error_chain};
+use pontoon_store::{AdminKey, Certificate, KeyError, NodeKey, error_chain};
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
 use tonic::{Request, Response, Status};
@@ -92,13 +92,16 @@ pub(crate) async fn create(
     };
     member.store().can_certify().map_err(|error| no_key(&error))?;
     let life = if request.life_ms == 0 { Admin::DEFAULT_LIFE } else { Duration::from_millis(request.life_ms) };
-    let (document, public_key) = new_key()?;
+    let ecdsa = member.store().state().has_level(ECDSA_ADMINS).then(AdminKey::generate).transpose();
+    let ecdsa = ecdsa.map_err(|error| DaemonError::bug(format!("cannot create a key: {}", error_chain(&error))))?;
+    let (document, public_key) = ecdsa.as_ref().map_or_else(ed25519_key, |key| Ok((key.pkcs8(), key.digest())))?;
     let wanted = CreateAdmin { name: request.name, role, public_key, life };
     let admin = match member.propose(Command::CreateAdmin(wanted), origin).await? {
         Outcome::Admin(admin) => admin,
         other => return Err(DaemonError::unexpected(&other)),
     };
-    match member.store().certify_admin(&admin) {
+    let store = member.store();
+    match ecdsa.map_or_else(|| store.certify_admin(&admin), |key| store.certify_admin_key(&admin, &key)) {
         Ok(certificate) => {
             let context = context_file(member, &admin, certificate, document).to_string();
             Ok(v1::CreateAdminResponse { admin: Some((&admin).into()), context })
@@ -136,8 +139,8 @@ pub(crate) async fn remove(
     }
 }
 
-/// Creates a key pair. Returns the PKCS #8 document and the public key.
-fn new_key() -> Result<(Zeroizing<Vec<u8>>, [u8; 32]), DaemonError> {
+/// Creates a key pair for a cluster with older members. Returns the PKCS #8 document and the public key.
+fn ed25519_key() -> Result<(Zeroizing<Vec<u8>>, [u8; 32]), DaemonError> {
     let no_random = |_| DaemonError::bug("the system returned no random numbers");
     let made = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).map_err(no_random)?;
     let document = Zeroizing::new(made.as_ref().to_vec());

@@ -6,6 +6,7 @@ use futures::stream::{BoxStream, StreamExt};
 use pontoon_proto::v1::cluster_service_server::ClusterService;
 use pontoon_proto::{BACKUP_PART_BYTES, v1};
 use pontoon_store::model::command::{Command, Outcome};
+use pontoon_store::model::pools::ConfigurePools;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::origin;
@@ -14,6 +15,7 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::lifecycle::{self, backup, lock};
 use crate::member::read::ReadExtent;
+use crate::plan::doctor::{self, Finding};
 use zeroize::Zeroizing;
 
 /// Cluster service of the admin API.
@@ -44,6 +46,28 @@ impl ClusterService for Cluster {
         let (daemon, origin) = (self.0.clone(), origin(&request));
         let work = async move { lifecycle::leave(&daemon, request.into_inner().force, origin.as_ref()).await };
         Ok(Response::new(to_the_end(work).await?))
+    }
+
+    async fn reset(&self, request: Request<v1::ResetRequest>) -> Result<Response<v1::ResetResponse>, Status> {
+        let daemon = self.0.clone();
+        Ok(Response::new(to_the_end(async move { lifecycle::reset(&daemon, request.into_inner().force).await }).await?))
+    }
+
+    async fn configure_pools(
+        &self,
+        request: Request<v1::ConfigurePoolsRequest>,
+    ) -> Result<Response<v1::ConfigurePoolsResponse>, Status> {
+        let (member, origin, request) = (self.0.member()?, origin(&request), request.into_inner());
+        let range = |cidr| lifecycle::parse_pool(&v1::Pool { cidr, prefix: 0 }).map(|pool| pool.cidr);
+        let add = request.add.iter().map(lifecycle::parse_pool).collect::<Result<_, _>>()?;
+        let remove = request.remove.into_iter().map(range).collect::<Result<_, _>>()?;
+        match member.propose(Command::ConfigurePools(ConfigurePools { add, remove }), origin.as_ref()).await? {
+            Outcome::Cluster(cluster) => {
+                let warnings = Vec::from_iter(doctor::pools(&member.store().state()).map(Finding::warning_text));
+                Ok(Response::new(v1::ConfigurePoolsResponse { cluster: Some((&cluster).into()), warnings }))
+            }
+            other => Err(DaemonError::unexpected(&other).into()),
+        }
     }
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {

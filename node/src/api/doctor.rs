@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::ping::ping;
 use super::status::{self, Answers};
+use super::warnings;
 use crate::daemon::Daemon;
 use crate::docker;
 use crate::host;
@@ -25,8 +26,8 @@ use crate::member::clock;
 use crate::member::place::with_place;
 use crate::member::{hosts, probe, switching, tunnels};
 use crate::plan::doctor::{
-    self, Check, ClusterPlace, EngineLook, FeatureTest, Finding, Greeting, HostLook, Level, PathSizes, PluginLook,
-    peer_port, vxlan_port,
+    self, Check, ClusterPlace, EngineLook, EngineSettings, FeatureTest, Finding, Greeting, HostLook, Level, PathSizes,
+    PluginLook, peer_port, vxlan_port,
 };
 use crate::plan::fast_path::data_paths;
 use crate::plan::wireguard::TunnelLook;
@@ -94,6 +95,9 @@ struct Seen {
     host: Result<HostLook, String>,
     trials: Result<Vec<FeatureTest>, String>,
     engine: Option<(EngineLook, PluginLook)>,
+    settings: EngineSettings,
+    /// Reason why the guard cannot filter neighbour advertisements.
+    gap: Option<String>,
     greetings: BTreeMap<NodeId, Result<Greeting, String>>,
     /// Packet sizes sent to the other nodes, and packet sizes that were answered.
     paths: (PathSizes, Result<PathSizes, String>),
@@ -112,6 +116,9 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     let seen = look(daemon, member.as_deref()).await;
     let Some(member) = member else {
         let mut found = findings(daemon, None, &seen);
+        if let Err(copy) = daemon.check_original() {
+            found[0] = Finding::failure(Check::Cluster, copy.message, copy.hint);
+        }
         found.extend(of_tasks(daemon, None, &seen));
         return found;
     };
@@ -126,6 +133,7 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     found.extend(tasks);
     let answers = seen.answers;
     member.with_reach(&answers.contact, |reach, _| reach.advise(&mut found));
+    warnings::fit_to_firewall(&member, found.iter_mut().map(|finding| &mut finding.cure).collect()).await;
     found.push(status::describe(daemon, Some(&member), &answers).1);
     found.extend(answers.others.warnings.into_iter().map(|v1::NodeWarning { node, text }| {
         let (evidence, cure) = (format!("on node {node}: {text}"), format!("run pontoon doctor on {node}"));
@@ -141,6 +149,10 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         let docker = daemon.config.docker.as_ref()?;
         Some(tokio::join!(docker::look_at_engine(&docker.socket), docker::look_at_plugin(&docker.plugin)))
     };
+    let settings = async {
+        let Some(docker) = &daemon.config.docker else { return EngineSettings::default() };
+        docker::look_at_settings(&docker.socket).await
+    };
     let answers = async {
         let Some(member) = member else { return Answers::default() };
         tokio::join!(status::ask(daemon, member), status::test_nodes(daemon, member)).0
@@ -154,10 +166,12 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         let Some(member) = member else { return Ok(TunnelLook::default()) };
         tunnels::test(member, &daemon.config.names()).await.map_err(|error| error.to_string())
     };
-    let (host, trials, engine, greetings, paths, probes, wireguard, tunnels, answers) = tokio::join!(
+    let (host, trials, gap, engine, settings, greetings, paths, probes, wireguard, tunnels, answers) = tokio::join!(
         blocking(move || kernel::look(&names, vtep, port).map_err(|error| error.to_string())),
         blocking(|| Ok(kernel::trials())),
+        blocking(|| Ok(kernel::guard_gap())),
         engine,
+        settings,
         greetings(member),
         paths(member, vtep),
         probes,
@@ -165,7 +179,19 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         tunnels,
         answers,
     );
-    Seen { host, trials, engine, greetings, paths, probes, wireguard, tunnels, answers }
+    Seen {
+        host,
+        trials,
+        engine,
+        settings,
+        gap: gap.unwrap_or_default(),
+        greetings,
+        paths,
+        probes,
+        wireguard,
+        tunnels,
+        answers,
+    }
 }
 
 /// Returns the UDP port for VXLAN: the cluster's port, or the configured port outside a cluster.
@@ -338,6 +364,9 @@ fn of_host(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen, host:
         Some(problem) => found.push(problem),
         None => found.extend(doctor::forwarding(host, &daemon.config.gateway_bridge, docker, place)),
     }
+    found.extend(doctor::guard(place.map(|place| place.state), &host.facts, seen.gap.as_deref()));
+    found.extend(daemon.neighbours.tables().iter().filter_map(doctor::overflow));
+    found.extend(seen.settings.findings(&host.facts));
     if let Some(place) = place {
         found.extend(doctor::mtu(place, &host.facts));
         found.extend(doctor::routes(place, &host.facts));

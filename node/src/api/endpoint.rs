@@ -1,11 +1,10 @@
 //! Attaching network namespaces of this host through the admin API.
 
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use pontoon_proto::v1;
 use pontoon_proto::v1::endpoint_service_server::EndpointService;
+use pontoon_proto::{v1, value};
 use pontoon_store::model::id::Mac;
 use pontoon_store::model::rejection::Reason;
 use tonic::{Request, Response, Status};
@@ -43,13 +42,13 @@ impl EndpointService for Endpoints {
 fn parse_attach(request: v1::AttachRequest) -> Result<Attachment, DaemonError> {
     let netns = netns_path(&request.netns, request.pid)?;
     let addresses = request.addresses.iter().map(|text| {
-        text.parse::<IpAddr>().map_err(|_| {
-            let hint = "use an address without a prefix length, such as 10.0.0.2";
+        value::address(text).ok_or_else(|| {
+            let hint = "use an address such as 10.0.0.2";
             DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint)
         })
     });
     let mac = (!request.mac.is_empty()).then(|| {
-        request.mac.parse::<Mac>().map_err(|error| {
+        value::trimmed(&request.mac).parse::<Mac>().map_err(|error| {
             DaemonError::new(ErrorKind::InvalidMac, error.to_string(), "omit --mac to get a generated address")
         })
     });

@@ -12,6 +12,7 @@ pub mod network;
 pub mod node;
 mod ping;
 pub mod status;
+pub mod stopped;
 pub mod token;
 pub(crate) mod voting;
 pub(crate) mod warnings;

@@ -1,17 +1,16 @@
 //! Networks and leases in the admin API.
 
 use std::net::IpAddr;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use pontoon_proto::v1;
 use pontoon_proto::v1::network_service_server::NetworkService;
+use pontoon_proto::{v1, value};
 use pontoon_store::model::command::{Command, CreateNetwork, Outcome, WantedSubnet};
 use pontoon_store::model::id::{NetworkId, Vni};
 use pontoon_store::model::object::{Family, Lease, LeaseState, Network, NodeState};
-use pontoon_store::model::rejection::Reason;
+use pontoon_store::model::rejection::{Reason, Rejection};
 use pontoon_store::model::state::State;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
@@ -20,11 +19,16 @@ use crate::api::access::origin;
 use crate::api::encryption;
 use crate::api::status::data_paths;
 use crate::daemon::Daemon;
+use crate::docker;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::member::objects;
 use crate::member::read::ReadExtent;
 use crate::plan::engine::is_placeholder;
+use crate::plan::refusals;
+
+/// Maximum time for the report of this host's newest routes, before the cluster chooses a subnet.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Network service of the admin API.
 #[derive(Debug)]
@@ -37,16 +41,24 @@ impl NetworkService for Networks {
         request: Request<v1::CreateNetworkRequest>,
     ) -> Result<Response<v1::CreateNetworkResponse>, Status> {
         let (origin, request, member) = (origin(&request), request.into_inner(), self.0.member()?);
-        let wait = request.wait;
-        match member.propose(Command::CreateNetwork(parse_create(request)?), origin.as_ref()).await? {
-            Outcome::Network(network) => {
-                if wait {
-                    wait_everywhere(&member, &network).await?;
-                }
-                Ok(Response::new(v1::CreateNetworkResponse { network: Some((&network).into()) }))
-            }
-            other => Err(DaemonError::unexpected(&other).into()),
+        let (wait, mtu_auto) = (request.wait, request.mtu_auto && request.mtu == 0);
+        let description = Some(request.description.clone()).filter(|text| !text.is_empty());
+        let wanted = parse_create(request)?;
+        check_create(&member.store().state(), &wanted, description.as_deref()).map_err(DaemonError::from)?;
+        if wanted.subnets.is_empty() {
+            // The task that reports the host shows a failure.
+            let _ = timeout_at(Instant::now() + REPORT_TIMEOUT, docker::report_host(&self.0, &member)).await;
         }
+        let mut network = expect_network(member.propose(Command::CreateNetwork(wanted), origin.as_ref()).await?)?;
+        if mtu_auto || description.is_some() {
+            let (network_id, mtu) = (network.id.0, mtu_auto.then_some(0));
+            let more = v1::ConfigureNetwork { network: network_id, mtu, description, ..Default::default() };
+            network = expect_network(member.propose(Command::ConfigureNetwork(more.into()), origin.as_ref()).await?)?;
+        }
+        if wait {
+            wait_everywhere(&member, &network).await?;
+        }
+        Ok(Response::new(v1::CreateNetworkResponse { network: Some((&network).into()) }))
     }
 
     async fn list_networks(
@@ -93,6 +105,7 @@ impl NetworkService for Networks {
         request: Request<v1::ConfigureNetworkRequest>,
     ) -> Result<Response<v1::ConfigureNetworkResponse>, Status> {
         let (member, origin, request) = (self.0.member()?, origin(&request), request.into_inner());
+        refusals::check_labels(&request.set_labels).map_err(DaemonError::from)?;
         let write = async |end| {
             let v1::ConfigureNetworkRequest { network, mtu, set_labels, remove_labels, description, encrypted, .. } =
                 request.clone();
@@ -102,15 +115,11 @@ impl NetworkService for Networks {
             let wanted = v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description, encrypted, skip };
             member.propose_until(end, Command::ConfigureNetwork(wanted.into()), origin.as_ref()).await
         };
-        match member.write_named(&request.network, write).await? {
-            Outcome::Network(mut network) => {
-                if request.encrypted.is_some() && !request.detach {
-                    network = encryption::switched(&member, &network).await?;
-                }
-                Ok(Response::new(v1::ConfigureNetworkResponse { network: Some((&network).into()) }))
-            }
-            other => Err(DaemonError::unexpected(&other).into()),
+        let mut network = expect_network(member.write_named(&request.network, write).await?)?;
+        if request.encrypted.is_some() && !request.detach {
+            network = encryption::switched(&member, &network).await?;
         }
+        Ok(Response::new(v1::ConfigureNetworkResponse { network: Some((&network).into()) }))
     }
 
     async fn remove_network(
@@ -122,12 +131,8 @@ impl NetworkService for Networks {
             let network = objects::find_network(&member.store().state(), &wanted)?.id;
             member.propose_until(end, Command::RemoveNetwork { network }, origin.as_ref()).await
         };
-        match member.write_named(&wanted, write).await? {
-            Outcome::Network(network) => {
-                Ok(Response::new(v1::RemoveNetworkResponse { network: Some((&network).into()) }))
-            }
-            other => Err(DaemonError::unexpected(&other).into()),
-        }
+        let network = expect_network(member.write_named(&wanted, write).await?)?;
+        Ok(Response::new(v1::RemoveNetworkResponse { network: Some((&network).into()) }))
     }
 
     async fn list_leases(
@@ -147,7 +152,7 @@ impl NetworkService for Networks {
         request: Request<v1::InspectLeaseRequest>,
     ) -> Result<Response<v1::InspectLeaseResponse>, Status> {
         let request = request.into_inner();
-        let address: IpAddr = parse("address", Reason::InvalidAddress, &request.address)?;
+        let address: IpAddr = parse_address("an address", Reason::InvalidAddress, &request.address)?;
         let member = self.0.member()?;
         let network = network_with(&member.store().state(), address).map(|network| network.name.clone());
         let freshness = member.read(request.read, ReadExtent::Network(&network.unwrap_or_default())).await;
@@ -158,6 +163,24 @@ impl NetworkService for Networks {
             freshness: Some(freshness.of(&state)),
         }))
     }
+}
+
+fn expect_network(outcome: Outcome) -> Result<Network, DaemonError> {
+    match outcome {
+        Outcome::Network(network) => Ok(network),
+        other => Err(DaemonError::unexpected(&other)),
+    }
+}
+
+/// Refuses a network that cannot work, before the first of its writes.
+fn check_create(state: &State, wanted: &CreateNetwork, description: Option<&str>) -> Result<(), Rejection> {
+    description.map_or(Ok(()), Network::check_description)?;
+    if wanted.force {
+        return Ok(());
+    }
+    refusals::check_name(&wanted.name)?;
+    refusals::check_labels(&wanted.labels)?;
+    refusals::check_encryption(state, wanted.encrypted, "--encrypted=off")
 }
 
 /// Returns the network that contains an address. Subnets do not overlap.
@@ -188,7 +211,7 @@ pub(crate) fn select_leases(state: &State, request: &v1::ListLeasesRequest) -> R
     let node = optional(&request.node).map(|name| objects::find_node(state, &name).map(|n| n.id)).transpose()?;
     let wanted = v1::LeaseState::try_from(request.state).unwrap_or(v1::LeaseState::Unspecified);
     let has_state = |lease: &v1::Lease| match wanted {
-        v1::LeaseState::Unspecified => lease.state() != v1::LeaseState::Free,
+        v1::LeaseState::Unspecified => !matches!(lease.state(), v1::LeaseState::Free | v1::LeaseState::Spare),
         wanted => lease.state() == wanted,
     };
     let leases = state.leases.values();
@@ -198,15 +221,16 @@ pub(crate) fn select_leases(state: &State, request: &v1::ListLeasesRequest) -> R
     Ok(views.filter(|view| view.lease.as_ref().is_some_and(has_state)).collect())
 }
 
-/// Parses a field of a request. The error names the field and the value, and gives an example.
-fn parse<T: FromStr>(what: &str, reason: Reason, text: &str) -> Result<T, DaemonError> {
-    text.parse().map_err(|_| {
-        let example = match reason {
-            Reason::InvalidSubnet | Reason::InvalidRange => "such as 10.0.0.0/24",
-            _ => "such as 10.0.0.2 or fd00::2",
-        };
-        DaemonError::new(reason, format!("{text:?} is not a {what}"), format!("use a value {example}"))
-    })
+/// Parses an address in a request. The error names the field and the value, and gives an example.
+fn parse_address(what: &str, reason: Reason, text: &str) -> Result<IpAddr, DaemonError> {
+    let hint = "use a value such as 10.0.0.2 or fd00::2";
+    value::address(text).ok_or_else(|| DaemonError::new(reason, format!("{text:?} is not {what}"), hint))
+}
+
+/// Parses the prefixes in a field of a request.
+fn parse_prefixes(what: &str, reason: Reason, texts: &[String]) -> Result<Vec<IpNet>, DaemonError> {
+    let invalid = |text| DaemonError::new(reason, format!("{text:?} is not {what}"), "use a value such as 10.0.0.0/24");
+    texts.iter().map(|text| value::trimmed(text).parse().map_err(|_| invalid(text))).collect()
 }
 
 fn parse_create(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, DaemonError> {
@@ -217,7 +241,7 @@ fn parse_create(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, Daem
         })
     });
     let reservations = request.reservations.iter().map(|reservation| {
-        parse("address", Reason::InvalidAddress, &reservation.address)
+        parse_address("an address", Reason::InvalidAddress, &reservation.address)
             .map(|address| (reservation.name.clone(), address))
     });
     Ok(CreateNetwork {
@@ -269,9 +293,13 @@ fn without(state: &State, network: NetworkId) -> Vec<String> {
 
 /// Parses the subnets, and assigns gateways and ranges to them by address family.
 fn parse_subnets(request: &v1::CreateNetworkRequest) -> Result<Vec<WantedSubnet>, DaemonError> {
-    let gateways: Vec<IpAddr> = parse_all("gateway", Reason::InvalidGateway, &request.gateways)?;
-    let ranges: Vec<IpNet> = parse_all("range", Reason::InvalidRange, &request.ip_ranges)?;
-    let cidrs: Vec<IpNet> = parse_all("subnet", Reason::InvalidSubnet, &request.subnets)?;
+    let gateways: Vec<IpAddr> = request
+        .gateways
+        .iter()
+        .map(|text| parse_address("a gateway", Reason::InvalidGateway, text))
+        .collect::<Result<_, _>>()?;
+    let ranges: Vec<IpNet> = parse_prefixes("a range", Reason::InvalidRange, &request.ip_ranges)?;
+    let cidrs: Vec<IpNet> = parse_prefixes("a subnet", Reason::InvalidSubnet, &request.subnets)?;
     let families: Vec<Family> = cidrs.iter().map(|cidr| Family::of(cidr.addr())).collect();
     one_per_family("gateway", Reason::InvalidGateway, &gateways, Family::of, &families)?;
     one_per_family("range", Reason::InvalidRange, &ranges, |range| Family::of(range.addr()), &families)?;
@@ -281,10 +309,6 @@ fn parse_subnets(request: &v1::CreateNetworkRequest) -> Result<Vec<WantedSubnet>
         ip_range: ranges.iter().copied().find(|range| Family::of(range.addr()) == *family),
     });
     Ok(subnets.collect())
-}
-
-fn parse_all<T: FromStr>(what: &str, reason: Reason, texts: &[String]) -> Result<Vec<T>, DaemonError> {
-    texts.iter().map(|text| parse(what, reason, text)).collect()
 }
 
 fn one_per_family<T: Copy + ToString>(

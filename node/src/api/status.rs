@@ -16,7 +16,7 @@ use crate::daemon::Daemon;
 use crate::member::leader::Contact;
 use crate::member::{Member, hosts, probe, tunnels};
 use crate::plan::desired::Names;
-use crate::plan::doctor::{Finding, Level};
+use crate::plan::doctor::{Check, Finding, Level};
 use crate::plan::fast_path;
 use crate::plan::verdict::{self, Condition};
 
@@ -44,10 +44,12 @@ pub(crate) async fn current(daemon: &Daemon) -> v1::StatusResponse {
     let Some(member) = daemon.try_member() else { return status(daemon) };
     let (answers, ()) = tokio::join!(ask(daemon, &member), test_nodes(daemon, &member));
     // A node that has changed its role meanwhile has another store.
-    match daemon.try_member() {
+    let mut status = match daemon.try_member() {
         Some(now) if !std::ptr::eq(&*now, &*member) => describe(daemon, Some(&now), &ask(daemon, &now).await).0,
         now => describe(daemon, now.as_deref(), &answers).0,
-    }
+    };
+    warnings::fit_to_firewall(&member, status.warnings.iter_mut().collect()).await;
+    status
 }
 
 /// Returns whether the verdict is a failure. Omits the tests that can only cause a warning.
@@ -83,9 +85,10 @@ pub(super) async fn test_nodes(daemon: &Daemon, member: &Member) {
 pub(super) fn describe(daemon: &Daemon, member: Option<&Member>, answers: &Answers) -> (v1::StatusResponse, Finding) {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let mut response = v1::StatusResponse { version, tasks: tasks(daemon), ..v1::StatusResponse::default() };
-    let verdict = match member {
-        Some(member) => describe_member(member, daemon.config.names(), answers, &mut response),
-        None => verdict::without_cluster(),
+    let verdict = match (member, daemon.check_original()) {
+        (Some(member), _) => describe_member(daemon, member, answers, &mut response),
+        (None, Err(copy)) => Finding::failure(Check::Status, copy.message, copy.hint),
+        (None, Ok(())) => verdict::without_cluster(),
     };
     let v1::Finding { level, evidence: summary, cure, .. } = verdict.clone().into();
     let cure = if verdict.level == Level::Failure { cure } else { String::new() };
@@ -93,7 +96,7 @@ pub(super) fn describe(daemon: &Daemon, member: Option<&Member>, answers: &Answe
     (response, verdict)
 }
 
-fn describe_member(member: &Member, names: Names, answers: &Answers, response: &mut v1::StatusResponse) -> Finding {
+fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response: &mut v1::StatusResponse) -> Finding {
     let (outlook, is_stalled) = (member.store().outlook(), member.store().is_commit_stalled());
     member.with_reach(&answers.contact, |reach, status| {
         let state = reach.place.state;
@@ -101,9 +104,9 @@ fn describe_member(member: &Member, names: Names, answers: &Answers, response: &
         response.members = api::members(member, reach, status, state.nodes.values());
         response.tolerates = count(reach.tolerated());
         response.warnings = warnings::of_cluster(member, reach, status, &outlook);
-        response.warnings.extend(warnings::of_own_host(member, reach, status));
+        response.warnings.extend(warnings::of_own_host(daemon, member, reach, status));
         response.warnings.extend(warnings::of_others(&answers.others));
-        let plane = response.data_plane.insert(data_plane(member, state, names));
+        let plane = response.data_plane.insert(data_plane(member, state, daemon.config.names()));
         let condition = Condition {
             is_apart: !matches!(status.standing, Standing::Sound | Standing::Alone { .. }),
             disk_full: answers.others.disk_full,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pontoon_proto::v1;
 use pontoon_store::model::id::NodeId;
-use pontoon_store::model::object::NodeState;
+use pontoon_store::model::object::{Family, NodeState};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{sleep_until, wall_clock};
 use pontoon_store::{Cadence, Level, Outlook, StoreStatus, WARNING_LIFE};
@@ -14,14 +14,17 @@ use tokio::time::Instant;
 use super::{doctor, encryption, status, voting};
 use crate::daemon::Daemon;
 use crate::error::NOT_HEARD_HINT;
+use crate::kernel;
 use crate::lifecycle::{lock, renewal};
 use crate::member::{Member, clock, place, report, standing};
-use crate::plan::doctor::{Finding, narrow_paths};
+use crate::plan::doctor::{Finding, HostFirewall, narrow_paths, overflow};
 use crate::plan::verdict::Reach;
 use crate::reconcile::DataPlaneStatus;
 
 /// Maximum number of warnings about this host, or about silent nodes. Further warnings are only counted.
 const MAX_NOTES: usize = 20;
+/// Start of a warning of another node.
+const OF_OTHER: &str = "on node ";
 /// Interval at which a node looks for changes of its own warnings.
 const POST_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -70,7 +73,7 @@ fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<String> {
 }
 
 /// Returns the warnings that only this node can find, and that the other nodes show too.
-pub(super) fn of_own_host(member: &Member, reach: &Reach<'_>, status: &StoreStatus) -> Vec<String> {
+pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, status: &StoreStatus) -> Vec<String> {
     let state = reach.place.state;
     let ready = reach.outages.keys().filter_map(|id| state.nodes.get(id)).filter(|node| !reach.is_down(node));
     let mut warnings = limited(ready.filter_map(|node| reach.warning_about(node)), "nodes that do not answer");
@@ -89,6 +92,7 @@ pub(super) fn of_own_host(member: &Member, reach: &Reach<'_>, status: &StoreStat
     let other_clusters = compared.other_clusters.into_iter();
     warnings.extend(other_clusters.filter_map(|(id, cluster)| Some(clock::rejoin_advice(named(&id)?, cluster))));
     warnings.extend(member.undone.warnings());
+    warnings.extend(daemon.neighbours.tables().iter().filter_map(overflow).map(Finding::warning_text));
     warnings.extend(of_this_host(state, &member.reconciler.status().borrow()));
     warnings
 }
@@ -97,7 +101,7 @@ pub(super) fn of_own_host(member: &Member, reach: &Reach<'_>, status: &StoreStat
 pub(super) fn of_others(listed: &v1::ListWarningsResponse) -> impl Iterator<Item = String> {
     let omitted = listed.omitted;
     let more = (omitted > 0).then(|| format!("{omitted} more warnings of other nodes: run pontoon status on them"));
-    listed.warnings.iter().map(|warning| format!("on node {}: {}", warning.node, warning.text)).chain(more)
+    listed.warnings.iter().map(|warning| format!("{OF_OTHER}{}: {}", warning.node, warning.text)).chain(more)
 }
 
 /// Returns a warning for each failing task.
@@ -113,7 +117,7 @@ pub(crate) async fn post(daemon: Arc<Daemon>) {
         let (mut posted, mut at) = (None, Instant::now());
         loop {
             sleep_until(Cadence::default().after(POST_INTERVAL)).await;
-            let Some((term, warnings)) = to_post(&daemon) else { continue };
+            let Some((term, warnings)) = to_post(&daemon).await else { continue };
             let is_known = posted.as_ref().is_some_and(|(of, before)| {
                 *before == warnings && (warnings.is_empty() || *of == term && at.elapsed() < WARNING_LIFE / 3)
             });
@@ -126,14 +130,26 @@ pub(crate) async fn post(daemon: Arc<Daemon>) {
 }
 
 /// Returns the term, and the warnings for the other nodes. Returns `None` without a leader.
-fn to_post(daemon: &Daemon) -> Option<(u64, Vec<String>)> {
+async fn to_post(daemon: &Daemon) -> Option<(u64, Vec<String>)> {
     let member = daemon.try_member()?;
     let contact = Some(member.heard_leader(false)).filter(|contact| contact.answered)?;
     let (term, mut warnings) =
-        member.with_reach(&contact, |reach, status| (status.term, of_own_host(&member, reach, status)));
+        member.with_reach(&contact, |reach, status| (status.term, of_own_host(daemon, &member, reach, status)));
     warnings.extend(member.reconciler.status().borrow().failures.first().map(|step| format!("a step fails: {step}")));
     warnings.extend(of_tasks(&status::tasks(daemon)));
+    fit_to_firewall(&member, warnings.iter_mut().collect()).await;
     Some((term, warnings))
+}
+
+/// Adapts the commands that open a port to this host's firewall. Looks at the firewall only if there is such a command.
+pub(super) async fn fit_to_firewall(member: &Member, mut texts: Vec<&mut String>) {
+    texts.retain(|text| HostFirewall::is_needed_for(text) && !text.starts_with(OF_OTHER));
+    if texts.is_empty() {
+        return;
+    }
+    let firewall = doctor::blocking(|| Ok(kernel::host_firewall())).await.unwrap_or_default();
+    let family = member.store().state().cluster.as_ref().map_or(Family::V4, |cluster| cluster.underlay);
+    texts.into_iter().for_each(|text| *text = firewall.translate(text, family));
 }
 
 /// Returns the first warnings, and a line with the number of the others.

@@ -53,6 +53,11 @@ impl Api {
         Self(socket.to_owned())
     }
 
+    /// Returns the id of the process that has opened the socket.
+    pub(super) async fn process(&self) -> Option<i32> {
+        UnixStream::connect(&self.0).await.ok()?.peer_cred().ok()?.pid()
+    }
+
     /// Requests a JSON value.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
         Ok(serde_json::from_slice(&self.call(Method::GET, path, None).await?)?)

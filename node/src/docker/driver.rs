@@ -25,7 +25,7 @@ pub(super) fn parse_cidr(text: &str) -> Result<IpNet, DaemonError> {
 
 /// Parses an address, with or without a prefix length.
 pub(super) fn parse_address(text: &str) -> Result<IpAddr, DaemonError> {
-    let address = text.split('/').next().unwrap_or_default();
     let hint = "use an address such as 10.0.0.2";
-    address.parse().map_err(|_| DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint))
+    pontoon_proto::value::address(text)
+        .ok_or_else(|| DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint))
 }

@@ -16,10 +16,15 @@ use tracing::warn;
 
 use super::api::{Api, ApiError};
 use super::listed::{self, Event, Inspection, Ipam, IpamConfig};
-use super::{CLUSTER_LABEL, DRIVER, NETWORK_LABEL};
+use super::{CLUSTER_LABEL, DRIVER, DRIVER_MTU, NETWORK_LABEL};
+use crate::plan::doctor::EngineSettings;
 use crate::plan::egress::{DOCKER_GATEWAY, host_of};
 use crate::plan::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
 use crate::plan::names::{NetworkKind, Observation};
+use crate::plan::observed::HostFacts;
+
+/// Pools of an engine without `default-address-pools` (moby: libnetwork/ipamutils).
+const DEFAULT_POOLS: [&str; 5] = ["172.17.0.0/16", "172.18.0.0/15", "172.20.0.0/14", "172.24.0.0/13", "192.168.0.0/16"];
 
 /// Request to the engine that failed.
 #[derive(Debug, Error)]
@@ -91,6 +96,32 @@ impl Engine {
         }
         let info: Value = self.api.get("/info").await.map_err(failed("read the engine's firewall backend"))?;
         Ok(info["FirewallBackend"]["Driver"].as_str().map(str::to_owned))
+    }
+
+    /// Returns the id of the engine's process, or of the supervisor that has opened its socket.
+    pub(super) async fn process(&self) -> Option<i32> {
+        self.api.process().await
+    }
+
+    /// Returns the ranges from which the engine takes the subnets of its own networks.
+    pub(super) async fn pools(&self) -> Result<Vec<IpNet>, EngineError> {
+        let info: Value = self.api.get("/info").await.map_err(failed("read the engine's address pools"))?;
+        let set = info["DefaultAddressPools"].as_array().into_iter().flatten().filter_map(|pool| pool["Base"].as_str());
+        let set = Some(set.collect::<Vec<_>>()).filter(|set| !set.is_empty());
+        Ok(set.unwrap_or_else(|| DEFAULT_POOLS.to_vec()).into_iter().flat_map(str::parse).collect())
+    }
+
+    /// Returns the settings of the engine's own networks.
+    pub(super) async fn settings(&self) -> Result<EngineSettings, EngineError> {
+        let networks: Vec<listed::Network> = self.api.get("/networks").await.map_err(failed("list networks"))?;
+        let mtu = |name: &str| {
+            let network = networks.iter().find(|network| network.name == name)?;
+            let set = network.options.get(DRIVER_MTU).and_then(|mtu| mtu.parse().ok()).filter(|mtu| *mtu != 0);
+            Some(set.unwrap_or(EngineSettings::DEFAULT_MTU))
+        };
+        let half = networks.iter().filter(|network| network.ipam.driver == DRIVER && network.driver != DRIVER);
+        let half = half.map(|network| network.name.clone()).collect();
+        Ok(EngineSettings { mtu: mtu("bridge"), gateway_mtu: mtu(DOCKER_GATEWAY), half })
     }
 
     /// Returns whether the engine has at least version 1.`minor` of the API.
@@ -223,13 +254,14 @@ impl Engine {
     /// Creates the bridge for external traffic, unless the bridge exists.
     pub(super) async fn ensure_gateway_bridge(
         &self,
-        seen: &SeenEngine,
+        facts: &HostFacts,
         subnet: Option<IpNet>,
     ) -> Result<(), EngineError> {
-        let is_among = |networks: &[SeenNetwork]| networks.iter().any(|network| network.name == DOCKER_GATEWAY);
-        if is_among(&seen.networks) {
+        let settings = self.settings().await?;
+        if settings.gateway_mtu.is_some() {
             return Ok(());
         }
+        let mtu = Some(settings.wanted_mtu(facts)).filter(|mtu| *mtu != EngineSettings::DEFAULT_MTU);
         let options = [("name", DOCKER_GATEWAY), ("enable_icc", "false"), ("enable_ip_masquerade", "true")];
         let options = options.map(|(key, value)| (format!("com.docker.network.bridge.{key}"), value.to_owned()));
         let config = subnet.map(|subnet| IpamConfig {
@@ -244,12 +276,12 @@ impl Engine {
             // Name the IPAM driver, as the docker command does. Otherwise the engine logs an error about a plugin
             // without a name.
             ipam: Ipam { driver: "default".to_owned(), config: Vec::from_iter(config), ..Ipam::default() },
-            options: options.into(),
+            options: options.into_iter().chain(mtu.map(|mtu| (DRIVER_MTU.to_owned(), mtu.to_string()))).collect(),
             ..listed::Network::default()
         };
         match self.create(request).await {
             // The engine has created the bridge for a container in the meantime.
-            Err(_) if is_among(&self.networks().await?.0) => Ok(()),
+            Err(_) if self.settings().await?.gateway_mtu.is_some() => Ok(()),
             result => result.map(drop).map_err(|error| failed(format!("create {DOCKER_GATEWAY}"))(error.source)),
         }
     }

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use pontoon_store::model::command::{ClaimSubnet, Command, HoldAddress, Outcome};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Family, LeaseState, Network};
+use pontoon_store::model::pools::is_size;
 use pontoon_store::model::rejection::Reason;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -23,10 +24,13 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::{Member, WRITE_DEADLINE, report};
+use crate::plan::desired::Names;
 use crate::plan::engine::{
-    AddressRequest, is_cooling, is_kept_elsewhere, is_name, likeliest, may_have_again, stands_for, waits_for_name,
+    AddressRequest, is_cooling, is_kept_elsewhere, is_name, likeliest, may_have_again, name_decides, stands_for,
+    waits_for_name,
 };
 use crate::plan::observed::HostFacts;
+use crate::plan::refusals::check_port;
 
 /// Option with the purpose of a requested address.
 const ADDRESS_TYPE: &str = "RequestAddressType";
@@ -70,20 +74,25 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
     }
     // Report the current routes first. The engine would reject a subnet that overlaps a route, and request another
     // subnet.
-    let facts = facts_now(daemon, &member).await?;
-    report::report(&member, &facts, &daemon.engine.version(), daemon.config.egress_subnet).await?;
+    report_host(daemon, &member).await?;
     let wanted = ClaimSubnet { node: member.node(), family, cidr, ip_range };
     match member.propose(Command::ClaimSubnet(wanted), None).await {
         Ok(Outcome::Claim(claim)) => {
-            daemon.engine.networks.set_chosen(claim.cidr, cidr.is_none());
+            daemon.engine.networks.set_chosen(claim.cidr, cidr.is_none_or(is_size));
             Ok(pool(claim.cidr))
         }
         Ok(other) => Err(DaemonError::unexpected(&other)),
         Err(error) => match cidr.filter(|_| error.is(Reason::SubnetOverlap)) {
             Some(cidr) if becomes_a_network(&member, cidr).await => Ok(pool(cidr)),
-            _ => Err(error),
+            _ => Err(for_docker(error)),
         },
     }
+}
+
+/// Replaces a hint that names an option of `pontoon network create`.
+fn for_docker(error: DaemonError) -> DaemonError {
+    let hint = "use another subnet, or none to have one chosen; only pontoon network create --force allows the overlap";
+    if error.is(Reason::RouteOverlap) { DaemonError { hint: hint.to_owned(), ..error } } else { error }
 }
 
 /// Returns whether a network has a subnet. Waits while the subnet is claimed: another engine may be creating the network
@@ -94,22 +103,27 @@ async fn becomes_a_network(member: &Member, cidr: IpNet) -> bool {
     member.store().state().network_with_subnet(cidr).is_some()
 }
 
-/// Returns the current facts about the host. Runs a pass of the reconcile loop if the facts have changed since the
-/// latest pass.
-async fn facts_now(daemon: &Daemon, member: &Member) -> Result<HostFacts, DaemonError> {
+/// Reports the current routes, name servers and pools of this host, before the cluster chooses a subnet.
+pub(crate) async fn report_host(daemon: &Daemon, member: &Member) -> Result<(), DaemonError> {
     let known = || member.reconciler.status().borrow().facts.clone();
-    let (names, before) = (daemon.config.names(), known());
-    let vtep = member.store().state().nodes.get(&member.node()).map(|node| node.data_addr);
-    let look = tokio::task::spawn_blocking(move || Ok(kernel::facts_now(&names, &before, vtep)? == before));
-    let looked = look.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-    let is_known = looked.map_err(|error: kernel::KernelError| {
-        let message = format!("cannot list the routes of this host: {error}");
-        DaemonError::new(ErrorKind::Kernel, message, "run pontoon doctor to examine the host")
-    })?;
-    if !is_known {
+    let (now, before) = (facts_now(member, daemon.config.names()).await?, known());
+    if now.routes != before.routes || now.addresses != before.addresses {
         member.reconciler.pass_now().await?;
     }
-    Ok(known())
+    let mut facts = known();
+    let engine = daemon.engine.describe(&mut facts);
+    report::report(member, &facts, &engine, daemon.config.egress_subnet).await
+}
+
+/// Returns the current facts about the host, also before the first pass of the reconcile loop.
+pub(super) async fn facts_now(member: &Member, names: Names) -> Result<HostFacts, DaemonError> {
+    let before = member.reconciler.status().borrow().facts.clone();
+    let vtep = member.store().state().nodes.get(&member.node()).map(|node| node.data_addr);
+    let look = tokio::task::spawn_blocking(move || kernel::facts_now(&names, &before, vtep));
+    look.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())).map_err(|error| {
+        let message = format!("cannot list the routes of this host: {error}");
+        DaemonError::new(ErrorKind::Kernel, message, "run pontoon doctor to examine the host")
+    })
 }
 
 fn pool(cidr: IpNet) -> Value {
@@ -189,6 +203,12 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
             cidr = subnet_of(&member, network, family).ok_or_else(|| no_pool(cidr))?;
             hold(daemon, &member, network, family, wanted, name).await?
         }
+        // Only a container needs any address. No request of the network driver has made the claim a network.
+        Some(Owner::Claim) if wanted.is_none() && !is_gateway => {
+            let message =
+                format!("the network with the subnet {cidr} has the IPAM driver {DRIVER}, but another network driver");
+            return Err(DaemonError::new(Reason::NetworkNotFound, message, both_drivers("")));
+        }
         // The engine is still creating the network, so there is nothing to record here. The creation of the network
         // also reserves this address.
         Some(Owner::Claim) => wanted.map_or_else(|| first_host(cidr), Ok)?,
@@ -207,9 +227,18 @@ fn subnet_of(member: &Member, network: NetworkId, family: Family) -> Option<IpNe
         .find(|cidr| Family::of(cidr.addr()) == family)
 }
 
+/// Returns the cure for a network with only one of the two drivers. `options`: further options of the command.
+pub(super) fn both_drivers(options: &str) -> String {
+    format!(
+        "docker network create -d {DRIVER} --ipam-driver {DRIVER} {options}NAME; in a compose file, give the network both \
+         `driver: {DRIVER}` and `ipam: {{driver: {DRIVER}}}`"
+    )
+}
+
 fn no_pool(cidr: IpNet) -> DaemonError {
-    let message = format!("no network has the subnet {cidr}: the network was removed, or never created");
-    DaemonError::new(Reason::NetworkNotFound, message, "see pontoon network ls")
+    let message =
+        format!("no network has the subnet {cidr}: the network was removed, or lacks the network driver {DRIVER}");
+    DaemonError::new(Reason::NetworkNotFound, message, format!("see pontoon network ls, or use {}", both_drivers("")))
 }
 
 fn first_host(cidr: IpNet) -> Result<IpAddr, DaemonError> {
@@ -249,8 +278,11 @@ async fn hold(
     name: Option<&str>,
 ) -> Result<IpAddr, DaemonError> {
     let starts = &daemon.engine.starts;
-    let needs_name =
-        name.is_none() && address.is_some_and(|address| waits_for_name(&member.store().state(), network, address));
+    // A restarted engine requests the addresses of its running containers again.
+    if address.is_none() {
+        check_port(&member.view(), network, member.node())?;
+    }
+    let needs_name = name.is_none() && name_decides(&member.store().state(), member.node(), network, address);
     let fresh = if needs_name { starts.wait_fresh().await } else { starts.fresh() };
     let has_fresh = fresh.as_ref().is_some_and(|fresh| fresh.is_recent);
     let request = AddressRequest { network, family, address, name, has_fresh };

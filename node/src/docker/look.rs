@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::engine::Engine;
-use crate::plan::doctor::{EngineLook, PluginLook};
+use crate::daemon::Daemon;
+use crate::plan::doctor::{EngineLook, EngineSettings, PluginLook};
 
 /// Timeout of the engine.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,6 +40,21 @@ pub(crate) async fn engine(socket: &Path) -> EngineLook {
     };
     let program = ENGINE_PROGRAMS.into_iter().find(|path| Path::new(path).exists());
     EngineLook::Silent { why, socket: socket.exists(), program: program.map(str::to_owned) }
+}
+
+/// Requests the settings of the engine's own networks. An engine without an answer has none.
+pub(crate) async fn settings(socket: &Path) -> EngineSettings {
+    let request = async { Engine::connect(socket).await?.settings().await };
+    timeout(ENGINE_TIMEOUT, request).await.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+/// Requests the engine's pools before this node enters a cluster, so that its first report has the pools. Returns the
+/// pools.
+pub(crate) async fn read_pools(daemon: &Daemon) -> Vec<IpNet> {
+    let request = async { Engine::connect(&daemon.config.docker.as_ref()?.socket).await.ok()?.pools().await.ok() };
+    let pools = timeout(ENGINE_TIMEOUT, request).await.ok().flatten().unwrap_or_default();
+    daemon.engine.pools.lock().clone_from(&pools);
+    pools
 }
 
 /// Sends `Plugin.Activate`, the first request of each engine, to the plugin socket.

@@ -30,8 +30,9 @@ mod revive;
 mod sync;
 mod wire;
 
+pub(crate) use ipam::report_host;
 pub(crate) use leave::clean_up;
-pub(crate) use look::{engine as look_at_engine, plugin as look_at_plugin};
+pub(crate) use look::{engine as look_at_engine, plugin as look_at_plugin, read_pools, settings as look_at_settings};
 pub(crate) use plugin::serve;
 pub(crate) use sync::{EngineSync, run};
 
@@ -47,3 +48,5 @@ pub(crate) const CLUSTER_LABEL: &str = "com.docker.pontoon.cluster";
 pub(crate) const NETWORK_OPTION: &str = "pontoon.network";
 /// Option that earlier versions used instead of [`CLUSTER_LABEL`].
 pub(crate) const CLUSTER_OPTION: &str = "pontoon.cluster";
+/// Option of Docker's drivers for the MTU of a network.
+const DRIVER_MTU: &str = "com.docker.network.driver.mtu";

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_proto::value::{keyword, switch, trimmed};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateEndpoint, CreateNetwork, EngineRef, Outcome, WantedSubnet};
 use pontoon_store::model::id::{Mac, NetworkId, Vni};
@@ -14,15 +15,16 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
-use super::ipam::{hold_reserved, network_of_option, wait_named};
+use super::ipam::{both_drivers, hold_reserved, network_of_option, wait_named};
 use super::rebind::{rebind, waiting};
 use super::wire::{self, Interface, InterfaceName, IpamData};
-use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
+use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
 use crate::daemon::Daemon;
 use crate::engine::CLUSTER_TIMEOUT;
 use crate::error::DaemonError;
 use crate::member::{Member, WRITE_DEADLINE, attach};
 use crate::plan::engine::{Chosen, chosen, gone, is_copy, is_idle, is_unused};
+use crate::plan::refusals::{check_encryption, check_port};
 use crate::reconcile::PassReport;
 
 /// Maximum time to report a removed container to the cluster.
@@ -35,15 +37,13 @@ const GENERIC: &str = "com.docker.network.generic";
 const INTERNAL: &str = "com.docker.network.internal";
 /// Option with the name of an interface. A plugin cannot set the name (moby: daemon/libnetwork/drivers/remote).
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
-/// Alternative name of the option `mtu`, common to other drivers.
-const DRIVER_MTU: &str = "com.docker.network.driver.mtu";
 
 /// Creates a network in the cluster, or adds an existing network of the cluster to the engine.
 pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork) -> Result<(), DaemonError> {
     let member = daemon.member()?;
     check_ipam(&request)?;
-    let empty = Map::new();
-    let options = request.options.get(GENERIC).and_then(Value::as_object).unwrap_or(&empty);
+    let given = request.options.get(GENERIC).and_then(Value::as_object).into_iter().flatten();
+    let options: &Map<String, Value> = &given.map(|(name, value)| (keyword(name), value.clone())).collect();
     if let Some(id) = options.get(NETWORK_OPTION) {
         check_cluster(&member, options.get(CLUSTER_OPTION).map(option_text).as_deref())?;
         let network = network_of_option(&member, &option_text(id)).await?;
@@ -68,6 +68,11 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
         daemon.engine.networks.adopt(&request.network_id, original);
         return Ok(());
     }
+    check_encryption(
+        &member.store().state(),
+        wanted.encrypted,
+        "-o encrypted=false, or `encrypted: \"false\"` in driver_opts",
+    )?;
     let made = member.propose(Command::CreateNetwork(wanted), None).await?;
     info!(network = ?made, "an engine has created a network");
     Ok(())
@@ -126,9 +131,8 @@ fn check_ipam(request: &wire::CreateNetwork) -> Result<(), DaemonError> {
         (false, false) => "--ipv6 ",
         (true, false) => "--ipv4=false --ipv6 ",
     };
-    let message = "the network driver pontoon needs the IPAM driver pontoon, and a subnet";
-    let hint = format!("docker network create -d {DRIVER} --ipam-driver {DRIVER} {families}NAME");
-    Err(DaemonError::new(Reason::InvalidSubnet, message, hint))
+    let message = format!("the network driver {DRIVER} needs the IPAM driver {DRIVER}");
+    Err(DaemonError::new(Reason::InvalidSubnet, message, both_drivers(families)))
 }
 
 fn check_same(request: &wire::CreateNetwork, network: &Network) -> Result<(), DaemonError> {
@@ -149,7 +153,11 @@ fn wanted_network(
     let known = [DRIVER_MTU, "mtu", "vni", "encrypted"];
     if let Some((unknown, _)) = options.iter().find(|(name, _)| !known.contains(&name.as_str())) {
         let message = format!("the network driver {DRIVER} has no option {unknown:?}");
-        return Err(DaemonError::new(Reason::InvalidName, message, "use -o mtu=N, -o vni=N, -o encrypted"));
+        return Err(DaemonError::new(
+            Reason::InvalidName,
+            message,
+            "use -o mtu=N, -o vni=N, -o encrypted, or these keys in driver_opts",
+        ));
     }
     let number = |name: &str| options.get(name).map(|value| number_of(name, value)).transpose();
     let vni = number("vni")?.map(|vni| {
@@ -185,14 +193,11 @@ fn option_text(value: &Value) -> String {
 
 /// Parses the option `encrypted`. The option needs no value, as with Swarm.
 fn is_encrypted(value: &Value) -> Result<bool, DaemonError> {
-    match option_text(value).to_ascii_lowercase().as_str() {
-        "" | "true" | "on" | "yes" | "1" => Ok(true),
-        "false" | "off" | "no" | "0" => Ok(false),
-        other => {
-            let message = format!("the value {other:?} of the option encrypted is neither true nor false");
-            Err(DaemonError::new(Reason::InvalidName, message, "use -o encrypted, or -o encrypted=false"))
-        }
-    }
+    let text = option_text(value);
+    switch(if trimmed(&text).is_empty() { "on" } else { &text }).map_err(|_| {
+        let message = format!("the value {text:?} of the option encrypted is neither true nor false");
+        DaemonError::new(Reason::InvalidName, message, "use true or false, as in -o encrypted=false")
+    })
 }
 
 fn number_of(name: &str, value: &Value) -> Result<u32, DaemonError> {
@@ -204,7 +209,7 @@ fn number_of(name: &str, value: &Value) -> Result<u32, DaemonError> {
             "use a number",
         )
     };
-    text.parse().map_err(|_| wrong())
+    trimmed(&text).parse().map_err(|_| wrong())
 }
 
 /// Handles the removal of a network from the engine. The driver cannot prevent the removal.
@@ -284,10 +289,13 @@ pub(super) fn by_engine() -> Origin {
 /// endpoint. If the cluster still creates the endpoint later, pontoond removes the endpoint.
 pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
     let member = daemon.member()?;
-    if request.options.contains_key(IFNAME) {
-        let message = format!("Docker does not apply the option {IFNAME} to interfaces of the driver {DRIVER}");
-        let hint = "omit the option, or interface_name in a compose file; the interface gets a name such as eth0";
-        return Err(DaemonError::new(Reason::InvalidName, message, hint));
+    if let Some(name) = request.options.get(IFNAME) {
+        let warning = format!(
+            "a container asks for the interface name {name}, but gets a name such as eth0: Docker lets no plugin name an \
+             interface; omit the option {IFNAME}, or interface_name in a compose file"
+        );
+        warn!("{warning}");
+        member.undone.add(warning);
     }
     let creating = member.own.begin_creating(&request.endpoint_id);
     let interface = make_endpoint(daemon, &member, request).await?;
@@ -305,6 +313,9 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
         |e: &Endpoint| e.network == network && requested.iter().all(|address| e.addresses.contains(address));
     let known = member.view().endpoint_of_engine(member.node(), &endpoint_id).cloned();
     let known = known.filter(|known| known.is_up() && has_addresses(known));
+    if known.is_none() {
+        check_port(&member.view(), network, member.node())?;
+    }
     // A spare or a stopped container of this node may have these addresses.
     let find =
         || waiting(member, &daemon.engine.starts, |waiting| waiting.with_addresses(network, &requested).cloned());

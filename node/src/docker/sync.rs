@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::engine::{CheckScope, Engine, EngineError};
+use super::ipam::facts_now;
 use super::network::by_engine;
 use super::observer::{CHECK_INTERVAL, DEBOUNCE, Look, Observer};
 use super::{rebind, revive};
@@ -31,6 +32,7 @@ use crate::member::journal::JournalError;
 use crate::member::{Member, WRITE_DEADLINE};
 use crate::names::Resolver;
 use crate::plan::desired::Names;
+use crate::plan::egress::DOCKER_GATEWAY;
 use crate::plan::engine::{EnginePlan, EngineStep, SeenEngine, gateway_subnet, plan, withheld};
 use orphans::Orphans;
 
@@ -120,6 +122,7 @@ async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
     let events = engine.events().await?;
     // The engine no longer starts the containers whose start began before this connection.
     sync.member.own.forget_starting();
+    kernel::set_engine_process(engine.process().await.unwrap_or_default());
     let observer = Observer::new(sync, &engine).await?;
     let version = format!("Docker {}", engine.version);
     info!(socket = %sync.socket.display(), version, "connected to Docker");
@@ -135,7 +138,15 @@ async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
         failed_steps: Backoff::new(RETRY_DELAY, CHECK_INTERVAL),
         withheld_until: None,
     };
+    // The answer takes long while the engine starts containers, and no step needs it.
+    let pools = async {
+        let pools = engine.pools().await.inspect_err(|error| warn!(%error, "automatic subnets may overlap Docker's"));
+        pools.into_iter().for_each(|pools| *sync.facts.pools.lock() = pools);
+        sync.member.reconciler.wake();
+        std::future::pending().await
+    };
     tokio::select! {
+        ended = pools => ended,
         () = observer.listen(events) => Err(SyncError::Ended),
         ended = observer.follow() => Ok(ended?),
         ended = revive::run(sync, &engine, &observer) => Ok(ended?),
@@ -281,9 +292,15 @@ async fn ensure_bridge(
     if let Some(problem) = backoff.waits(&(), Instant::now()) {
         return Some(problem.to_string());
     }
-    let facts = sync.member.reconciler.status().borrow().facts.clone();
-    let subnet = gateway_subnet(&sync.member.store().state(), &facts);
-    let Err(error) = engine.ensure_gateway_bridge(seen, subnet).await else {
+    let created = async {
+        if seen.networks.iter().any(|network| network.name == DOCKER_GATEWAY) {
+            return Ok(());
+        }
+        let facts = facts_now(&sync.member, sync.names.clone()).await?;
+        let subnet = gateway_subnet(&sync.member.store().state(), &facts);
+        Ok::<(), SyncError>(engine.ensure_gateway_bridge(&facts, subnet).await?)
+    };
+    let Err(error) = created.await else {
         *attempts = None;
         return None;
     };

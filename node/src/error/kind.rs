@@ -59,6 +59,8 @@ kinds! {
     ClockSkew "CLOCK_SKEW" FailedPrecondition,
     /// One of the given hosts is in a cluster already.
     ClusterExists "CLUSTER_EXISTS" FailedPrecondition,
+    /// The data folder is a copy of the folder of a running node.
+    CopiedFolder "COPIED_FOLDER" FailedPrecondition,
     /// The data folder cannot be written.
     DataDir "DATA_DIR" Internal,
     /// The disk of the leader has too little free space.

@@ -65,7 +65,7 @@ const JOURNAL: &str = "journal";
 
 /// Version of the data folder's format. A newer format is refused. Each release with a new feature level needs a new
 /// number: an older daemon would ignore the fields that it does not know, and would send an encrypted network in clear.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 /// Ids and role of this daemon in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -371,6 +371,11 @@ impl DataDir {
         self.key.decertify();
         self.cluster_key = HeldKey::default();
         self.remove_store()
+    }
+
+    /// Removes the key pair of a host outside a cluster. The next start creates a new key pair.
+    pub(crate) fn remove_key(&self) -> Result<(), DataDirError> {
+        remove_if_there(&self.path.join(NODE_KEY))
     }
 
     /// Returns whether the host still has objects of a previous cluster.

@@ -6,7 +6,8 @@ use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressProtocol};
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteNextHop, RouteProtocol, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteNextHop, RouteProtocol, RouteScope,
+    RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use pontoon_store::model::object::Family;
@@ -33,6 +34,10 @@ pub(super) struct SeenAddress {
 #[derive(Debug, Clone)]
 pub(super) struct SeenRoute {
     pub(super) family: Family,
+    /// Number of the table. `None`: the main table.
+    pub(super) table: Option<u32>,
+    /// MTU of the route, if lower than the MTU of its interface.
+    pub(super) mtu: Option<u32>,
     /// Destination subnet. `None` for a default route.
     pub(super) destination: Option<IpNet>,
     pub(super) metric: u32,
@@ -97,6 +102,11 @@ pub(super) fn delete(netlink: &mut Netlink, index: u32, address: IpNet) -> Resul
 
 /// Lists the unicast routes of the main table: `ip route show table main` and `ip -6 route show table main`.
 pub(super) fn list_routes(netlink: &mut Netlink) -> Result<Vec<SeenRoute>, Refusal> {
+    Ok(list_all_routes(netlink)?.into_iter().filter(|route| route.table.is_none()).collect())
+}
+
+/// Lists the unicast routes of all tables: `ip route show table all`.
+pub(super) fn list_all_routes(netlink: &mut Netlink) -> Result<Vec<SeenRoute>, Refusal> {
     let mut routes = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let mut message = RouteMessage::default();
@@ -113,13 +123,15 @@ pub(super) fn list_routes(netlink: &mut Netlink) -> Result<Vec<SeenRoute>, Refus
 /// Returns the routes of a message: a separate route for each next hop.
 fn parse_route(route: &RouteMessage) -> Option<Vec<SeenRoute>> {
     let header = &route.header;
-    if header.table != RouteHeader::RT_TABLE_MAIN || header.kind != RouteType::Unicast {
+    if header.kind != RouteType::Unicast {
         return None;
     }
     let family = if header.address_family == AddressFamily::Inet { Family::V4 } else { Family::V6 };
     let (mut destination, mut hops) = (None, Vec::new());
     let mut seen = SeenRoute {
         family,
+        table: None,
+        mtu: None,
         destination: None,
         metric: 0,
         gateway: None,
@@ -135,6 +147,13 @@ fn parse_route(route: &RouteMessage) -> Option<Vec<SeenRoute>> {
             RouteAttribute::PrefSource(address) => seen.source = ip(address),
             RouteAttribute::Priority(metric) => seen.metric = *metric,
             RouteAttribute::Oif(index) => seen.index = Some(*index),
+            RouteAttribute::Table(table) => {
+                seen.table = Some(*table).filter(|_| header.table != RouteHeader::RT_TABLE_MAIN)
+            }
+            RouteAttribute::Metrics(metrics) => {
+                seen.mtu =
+                    metrics.iter().find_map(|one| if let RouteMetric::Mtu(mtu) = one { Some(*mtu) } else { None });
+            }
             RouteAttribute::MultiPath(list) => hops.clone_from(list),
             _ => {}
         }

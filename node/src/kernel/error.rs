@@ -186,9 +186,7 @@ pub enum KernelError {
         cause: String,
     },
     /// The daemon lacks capabilities.
-    #[error(
-        "pontoond needs CAP_NET_ADMIN and CAP_SYS_ADMIN, but lacks {0}; run pontoond as root or with its systemd unit"
-    )]
+    #[error("pontoond lacks {0}; run pontoond as root or with its systemd unit")]
     Privileges(String),
     /// Several parts of a step failed. The other parts were carried out.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]

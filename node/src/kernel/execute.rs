@@ -1,10 +1,10 @@
 //! Execution of steps. Each step has the object's old and new state, so no decisions are necessary here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
-use pontoon_store::model::encryption::{Slot, Transport};
+use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, Vni};
 use pontoon_store::model::object::Sandbox;
 use rtnetlink::{Handle, NeighbourAddRequest};
@@ -37,8 +37,6 @@ pub(super) struct Run<'a> {
     /// Indexes of the ports that shortcuts lead to. A plan creates shortcuts after all ports.
     ports: BTreeMap<String, u32>,
     wireguard: Option<WireGuardSocket>,
-    /// WireGuard devices that were asked for threaded NAPI.
-    threaded: BTreeSet<Slot>,
 }
 
 /// Treats the removal of a missing object as success.
@@ -65,14 +63,7 @@ fn unless_gone<T>(found: Result<T, KernelError>) -> Result<Option<T>, KernelErro
 
 impl<'a> Run<'a> {
     pub(super) fn new(linux: &'a mut Linux) -> Self {
-        Self {
-            linux,
-            sandboxes: BTreeMap::new(),
-            vxlans: None,
-            ports: BTreeMap::new(),
-            wireguard: None,
-            threaded: BTreeSet::new(),
-        }
+        Self { linux, sandboxes: BTreeMap::new(), vxlans: None, ports: BTreeMap::new(), wireguard: None }
     }
 
     /// Carries out all steps and returns the result of each step. Continues after a failed step.

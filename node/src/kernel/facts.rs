@@ -1,6 +1,7 @@
 //! Facts about the host that Pontoon does not control.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -13,6 +14,14 @@ use super::socket::Netlink;
 use super::{address, link, sysctl};
 use crate::plan::desired::Names;
 use crate::plan::observed::{Forwarding6, HostFacts};
+
+/// Files with the host's name servers. With a local resolver, /etc/resolv.conf has only a loopback address.
+const RESOLVER_FILES: [&str; 4] = [
+    "/etc/resolv.conf",
+    "/run/systemd/resolve/resolv.conf",
+    "/run/NetworkManager/no-stub-resolv.conf",
+    "/run/dnsmasq/resolv.conf",
+];
 
 /// Returns the current facts about the host without waiting for a running pass of the reconcile loop. Facts from the
 /// firewall rules are copied from `before`.
@@ -36,7 +45,8 @@ pub(super) fn gather(
 ) -> Result<HostFacts, KernelError> {
     let links = link::list(host).map_err(KernelError::netlink("list the host's links"))?;
     let addresses = address::list(host).map_err(KernelError::netlink("list the host's addresses"))?;
-    let routes = address::list_routes(host).map_err(KernelError::netlink("list the host's routes"))?;
+    let routes = address::list_all_routes(host).map_err(KernelError::netlink("list the host's routes"))?;
+    let (routes, elsewhere): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.table.is_none());
     let links: BTreeMap<u32, Link> = links.into_iter().map(|l| (l.index, l)).collect();
     let name = |index: u32| links.get(&index).map_or("?", |l| l.name.as_str());
     let gateway = links.values().find(|l| l.name == names.gateway);
@@ -71,12 +81,17 @@ pub(super) fn gather(
         if !links.get(&index).is_some_and(|l| l.loopback) {
             uplinks.insert((route.family, name(index).to_owned()));
         }
-        if route.destination.is_none_or(|d| d.prefix_len() == 0) {
-            default_routes.insert(index);
+        match route.destination.filter(|destination| !is_default(*destination)) {
+            Some(destination) if is_local(destination) => {}
+            Some(destination) => facts.routes.push(Route { destination, device: name(index).to_owned() }),
+            None => {
+                default_routes.insert(index);
+                let mtus = [facts.uplink_mtu, route.mtu, links.get(&index).map(|link| link.mtu)];
+                facts.uplink_mtu = mtus.into_iter().flatten().min();
+            }
         }
-        let destination = route.destination.filter(|d| d.prefix_len() > 0 && !is_local(*d));
-        facts.routes.extend(destination.map(|d| Route { destination: d, device: name(index).to_owned() }));
     }
+    facts.routes.extend(advisory(&facts, elsewhere.iter().filter(|route| route.index != gateway || gateway.is_none())));
     facts.routes.sort();
     facts.routes.dedup();
     facts.gateway_subnets.sort();
@@ -88,6 +103,30 @@ pub(super) fn gather(
     facts.inside = inside.map(|l| l.name.clone()).collect();
     facts.openable = openable(&facts, uplinks)?;
     Ok(facts)
+}
+
+/// Returns whether a route is a part of a default route, such as 0.0.0.0/1 of a VPN.
+fn is_default(destination: IpNet) -> bool {
+    destination.prefix_len() <= 3
+}
+
+/// Returns the routes of the other tables, and the addresses of the host's name servers. Omits repetitions of the main
+/// table, and addresses on the gateway bridge.
+fn advisory<'a>(facts: &HostFacts, routes: impl Iterator<Item = &'a address::SeenRoute>) -> Vec<Route> {
+    let main: BTreeSet<IpNet> = facts.routes.iter().map(|route| route.destination).collect();
+    let routes = routes.filter_map(|route| Some((route.destination?, Route::table(route.table?))));
+    let servers = RESOLVER_FILES.into_iter().flat_map(fs::read_to_string).flat_map(|text| name_servers(&text));
+    let servers = servers.filter(|server| !facts.gateway_subnets.iter().any(|subnet| subnet.contains(server)));
+    let all = routes.chain(servers.map(|server| (server.into(), Route::NAME_SERVER.to_owned())));
+    let kept = all.filter(|(prefix, _)| !is_default(*prefix) && !is_local(*prefix) && !main.contains(prefix));
+    kept.map(|(destination, device)| Route { destination, device }).collect()
+}
+
+/// Returns the name servers in the text of a resolv.conf.
+fn name_servers(text: &str) -> Vec<IpAddr> {
+    text.lines()
+        .filter_map(|line| line.trim().strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok())
+        .collect()
 }
 
 /// Returns whether a bridge connects containers or virtual machines: Docker's bridges, and bridges with only veth and

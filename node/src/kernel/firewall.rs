@@ -13,7 +13,7 @@ use tracing::info;
 use super::error::KernelError;
 use super::render::{meta, render};
 use crate::plan::desired::Names;
-use crate::plan::doctor::Chain;
+use crate::plan::doctor::{Chain, HostFirewall};
 use crate::plan::object::Firewall;
 
 /// Runs nft with `input` on its standard input. Returns `None` if the requested object does not exist.
@@ -316,4 +316,16 @@ pub(super) fn chains(own: &str, gateways: &[&str]) -> Result<(Vec<Chain>, bool),
         });
     }
     Ok((found, docker))
+}
+
+/// Returns the tool that manages the host's filter for incoming packets: `nft -j list chains`.
+pub(crate) fn host_firewall() -> HostFirewall {
+    let answer = nft("list chains", &["-j", "list", "chains"], None).ok().flatten().unwrap_or_default();
+    let chains = answer["nftables"].as_array().into_iter().flatten().filter_map(|object| object.get("chain"));
+    let described = chains.map(|chain| {
+        let [family, table, name] = ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
+        let is_input = chain["hook"] == "input" && chain["type"] == "filter" && ["ip", "ip6", "inet"].contains(&family);
+        (format!("{family} {table} {name}"), is_input)
+    });
+    HostFirewall::of(&described.collect::<Vec<_>>())
 }

@@ -2,6 +2,7 @@
 
 mod messages;
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::io;
@@ -20,15 +21,13 @@ const MAX_ELEMENTS: usize = 500;
 
 /// Rules of the table, without elements.
 ///
-/// In chain `port`, the second rule (IPv4) and the fourth rule (IPv6) accept most frames of a container. All rules
+/// In chain `guarded`, the second rule (IPv4) and the fourth rule (IPv6) accept most frames of a container. All rules
 /// after the check of `@stations` see only frames with the MAC of their endpoint. The source address of such a frame
 /// may lack a lease, because the container may be a router.
 ///
 /// The kernel has already removed the outer VLAN tag of a frame. A frame that still has a tag was sent with two tags.
 /// The receiver's kernel would remove the inner tag. The receiver's kernel also removes a tag of VLAN 0, which hides
 /// the frame's content from these rules.
-///
-/// Bits 64 to 191 of a neighbour advertisement are its target address (RFC 4861, section 4.4).
 ///
 /// Chain `local` lets only probes (EtherType 0x88b5) reach a bridge itself. The namespace would otherwise answer ARP
 /// requests for its address inside the tunnels.
@@ -47,23 +46,19 @@ const RULES: &str = r"
     set own6 { type ifname . ether_addr . ipv6_addr; }
     set leased4 { type mark . ipv4_addr; }
     set leased6 { type mark . ipv6_addr; }
-    set own_targets { typeof iifname . @th,64,128; }
-    set targets { typeof meta mark . @th,64,128; }
-    chain port {
+    chain guarded {
         udp dport { 68, 546 } iifname != @routers counter name forged_dhcp drop
         iifname . ether saddr . ip saddr @own4 accept
         icmpv6 type { nd-router-advert, nd-redirect } iifname != @routers counter name forged_router drop
         meta l4proto != ipv6-icmp iifname . ether saddr . ip6 saddr @own6 accept
         iifname . ether saddr != @stations counter name forged_mac drop
-        meta protocol { 8021q, 8021ad } counter name forged_mac drop
+        meta protocol { 0x8100, 0x88a8 } counter name forged_mac drop
         @ll,96,16 { 0x8100, 0x88a8 } @ll,112,16 & 0xfff == 0 counter name forged_mac drop
         meta mark set iifname map @networks
         iifname . arp saddr ether . arp saddr ip @own4 accept
         meta mark . arp saddr ip @leased4 counter name forged_arp drop
         meta mark . ip saddr @leased4 counter name forged_source drop
         iifname . ether saddr . ip6 saddr != @own6 meta mark . ip6 saddr @leased6 counter name forged_source drop
-        icmpv6 type nd-neighbor-advert iifname . @th,64,128 @own_targets accept
-        icmpv6 type nd-neighbor-advert meta mark . @th,64,128 @targets counter name forged_neighbour drop
     }
     chain wire {
         udp dport { 68, 546 } iifname != @routers counter name forged_dhcp drop
@@ -77,6 +72,23 @@ const RULES: &str = r"
         type filter hook prerouting priority -300; policy accept;
         iifname vmap @doors
     }
+";
+
+/// Further rules of the table. Bits 64 to 191 of a neighbour advertisement are its target address (RFC 4861, section
+/// 4.4).
+const TARGET_RULES: &str = r"
+    set own_targets { typeof iifname . @th,64,128; }
+    set targets { typeof meta mark . @th,64,128; }
+    chain guarded {
+        icmpv6 type nd-neighbor-advert iifname . @th,64,128 @own_targets accept
+        icmpv6 type nd-neighbor-advert meta mark . @th,64,128 @targets counter name forged_neighbour drop
+    }
+";
+
+/// Replacement of [`TARGET_RULES`] for nft 1.0.2, which joins no raw payload with another value. No rule uses the sets.
+const TARGET_SETS: &str = r"
+    set own_targets { type ifname . ipv6_addr; }
+    set targets { type mark . ipv6_addr; }
 ";
 
 /// Rules of a second table, of the family `inet`: only packets from the tunnels reach the namespace's sockets, and no
@@ -93,12 +105,66 @@ const IP_RULES: &str = r#"
     }
 "#;
 
+/// Tables that this host can load.
+#[derive(Default)]
+struct Support {
+    /// Script that creates these tables.
+    script: String,
+    /// Families of these tables.
+    families: Vec<&'static str>,
+    /// Rules as listed by nft. The format depends on the version of nft.
+    listed: Vec<Value>,
+    /// Reason why a table is missing.
+    refusal: Option<String>,
+    /// Reason why [`TARGET_RULES`] are missing.
+    gap: Option<String>,
+}
+
+impl Support {
+    /// Loads each table on its own, in a temporary namespace.
+    fn test(name: &str) -> Result<Self, KernelError> {
+        let unnamed = Namespace::unnamed();
+        let namespace = unnamed.map_err(|e| KernelError::netlink("create a network namespace")(e.into()))?;
+        let mut support = Self::default();
+        let mut load = |family: &'static str, parts: &[&str]| {
+            let script: String = parts.iter().map(|rules| format!("table {family} {name} {{{rules}}}\n")).collect();
+            let operation = format!("load our guard table of the family {family}");
+            let loaded = namespace.enter(|| nft(&operation, &["-f", "-"], Some(&script))).map_err(|e| e.to_string())?;
+            loaded.ok_or_else(|| format!("this kernel has no nftables of the family {family}"))?;
+            support.script += &script;
+            support.families.push(family);
+            Ok::<(), String>(())
+        };
+        let gap = load("bridge", &[RULES, TARGET_RULES]).err();
+        // nft 0.9.8 crashes with these sets in a block of their own.
+        let bridge = gap.as_ref().and_then(|_| load("bridge", &[&[RULES, TARGET_SETS].concat()]).err());
+        let refusal = bridge.or(load("inet", &[IP_RULES]).err());
+        Ok(Self { listed: rules(&list(name, &namespace)?.unwrap_or_default()), refusal, gap, ..support })
+    }
+}
+
+/// Returns the reason why this host cannot filter neighbour advertisements.
+pub(crate) fn guard_gap() -> Option<String> {
+    Support::test("pontoon").ok()?.gap
+}
+
+/// Returns the objects of both tables, or `None` without any.
+fn list(name: &str, namespace: &Namespace) -> Result<Option<Vec<Value>>, KernelError> {
+    let arguments = ["-j", "-s", "list", "ruleset"];
+    let answer = namespace.enter(|| nft("list our guard table", &arguments, None))?;
+    let is_ours = |object: &&Value| {
+        let mut bodies = object.as_object().into_iter().flat_map(|kinds| kinds.values());
+        object["table"]["name"] == name || bodies.any(|body| body["table"] == name)
+    };
+    let ours: Vec<Value> =
+        answer.iter().flat_map(|answer| answer["nftables"].as_array()).flatten().filter(is_ours).cloned().collect();
+    Ok((!ours.is_empty()).then_some(ours))
+}
+
 /// Table of the guard, with cached results of nft.
 pub(super) struct GuardTable {
     name: String,
-    /// Rules as listed by nft, or the reason why this host does not support the table. The format depends on the
-    /// version of nft.
-    listed: Option<Result<Vec<Value>, String>>,
+    support: OnceCell<Support>,
     /// Last known content of the table or its absence, and the generation of the rules in the namespace at that time.
     known: Option<(u32, Option<Guard>)>,
     ruleset: Option<Ruleset>,
@@ -106,51 +172,23 @@ pub(super) struct GuardTable {
 
 impl GuardTable {
     pub(super) fn new(name: String) -> Self {
-        Self { name, listed: None, known: None, ruleset: None }
+        Self { name, support: OnceCell::new(), known: None, ruleset: None }
     }
 
-    /// Returns the script that deletes both tables, if the tables exist.
+    fn support(&self) -> &Support {
+        let none = |error: KernelError| Support { refusal: Some(error.to_string()), ..Support::default() };
+        self.support.get_or_init(|| Support::test(&self.name).unwrap_or_else(none))
+    }
+
+    /// Returns the script that deletes the tables, if the tables exist.
     fn deletion(&self) -> String {
-        ["bridge", "inet"]
-            .map(|family| format!("add table {family} {0}\ndelete table {family} {0}\n", self.name))
-            .concat()
+        let delete = |family| format!("add table {family} {0}\ndelete table {family} {0}\n", self.name);
+        self.support().families.iter().map(delete).collect()
     }
 
-    /// Returns the script that creates both tables.
-    fn creation(&self) -> String {
-        format!("table bridge {0} {{{RULES}}}\ntable inet {0} {{{IP_RULES}}}\n", self.name)
-    }
-
-    /// Returns the reason why this host does not support the table, or `None` if the host supports the table. Tests the
-    /// support once, in a temporary namespace.
-    pub(super) fn refusal(&mut self) -> Option<String> {
-        if self.listed.is_none() {
-            let trial = || -> Result<Vec<Value>, KernelError> {
-                let unnamed = Namespace::unnamed();
-                let namespace = unnamed.map_err(|e| KernelError::netlink("create a network namespace")(e.into()))?;
-                let script = self.creation();
-                let operation = "test our guard table";
-                if namespace.enter(|| nft(operation, &["-f", "-"], Some(&script)))?.is_none() {
-                    let stderr = "this kernel has no nftables for bridges".to_owned();
-                    return Err(KernelError::Nft { operation: operation.to_owned(), stderr });
-                }
-                Ok(rules(&self.list(&namespace)?.unwrap_or_default()))
-            };
-            self.listed = Some(trial().map_err(|error| error.to_string()));
-        }
-        self.listed.as_ref().and_then(|listed| listed.as_ref().err().cloned())
-    }
-
-    fn list(&self, namespace: &Namespace) -> Result<Option<Vec<Value>>, KernelError> {
-        let arguments = ["-j", "-s", "list", "ruleset"];
-        let answer = namespace.enter(|| nft("list our guard table", &arguments, None))?;
-        let is_ours = |object: &&Value| {
-            let mut bodies = object.as_object().into_iter().flat_map(|kinds| kinds.values());
-            object["table"]["name"] == self.name || bodies.any(|body| body["table"] == self.name)
-        };
-        let ours: Vec<Value> =
-            answer.iter().flat_map(|answer| answer["nftables"].as_array()).flatten().filter(is_ours).cloned().collect();
-        Ok((!ours.is_empty()).then_some(ours))
+    /// Returns the reason why this host lacks one of the tables.
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.support().refusal.clone()
     }
 
     /// Sends a request through the netfilter socket of the namespace. `operation` describes the request in an error.
@@ -177,16 +215,13 @@ impl GuardTable {
 
     /// Returns the content of the table, or `None` if the table does not exist.
     pub(super) fn observe(&mut self, namespace: &Namespace) -> Result<Option<Guard>, KernelError> {
-        if self.refusal().is_some() {
-            return Ok(None);
-        }
         let generation = self.generation(namespace)?;
         if let Some((_, guard)) = self.known.as_ref().filter(|(of, _)| *of == generation) {
             return Ok(guard.clone());
         }
-        let guard = self.list(namespace)?.map(|objects| {
+        let guard = list(&self.name, namespace)?.map(|objects| {
             let found = rules(&objects);
-            let same = matches!(&self.listed, Some(Ok(listed)) if *listed == found);
+            let same = self.support().listed == found;
             Guard { elements: elements(&objects), altered: (!same).then(|| format!("{} rules and sets", found.len())) }
         });
         self.known = Some((generation, guard.clone()));
@@ -197,20 +232,24 @@ impl GuardTable {
     pub(super) fn write(&mut self, namespace: &Namespace, from: Option<&Guard>, to: &Guard) -> Result<(), KernelError> {
         let before = self.generation(namespace)?;
         self.known = None;
-        let intact = from.filter(|from| from.altered.is_none());
+        let has_sets = self.support().families.contains(&"bridge");
+        let intact = from.filter(|from| has_sets && from.altered.is_none());
         match intact.and_then(|from| messages::changes(&self.name, &from.elements, &to.elements)) {
             Some(changes) => self.ask(namespace, "change our guard table", |rules| rules.commit_to_bridge(changes))?,
-            None => self.replace(namespace, to)?,
+            None => self.replace(namespace, has_sets.then_some(to))?,
         }
         // If our write was the only change, the new content is known without a listing.
-        if self.generation(namespace)? == before.wrapping_add(1) {
-            self.known = Some((before.wrapping_add(1), Some(to.clone())));
+        let after = self.generation(namespace)?;
+        if after == before.wrapping_add(1) || !has_sets {
+            self.known = Some((after, Some(to.clone())));
         }
         Ok(())
     }
 
-    fn replace(&self, namespace: &Namespace, guard: &Guard) -> Result<(), KernelError> {
-        let script = self.deletion() + &self.creation() + &additions(&self.name, guard);
+    fn replace(&self, namespace: &Namespace, guard: Option<&Guard>) -> Result<(), KernelError> {
+        let Support { script, gap, .. } = self.support();
+        let elements = guard.map(|guard| additions(&self.name, guard, gap.is_none()));
+        let script = self.deletion() + script + &elements.unwrap_or_default();
         let written = namespace.enter(|| nft("write our guard table", &["-f", "-"], Some(&script)))?;
         written.map(drop).ok_or_else(|| KernelError::Nft {
             operation: "write our guard table".to_owned(),
@@ -302,11 +341,11 @@ fn target(shown: &str) -> String {
     number.map_or_else(|_| shown.to_owned(), |bits| Ipv6Addr::from(bits).to_string())
 }
 
-/// Returns the script that adds the elements of a guard.
-fn additions(table: &str, guard: &Guard) -> String {
+/// Returns the script that adds the elements of a guard. `raw_targets`: true if the table has [`TARGET_RULES`].
+fn additions(table: &str, guard: &Guard, raw_targets: bool) -> String {
     let (mut by_set, mut script) = (BTreeMap::<Set, Vec<String>>::new(), String::new());
     for (set, parts) in &guard.elements {
-        by_set.entry(*set).or_default().push(element(*set, parts));
+        by_set.entry(*set).or_default().push(element(*set, parts, raw_targets));
     }
     for (set, texts) in by_set {
         for chunk in texts.chunks(MAX_ELEMENTS) {
@@ -318,17 +357,17 @@ fn additions(table: &str, guard: &Guard) -> String {
 }
 
 /// Formats an element for nft.
-fn element(set: Set, parts: &[String]) -> String {
+fn element(set: Set, parts: &[String], raw_targets: bool) -> String {
     let quoted = |name: &String| format!("\"{name}\"");
     match (set, parts) {
         (Set::Interfaces, [port, chain]) => format!("\"{port}\" : goto {chain}"),
         (Set::Networks, [port, vni]) => format!("\"{port}\" : {vni}"),
-        (Set::OwnTargets | Set::Targets, [of, target]) => {
+        (Set::OwnTargets | Set::Targets, [of, target]) if raw_targets => {
             let bits = target.parse::<Ipv6Addr>().map_or(0, u128::from);
             let of = if set == Set::OwnTargets { quoted(of) } else { of.clone() };
             format!("{of} . 0x{bits:032x}")
         }
-        (Set::Leased4 | Set::Leased6, parts) => parts.join(" . "),
+        (Set::Leased4 | Set::Leased6 | Set::Targets, parts) => parts.join(" . "),
         (_, [port, rest @ ..]) => {
             std::iter::once(quoted(port)).chain(rest.iter().cloned()).collect::<Vec<_>>().join(" . ")
         }
@@ -349,7 +388,7 @@ mod tests {
             let (v4, v6) = (format!("10.0.{high}.{low}"), format!("fd00::1:{number:x}"));
             guard.elements.extend(Set::ALL.map(|set| {
                 let parts: &[&str] = match set {
-                    Set::Interfaces => &[&port, "port"],
+                    Set::Interfaces => &[&port, "guarded"],
                     Set::Networks => &[&port, "65537"],
                     Set::Routers => &[&port],
                     Set::Stations => &[&port, &mac],

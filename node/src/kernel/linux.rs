@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::error::KernelError;
 use super::execute::Run;
 use super::facts;
-use pontoon_store::model::encryption::Transport;
+use pontoon_store::model::encryption::{Slot, Transport};
 use pontoon_store::model::object::Family;
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ use super::netns::{self, DIRECTORY, Namespace};
 use super::observe::{self, Observer, PeerEndpoints};
 use super::ruleset::Ruleset;
 use super::socket::Netlink;
-use super::{Effect, Kernel, sysctl};
+use super::{Effect, Kernel, sysctl, wireguard};
 use crate::identity::TunnelFolder;
 use crate::plan::desired::{Desired, Names};
 use crate::plan::diff::{Step, plan};
@@ -30,6 +30,7 @@ use crate::plan::fast_path::Support;
 use crate::plan::guard::Guard;
 use crate::plan::object::{DockerUser, Firewall, Forwarding, Key, Object, OurNamespace, Vxlan};
 use crate::plan::observed::{HostFacts, Observed};
+use crate::plan::wireguard::device_name;
 
 /// Kernel of this host. [`Linux::open`] selects the network namespace of the calling thread. Call all other methods
 /// from threads in this namespace.
@@ -47,6 +48,8 @@ pub struct Linux {
     /// Private keys of the WireGuard devices.
     pub(super) tunnel_folder: Option<TunnelFolder>,
     pub(super) endpoints: PeerEndpoints,
+    /// WireGuard devices whose threaded NAPI is off.
+    pub(super) unthreaded: BTreeSet<Slot>,
     /// True if the host has refused to keep our bridges from iptables. The setting only saves time, so the namespace
     /// then counts as complete.
     bridge_sysctls_refused: bool,
@@ -98,6 +101,7 @@ impl Linux {
             ruleset,
             tunnel_folder: None,
             endpoints: PeerEndpoints::new(),
+            unthreaded: BTreeSet::new(),
             rules: None,
             in_force: None,
             docker: None,
@@ -270,7 +274,7 @@ impl Linux {
     /// Returns the netlink socket of our namespace, if the guard keeps the containers from the namespace's sockets.
     fn guarded_overlay(&mut self) -> Result<&mut Netlink, KernelError> {
         let overlay = self.overlay.as_mut().ok_or_else(|| KernelError::NoOverlay(self.names.netns.clone()))?;
-        if self.guard.observe(overlay)?.is_some_and(|guard| guard.altered.is_none()) {
+        if self.guard.refusal().is_none() && self.guard.observe(overlay)?.is_some_and(|guard| guard.altered.is_none()) {
             return Ok(&mut overlay.netlink);
         }
         Err(KernelError::Impossible("an encrypted network needs the guard table, which is missing".to_owned()))
@@ -353,6 +357,11 @@ impl Kernel for Linux {
             observer.insert(Object::Namespace(OurNamespace { mounted: overlay.is_at(&path), bridge_netfilter }));
             observer.overlay(&mut overlay.netlink, self.fast_path.iter_mut().flatten().next())?;
             observer.tunnels(overlay, &mut self.endpoints)?;
+            for (slot, _) in self.endpoints.keys().filter(|(slot, _)| self.unthreaded.insert(*slot)) {
+                if let Err(error) = overlay.enter(|| Ok(wireguard::stop_threads(device_name(*slot))))? {
+                    tracing::warn!(%error, device = device_name(*slot), "cannot switch threaded NAPI off");
+                }
+            }
             if let Some(guard) = self.guard.observe(overlay)? {
                 observer.insert(Object::Guard(Box::new(guard)));
             }

@@ -6,6 +6,7 @@ use std::mem;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicI32, Ordering};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -30,6 +31,23 @@ const NSFS_MAGIC: i64 = 0x6e73_6673;
 /// Socket option for the cookie of a socket's namespace (asm-generic/socket.h: SO_NETNS_COOKIE).
 const SO_NETNS_COOKIE: libc::c_int = 71;
 
+/// Process id of the container engine. 0: unknown.
+static ENGINE: AtomicI32 = AtomicI32::new(0);
+
+/// Sets the process of the container engine. An engine with its own mounts, such as Docker from the snap, has the
+/// namespaces of its containers only below this process's root. The host sees empty files at their paths.
+pub(crate) fn set_engine_process(pid: i32) {
+    ENGINE.store(pid, Ordering::Relaxed);
+}
+
+/// Opens the namespace that the engine sees at `path`.
+fn open_in_engine(path: &Path) -> Option<File> {
+    // A link such as /var/run would lead back to the root of this process.
+    let path = fs::canonicalize(path).ok()?;
+    let file = File::open(format!("/proc/{}/root{}", ENGINE.load(Ordering::Relaxed), path.display()));
+    file.ok().filter(|file| !path.starts_with(DIRECTORY) && is_namespace(file))
+}
+
 /// Open network namespace, with a netlink socket.
 pub(super) struct Namespace {
     /// Open file. Keeps the namespace alive.
@@ -47,7 +65,8 @@ pub(super) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Er
 /// Opens the namespace at `path`. An error of kind `NotFound` means that the file does not exist.
 pub(super) fn open(path: &Path) -> Result<File, KernelError> {
     let file = File::open(path).map_err(failed("open network namespace", path))?;
-    if is_namespace(&file) { Ok(file) } else { Err(KernelError::NoNamespace { path: path.to_owned() }) }
+    let file = Some(file).filter(is_namespace).or_else(|| open_in_engine(path));
+    file.ok_or_else(|| KernelError::NoNamespace { path: path.to_owned() })
 }
 
 /// Opens the namespace of the calling thread.
@@ -119,12 +138,17 @@ impl Namespace {
     }
 
     /// Returns the namespace's key: the host's boot id and the kernel's cookie. The kernel reuses no cookie before a
-    /// reboot.
+    /// reboot. Kernels before 5.14 have no cookie: the key then has the inode, which a later namespace can get again.
     pub(super) fn key(&mut self) -> Result<String, KernelError> {
         let path = Path::new("/proc/sys/kernel/random/boot_id");
         let boot = fs::read_to_string(path).map_err(failed("read", path))?;
-        let cookie =
-            cookie(self.netlink.socket()).map_err(failed("read the cookie of", Path::new("read the cookie of")))?;
+        let cookie = match cookie(self.netlink.socket()) {
+            Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => {
+                self.file.metadata().map(|file| file.ino())
+            }
+            cookie => cookie,
+        };
+        let cookie = cookie.map_err(failed("read the cookie of", Path::new("a network namespace")))?;
         Ok(format!("{}:{cookie}", boot.trim()))
     }
 }
@@ -146,8 +170,8 @@ fn unmount(path: &Path) {
 /// Returns whether `path` names the same namespace as `file`.
 pub(super) fn is_at(file: &File, path: &Path) -> bool {
     let of = |m: fs::Metadata| (m.dev(), m.ino());
-    match (file.metadata(), fs::metadata(path)) {
-        (Ok(mine), Ok(there)) => of(mine) == of(there),
+    match (file.metadata(), open(path).map(|there| there.metadata())) {
+        (Ok(mine), Ok(Ok(there))) => of(mine) == of(there),
         _ => false,
     }
 }

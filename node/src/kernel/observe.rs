@@ -18,6 +18,7 @@ use super::socket::Netlink;
 use super::wireguard::WireGuardSocket;
 use super::{address, link, neighbour};
 use crate::plan::desired::{Desired, Names, bridge_name, vxlan_named};
+use crate::plan::egress::host_of;
 use crate::plan::object::{
     Address, Bridge, BridgeUse, Fdb, Ipv6, Key, Neighbour, Object, Peer, Place, Port, Route, Station, SubnetRoute,
     Tunnel, Veth, Vxlan,
@@ -189,7 +190,11 @@ impl<'a> Observer<'a> {
         let own = neighbour::SeenNeighbour::Own { index: gateway.index, mac: mac_of(gateway) };
         let deaf = gateway.up && !entries.contains(&own);
         self.insert(Object::Bridge(Bridge { deaf, ..bridge(gateway, BridgeUse::Gateway) }));
-        let addresses = address::list(netlink).map_err(KernelError::netlink("list the host's addresses"))?;
+        let mut addresses = address::list(netlink).map_err(KernelError::netlink("list the host's addresses"))?;
+        // Kernels before 5.18 keep no protocol number. Each first address of a subnet then counts as ours.
+        if !addresses.iter().any(|seen| seen.ours) {
+            addresses.iter_mut().for_each(|seen| seen.ours = host_of(seen.address, 1) == Some(seen.address.addr()));
+        }
         let routes = address::list_routes(netlink).map_err(KernelError::netlink("list the host's routes"))?;
         let ours = BTreeMap::from([(gateway.index, (gateway.name.clone(), None))]);
         self.addresses(&Place::Host, &ours, addresses);

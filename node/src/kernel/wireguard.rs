@@ -33,7 +33,7 @@ use super::socket::{self, HEADER_BYTES, MAX_DATAGRAM_BYTES};
 use crate::plan::desired::Names;
 use crate::plan::wireguard::{PeerSession, TunnelLook, WireGuardPeer, device_name};
 
-pub(super) use napi::use_threads;
+pub(super) use napi::stop_threads;
 
 /// Offset of the attributes in a message: behind `struct nlmsghdr` and `struct genlmsghdr`.
 const ATTRIBUTES: usize = HEADER_BYTES + 4;

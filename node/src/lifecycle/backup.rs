@@ -76,6 +76,11 @@ pub(crate) fn read(file: &[u8]) -> Result<State, DaemonError> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_store::model::apply::{FirstNode, Refounding};
+    use pontoon_store::model::fixtures::admission;
+    use pontoon_store::model::id::ClusterId;
+    use pontoon_store::model::time::Timestamp;
+
     use super::*;
     use crate::plan::tests::small_state;
 
@@ -88,6 +93,24 @@ mod tests {
         state.sealed_key.clear();
         state.sessions.clear();
         assert_eq!(read(&file).unwrap(), state);
+    }
+
+    /// The checksum is correct, as after a fault of the writer.
+    #[test]
+    fn fuzz_backup() {
+        let file = write(&small_state());
+        pontoon_fuzz::run(&[file[..file.len() - CHECKSUM].to_vec()], |bytes| {
+            let Ok(state) = read(&[bytes, &Sha256::digest(bytes)].concat()) else { return };
+            let (cluster, first, now) = (ClusterId(9), FirstNode::Enters(admission(9).into()), Timestamp(1 << 40));
+            drop(state.refound(Refounding {
+                cluster,
+                authority: vec![1],
+                sealed_key: vec![2],
+                first,
+                request: None,
+                now,
+            }));
+        });
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! Founding a cluster.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ipnet::{Ipv4Net, Ipv6Net};
+use ipnet::Ipv6Net;
+use pontoon_proto::value::trimmed;
 use pontoon_proto::{DEFAULT_PEER_PORT, JoinToken, v1};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, FEATURE_LEVEL, Outcome};
@@ -18,12 +19,15 @@ use pontoon_store::model::time::Timestamp;
 use pontoon_store::{Authority, AuthorityError, Certificate, ClusterKey, Store, hello};
 use tracing::info;
 
-use super::{Entrant, admission, enter, entrant, listening_port, open_store, outside_any_cluster, parse_address};
+use super::{Entrant, admission, enter, entrant, first_advertise, open_store, outside_any_cluster, parse_address};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::identity::{Credentials, DataDir, Membership};
 use crate::lifecycle::token;
 use crate::member::switching;
+use crate::plan::doctor::{self, Finding};
+use crate::plan::observed::HostFacts;
+use crate::{docker, kernel};
 
 /// Timeout for the founding: one election with a single node, and one write.
 const FOUND_DEADLINE: Duration = Duration::from_secs(10);
@@ -68,14 +72,15 @@ pub async fn init(
     origin: Option<&Origin>,
 ) -> Result<v1::InitResponse, DaemonError> {
     let mut data = outside_any_cluster(daemon).await?;
-    let advertise = parse_address(&request.advertise, listening_port(daemon))?;
+    let advertise = first_advertise(daemon, &request.advertise)?;
     let entrant = Entrant { voter_only: request.voter_only, ..entrant(&request.name, advertise, &request.data_addr)? };
     refuse_a_second(&data, &request.seeds).await?;
+    let (pools, mut warnings) = choose_pools(daemon, &request.pools).await?;
     let new = New::random()?;
     let cluster = Cluster {
         id: new.id,
         created: Timestamp(0),
-        pools: parse_pools(&request.pools)?,
+        pools,
         pool6: random_ula(),
         vxlan_port: daemon.config.vxlan_port,
         feature_level: FEATURE_LEVEL,
@@ -105,7 +110,30 @@ pub async fn init(
     switching::first_key(&member).await;
     let node = member.ready().await.unwrap_or(node);
     let cluster_id = membership.cluster.to_string();
-    Ok(v1::InitResponse { cluster_id, node: Some((&node).into()), join_token: token.to_string() })
+    warnings.extend(doctor::pools(&member.store().state()).map(Finding::warning_text));
+    if advertise.ip().is_loopback() {
+        let cure = "before another host joins, run pontoon node move --advertise ADDR and pontoon token create";
+        warnings.push(format!("no other host can reach this node at {advertise}: {cure}"));
+    }
+    Ok(v1::InitResponse { cluster_id, node: Some((&node).into()), join_token: token.to_string(), warnings })
+}
+
+/// Returns the requested pools, or else a pool that this host does not use. Warns if that pool is not the usual one.
+async fn choose_pools(daemon: &Daemon, requested: &[v1::Pool]) -> Result<(Vec<Pool>, Vec<String>), DaemonError> {
+    let mut used = docker::read_pools(daemon).await;
+    if !requested.is_empty() {
+        return Ok((requested.iter().map(parse_pool).collect::<Result<_, _>>()?, Vec::new()));
+    }
+    let facts = kernel::facts_now(&daemon.config.names(), &HostFacts::default(), None)?;
+    used.extend(facts.routes.iter().map(|route| route.destination));
+    let pool = Pool::with_room(&used).unwrap_or(Pool::DEFAULT);
+    let warning = format!(
+        "this host or its Docker uses most of {}, so networks get their subnets from {}; pontoon cluster set changes the \
+         pools",
+        Pool::DEFAULT.cidr,
+        pool.cidr
+    );
+    Ok((vec![pool], Vec::from_iter((pool != Pool::DEFAULT).then_some(warning))))
 }
 
 /// Returns an error if one of the seed hosts already belongs to a cluster.
@@ -187,21 +215,13 @@ impl From<AuthorityError> for DaemonError {
     }
 }
 
-fn parse_pools(pools: &[v1::Pool]) -> Result<Vec<Pool>, DaemonError> {
-    if pools.is_empty() {
-        let cidr = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8);
-        return Ok(vec![Pool { cidr, prefix: 24 }]);
-    }
-    let parse = |pool: &v1::Pool| {
-        let invalid = |what: String| {
-            DaemonError::new(Reason::InvalidCluster, what, "use values such as --pool 10.0.0.0/8 --pool-prefix 24")
-        };
-        let cidr = pool.cidr.parse().map_err(|_| invalid(format!("{:?} is not an IPv4 prefix", pool.cidr)))?;
-        let prefix =
-            u8::try_from(pool.prefix).map_err(|_| invalid(format!("{} is not a prefix length", pool.prefix)))?;
-        Ok(Pool { cidr, prefix })
-    };
-    pools.iter().map(parse).collect()
+/// Parses a pool of a request.
+pub(crate) fn parse_pool(pool: &v1::Pool) -> Result<Pool, DaemonError> {
+    let invalid =
+        |what: String| DaemonError::new(Reason::InvalidCluster, what, "use a range such as 10.0.0.0/8, in /24s");
+    let cidr = trimmed(&pool.cidr).parse().map_err(|_| invalid(format!("{:?} is not an IPv4 prefix", pool.cidr)))?;
+    let prefix = u8::try_from(pool.prefix).map_err(|_| invalid(format!("{} is not a prefix length", pool.prefix)))?;
+    Ok(Pool { cidr, prefix })
 }
 
 /// Returns a random /48 of fd00::/8, with 40 random bits (RFC 4193, section 3.2).

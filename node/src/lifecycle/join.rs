@@ -16,12 +16,12 @@ use tracing::info;
 use super::{Entrant, admission, enter, entrant, listening_port, open_store, outside_any_cluster, parse_address};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
-use crate::host;
 use crate::identity::{Credentials, Membership};
 use crate::member::Member;
 use crate::member::clock;
 use crate::member::{probe, switching};
-use crate::plan::doctor::{MAX_SKEW_MS, wireguard};
+use crate::plan::doctor::{Finding, MAX_SKEW_MS, pools, wireguard};
+use crate::{docker, host};
 
 /// Timeout for one address. Then the next address is tried.
 const HELLO_DEADLINE: Duration = Duration::from_secs(3);
@@ -62,6 +62,7 @@ pub async fn join(daemon: &Arc<Daemon>, request: v1::JoinRequest) -> Result<v1::
         behind_nat: request.behind_nat,
         ..entrant
     };
+    docker::read_pools(daemon).await;
     let attempt = data.attempt()?;
     let node = admission(&data, &entrant, None, attempt);
     let lacks_wireguard = !node.wireguard && !node.voter_only;
@@ -81,6 +82,7 @@ pub async fn join(daemon: &Arc<Daemon>, request: v1::JoinRequest) -> Result<v1::
     }
     let node = member.ready().await.unwrap_or(node);
     warnings.extend(probe::after_arrival(&member, &daemon.config.names(), false).await);
+    warnings.extend(pools(&member.store().state()).map(Finding::warning_text));
     Ok(v1::JoinResponse { cluster_id: cluster.to_string(), node: Some((&node).into()), warnings })
 }
 

@@ -8,10 +8,12 @@ use pontoon_store::model::command::Command;
 use pontoon_store::model::rejection::Reason;
 use tracing::info;
 
-use super::{clean_up, exclusive};
+use super::{clean_up, copy, exclusive};
 use crate::daemon::Daemon;
 use crate::docker;
 use crate::error::{DaemonError, ErrorKind};
+use crate::identity::DataDir;
+use crate::kernel::Linux;
 use crate::member::Member;
 use crate::member::vote::VotingEnd;
 
@@ -23,6 +25,7 @@ pub async fn leave(
 ) -> Result<v1::LeaveResponse, DaemonError> {
     let mut data = exclusive(daemon).await?;
     let member = daemon.member()?;
+    copy::check(member.store(), member.node()).await?;
     if !force && is_alone(&member) {
         let message = "this is the last node: the departure deletes the cluster with its networks and leases";
         return Err(DaemonError::new(ErrorKind::LastNode, message, "use --force to delete the cluster"));
@@ -53,7 +56,21 @@ pub async fn leave(
         }
     }
     daemon.set_member(None);
-    let left = match member.stop().await {
+    warnings.extend(clean_host(daemon, &mut data, member.stop().await, &networks).await?);
+    info!(cluster = %member.cluster(), node = %member.node(), "left the cluster");
+    Ok(v1::LeaveResponse { warnings })
+}
+
+/// Removes the cluster from this host's kernel, engine and data folder, after the member has stopped. `networks`: names
+/// of the cluster's networks in the engine. Returns the warnings.
+pub(super) async fn clean_host(
+    daemon: &Daemon,
+    data: &mut DataDir,
+    linux: Option<Linux>,
+    networks: &[String],
+) -> Result<Vec<String>, DaemonError> {
+    let mut warnings = Vec::new();
+    let left = match linux {
         Some(linux) => clean_up(linux).await,
         None => vec!["the bridges and interfaces of this node still exist".to_owned()],
     };
@@ -62,15 +79,14 @@ pub async fn leave(
     // interrupted `leave` can then be repeated.
     if let Some(docker) = &daemon.config.docker {
         daemon.names.give_back();
-        warnings.extend(docker::clean_up(&docker.socket, &networks).await);
+        warnings.extend(docker::clean_up(&docker.socket, networks).await);
     }
     data.leave(!left.is_empty())?;
     if !left.is_empty() {
         warnings.extend(left);
         warnings.push("pontoond removes the remaining objects at its next start".to_owned());
     }
-    info!(cluster = %member.cluster(), node = %member.node(), "left the cluster");
-    Ok(v1::LeaveResponse { warnings })
+    Ok(warnings)
 }
 
 /// Returns the names of the cluster's networks in this node's engine.

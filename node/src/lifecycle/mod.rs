@@ -1,6 +1,8 @@
 //! Entering, resuming and leaving a cluster membership.
 
+mod address;
 pub(crate) mod backup;
+pub(crate) mod copy;
 mod init;
 mod join;
 mod leave;
@@ -15,10 +17,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_proto::DEFAULT_PEER_PORT;
+use pontoon_proto::value::trimmed;
 use pontoon_store::model::command::{AdmitNode, FEATURE_LEVEL};
 use pontoon_store::model::id::RaftId;
-use pontoon_store::model::rejection::Reason;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::{Requests, Store, StoreOptions, Timing};
 use tokio::sync::MutexGuard;
@@ -36,7 +37,10 @@ use crate::member::journal::Journal;
 use crate::member::own::OwnEndpoints;
 use crate::member::{AtWork, Member};
 
+use address::{data_address, first_advertise, parse_address};
+pub use copy::reset;
 pub use init::init;
+pub(crate) use init::parse_pool;
 pub use join::join;
 pub use leave::leave;
 pub(crate) use leave::still_voting;
@@ -106,6 +110,11 @@ async fn resume_as(daemon: &Arc<Daemon>, data: &mut DataDir, membership: Members
         data.remove_log()?;
     }
     let store = open_store(daemon, data, membership).await?;
+    if let Err(copied) = copy::check(&store, membership.node).await {
+        store.shutdown().await;
+        copy::set_aside(daemon, copied);
+        return Ok(());
+    }
     enter(daemon, data, store)?;
     Ok(())
 }
@@ -134,6 +143,7 @@ fn enter(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Result<Arc<M
     if store.may_be_older() {
         journal.forget_rebound()?;
     }
+    daemon.neighbours.raise();
     let own = Arc::new(OwnEndpoints::new(journal));
     let at_work = AtWork { own, undone: Arc::default(), reached: data.reached() };
     let member = background::start(daemon, membership, store, at_work)?;
@@ -206,6 +216,7 @@ async fn exclusive(daemon: &Daemon) -> Result<MutexGuard<'_, DataDir>, DaemonErr
 }
 
 async fn outside_any_cluster(daemon: &Daemon) -> Result<MutexGuard<'_, DataDir>, DaemonError> {
+    daemon.check_original()?;
     let data = exclusive(daemon).await?;
     match data.membership() {
         None => Ok(data),
@@ -222,63 +233,13 @@ fn listening_port(daemon: &Daemon) -> u16 {
 }
 
 fn entrant(name: &str, advertise: SocketAddr, data_addr: &str) -> Result<Entrant, DaemonError> {
-    let data_addr = if data_addr.is_empty() { advertise.ip() } else { parse_data_address(data_addr)? };
-    host::require_local(data_addr)?;
-    let name = if name.is_empty() { host::name()? } else { name.to_owned() };
+    let data_addr = data_address(data_addr, advertise)?;
+    let name = if trimmed(name).is_empty() { host::name()? } else { trimmed(name).to_owned() };
     Ok(Entrant { name, advertise, data_addr, voter_only: false, replaces: String::new(), behind_nat: false })
-}
-
-fn parse_data_address(text: &str) -> Result<IpAddr, DaemonError> {
-    text.parse().map_err(|_| {
-        let hint = "use an address of this host without a port, such as 192.168.140.200";
-        DaemonError::new(Reason::InvalidNodeAddress, format!("{text:?} is not an address"), hint)
-    })
-}
-
-/// Parses an address with an optional port.
-fn parse_address(text: &str, default_port: u16) -> Result<SocketAddr, DaemonError> {
-    let with_port = || text.parse::<SocketAddr>().ok();
-    let without = || text.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, default_port));
-    let address = with_port().or_else(without).filter(|address| !address.ip().is_unspecified() && address.port() != 0);
-    address.ok_or_else(|| {
-        let hint = format!(
-            "use an address such as 192.168.140.200, 192.168.140.200:{DEFAULT_PEER_PORT} or \
-             [fd00::1]:{DEFAULT_PEER_PORT}"
-        );
-        DaemonError::new(
-            Reason::InvalidNodeAddress,
-            format!("{text:?} is not an address at which other nodes can reach this daemon"),
-            hint,
-        )
-    })
 }
 
 impl From<DataDirError> for DaemonError {
     fn from(error: DataDirError) -> Self {
         Self::new(ErrorKind::DataDir, error.to_string(), "")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn addresses_with_and_without_port() {
-        let cases = [
-            ("192.168.140.200", Some("192.168.140.200:7300")),
-            ("192.168.140.200:17300", Some("192.168.140.200:17300")),
-            ("fd00::1", Some("[fd00::1]:7300")),
-            ("[fd00::1]", Some("[fd00::1]:7300")),
-            ("[fd00::1]:17300", Some("[fd00::1]:17300")),
-            ("0.0.0.0", None),
-            ("192.168.140.200:0", None),
-            ("host.example", None),
-            ("", None),
-        ];
-        for (text, expected) in cases {
-            let parsed = parse_address(text, 7300).ok().map(|address| address.to_string());
-            assert_eq!(parsed.as_deref(), expected, "{text:?}");
-        }
     }
 }

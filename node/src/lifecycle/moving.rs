@@ -8,10 +8,9 @@ use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, MoveNode, Outcome};
 use tracing::info;
 
-use super::{exclusive, listening_port, parse_address, parse_data_address};
+use super::{copy, data_address, exclusive, listening_port, parse_address};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
-use crate::host;
 use crate::member::objects;
 use crate::member::probe;
 
@@ -23,6 +22,7 @@ pub async fn move_to(
 ) -> Result<v1::MoveResponse, DaemonError> {
     let _alone = exclusive(daemon).await?;
     let member = daemon.member()?;
+    copy::check(member.store(), member.node()).await?;
     let own = objects::find_node(&member.store().state(), &member.node().to_string())?.clone();
     let advertise = match request.advertise.as_str() {
         "" => own.advertise,
@@ -30,11 +30,10 @@ pub async fn move_to(
     };
     let data_addr = match request.data_addr.as_str() {
         // The request has no data address. If both addresses were the same before, both change together.
-        "" if own.data_addr == own.advertise.ip() => advertise.ip(),
-        "" => own.data_addr,
-        text => parse_data_address(text)?,
+        "" if own.data_addr == own.advertise.ip() => data_address("", advertise)?,
+        "" => data_address(&own.data_addr.to_string(), advertise)?,
+        text => data_address(text, advertise)?,
     };
-    host::require_local(data_addr)?;
     member.store().answers_at(advertise).await?;
     let command = Command::MoveNode(MoveNode { node: own.id, advertise, data_addr });
     let moved = match member.propose(command.clone(), origin).await {

@@ -15,8 +15,7 @@ use tracing::{info, warn};
 
 use super::init::{New, clean_up_on_error, welcome};
 use super::{
-    Entrant, admission, enter, entrant, exclusive, listening_port, open_store, options, outside_any_cluster,
-    parse_address, resume_as,
+    Entrant, admission, enter, entrant, exclusive, first_advertise, open_store, options, outside_any_cluster, resume_as,
 };
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
@@ -49,7 +48,7 @@ pub async fn restore(
 ) -> Result<v1::RestoreResponse, DaemonError> {
     let mut data = outside_any_cluster(daemon).await?;
     let old = backup::read(file)?;
-    let advertise = parse_address(&request.advertise, listening_port(daemon))?;
+    let advertise = first_advertise(daemon, &request.advertise)?;
     let entrant = Entrant { voter_only: request.voter_only, ..entrant(&request.name, advertise, &request.data_addr)? };
     let mut response = v1::RestoreResponse {
         old_cluster_id: old.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),

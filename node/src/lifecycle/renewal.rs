@@ -64,6 +64,8 @@ pub(crate) fn follow(daemon: &Arc<Daemon>, cluster: ClusterId, node: NodeId) {
                     Err(error) => warn!(%error, "cannot update the file with the cluster key: trying again"),
                 }
             }
+            // Observers and locked daemons cannot issue the certificate, and serve only clients with Ed25519.
+            let _ = member.store().certify_for_clients();
             let may_doubt = doubted.is_none_or(|since| since.elapsed() >= REJECTED_INTERVAL);
             let next = |member: &Member| next(member, place, may_doubt);
             let wait = match next(&member) {

@@ -24,6 +24,7 @@ use crate::member::objects;
 use crate::member::{Member, WRITE_DEADLINE};
 use crate::periodic::{PERIOD, Periodic, changed};
 use crate::plan::egress::host_of;
+use crate::plan::refusals::check_port;
 use crate::reconcile::{DataPlaneStatus, PassReport};
 
 /// Request to attach a network namespace.
@@ -67,6 +68,7 @@ pub async fn attach(
         let network = objects::find_network(&member.store().state(), &wanted.network)?.id;
         let guard = member.own.begin_attaching(network, &sandbox)?;
         finish(member, network, &sandbox, origin).await?;
+        check_port(&member.view(), network, member.node())?;
         let command = Command::CreateEndpoint(CreateEndpoint {
             network,
             node: member.node(),

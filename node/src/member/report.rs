@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use pontoon_store::model::command::{Command, FEATURE_LEVEL, ReportNode};
+use pontoon_store::model::command::{Command, FEATURE_LEVEL, ReportNode, SITES};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Node, NodeState, Route};
 use pontoon_store::model::state::State;
@@ -49,7 +49,9 @@ fn reported_routes(routes: &[Route]) -> Vec<Route> {
     let bounded = |route: &Route| Route { device: bounded(&route.device, MAX_DEVICE), ..route.clone() };
     let mut reported: Vec<Route> = routes.iter().map(bounded).collect();
     if reported.len() > MAX_ROUTES {
-        reported.sort_by_key(|route| (route.destination.max_prefix_len() == 128, route.destination.prefix_len()));
+        reported.sort_by_key(|Route { destination, device }| {
+            (device != Route::NAME_SERVER, destination.max_prefix_len() == 128, destination.prefix_len())
+        });
         reported.truncate(MAX_ROUTES);
         reported.sort();
     }
@@ -62,7 +64,7 @@ pub(crate) struct Reports<E> {
     pub(crate) member: Arc<Member>,
     /// Status of the reconcile loop.
     pub(crate) passes: watch::Receiver<DataPlaneStatus>,
-    /// Returns the version of the container engine.
+    /// Returns the version of the container engine, and adds the engine's pools to the facts.
     pub(crate) engine: E,
     /// Subnet of the gateway bridge that the configuration asks for.
     pub(crate) egress_subnet: Option<IpNet>,
@@ -70,21 +72,22 @@ pub(crate) struct Reports<E> {
     pub(crate) reported: Option<(HostFacts, String)>,
 }
 
-impl<E: Fn() -> String + Send + Sync> Reports<E> {
+impl<E: Fn(&mut HostFacts) -> String + Send + Sync> Reports<E> {
     /// Returns the facts and the engine version to report, or `None` before the first pass.
     fn input(&mut self) -> Option<(HostFacts, String)> {
         let status = self.passes.borrow_and_update();
         // The counters change with every frame, and are not reported.
-        let facts = status.first_pass_done.then(|| HostFacts {
+        let mut facts = status.first_pass_done.then(|| HostFacts {
             forged: BTreeMap::new(),
             fast_frames: 0,
             ..status.facts.clone()
         })?;
-        Some((facts, (self.engine)()))
+        let engine = (self.engine)(&mut facts);
+        Some((facts, engine))
     }
 }
 
-impl<E: Fn() -> String + Send + Sync> Periodic for Reports<E> {
+impl<E: Fn(&mut HostFacts) -> String + Send + Sync> Periodic for Reports<E> {
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         self.reported = self.input();
         if let Some((facts, engine)) = &self.reported {
@@ -150,12 +153,14 @@ fn describe(
             DaemonError::new(ErrorKind::Kernel, message, "set --egress-subnet to a free subnet")
         })?,
     };
+    // A member of an earlier version would refuse explicit subnets because of an advisory route.
+    let known = facts.routes.iter().filter(|route| state.has_level(SITES) || !route.is_advisory());
     let v6 = state.cluster.as_ref().map(|cluster| egress::choose6(cluster.pool6, node.id));
     Ok(ReportNode {
         node: node.id,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         feature_level: FEATURE_LEVEL,
-        routes: reported_routes(&facts.routes),
+        routes: reported_routes(&known.cloned().collect::<Vec<_>>()),
         underlay_mtu: (facts.underlay_mtu != 0).then_some(facts.underlay_mtu),
         egress_subnets: std::iter::once(v4).chain(v6).collect(),
         engine: (!engine.is_empty()).then(|| bounded(engine, MAX_ENGINE)),

@@ -32,6 +32,7 @@ impl UndoneChanges {
     /// Adds a warning, which names the object, the host, the reason and the cure.
     pub(crate) fn add(&self, text: String) {
         let mut all = self.changes.lock();
+        all.retain(|(_, known)| *known != text);
         all.push_back((Instant::now(), text));
         if all.len() > MAX_WARNINGS {
             all.pop_front();

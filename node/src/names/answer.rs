@@ -80,7 +80,7 @@ pub(super) fn read(message: &[u8]) -> Result<Query, Reaction> {
         return Err(refuse(ResponseCode::NotImp, AnswerKind::Refused));
     }
     // Check the number of questions before parsing, because a header can announce 65,535 questions.
-    if (message[4], questions) != (0, 1) {
+    if (message[4], questions) != (0, 1) || question(message).is_none() {
         return Err(refuse(ResponseCode::FormErr, AnswerKind::Malformed));
     }
     let Ok(message) = Message::from_vec(message) else {
@@ -160,11 +160,12 @@ pub(super) fn failure(message: &[u8]) -> Option<Vec<u8>> {
     Some([&header[..], &[0, 1, 0, 0, 0, 0, 0, 0], question].concat())
 }
 
-/// Returns the question section of a message with one question: name, type and class.
+/// Returns the question section of a message with one question: name, type and class. The first name of a
+/// message cannot be compressed: no earlier name exists.
 pub(super) fn question(message: &[u8]) -> Option<&[u8]> {
     let mut end = HEADER_BYTES;
     while *message.get(end)? != 0 {
-        end += 1 + usize::from(*message.get(end)?);
+        end += 1 + usize::from(*message.get(end).filter(|length| **length < 64)?);
     }
     message.get(HEADER_BYTES..end + 5)
 }

@@ -11,13 +11,13 @@ use pontoon_store::model::object::{Cluster, Endpoint, Family, Network, Node, Pla
 use pontoon_store::model::state::State;
 
 use super::egress::{self, Egress, host_of};
-use super::guard::guard;
+use super::guard::{CURE, guard};
 use super::object::{
     Address, Bridge, BridgeUse, DockerUser, Fdb, Firewall, Forwarding, Ipv6, Key, Neighbour, Object, OurNamespace,
     Peer, Place, Port, Route, Station, SubnetRoute, Tunnel, Veth, Vxlan,
 };
 use super::observed::{Forwarding6, HostFacts};
-use super::{fast_path, probe, wireguard};
+use super::{fast_path, probe, refusals, wireguard};
 
 /// MTU of the gateway bridge if no interface has the VTEP's address.
 const ETHERNET_MTU: u32 = 1500;
@@ -198,6 +198,7 @@ pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> D
 /// networks.
 pub(super) fn with_interface(state: &State, node: NodeId) -> impl Iterator<Item = &Endpoint> {
     let next = local_networks(state, node).filter_map(move |network| state.spares(network.id, node).next());
+    let next = next.filter(move |spare| refusals::has_port(state, spare.network, node));
     state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up()).chain(next)
 }
 
@@ -406,7 +407,8 @@ fn ipv6<'a>(mut addresses: impl Iterator<Item = &'a IpAddr>, mtu: u32) -> Ipv6 {
 }
 
 fn gateway_mtu(facts: &HostFacts) -> u32 {
-    if facts.underlay_mtu == 0 { ETHERNET_MTU } else { facts.underlay_mtu }
+    let underlay = if facts.underlay_mtu == 0 { ETHERNET_MTU } else { facts.underlay_mtu };
+    facts.uplink_mtu.map_or(underlay, |uplink| uplink.min(underlay))
 }
 
 fn add_remote(desired: &mut Desired, vni: Vni, transport: Transport, endpoint: &Endpoint, vtep: IpAddr) {
@@ -431,12 +433,17 @@ fn add_probes(desired: &mut Desired, state: &State, node: &Node, cluster: &Clust
 /// table, and a note if the table has dropped frames.
 fn add_guard(desired: &mut Desired, state: &State, names: &Names, node: &Node, facts: &HostFacts) {
     let Some(guard) = guard(state, node.id, names) else { return };
-    match &facts.unguarded {
-        None => desired.insert(Object::Guard(Box::new(guard))),
-        Some(reason) => desired.notes.push(format!(
-            "containers of this node can forge the addresses of other containers on their networks: {reason}; install \
-             nftables 1.0 or later, and a kernel with nftables for bridges (CONFIG_NF_TABLES_BRIDGE)"
-        )),
+    desired.insert(Object::Guard(Box::new(guard)));
+    desired.notes.extend(facts.unguarded.iter().map(|reason| {
+        format!(
+            "containers of this node can forge the addresses of other containers on their networks: {reason}; {CURE}"
+        )
+    }));
+    for network in local_networks(state, node.id) {
+        let wrong = refusals::check_labels(&network.labels).err();
+        desired
+            .notes
+            .extend(wrong.map(|wrong| format!("network {}: {wrong}, and counts as off; {}", network.name, wrong.hint)));
     }
     let forged = facts.forged.iter().filter(|(_, count)| **count > 0);
     let forged: Vec<String> = forged.map(|(kind, count)| format!("{kind} {count}")).collect();

@@ -107,18 +107,20 @@ pub(crate) fn overlaps(a: IpNet, b: IpNet) -> bool {
     a.contains(&b.network()) || b.contains(&a.network())
 }
 
-/// Returns whether a subnet overlaps no route or address of the host and no subnet of `taken`.
+/// Returns whether a subnet overlaps no main route or address of the host and no subnet of `taken`.
 pub fn is_free(subnet: IpNet, facts: &HostFacts, taken: &[IpNet]) -> bool {
-    let routes = facts.routes.iter().map(|r| r.destination);
+    let routes = facts.routes.iter().filter(|r| !r.is_advisory()).map(|r| r.destination);
     !routes.chain(facts.addresses.iter().copied()).chain(taken.iter().copied()).any(|n| overlaps(n, subnet))
 }
 
 /// Returns the IPv4 subnet for the gateway bridge. Candidates are the present subnet, then the subnets `before` that
-/// the node last reported, then Docker's defaults. The first candidate wins that overlaps no route or address of the
-/// host and no overlay subnet of `taken`. `None`: all candidates are occupied.
+/// the node last reported, then Docker's defaults, first those without a name server or a route of another table. The
+/// first candidate wins that [`is_free`]. `None`: all candidates are occupied.
 pub fn choose(facts: &HostFacts, before: &[IpNet], taken: &[IpNet]) -> Option<IpNet> {
     let preferred = facts.gateway_subnets.iter().chain(before).copied().filter(|s| matches!(s, IpNet::V4(_)));
-    preferred.chain(candidates().map(IpNet::V4)).find(|subnet| is_free(*subnet, facts, taken))
+    let is_unused = |subnet: &IpNet| !facts.routes.iter().any(|route| overlaps(route.destination, *subnet));
+    let defaults = || candidates().map(IpNet::V4);
+    preferred.chain(defaults().filter(is_unused)).chain(defaults()).find(|subnet| is_free(*subnet, facts, taken))
 }
 
 /// Returns the IPv6 subnet for a node's gateway bridge: a /64 from the second quarter of the cluster's pool. Subnets

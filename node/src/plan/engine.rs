@@ -30,7 +30,7 @@ pub use leaving::{leaving, left_behind};
 pub use requests::{
     AddressRequest, Chosen, chosen, is_cooling, is_left_over, is_unused, may_have_again, waits_for_name,
 };
-pub(crate) use requests::{is_idle, is_kept_elsewhere};
+pub(crate) use requests::{is_idle, is_kept_elsewhere, name_decides};
 pub(crate) use twins::{is_copy, is_placeholder, is_twin, stands_for, withheld};
 pub use waiting::{GivenUp, Waiting, is_given_up};
 

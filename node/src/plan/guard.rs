@@ -15,6 +15,9 @@ use super::wireguard;
 /// Label of a network whose containers may serve as routers and DHCP servers, if the value is `true`.
 pub const ALLOW_ROUTERS: &str = "pontoon.allow-routers";
 
+/// Cure for a host that cannot load the table.
+pub(super) const CURE: &str = "install nftables 0.9.8 or later, use a kernel with nftables for bridges (CONFIG_NF_TABLES_BRIDGE), and restart pontoond";
+
 /// Kinds of forged frames, which the guard drops and counts.
 pub const FORGERY_KINDS: [&str; 6] = ["mac", "arp", "source", "neighbour", "router", "dhcp"];
 
@@ -90,7 +93,7 @@ impl Guard {
     }
 
     fn add_port(&mut self, port: &str, network: &Network, endpoint: &Endpoint) {
-        self.insert(Set::Interfaces, [&port, &"port"]);
+        self.insert(Set::Interfaces, [&port, &"guarded"]);
         self.insert(Set::Networks, [&port, &network.vni]);
         self.insert(Set::Stations, [&port, &endpoint.mac]);
         if allows_routers(network) {
@@ -122,7 +125,7 @@ fn link_local(endpoint: &Endpoint) -> Option<IpAddr> {
 }
 
 fn allows_routers(network: &Network) -> bool {
-    network.labels.get(ALLOW_ROUTERS).is_some_and(|value| value == "true")
+    network.labels.get(ALLOW_ROUTERS).is_some_and(|text| pontoon_proto::value::switch(text) == Ok(true))
 }
 
 /// Returns the guard table of a node. `None`: the node has no interface of a container, no tunnels and no network in an

@@ -36,6 +36,7 @@ pub mod observed;
 pub mod path_mtu;
 pub mod ping;
 pub mod probe;
+pub(crate) mod refusals;
 pub mod switching;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -53,12 +53,15 @@ pub enum Forwarding6 {
 /// Facts about the host that the daemon does not control.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostFacts {
-    /// Routes of the main table, except default routes and routes of the gateway bridge.
+    /// Routes of all tables, except default routes and routes of the gateway bridge, and the name servers: see
+    /// [`Route::is_advisory`].
     pub routes: Vec<Route>,
     /// Addresses of the host's interfaces, except the gateway bridge.
     pub addresses: Vec<IpNet>,
     /// MTU of the interface with the VTEP's address. 0: no interface has the address.
     pub underlay_mtu: u32,
+    /// Smallest MTU of the default routes. `None`: the host has no default route.
+    pub uplink_mtu: Option<u32>,
     /// Subnets of the gateway bridge.
     pub gateway_subnets: Vec<IpNet>,
     /// True if a foreign interface has the name of the gateway bridge.

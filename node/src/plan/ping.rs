@@ -58,16 +58,19 @@ pub(crate) fn find_with<'a>(
     network: Option<&'a Network>,
     (own, ended): (Option<OwnFacts<'a>>, &'a BTreeSet<EndpointId>),
 ) -> Option<Target<'a>> {
-    if let (None, Some(node)) = (network, state.find_node(name)) {
+    let address = pontoon_proto::value::address(name);
+    let has_address =
+        |node: &&Node| address.is_some_and(|address| [node.advertise.ip(), node.data_addr].contains(&address));
+    if let (None, Some(node)) = (network, state.find_node(name).or_else(|| state.nodes.values().find(has_address))) {
         return Some(Target::Node(node));
     }
     let name = name.to_ascii_lowercase();
     let networks = state.networks.values().filter(|one| network.is_none_or(|network| network.id == one.id));
     let containers = networks.flat_map(|network| {
         let directory = own.into_iter().fold(Directory::of_network(state, network, ended), Directory::with);
-        let found = match name.parse::<IpAddr>() {
-            Ok(address) => directory.holder(address).map(|(endpoint, _)| endpoint).into_iter().collect(),
-            Err(_) => directory.called(&name),
+        let found = match address {
+            Some(address) => directory.holder(address).map(|(endpoint, _)| endpoint).into_iter().collect(),
+            None => directory.called(&name),
         };
         found.into_iter().map(move |target| (target, network, sender(state, me, target, network, ended)))
     });

@@ -68,7 +68,7 @@ pub fn verdict(reach: &Reach<'_>, condition: &Condition) -> Finding {
 
 /// Returns the verdict on a daemon outside any cluster.
 pub fn without_cluster() -> Finding {
-    let cure = "pontoon init --advertise ADDR creates a cluster; pontoon join TOKEN joins an existing cluster";
+    let cure = "pontoon init creates a cluster; pontoon join TOKEN joins an existing cluster";
     Finding::failure(Check::Status, "this host is in no cluster: use pontoon init or pontoon join", cure)
 }
 

@@ -123,7 +123,9 @@ fn an_occupied_subnet_is_not_chosen() {
     let address = one.address;
     let facts = one.with(move |kernel| kernel.facts(Some(address)).unwrap());
     assert_eq!(facts.underlay_mtu, 1500);
-    let routes: Vec<String> = facts.routes.iter().map(|r| format!("{} {}", r.destination, r.device)).collect();
+    // The name servers are those of the machine.
+    let routes: Vec<String> =
+        facts.routes.iter().filter(|r| !r.is_advisory()).map(|r| format!("{} {}", r.destination, r.device)).collect();
     let expected = ["10.0.0.0/8 ens33", "172.18.0.0/16 ens33", "192.168.140.0/24 ens33", "fd00:140::/64 ens33"];
     assert_eq!(routes, expected);
     let chosen = choose(&facts, &[], &[]).unwrap();

@@ -280,7 +280,7 @@ fn a4_the_guard_is_repaired_and_follows_the_endpoints() {
     let drop_source = "ip saddr 10.0.0.3 drop";
     for damage in [
         format!("nft flush set bridge {table} stations"),
-        format!("nft insert rule bridge {table} port {drop_source}"),
+        format!("nft insert rule bridge {table} guarded {drop_source}"),
         format!("nft delete element bridge {table} doors {{ \"v3\" }}"),
         format!("nft delete table bridge {table}"),
         format!("nft flush chain bridge {table} gate"),

@@ -14,6 +14,7 @@ use crate::model::entry::{Entry, RequestId};
 use crate::model::id::{AdminId, EndpointId, Epoch, NetworkId, NodeId, RaftId};
 use crate::model::log_index::LogIndex;
 use crate::model::object::{Cluster, Route};
+use crate::model::pools::ConfigurePools;
 use crate::model::rejection::Rejection;
 use crate::model::time::{Timestamp, millis};
 
@@ -87,6 +88,7 @@ impl From<&Command> for v1::Command {
                 Kind::LabelNode(v1::LabelNode { node: node.0, set: set.clone(), remove: remove.clone() })
             }
             Command::ConfigureCluster(wanted) => Kind::ConfigureCluster((*wanted).into()),
+            Command::ConfigurePools(wanted) => Kind::ConfigurePools(wanted.into()),
             Command::SetVoting { node, voting } => {
                 Kind::SetVoting(v1::SetVoting { node: node.0, voting: v1::Voting::from(*voting).into() })
             }
@@ -183,6 +185,7 @@ impl TryFrom<v1::Command> for Command {
                 Self::LabelNode { node: NodeId(label.node), set: label.set, remove: label.remove }
             }
             Kind::ConfigureCluster(wanted) => Self::ConfigureCluster(wanted.try_into()?),
+            Kind::ConfigurePools(wanted) => Self::ConfigurePools(wanted.try_into()?),
             Kind::SetVoting(set) => {
                 Self::SetVoting { node: NodeId(set.node), voting: voting("set_voting", set.voting)? }
             }
@@ -305,6 +308,24 @@ impl TryFrom<v1::ConfigureCluster> for ConfigureCluster {
         let replace_after = wanted.replace_after_ms.map(Duration::from_millis);
         let encryption = wanted.encryption.map(decode_rule).transpose()?;
         Ok(Self { voters, replace_after, lock_off, fast_path, encryption, rotate_keys_days })
+    }
+}
+
+impl From<&ConfigurePools> for v1::ConfigurePools {
+    fn from(ConfigurePools { add, remove }: &ConfigurePools) -> Self {
+        Self { add: add.iter().map(Into::into).collect(), remove: texts(remove) }
+    }
+}
+
+impl TryFrom<v1::ConfigurePools> for ConfigurePools {
+    type Error = CodecError;
+
+    fn try_from(wanted: v1::ConfigurePools) -> Result<Self, CodecError> {
+        let range = |text: &String| parse("configure_pools", "remove", text, PREFIX);
+        Ok(Self {
+            add: wanted.add.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+            remove: wanted.remove.iter().map(range).collect::<Result<_, _>>()?,
+        })
     }
 }
 

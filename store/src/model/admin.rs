@@ -114,6 +114,7 @@ pub(super) fn describe(command: &Command, outcome: &Outcome) -> Option<String> {
         Command::MoveNode(moved) => did(&format!("moved to {} (data {})", moved.advertise, moved.data_addr)),
         Command::RemoveNode { force: false, .. } => did("removed"),
         Command::RemoveNode { .. } => did("removed by force"),
+        Command::ConfigurePools(_) => Some("changed the pools".to_owned()),
         Command::ConfigureCluster(_) => Some("changed the settings of the cluster".to_owned()),
         // A network that an engine creates has no name yet: [`Command::NameNetwork`] is described instead.
         Command::CreateNetwork(wanted) if wanted.engine.is_some() => None,

@@ -31,6 +31,15 @@ pub(super) fn free_subnet(pool: IpNet, prefix: u8, obstacles: &[IpNet]) -> Optio
     fits.then(|| IpNet::new(address(family, candidate), prefix).ok()).flatten()
 }
 
+/// Returns the highest subnet of `pool` that has this prefix length and overlaps no obstacle.
+pub(super) fn last_free_subnet(pool: IpNet, prefix: u8, obstacles: &[IpNet]) -> Option<IpNet> {
+    // The complement of each address reverses the order of the prefixes.
+    let mirrored =
+        |cidr: &IpNet| IpNet::new_assert(address(Family::of(cidr.addr()), !span(*cidr).1), cidr.prefix_len());
+    let obstacles: Vec<IpNet> = obstacles.iter().map(mirrored).collect();
+    free_subnet(mirrored(&pool), prefix, &obstacles).as_ref().map(mirrored)
+}
+
 /// Returns the lowest unused VNI from [`Vni::FIRST_FREE`].
 pub(super) fn free_vni(used: &BTreeSet<Vni>) -> Option<Vni> {
     (Vni::FIRST_FREE..=Vni::MAX).filter_map(Vni::new).find(|vni| !used.contains(vni))

@@ -10,16 +10,18 @@ use super::admin::{Admin, CreateAdmin, Origin};
 use super::encryption::{ConfirmStep, Encryption, ReportTunnel, RotateKeys};
 use super::hash::TokenHash;
 use super::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
+use super::name;
 use super::object::{
     Claim, Cluster, Endpoint, EngineNetwork, Family, Labels, Lease, Network, Node, NodeState, Route, Sandbox, Token,
     TokenRole, Voting, Written,
 };
+use super::pools::{ConfigurePools, is_size};
 use super::service::Service;
 use super::time::Timestamp;
 
 /// Highest feature level of this version. A command kind from a later version has a higher level, and is proposed only
 /// once every member reports that level.
-pub const FEATURE_LEVEL: u32 = 12;
+pub const FEATURE_LEVEL: u32 = 13;
 
 /// Lowest feature level with observers: nodes outside the Raft membership.
 pub const OBSERVERS: u32 = 4;
@@ -61,6 +63,15 @@ pub const SPARES: u32 = 12;
 /// and the answer to [`Command::LabelNode`].
 pub const SHORT_ANSWERS: u32 = 12;
 
+/// Lowest feature level with changes of the pools, with subnets by size, and with [`Route::is_advisory`].
+pub const SITES: u32 = 13;
+
+/// Lowest feature level at which the name of an admin may be a mail address, or have letters outside ASCII.
+pub const PERSONAL_NAMES: u32 = 13;
+
+/// Lowest feature level at which all members accept an admin with an ECDSA key.
+pub const ECDSA_ADMINS: u32 = 13;
+
 /// A change of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -97,6 +108,8 @@ pub enum Command {
     },
     /// Changes settings of the cluster.
     ConfigureCluster(ConfigureCluster),
+    /// Adds and removes pools.
+    ConfigurePools(ConfigurePools),
     /// Sets the voting preference of a node.
     SetVoting {
         /// Node.
@@ -274,6 +287,10 @@ impl Command {
     /// Returns the feature level that every member must have before this command is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::ConfigurePools(_) => SITES,
+            Self::ClaimSubnet(ClaimSubnet { cidr: Some(cidr), .. }) if is_size(*cidr) => SITES,
+            Self::CreateNetwork(wanted) if wanted.subnets.iter().any(|subnet| is_size(subnet.cidr)) => SITES,
+            Self::CreateAdmin(wanted) if name::is_personal(&wanted.name) => PERSONAL_NAMES,
             Self::CreateSpare { .. } | Self::RecallSpare { .. } => SPARES,
             Self::CreateNetwork(CreateNetwork { no_ipv4: true, .. }) => IPV6_ONLY,
             Self::PlaceEndpoint(placed) if !placed.service.is_empty() => SERVICES,
@@ -523,7 +540,7 @@ pub struct ClaimSubnet {
     pub node: NodeId,
     /// Family.
     pub family: Family,
-    /// The prefix. `None`: the lowest free prefix of the pools.
+    /// The prefix. `None`: the lowest free prefix of the pools. 0.0.0.0/N: the lowest free /N.
     pub cidr: Option<IpNet>,
     /// Part of the prefix that addresses are allocated from.
     pub ip_range: Option<IpNet>,

@@ -38,6 +38,7 @@ pub mod interest;
 pub mod log_index;
 mod name;
 pub mod object;
+pub mod pools;
 pub mod rejection;
 pub mod service;
 pub mod spare;

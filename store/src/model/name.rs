@@ -1,5 +1,7 @@
 //! Checks of names and labels.
 
+use std::ops::RangeInclusive;
+
 use super::object::{Labels, Written};
 use super::rejection::{Reason, Rejection};
 
@@ -23,6 +25,16 @@ const MAX_LABEL_VALUE: usize = 512;
 /// Maximum length of quoted input in a message, in characters.
 const MAX_QUOTED: usize = 80;
 
+/// Letters outside ASCII: Latin, Greek to Thai, Vietnamese, Japanese, Chinese and Korean. The tables of the standard
+/// library change with the compiler, and all members must decide alike.
+const LETTERS: [RangeInclusive<char>; 5] = [
+    '\u{c0}'..='\u{5ff}',
+    '\u{620}'..='\u{e7f}',
+    '\u{1e00}'..='\u{1fff}',
+    '\u{3041}'..='\u{9fff}',
+    '\u{ac00}'..='\u{d7a3}',
+];
+
 /// Quotes input for a message. Escapes control characters, and shortens long input.
 pub(super) fn shown(text: &str) -> String {
     let mut start: String = text.chars().take(MAX_QUOTED).collect();
@@ -33,7 +45,8 @@ pub(super) fn shown(text: &str) -> String {
 }
 
 fn refused(what: &str, name: &str, why: &str, cure: String) -> Rejection {
-    Rejection::new(Reason::InvalidName, format!("{} cannot be a {what}'s name: {why}", shown(name)), cure)
+    let article = if what.starts_with(['a', 'e']) { "an" } else { "a" };
+    Rejection::new(Reason::InvalidName, format!("{} cannot be {article} {what}'s name: {why}", shown(name)), cure)
 }
 
 /// Checks a name. `what` is the kind of object, such as "network".
@@ -51,6 +64,13 @@ pub(super) fn check(what: &str, name: &str, max: usize) -> Result<(), Rejection>
         return Ok(());
     };
     Err(refused(what, name, &why, format!("use 1 to {max} of a-z A-Z 0-9 . _ -, beginning with a letter or digit")))
+}
+
+/// Returns whether a name is a mail address or has letters outside ASCII, and is valid otherwise.
+pub(super) fn is_personal(name: &str) -> bool {
+    let is_further = |c: char| matches!(c, '@' | '+') || LETTERS.iter().any(|letters| letters.contains(&c));
+    let plain = name.replace(is_further, "a");
+    plain != name && name.len() <= MAX_NAME && !name.starts_with(['@', '+']) && check("", &plain, MAX_NAME).is_ok()
 }
 
 /// Checks a name that an engine has accepted. `what` is the kind of object, such as "network". The name may be invalid

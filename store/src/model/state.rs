@@ -125,10 +125,14 @@ impl State {
         self.networks.values().find(|network| network.name == name)
     }
 
-    /// Returns the network with this name, else with this id.
+    /// Returns the network with this name, else with this id, else with this id in an engine. An engine's id may be
+    /// shortened to [`Endpoint::SHORT_ID`] digits.
     pub fn find_network(&self, name_or_id: &str) -> Option<&Network> {
         let by_id = || self.networks.get(&NetworkId(name_or_id.parse().ok()?));
-        self.network_named(name_or_id).or_else(by_id)
+        let is_meant =
+            |known: &&EngineNetwork| name_or_id.len() >= Endpoint::SHORT_ID && known.id.starts_with(name_or_id);
+        let in_engine = || self.networks.get(&self.engine_networks.values().find(is_meant)?.network);
+        self.network_named(name_or_id).or_else(by_id).or_else(in_engine)
     }
 
     /// Returns the network with this id on a node's engine. An empty id matches no network.

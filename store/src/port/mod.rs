@@ -33,6 +33,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tonic::{Code, Request, Status};
 
+use crate::join::process;
 use crate::model::time::Timestamp;
 use crate::port::accept::{ConnectionQueues, MAX_HANDSHAKES, accept};
 use crate::port::refusals::{RefusalReason, Refusals};
@@ -134,6 +135,7 @@ impl StoreSlot {
             name: store.as_ref().and_then(name_in).unwrap_or_else(|| self.name.clone()),
             time_ms: (self.clock)().0,
             raft_id: store.as_ref().map_or(0, |store| store.id().0),
+            process: process(),
         }
     }
 

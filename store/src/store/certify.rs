@@ -14,7 +14,7 @@ use crate::model::id::NodeId;
 use crate::model::object::Cluster;
 use crate::model::state::State;
 use crate::rt::timeout;
-use crate::tls::{Authority, AuthorityError, Certificate, ClusterKey};
+use crate::tls::{AdminKey, Authority, AuthorityError, Certificate, ClusterKey};
 
 /// Maximum time for a member to issue a certificate.
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,6 +55,23 @@ impl Store {
         Ok(with_authorities(authority.issue(node, &public, (self.0.options.clock)())?, cluster))
     }
 
+    /// Issues this node's certificate for clients without Ed25519, unless the present one is still right.
+    ///
+    /// # Errors
+    ///
+    /// This node cannot open the authority's key.
+    pub fn certify_for_clients(&self) -> Result<(), CertifyError> {
+        let own = self.node();
+        let address = self.state().nodes.get(&own).map(|node| node.advertise.ip());
+        let Some(address) = address.filter(|address| self.key().address_for_clients() != Some(*address)) else {
+            return Ok(());
+        };
+        let (authority, cluster) = self.open_authority(&self.issuing_key()?)?;
+        let (certificate, key) = authority.issue_for_clients(address, (self.0.options.clock)())?;
+        self.key().certify_for_clients(address, vec![certificate, cluster.cross_signed], &key);
+        Ok(())
+    }
+
     /// Checks that this node can issue certificates.
     ///
     /// # Errors
@@ -64,7 +81,18 @@ impl Store {
         self.open_authority(&self.issuing_key()?).map(drop)
     }
 
-    /// Issues a certificate for an admin.
+    /// Issues a certificate for an admin with an ECDSA key.
+    ///
+    /// # Errors
+    ///
+    /// This node cannot open the authority's key.
+    pub fn certify_admin_key(&self, admin: &Admin, key: &AdminKey) -> Result<Certificate, CertifyError> {
+        let ((authority, cluster), now) = (self.open_authority(&self.issuing_key()?)?, (self.0.options.clock)());
+        let own = authority.issue_to_admins_key(&admin.name, (&admin.public_key, &key.0), now, admin.until)?;
+        Ok(with_authorities(own, cluster))
+    }
+
+    /// Issues a certificate for an admin with an Ed25519 key.
     ///
     /// # Errors
     ///

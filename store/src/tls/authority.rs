@@ -1,6 +1,7 @@
 //! Certificate authority of a cluster, which issues the nodes' certificates.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use parking_lot::RwLock;
 use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm,
 };
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -199,15 +200,50 @@ impl Authority {
         now: Timestamp,
         until: Timestamp,
     ) -> Result<Vec<u8>, AuthorityError> {
-        let mut params = self.leaf("admin", name, key, now)?;
+        self.issue_to_admins_key(name, (key, &Subject(key)), now, until)
+    }
+
+    /// Issues an admin's certificate for a key of any kind. `id` stands for the key in the state.
+    pub(crate) fn issue_to_admins_key(
+        &self,
+        name: &str,
+        (id, key): (&PublicKey, &impl PublicKeyData),
+        now: Timestamp,
+        until: Timestamp,
+    ) -> Result<Vec<u8>, AuthorityError> {
+        let mut params = self.leaf("admin", name, id, now)?;
         params.not_after = at(until);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        Ok(params.signed_by(&Subject(key), &self.issuer())?.der().to_vec())
+        Ok(params.signed_by(key, &self.issuer())?.der().to_vec())
+    }
+
+    /// Issues a server certificate with a new ECDSA key, for clients without Ed25519. Returns the certificate and the key
+    /// (PKCS #8). The certificate names no node, so no member accepts it.
+    pub(crate) fn issue_for_clients(
+        &self,
+        address: IpAddr,
+        now: Timestamp,
+    ) -> Result<(Vec<u8>, Zeroizing<Vec<u8>>), AuthorityError> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let mut params = CertificateParams::new([server_name(self.cluster), address.to_string()])?;
+        (params.not_before, params.not_after) = (at(now - BACKDATE), at(now + LIFE));
+        params.serial_number = Some(serial(key.public_key_raw(), now.0));
+        params.distinguished_name.push(DnType::CommonName, "admin API");
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        Ok((params.signed_by(&key, &self.issuer())?.der().to_vec(), Zeroizing::new(key.serialize_der())))
     }
 
     /// Returns the parameters common to node and admin certificates.
     fn leaf(&self, kind: &str, id: &str, key: &PublicKey, now: Timestamp) -> Result<CertificateParams, AuthorityError> {
-        let uri = format!("{}{}/{kind}/{id}", super::certificate::SCHEME, self.cluster);
+        // A URI has only ASCII. The key identifies an admin, not the name.
+        let uri = format!(
+            "{}{}/{kind}/{}",
+            super::certificate::SCHEME,
+            self.cluster,
+            id.replace(|c: char| !c.is_ascii(), "_")
+        );
         let mut subject = DistinguishedName::new();
         subject.push(DnType::OrganizationName, self.cluster.to_string());
         subject.push(DnType::CommonName, format!("{kind} {id}"));

@@ -6,9 +6,10 @@ use thiserror::Error;
 use webpki::ring::ED25519;
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry::OID_EC_P256;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{PublicKey, public_key_of_info};
+use super::{PublicKey, admin_key, public_key_of_info};
 use crate::model::id::{ClusterId, NodeId};
 use crate::model::time::Timestamp;
 
@@ -123,6 +124,14 @@ impl Certified {
 /// Returns the Ed25519 public key in a certificate.
 pub(super) fn public_key(certificate: &[u8]) -> Result<PublicKey, CertificateError> {
     key_of(&parse(certificate)?)
+}
+
+/// Returns the Ed25519 public key in a client's certificate, or the digest of a key on the curve P-256.
+pub(super) fn client_key(certificate: &[u8]) -> Result<PublicKey, CertificateError> {
+    let parsed = parse(certificate)?;
+    let info = parsed.public_key();
+    let curve = info.algorithm.parameters.as_ref().and_then(|curve| curve.as_oid().ok());
+    if curve == Some(OID_EC_P256) { Ok(admin_key::digest(info.raw)) } else { key_of(&parsed) }
 }
 
 fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {

@@ -14,8 +14,9 @@ use tonic::transport::server::Connected;
 
 use crate::rt::wall_clock;
 
+use super::certificate::client_key;
 use super::stream::Accepted;
-use super::{CertificateError, Certified, NodeKey, PublicKey, no_key, public_key};
+use super::{CertificateError, Certified, NodeKey, PublicKey, no_key};
 
 /// Certificate chain of a client. The client has proven the possession of the key in the handshake.
 #[derive(Debug, Clone)]
@@ -32,7 +33,7 @@ pub struct PresentedChain {
 
 impl PresentedChain {
     pub(crate) fn new(chain: Vec<Vec<u8>>, address: SocketAddr, me: &NodeKey) -> io::Result<Self> {
-        let key = public_key(chain.first().ok_or_else(no_key)?).map_err(io::Error::other)?;
+        let key = client_key(chain.first().ok_or_else(no_key)?).map_err(io::Error::other)?;
         Ok(Self { address, key, chain: chain.into(), me: me.clone(), trusted: Arc::default() })
     }
 

@@ -4,6 +4,7 @@
 //! client after connecting, and by the server for each call of a member. A trusted certificate has a current authority,
 //! names a current node, and contains the node's known key.
 
+mod admin_key;
 mod authority;
 mod certificate;
 mod connection;
@@ -13,6 +14,7 @@ mod stream;
 mod tests;
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +22,8 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use pontoon_proto::v1;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption};
-use rustls::crypto::ring::{default_provider, sign::any_eddsa_type};
+use rustls::crypto::ring::default_provider;
+use rustls::crypto::ring::sign::{any_ecdsa_type, any_eddsa_type};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -34,6 +37,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+pub use admin_key::AdminKey;
 pub use authority::{Authority, AuthorityError, ClusterKey, HeldKey, server_name};
 pub use certificate::{CertificateError, Certified};
 pub use connection::{Connection, PresentedChain};
@@ -110,6 +114,8 @@ struct Now {
     /// Parsed certificate of the node, and the encoded certificate. `None`: the node is in no cluster.
     certified: Option<(Certified, Certificate)>,
     authorities: Vec<Vec<u8>>,
+    /// Certificate for clients without Ed25519, and the address in the certificate.
+    for_clients: Option<(IpAddr, Arc<CertifiedKey>)>,
 }
 
 impl Credentials {
@@ -120,14 +126,17 @@ impl Credentials {
     fn set(&self, chain: &[&[u8]], certified: Option<(Certified, Certificate)>, authorities: Vec<Vec<u8>>) {
         let chain = chain.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
         let shown = Arc::new(CertifiedKey::new(chain, Arc::clone(&self.key)));
-        *self.now.write() = Now { shown, certified, authorities };
+        *self.now.write() = Now { shown, certified, authorities, for_clients: None };
         self.generation.send_modify(|count| *count += 1);
     }
 }
 
 impl ResolvesServerCert for Credentials {
-    fn resolve(&self, _client_hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.now().shown))
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let now = self.now();
+        // The gRPC libraries of Python, C++ and Ruby use BoringSSL, which accepts no server with an Ed25519 key.
+        let other = now.for_clients.as_ref().filter(|_| !hello.signature_schemes().contains(&SignatureScheme::ED25519));
+        Some(Arc::clone(other.map_or(&now.shown, |(_, certificate)| certificate)))
     }
 }
 
@@ -164,7 +173,7 @@ impl NodeKey {
         let none = || KeyError::Tls(rustls::Error::General("the key pair has no public key".into()));
         let public = certificate::public_key(&own).map_err(|_| none())?;
         let shown = Arc::new(CertifiedKey::new(vec![CertificateDer::from(own.clone())], Arc::clone(&key)));
-        let now = RwLock::new(Now { shown, certified: None, authorities: Vec::new() });
+        let now = RwLock::new(Now { shown, certified: None, authorities: Vec::new(), for_clients: None });
         let credentials = Arc::new(Credentials { key, now, generation: watch::channel(0).0 });
         let provider = Arc::new(default_provider());
         let any = Arc::new(AnyKey(Arc::clone(&provider)));
@@ -174,6 +183,8 @@ impl NodeKey {
             .with_client_cert_verifier(Arc::clone(&any) as Arc<dyn ClientCertVerifier>)
             .with_cert_resolver(Arc::clone(&credentials) as Arc<dyn ResolvesServerCert>);
         accept.send_tls13_tickets = 0;
+        // Other gRPC libraries require ALPN (RFC 9113, section 3.2). Members offer no protocol.
+        accept.alpn_protocols = vec![b"h2".to_vec()];
         let mut connect = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(KeyError::Tls)?
@@ -220,6 +231,19 @@ impl NodeKey {
     pub(crate) fn trust(&self, authorities: Vec<Vec<u8>>) {
         self.credentials.now.write().authorities = authorities;
         self.credentials.generation.send_modify(|count| *count += 1);
+    }
+
+    /// Returns the address in the certificate for clients without Ed25519. Each new certificate of the node ends that
+    /// certificate.
+    pub(crate) fn address_for_clients(&self) -> Option<IpAddr> {
+        self.credentials.now().for_clients.as_ref().map(|(address, _)| *address)
+    }
+
+    /// Sets the certificate for clients without Ed25519: its chain, and its ECDSA key (PKCS #8).
+    pub(crate) fn certify_for_clients(&self, address: IpAddr, chain: Vec<Vec<u8>>, key: &[u8]) {
+        let key = any_ecdsa_type(&PrivatePkcs8KeyDer::from(key).into()).ok();
+        let chain = chain.into_iter().filter(|der| !der.is_empty()).map(CertificateDer::from).collect();
+        self.credentials.now.write().for_clients = key.map(|key| (address, Arc::new(CertifiedKey::new(chain, key))));
     }
 
     /// Presents the self-signed certificate from now on, and trusts no authority.
@@ -306,7 +330,8 @@ fn public_key_of_info(info: &[u8]) -> Option<PublicKey> {
     info.strip_prefix(&ED25519_HEAD)?.try_into().ok()
 }
 
-/// Accepts any certificate with an Ed25519 key whose owner has signed the handshake.
+/// Accepts any certificate whose owner has signed the handshake: with an Ed25519 key, or as a client with an
+/// [`AdminKey`].
 #[derive(Debug)]
 struct AnyKey(Arc<CryptoProvider>);
 
@@ -326,9 +351,8 @@ fn too_old() -> rustls::Error {
     rustls::Error::PeerIncompatible(PeerIncompatible::Tls12NotOfferedOrEnabled)
 }
 
-fn has_key(shown: &CertificateDer<'_>) -> Result<(), rustls::Error> {
-    let malformed = |_| rustls::Error::InvalidCertificate(rustls::CertificateError::BadEncoding);
-    public_key(shown).map(|_| ()).map_err(malformed)
+fn malformed() -> rustls::Error {
+    rustls::Error::InvalidCertificate(rustls::CertificateError::BadEncoding)
 }
 
 impl ServerCertVerifier for AnyKey {
@@ -340,7 +364,7 @@ impl ServerCertVerifier for AnyKey {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        has_key(end_entity).map(|()| ServerCertVerified::assertion())
+        public_key(end_entity).map(|_| ServerCertVerified::assertion()).map_err(|_| malformed())
     }
 
     fn verify_tls12_signature(
@@ -377,7 +401,7 @@ impl ClientCertVerifier for AnyKey {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        has_key(end_entity).map(|()| ClientCertVerified::assertion())
+        certificate::client_key(end_entity).map(|_| ClientCertVerified::assertion()).map_err(|_| malformed())
     }
 
     fn verify_tls12_signature(
@@ -399,6 +423,6 @@ impl ClientCertVerifier for AnyKey {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
+        vec![SignatureScheme::ED25519, SignatureScheme::ECDSA_NISTP256_SHA256]
     }
 }

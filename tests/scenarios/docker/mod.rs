@@ -14,6 +14,7 @@ mod networks;
 mod recipes;
 mod refused;
 mod restarts;
+mod site;
 mod spares;
 mod sync;
 mod written;

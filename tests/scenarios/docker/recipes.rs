@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, Options, run_with, setup_path};
+use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, OUTSIDE, Options, run_with, setup_path};
 use pontoon_tests::wait_for;
 use serde_json::Value;
 
-use super::{ComposeVersion, knows_the_engines};
+use super::{
+    site, {ComposeVersion, knows_the_engines},
+};
 
 /// Time limit for the expected output of a command.
 const OUTPUT: Duration = Duration::from_secs(30);
@@ -248,7 +250,7 @@ fn percent_encoded(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-/// Runs the Docker commands of Kamal, and the Compose files for Coolify and Dokploy. Dokploy's hosts are in a Swarm.
+/// Runs the Docker commands of Kamal, and the Compose file for Dokploy. Dokploy's hosts are in a Swarm.
 #[test]
 fn platforms() -> Result<()> {
     let engines = &ENGINES[..2];
@@ -278,17 +280,46 @@ fn platforms() -> Result<()> {
         cluster.engine(1).docker("network create --driver overlay --attachable dokploy-network")?;
         // As Dokploy's proxy. Without a container, Docker 26.1 does not find the network for Compose.
         cluster.engine(1).docker("run --detach --network dokploy-network busybox sleep 1d")?;
-        for page in ["recipes/coolify.md", "recipes/dokploy.md"] {
-            let text = read(page)?;
-            let (_, file) = text.split_once("```yaml\n").context("no Compose file")?;
-            let file = file.split("```").next().unwrap_or_default();
-            write(&reader.folder(1).join("compose.yaml"), file)?;
-            reader.run(1, "docker compose up --detach")?;
-            reaches("client", "db")?;
-            reader.run(1, "docker compose down")?;
+        write(&reader.folder(1).join("compose.yaml"), compose_file(&read("recipes/dokploy.md")?)?)?;
+        reader.run(1, "docker compose up --detach")?;
+        reaches("client", "db")?;
+        reader.run(1, "docker compose down").map(drop)
+    })
+}
+
+/// Coolify's installer gives Docker the pool 10.0.0.0/8. Clouds have small MTUs, and a name server in that range.
+#[test]
+fn coolify_in_a_cloud() -> Result<()> {
+    let as_installed = |cluster: &mut Cluster, host| {
+        cluster.engine(host).set_name_servers(&[[10, 0, 0, 2].into()])?;
+        cluster.engine_mut(host).args_mut().push("--default-address-pool=base=10.0.0.0/8,size=24".to_owned());
+        site::narrow(cluster, host)
+    };
+    site::on_site(&ENGINES[..2], as_installed, |cluster| {
+        let resolver = site::name_server(cluster)?;
+        let mut reader = Reader { cluster, hosts: 2, token: String::new() };
+        let page = read("recipes/coolify.md")?;
+        for host in [0, 1] {
+            prepare(cluster, host)?;
+            write(&reader.folder(host).join("compose.yaml"), compose_file(&page)?)?;
+        }
+        steps(&page)?.iter().try_for_each(|step| reader.carry_out(step))?;
+        for (host, other) in [(0, 1), (1, 0)] {
+            reader.run(host, "docker compose up --detach")?;
+            cluster.engine(other).docker("run --detach --network shared --name client busybox sleep 1d")?;
+            wait_for("db", OUTPUT, || cluster.engine(other).exec("client", "ping -c 1 -W 1 -s 3000 db"))?;
+            cluster.engine(other).exec("client", &format!("ping -c 1 -W 2 -s 3000 {OUTSIDE}"))?;
+            let _ = cluster.engine(other).exec("client", &format!("nslookup {host}.example.com"));
+            ensure!(resolver.queries().join(" ").contains(&format!("{host}.example.com")), "no query arrived");
+            crate::doctor::is_well(cluster, host)?;
+            reader.run(host, "docker compose down")?;
         }
         Ok(())
     })
+}
+
+fn compose_file(page: &str) -> Result<&str> {
+    Ok(page.split_once("```yaml\n").context("no Compose file")?.1.split("```").next().unwrap_or_default())
 }
 
 #[test]

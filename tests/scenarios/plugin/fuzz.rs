@@ -29,6 +29,8 @@ const AGAIN: usize = 10;
 const ENOUGH: Duration = Duration::from_secs(15);
 /// Maximum response time of a call.
 const ANSWER: Duration = Duration::from_secs(10);
+/// Maximum memory of the daemon, in KiB.
+const MEMORY_KIB: u64 = 256 << 10;
 /// Subnets of the cluster's networks in the engine.
 const SUBNETS: [&str; 2] = ["10.44.0.0/24", "10.45.0.0/24"];
 /// Endpoint ids: few, so that calls hit the same endpoints.
@@ -283,6 +285,16 @@ fn check(method: &str, answer: &Answer, took: Duration) -> Result<()> {
 
 #[test]
 fn random_calls_are_answered_and_leave_nothing() -> Result<()> {
+    let seconds = env::var("PONTOON_FUZZ_SECONDS").map_or(Ok(0), |seconds| seconds.parse())?;
+    let end = Instant::now() + Duration::from_secs(seconds);
+    round()?;
+    while Instant::now() < end {
+        round()?;
+    }
+    Ok(())
+}
+
+fn round() -> Result<()> {
     let seed = env::var("PONTOON_SEED").ok().map(|seed| seed.parse()).transpose()?;
     let seed = seed.unwrap_or_else(rand::random);
     with_plugins(1, |cluster, plugin| {
@@ -299,6 +311,11 @@ fn random_calls_are_answered_and_leave_nothing() -> Result<()> {
         println!("{} calls in {:?}; not refused: {:?}", engine.calls.len(), begin.elapsed(), engine.done);
         let log = std::fs::read_to_string(cluster.daemon(0).log())?;
         ensure!(!log.contains("panicked at"), "the daemon panicked");
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", cluster.daemon(0).pid().context("no daemon")?))?;
+        let peak =
+            status.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next()?.parse::<u64>().ok());
+        ensure!(peak.is_some_and(|peak| peak < MEMORY_KIB), "PONTOON_SEED={seed}: the daemon took {peak:?} KiB");
         let last = engine.calls.iter().rev().take(5).collect::<Vec<_>>();
         result.with_context(|| format!("PONTOON_SEED={seed} makes the same calls again; the last: {last:#?}"))?;
         for method in ["CreateEndpoint", "Join", "Leave", "DeleteEndpoint"] {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{HeaderName, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -33,13 +33,17 @@ use families::{MemberData, MetricsData};
 use usage::Usage;
 
 /// Response headers.
-const HEADERS: [(HeaderName, &str); 4] = [
+const HEADERS: [(HeaderName, &str); 3] = [
     (header::CACHE_CONTROL, "no-store"),
-    (header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     // Each connection serves a single request.
     (header::CONNECTION, "close"),
 ];
+
+/// Content type of OpenMetrics.
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// Content type of Prometheus' older format, which `promtool check metrics` reads.
+const PLAIN_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Opens the port, if configured.
 pub(crate) async fn open(address: Option<SocketAddr>) -> Result<Option<TcpListener>, ServeError> {
@@ -75,8 +79,33 @@ fn router(daemon: Arc<Daemon>, address: SocketAddr) -> Router {
     router.with_state(daemon)
 }
 
-async fn show(State(daemon): State<Arc<Daemon>>) -> Response {
-    (HEADERS, families::text(&collect(&daemon).await)).into_response()
+async fn show(State(daemon): State<Arc<Daemon>>, request: HeaderMap) -> Response {
+    let text = families::text(&collect(&daemon).await);
+    let accepted = request.get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
+    let is_open = accepted.is_none_or(|accepted| accepted.contains("application/openmetrics-text"));
+    let (kind, text) = if is_open { (OPEN_METRICS, text) } else { (PLAIN_TEXT, older_format(&text)) };
+    (HEADERS, [(header::CONTENT_TYPE, kind)], text).into_response()
+}
+
+/// Converts OpenMetrics to Prometheus' older format. The samples are equal, but a family has the name of its samples
+/// there, and the type `info` is unknown.
+fn older_format(text: &str) -> String {
+    let (mut converted, mut lines) = (String::with_capacity(text.len()), text.lines().peekable());
+    while let Some(line) = lines.next() {
+        let family = lines.peek().and_then(|next| next.strip_prefix("# TYPE ")?.split_once(' '));
+        let (name, suffix, kind) = match family {
+            Some((name, "counter")) => (name, "_total", "counter"),
+            Some((name, "info")) => (name, "_info", "gauge"),
+            _ => {
+                converted.extend([line, "\n"]);
+                continue;
+            }
+        };
+        let help = line.replacen(name, &format!("{name}{suffix}"), 1);
+        converted += &format!("{help}\n# TYPE {name}{suffix} {kind}\n");
+        lines.next();
+    }
+    converted
 }
 
 /// Collects the data of this daemon. Takes four seconds at most, also without a quorum.

@@ -1,11 +1,9 @@
 //! Steps for the tunnels: WireGuard devices, peers and routes.
 
-use tracing::debug;
-
 use super::{Outcome, Run, absent_is_fine};
 use crate::kernel::error::{KernelError, Refusal};
 use crate::kernel::link::Settings;
-use crate::kernel::wireguard::{self, WireGuardSocket};
+use crate::kernel::wireguard::WireGuardSocket;
 use crate::kernel::{Effect, address, sysctl};
 use crate::plan::object::{Object, Place};
 use crate::plan::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name};
@@ -26,6 +24,7 @@ impl Run<'_> {
             };
             let private = folder.private(key).map_err(|error| KernelError::Impossible(error.to_string()))?;
             self.linux.add_wireguard(name)?;
+            self.linux.unthreaded.remove(&device.slot);
             let keyed = self.wireguard()?.set_key(device.slot, &private, device.port);
             keyed.map_err(KernelError::netlink(format!("set the key of {name}")))?;
         }
@@ -43,11 +42,6 @@ impl Run<'_> {
     pub(super) fn put_peer(&mut self, peer: &WireGuardPeer) -> Result<(), KernelError> {
         self.wireguard()?.set_peer(peer).map_err(KernelError::netlink(format!("set {peer}")))?;
         self.linux.endpoints.insert((peer.slot, peer.key), peer.endpoint);
-        if self.threaded.insert(peer.slot) {
-            let name = device_name(peer.slot);
-            let result = self.linux.overlay()?.enter(|| Ok(wireguard::use_threads(name)))?;
-            debug!(?result, name, "asked for threaded NAPI");
-        }
         Ok(())
     }
 

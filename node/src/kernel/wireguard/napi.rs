@@ -1,5 +1,5 @@
-//! Threaded NAPI. Without threads, one processor can end up with the received packets of all peers
-//! (projectcalico/calico#9223).
+//! Threaded NAPI. In this mode, the decryption for a peer can stall for good (CVE-2026-52945). Earlier versions of pontoond
+//! and some kernels switch the mode on.
 
 use std::fs;
 use std::io;
@@ -13,11 +13,16 @@ const CLOSE_ON_EXEC: libc::c_uint = 1;
 /// `FSCONFIG_CMD_CREATE` of linux/mount.h.
 const CREATE: libc::c_uint = 6;
 
-/// `echo 1 >/sys/class/net/DEVICE/threaded`, for a device in the calling thread's namespace. The file exists since Linux
+/// `echo 0 >/sys/class/net/DEVICE/threaded`, for a device in the calling thread's namespace. The file exists since Linux
 /// 5.12, and the device needs a peer.
-pub(in crate::kernel) fn use_threads(device: &str) -> io::Result<()> {
+pub(in crate::kernel) fn stop_threads(device: &str) -> io::Result<()> {
     let sysfs = mount_sysfs()?;
-    fs::write(format!("/proc/self/fd/{}/class/net/{device}/threaded", sysfs.as_raw_fd()), "1")
+    let path = format!("/proc/self/fd/{}/class/net/{device}/threaded", sysfs.as_raw_fd());
+    match fs::read_to_string(&path) {
+        Ok(mode) if mode.trim() != "0" => fs::write(path, "0"),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Mounts the sysfs of the calling thread's network namespace, on no folder. /sys has only the host's interfaces.

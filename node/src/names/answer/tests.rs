@@ -8,7 +8,6 @@ use pontoon_store::model::id::{EndpointId, Epoch};
 use pontoon_store::model::object::{EndpointState, Lease, LeaseState};
 use pontoon_store::model::state::State;
 use pontoon_store::model::time::Timestamp;
-use proptest::prelude::*;
 
 use super::*;
 use crate::plan::tests::{network, small_state, state};
@@ -300,39 +299,35 @@ fn malformed_queries_are_refused_or_dropped() {
     assert_eq!(failure(&longest).map(|bytes| bytes[3] & 0xf), Some(2));
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 4096, ..ProptestConfig::default() })]
+/// The query was forwarded, and the client got no answer if the resolver was silent.
+#[test]
+fn a_name_that_points_into_the_header_is_malformed() {
+    let message = [0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0xc0, 6, 0, 1, 0, 1];
+    assert_eq!(answered(&world(), &message, Transport::Udp).1, AnswerKind::Malformed);
+}
 
-    /// Arbitrary bytes cause no panic, and every response is valid and short enough.
-    #[test]
-    fn arbitrary_queries_cause_no_panic(
-        mut message in prop_oneof![
-            proptest::collection::vec(any::<u8>(), 0..600),
-            prop_oneof![Just("c12."), Just("web.net1."), Just("14.1.0.10.in-addr.arpa."), Just("example.com.")]
-                .prop_map(|name| question(name, RecordType::A).to_vec().unwrap()),
-        ],
-        changes in proptest::collection::vec((any::<proptest::sample::Index>(), any::<u8>()), 0..6),
-        more in proptest::collection::vec(any::<u8>(), 0..40),
-    ) {
-        for (at, byte) in changes {
-            if !message.is_empty() {
-                let at = at.index(message.len());
-                message[at] = byte;
-            }
-        }
-        message.extend(more);
-        let state = world();
-        for by in [Transport::Udp, Transport::Tcp] {
-            match respond_to(&state, &message, by) {
-                Some(Reaction::Answer(bytes, _)) => {
-                    prop_assert_eq!(&bytes[..2], &message[..2]);
-                    prop_assert!(bytes[2] & 0x80 != 0 && bytes.len() >= HEADER_BYTES);
-                    prop_assert!(by == Transport::Tcp || bytes.len() <= usize::from(EDNS_UDP_BYTES));
-                    prop_assert!(Message::from_vec(&bytes).is_ok());
-                }
-                None => prop_assert!(message.len() > HEADER_BYTES && failure(&message).is_some_and(|failure| Message::from_vec(&failure).is_ok())),
-                Some(Reaction::Nothing) => prop_assert!(message.len() < HEADER_BYTES || message[2] & 0x80 != 0),
-            }
-        }
+/// Arbitrary bytes cause no panic, and every response is valid and short enough.
+#[test]
+fn fuzz_dns_query() {
+    let names = ["c12.", "web.net1.", "14.1.0.10.in-addr.arpa.", "example.com."];
+    let mut samples = Vec::new();
+    for (name, wanted) in names.into_iter().flat_map(|name| [(name, RecordType::A), (name, RecordType::PTR)]) {
+        let mut question = question(name, wanted);
+        samples.push(question.to_vec().unwrap());
+        samples.push(question.set_edns(hickory_proto::op::Edns::new()).to_vec().unwrap());
     }
+    let state = world();
+    let check = |message: &[u8], by| match respond_to(&state, message, by) {
+        Some(Reaction::Answer(bytes, _)) => {
+            assert_eq!(&bytes[..2], &message[..2]);
+            assert!(bytes[2] & 0x80 != 0 && bytes.len() >= HEADER_BYTES);
+            assert!(by == Transport::Tcp || bytes.len() <= usize::from(EDNS_UDP_BYTES));
+            assert!(Message::from_vec(&bytes).is_ok());
+        }
+        None => assert!(message.len() > HEADER_BYTES && Message::from_vec(&failure(message).unwrap()).is_ok()),
+        Some(Reaction::Nothing) => assert!(message.len() < HEADER_BYTES || message[2] & 0x80 != 0),
+    };
+    pontoon_fuzz::run(&samples, |message| {
+        [Transport::Udp, Transport::Tcp].into_iter().for_each(|by| check(message, by))
+    });
 }

@@ -22,6 +22,13 @@ pub struct HostAddress {
     pub bridge: bool,
 }
 
+impl HostAddress {
+    /// Returns whether other hosts may reach the address.
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.up && !self.address.addr().is_loopback() && !is_link_local(self.address.addr())
+    }
+}
+
 /// Returns a failure for every address of this node without an interface that is up.
 pub fn addresses(place: &ClusterPlace<'_>, host: &[HostAddress]) -> Vec<Finding> {
     let Some(me) = place.state.nodes.get(&place.me) else { return Vec::new() };
@@ -77,10 +84,7 @@ fn problem(
 /// Returns the addresses of this host that can replace a lost address: the addresses with another node in their subnet.
 /// If there are none, the function returns the addresses that belong to no bridge.
 fn candidates(place: &ClusterPlace<'_>, host: &[HostAddress], lost: IpAddr) -> Vec<IpAddr> {
-    let usable = |known: &&HostAddress| {
-        let address = known.address.addr();
-        known.up && Family::of(address) == Family::of(lost) && !address.is_loopback() && !is_link_local(address)
-    };
+    let usable = |known: &&HostAddress| known.is_reachable() && Family::of(known.address.addr()) == Family::of(lost);
     let usable: Vec<&HostAddress> = host.iter().filter(usable).collect();
     let others = || place.others().flat_map(|node| [node.advertise.ip(), node.data_addr]);
     let near = usable.iter().filter(|known| others().any(|other| known.address.contains(&other)));

@@ -8,6 +8,7 @@ use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::model::state::State;
 use pontoon_store::model::voters;
 
+use super::firewall::open_port;
 use super::{Check, Finding, count};
 
 /// Maximum difference between two clocks without a warning, in milliseconds. NTP keeps clocks much closer.
@@ -98,7 +99,7 @@ impl Greeting {
 /// Checks whether this daemon takes part in a cluster.
 pub fn cluster(place: Option<&ClusterPlace<'_>>) -> Finding {
     let Some(place) = place else {
-        let cure = "pontoon init --advertise ADDR creates a cluster; pontoon join TOKEN joins an existing cluster";
+        let cure = "pontoon init creates a cluster; pontoon join TOKEN joins an existing cluster";
         return Finding::warning(Check::Cluster, "this node is in no cluster", cure);
     };
     let (name, id, cluster) = (place.name(), place.me, place.cluster);
@@ -119,11 +120,14 @@ pub fn cluster(place: Option<&ClusterPlace<'_>>) -> Finding {
 /// majority.
 pub fn quorum(place: &ClusterPlace<'_>, answer: Option<&str>) -> Finding {
     let voters = place.voters.len();
-    let needed = format!("{} of {}", voters::quorum(voters), count(voters, "voter"));
+    let (needed, verb) = match voters {
+        1 => ("the only voter".to_owned(), "does"),
+        _ => (format!("{} of {voters} voters", voters::quorum(voters)), "do"),
+    };
     if let Some(why) = answer {
         let cure = "bring the missing nodes back; if they are lost for good, run pontoon recover on a surviving node; \
                     containers keep their network";
-        return Finding::failure(Check::Quorum, format!("{needed} must agree, but do not: {why}"), cure);
+        return Finding::failure(Check::Quorum, format!("{needed} must agree, but {verb} not: {why}"), cure);
     }
     let down = |node: &&Node| {
         let votes = node.state != NodeState::Down && !place.older.contains(&node.raft_id);
@@ -132,7 +136,7 @@ pub fn quorum(place: &ClusterPlace<'_>, answer: Option<&str>) -> Finding {
     let down: Vec<&str> = place.state.nodes.values().filter(down).map(|node| node.name.as_str()).collect();
     let tolerated = voters::tolerated_losses(voters, down.len());
     let more = if tolerated == 0 { "none".to_owned() } else { format!("{tolerated} more") };
-    let evidence = format!("{needed} must agree, and do; {more} may fail");
+    let evidence = format!("{needed} must agree, and {verb}; {more} may fail");
     if tolerated > 0 || place.state.nodes.len() < 2 {
         return Finding::ok(Check::Quorum, evidence);
     }
@@ -156,9 +160,9 @@ pub fn copy(place: &ClusterPlace<'_>) -> Finding {
     let cure = if standstill.unheard {
         let port = place.state.nodes.get(&place.me).map_or(0, |node| node.advertise.port());
         format!(
-            "let the other nodes reach TCP port {port} of this host: iptables -I INPUT -p tcp --dport {port} -j ACCEPT \
-             (nft list ruleset shows the rules that drop packets); if the address of this host has changed: pontoon \
-             node move --advertise ADDR"
+            "let the other nodes reach TCP port {port} of this host: {} (nft list ruleset shows the rules that drop \
+             packets); if the address of this host has changed: pontoon node move --advertise ADDR",
+            open_port("tcp", port)
         )
     } else {
         "systemctl restart pontoond; if the replica still does not follow, run pontoon leave --force here and join the \

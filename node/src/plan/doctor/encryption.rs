@@ -7,6 +7,7 @@ use pontoon_store::model::object::{Network, Node, NodeState};
 use pontoon_store::model::state::State;
 use pontoon_store::model::switch::Switch;
 
+use super::firewall::open_port;
 use super::{Check, Finding, count};
 use crate::plan::switching::missing_handshakes;
 use crate::plan::wireguard::{TunnelLook, device_name, own};
@@ -106,10 +107,11 @@ pub fn tunnel(state: &State, me: NodeId, other: NodeId, look: &TunnelLook) -> Op
         return Some(Finding::warning(Check::Encryption, evidence, cure).about(name));
     }
     let cure = format!(
-        "allow UDP port {} on {name} and {} on this host; run pontoon doctor on {name}, which checks the key there; if a \
-         clock was set back, WireGuard takes handshakes for replays: run pontoon node rotate-key {name}",
+        "allow UDP port {} on {name} and {} on this host ({}); run pontoon doctor on {name}, which checks the key there; \
+         if a clock was set back, WireGuard takes handshakes for replays: run pontoon node rotate-key {name}",
         theirs.port_of(slot),
-        mine.port_of(slot)
+        mine.port_of(slot),
+        open_port("udp", mine.port_of(slot))
     );
     Some(Finding::failure(Check::Encryption, evidence, cure).about(name))
 }

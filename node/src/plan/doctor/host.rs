@@ -47,7 +47,7 @@ impl Feature {
 
     fn cure(self) -> &'static str {
         match self {
-            Self::Namespaces => "use Linux 5.14 or later, with CONFIG_NET_NS",
+            Self::Namespaces => "use Linux 5.10 or later, with CONFIG_NET_NS",
             Self::Bridge => "modprobe bridge, or use a kernel with CONFIG_BRIDGE",
             Self::Vxlan => "modprobe vxlan, or use a kernel with CONFIG_VXLAN",
             Self::Veth => "modprobe veth, or use a kernel with CONFIG_VETH",
@@ -56,7 +56,7 @@ impl Feature {
                  CONFIG_NF_TABLES_INET, CONFIG_NFT_CT, CONFIG_NFT_NAT and CONFIG_NFT_MASQ"
             }
             Self::DnsRedirect => {
-                "use Linux 5.14 or later, with CONFIG_BPF_SYSCALL, and allow pontoond to call bpf(2); otherwise \
+                "use Linux 5.10 or later, with CONFIG_BPF_SYSCALL, and allow pontoond to call bpf(2); otherwise \
                  containers reach containers of other hosts only by address"
             }
         }

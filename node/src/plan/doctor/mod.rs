@@ -5,10 +5,12 @@ mod address;
 mod cluster;
 mod encryption;
 mod engine;
+mod firewall;
 mod host;
 mod loops;
 mod network;
 mod path;
+mod site;
 mod speed;
 #[cfg(test)]
 mod tests;
@@ -18,6 +20,7 @@ pub use address::{HostAddress, addresses};
 pub use cluster::{CLOCK_TOLERATED_MS, ClusterPlace, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
 pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineLook, PluginLook, docker_gateway, driver, engine};
+pub(crate) use firewall::HostFirewall;
 pub use host::{
     Chain, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel, peer_port,
     vxlan_port,
@@ -25,6 +28,7 @@ pub use host::{
 pub use loops::{reconcile, tasks};
 pub use network::{mtu, routes};
 pub use path::{PathSizes, narrow_paths, path_sizes, paths, sizes_up_to};
+pub(crate) use site::{EngineSettings, NeighbourTable, guard, overflow, pools};
 pub use speed::{Offload, data_path, offloads};
 pub use vxlan::{unreached, vxlan};
 

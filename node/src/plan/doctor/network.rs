@@ -83,7 +83,10 @@ pub fn routes(place: &ClusterPlace<'_>, facts: &HostFacts) -> Vec<Finding> {
         place.state.networks.values().flat_map(|n| n.subnets.iter().map(move |subnet| (n, subnet.cidr))).collect();
     let mine = place.name();
     let ready: Vec<_> = place.others().filter(|node| node.state == NodeState::Ready).collect();
-    let routes = facts.routes.iter().map(|route| (mine.as_str(), route));
+    // Only the state has the pools of this host's engine.
+    let reported = place.state.nodes.get(&place.me).into_iter().flat_map(|own| &own.routes);
+    let routes = facts.routes.iter().chain(reported.filter(|route| route.device == Route::ENGINE_POOL));
+    let routes = routes.map(|route| (mine.as_str(), route));
     let routes = routes.chain(ready.iter().flat_map(|n| n.routes.iter().map(|route| (n.name.as_str(), route))));
     let (mut found, mut looked) = (Vec::new(), 0_usize);
     for (node, route) in routes {
@@ -93,6 +96,7 @@ pub fn routes(place: &ClusterPlace<'_>, facts: &HostFacts) -> Vec<Finding> {
     for own in &facts.gateway_subnets {
         found.extend(shared_way_out(&mine, "the gateway bridge", *own, &hit(&subnets, *own)));
     }
+    found.extend(super::pools(place.state));
     if found.is_empty() {
         let (nodes, networks) = (count(ready.len() + 1, "node"), count(subnets.len(), "subnet"));
         let evidence = format!("{} of {nodes} checked against {networks}: none overlaps", count(looked, "route"));
@@ -123,13 +127,30 @@ fn overlap(node: &str, route: &Route, hit: &[NetworkSubnet<'_>]) -> Option<Findi
         return shared_way_out(node, DOCKER_GATEWAY, route.destination, hit);
     }
     let (networks, names) = listed(hit)?;
-    let evidence = format!(
-        "node {node} routes {} through {}, but the route overlaps {networks}: containers there cannot reach the hosts \
-         behind the route",
-        route.destination, route.device
-    );
     let again = if hit.len() == 1 { "the network" } else { "the networks" };
-    let cure = format!("create {again} again with a --subnet that is free on every node, or {}", without(node, route));
+    let mut cure = format!("create {again} again with a --subnet that is free on every node");
+    let Route { destination, device } = route;
+    let evidence = match device.as_str() {
+        Route::NAME_SERVER => format!(
+            "node {node} has the name server {}, which is in {networks}: containers there resolve no external name",
+            destination.addr()
+        ),
+        Route::ENGINE_POOL => {
+            cure += &format!(", or change \"default-address-pools\" in /etc/docker/daemon.json on {node}");
+            format!(
+                "Docker on node {node} takes its subnets from {destination}, which overlaps {networks}: a new bridge may \
+                 get the same subnet, and no container can be on both"
+            )
+        }
+        _ => {
+            cure += &format!(", or {}", without(node, route));
+            let way = if route.is_advisory() { "in" } else { "through" };
+            format!(
+                "node {node} routes {destination} {way} {device}, but the route overlaps {networks}: containers there \
+                 cannot reach the hosts behind the route"
+            )
+        }
+    };
     Some(Finding::warning(Check::Routes, evidence, cure).about(names))
 }
 
@@ -142,6 +163,9 @@ fn without(node: &str, route: &Route) -> String {
         }
         _ if route.device == "docker0" => {
             format!("give Docker's default bridge on {node} another subnet: \"bip\" in /etc/docker/daemon.json")
+        }
+        _ if route.is_advisory() => {
+            format!("remove the route from {node}: ip route del {} {}", route.destination, route.device)
         }
         _ => format!("remove the route from {node}: ip route del {} dev {}", route.destination, route.device),
     }

@@ -99,8 +99,8 @@ fn a_node_that_only_votes_is_not_looked_at_for_networks() {
 fn majorities() {
     // nodes, the node that is down (0: none), voters, level, required majority, tolerated failures
     let cases = [
-        (1, 0, 1, Level::Ok, "1 of 1 voter must", "none may fail"),
-        (2, 0, 1, Level::Warning, "1 of 1 voter must", "none may fail"),
+        (1, 0, 1, Level::Ok, "the only voter must", "none may fail"),
+        (2, 0, 1, Level::Warning, "the only voter must", "none may fail"),
         (3, 0, 3, Level::Ok, "2 of 3 voters must", "1 more may fail"),
         (3, 3, 3, Level::Warning, "2 of 3 voters must", "none may fail"),
         (4, 4, 3, Level::Ok, "2 of 3 voters must", "1 more may fail"),
@@ -417,6 +417,8 @@ fn overlapping_routes() {
     reports_only(&ask(&state, &gateway), Level::Failure, "net7", &["gateway bridge", "10.0.0.0/16", "net7"]);
 
     state.nodes.get_mut(&OTHER).unwrap().routes = vec![route("10.0.0.0/8", "tun0")];
+    reports(&ask(&state, &facts())[1], Level::Warning, "pools", &["node2", "no free subnet"]);
+    state.nodes.get_mut(&OTHER).unwrap().routes = vec![route("10.0.0.0/9", "tun0")];
     reports_only(&ask(&state, &facts()), Level::Warning, "net7", &["node2", "tun0"]);
     // For this node, the observed routes count, not the routes in the cluster's state.
     state.nodes.get_mut(&ME).unwrap().routes = vec![route("10.0.7.0/24", "old")];

@@ -7,6 +7,7 @@ use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::Node;
 
 use super::cluster::{ClusterPlace, Greeting};
+use super::firewall::open_port;
 use super::{Check, Finding, HostAddress};
 use crate::plan::probe;
 
@@ -62,7 +63,7 @@ pub fn unreached(place: &ClusterPlace<'_>, silent: &BTreeSet<NodeId>, host: &[Ho
 fn cure(me: &Node, other: &Node, all: bool, port: u16) -> String {
     let apart = |node: &Node| node.data_addr != node.advertise.ip();
     let back = |address: IpAddr| format!("pontoon node move --data-addr {address}");
-    let opens = format!("iptables -I INPUT -p udp --dport {port} -j ACCEPT");
+    let opens = open_port("udp", port);
     let name = &other.name;
     match (apart(me), apart(other)) {
         (false, true) => format!("on {name}: {}", back(other.advertise.ip())),

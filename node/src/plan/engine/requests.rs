@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use pontoon_store::model::id::{Mac, NetworkId, NodeId};
-use pontoon_store::model::object::{Endpoint, Family, LeaseState};
+use pontoon_store::model::object::{Endpoint, EndpointState, Family, LeaseState};
 use pontoon_store::model::state::State;
 
 use super::{Waiting, is_given_up};
@@ -72,6 +72,19 @@ pub fn may_have_again(state: &State, me: NodeId, network: NetworkId, address: Ip
 pub fn waits_for_name(state: &State, network: NetworkId, address: IpAddr) -> bool {
     let lease = state.leases.get(&(network, address));
     lease.is_some_and(|lease| lease.reserved_for.is_some() && lease.state == LeaseState::Reserved)
+}
+
+/// Returns whether the answer to a request for an address depends on the name of a new container, which an engine before
+/// version 29 tells only in an event. Without a requested address, a stopped container of node `me` may be the caller, and
+/// its start has no such event.
+pub(crate) fn name_decides(state: &State, me: NodeId, network: NetworkId, address: Option<IpAddr>) -> bool {
+    let waits = |address| waits_for_name(state, network, address);
+    let is_stopped = |e: &Endpoint| e.network == network && e.state == EndpointState::Stopped;
+    let any = || {
+        state.leases_of_network(network).any(|lease| lease.reserved_for.is_some() && waits(lease.address))
+            && !state.endpoints_of_node(me).any(is_stopped)
+    };
+    address.map_or_else(any, waits)
 }
 
 /// Returns whether an address is cooling. Without an address: whether any address of the network is cooling.

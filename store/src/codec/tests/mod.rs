@@ -1,4 +1,5 @@
 //! Tests of round trips, and tests with random logs.
 
+mod fuzz;
 mod messages;
 mod random;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use ipnet::IpNet;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::strategy::ValueTree;
+use proptest::test_runner::TestRunner;
 
 use crate::codec::{decode_entry, decode_snapshot, encode_entry, encode_snapshot, object_hash, stored_hash_has_texts};
 use crate::model::admin::{CreateAdmin, Origin, Role};
@@ -23,8 +25,9 @@ use crate::model::hash::{StateHash, TokenHash};
 use crate::model::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, TokenId, Vni};
 use crate::model::log_index::LogIndex;
 use crate::model::object::{
-    Cluster, EngineContainer, EngineNetwork, Family, LeaseState, NodeState, Route, Sandbox, TokenRole, Voting,
+    Cluster, EngineContainer, EngineNetwork, Family, LeaseState, NodeState, Pool, Route, Sandbox, TokenRole, Voting,
 };
+use crate::model::pools::ConfigurePools;
 use crate::model::service::{Health, Protocol, Service};
 use crate::model::state::State;
 use crate::model::tests::{ip, named, on, report};
@@ -255,6 +258,12 @@ fn reported(node: NodeId, dice: &Dice) -> ReportNode {
     }
 }
 
+fn pools(&Dice { a, b, .. }: &Dice) -> ConfigurePools {
+    let cidr = |n: u8| format!("10.{}.0.0/{}", n % 2, 16 + n % 3 * 6).parse().expect("a prefix");
+    let add = vec![Pool { cidr: cidr(a), prefix: 24 + b % 8 }];
+    ConfigurePools { add, remove: Vec::from_iter((b % 2 == 0).then(|| cidr(b))) }
+}
+
 fn token(state: &State, n: u8) -> TokenId {
     pick(state.tokens.keys().copied(), n, TokenId(9999))
 }
@@ -348,6 +357,7 @@ fn command(state: &State, dice: &Dice) -> Command {
             set: [(format!("k{}", b % 3), "v".to_owned())].into(),
             remove: vec![format!("k{}", c % 3)],
         },
+        7 if c % 7 == 0 => Command::ConfigurePools(pools(dice)),
         7 if c % 2 == 0 => Command::RemoveNode { node, force: b % 3 == 0 },
         7 if b % 2 == 0 => Command::ConfigureCluster(ConfigureCluster {
             voters: (c % 3 == 0).then_some(u32::from(a % 6)),
@@ -452,6 +462,12 @@ fn replay(mut state: State, log: &[Entry]) -> State {
         state.apply(LogIndex(index), entry);
     }
     state
+}
+
+/// Returns the same random log in each run.
+pub(super) fn fixed_log(entries: usize) -> Vec<Entry> {
+    let dice = vec(dice(), entries).new_tree(&mut TestRunner::deterministic()).expect("no filter").current();
+    run(&dice, &mut Disk::default()).expect("a valid log").0
 }
 
 proptest! {

@@ -237,3 +237,29 @@ fn u64_at(data: &[u8], at: usize) -> u64 {
     bytes.copy_from_slice(&data[at..at + 8]);
     u64::from_le_bytes(bytes)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first byte is the kind of the record, and the other bytes are its contents.
+    #[test]
+    fn fuzz_log_record() {
+        let place = AppendPosition { segment: 1, batch: 2, batch_start: 0, base: 0 };
+        let some = Some(Bytes::from_static(b"some"));
+        let checkpoint =
+            Checkpoint { previous_end: 64, vote: some.clone(), committed: None, purged: Some(7).zip(some) };
+        let mut whole = Vec::new();
+        encode_checkpoint(&mut whole, place, &checkpoint);
+        let mut samples: Vec<_> = (VOTE..=CHECKPOINT).map(|kind| [&[kind], &whole[FRAME_BYTES..]].concat()).collect();
+        samples.extend([whole, encode_header(Identity { cluster: ClusterId(7), raft_id: RaftId(1) }, 1).into()]);
+        pontoon_fuzz::run(&samples, |bytes| {
+            let _ = decode_header(bytes);
+            let mut with_checksum = Vec::new();
+            bytes.split_first().inspect(|(kind, contents)| encode(&mut with_checksum, place, **kind, &[contents]));
+            for data in [bytes, &with_checksum] {
+                assert!(decode(data, 1, 0).is_none_or(|record| record.next <= data.len().next_multiple_of(8)));
+            }
+        });
+    }
+}

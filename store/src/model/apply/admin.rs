@@ -1,7 +1,7 @@
 //! Admins, who may administer the cluster remotely, and the audit log.
 
 use crate::model::admin::{Admin, Audited, CreateAdmin, Origin, describe};
-use crate::model::command::{AS_WRITTEN, Command, MOVES, Outcome};
+use crate::model::command::{AS_WRITTEN, Command, MOVES, Outcome, PERSONAL_NAMES};
 use crate::model::entry::RequestId;
 use crate::model::id::AdminId;
 use crate::model::name;
@@ -17,10 +17,12 @@ const MAX_ORIGIN: usize = 128;
 
 impl Changing<'_> {
     pub(super) fn create_admin(&mut self, wanted: &CreateAdmin) -> Result<Outcome, Rejection> {
-        name::check("admin", &wanted.name, name::MAX_NAME)?;
+        if !(self.state.has_level(PERSONAL_NAMES) && name::is_personal(&wanted.name)) {
+            name::check("admin", &wanted.name, name::MAX_NAME)?;
+        }
         if !Admin::LIFE.contains(&wanted.life) {
             let message = format!("admin {} cannot be let in for {} ms", wanted.name, millis(wanted.life));
-            return Err(Rejection::new(Reason::InvalidAdmin, message, "use 1m to 87600h (ten years)"));
+            return Err(Rejection::new(Reason::InvalidAdmin, message, "use 1m to 3650d (ten years)"));
         }
         let now = self.now;
         let mut known = self.state.admins.values();

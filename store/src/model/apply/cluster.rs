@@ -8,11 +8,12 @@ use ipnet::{IpNet, Ipv6Net};
 use crate::model::command::{AdmitNode, ConfigureCluster, Outcome};
 use crate::model::id::ClusterId;
 use crate::model::object::{Cluster, Family, Pool};
+use crate::model::pools::ConfigurePools;
 use crate::model::rejection::{Reason, Rejection};
 use crate::model::subnet::overlap;
 use crate::model::time::millis;
 
-use super::Changing;
+use super::{Changing, list};
 
 /// Maximum number of pools.
 const MAX_POOLS: usize = 16;
@@ -84,6 +85,28 @@ impl Changing<'_> {
         }
         cluster.locked &= !wanted.lock_off;
         cluster.fast_path = wanted.fast_path.unwrap_or(cluster.fast_path);
+        if self.state.cluster.as_ref() != Some(&cluster) {
+            self.put_cluster(cluster.clone());
+        }
+        Ok(Outcome::Cluster(cluster))
+    }
+
+    pub(super) fn configure_pools(&mut self, wanted: &ConfigurePools) -> Result<Outcome, Rejection> {
+        let Some(mut cluster) = self.state.cluster.clone() else {
+            return Err(Rejection::new(Reason::NotFounded, "there is no cluster yet", "use `pontoon init`"));
+        };
+        if let Some(unknown) = wanted.remove.iter().find(|cidr| cluster.pools.iter().all(|pool| pool.cidr != **cidr)) {
+            let hint = format!("use one of {}", list(cluster.pools.iter().map(|pool| pool.cidr.to_string())));
+            return Err(Rejection::new(Reason::InvalidCluster, format!("there is no pool {unknown}"), hint));
+        }
+        cluster.pools.retain(|pool| !wanted.remove.contains(&pool.cidr));
+        for pool in &wanted.add {
+            match cluster.pools.iter_mut().find(|known| known.cidr == pool.cidr) {
+                Some(known) => *known = *pool,
+                None => cluster.pools.push(*pool),
+            }
+        }
+        check_settings(&cluster)?;
         if self.state.cluster.as_ref() != Some(&cluster) {
             self.put_cluster(cluster.clone());
         }

@@ -35,7 +35,7 @@ impl Changing<'_> {
             let [a, b, c, d] = rest;
             Mac::new([first, second.wrapping_add(step), a, b, c, d])
         });
-        std::iter::once(usual).chain(others).find(free).ok_or_else(|| self.mac_taken(&wanted.name, network, usual))
+        std::iter::once(usual).chain(others).find(free).ok_or_else(|| self.mac_taken("this container", network, usual))
     }
 
     /// Rejects a MAC that another endpoint has. Exception: an engine may ask for the MAC of a stopped endpoint on its
@@ -51,15 +51,22 @@ impl Changing<'_> {
         if is_free || engine_of.is_some_and(|node| self.state.stopped_with_mac(network.id, node, mac).is_some()) {
             return Ok(());
         }
-        Err(self.mac_taken(container, network, mac))
+        // An engine reports the name of a container only after the start.
+        let container =
+            if engine_of.is_some() { "this container".to_owned() } else { format!("container {container}") };
+        Err(self.mac_taken(&container, network, mac))
     }
 
     fn mac_taken(&self, container: &str, network: &Network, mac: Mac) -> Rejection {
         let holder = self.state.index.with_mac(network.id, mac).and_then(|id| self.state.endpoints.get(&id));
-        let holder = holder.map_or("another container", |endpoint| &endpoint.name);
+        let holder = holder.map_or("another container".to_owned(), |endpoint| {
+            let node = self.state.nodes.get(&endpoint.node).map_or("?", |node| &node.name);
+            let name = if endpoint.is_spare() { "the next container" } else { &endpoint.name };
+            format!("{name} on node {node}")
+        });
         Rejection::new(
             Reason::MacTaken,
-            format!("container {container} cannot have MAC {mac} on network {}: {holder} has it", network.name),
+            format!("{container} cannot have MAC {mac} on network {}: {holder} has it", network.name),
             "use another MAC, or none to have one chosen",
         )
     }

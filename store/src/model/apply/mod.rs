@@ -265,6 +265,7 @@ impl Changing<'_> {
             Command::SetNodeState { node, state } => self.set_node_state(*node, *state),
             Command::LabelNode { node, set, remove } => self.label_node(*node, set, remove),
             Command::ConfigureCluster(wanted) => self.configure_cluster(*wanted),
+            Command::ConfigurePools(wanted) => self.configure_pools(wanted),
             Command::SetVoting { node, voting } => self.set_voting(*node, *voting),
             Command::RetireMember { node } => self.retire_member(*node),
             Command::RemoveNode { node, force } => self.remove_node(*node, *force),

@@ -21,6 +21,17 @@ const MAX_RESERVATIONS: usize = 1024;
 /// Maximum length of a description, in bytes.
 const MAX_DESCRIPTION: usize = 1024;
 
+impl Network {
+    /// Checks the description of a network.
+    ///
+    /// # Errors
+    ///
+    /// The text is too long, or has a control character.
+    pub fn check_description(text: &str) -> Result<(), Rejection> {
+        name::check_text("description", text, MAX_DESCRIPTION)
+    }
+}
+
 impl Changing<'_> {
     pub(super) fn create_network(&mut self, wanted: &CreateNetwork) -> Result<Outcome, Rejection> {
         if let Some(known) = self.made_already(wanted)? {
@@ -135,7 +146,7 @@ impl Changing<'_> {
         network.labels.extend(wanted.set_labels.clone());
         self.check_labels(&shown, &network.labels)?;
         if let Some(text) = &wanted.description {
-            name::check_text("description", text, MAX_DESCRIPTION)?;
+            Network::check_description(text)?;
             network.description = Some(text.clone()).filter(|text| !text.is_empty());
         }
         if network != *old {

@@ -434,7 +434,11 @@ fn key_taken(admit: &AdmitNode, member: &Node) -> Rejection {
     Rejection::new(
         Reason::NodeKeyTaken,
         format!("node {} cannot be admitted: the key of this host is node {}'s already", admit.name, member.name),
-        format!("run `pontoon node rm {} --force` on a member first, then join", member.name),
+        format!(
+            "if this host is a copy of {0}, run `pontoon reset` here; if this host was {0} itself, run `pontoon node rm \
+             {0} --force` on a member; then join again",
+            member.name
+        ),
     )
 }
 

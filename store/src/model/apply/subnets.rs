@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::model::alloc;
-use crate::model::command::{ClaimSubnet, CreateNetwork, WantedSubnet};
-use crate::model::object::{Claim, Family, Node, NodeState, Subnet};
+use crate::model::command::{ClaimSubnet, CreateNetwork, SITES, WantedSubnet};
+use crate::model::object::{Claim, Family, Node, NodeState, Route, Subnet};
+use crate::model::pools::{self, is_size};
 use crate::model::rejection::{Reason, Rejection};
 use crate::model::subnet::{checked, overlap};
 
@@ -27,7 +27,7 @@ impl Changing<'_> {
     pub(super) fn choose_subnets(&self, wanted: &CreateNetwork) -> Result<Vec<Subnet>, Rejection> {
         let (mut v4, mut v6) = (None, None);
         for requested in &wanted.subnets {
-            let subnet = checked(&self.with_claimed_range(wanted, requested))?;
+            let subnet = checked(&self.with_claimed_range(wanted, &self.by_size(wanted, *requested)?))?;
             let (slot, family) = match Family::of(subnet.cidr.addr()) {
                 Family::V4 => (&mut v4, "IPv4"),
                 Family::V6 => (&mut v6, "IPv6"),
@@ -62,6 +62,16 @@ impl Changing<'_> {
         Ok(subnets)
     }
 
+    /// Replaces a request for a size, such as 0.0.0.0/26, with a free subnet of this size.
+    fn by_size(&self, wanted: &CreateNetwork, requested: WantedSubnet) -> Result<WantedSubnet, Rejection> {
+        if !is_size(requested.cidr) || !self.state.has_level(SITES) {
+            return Ok(requested);
+        }
+        let mut pools = self.pools(Family::of(requested.cidr.addr()));
+        pools.iter_mut().for_each(|(_, prefix)| *prefix = requested.cidr.prefix_len());
+        Ok(WantedSubnet { cidr: self.free_prefix(wanted, &pools)?, ..requested })
+    }
+
     /// Adds the address range from the claim. An engine sends the range with the claim only, not with the network.
     fn with_claimed_range(&self, wanted: &CreateNetwork, requested: &WantedSubnet) -> WantedSubnet {
         let claim = self.state.claims.get(&requested.cidr).filter(|claim| wanted.may_have(claim, requested.cidr));
@@ -72,7 +82,8 @@ impl Changing<'_> {
     pub(super) fn claimable(&self, wanted: &ClaimSubnet) -> Result<Subnet, Rejection> {
         let network = CreateNetwork::default();
         let Some(cidr) = wanted.cidr else { return self.free_subnet(&network, wanted.family) };
-        let subnet = checked(&WantedSubnet { cidr, gateway: None, ip_range: wanted.ip_range })?;
+        let subnet =
+            checked(&self.by_size(&network, WantedSubnet { cidr, gateway: None, ip_range: wanted.ip_range })?)?;
         self.check_conflicts(&network, subnet.cidr)?;
         Ok(subnet)
     }
@@ -132,30 +143,36 @@ impl Changing<'_> {
         nodes.flat_map(|node| [(node, node.data_addr), (node, node.advertise.ip())])
     }
 
-    /// Returns the routes and gateway bridges of the ready nodes.
+    fn ready_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.state.nodes.values().filter(|node| node.state == NodeState::Ready)
+    }
+
+    /// Returns the main routes and the gateway bridges of the ready nodes.
     fn occupied(&self) -> impl Iterator<Item = OccupiedPrefix<'_>> {
-        let ready = self.state.nodes.values().filter(|node| node.state == NodeState::Ready);
-        ready.flat_map(|node| {
-            let routes =
-                node.routes.iter().map(move |r| OccupiedPrefix { cidr: r.destination, node, device: &r.device });
+        self.ready_nodes().flat_map(|node| {
+            let routes = node.routes.iter().filter(|route| !route.is_advisory());
+            let routes = routes.map(move |r| OccupiedPrefix { cidr: r.destination, node, device: &r.device });
             let bridge = move |cidr: &IpNet| OccupiedPrefix { cidr: *cidr, node, device: "the gateway bridge" };
             routes.chain(node.egress_subnets.iter().map(bridge))
         })
     }
 
-    /// Returns the lowest free subnet of the pools. With `force`, the subnet may overlap a route if no other subnet is
-    /// free.
+    /// Returns a free subnet of the family's pools.
     fn free_subnet(&self, wanted: &CreateNetwork, family: Family) -> Result<Subnet, Rejection> {
-        let pools = self.pools(family);
+        checked(&WantedSubnet { cidr: self.free_prefix(wanted, &self.pools(family))?, gateway: None, ip_range: None })
+    }
+
+    /// Returns a free prefix of the pools. With `force`, the prefix may overlap a route if no other prefix is free.
+    fn free_prefix(&self, wanted: &CreateNetwork, pools: &[(IpNet, u8)]) -> Result<IpNet, Rejection> {
         let networks = self.state.networks.values().flat_map(|network| network.subnets.iter().map(|s| s.cidr));
         let networks = networks.chain(self.claims().map(|claim| claim.cidr));
-        let mut obstacles: Vec<IpNet> = networks.chain(self.node_addresses().map(|(_, a)| IpNet::from(a))).collect();
-        let hard = obstacles.len();
-        obstacles.extend(self.occupied().map(|occupied| occupied.cidr));
-        let free = |obstacles: &[IpNet]| pools.iter().find_map(|&(pool, p)| alloc::free_subnet(pool, p, obstacles));
-        let found = free(&obstacles).or_else(|| wanted.force.then(|| free(obstacles.get(..hard)?)).flatten());
-        let cidr = found.ok_or_else(|| self.pool_exhausted(wanted, &pools))?;
-        checked(&WantedSubnet { cidr, gateway: None, ip_range: None })
+        let taken: Vec<IpNet> = networks.chain(self.node_addresses().map(|(_, a)| IpNet::from(a))).collect();
+        let routed: Vec<IpNet> = self.occupied().map(|occupied| occupied.cidr).chain(taken.clone()).collect();
+        // A host that is off keeps its name servers and its engine.
+        let routes = self.state.nodes.values().flat_map(|node| &node.routes);
+        let advisory: Vec<&Route> = routes.filter(|route| route.is_advisory()).collect();
+        let forced = || wanted.force.then(|| pools::choose(pools, &taken, &advisory)).flatten();
+        pools::choose(pools, &routed, &advisory).or_else(forced).ok_or_else(|| self.pool_exhausted(wanted, pools))
     }
 
     fn pools(&self, family: Family) -> Vec<(IpNet, u8)> {
@@ -174,7 +191,8 @@ impl Changing<'_> {
         Rejection::new(
             Reason::PoolExhausted,
             format!("no free subnet for {} in {names}{because}", wanted.shown()),
-            "give one with --subnet (with --force it may overlap a route), or remove a network",
+            "add a free range with `pontoon cluster set add-pool=CIDR`, or give the network a subnet of its own \
+             (--subnet)",
         )
     }
 }

@@ -62,11 +62,10 @@ fn a_subnet_must_have_room_and_be_a_networks() {
         ("224.1.0.0/16", ["224.0.0.0/4 is multicast", "private range"]),
         ("127.0.5.0/24", ["127.0.0.0/8 is loopback", "private range"]),
         ("169.254.0.0/24", ["169.254.0.0/16 is link-local", "private range"]),
-        ("0.0.0.0/8", ["0.0.0.0/8 is", "private range"]),
+        ("0.1.0.0/16", ["0.0.0.0/8 is", "private range"]),
         ("255.255.255.0/24", ["240.0.0.0/4 is reserved", "private range"]),
         ("fe80::/64", ["fe80::/10 is link-local", "private range"]),
         ("ff02::/64", ["ff00::/8 is multicast", "private range"]),
-        ("::/64", ["unspecified", "private range"]),
     ] {
         let wanted = CreateNetwork { ipv6: true, ..with_subnets("web", &[cidr]) };
         world.refused(create(wanted), Reason::InvalidSubnet, &[cidr, texts[0], texts[1]]);

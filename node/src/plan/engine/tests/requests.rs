@@ -69,10 +69,12 @@ fn a_reserved_address_waits_for_its_name_until_a_container_has_it() {
     let wanted = CreateNetwork { name: "web".to_owned(), subnets, reservations, ..CreateNetwork::default() };
     let web = network(world.ok(Command::CreateNetwork(wanted)));
     assert!(waits_for_name(&world.state, web.id, db));
+    assert!(name_decides(&world.state, world.me, web.id, None), "a late event would give db a spare");
     world.hold(world.me, web.id, Some(db), "db").unwrap();
     let made = world.endpoint(world.me, web.id, db, "db-ep").unwrap();
     let endpoint = world.places(&made, "db", "db-id");
     assert!(!waits_for_name(&world.state, web.id, db), "the container runs");
+    assert!(!name_decides(&world.state, world.me, web.id, None));
     world.stops(&endpoint);
     assert!(!waits_for_name(&world.state, web.id, db), "the container has stopped");
     assert!(!waits_for_name(&world.state, web.id, "10.9.0.8".parse().unwrap()), "the address is not reserved");

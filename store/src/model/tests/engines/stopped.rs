@@ -209,7 +209,11 @@ fn a_mac_that_was_given_by_number_tells_which_container_starts() {
         Command::RebindEndpoint(RebindEndpoint { mac: Some(mac), ..rebinding(endpoint, id) })
     };
     world.stop(&c1);
-    world.refused(with_mac(&c1, "e3"), Reason::MacTaken, &["c1", "02:00:00:00:00:07", "c2 has it"]);
+    world.refused(
+        with_mac(&c1, "e3"),
+        Reason::MacTaken,
+        &["this container", "02:00:00:00:00:07", "c2 on node n1 has it"],
+    );
     world.stop(&c2);
     // The engine starts c2 on the endpoint of c1.
     world.ok(with_mac(&c1, "e3"));

@@ -1,0 +1,135 @@
+//! Values of the options. A flag, a variable and the file share the parser of each option.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use ipnet::IpNet;
+use nix::ifaddrs::getifaddrs;
+use nix::sys::socket::SockaddrStorage;
+use pontoon_proto::DEFAULT_PEER_PORT;
+use pontoon_proto::value::{self, keyword, trimmed};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::EnvFilter;
+
+use super::{LogFormat, Switch};
+
+/// Sources of log lines whose names look like a mistyped level. Other sources have `_` or `::` in their names.
+const LOG_TARGETS: [&str; 12] =
+    ["pontoon", "pontoond", "openraft", "sled", "tonic", "h2", "hyper", "tower", "rustls", "axum", "aya", "rtnetlink"];
+
+/// Value of an option.
+pub(super) trait FromText: Sized {
+    /// Parses the value. The error is the cure.
+    fn from_text(text: &str) -> Result<Self, String>;
+}
+
+impl FromText for u16 {
+    fn from_text(text: &str) -> Result<Self, String> {
+        trimmed(text).parse().map_err(|_| "use a port from 1 to 65535".to_owned())
+    }
+}
+
+impl FromText for SocketAddr {
+    fn from_text(text: &str) -> Result<Self, String> {
+        let cure = "use an address or an interface of this host, with or without a port, such as 192.168.140.200:7300";
+        socket_address(text, DEFAULT_PEER_PORT).ok_or_else(|| cure.to_owned())
+    }
+}
+
+impl FromText for IpAddr {
+    fn from_text(text: &str) -> Result<Self, String> {
+        address(text).ok_or_else(|| "use an address such as 203.0.113.7, or an interface of this host".to_owned())
+    }
+}
+
+impl FromText for IpNet {
+    fn from_text(text: &str) -> Result<Self, String> {
+        trimmed(text).parse().map_err(|_| "use a subnet such as 172.18.0.0/16".to_owned())
+    }
+}
+
+impl FromText for Switch {
+    fn from_text(text: &str) -> Result<Self, String> {
+        Ok(if value::switch(text).map_err(|error| error.to_string())? { Self::On } else { Self::Off })
+    }
+}
+
+impl FromText for LogFormat {
+    fn from_text(text: &str) -> Result<Self, String> {
+        clap::ValueEnum::from_str(trimmed(text), true).map_err(|_| "use text or json".to_owned())
+    }
+}
+
+impl FromText for String {
+    fn from_text(text: &str) -> Result<Self, String> {
+        Ok(trimmed(text).to_owned())
+    }
+}
+
+impl FromText for PathBuf {
+    fn from_text(text: &str) -> Result<Self, String> {
+        Ok(text.into())
+    }
+}
+
+/// Deserialises a value of the file. A number, `true` and `false` need no quotes.
+pub(super) fn from_file<'de, D: Deserializer<'de>, T: FromText>(deserializer: D) -> Result<Option<T>, D::Error> {
+    let text = match toml::Value::deserialize(deserializer)? {
+        toml::Value::String(text) => text,
+        toml::Value::Integer(number) => number.to_string(),
+        toml::Value::Boolean(switch) => switch.to_string(),
+        other => return Err(D::Error::custom(format!("invalid type: {}; use a text in quotes", other.type_str()))),
+    };
+    T::from_text(&text).map(Some).map_err(|cure| D::Error::custom(format!("invalid value {text:?}: {cure}")))
+}
+
+/// Parses an address, or returns the address of the interface with this name.
+pub(crate) fn address(text: &str) -> Option<IpAddr> {
+    value::address(text).or_else(|| of_interface(trimmed(text)))
+}
+
+/// Parses an address or an interface, with an optional port. A port without an address stands for all addresses.
+pub(crate) fn socket_address(text: &str, default_port: u16) -> Option<SocketAddr> {
+    value::socket_address(text, default_port, |name| match keyword(name).as_str() {
+        "" | "*" => Some(Ipv6Addr::UNSPECIFIED.into()),
+        "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
+        _ => of_interface(name),
+    })
+}
+
+/// Returns the first IPv4 address of an interface, or else its first IPv6 address that is not link-local.
+fn of_interface(name: &str) -> Option<IpAddr> {
+    let found = getifaddrs().ok()?.filter(|found| found.interface_name == name).filter_map(|found| ip(found.address?));
+    found.filter(|found| !matches!(found, IpAddr::V6(v6) if v6.is_unicast_link_local())).min_by_key(IpAddr::is_ipv6)
+}
+
+/// Returns the IP address of a socket address.
+pub(crate) fn ip(address: SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+    v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
+}
+
+/// Returns a path without invisible characters at its ends, unless a file has such a name.
+pub(super) fn path(path: PathBuf) -> PathBuf {
+    path.to_str().filter(|_| !path.exists()).map(|text| trimmed(text).into()).unwrap_or(path)
+}
+
+/// Returns the directives of a log level. `None`: a directive is invalid, or is a word that names neither a level nor a
+/// source. The filter would take such a word for a source, and log nothing.
+pub(super) fn log_level(text: &str) -> Option<String> {
+    let level = |word: &str| {
+        let word = keyword(word).replace("warning", "warn");
+        (!word.is_empty() && word.parse::<LevelFilter>().is_ok()).then_some(word)
+    };
+    let directive = |text: &str| match text.rsplit_once('=') {
+        Some((target, word)) => {
+            Some(level(word).map_or_else(|| text.to_owned(), |level| format!("{}={level}", trimmed(target))))
+        }
+        None if LOG_TARGETS.contains(&text) || text.contains(['_', ':', '[']) => Some(text.to_owned()),
+        None => level(text),
+    };
+    let directives = text.split(',').map(trimmed).filter(|text| !text.is_empty()).map(directive);
+    Some(directives.collect::<Option<Vec<_>>>()?.join(",")).filter(|spec| EnvFilter::try_new(spec).is_ok())
+}

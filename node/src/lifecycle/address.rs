@@ -1,0 +1,98 @@
+//! Addresses of a node that enters a cluster, or moves.
+
+use std::net::{IpAddr, SocketAddr};
+
+use pontoon_proto::DEFAULT_PEER_PORT;
+use pontoon_proto::value::trimmed;
+use pontoon_store::model::rejection::Reason;
+
+use crate::config::value;
+use crate::daemon::Daemon;
+use crate::error::DaemonError;
+use crate::plan::observed::HostFacts;
+use crate::{host, kernel};
+
+/// Returns the advertise address of a cluster's first node. Without a text, the host must have only one address.
+pub(super) fn first_advertise(daemon: &Daemon, text: &str) -> Result<SocketAddr, DaemonError> {
+    let listen = daemon.config.listen;
+    if !trimmed(text).is_empty() {
+        return parse_address(text, listen.port());
+    }
+    if !listen.ip().is_unspecified() {
+        return Ok(listen);
+    }
+    let names = daemon.config.names();
+    let inside = kernel::facts_now(&names, &HostFacts::default(), None)?.inside;
+    let mut found = host::interface_addresses()?;
+    found
+        .retain(|known| known.is_reachable() && known.interface != names.gateway && !inside.contains(&known.interface));
+    // Most hosts have IPv6 addresses beside their IPv4 address.
+    if found.iter().any(|known| known.address.addr().is_ipv4()) {
+        found.retain(|known| known.address.addr().is_ipv4());
+    }
+    let listed: Vec<String> =
+        found.iter().map(|known| format!("{} ({})", known.address.addr(), known.interface)).collect();
+    let (message, hint) = match found.as_slice() {
+        [only] => return Ok(SocketAddr::new(only.address.addr(), listen.port())),
+        [] => ("this host has no address for other hosts".to_owned(), "connect the host, or use --advertise 127.0.0.1"),
+        _ => (
+            format!("this host has several addresses: {}", listed.join(", ")),
+            "choose the address that the other hosts reach, with --advertise ADDR or --advertise INTERFACE",
+        ),
+    };
+    Err(DaemonError::new(Reason::InvalidNodeAddress, message, hint))
+}
+
+/// Returns the data address: the address in the text, or else the advertise address. This host must have the address.
+pub(super) fn data_address(text: &str, advertise: SocketAddr) -> Result<IpAddr, DaemonError> {
+    if trimmed(text).is_empty() {
+        return host::require_local(advertise.ip()).map(|()| advertise.ip()).map_err(|error| {
+            let message = format!("the advertise address {} is not an address of this host", advertise.ip());
+            let own = error.hint.replace("--data-addr", "--advertise");
+            let hint = format!("{own}; if a router forwards the address to this host, add --data-addr");
+            DaemonError { message, hint, ..error }
+        });
+    }
+    let address = value::address(text).ok_or_else(|| {
+        let hint = "use an address or an interface of this host, without a port, such as 192.168.140.200";
+        DaemonError::new(Reason::InvalidNodeAddress, format!("{text:?} is not an address"), hint)
+    })?;
+    host::require_local(address).map(|()| address)
+}
+
+/// Parses an address or an interface, with an optional port.
+pub(super) fn parse_address(text: &str, default_port: u16) -> Result<SocketAddr, DaemonError> {
+    let address = value::socket_address(text, default_port);
+    address.filter(|address| !address.ip().is_unspecified() && address.port() != 0).ok_or_else(|| {
+        let hint = format!(
+            "use an address such as 192.168.140.200, 192.168.140.200:{DEFAULT_PEER_PORT} or \
+             [fd00::1]:{DEFAULT_PEER_PORT}; for this host, also the name of an interface with an address"
+        );
+        let message = format!("{text:?} is not an address at which other nodes can reach this daemon");
+        DaemonError::new(Reason::InvalidNodeAddress, message, hint)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_with_and_without_port() {
+        let cases = [
+            ("192.168.140.200", Some("192.168.140.200:7300")),
+            (" 192.168.140.200/24", Some("192.168.140.200:7300")),
+            ("[fd00::1]:17300", Some("[fd00::1]:17300")),
+            ("lo", Some("127.0.0.1:7300")),
+            ("0.0.0.0", None),
+            (":7300", None),
+            ("192.168.140.200:0", None),
+            ("host.example", None),
+            ("", None),
+        ];
+        for (text, expected) in cases {
+            let parsed = parse_address(text, 7300).ok().map(|address| address.to_string());
+            assert_eq!(parsed.as_deref(), expected, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Engines as sites have them: with own pools, small MTUs, near name servers, or from the snap.
+
+use pontoon_tests::lab::{LAN_INTERFACE, dns};
+
+use super::*;
+use crate::doctor::{finds, is_well};
+use crate::site::subnet;
+
+/// Runs a scenario on hosts with an engine each. `prepare` runs for each host before the start of its engine.
+pub(super) fn on_site(
+    engines: &[EngineKind],
+    prepare: impl Fn(&mut Cluster, usize) -> Result<()>,
+    scenario: impl FnOnce(&mut Cluster) -> Result<()>,
+) -> Result<()> {
+    let (hosts, engines_start) = (engines.len(), EnginesStart::ByHand);
+    run_with(Options { hosts, engines: engines.to_vec(), engines_start, ..Options::default() }, |cluster| {
+        (0..hosts).try_for_each(|host| prepare(cluster, host))?;
+        cluster.start_engines()?;
+        cluster.form()?;
+        knows_the_engines(cluster)?;
+        scenario(cluster)
+    })
+}
+
+/// Gives a host and its link the MTU 1400. The link drops larger frames in silence.
+pub(super) fn narrow(cluster: &Cluster, host: usize) -> Result<()> {
+    cluster.narrow(host, 1400)?;
+    cluster.hosts()[host].netns.ip(&format!("link set {LAN_INTERFACE} mtu 1400"))
+}
+
+#[test]
+fn subnets_and_the_way_out_fit_the_host() -> Result<()> {
+    let prepare = |cluster: &mut Cluster, host| {
+        let resolved = cluster.engine(host).namespaces().path("/run/systemd/resolve");
+        fs::create_dir_all(&resolved)?;
+        fs::write(resolved.join("resolv.conf"), "nameserver 10.0.0.2\n")?;
+        cluster.engine_mut(host).args_mut().push("--default-address-pool=base=10.0.1.0/24,size=26".to_owned());
+        narrow(cluster, host)
+    };
+    on_site(&[EngineKind::Debian], prepare, |cluster| {
+        ensure!(subnet(cluster, "n --wait")? == "10.0.2.0/24");
+        run_on(cluster, 0, "n", "c1", "")?;
+        ensure!(interface(cluster, 0, "c1", "eth1")?.contains("mtu 1400"));
+        is_well(cluster, 0)?;
+        cluster.hosts()[0].netns.ip(&format!("route replace default via {ROUTER} mtu 1300"))?;
+        finds(cluster, 0, "mtu", "warning", "docker_gwbridge", &["1400", "1300"])?;
+        cluster.hosts()[0].netns.ip(&format!("route replace default via {ROUTER}"))?;
+        subnet(cluster, "chosen --subnet 10.0.0.0/24")?;
+        finds(cluster, 0, "routes", "warning", "chosen", &["name server", "10.0.0.2"])
+    })
+}
+
+/// The snap runs the engine in a mount namespace whose mounts do not reach the host.
+#[test]
+fn containers_of_docker_from_the_snap_have_names() -> Result<()> {
+    let confine = |cluster: &mut Cluster, host| {
+        ensure!(cluster.engine(host).command("mount").args(["--make-rslave", "/run"]).status()?.success());
+        Ok(())
+    };
+    on_site(&[EngineKind::Debian; 2], confine, |cluster| {
+        subnet(cluster, "n --wait")?;
+        run_on(cluster, 0, "n", "c1", "")?;
+        run_on(cluster, 1, "n", "c2", "")?;
+        wait_for("the name", SOON, || cluster.engine(0).exec("c1", "ping -c 1 -W 1 c2"))?;
+        cluster.daemon(1).kill9()?;
+        cluster.daemon(1).up()?;
+        wait_for("the name", SOON, || cluster.engine(1).exec("c2", "ping -c 1 -W 1 c1"))?;
+        is_well(cluster, 1).map(drop)
+    })
+}
+
+#[test]
+fn refusals_speak_of_the_users_own_things() -> Result<()> {
+    on_engines(&[EngineKind::Suite("trixie")], |cluster| {
+        let (engine, cli) = (cluster.engine(0), cluster.cli(0));
+        engine.refuses("network create -d pontoon half", &["ipam: {driver: pontoon}"])?;
+        engine.docker("network create --ipam-driver pontoon half")?;
+        engine.refuses(&format!("run --rm --net half {IMAGE} true"), &["-d pontoon", "driver: pontoon"])?;
+        finds(cluster, 0, "driver", "failure", "half", &["another network driver"])?;
+
+        let id = engine.docker(&format!("{CREATE} -o MTU=1400 -o encrypted=No n"))?;
+        run_on(cluster, 0, "name=n,driver-opt=com.docker.network.endpoint.ifname=eth7", "w1", "")?;
+        engine.docker("restart w1")?;
+        ensure!(cluster.status(0)?["warnings"].to_string().contains("eth7"));
+        ensure!(cli.run(&format!("network inspect {}", &id[..12]))?["network"]["name"] == "n");
+
+        wait_for("spares", SOON, || cli.run("lease ls --state spare")?["leases"].get(0).cloned().context("none"))?;
+        let leases = cli.run("lease ls")?;
+        ensure!(!leases.to_string().contains("spare"), "{leases}");
+        let mac = &engine.get("/containers/w1/json")?["NetworkSettings"]["Networks"]["n"]["MacAddress"];
+        let error = engine.refuses(
+            &format!("run --net n --mac-address {} {IMAGE} true", mac.as_str().context("no MAC")?),
+            &["w1", "h1"],
+        )?;
+        ensure!(!error.to_string().contains("spare"), "{error}");
+        Ok(())
+    })
+}
+
+/// Gives the router the address of a cloud's name server, and starts the server.
+pub(super) fn name_server(cluster: &Cluster) -> Result<dns::Resolver> {
+    cluster.router().ip("address add 10.0.0.2/32 dev lo")?;
+    dns::Resolver::start(cluster.router(), [10, 0, 0, 2].into())
+}
