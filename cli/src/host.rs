@@ -57,7 +57,7 @@ impl FromStr for Host {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.strip_prefix("unix://") {
+        match text.strip_prefix("unix://").or(text.starts_with('/').then_some(text)) {
             Some(path) if path.starts_with('/') && path.len() > 1 => Ok(Self::Socket(PathBuf::from(path))),
             Some(_) => Err(format!("the path must be absolute, as in unix://{DEFAULT}")),
             None => Err(format!("only unix:///PATH is supported, as in unix://{DEFAULT}")),

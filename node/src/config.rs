@@ -329,7 +329,7 @@ fn read_file(path: &Path) -> Result<Options, ConfigError> {
 fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
     let config = Config {
         data_dir: given.data_dir.or(file.data_dir).map_or_else(|| "/var/lib/pontoon".into(), value::path),
-        socket: given.socket.or(file.socket).map_or_else(|| "/run/pontoon/pontoon.sock".into(), value::path),
+        socket: own_socket("socket", given.socket.or(file.socket), "/run/pontoon/pontoon.sock")?,
         listen: given.listen.or(file.listen).unwrap_or_else(|| ([0u16; 8], DEFAULT_PEER_PORT).into()),
         vxlan_port: given.vxlan_port.or(file.vxlan_port).unwrap_or(DEFAULT_VXLAN_PORT),
         tunnel: TunnelOptions {
@@ -350,8 +350,19 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
     Ok(config)
 }
 
+/// Returns the path of a socket that the daemon opens. The path may be written as an address for clients.
+fn own_socket(option: &'static str, given: Option<PathBuf>, default: &str) -> Result<PathBuf, ConfigError> {
+    let path = given.map_or_else(|| default.into(), value::path);
+    let Some(text) = path.to_str() else { return Ok(path) };
+    if switch(text).is_ok() || text.starts_with("~/") {
+        let why = "use an absolute path; the socket cannot be switched off, except with docker = \"off\" for Docker's";
+        return Err(ConfigError::Value { option, value: text.to_owned(), why });
+    }
+    Ok(text.strip_prefix("unix://").unwrap_or(text).into())
+}
+
 fn docker(socket: Option<PathBuf>, plugin: Option<PathBuf>) -> Result<Option<DockerConfig>, ConfigError> {
-    let plugin = plugin.map_or_else(|| "/run/docker/plugins/pontoon.sock".into(), value::path);
+    let plugin = own_socket("docker-plugin", plugin, "/run/docker/plugins/pontoon.sock")?;
     let socket = socket.map_or_else(|| DOCKER_SOCKET.into(), value::path);
     let text = socket.to_string_lossy();
     let socket = match (switch(&text), text.split_once("://")) {
@@ -395,6 +406,7 @@ fn address(
 }
 
 fn log_level(given: Option<String>) -> Result<String, ConfigError> {
+    let given = given.filter(|text| !text.trim().is_empty());
     let Some(value) = given else { return Ok("info,openraft=error,netlink_proto=off".into()) };
     let why = "use error, warn, info, debug or trace, or directives such as info,pontoon_store=debug";
     value::log_level(&value).ok_or(ConfigError::Value { option: "log-level", value, why })

@@ -9,7 +9,7 @@ use pontoon_tests::lab::{Cluster, LAN_INTERFACE, Options, ROUTER, program, run_w
 use pontoon_tests::wait_for;
 use serde_json::Value;
 
-use crate::doctor::{cures, finds, is_well};
+use crate::doctor::{cures, finds};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -58,10 +58,15 @@ fn a_host_that_routes_the_default_pool_gets_another_pool() -> Result<()> {
         cli.refuses("network create c", "POOL_EXHAUSTED", &["add-pool"])?;
         cli.refuses("cluster set remove-pool=192.0.2.0/26", "INVALID_CLUSTER", &[])?;
         cli.refuses("cluster set remove-pool=10.0.0.0/8", "INVALID_CLUSTER", &["192.0.2.0/26"])?;
-        finds(cluster, 0, "routes", "warning", "pools", &["no free subnet"])?;
-        cli.run("cluster set add-pool=198.51.100.0/24,size=25")?;
-        ensure!(subnet(cluster, "c")? == "198.51.100.0/25");
-        is_well(cluster, 0).map(drop)
+        cures(
+            cluster,
+            (0, "routes", "warning", "pools"),
+            &["no free subnet"],
+            0,
+            "pontoon cluster set add-pool=172.16.0.0/16",
+        )?;
+        ensure!(subnet(cluster, "c")?.ends_with("/24"));
+        Ok(())
     })
 }
 

@@ -38,8 +38,8 @@ pub(crate) struct InitArgs {
     pub(crate) first: FirstNodeArgs,
     /// Address range for the subnets of networks; may be repeated; if this host uses the default, another range is
     /// chosen [default: 10.0.0.0/8]
-    #[arg(long = "pool", value_name = "CIDR")]
-    pub(crate) pools: Vec<String>,
+    #[arg(long = "pool", value_name = "CIDR", value_parser = pool)]
+    pub(crate) pools: Vec<Pool>,
     /// Prefix length of the subnets from the pools
     #[arg(long, value_name = "N", requires = "pools", default_value_t = 24, value_parser = number(0..))]
     pub(crate) pool_prefix: u32,
@@ -234,9 +234,7 @@ impl FromStr for Setting {
             ("rotate-keys", _) => days(typed)
                 .map(Self::RotateKeys)
                 .ok_or_else(|| "rotate-keys must be a number of days, such as 30, or off".to_owned()),
-            ("add-pool", _) => pool(&value)
-                .map(Self::AddPool)
-                .ok_or_else(|| "add-pool must be CIDR or CIDR,size=N, such as 172.28.0.0/16,size=24".to_owned()),
+            ("add-pool", _) => Ok(Self::AddPool(pool(&value)?)),
             ("remove-pool", _) => Ok(Self::RemovePool(value)),
             _ => Err("unknown setting: use voters, replace-after, fast-path, encryption, rotate-keys, add-pool or \
                       remove-pool"
@@ -253,8 +251,10 @@ fn days(text: &str) -> Option<u32> {
     u32::try_from(seconds / DAY).ok().filter(|days| *days > 0 && seconds.is_multiple_of(DAY))
 }
 
-/// Parses a pool. The prefix length 0 selects the default.
-fn pool(text: &str) -> Option<Pool> {
+/// Parses a pool, also in the form of dockerd's `--default-address-pool`. The prefix length 0 selects the default.
+fn pool(text: &str) -> Result<Pool, &'static str> {
     let (cidr, size) = text.split_once(',').unwrap_or((text, "size=0"));
-    Some(Pool { cidr: trimmed(cidr).to_owned(), prefix: trimmed(size).strip_prefix("size=")?.parse().ok()? })
+    let prefix = trimmed(size).strip_prefix("size=").and_then(|size| size.parse().ok());
+    let prefix = prefix.ok_or("use CIDR or CIDR,size=N, such as 172.28.0.0/16,size=24")?;
+    Ok(Pool { cidr: trimmed(cidr).trim_start_matches("base=").to_owned(), prefix })
 }

@@ -6,8 +6,8 @@ use clap::error::{ContextKind, ErrorKind};
 use pontoon_proto::JoinToken;
 use pontoon_proto::value::switch;
 
-/// Options whose value is optional. clap takes their value only after a `=`.
-const SWITCHES: [&str; 2] = ["--encrypted", "--ipv4"];
+/// Options that state a property. clap takes their value only after a `=`, and would take the next word for a name.
+const SWITCHES: [&str; 6] = ["--encrypted", "--ipv4", "--ipv6", "--internal", "--voter-only", "--behind-nat"];
 
 /// Joins words that belong together: an option and its switch, and the lines of a wrapped token.
 pub(super) fn joined(words: &[OsString]) -> Vec<OsString> {

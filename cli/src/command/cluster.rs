@@ -15,7 +15,8 @@ use crate::session::{Kind, Session, V0_2, V0_3};
 use crate::{render, secret};
 
 pub(super) async fn init(args: &InitArgs, session: &Session, output: &Output) -> Result<(), Failure> {
-    let pools = args.pools.iter().map(|cidr| Pool { cidr: cidr.clone(), prefix: args.pool_prefix }).collect();
+    let sized = |pool: Pool| Pool { prefix: if pool.prefix == 0 { args.pool_prefix } else { pool.prefix }, ..pool };
+    let pools = args.pools.iter().cloned().map(sized).collect();
     let request = InitRequest { pools, seeds: args.seeds.clone(), ..first_node(&args.first, session).await? };
     let answer = session.call(Kind::WORK, "creating the cluster", session.cluster().init(request)).await?;
     output.warnings(&answer.warnings);

@@ -5,6 +5,7 @@ use pontoon_proto::v1::{
     ConfigureNetworkRequest, CreateNetworkRequest, InspectNetworkRequest, ListNetworksRequest, Network, NetworkView,
     ReadOptions, RemoveNetworkRequest, Reservation,
 };
+use pontoon_proto::value;
 
 use super::{each, line};
 use crate::args::{CreateArgs, LabelChange, NetworkCommand, Pair, SetArgs, accepts, map};
@@ -35,6 +36,8 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         (args.encrypted == Some(true), "--encrypted", V0_2),
         (args.description.is_some(), "--description", V0_3),
         (args.mtu == Some(0), "--mtu auto", V0_3),
+        (args.subnets.iter().any(|subnet| subnet.starts_with("0.0.0.0/")), "a subnet by its size", V0_3),
+        (args.labels.iter().any(is_new_switch), "another value than true in a label of Pontoon", V0_3),
     ];
     session.require(&options).await?;
     let request = CreateNetworkRequest {
@@ -68,6 +71,11 @@ fn check_encrypted(wanted: Option<bool>, network: Option<&Network>) -> Result<()
         Some(network) => Err(Failure::ignored(format!("network {} exists, but is not encrypted", network.name))),
         None => Ok(()),
     }
+}
+
+/// Returns whether a label of Pontoon is on, but in a form that version 0.2.0 reads as off.
+fn is_new_switch(label: &Pair) -> bool {
+    label.key == "pontoon.allow-routers" && label.value != "true" && value::switch(&label.value) == Ok(true)
 }
 
 fn reservation(pair: &Pair) -> Reservation {

@@ -87,7 +87,8 @@ fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
             line("claim", &claim.cidr, format!("by node {}", names.of(ObjectKind::Node, claim.node)))
         }
         Some(Kind::EngineNetwork(known)) => {
-            let details = format!("{}, {} containers", place(known.network, known.node, names), known.containers.len());
+            let details =
+                format!("{}, containers: {}", place(known.network, known.node, names), known.containers.len());
             line("engine-network", &known.id, details)
         }
         Some(Kind::Token(token)) => line("token", &token.id, format!("used by {} of {}", token.used, token.uses)),

@@ -52,7 +52,10 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
     })?;
     response.node_name = node.name.clone();
     response.to = node.data_addr.to_string();
-    match sender {
+    // Without a majority, the state has the old namespace of a restarted container.
+    let is_there =
+        |sender: &Sender| kernel::sandbox(&sender.sandbox.netns).is_ok_and(|now| now.key == sender.sandbox.key);
+    match sender.filter(is_there) {
         Some(sender) => from_container(sender, &mut response).await?,
         None if node.id != member.node() => from_node(daemon, &member, &node, tunnel, &mut response).await?,
         None => return Ok(response),

@@ -18,6 +18,7 @@ use crate::kernel;
 use crate::lifecycle::{lock, renewal};
 use crate::member::{Member, clock, place, report, standing};
 use crate::plan::doctor::{Finding, HostFirewall, narrow_paths, overflow};
+use crate::plan::refusals;
 use crate::plan::verdict::Reach;
 use crate::reconcile::DataPlaneStatus;
 
@@ -47,6 +48,7 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
         warnings.extend(voting::warnings(state, outlook));
     }
     warnings.extend(encryption::warnings(state));
+    warnings.extend(limited(refusals::idle_labels(state), "labels"));
     warnings
 }
 

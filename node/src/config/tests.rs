@@ -74,6 +74,9 @@ fn the_packaged_file_shows_the_defaults() {
 fn a_value_as_people_type_it_gives_the_result_of_its_clean_form() {
     let shown = |line: &str| resolve(Options::default(), parse(line).unwrap()).unwrap().to_string();
     for (key, clean, typed) in [
+        ("socket", "'/run/x.sock'", &["'unix:///run/x.sock'"][..]),
+        ("log_level", "'info,openraft=error,netlink_proto=off'", &["''", "' '"]),
+        ("log_level", "'warn,openraft=error,netlink_proto=off,inof=debug'", &["'inof=debug'"]),
         ("log_level", "'warn'", &["'warning'", "'WARN'", "' Warning '"][..]),
         ("log_level", "'debug,h2=warn,pontoon_store'", &["'Debug, h2 = WARNING, pontoon_store,'"]),
         ("docker", "'off'", &["'OFF'", "false", "'no'"]),
@@ -129,6 +132,8 @@ fn values_out_of_range_are_refused_by_name() {
         ("metrics = '7302'", "metrics"),
         ("docker = 'disabled'", "docker"),
         ("docker = 'tcp://127.0.0.1:2375'", "docker"),
+        ("docker_plugin = 'off'", "docker-plugin"),
+        ("socket = '~/x.sock'", "socket"),
         ("log_level = 'verbose'", "log-level"),
         ("log_level = 'inof,openraft=error'", "log-level"),
         ("log_level = 'openraft=loud'", "log-level"),

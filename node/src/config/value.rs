@@ -120,7 +120,7 @@ pub(super) fn path(path: PathBuf) -> PathBuf {
 /// source. The filter would take such a word for a source, and log nothing.
 pub(super) fn log_level(text: &str) -> Option<String> {
     let level = |word: &str| {
-        let word = keyword(word).replace("warning", "warn");
+        let word = keyword(word).replace("warning", "warn").replace("false", "off");
         (!word.is_empty() && word.parse::<LevelFilter>().is_ok()).then_some(word)
     };
     let directive = |text: &str| match text.rsplit_once('=') {
@@ -131,5 +131,10 @@ pub(super) fn log_level(text: &str) -> Option<String> {
         None => level(text),
     };
     let directives = text.split(',').map(trimmed).filter(|text| !text.is_empty()).map(directive);
-    Some(directives.collect::<Option<Vec<_>>>()?.join(",")).filter(|spec| EnvFilter::try_new(spec).is_ok())
+    let mut directives = directives.collect::<Option<Vec<_>>>()?;
+    // Without a level for all sources, a mistyped source would silence the warnings, too.
+    if directives.iter().all(|directive| level(directive).is_none()) {
+        directives.insert(0, "warn,openraft=error,netlink_proto=off".to_owned());
+    }
+    Some(directives.join(",")).filter(|spec| EnvFilter::try_new(spec).is_ok())
 }

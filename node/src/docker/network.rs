@@ -159,7 +159,8 @@ fn wanted_network(
             "use -o mtu=N, -o vni=N, -o encrypted, or these keys in driver_opts",
         ));
     }
-    let number = |name: &str| options.get(name).map(|value| number_of(name, value)).transpose();
+    let is_given = |value: &&Value| keyword(&option_text(value)) != "auto";
+    let number = |name: &str| options.get(name).filter(is_given).map(|value| number_of(name, value)).transpose();
     let vni = number("vni")?.map(|vni| {
         let message = format!("{vni} is not a valid VNI");
         Vni::new(vni).ok_or_else(|| DaemonError::new(Reason::InvalidName, message, "use a number from 1 to 16777215"))

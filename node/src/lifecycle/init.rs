@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ipnet::Ipv6Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use pontoon_proto::value::trimmed;
 use pontoon_proto::{DEFAULT_PEER_PORT, JoinToken, v1};
 use pontoon_store::model::admin::Origin;
@@ -215,13 +215,14 @@ impl From<AuthorityError> for DaemonError {
     }
 }
 
-/// Parses a pool of a request.
+/// Parses a pool of a request. Without a prefix length, the pool has /24s, or is one smaller subnet.
 pub(crate) fn parse_pool(pool: &v1::Pool) -> Result<Pool, DaemonError> {
     let invalid =
         |what: String| DaemonError::new(Reason::InvalidCluster, what, "use a range such as 10.0.0.0/8, in /24s");
-    let cidr = trimmed(&pool.cidr).parse().map_err(|_| invalid(format!("{:?} is not an IPv4 prefix", pool.cidr)))?;
+    let cidr: Ipv4Net =
+        trimmed(&pool.cidr).parse().map_err(|_| invalid(format!("{:?} is not an IPv4 prefix", pool.cidr)))?;
     let prefix = u8::try_from(pool.prefix).map_err(|_| invalid(format!("{} is not a prefix length", pool.prefix)))?;
-    Ok(Pool { cidr, prefix })
+    Ok(Pool { cidr, prefix: if prefix == 0 { cidr.prefix_len().max(24) } else { prefix } })
 }
 
 /// Returns a random /48 of fd00::/8, with 40 random bits (RFC 4193, section 3.2).

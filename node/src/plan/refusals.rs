@@ -59,6 +59,17 @@ pub(crate) fn check_labels(labels: &Labels) -> Result<(), Rejection> {
     })
 }
 
+/// Returns a warning for each mistyped label of Pontoon. An engine tells a network's labels too late for a refusal.
+pub(crate) fn idle_labels(state: &State) -> impl Iterator<Item = String> {
+    let labels = state.networks.values().flat_map(|network| network.labels.iter().map(move |label| (network, label)));
+    labels.filter_map(|(network, (key, text))| {
+        let is_meant = value::keyword(key).replace('_', "-") == ALLOW_ROUTERS;
+        (is_meant && (key != ALLOW_ROUTERS || value::switch(text).is_err())).then(|| {
+            format!("label {key}={text} of network {} has no effect: use {ALLOW_ROUTERS}=true or false", network.name)
+        })
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use pontoon_store::model::id::EndpointId;
@@ -67,6 +78,17 @@ mod tests {
     use super::*;
     use crate::plan::desired::with_interface;
     use crate::plan::tests::small_state;
+
+    #[test]
+    fn a_mistyped_label_of_pontoon_is_a_warning() {
+        let mut state = small_state();
+        for (key, text, warnings) in
+            [(ALLOW_ROUTERS, "Yes", 0), (ALLOW_ROUTERS, "ja", 1), ("pontoon.allow_routers", "1", 1)]
+        {
+            state.networks.values_mut().next().unwrap().labels = [(key.to_owned(), text.to_owned())].into();
+            assert_eq!(idle_labels(&state).count(), warnings, "{key}={text}");
+        }
+    }
 
     #[test]
     fn container_1023_of_a_network_on_one_host_is_refused() {

@@ -2,8 +2,11 @@
 
 use super::random::fixed_log;
 use crate::codec::{decode_entry, decode_snapshot, encode_entry, encode_snapshot};
+use crate::model::command::Command;
 use crate::model::entry::Entry;
+use crate::model::id::NodeId;
 use crate::model::state::State;
+use crate::model::time::Timestamp;
 
 /// Returns the entries of a log, each with the state before the entry.
 fn steps() -> Vec<(State, Entry)> {
@@ -31,6 +34,15 @@ fn fuzz_log_entry() {
         let stored = encode_snapshot(&state);
         assert!(decode_snapshot(&stored).is_ok_and(|read| encode_snapshot(&read) == stored), "after {entry:?}");
     });
+}
+
+/// The state had another hash after a restart.
+#[test]
+fn a_certificate_without_an_authority_leaves_a_state_that_the_disk_can_hold() {
+    let (mut state, entry) = steps().swap_remove(1);
+    let command = Command::ReportCertificate { node: NodeId(1), authority: 0, until: Timestamp(68) };
+    assert!(state.apply(state.applied_index + 1, &Entry { command, ..entry }).result.is_ok());
+    assert_eq!(decode_snapshot(&encode_snapshot(&state)).unwrap().hash(), state.hash());
 }
 
 #[test]

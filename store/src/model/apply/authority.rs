@@ -55,7 +55,9 @@ impl Changing<'_> {
         until: Timestamp,
     ) -> Result<Outcome, Rejection> {
         let old = self.node(id)?;
-        let node = Node { certificate: Some(NodeCertificate { authority, until }), ..old.clone() };
+        // On disk, the number 0 means that the node has no certificate.
+        let certificate = (authority != 0).then_some(NodeCertificate { authority, until });
+        let node = Node { certificate, ..old.clone() };
         if node != *old {
             self.put_node(node);
         }
