@@ -287,7 +287,7 @@ impl Authority {
 }
 
 /// Reads a key pair from a PKCS #8 document.
-pub(super) fn key_pair(document: &[u8]) -> Result<KeyPair, rcgen::Error> {
+fn key_pair(document: &[u8]) -> Result<KeyPair, rcgen::Error> {
     KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(document), &PKCS_ED25519)
 }
 

@@ -166,12 +166,14 @@ impl NodeKey {
     ///
     /// # Errors
     ///
-    /// Anything but an Ed25519 key pair.
+    /// Anything but an Ed25519 key pair, or the key of a context file. Such a key serves only a client.
     pub fn from_pkcs8(document: &[u8]) -> Result<Self, KeyError> {
-        let key = any_eddsa_type(&PrivatePkcs8KeyDer::from(document)).map_err(KeyError::Tls)?;
-        let own = authority::own(&authority::key_pair(document)?)?;
+        let der = PrivatePkcs8KeyDer::from(document);
+        let key = any_eddsa_type(&der).or_else(|error| any_ecdsa_type(&der.clone_key().into()).map_err(|_| error));
+        let key = key.map_err(KeyError::Tls)?;
+        let own = authority::own(&rcgen::KeyPair::try_from(&der)?)?;
         let none = || KeyError::Tls(rustls::Error::General("the key pair has no public key".into()));
-        let public = certificate::public_key(&own).map_err(|_| none())?;
+        let public = certificate::client_key(&own).map_err(|_| none())?;
         let shown = Arc::new(CertifiedKey::new(vec![CertificateDer::from(own.clone())], Arc::clone(&key)));
         let now = RwLock::new(Now { shown, certified: None, authorities: Vec::new(), for_clients: None });
         let credentials = Arc::new(Credentials { key, now, generation: watch::channel(0).0 });
