@@ -125,10 +125,16 @@ fn two_hosts_come_back_after_they_have_shut_down_together_or_in_turn() -> Result
 fn an_old_daemon_takes_over_the_only_vote_until_the_promoted_node_is_back() -> Result<()> {
     run_with(hosts(2), |cluster| {
         cluster.daemon(1).term()?;
+        std::fs::remove_dir_all(cluster.daemon(1).data_dir())?;
         cluster.daemon(1).options_mut().program = Some(crate::upgrade::OLD);
         cluster.daemon(1).up()?;
-        cluster.form()?;
+        // The founder is old, because a cluster refuses daemons below its feature level.
+        let created = cluster.cli(1).run(&format!("init --advertise {} --name h2", cluster.advertise(1)))?;
+        cluster.set_token(created["join_token"].as_str().unwrap_or_default());
+        cluster.join(0, 1)?;
+        cluster.wait_all_ready()?;
         cluster.cli(0).run("node promote h1")?;
+        wait_voters(cluster, 0, "h1 to vote alone", |voters| voters.iter().eq(["h1"]))?;
         shut_down(cluster, &[0])?;
         wait_for("h1 to be down", CHANGE, || {
             let nodes = cluster.cli(1).run("node ls")?.to_string();
