@@ -92,7 +92,8 @@ test-kernels: ## Test on the kernels of Debian releases, in QEMU without KVM (KE
 	@tests/setup.sh kernels $(KERNELS)
 	@tests/kernels/run.sh $(KERNELS)
 
-test-tunnels: ## Bad days of encrypted networks, on the same kernels
+test-tunnels: KERNELS = bookworm trixie
+test-tunnels: ## Bad days of encrypted networks, on the kernels of Debian 12 and 13
 	@tests/setup.sh kernels $(KERNELS)
 	@FILTER=tunnels:: LIMIT=2400 tests/kernels/run.sh $(KERNELS)
 

@@ -325,6 +325,18 @@ fn the_programs_of_cargo_install_connect_two_hosts_and_survive_a_hang_and_a_rebo
     })
 }
 
+/// By default, systemd gives up after five starts.
+fn the_unit_never_gives_up_and_may_bind_a_low_port(machine: &Machine) -> Result<()> {
+    let configure =
+        |line: &str| machine.run(&format!("mkdir -p /etc/pontoon && echo '{line}' >/etc/pontoon/pontoon.toml"));
+    configure("page = \"192.0.2.1:80\"")?;
+    machine.run("systemctl restart --no-block pontoond")?;
+    let limit = std::time::Duration::from_secs(40);
+    wait_for("seven restarts", limit, || machine.run("test $(systemctl show -P NRestarts pontoond) -ge 7"))?;
+    machine.run("ip address add 192.0.2.1/32 dev lo")?;
+    wait_for("the daemon", limit, || machine.run("pontoon status && ss -Hltn | grep 192.0.2.1:80")).map(drop)
+}
+
 #[test]
 fn the_files_of_make_install_connect_two_hosts() -> Result<()> {
     let build = |machine: &Machine| {
@@ -334,7 +346,7 @@ fn the_files_of_make_install_connect_two_hosts() -> Result<()> {
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     };
-    without_a_package("From a clone", build, |_| Ok(()))
+    without_a_package("From a clone", build, |machines| the_unit_never_gives_up_and_may_bind_a_low_port(&machines[1]))
 }
 
 #[test]

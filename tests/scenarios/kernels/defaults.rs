@@ -63,8 +63,11 @@ fn forty_containers_that_talk_to_each_other_lose_nothing() -> Result<()> {
         println!("{arrived} of 1560 datagrams arrived");
         ensure!(arrived == 1560);
 
+        // The kernel may make room by removing old entries, which the second round needs again.
         fs::write(LIMIT, "1024")?;
-        let _ = sockets[0].send_to(b"hello", "10.0.0.250:7");
+        fs::write(LIMIT.replace("thresh3", "thresh2"), "512")?;
+        sockets.iter().for_each(|socket| drop(socket.send_to(b"hello", "10.0.0.250:7")));
+        all_to_all(&sockets)?;
         let found = cluster.cli(0).command("doctor")?.output()?;
         fs::write(LIMIT, "65536")?;
         ensure!(String::from_utf8(found.stdout)?.contains("neighbour table for ipv4 was full"));
