@@ -23,8 +23,8 @@ manifest() {
 
 rm -rf "$copy"/{proto,store,node}
 mkdir -p "$copy"/{proto,store,node}/src
-cp -r --parents Cargo.lock rust-toolchain.toml store/src/model node/src/plan node/src/kernel/memory.rs "$copy"
-manifest proto >"$copy/proto/Cargo.toml"
+cp -r --parents Cargo.lock rust-toolchain.toml proto/src/value.rs store/src/model node/src/plan node/src/kernel/memory.rs "$copy"
+manifest proto jiff thiserror >"$copy/proto/Cargo.toml"
 manifest store data-encoding ipnet jiff thiserror >"$copy/store/Cargo.toml"
 manifest node ipnet parking_lot pontoon-proto pontoon-store proptest thiserror >"$copy/node/Cargo.toml"
 
@@ -35,6 +35,7 @@ debug = false
 END
 
 item proto/src/lib.rs 'DEFAULT_[A-Z]*_PORT' >"$copy/proto/src/lib.rs"
+echo 'pub mod value;' >>"$copy/proto/src/lib.rs"
 
 cat >"$copy/store/src/lib.rs" <<END
 pub mod model;

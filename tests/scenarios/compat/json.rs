@@ -44,6 +44,7 @@ pub(super) const USING: &str = "
     h1 lease ls --filter network=n --filter node=h1 --filter state=active
     h1 lease inspect 10.9.0.9
     h1 dns query web --network n
+    h1 ps --all
     h1 ping h2
     h1 token create
     h1 token rotate $TOKEN_ID
