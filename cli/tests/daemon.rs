@@ -503,3 +503,11 @@ fn a_recovery_has_to_be_forced() {
     );
     assert!(run(&daemon, "recover --force").stdout.contains("Created cluster"));
 }
+
+#[test]
+fn a_count_for_ping_gets_a_hint() {
+    let (daemon, folder) = (Daemon::start(), tempfile::tempdir().unwrap());
+    let mut ping = command(daemon.socket(), "ping -c 3 web");
+    let done = Done::from(ping.env("XDG_CONFIG_HOME", folder.path()).output().unwrap());
+    assert!(done.code == Some(1) && done.stderr.contains("the count is fixed: pontoon ping web"), "{done:?}");
+}

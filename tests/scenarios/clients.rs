@@ -33,7 +33,7 @@ fn blocks(language: &str) -> impl Iterator<Item = &str> {
 }
 
 fn on_one_host(scenario: impl FnOnce(&Cluster) -> Result<()>) -> Result<()> {
-    let daemon = DaemonOptions { args: vec!["--metrics=:7302".to_owned()], ..DaemonOptions::default() };
+    let daemon = DaemonOptions { args: vec!["--metrics=127.0.0.1:7302".to_owned()], ..DaemonOptions::default() };
     run_with(Options { hosts: 1, daemon, ..Options::default() }, |cluster| {
         cluster.form()?;
         cluster.cli(0).run("network create my-overlay")?;
