@@ -97,11 +97,13 @@ async fn list(
     let mut answer = session.call(Kind::READ, "listing nodes", session.nodes().list_nodes(request)).await?;
     answer.nodes.retain(|member| {
         let state = render::node::state_name(member).replace(' ', "-");
+        // The leader is a voter, too.
         let votes = if member.voter { "voter" } else { "" };
         member.node.iter().any(|node| {
             let id = node.id.to_string();
-            let roles = [("role", member.role()), ("role", votes)];
-            accepts(filters, &node.labels, &[roles[0], roles[1], ("id", &id), ("name", &node.name), ("state", &state)])
+            let fields =
+                [("role", member.role()), ("role", votes), ("id", &id), ("name", &node.name), ("state", &state)];
+            accepts(filters, &node.labels, &fields)
         })
     });
     output.freshness(answer.freshness.as_ref());

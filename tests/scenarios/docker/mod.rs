@@ -40,8 +40,19 @@ const NEWEST: EngineKind = EngineKind::Suite("sid");
 
 /// Runs a scenario on hosts with an engine each.
 fn on_engines(engines: &[EngineKind], scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    let options = Options { hosts: engines.len(), engines: engines.to_vec(), ..Options::default() };
-    run_with(options, |cluster| {
+    on_site(engines, |_, _| Ok(()), scenario)
+}
+
+/// Runs a scenario on hosts with an engine each. `prepare` runs for each host before the start of its engine.
+fn on_site(
+    engines: &[EngineKind],
+    prepare: impl Fn(&mut Cluster, usize) -> Result<()>,
+    scenario: impl FnOnce(&mut Cluster) -> Result<()>,
+) -> Result<()> {
+    let (hosts, engines_start) = (engines.len(), EnginesStart::ByHand);
+    run_with(Options { hosts, engines: engines.to_vec(), engines_start, ..Options::default() }, |cluster| {
+        (0..hosts).try_for_each(|host| prepare(cluster, host))?;
+        cluster.start_engines()?;
         cluster.form()?;
         knows_the_engines(cluster)?;
         scenario(cluster)

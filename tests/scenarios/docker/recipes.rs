@@ -295,7 +295,7 @@ fn coolify_in_a_cloud() -> Result<()> {
         cluster.engine_mut(host).args_mut().push("--default-address-pool=base=10.0.0.0/8,size=24".to_owned());
         site::narrow(cluster, host)
     };
-    site::on_site(&ENGINES[..2], as_installed, |cluster| {
+    super::on_site(&ENGINES[..2], as_installed, |cluster| {
         let resolver = site::name_server(cluster)?;
         let mut reader = Reader { cluster, hosts: 2, token: String::new() };
         let page = read("recipes/coolify.md")?;

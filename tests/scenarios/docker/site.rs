@@ -6,22 +6,6 @@ use super::*;
 use crate::doctor::{finds, is_well};
 use crate::site::subnet;
 
-/// Runs a scenario on hosts with an engine each. `prepare` runs for each host before the start of its engine.
-pub(super) fn on_site(
-    engines: &[EngineKind],
-    prepare: impl Fn(&mut Cluster, usize) -> Result<()>,
-    scenario: impl FnOnce(&mut Cluster) -> Result<()>,
-) -> Result<()> {
-    let (hosts, engines_start) = (engines.len(), EnginesStart::ByHand);
-    run_with(Options { hosts, engines: engines.to_vec(), engines_start, ..Options::default() }, |cluster| {
-        (0..hosts).try_for_each(|host| prepare(cluster, host))?;
-        cluster.start_engines()?;
-        cluster.form()?;
-        knows_the_engines(cluster)?;
-        scenario(cluster)
-    })
-}
-
 /// Gives a host and its link the MTU 1400. The link drops larger frames in silence.
 pub(super) fn narrow(cluster: &Cluster, host: usize) -> Result<()> {
     cluster.narrow(host, 1400)?;
