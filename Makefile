@@ -130,14 +130,14 @@ soak: ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must sta
 	@$(BUILD) --bin soak
 	PONTOON_BIN_DIR=$(DEBUG) $(ROOT) $(DEBUG)/soak --minutes $(MINUTES) $(if $(FULL_LOAD),--full-load)
 
-mutants: ## Plant bugs in the pure folders, and check that the unit tests catch them (ARGS="--file alloc.rs")
+mutants: ## Plant bugs in the pure crates, and check that the unit tests catch them (ARGS="--file alloc.rs")
 	@tests/setup.sh mutants
 	@tests/mutants/run.sh $(ARGS)
 
 # The scripts that are newer than the check with shellcheck.
 SCRIPTS = .ci/run $(filter-out $(OLDER_SCRIPTS),$(shell git ls-files '*.sh'))
 OLDER_SCRIPTS := docs/build.sh $(addprefix packaging/,build.sh install.sh release.sh) \
-  $(addprefix tests/,demo.sh flaky.sh images/make.sh kernels/run.sh mutants/crates.sh mutants/run.sh)
+  $(addprefix tests/,demo.sh flaky.sh images/make.sh kernels/run.sh mutants/run.sh)
 
 lint: bpf-check ## Formatting, lints, documentation, licences
 	cargo fmt --all --check

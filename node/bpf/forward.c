@@ -59,7 +59,7 @@ struct map {
 
 // Ports by interface index.
 struct map PORTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(__u32), sizeof(struct port), 16384, BPF_F_NO_PREALLOC};
-// Outgoing port of each MAC. The size is MAX_SHORTCUTS of node/src/plan/fast_path.rs.
+// Outgoing port of each MAC. The size is MAX_SHORTCUTS of node/rules/src/fast_path.rs.
 struct map SHORTCUTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(struct station), sizeof(struct shortcut), 32768,
                                     BPF_F_NO_PREALLOC};
 struct map COUNTERS SEC("maps") = {BPF_MAP_TYPE_PERCPU_ARRAY, sizeof(__u32), sizeof(__u64), 2, 0};

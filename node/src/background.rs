@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_rules::observed::HostFacts;
+use pontoon_rules::switching::may_have_missed_a_switch;
 use pontoon_store::Store;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
@@ -21,8 +23,6 @@ use crate::member::switching::Switching;
 use crate::member::tunnels::TunnelTests;
 use crate::member::{AtWork, Background, Member, attach, clock, hosts, path_mtu, probe, report};
 use crate::periodic::{Periodic, repeat};
-use crate::plan::observed::HostFacts;
-use crate::plan::switching::may_have_missed_a_switch;
 use crate::reconcile::{self, StateSource};
 use crate::{docker, names};
 

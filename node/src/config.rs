@@ -16,8 +16,8 @@ use pontoon_proto::{DEFAULT_PEER_PORT, DEFAULT_TUNNEL_PORT, DEFAULT_VXLAN_PORT};
 use serde::Deserialize;
 use thiserror::Error;
 
-use crate::plan::desired::Names;
-use crate::plan::switching::TunnelOptions;
+use pontoon_rules::desired::Names;
+use pontoon_rules::switching::TunnelOptions;
 use value::{FromText, from_file};
 
 /// Default path of the configuration file. The file is optional.

@@ -13,7 +13,7 @@ use pontoon_store::model::object::Route;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::plan::observed::HostFacts;
+use pontoon_rules::observed::HostFacts;
 pub(crate) use silence::{CLUSTER_TIMEOUT, Silence};
 
 /// Maximum age of a created container that is expected to start next. `docker run` starts a container within a second,

@@ -7,11 +7,11 @@ use ipnet::IpNet;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use nix::unistd::gethostname;
+use pontoon_rules::doctor::HostAddress;
 use pontoon_store::model::rejection::Reason;
 
 use crate::config::value::ip;
 use crate::error::{DaemonError, ErrorKind};
-use crate::plan::doctor::HostAddress;
 
 /// Returns the host name up to the first dot.
 pub fn name() -> Result<String, DaemonError> {

@@ -32,7 +32,6 @@ pub mod log;
 pub mod member;
 mod names;
 mod periodic;
-pub mod plan;
 pub mod reconcile;
 pub mod serve;
 mod systemd;
@@ -54,6 +53,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
+
+pub use pontoon_rules as plan;
 
 use config::Config;
 use daemon::Daemon;

@@ -6,10 +6,8 @@
 
 mod cadence;
 mod change_log;
-pub mod codec;
 mod disk;
 mod join;
-pub mod model;
 mod port;
 mod raft;
 pub mod repeats;
@@ -31,6 +29,7 @@ pub use change_log::{Changes, Compacted, KeptObject};
 pub use disk::durable::write_durably;
 pub use disk::witness::Witness;
 pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, has_same_key, hello, hello_member};
+pub use pontoon_model::{self as model, MAX_COMMAND_BYTES, codec};
 pub use port::warnings::WARNING_LIFE;
 pub use port::{PeerServer, StoreSlot};
 pub use raft::guard::StateGuard;
@@ -48,10 +47,6 @@ pub use tls::{
     KeyError, NodeKey, PresentedChain, PublicKey, server_name,
 };
 pub use watch::{RemoteWatch, WatchError, WatchReason, Watching};
-
-/// Maximum size of an encoded command, in bytes. The limit is far below the 8 MiB of a message, because a message
-/// between members carries several commands.
-pub const MAX_COMMAND_BYTES: usize = 256 << 10;
 
 /// Returns the cluster and the member that own the log in a store's folder. `None`: no log, or an unreadable header.
 ///

@@ -7,60 +7,12 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
+pub use crate::model::health::{TaskReport, TaskState};
 use crate::model::time::Timestamp;
-
-/// Activity of a task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TaskState {
-    /// The task waits for work.
-    Idle,
-    /// The task is working.
-    Running,
-    /// The last run failed, and the task will retry.
-    Failing,
-    /// The task has ended.
-    Stopped,
-}
-
-/// Status of a background task.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TaskReport {
-    /// Name.
-    pub name: String,
-    /// Activity.
-    pub state: TaskState,
-    /// Number of runs.
-    pub runs: u64,
-    /// Number of failed runs.
-    pub failures: u64,
-    /// Error of the last run. `None` after a success.
-    pub last_error: Option<String>,
-    /// Start of the last run. `None`: no run yet.
-    pub last_run: Option<Timestamp>,
-    /// Time since when every run has failed.
-    pub failing_since: Option<Timestamp>,
-}
 
 /// Minimum run time that counts as a success. If a run fails after this time, the failure begins a new series of
 /// failures.
 const WORKED: Duration = Duration::from_secs(60);
-
-impl TaskReport {
-    /// Returns how long the task has been failing. `None` if the current run has lasted for [`Self::FAILING`].
-    pub fn failing(&self, now: Timestamp) -> Option<Duration> {
-        let works = self.state == TaskState::Running && self.has_run_for(Self::FAILING, now);
-        self.failing_since.filter(|_| !works).map(|since| now.since(since))
-    }
-
-    /// Returns whether the last run began at least `time` ago.
-    fn has_run_for(&self, time: Duration, now: Timestamp) -> bool {
-        self.last_run.is_some_and(|began| now.since(began) >= time)
-    }
-
-    /// Time after which a failing task needs attention. An election takes less time, so failures during an election are
-    /// ignored.
-    pub const FAILING: Duration = Duration::from_secs(10);
-}
 
 /// Status of all tasks of a daemon. Clones share the status.
 #[derive(Clone)]

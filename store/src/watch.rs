@@ -323,8 +323,8 @@ fn wanted(changes: &Changes, interest: &Interest) -> Option<Event> {
 mod tests {
     use super::*;
     use crate::model::command::Command;
+    use crate::model::fixtures::world::{World, named};
     use crate::model::id::EndpointId;
-    use crate::model::tests::{World, named};
     use crate::model::time::Timestamp;
 
     fn small_state() -> State {

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Runs cargo-mutants on a copy of the pure folders, and compares the missed mutants with missed.txt. The arguments go to
+# Runs cargo-mutants on the pure crates, and compares the missed mutants with missed.txt. The arguments go to
 # cargo-mutants: `--file alloc.rs` selects a file, and `--iterate` skips the mutants that earlier runs have caught.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+# The mutants are planted in a copy of the checkout, which keeps its build between runs.
 copy=$(realpath -m "${CARGO_TARGET_DIR:-$here/../../target}")/mutants
-"$here/crates.sh" "$copy"
+mkdir -p "$copy"
+(cd "$here/../.." && git ls-files -z --cached --others --exclude-standard | xargs -0 cp -a --parents -t "$copy")
 cd "$copy"
 
 # These settings save time for each mutant. RUSTC_BOOTSTRAP allows the option --fail-fast of the test harness.
@@ -19,8 +21,8 @@ ulimit -v $((8 << 20)) -c 0
 slow=(--skip thousand --skip steps_come_to_an_end --skip the_latest_are_kept)
 
 status=0
-cargo-mutants mutants --in-place --no-shuffle --package pontoon-store --package pontoon-node --cargo-arg=--lib \
-  --exclude lib.rs --exclude fixtures.rs "$@" -- -- -Zunstable-options --fail-fast "${slow[@]}" || status=$?
+cargo-mutants mutants --in-place --no-shuffle --package pontoon-model --package pontoon-rules --cargo-arg=--lib \
+  --exclude '**/fixtures*/**' --exclude fixtures.rs --exclude memory.rs --exclude '**/codec/**' "$@" -- -- -Zunstable-options --fail-fast "${slow[@]}" || status=$?
 # Status 2 reports missed mutants, and status 3 reports timeouts.
 [[ $status == [023] ]] || exit "$status"
 

@@ -7,10 +7,12 @@ use crate::files::Tree;
 use crate::{expect_found, expect_none};
 
 /// Allowed dependencies between the crates of the workspace. `tests` may use all crates.
-const MAY_USE: [(&str, &[&str]); 4] = [
+const MAY_USE: [(&str, &[&str]); 6] = [
     ("proto/Cargo.toml", &[]),
-    ("store/Cargo.toml", &["pontoon-proto"]),
-    ("node/Cargo.toml", &["pontoon-proto", "pontoon-store"]),
+    ("store/model/Cargo.toml", &["pontoon-proto"]),
+    ("store/Cargo.toml", &["pontoon-proto", "pontoon-model"]),
+    ("node/rules/Cargo.toml", &["pontoon-proto", "pontoon-model"]),
+    ("node/Cargo.toml", &["pontoon-proto", "pontoon-store", "pontoon-rules"]),
     ("cli/Cargo.toml", &["pontoon-proto"]),
 ];
 
@@ -23,7 +25,7 @@ fn wrong_way(tree: &Tree) -> Vec<String> {
         for (_, text) in tree.all().filter(|(known, _)| *known == path) {
             for (name, _) in dependencies(text, &ALL[..2]) {
                 if name.starts_with("pontoon-") && !allowed.contains(&name.as_str()) {
-                    offences.push(format!("{path}: {name} is not below it (proto ← store ← node; cli → proto)"));
+                    offences.push(format!("{path}: {name} is not below it (see ARCHITECTURE.md)"));
                 }
             }
         }

@@ -126,5 +126,5 @@ fn comments_and_text_are_blanked() {
 #[test]
 fn the_repository_is_found() {
     let tree = Tree::read();
-    assert!(tree.has("Cargo.toml") && tree.has("store/src/model") && !tree.has("target"));
+    assert!(tree.has("Cargo.toml") && tree.has("store/model") && !tree.has("target"));
 }

@@ -31,7 +31,6 @@ const HOUSES: [(&str, &[&str]); 2] = [
             "kernel",
             "log",
             "config",
-            "plan",
             "identity",
         ],
     ),
@@ -51,9 +50,7 @@ const HOUSES: [(&str, &[&str]); 2] = [
             "tasks",
             "repeats",
             "thread_safe",
-            "codec",
             "rt",
-            "model",
         ],
     ),
 ];
@@ -116,6 +113,6 @@ fn an_import_that_runs_upward_is_found() {
         expect_found(upward, ("node/src/kernel/a.rs", line), ("node/src/api/a.rs", line));
     }
     let line = "use crate::store::Store;";
-    expect_found(upward, ("store/src/model/a.rs", line), ("store/src/port/a.rs", line));
+    expect_found(upward, ("store/src/disk/a.rs", line), ("store/src/port/a.rs", line));
     expect_found(upward, ("node/src/attic.rs", ""), ("node/src/kernel/tests.rs", "use crate::member::Member;"));
 }

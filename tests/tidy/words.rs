@@ -3,34 +3,6 @@
 use crate::files::{Tree, code};
 use crate::{expect_found, expect_none};
 
-/// Folders with pure code. Pure code computes a result from its arguments, and does nothing else.
-const PURE: [&str; 2] = ["store/src/model/", "node/src/plan/"];
-
-/// Forbidden words in pure folders: waiting, clocks, random numbers, I/O, and collections without an order.
-const IMPURE: [&str; 21] = [
-    "async",
-    "await",
-    "tokio",
-    "tonic",
-    "sled",
-    "openraft",
-    "netlink_packet_route",
-    "SystemTime",
-    "Instant",
-    "rand",
-    "std::fs",
-    "std::io",
-    "std::process",
-    "std::env",
-    "thread",
-    "HashMap",
-    "HashSet",
-    "TcpStream",
-    "UdpSocket",
-    "TcpListener",
-    "println",
-];
-
 /// Crates, and the only folders that may use each crate.
 const OWN_PLACE: [(&str, &[&str]); 10] = [
     ("openraft", &["store/src/raft", "store/src/rt"]),
@@ -53,11 +25,6 @@ const SIMULATED: [&str; 2] = ["store/src/", "node/src/reconcile"];
 
 /// The only file that may sleep.
 const SLEEPS: &str = "tests/src/wait.rs";
-
-fn impure(tree: &Tree) -> Vec<String> {
-    let pure = tree.ending(".rs").filter(|(path, _)| PURE.iter().any(|folder| path.starts_with(folder)));
-    find(pure, &IMPURE, "has no place in a pure folder")
-}
 
 fn misplaced(tree: &Tree) -> Vec<String> {
     let mut offences = Vec::new();
@@ -118,15 +85,6 @@ fn has_word(line: &str, word: &str) -> bool {
 }
 
 #[test]
-fn pure_folders_are_pure() {
-    let tree = Tree::read();
-    for folder in PURE {
-        assert!(tree.has(folder.trim_end_matches('/')), "there is no {folder}: this rule guards nothing");
-    }
-    expect_none(&impure(&tree));
-}
-
-#[test]
 fn names_stay_in_their_places() {
     expect_none(&misplaced(&Tree::read()));
 }
@@ -150,16 +108,6 @@ fn simulated_programs_take_the_same_steps_again() {
 fn a_select_in_any_order_is_found() {
     let ordered = "fn f() {\n select! {\n  biased;\n  () = a => {}\n }\n}";
     expect_found(unordered, ("store/src/a.rs", "select! { () = a => {} }"), ("store/src/a.rs", ordered));
-}
-
-#[test]
-fn impurity_is_found() {
-    for word in IMPURE {
-        let line = format!("use x::{word}::y;");
-        let other = format!("// {word}\nuse x::a{word}::y;");
-        expect_found(impure, ("node/src/plan/a.rs", &line), ("store/src/model/a.rs", &other));
-    }
-    expect_found(impure, ("store/src/model/deep/a.rs", "async fn f() {}"), ("store/src/raft/a.rs", "async fn f() {}"));
 }
 
 #[test]

@@ -8,6 +8,12 @@ use std::time::Duration;
 
 use pontoon_proto::v1;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
+use pontoon_rules::doctor::{
+    self, Check, ClusterPlace, EngineLook, EngineSettings, FeatureTest, Finding, Greeting, HostLook, PathSizes,
+    PluginLook, peer_port, vxlan_port,
+};
+use pontoon_rules::fast_path::data_paths;
+use pontoon_rules::wireguard::TunnelLook;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, Node};
 use pontoon_store::rt::wall_clock;
@@ -25,12 +31,6 @@ use crate::member::Member;
 use crate::member::clock;
 use crate::member::place::with_place;
 use crate::member::{hosts, probe, switching, tunnels};
-use crate::plan::doctor::{
-    self, Check, ClusterPlace, EngineLook, EngineSettings, FeatureTest, Finding, Greeting, HostLook, Level, PathSizes,
-    PluginLook, peer_port, vxlan_port,
-};
-use crate::plan::fast_path::data_paths;
-use crate::plan::wireguard::TunnelLook;
 
 /// Diagnosis service of the admin API.
 #[derive(Debug)]
@@ -45,43 +45,6 @@ impl DiagnosisService for Diagnosis {
 
     async fn ping(&self, request: Request<v1::PingRequest>) -> Result<Response<v1::PingResponse>, Status> {
         Ok(Response::new(ping(&self.0, request.into_inner()).await?))
-    }
-}
-
-impl From<Finding> for v1::Finding {
-    fn from(finding: Finding) -> Self {
-        let check = match finding.check {
-            Check::Cluster => v1::Check::Cluster,
-            Check::Quorum => v1::Check::Quorum,
-            Check::Engine => v1::Check::Engine,
-            Check::Driver => v1::Check::Driver,
-            Check::Kernel => v1::Check::Kernel,
-            Check::Ports => v1::Check::Ports,
-            Check::Peers => v1::Check::Peers,
-            Check::Mtu => v1::Check::Mtu,
-            Check::Forwarding => v1::Check::Forwarding,
-            Check::Routes => v1::Check::Routes,
-            Check::Clock => v1::Check::Clock,
-            Check::Reconcile => v1::Check::Reconcile,
-            Check::Tasks => v1::Check::Tasks,
-            Check::Copy => v1::Check::Copy,
-            Check::Vxlan => v1::Check::Vxlan,
-            Check::Speed => v1::Check::Speed,
-            Check::Encryption => v1::Check::Encryption,
-            Check::Status => v1::Check::Status,
-        };
-        let level = match finding.level {
-            Level::Ok => v1::Level::Ok,
-            Level::Warning => v1::Level::Warning,
-            Level::Failure => v1::Level::Failure,
-        };
-        Self {
-            check: check.into(),
-            level: level.into(),
-            subject: finding.subject,
-            evidence: finding.evidence,
-            cure: finding.cure,
-        }
     }
 }
 

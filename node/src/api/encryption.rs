@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pontoon_proto::v1;
+use pontoon_rules::doctor::{self, Finding, Level};
+use pontoon_rules::wireguard::{self, TunnelLook};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::encryption::{NO_TUNNEL_HINT, RotateKeys};
@@ -16,8 +18,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::{Member, objects};
 use crate::periodic::changed;
-use crate::plan::doctor::{self, Finding, Level};
-use crate::plan::wireguard::{self, TunnelLook};
 
 /// Maximum time to wait for a switch. A lost handshake costs 5 s, and the command line waits 60 s.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(45);

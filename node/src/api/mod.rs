@@ -21,6 +21,7 @@ pub mod watch;
 use std::net::SocketAddr;
 
 use pontoon_proto::v1;
+use pontoon_rules::verdict::Reach;
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::object::Node;
 use pontoon_store::model::state::State;
@@ -29,8 +30,6 @@ use pontoon_store::{Standing, StoreStatus};
 
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
-use crate::plan::hosts::Outage;
-use crate::plan::verdict::Reach;
 
 pub(crate) use network::select_leases;
 
@@ -56,19 +55,6 @@ fn members<'a>(
         member
     };
     nodes.into_iter().map(convert).collect()
-}
-
-impl From<Outage> for v1::Outage {
-    fn from(outage: Outage) -> Self {
-        match outage {
-            Outage::HostDown => Self::HostDown,
-            Outage::DaemonDown => Self::DaemonDown,
-            Outage::DaemonHung => Self::DaemonHung,
-            Outage::PortBlocked => Self::PortBlocked,
-            Outage::DataLost => Self::DataLost,
-            Outage::OtherNode => Self::OtherNode,
-        }
-    }
 }
 
 /// Converts a node to an API message, and adds its role in the Raft membership.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pontoon_proto::v1;
 use pontoon_proto::v1::name_service_server::NameService;
+use pontoon_rules::names::Directory;
 use pontoon_store::codec::lease_view;
 use pontoon_store::model::object::{Endpoint, Network};
 use pontoon_store::model::state::State;
@@ -14,7 +15,6 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::objects;
 use crate::names::TTL;
-use crate::plan::names::Directory;
 
 /// Name service of the admin API.
 #[derive(Debug)]

@@ -7,6 +7,8 @@ use std::time::Duration;
 use ipnet::IpNet;
 use pontoon_proto::v1::network_service_server::NetworkService;
 use pontoon_proto::{v1, value};
+use pontoon_rules::engine::is_placeholder;
+use pontoon_rules::refusals;
 use pontoon_store::model::command::{Command, CreateNetwork, Outcome, WantedSubnet};
 use pontoon_store::model::id::{NetworkId, Vni};
 use pontoon_store::model::object::{Family, Lease, LeaseState, Network, NodeState};
@@ -24,8 +26,6 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::member::objects;
 use crate::member::read::ReadExtent;
-use crate::plan::engine::is_placeholder;
-use crate::plan::refusals;
 
 /// Maximum time for the report of this host's newest routes, before the cluster chooses a subnet.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use pontoon_proto::v1;
+use pontoon_rules::doctor::{PathSizes, path_sizes};
+use pontoon_rules::hosts::Outage;
+use pontoon_rules::ping::{Sender, Target, TunnelWay, find_with, tunnel_to};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::Node;
 
@@ -13,10 +16,6 @@ use crate::kernel;
 use crate::member::place::with_place;
 use crate::member::read::ReadExtent;
 use crate::member::{Member, hosts, objects, probe};
-use crate::plan;
-use crate::plan::doctor::{PathSizes, path_sizes};
-use crate::plan::hosts::Outage;
-use crate::plan::ping::{Sender, Target, TunnelWay, find_with, tunnel_to};
 
 /// Number of packets whose round-trip time is measured.
 const PACKETS: usize = 3;
@@ -112,7 +111,7 @@ async fn from_node(
         let state = member.store().state();
         let Some(own) = state.nodes.get(&member.node()) else { return Ok(()) };
         let only_votes = own.voter_only || node.voter_only;
-        (own.data_addr, !only_votes && plan::probe::vni(&state, member.node()).is_some())
+        (own.data_addr, !only_votes && pontoon_rules::probe::vni(&state, member.node()).is_some())
     };
     let times = if let Some(TunnelWay { from, to, .. }) = tunnel {
         let names = daemon.config.names();

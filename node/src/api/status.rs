@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use pontoon_proto::v1;
+use pontoon_rules::desired::Names;
+use pontoon_rules::doctor::{Check, Finding, Level};
+use pontoon_rules::fast_path;
+use pontoon_rules::verdict::{self, Condition};
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::state::State;
 use pontoon_store::model::voters;
@@ -15,10 +19,6 @@ use crate::api;
 use crate::daemon::Daemon;
 use crate::member::leader::Contact;
 use crate::member::{Member, hosts, probe, tunnels};
-use crate::plan::desired::Names;
-use crate::plan::doctor::{Check, Finding, Level};
-use crate::plan::fast_path;
-use crate::plan::verdict::{self, Condition};
 
 /// Maximum time for the tests of the other nodes. The status then shows the results so far.
 const TEST_TIMEOUT: Duration = Duration::from_secs(3);

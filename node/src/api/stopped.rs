@@ -4,13 +4,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use pontoon_proto::v1;
+use pontoon_rules::doctor::{self, Check, Finding};
 use pontoon_store::model::object::Family;
 use prost::Message;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::config::{Config, ConfigError};
-use crate::plan::doctor::{self, Check, Finding};
 use crate::{docker, kernel};
 
 /// Timeout for a connection to this host's peer port.

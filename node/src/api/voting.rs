@@ -137,7 +137,7 @@ fn rounded(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::tests::small_state;
+    use pontoon_rules::fixtures::small_state;
 
     fn outlook(voter: u64, silent: Option<u64>, successor: Option<u64>) -> Outlook {
         let silent = silent.map(Duration::from_secs);

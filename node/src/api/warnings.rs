@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::v1;
+use pontoon_rules::doctor::{Finding, HostFirewall, narrow_paths, overflow};
+use pontoon_rules::refusals;
+use pontoon_rules::verdict::Reach;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, NodeState};
 use pontoon_store::model::state::State;
@@ -17,9 +20,6 @@ use crate::error::NOT_HEARD_HINT;
 use crate::kernel;
 use crate::lifecycle::{lock, renewal};
 use crate::member::{Member, clock, place, report, standing};
-use crate::plan::doctor::{Finding, HostFirewall, narrow_paths, overflow};
-use crate::plan::refusals;
-use crate::plan::verdict::Reach;
 use crate::reconcile::DataPlaneStatus;
 
 /// Maximum number of warnings about this host, or about silent nodes. Further warnings are only counted.

@@ -7,6 +7,11 @@ use futures::{Stream, stream};
 use hyper::Method;
 use ipnet::IpNet;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_rules::doctor::EngineSettings;
+use pontoon_rules::egress::{DOCKER_GATEWAY, host_of};
+use pontoon_rules::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
+use pontoon_rules::names::{NetworkKind, Observation};
+use pontoon_rules::observed::HostFacts;
 use pontoon_store::model::object::{Labels, LeaseState, Network, Subnet, Written, WrittenSubnet};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
@@ -17,11 +22,6 @@ use tracing::warn;
 use super::api::{Api, ApiError};
 use super::listed::{self, Event, Inspection, Ipam, IpamConfig};
 use super::{CLUSTER_LABEL, DRIVER, DRIVER_MTU, NETWORK_LABEL};
-use crate::plan::doctor::EngineSettings;
-use crate::plan::egress::{DOCKER_GATEWAY, host_of};
-use crate::plan::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
-use crate::plan::names::{NetworkKind, Observation};
-use crate::plan::observed::HostFacts;
 
 /// Pools of an engine without `default-address-pools` (moby: libnetwork/ipamutils).
 const DEFAULT_POOLS: [&str; 5] = ["172.17.0.0/16", "172.18.0.0/15", "172.20.0.0/14", "172.24.0.0/13", "192.168.0.0/16"];
@@ -390,7 +390,7 @@ mod tests {
             attachable: true,
             ..listed::Network::default()
         });
-        let state = crate::plan::tests::small_state();
+        let state = pontoon_rules::fixtures::small_state();
         let mut wanted = state.networks.values().next().unwrap().clone();
         wanted.subnets.truncate(1);
         wanted.subnets[0].cidr = "10.50.0.0/24".parse().unwrap();

@@ -7,6 +7,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use pontoon_rules::desired::Names;
+use pontoon_rules::engine::{
+    AddressRequest, is_cooling, is_kept_elsewhere, is_name, likeliest, may_have_again, name_decides, stands_for,
+    waits_for_name,
+};
+use pontoon_rules::observed::HostFacts;
+use pontoon_rules::refusals::check_port;
 use pontoon_store::model::command::{ClaimSubnet, Command, HoldAddress, Outcome};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Family, LeaseState, Network};
@@ -24,13 +31,6 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::{Member, WRITE_DEADLINE, report};
-use crate::plan::desired::Names;
-use crate::plan::engine::{
-    AddressRequest, is_cooling, is_kept_elsewhere, is_name, likeliest, may_have_again, name_decides, stands_for,
-    waits_for_name,
-};
-use crate::plan::observed::HostFacts;
-use crate::plan::refusals::check_port;
 
 /// Option with the purpose of a requested address.
 const ADDRESS_TYPE: &str = "RequestAddressType";

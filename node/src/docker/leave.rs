@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use pontoon_rules::engine::{EngineStep, leaving, left_behind};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::engine::{Engine, EngineError};
-use crate::plan::engine::{EngineStep, leaving, left_behind};
 
 /// Timeout of the cleanup, so that a hanging engine cannot block `pontoon leave`. An engine has some hundred networks
 /// at most, and removes a network within milliseconds.

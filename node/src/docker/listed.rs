@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_rules::engine::{Links, SeenAttachment, SeenContainer, SeenNetwork, is_name};
+use pontoon_rules::names::Inspected;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Family, Labels, Written, WrittenSubnet};
 use pontoon_store::model::service::{Health, Service};
@@ -13,8 +15,6 @@ use serde_json::Value;
 use super::ports::{exposed, published};
 use super::wire::none_is_empty;
 use super::{CLUSTER_LABEL, CLUSTER_OPTION, DRIVER, NETWORK_LABEL, NETWORK_OPTION};
-use crate::plan::engine::{Links, SeenAttachment, SeenContainer, SeenNetwork, is_name};
-use crate::plan::names::Inspected;
 
 /// `GET /version`.
 #[derive(Debug, Default, Deserialize)]

@@ -7,13 +7,13 @@ use std::process;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use pontoon_rules::doctor::{EngineLook, EngineSettings, PluginLook};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::engine::Engine;
 use crate::daemon::Daemon;
-use crate::plan::doctor::{EngineLook, EngineSettings, PluginLook};
 
 /// Timeout of the engine.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::value::{keyword, switch, trimmed};
+use pontoon_rules::engine::{Chosen, chosen, gone, is_copy, is_idle, is_unused};
+use pontoon_rules::refusals::{check_encryption, check_port};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateEndpoint, CreateNetwork, EngineRef, Outcome, WantedSubnet};
 use pontoon_store::model::id::{Mac, NetworkId, Vni};
@@ -23,8 +25,6 @@ use crate::daemon::Daemon;
 use crate::engine::CLUSTER_TIMEOUT;
 use crate::error::DaemonError;
 use crate::member::{Member, WRITE_DEADLINE, attach};
-use crate::plan::engine::{Chosen, chosen, gone, is_copy, is_idle, is_unused};
-use crate::plan::refusals::{check_encryption, check_port};
 use crate::reconcile::PassReport;
 
 /// Maximum time to report a removed container to the cluster.

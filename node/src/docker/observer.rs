@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
+use pontoon_rules::engine::is_name;
+use pontoon_rules::names::Observation;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -15,8 +17,6 @@ use super::engine::{CheckScope, Engine, EngineError};
 use super::listed::Event;
 use super::sync::EngineSync;
 use crate::engine::Starts;
-use crate::plan::engine::is_name;
-use crate::plan::names::Observation;
 
 /// Interval between complete checks of the engine. The engine drops events for a slow subscriber.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(30);

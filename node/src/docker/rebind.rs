@@ -1,6 +1,7 @@
 //! Reuse of an endpoint when its container starts again, or of a spare. The endpoint belongs to this node, so a reuse
 //! needs no majority. Without a majority, the cluster learns of the reuse later.
 
+use pontoon_rules::engine::{Waiting, is_given_up};
 use pontoon_store::model::command::{Command, Outcome, RebindEndpoint};
 use pontoon_store::model::id::Mac;
 use pontoon_store::model::object::Endpoint;
@@ -13,7 +14,6 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::member::attach;
 use crate::member::own::has_id;
 use crate::member::{Member, WRITE_DEADLINE};
-use crate::plan::engine::{Waiting, is_given_up};
 
 /// Calls `look` with the endpoints of this node's stopped containers.
 pub(super) fn waiting<R>(member: &Member, starts: &Starts, look: impl FnOnce(Waiting<'_>) -> R) -> R {

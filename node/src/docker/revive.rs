@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use pontoon_rules::engine::SeenContainer;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -12,7 +13,6 @@ use super::listed::Inspection;
 use super::observer::Observer;
 use super::plugin::UNANSWERED;
 use super::sync::EngineSync;
-use crate::plan::engine::SeenContainer;
 
 /// Time for the engine to record a failed start.
 const RECORDING_TIME: Duration = Duration::from_secs(1);

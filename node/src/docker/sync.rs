@@ -10,6 +10,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_rules::desired::Names;
+use pontoon_rules::egress::DOCKER_GATEWAY;
+use pontoon_rules::engine::{EnginePlan, EngineStep, SeenEngine, gateway_subnet, plan, withheld};
 use pontoon_store::model::command::{Command, PlaceEndpoint};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Placement, Sandbox};
@@ -31,9 +34,6 @@ use crate::kernel;
 use crate::member::journal::JournalError;
 use crate::member::{Member, WRITE_DEADLINE};
 use crate::names::Resolver;
-use crate::plan::desired::Names;
-use crate::plan::egress::DOCKER_GATEWAY;
-use crate::plan::engine::{EnginePlan, EngineStep, SeenEngine, gateway_subnet, plan, withheld};
 use orphans::Orphans;
 
 /// Delay after a failure.

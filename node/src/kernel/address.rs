@@ -10,12 +10,12 @@ use netlink_packet_route::route::{
     RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use pontoon_rules::object::{Route, SubnetRoute};
 use pontoon_store::model::object::Family;
 use rtnetlink::{AddressAddRequest, RouteMessageBuilder};
 
 use super::error::Refusal;
 use super::socket::Netlink;
-use crate::plan::object::{Route, SubnetRoute};
 
 /// Protocol number that marks our addresses and routes (IFA_PROTO, rtm_protocol). Not registered in linux/rtnetlink.h
 /// or iproute2's rt_protos.

@@ -8,6 +8,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use netlink_packet_route::link::{InfoBridgePort, InfoData, InfoKind, InfoVxlan};
+use pontoon_rules::desired::{Names, bridge_name, vxlan_name};
+use pontoon_rules::doctor::{Feature, FeatureTest, HostLook, VxlanDevice};
+use pontoon_rules::egress::DOCKER_GATEWAY;
+use pontoon_rules::object::{Bridge, BridgeUse, Firewall, Ipv6, Peer, Port, Tunnel, Vxlan};
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{Mac, Vni};
 
@@ -17,10 +21,6 @@ use super::link::{self, Link, Settings};
 use super::netns::Namespace;
 use super::socket::Netlink;
 use super::{Kernel, Linux, address, dns_redirect, offloads, ports};
-use crate::plan::desired::{Names, bridge_name, vxlan_name};
-use crate::plan::doctor::{Feature, FeatureTest, HostLook, VxlanDevice};
-use crate::plan::egress::DOCKER_GATEWAY;
-use crate::plan::object::{Bridge, BridgeUse, Firewall, Ipv6, Peer, Port, Tunnel, Vxlan};
 
 /// MTU of the interfaces in a trial.
 const MTU: u32 = 1450;

@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
+use pontoon_rules::desired::{vxlan_name, vxlan_named};
+use pontoon_rules::diff::Step;
+use pontoon_rules::fast_path::{Accelerator, Shortcut};
+use pontoon_rules::object::{Address, Bridge, BridgeUse, Object, Place, Route, Station, SubnetRoute, Veth};
+use pontoon_rules::wireguard::device_name;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, Vni};
 use pontoon_store::model::object::Sandbox;
@@ -16,11 +21,6 @@ use super::netns::{self, Namespace};
 use super::socket::Netlink;
 use super::wireguard::WireGuardSocket;
 use super::{Effect, address, neighbour, sysctl};
-use crate::plan::desired::{vxlan_name, vxlan_named};
-use crate::plan::diff::Step;
-use crate::plan::fast_path::{Accelerator, Shortcut};
-use crate::plan::object::{Address, Bridge, BridgeUse, Object, Place, Route, Station, SubnetRoute, Veth};
-use crate::plan::wireguard::device_name;
 
 mod links;
 mod tunnels;

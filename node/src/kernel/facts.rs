@@ -6,14 +6,14 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_route::link::InfoKind;
+use pontoon_rules::desired::Names;
+use pontoon_rules::observed::{Forwarding6, HostFacts};
 use pontoon_store::model::object::{Family, Route};
 
 use super::error::KernelError;
 use super::link::Link;
 use super::socket::Netlink;
 use super::{address, link, sysctl};
-use crate::plan::desired::Names;
-use crate::plan::observed::{Forwarding6, HostFacts};
 
 /// Files with the host's name servers. With a local resolver, /etc/resolv.conf has only a loopback address.
 const RESOLVER_FILES: [&str; 4] = [

@@ -9,6 +9,8 @@ use std::error::Error;
 use aya::Ebpf;
 use aya::maps::{HashMap, Map, MapData, MapError, PerCpuArray, ProgramArray};
 use aya::programs::{ProgramError, ProgramFd, SchedClassifier};
+use pontoon_rules::fast_path::{Accelerator, Shortcut};
+use pontoon_rules::object::Object;
 
 use self::maps::{PortValue, ShortcutValue, StationKey};
 use super::bpf;
@@ -17,8 +19,6 @@ use super::link::Link;
 use super::neighbour::{self, SeenNeighbour};
 use super::netns::Namespace;
 use super::socket::Netlink;
-use crate::plan::fast_path::{Accelerator, Shortcut};
-use crate::plan::object::Object;
 
 /// BPF programs, compiled by `make bpf`. Aligned, because the loader reads the bytes as ELF structures.
 static OBJECT: &[u8] = aya::include_bytes_aligned!("../../bpf/forward.o");
@@ -180,7 +180,7 @@ mod tests {
     use aya::maps::IterableMap;
 
     use super::*;
-    use crate::plan::fast_path::MAX_SHORTCUTS;
+    use pontoon_rules::fast_path::MAX_SHORTCUTS;
 
     #[test]
     fn the_map_holds_all_planned_shortcuts() {

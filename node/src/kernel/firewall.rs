@@ -6,15 +6,15 @@ use std::net::IpAddr;
 use std::process::{Command, Stdio};
 
 use ipnet::IpNet;
+use pontoon_rules::desired::Names;
+use pontoon_rules::doctor::{Chain, HostFirewall};
+use pontoon_rules::object::Firewall;
 use pontoon_store::model::object::Family;
 use serde_json::{Value, json};
 use tracing::info;
 
 use super::error::KernelError;
 use super::render::{meta, render};
-use crate::plan::desired::Names;
-use crate::plan::doctor::{Chain, HostFirewall};
-use crate::plan::object::Firewall;
 
 /// Runs nft with `input` on its standard input. Returns `None` if the requested object does not exist.
 pub(super) fn nft(operation: &str, arguments: &[&str], input: Option<&str>) -> Result<Option<Value>, KernelError> {

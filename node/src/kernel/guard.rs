@@ -8,13 +8,13 @@ use std::fmt::Write;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
+use pontoon_rules::guard::{Guard, Set};
 use serde_json::Value;
 
 use super::error::KernelError;
 use super::firewall::{nft, normal};
 use super::netns::{self, Namespace};
 use super::ruleset::Ruleset;
-use crate::plan::guard::{Guard, Set};
 
 /// Maximum number of elements in one nft command or netlink message.
 const MAX_ELEMENTS: usize = 500;
@@ -414,7 +414,7 @@ mod tests {
             from = table.observe(&namespace).unwrap();
             assert_eq!(from, Some(to));
         }
-        let kinds = crate::plan::guard::FORGERY_KINDS.map(|kind| (kind.to_owned(), 0));
+        let kinds = pontoon_rules::guard::FORGERY_KINDS.map(|kind| (kind.to_owned(), 0));
         assert_eq!(table.dropped(&namespace).unwrap(), kinds.into());
     }
 

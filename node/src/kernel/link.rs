@@ -9,12 +9,12 @@ use netlink_packet_route::link::{
     InfoPortData, InfoVeth, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, State,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use pontoon_rules::object::{Bridge, Ipv6, Peer, Port, Vxlan};
 use pontoon_store::model::id::Mac;
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, LinkWireguard};
 
 use super::error::Refusal;
 use super::socket::Netlink;
-use crate::plan::object::{Bridge, Ipv6, Peer, Port, Vxlan};
 
 /// Maximum number of MACs that a bridge learns. A container can send from any number of MACs.
 const MAX_LEARNED: u32 = 4096;

@@ -7,6 +7,14 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use pontoon_rules::desired::{Desired, Names};
+use pontoon_rules::diff::{Step, plan};
+use pontoon_rules::fast_path::Support;
+use pontoon_rules::guard::Guard;
+use pontoon_rules::object::{DockerUser, Firewall, Forwarding, Key, Object, OurNamespace, Vxlan};
+use pontoon_rules::observed::{HostFacts, Observed};
+use pontoon_rules::wireguard::device_name;
+
 use super::error::KernelError;
 use super::execute::Run;
 use super::facts;
@@ -24,13 +32,6 @@ use super::ruleset::Ruleset;
 use super::socket::Netlink;
 use super::{Effect, Kernel, sysctl, wireguard};
 use crate::identity::TunnelFolder;
-use crate::plan::desired::{Desired, Names};
-use crate::plan::diff::{Step, plan};
-use crate::plan::fast_path::Support;
-use crate::plan::guard::Guard;
-use crate::plan::object::{DockerUser, Firewall, Forwarding, Key, Object, OurNamespace, Vxlan};
-use crate::plan::observed::{HostFacts, Observed};
-use crate::plan::wireguard::device_name;
 
 /// Kernel of this host. [`Linux::open`] selects the network namespace of the calling thread. Call all other methods
 /// from threads in this namespace.

@@ -54,18 +54,10 @@ pub use privileges::check_privileges;
 pub use probe::{ProbeRequest, answer_probes, probe};
 pub use wireguard::{has_wireguard, tunnel_sessions};
 
-use crate::plan::desired::Desired;
-use crate::plan::diff::Step;
-use crate::plan::observed::{HostFacts, Observed};
-
-/// Result of a successful step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
-    /// The step changed the kernel.
-    Changed,
-    /// The kernel already had the wanted state.
-    Unchanged,
-}
+use pontoon_rules::desired::Desired;
+pub use pontoon_rules::diff::Effect;
+use pontoon_rules::diff::Step;
+use pontoon_rules::observed::{HostFacts, Observed};
 
 /// Kernel that carries out the steps of a plan.
 pub trait Kernel: Send + 'static {

@@ -6,7 +6,7 @@ use std::fs;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
-use crate::plan::doctor::NeighbourTable;
+use pontoon_rules::doctor::NeighbourTable;
 
 /// Minimum values of `gc_thresh1` to `gc_thresh3`, as Docker's overlay driver sets them.
 const LIMITS: [u64; 3] = [8_192, 49_152, 65_536];

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::fstatfs;
+use pontoon_rules::desired::Names;
 use pontoon_store::model::object::Sandbox;
 
 use super::error::KernelError;
 use super::socket::Netlink;
-use crate::plan::desired::Names;
 
 /// Directory in which `ip netns` keeps the files of named namespaces.
 pub(super) const DIRECTORY: &str = "/run/netns";

@@ -5,6 +5,14 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoVxlan};
+use pontoon_rules::desired::{Desired, Names, bridge_name, vxlan_named};
+use pontoon_rules::egress::host_of;
+use pontoon_rules::object::{
+    Address, Bridge, BridgeUse, Fdb, Ipv6, Key, Neighbour, Object, Peer, Place, Port, Route, Station, SubnetRoute,
+    Tunnel, Veth, Vxlan,
+};
+use pontoon_rules::observed::{Observed, SandboxState};
+use pontoon_rules::wireguard::{TunnelRoute, WireGuard, slot_named};
 use pontoon_store::model::encryption::{Slot, Transport, TunnelKey};
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::Sandbox;
@@ -17,14 +25,6 @@ use super::netns::{self, Namespace};
 use super::socket::Netlink;
 use super::wireguard::WireGuardSocket;
 use super::{address, link, neighbour};
-use crate::plan::desired::{Desired, Names, bridge_name, vxlan_named};
-use crate::plan::egress::host_of;
-use crate::plan::object::{
-    Address, Bridge, BridgeUse, Fdb, Ipv6, Key, Neighbour, Object, Peer, Place, Port, Route, Station, SubnetRoute,
-    Tunnel, Veth, Vxlan,
-};
-use crate::plan::observed::{Observed, SandboxState};
-use crate::plan::wireguard::{TunnelRoute, WireGuard, slot_named};
 
 /// Links of a namespace.
 struct LinksByIndex(BTreeMap<u32, Link>);

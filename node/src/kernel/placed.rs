@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use pontoon_rules::desired::Names;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Sandbox;
 use tracing::warn;
@@ -9,7 +10,6 @@ use tracing::warn;
 use super::error::KernelError;
 use super::netns::{DIRECTORY, Namespace, open_sandbox};
 use super::{link, sysctl};
-use crate::plan::desired::Names;
 
 /// Returns the sandbox that a file names, and the name of the endpoint's interface in the sandbox. Returns `None` if
 /// the interface is not there.

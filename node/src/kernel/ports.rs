@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
-use crate::plan::doctor::PortHolder;
+use pontoon_rules::doctor::PortHolder;
 
 /// Returns the sockets on a UDP port in the host's namespace, with their processes: `ss -ulnp sport = :PORT`.
 ///

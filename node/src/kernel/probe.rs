@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::bind;
+use pontoon_rules::desired::{Names, bridge_name};
 use pontoon_store::model::id::{Mac, Vni};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
 use super::error::KernelError;
 use super::netns::{self, DIRECTORY, failed};
-use crate::plan::desired::{Names, bridge_name};
 
 /// EtherType of probes: Local Experimental EtherType 1 (IEEE Std 802, 9.2.3).
 const ETHERTYPE: u16 = 0x88b5;

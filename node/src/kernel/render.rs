@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pontoon_store::model::object::Family;
 use serde_json::{Value, json};
 
-use crate::plan::object::Firewall;
+use pontoon_rules::object::Firewall;
 
 /// Offset of the VNI from the beginning of the UDP header, in bits: 64 bits of UDP header, 8 flags and 24 reserved
 /// bits. The VNI has 24 bits (RFC 7348, section 5).

@@ -4,11 +4,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use pontoon_rules::object::Ipv6;
+use pontoon_rules::observed::Forwarding6;
 use pontoon_store::model::object::Family;
 
 use super::error::KernelError;
-use crate::plan::object::Ipv6;
-use crate::plan::observed::Forwarding6;
 
 const ROOT: &str = "/proc/sys/net";
 

@@ -10,6 +10,7 @@ use futures::{Stream, StreamExt, future};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use pontoon_rules::desired::Names;
 use pontoon_store::tasks::Task;
 use rtnetlink::MulticastGroup::{self, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link, Neigh, Tc};
 use tokio::io::unix::AsyncFd;
@@ -17,7 +18,6 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::netns::{self, DIRECTORY};
-use crate::plan::desired::Names;
 
 /// Multicast group for changes to rules (linux/netfilter/nfnetlink.h: NFNLGRP_NFTABLES).
 const NFTABLES: u32 = 7;

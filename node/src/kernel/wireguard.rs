@@ -23,6 +23,8 @@ use netlink_packet_wireguard::{
 };
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_GENERIC;
+use pontoon_rules::desired::Names;
+use pontoon_rules::wireguard::{PeerSession, TunnelLook, WireGuardPeer, device_name};
 use pontoon_store::model::encryption::{Slot, TunnelKey};
 use pontoon_store::model::time::Timestamp;
 use zeroize::{Zeroize, Zeroizing};
@@ -30,8 +32,6 @@ use zeroize::{Zeroize, Zeroizing};
 use super::error::{KernelError, Refusal};
 use super::netns::in_overlay;
 use super::socket::{self, HEADER_BYTES, MAX_DATAGRAM_BYTES};
-use crate::plan::desired::Names;
-use crate::plan::wireguard::{PeerSession, TunnelLook, WireGuardPeer, device_name};
 
 pub(super) use napi::stop_threads;
 

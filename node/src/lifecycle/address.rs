@@ -4,12 +4,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use pontoon_proto::DEFAULT_PEER_PORT;
 use pontoon_proto::value::trimmed;
+use pontoon_rules::observed::HostFacts;
 use pontoon_store::model::rejection::Reason;
 
 use crate::config::value;
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
-use crate::plan::observed::HostFacts;
 use crate::{host, kernel};
 
 /// Returns the advertise address of a cluster's first node. Without a text, the host must have only one address.

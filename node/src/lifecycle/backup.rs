@@ -82,7 +82,7 @@ mod tests {
     use pontoon_store::model::time::Timestamp;
 
     use super::*;
-    use crate::plan::tests::small_state;
+    use pontoon_rules::fixtures::small_state;
 
     #[test]
     fn a_file_has_everything_but_secrets() {

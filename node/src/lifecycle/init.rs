@@ -9,6 +9,8 @@ use futures::future::join_all;
 use ipnet::{Ipv4Net, Ipv6Net};
 use pontoon_proto::value::trimmed;
 use pontoon_proto::{DEFAULT_PEER_PORT, JoinToken, v1};
+use pontoon_rules::doctor::{self, Finding};
+use pontoon_rules::observed::HostFacts;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, FEATURE_LEVEL, Outcome};
 use pontoon_store::model::encryption::{Encryption, Rotations};
@@ -25,8 +27,6 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::identity::{Credentials, DataDir, Membership};
 use crate::lifecycle::token;
 use crate::member::switching;
-use crate::plan::doctor::{self, Finding};
-use crate::plan::observed::HostFacts;
 use crate::{docker, kernel};
 
 /// Timeout for the founding: one election with a single node, and one write.

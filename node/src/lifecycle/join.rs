@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::{DEFAULT_PEER_PORT, JoinToken, v1};
+use pontoon_rules::doctor::{Finding, MAX_SKEW_MS, pools, wireguard};
 use pontoon_store::model::command::AdmitNode;
 use pontoon_store::model::object::Node;
 use pontoon_store::model::rejection::Reason;
@@ -20,7 +21,6 @@ use crate::identity::{Credentials, Membership};
 use crate::member::Member;
 use crate::member::clock;
 use crate::member::{probe, switching};
-use crate::plan::doctor::{Finding, MAX_SKEW_MS, pools, wireguard};
 use crate::{docker, host};
 
 /// Timeout for one address. Then the next address is tried.

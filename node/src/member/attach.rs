@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_proto::v1;
+use pontoon_rules::egress::host_of;
+use pontoon_rules::refusals::check_port;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateEndpoint, Outcome};
 use pontoon_store::model::id::{EndpointId, Epoch, Mac, NetworkId};
@@ -23,8 +25,6 @@ use crate::kernel;
 use crate::member::objects;
 use crate::member::{Member, WRITE_DEADLINE};
 use crate::periodic::{PERIOD, Periodic, changed};
-use crate::plan::egress::host_of;
-use crate::plan::refusals::check_port;
 use crate::reconcile::{DataPlaneStatus, PassReport};
 
 /// Request to attach a network namespace.

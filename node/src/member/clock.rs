@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pontoon_rules::doctor::{CLOCK_TOLERATED_MS, Greeting, MAX_SKEW_MS};
 use pontoon_store::model::id::{ClusterId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
@@ -17,7 +18,6 @@ use pontoon_store::{AdmitError, DaemonIdentity};
 use crate::error::DaemonError;
 use crate::member::Member;
 use crate::periodic::{PERIOD, Periodic, changed};
-use crate::plan::doctor::{CLOCK_TOLERATED_MS, Greeting, MAX_SKEW_MS};
 
 /// Maximum time for a node to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn each_node_asks_and_is_asked_by_the_same_number() {
-        let mut state = crate::plan::tests::small_state();
+        let mut state = pontoon_rules::fixtures::small_state();
         let node = state.nodes.values().next().unwrap().clone();
         state.nodes = (1..=9).map(|id| (NodeId(id), Node { id: NodeId(id), ..node.clone() })).collect();
         let ids = |me| following(&state, NodeId(me)).into_keys().map(|id| id.0).collect::<Vec<_>>();

@@ -13,6 +13,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
+use pontoon_rules::hosts::{MAX_TESTS, Outage, Outages, Suspicion, suspects};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::rt::sleep_until;
@@ -26,7 +27,6 @@ use tracing::info;
 
 use crate::kernel;
 use crate::member::Member;
-use crate::plan::hosts::{MAX_TESTS, Outage, Outages, Suspicion, suspects};
 
 /// Interval of the rounds of tests.
 const PERIOD: Duration = Duration::from_secs(1);

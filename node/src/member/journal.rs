@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use pontoon_rules::engine::{GivenUp, is_given_up};
 use pontoon_store::model::id::{EndpointId, Epoch};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::{StoreOptions, write_durably};
@@ -22,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::error::{DaemonError, ErrorKind};
-use crate::plan::engine::{GivenUp, is_given_up};
 
 /// Maximum number of given-up endpoints in the journal. After a start without a majority, the local state can be as old
 /// as the latest snapshot. The journal must list all endpoints that have ended since then. Each end takes a log entry,

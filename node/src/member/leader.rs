@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pontoon_rules::doctor::ClusterPlace;
+use pontoon_rules::verdict::Reach;
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::{MissingVoter, ProposeError, ReadError, StoreStatus};
@@ -11,8 +13,6 @@ use tokio::time::timeout;
 use super::{Member, place, standing};
 use crate::error::{DaemonError, UNKNOWN_OUTCOME_HINT};
 use crate::periodic::changed;
-use crate::plan::doctor::ClusterPlace;
-use crate::plan::verdict::Reach;
 
 /// Maximum time for the leader's answer. An election takes less, so the election is no failure, as for a write.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(3);

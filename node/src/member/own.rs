@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_rules::engine::GivenUp;
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
 use pontoon_store::model::object::{Endpoint, Sandbox};
 use pontoon_store::model::state::State;
@@ -15,7 +16,6 @@ use tokio::time::Instant;
 
 use super::journal::Journal;
 use crate::error::{DaemonError, ErrorKind};
-use crate::plan::engine::GivenUp;
 use crate::reconcile::PendingPass;
 
 /// Time for which ended endpoints of the engine are remembered. Later, the sync loop still removes such endpoints, but
@@ -397,7 +397,7 @@ mod tests {
     #[test]
     fn an_abandoned_endpoint_removal_is_left_to_the_collector() {
         let (_dir, own) = own();
-        let endpoint = crate::plan::tests::small_state().endpoints[&EndpointId(11)].clone();
+        let endpoint = pontoon_rules::fixtures::small_state().endpoints[&EndpointId(11)].clone();
         let both = [(endpoint.id, endpoint.epoch), (EndpointId(12), Epoch(12))];
         let view = view(std::slice::from_ref(&endpoint), &[]);
         let guard = own.begin_ending(&both);
@@ -420,7 +420,7 @@ mod tests {
     #[test]
     fn an_endpoint_that_was_taken_into_use_again_is_not_ended() {
         let (_dir, own) = own();
-        let endpoint = crate::plan::tests::small_state().endpoints[&EndpointId(11)].clone();
+        let endpoint = pontoon_rules::fixtures::small_state().endpoints[&EndpointId(11)].clone();
         let ended = [(endpoint.id, endpoint.epoch)];
         let left = |endpoint: Option<Endpoint>, rebound: &[EndpointId]| {
             drop(own.begin_ending(&ended));
@@ -437,7 +437,7 @@ mod tests {
 
     #[test]
     fn a_view_has_the_endpoints_whose_containers_have_stopped() {
-        let endpoints = crate::plan::tests::small_state().endpoints;
+        let endpoints = pontoon_rules::fixtures::small_state().endpoints;
         let endpoint = &endpoints[&EndpointId(11)];
         let view = View { ending: [(endpoint.id, endpoint.epoch)].into(), ..view(std::slice::from_ref(endpoint), &[]) };
         assert_eq!((view.ended(), view.stopped()), ([endpoint.id].into(), [endpoint.id].into()));

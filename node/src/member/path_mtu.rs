@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use pontoon_rules::desired::Names;
+use pontoon_rules::path_mtu::{self, Path};
+use pontoon_rules::probe;
 use pontoon_store::model::command::{Command, ReportPaths};
 use pontoon_store::rt::watch;
 use tokio::task::spawn_blocking;
@@ -14,9 +17,6 @@ use crate::error::DaemonError;
 use crate::kernel;
 use crate::member::Member;
 use crate::periodic::{Periodic, changed};
-use crate::plan::desired::Names;
-use crate::plan::path_mtu::{self, Path};
-use crate::plan::probe;
 use crate::reconcile::DataPlaneStatus;
 
 /// Period of the probes on a path that carries full packets (RFC 1191, section 6.3).

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use pontoon_rules::doctor::{self, ClusterPlace, Finding};
 use pontoon_store::StoreStatus;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::state::State;
 
 use super::{Member, standing};
 use crate::host;
-use crate::plan::doctor::{self, ClusterPlace, Finding};
 
 /// Calls a function with a member's view of the cluster.
 pub(crate) fn with_place<T>(member: &Member, call: impl FnOnce(&ClusterPlace<'_>) -> T) -> T {

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_rules::desired::Names;
+use pontoon_rules::hosts::Outages;
+use pontoon_rules::probe;
 use pontoon_store::model::id::{Mac, NodeId, Vni};
 use pontoon_store::tasks::Task;
 use tokio::time::{Instant, sleep};
@@ -15,9 +18,6 @@ use crate::kernel::{self, KernelError};
 use crate::member::Member;
 use crate::member::{hosts, place};
 use crate::periodic::{Periodic, repeat};
-use crate::plan::desired::Names;
-use crate::plan::hosts::Outages;
-use crate::plan::probe;
 
 /// Period of the probes.
 pub(super) const PERIOD: Duration = Duration::from_secs(10);

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use pontoon_rules::egress;
+use pontoon_rules::observed::HostFacts;
 use pontoon_store::model::command::{Command, FEATURE_LEVEL, ReportNode, SITES};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Node, NodeState, Route};
@@ -14,8 +16,6 @@ use pontoon_store::rt::watch;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::periodic::{PERIOD, Periodic, changed};
-use crate::plan::egress;
-use crate::plan::observed::HostFacts;
 use crate::reconcile::DataPlaneStatus;
 
 /// Maximum number of routes in a report. The store accepts no more, and a report must fit into one log entry.
@@ -194,7 +194,7 @@ fn is_news(known: &Node, now: &ReportNode) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::tests::small_state;
+    use pontoon_rules::fixtures::small_state;
 
     fn routes(count: u32) -> Vec<Route> {
         let host = |n: u32| IpNet::new_assert(std::net::Ipv4Addr::from_bits(0x0b00_0000 + n).into(), 32);

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_rules::desired::Names;
+use pontoon_rules::switching::{KeyChore, Proof, TunnelOptions, key_chore, missing_handshakes, reached_steps};
 use pontoon_store::model::command::{Command, ENCRYPTION};
 use pontoon_store::model::encryption::{ReportTunnel, RotateKeys};
 use pontoon_store::rt::{wall_clock, watch};
@@ -15,8 +17,6 @@ use crate::identity::TunnelFolder;
 use crate::kernel;
 use crate::member::{Member, WRITE_DEADLINE, probe, tunnels};
 use crate::periodic::{PERIOD, Periodic, changed};
-use crate::plan::desired::Names;
-use crate::plan::switching::{KeyChore, Proof, TunnelOptions, key_chore, missing_handshakes, reached_steps};
 use crate::reconcile::DataPlaneStatus;
 
 /// Delay before a failed proof is repeated.

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_rules::desired::Names;
+use pontoon_rules::doctor::PathSizes;
+use pontoon_rules::wireguard::{self, TunnelLook};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::rt::wall_clock;
 use tokio::task::spawn_blocking;
@@ -15,9 +18,6 @@ use crate::kernel::{self, ClearPackets};
 use crate::member::Member;
 use crate::member::probe::{PERIOD, Round, SilentNodes};
 use crate::periodic::Periodic;
-use crate::plan::desired::Names;
-use crate::plan::doctor::PathSizes;
-use crate::plan::wireguard::{self, TunnelLook};
 
 /// Results of the tests.
 #[derive(Debug, Default)]

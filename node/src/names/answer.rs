@@ -8,10 +8,10 @@ use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCo
 use hickory_proto::rr::rdata::{A, AAAA, PTR, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
+use pontoon_rules::names::{Directory, addresses};
 use pontoon_store::model::object::{Endpoint, Family};
 
 use super::counts::AnswerKind;
-use crate::plan::names::{Directory, addresses};
 
 /// Time to live of a response, in seconds. A released address is not leased again for at least this time, so a cached
 /// name never leads to another container.

@@ -19,6 +19,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
+use pontoon_rules::names::{Fences, LocalNames, Observation, OwnFacts, placed};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::rt::sleep_until;
 use pontoon_store::tasks::Task;
@@ -33,7 +34,6 @@ pub(crate) use counts::Counts;
 
 use crate::kernel::{KernelError, Program, Redirection, ResolverAccess};
 use crate::member::Member;
-use crate::plan::names::{Fences, LocalNames, Observation, OwnFacts, placed};
 use serve::Container;
 
 /// Interval between checks of the served containers. A check finds containers that are gone, and changed ports of

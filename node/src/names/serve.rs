@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hickory_proto::rr::RData;
 use parking_lot::RwLock;
+use pontoon_rules::names::{Directory, aliases};
 use pontoon_store::model::id::EndpointId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
@@ -22,7 +23,6 @@ use super::counts::AnswerKind;
 use super::forwarder::{Forwarder, NotForwarded, PendingQuery, QUERY_TIMEOUT};
 use crate::kernel::{Program, Redirection, ResolverAccess, answer_from_docker};
 use crate::member::Member;
-use crate::plan::names::{Directory, aliases};
 
 /// Maximum length of a message, in bytes (RFC 1035, section 4.2.2). A datagram has the same limit.
 const MAX_MESSAGE_BYTES: usize = u16::MAX as usize;

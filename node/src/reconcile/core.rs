@@ -3,6 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pontoon_rules::desired::{Desired, Names, desired};
+use pontoon_rules::diff::{Step, plan};
+use pontoon_rules::drift::drift;
+use pontoon_rules::object::{Key, Kind, Object, Scope};
+use pontoon_rules::observed::{HostFacts, Observed, SandboxState};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::repeats::Repeats;
@@ -13,11 +18,6 @@ use tracing::{debug, info, warn};
 use super::retry::Retries;
 use super::{Answer, DataPlaneStatus, MAX_FAILURES, Need, Offers, PassError, PassReport, StateSource, StepFailure};
 use crate::kernel::{Effect, Kernel, KernelError};
-use crate::plan::desired::{Desired, Names, desired};
-use crate::plan::diff::{Step, plan};
-use crate::plan::drift::drift;
-use crate::plan::object::{Key, Kind, Object, Scope};
-use crate::plan::observed::{HostFacts, Observed, SandboxState};
 
 /// State that passes share.
 #[derive(Debug)]

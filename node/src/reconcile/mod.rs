@@ -14,6 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_rules::desired::Names;
+use pontoon_rules::object::Scope;
+use pontoon_rules::observed::HostFacts;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, Mac, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
@@ -28,9 +31,6 @@ use tokio_util::sync::CancellationToken;
 use self::core::PassState;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel::{Kernel, KernelError};
-use crate::plan::desired::Names;
-use crate::plan::object::Scope;
-use crate::plan::observed::HostFacts;
 use pace::PassTimer;
 
 /// Delay after a state change to collect further changes, because writes come in bursts.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_rules::diff::Step;
+use pontoon_rules::object::Key;
 use pontoon_store::rt::Instant;
 
 use crate::kernel::KernelError;
-use crate::plan::diff::Step;
-use crate::plan::object::Key;
 
 /// Backoff after the first failure of a step. Each further failure doubles the backoff.
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(200);

@@ -5,6 +5,9 @@ mod refused;
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
+use pontoon_rules::fixtures::{node, sandbox, small_state};
+use pontoon_rules::object::{Key, Kind, Object};
+use pontoon_rules::observed::SandboxState;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{EndpointState, EngineNetwork};
@@ -14,9 +17,6 @@ use pontoon_store::tasks::{TaskBoard, TaskState};
 use super::pace::DEBOUNCE;
 use super::*;
 use crate::kernel::memory::Memory;
-use crate::plan::object::{Key, Kind, Object};
-use crate::plan::observed::SandboxState;
-use crate::plan::tests::{node, sandbox, small_state};
 
 struct Source {
     me: Mutex<Option<NodeId>>,

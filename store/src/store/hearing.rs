@@ -1,7 +1,6 @@
 //! Detects copies of the state that do not receive the cluster's entries.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -9,6 +8,7 @@ use pontoon_proto::v1;
 
 use super::Store;
 use super::periodic::{Periodic, repeat};
+pub use crate::model::health::Standstill;
 use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
 use crate::raft::types::index_of;
@@ -22,45 +22,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const OBSERVER_SILENCE: Duration = Duration::from_millis(2200);
 /// Time after which a copy is reported if the copy lacks entries and does not advance.
 const STANDSTILL_AGE: Duration = Duration::from_secs(5);
-
-/// Copy of the state that does not receive the cluster's entries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standstill {
-    /// Index of the last entry in the copy.
-    pub applied: LogIndex,
-    /// Index of the last entry in the cluster.
-    pub committed: LogIndex,
-    /// Time since the copy advanced, or since the latest message from a leader.
-    pub since: Duration,
-    /// True if the leader answers this node's calls, but none of the leader's own calls arrives.
-    pub unheard: bool,
-}
-
-impl Standstill {
-    /// Returns the number of entries that the copy lacks.
-    pub fn missing(&self) -> u64 {
-        self.committed.since(self.applied)
-    }
-}
-
-impl fmt::Display for Standstill {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (applied, seconds) = (self.applied, self.since.as_secs());
-        if self.unheard {
-            write!(
-                f,
-                "this node has received nothing from the cluster for {seconds} s, although the leader answers: the \
-                 other nodes cannot reach the port of this node, or the address of this node has changed"
-            )?;
-        } else {
-            write!(f, "the replica of this node has not advanced for {seconds} s")?;
-        }
-        match self.missing() {
-            0 => Ok(()),
-            missing => write!(f, "; the replica ends at entry {applied}, and lacks {missing} entries of the cluster"),
-        }
-    }
-}
 
 /// Progress of a copy. `since` is the latest time at which the copy advanced or had all entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

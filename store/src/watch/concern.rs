@@ -211,8 +211,8 @@ fn may_have(state: &State, object: &Change, node: NodeId, networks: &BTreeSet<Ne
 mod tests {
     use super::*;
     use crate::model::command::Command;
+    use crate::model::fixtures::world::{World, named};
     use crate::model::object::Network;
-    use crate::model::tests::{World, named};
 
     /// Observer on the second node of `World`, and its state.
     struct Follower {

@@ -1,5 +1,6 @@
 //! Steps of the sync loop that create, name and remove networks.
 
+use pontoon_rules::engine::{SeenEngine, gone, is_twin};
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Labels, Network};
@@ -10,7 +11,6 @@ use super::{EngineSync, SyncError, propose};
 use crate::docker::engine::{Engine, request};
 use crate::docker::network::{by_engine, report_made};
 use crate::error::DaemonError;
-use crate::plan::engine::{SeenEngine, gone, is_twin};
 
 /// Adds the driver's knowledge to the engine's list, which can be older.
 ///

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use pontoon_rules::engine::{Orphan, gone, stands_for};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
@@ -13,7 +14,6 @@ use super::{EngineSync, SyncError, input, propose};
 use crate::backoff::Backoff;
 use crate::member::attach;
 use crate::member::own::OwnEndpoints;
-use crate::plan::engine::{Orphan, gone, stands_for};
 
 /// Time before an orphan is removed: the engine may still be creating or removing the object.
 const ORPHAN_GRACE: Duration = Duration::from_secs(20);

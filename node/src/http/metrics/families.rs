@@ -5,6 +5,8 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use pontoon_proto::v1;
+use pontoon_rules::guard::FORGERY_KINDS;
+use pontoon_rules::object::Kind;
 use pontoon_store::Watching;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::rejection::Reason;
@@ -18,8 +20,6 @@ use prometheus_client::registry::Registry;
 
 use super::usage::{ByNetwork, Usage, by_state};
 use crate::names::Counts;
-use crate::plan::guard::FORGERY_KINDS;
-use crate::plan::object::Kind;
 
 /// Data for the metrics.
 #[derive(Debug, Default)]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_proto::v1;
+use pontoon_rules::fixtures::small_state;
 use pontoon_store::model::id::Epoch;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{EndpointState, Lease, LeaseState};
@@ -14,7 +15,6 @@ use prometheus_client::metrics::histogram::Histogram;
 use super::families::{MemberData, MetricsData, text};
 use super::usage::Usage;
 use crate::names::Counts;
-use crate::plan::tests::small_state;
 
 const DASHBOARD: &str = include_str!("../../../../docs/grafana.json");
 const DOCUMENT: &str = include_str!("../../../../docs/pontoond.md");

@@ -19,12 +19,12 @@ use aya::{Ebpf, EbpfError};
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
 use nix::time::{ClockId, clock_gettime};
+use pontoon_rules::names::Fence;
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
 use super::Ports;
 use crate::kernel::bpf;
-use crate::plan::names::Fence;
 
 /// BPF program, compiled by `make bpf`. Aligned, because the loader reads the bytes as ELF structures.
 static PROGRAM: &[u8] = aya::include_bytes_aligned!("../../../bpf/steer.o");

@@ -3,6 +3,7 @@
 use std::os::fd::AsRawFd;
 
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort};
+use pontoon_rules::object::{Bridge, BridgeUse, Ipv6, Object, Peer, Place, Port, Veth, Vxlan};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Sandbox;
 
@@ -10,7 +11,6 @@ use super::{Run, open, place_of_port};
 use crate::kernel::error::{KernelError, Refusal};
 use crate::kernel::link::{self, Link, Settings};
 use crate::kernel::{neighbour, netns, sysctl};
-use crate::plan::object::{Bridge, BridgeUse, Ipv6, Object, Peer, Place, Port, Veth, Vxlan};
 
 /// Returns the options of a bridge port. `altered`: another program has changed other options, so all options are
 /// reset.

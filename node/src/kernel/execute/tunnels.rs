@@ -1,12 +1,13 @@
 //! Steps for the tunnels: WireGuard devices, peers and routes.
 
+use pontoon_rules::object::{Object, Place};
+use pontoon_rules::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name};
+
 use super::{Outcome, Run, absent_is_fine};
 use crate::kernel::error::{KernelError, Refusal};
 use crate::kernel::link::Settings;
 use crate::kernel::wireguard::WireGuardSocket;
 use crate::kernel::{Effect, address, sysctl};
-use crate::plan::object::{Object, Place};
-use crate::plan::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name};
 
 impl Run<'_> {
     fn wireguard(&mut self) -> Result<&WireGuardSocket, KernelError> {

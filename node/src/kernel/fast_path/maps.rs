@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use pontoon_store::model::id::{Mac, Vni};
 
-use crate::plan::fast_path::Accelerator;
+use pontoon_rules::fast_path::Accelerator;
 
 /// `struct station`: VNI, and MAC with two zeros.
 pub(super) type StationKey = [[u8; 4]; 3];

@@ -7,10 +7,10 @@ use netlink_packet_netfilter::nftables::{
     DataAttribute, ListAttribute, NfTablesMessage, SetElementAttribute, SetElementList, SetElementMessage, Verdict,
     VerdictAttribute,
 };
+use pontoon_rules::guard::Set;
 use pontoon_store::model::id::Mac;
 
 use super::MAX_ELEMENTS;
-use crate::plan::guard::Set;
 
 type Elements = BTreeSet<(Set, Vec<String>)>;
 

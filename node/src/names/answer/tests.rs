@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use hickory_proto::op::Query;
+use pontoon_rules::fixtures::{network, small_state, state};
 use pontoon_store::model::id::{EndpointId, Epoch};
 use pontoon_store::model::object::{EndpointState, Lease, LeaseState};
 use pontoon_store::model::state::State;
 use pontoon_store::model::time::Timestamp;
 
 use super::*;
-use crate::plan::tests::{network, small_state, state};
 
 /// Creates a state with three containers on net1 (two on this node, both address families) and one on net2. The first
 /// container sends the queries.

@@ -2,15 +2,15 @@
 
 use std::io;
 
+use pontoon_rules::desired::desired;
+use pontoon_rules::diff::plan;
+use pontoon_rules::fixtures::{any_state, facts};
 use pontoon_store::rt::wall_clock;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
 use crate::kernel::memory::Attribute;
-use crate::plan::desired::desired;
-use crate::plan::diff::plan;
-use crate::plan::tests::{any_state, facts};
 use crate::reconcile::retry::MAX_PAUSE;
 
 /// Simulated time that the loop is watched for.

@@ -1,0 +1,114 @@
+//! Checks whether the host still has this node's addresses.
+
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use pontoon_model::object::{Family, Node};
+use pontoon_proto::DEFAULT_PEER_PORT;
+
+use super::cluster::ClusterPlace;
+use super::{Check, Finding};
+
+/// An address of this host, with its interface.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostAddress {
+    /// Address and prefix length.
+    pub address: IpNet,
+    /// Name of the interface.
+    pub interface: String,
+    /// True if the interface is up.
+    pub up: bool,
+    /// True if the interface is a bridge, such as Docker's.
+    pub bridge: bool,
+}
+
+impl HostAddress {
+    /// Returns whether other hosts may reach the address.
+    pub fn is_reachable(&self) -> bool {
+        self.up && !self.address.addr().is_loopback() && !is_link_local(self.address.addr())
+    }
+}
+
+/// Returns a failure for every address of this node without an interface that is up.
+pub fn addresses(place: &ClusterPlace<'_>, host: &[HostAddress]) -> Vec<Finding> {
+    let Some(me) = place.state.nodes.get(&place.me) else { return Vec::new() };
+    let advertise = me.advertise.ip();
+    let one = me.data_addr == advertise;
+    let mut found = Vec::new();
+    // A separate data address suggests address translation: then no interface has the advertise address. If the
+    // leader's messages do not arrive, the advertise address is lost.
+    let translated = !one && !place.standstill.is_some_and(|standstill| standstill.unheard);
+    if !translated {
+        found.extend(problem(place, host, advertise, "address", |new| {
+            format!("pontoon node move --advertise {}", with_port(me, new))
+        }));
+    }
+    if !one && !me.voter_only {
+        found.extend(problem(place, host, me.data_addr, "data address", |new| {
+            format!("pontoon node move --data-addr {new}")
+        }));
+    }
+    found
+}
+
+/// Returns the problem of one of this node's addresses, if any. `cure`: the command that sets another address.
+fn problem(
+    place: &ClusterPlace<'_>,
+    host: &[HostAddress],
+    address: IpAddr,
+    what: &str,
+    cure: impl Fn(&str) -> String,
+) -> Option<Finding> {
+    let has: Vec<&HostAddress> = host.iter().filter(|known| known.address.addr() == address).collect();
+    if has.iter().any(|known| known.up) {
+        return None;
+    }
+    if let Some(down) = has.first() {
+        let evidence = format!("this node's {what} {address} is on interface {}, which is down", down.interface);
+        return Some(Finding::failure(Check::Ports, evidence, format!("ip link set {} up", down.interface)));
+    }
+    let evidence = format!("this node's {what} {address} is on no interface of this host");
+    let cure = match candidates(place, host, address).as_slice() {
+        [new] => cure(&new.to_string()),
+        [] => {
+            format!("add an address that the other nodes can reach to an interface of this host; then {}", cure("ADDR"))
+        }
+        several => {
+            let several: Vec<String> = several.iter().map(ToString::to_string).collect();
+            format!("{} (ADDR: one of {})", cure("ADDR"), several.join(", "))
+        }
+    };
+    Some(Finding::failure(Check::Ports, evidence, cure))
+}
+
+/// Returns the addresses of this host that can replace a lost address: the addresses with another node in their subnet.
+/// If there are none, the function returns the addresses that belong to no bridge.
+fn candidates(place: &ClusterPlace<'_>, host: &[HostAddress], lost: IpAddr) -> Vec<IpAddr> {
+    let usable = |known: &&HostAddress| known.is_reachable() && Family::of(known.address.addr()) == Family::of(lost);
+    let usable: Vec<&HostAddress> = host.iter().filter(usable).collect();
+    let others = || place.others().flat_map(|node| [node.advertise.ip(), node.data_addr]);
+    let near = usable.iter().filter(|known| others().any(|other| known.address.contains(&other)));
+    let mut found: Vec<IpAddr> = near.map(|known| known.address.addr()).collect();
+    if found.is_empty() {
+        found = usable.iter().filter(|known| !known.bridge).map(|known| known.address.addr()).collect();
+    }
+    found.sort();
+    found.dedup();
+    found
+}
+
+fn is_link_local(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    }
+}
+
+/// Returns the value of `--advertise`, with the port if the port is not the default.
+fn with_port(me: &Node, new: &str) -> String {
+    match (me.advertise.port(), new.parse::<IpAddr>()) {
+        (DEFAULT_PEER_PORT, _) => new.to_owned(),
+        (port, Ok(address)) => SocketAddr::new(address, port).to_string(),
+        (port, Err(_)) => format!("{new}:{port}"),
+    }
+}

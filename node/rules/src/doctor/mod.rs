@@ -1,0 +1,132 @@
+//! Checks of `pontoon doctor`. Each check is a function that turns observations of this host and its cluster into
+//! findings. The caller collects the observations.
+
+mod address;
+mod cluster;
+mod encryption;
+mod engine;
+mod firewall;
+mod host;
+mod loops;
+mod network;
+mod path;
+mod site;
+mod speed;
+#[cfg(test)]
+mod tests;
+mod vxlan;
+
+pub use address::{HostAddress, addresses};
+pub use cluster::{CLOCK_TOLERATED_MS, ClusterPlace, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
+pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
+pub use engine::{EngineLook, PluginLook, docker_gateway, driver, engine};
+pub use firewall::HostFirewall;
+pub use host::{
+    Chain, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel, peer_port,
+    vxlan_port,
+};
+pub use loops::{reconcile, tasks};
+pub use network::{mtu, routes};
+pub use path::{PathSizes, narrow_paths, path_sizes, paths, sizes_up_to};
+pub use site::{EngineSettings, NeighbourTable, guard, overflow, pools};
+pub use speed::{Offload, data_path, offloads};
+pub use vxlan::{unreached, vxlan};
+
+/// A check of `pontoon doctor`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Check {
+    /// This daemon is in a cluster.
+    Cluster,
+    /// A majority of the voters answers.
+    Quorum,
+    /// Docker answers.
+    Engine,
+    /// Docker finds our drivers and has the cluster's networks.
+    Driver,
+    /// The kernel has all necessary features.
+    Kernel,
+    /// This daemon and the kernel's VXLAN devices can use their network ports.
+    Ports,
+    /// The other nodes answer.
+    Peers,
+    /// Packets fit through the underlay.
+    Mtu,
+    /// Containers can connect to the outside.
+    Forwarding,
+    /// No route overlaps a network.
+    Routes,
+    /// The clocks agree.
+    Clock,
+    /// The kernel has the desired objects.
+    Reconcile,
+    /// No background task has failed for long.
+    Tasks,
+    /// This node's copy of the state follows the cluster.
+    Copy,
+    /// Frames of containers reach the other nodes.
+    Vxlan,
+    /// The networks take the fast path, and the underlay's interface has its offloads.
+    Speed,
+    /// The kernel has WireGuard, and every tunnel answers.
+    Encryption,
+    /// The verdict of the status, and the warnings of the other nodes.
+    Status,
+}
+
+/// Severity of a finding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Level {
+    /// No problem.
+    Ok,
+    /// A function is impaired, or may fail later.
+    Warning,
+    /// A function fails.
+    Failure,
+}
+
+/// Result of a check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    /// The check.
+    pub check: Check,
+    /// Severity.
+    pub level: Level,
+    /// Name of the affected object. Empty: this host or its cluster.
+    pub subject: String,
+    /// Observation on which the finding rests.
+    pub evidence: String,
+    /// Command or action that solves the problem. Empty if there is no problem.
+    pub cure: String,
+}
+
+impl Finding {
+    /// Creates a finding without a problem.
+    pub fn ok(check: Check, evidence: impl Into<String>) -> Self {
+        Self { check, level: Level::Ok, subject: String::new(), evidence: evidence.into(), cure: String::new() }
+    }
+
+    /// Creates a warning.
+    pub fn warning(check: Check, evidence: impl Into<String>, cure: impl Into<String>) -> Self {
+        Self { level: Level::Warning, cure: cure.into(), ..Self::ok(check, evidence) }
+    }
+
+    /// Creates a failure.
+    pub fn failure(check: Check, evidence: impl Into<String>, cure: impl Into<String>) -> Self {
+        Self { level: Level::Failure, cure: cure.into(), ..Self::ok(check, evidence) }
+    }
+
+    /// Returns evidence and cure as one text.
+    pub fn warning_text(self) -> String {
+        format!("{}; {}", self.evidence, self.cure)
+    }
+
+    /// Sets the name of the affected object.
+    pub fn about(self, subject: impl Into<String>) -> Self {
+        Self { subject: subject.into(), ..self }
+    }
+}
+
+/// Returns a number with its noun: `1 node`, `2 nodes`.
+fn count(number: usize, what: &str) -> String {
+    if number == 1 { format!("1 {what}") } else { format!("{number} {what}s") }
+}

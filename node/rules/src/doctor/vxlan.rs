@@ -1,0 +1,74 @@
+//! Checks of the VXLAN path to the other nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use pontoon_model::id::NodeId;
+use pontoon_model::object::Node;
+
+use super::cluster::{ClusterPlace, Greeting};
+use super::firewall::open_port;
+use super::{Check, Finding, HostAddress};
+use crate::probe;
+
+/// Checks the answers to the VXLAN probes. `answered`: nodes that replied, or the error of the probes. `host`:
+/// addresses of this host. [`super::peers`] reports the nodes whose daemon does not answer by TCP either.
+pub fn vxlan(
+    place: &ClusterPlace<'_>,
+    answered: &Result<BTreeSet<NodeId>, String>,
+    greetings: &BTreeMap<NodeId, Result<Greeting, String>>,
+    host: &[HostAddress],
+) -> Vec<Finding> {
+    let greeted = |id: &NodeId| place.greeted(greetings, *id);
+    let probed: BTreeSet<NodeId> = probe::targets(place.state, place.me).into_values().filter(greeted).collect();
+    let answered = match answered {
+        _ if probed.is_empty() => return Vec::new(),
+        Ok(answered) => answered,
+        Err(why) => {
+            let evidence = format!("pontoond could not test the VXLAN path to the other nodes: {why}");
+            let cure = "wait for the next pass of the reconcile loop; if the problem persists, see the log of pontoond";
+            return vec![Finding::warning(Check::Vxlan, evidence, cure)];
+        }
+    };
+    let silent = probed.difference(answered).copied().collect();
+    let reached = probed.intersection(answered).filter_map(|id| {
+        let node = place.state.nodes.get(id)?;
+        let evidence = format!("VXLAN packets reach node {} ({}) and return", node.name, node.data_addr);
+        Some(Finding::ok(Check::Vxlan, evidence).about(&node.name))
+    });
+    unreached(place, &silent, host).into_iter().chain(reached).collect()
+}
+
+/// Returns a failure for every ready node without an answer by VXLAN.
+pub fn unreached(place: &ClusterPlace<'_>, silent: &BTreeSet<NodeId>, host: &[HostAddress]) -> Vec<Finding> {
+    let Some(me) = place.state.nodes.get(&place.me) else { return Vec::new() };
+    let interface = host.iter().find(|known| known.address.addr() == me.data_addr);
+    // Without its data address, this node reaches no other node: `addresses` reports the loss.
+    let Some(interface) = interface.filter(|known| known.up) else { return Vec::new() };
+    let port = place.state.cluster.as_ref().map_or(0, |cluster| cluster.vxlan_port);
+    let probed: BTreeSet<NodeId> = probe::targets(place.state, place.me).into_values().collect();
+    let all = probed.len() > 1 && probed.is_subset(silent);
+    let of = |node: &Node| {
+        let evidence = format!(
+            "VXLAN packets do not reach node {}'s data address {} through {}: this host cannot reach the containers \
+             there (UDP port {port})",
+            node.name, node.data_addr, interface.interface
+        );
+        Finding::failure(Check::Vxlan, evidence, cure(me, node, all, port)).about(&node.name)
+    };
+    silent.intersection(&probed).filter_map(|id| place.state.nodes.get(id)).map(of).collect()
+}
+
+/// Returns the command that most likely repairs the VXLAN path. `all`: true if no other node answers either.
+fn cure(me: &Node, other: &Node, all: bool, port: u16) -> String {
+    let apart = |node: &Node| node.data_addr != node.advertise.ip();
+    let back = |address: IpAddr| format!("pontoon node move --data-addr {address}");
+    let opens = open_port("udp", port);
+    let name = &other.name;
+    match (apart(me), apart(other)) {
+        (false, true) => format!("on {name}: {}", back(other.advertise.ip())),
+        (true, false) => back(me.advertise.ip()),
+        _ if all => format!("allow UDP port {port} on this host: {opens}"),
+        _ => format!("allow UDP port {port} on {name} or on this host: {opens}"),
+    }
+}

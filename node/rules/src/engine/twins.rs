@@ -1,0 +1,61 @@
+//! Networks that several engines create at the same time, as in a deployment on all hosts at once.
+//!
+//! The engine tells the name of a network only after the creation, when the network already has a subnet of its own. If
+//! the cluster has a network with this name and equal settings, the engine's network becomes its copy. The engine keeps
+//! the subnet of the creation as the id of its pool, so a *placeholder* keeps that subnet from other networks: a
+//! provisional network that no engine has. Its name is the start of the engine's id of the copy.
+
+use std::time::Duration;
+
+use pontoon_model::command::CreateNetwork;
+use pontoon_model::id::NodeId;
+use pontoon_model::object::{Family, Labels, Network};
+use pontoon_model::state::State;
+use pontoon_model::time::Timestamp;
+
+/// Label that Compose gives to its networks.
+const COMPOSE_LABEL: &str = "com.docker.compose.project";
+/// Maximum time for which the other engines do not get a new network of Compose.
+const WITHHELD: Duration = Duration::from_secs(5);
+
+/// Returns whether a network is a placeholder.
+pub fn is_placeholder(state: &State, network: &Network) -> bool {
+    network.provisional && state.engines_of_network(network.id).next().is_none()
+}
+
+/// Returns the network whose copy has the subnets of a placeholder.
+pub fn stands_for<'a>(state: &'a State, placeholder: &Network) -> Option<&'a Network> {
+    let node = placeholder.engine.filter(|_| is_placeholder(state, placeholder))?;
+    let copy =
+        state.engine_networks.values().find(|copy| copy.node == node && copy.id.starts_with(&placeholder.name))?;
+    state.networks.get(&copy.network)
+}
+
+/// Returns whether a new network with these labels and without given subnets has the settings of an existing network.
+pub fn is_twin(new: &Network, labels: &Labels, existing: &Network) -> bool {
+    let settings = |network: &Network| {
+        let families: Vec<Family> = network.subnets.iter().map(|subnet| Family::of(subnet.cidr.addr())).collect();
+        (families, network.internal, network.encrypted, network.mtu)
+    };
+    let of_pontoon = |(key, _): &(&String, &String)| key.starts_with("pontoon.");
+    settings(new) == settings(existing)
+        && labels.iter().filter(of_pontoon).eq(existing.labels.iter().filter(of_pontoon))
+}
+
+/// Returns whether a request has the subnets and the settings of an existing network.
+pub fn is_copy(wanted: &CreateNetwork, existing: &Network) -> bool {
+    wanted.subnets.iter().map(|subnet| subnet.cidr).eq(existing.subnets.iter().map(|subnet| subnet.cidr))
+        && wanted.internal == existing.internal
+        && wanted.encrypted.is_none_or(|encrypted| encrypted == existing.encrypted)
+        && wanted.mtu.is_none_or(|mtu| mtu == existing.mtu)
+        && wanted.vni.is_none_or(|vni| vni == existing.vni)
+}
+
+/// Returns how much longer the engine of node `me` does not get a network. Compose first looks for its network, and then
+/// creates the network. Compose fails if the network arrives in between, so the network arrives with its first container.
+pub fn withheld(state: &State, me: NodeId, network: &Network, now: Timestamp) -> Option<Duration> {
+    let is_new = network.labels.contains_key(COMPOSE_LABEL) && state.endpoints_of_network(network.id).next().is_none();
+    // The clock of this node can be behind the leader's clock.
+    let age = now.since(network.created).max(network.created.since(now));
+    (is_new && network.engine != Some(me) && age < WITHHELD).then(|| WITHHELD - age)
+}

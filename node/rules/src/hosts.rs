@@ -1,0 +1,140 @@
+//! Outages of other hosts, and the choice of the hosts to test.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pontoon_model::id::{NodeId, RaftId};
+use pontoon_model::object::{Node, NodeState};
+use pontoon_model::state::State;
+
+/// Maximum number of tests that a node begins in one round. The work of a cluster without a leader then grows only with
+/// the number of nodes.
+pub const MAX_TESTS: usize = 16;
+
+/// Reason why the daemon of another node does not answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outage {
+    /// The host's kernel answers nothing.
+    HostDown,
+    /// The host refuses connections to the peer port, or its daemon is outside the cluster.
+    DaemonDown,
+    /// The host accepts connections, but the daemon does not answer.
+    DaemonHung,
+    /// The host answers echo requests, but no connection to the peer port.
+    PortBlocked,
+    /// A daemon without the node's key and without a cluster answers.
+    DataLost,
+    /// Another node answers, or a node of another cluster.
+    OtherNode,
+}
+
+impl Outage {
+    /// Returns the observation, as a clause about the node.
+    pub fn cause(self) -> &'static str {
+        match self {
+            Self::HostDown => "its host does not answer, and its containers are unreachable",
+            Self::DaemonDown => "its host answers and its containers keep their network, but pontoond does not run",
+            Self::DaemonHung => "its host answers and its containers keep their network, but pontoond hangs",
+            Self::PortBlocked => "its host answers, but not on the port of pontoond",
+            Self::DataLost => "the pontoond at its address has a new data folder, and is in no cluster",
+            Self::OtherNode => "another node answers at its address",
+        }
+    }
+}
+
+/// Outages by node.
+pub type Outages = BTreeMap<NodeId, Outage>;
+
+/// Knowledge of a node at the start of a round of tests.
+#[derive(Debug, Clone, Copy)]
+pub struct Suspicion<'a> {
+    /// This node.
+    pub me: NodeId,
+    /// True if this node is in contact with a leader. The leader then records the silent nodes in the state.
+    pub has_leader: bool,
+    /// Leader of the previous round, if it no longer leads. The new leader needs seconds to list the node as down.
+    pub former_leader: Option<RaftId>,
+    /// Results of earlier tests.
+    pub outages: &'a Outages,
+    /// Nodes with a test in progress.
+    pub testing: &'a BTreeSet<NodeId>,
+    /// Last node of the previous round. The next round continues behind this node.
+    pub last: NodeId,
+}
+
+/// Returns the nodes to test in the next round. A healthy cluster needs no test.
+pub fn suspects(state: &State, known: &Suspicion<'_>) -> Vec<NodeId> {
+    let is_out = |id: &NodeId| known.outages.contains_key(id);
+    let is_suspect = |node: &&Node| {
+        let has_led = known.former_leader == Some(node.raft_id);
+        !known.has_leader || has_led || node.state == NodeState::Down || is_out(&node.id)
+    };
+    let later = state.nodes.values().filter(|node| node.id > known.last);
+    let in_turn = later.chain(state.nodes.values().filter(|node| node.id <= known.last));
+    let ids = in_turn.filter(is_suspect).map(|node| node.id);
+    let mut suspects: Vec<NodeId> = ids.filter(|id| *id != known.me && !known.testing.contains(id)).collect();
+    if known.has_leader {
+        // A node that has just gone down does not wait behind the known outages.
+        suspects.sort_by_key(is_out);
+    }
+    suspects.truncate(MAX_TESTS);
+    suspects
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::small_state;
+
+    fn cluster(nodes: u64, down: &[u64]) -> State {
+        let mut state = small_state();
+        let model = state.nodes.values().next().unwrap().clone();
+        let of = |id: u64| if down.contains(&id) { NodeState::Down } else { NodeState::Ready };
+        let node = |id| (NodeId(id), Node { id: NodeId(id), raft_id: RaftId(id), state: of(id), ..model.clone() });
+        state.nodes = (1..=nodes).map(node).collect();
+        state
+    }
+
+    fn chosen(state: &State, has_leader: bool, out: &[u64], testing: &[u64], last: u64) -> Vec<u64> {
+        let outages = &out.iter().map(|id| (NodeId(*id), Outage::HostDown)).collect();
+        let testing = &testing.iter().copied().map(NodeId).collect();
+        let known = Suspicion { me: NodeId(2), has_leader, former_leader: None, outages, testing, last: NodeId(last) };
+        suspects(state, &known).into_iter().map(|id| id.0).collect()
+    }
+
+    #[test]
+    fn a_healthy_cluster_tests_no_host() {
+        assert_eq!(chosen(&cluster(1000, &[]), true, &[], &[], 2), [0; 0]);
+    }
+
+    #[test]
+    fn a_host_is_tested_while_it_is_down_or_has_an_outage() {
+        let state = cluster(6, &[2, 4, 5]);
+        assert_eq!(chosen(&state, true, &[1], &[5], 2), [4, 1]);
+    }
+
+    #[test]
+    fn a_former_leader_is_tested_before_it_is_listed_as_down() {
+        let (me, outages, testing) = (NodeId(2), &Outages::new(), &BTreeSet::new());
+        let known = Suspicion { me, has_leader: true, former_leader: Some(RaftId(1)), outages, testing, last: me };
+        assert_eq!(suspects(&cluster(3, &[]), &known), [NodeId(1)]);
+    }
+
+    #[test]
+    fn without_a_leader_all_hosts_are_tested_in_turn() {
+        assert_eq!(chosen(&cluster(3, &[]), false, &[3], &[], 2), [3, 1]);
+        let (state, mut last, mut tested) = (cluster(1000, &[]), 2, BTreeSet::new());
+        for _ in 0..1000_usize.div_ceil(MAX_TESTS) {
+            let round = chosen(&state, false, &[], &[], last);
+            assert_eq!(round.len(), MAX_TESTS);
+            last = round[MAX_TESTS - 1];
+            tested.extend(round);
+        }
+        assert_eq!(tested.len(), 999);
+    }
+
+    #[test]
+    fn a_new_outage_does_not_wait_behind_many_known_outages() {
+        let down: Vec<u64> = (3..=100).collect();
+        assert_eq!(chosen(&cluster(100, &down), true, &down[..97], &[], 2)[..2], [100, 3]);
+    }
+}

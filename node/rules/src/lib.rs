@@ -1,0 +1,49 @@
+//! Desired and observed state of this node's kernel, and the difference. The functions are pure: no async, clock,
+//! random numbers or I/O. Tests need only values.
+//!
+//! - [`object`]: objects in a node's kernel
+//! - [`desired`]: objects required by the cluster's state
+//! - [`observed`]: objects present in the kernel
+//! - [`diff`]: steps from the observed to the desired objects
+//! - [`drift`]: repairs of changes by other programs
+//! - [`egress`]: subnets and interfaces of the gateway bridge
+//! - [`fast_path`]: forwarding past the bridges
+//! - [`wireguard`]: tunnels of the encrypted networks
+//! - [`switching`]: tunnel keys of this node, and its confirmations in switches
+//! - [`guard`]: source addresses that each container may use
+//! - [`engine`]: agreement between a container engine and the cluster
+//! - [`probe`]: network for probes between nodes
+//! - [`hosts`]: outages of other hosts, and the hosts to test
+//! - [`path_mtu`]: largest packet size between two nodes
+//! - [`ping`]: path of a ping
+//! - [`names`]: names of containers, and the networks on which they resolve
+//! - [`doctor`]: problems of this host and of the cluster, with cures
+//! - [`verdict`]: one line on whether this node works
+
+mod describe;
+pub mod desired;
+pub mod diff;
+pub mod doctor;
+pub mod drift;
+pub mod egress;
+pub mod engine;
+pub mod fast_path;
+#[cfg(any(test, feature = "fixtures"))]
+pub mod fixtures;
+pub mod guard;
+pub mod hosts;
+#[cfg(any(test, feature = "memory-kernel"))]
+pub mod memory;
+mod messages;
+pub mod names;
+pub mod object;
+pub mod observed;
+pub mod path_mtu;
+pub mod ping;
+pub mod probe;
+pub mod refusals;
+pub mod switching;
+#[cfg(test)]
+mod tests;
+pub mod verdict;
+pub mod wireguard;

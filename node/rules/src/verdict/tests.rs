@@ -1,0 +1,151 @@
+//! Tests of the verdict and the cures for given answers.
+
+use pontoon_model::id::{ClusterId, NodeId};
+use pontoon_model::log_index::LogIndex;
+use pontoon_model::state::State;
+
+use super::*;
+use crate::tests;
+
+const WELL: Condition =
+    Condition { is_apart: false, disk_full: false, is_stalled: false, failed_steps: Some(0), warnings: 0 };
+
+/// Cluster as node 2 sees it.
+struct Case {
+    state: State,
+    voters: BTreeSet<RaftId>,
+    members: BTreeSet<RaftId>,
+    missing: BTreeSet<RaftId>,
+    outages: Outages,
+    leader: Option<RaftId>,
+}
+
+impl Case {
+    /// Creates a cluster whose first nodes vote, and whose first node leads.
+    fn new(nodes: u64, voters: u64) -> Self {
+        let mut state = tests::state(vec![], vec![]);
+        state.nodes = (1..=nodes).map(|id| (NodeId(id), tests::node(id, &[]))).collect();
+        state.applied_index = LogIndex(100);
+        let (voters, members) = ((1..=voters).map(RaftId).collect(), (1..=nodes).map(RaftId).collect());
+        Self { state, voters, members, missing: BTreeSet::new(), outages: Outages::new(), leader: Some(RaftId(1)) }
+    }
+
+    /// Loses the leader, and these nodes.
+    fn without(mut self, nodes: &[u64], outage: Outage) -> Self {
+        self.outages.extend(nodes.iter().map(|id| (NodeId(*id), outage)));
+        Self { leader: None, ..self }
+    }
+
+    fn with_state(mut self, node: u64, state: NodeState) -> Self {
+        self.state.nodes.get_mut(&NodeId(node)).unwrap().state = state;
+        self
+    }
+
+    fn reach(&self) -> Reach<'_> {
+        static NONE: BTreeSet<RaftId> = BTreeSet::new();
+        let place = ClusterPlace {
+            state: &self.state,
+            cluster: ClusterId(1),
+            me: NodeId(2),
+            voters: &self.voters,
+            leader: self.leader,
+            stopped: None,
+            standstill: None,
+            apart: &[],
+            older: &NONE,
+        };
+        Reach { place, members: &self.members, missing: &self.missing, outages: &self.outages }
+    }
+
+    fn line(&self, condition: Condition) -> String {
+        let found = verdict(&self.reach(), &condition);
+        format!("{:?}: {}", found.level, found.evidence)
+    }
+
+    fn warning(&self, node: u64) -> Option<String> {
+        self.reach().warning_about(&self.state.nodes[&NodeId(node)])
+    }
+}
+
+#[test]
+fn a_warning_never_says_that_all_nodes_are_ready() {
+    let warned = |warnings| Condition { warnings, ..WELL };
+    assert_eq!(Case::new(3, 3).line(WELL), "Ok: all 3 nodes are ready");
+    assert_eq!(Case::new(3, 3).line(warned(1)), "Warning: the cluster accepts changes, but has 1 problem");
+    assert_eq!(Case::new(2, 1).line(warned(2)), "Warning: the cluster accepts changes, but has 2 problems");
+    let fragile = "Warning: the cluster accepts changes, but tolerates no loss of a voter";
+    assert_eq!(Case::new(2, 1).line(warned(1)), fragile);
+    for state in [NodeState::Down, NodeState::Joining] {
+        assert_eq!(Case::new(3, 3).with_state(3, state).line(WELL), "Warning: 2 of 3 nodes are ready");
+    }
+}
+
+#[test]
+fn no_leader_is_a_failure_and_tolerates_nothing() {
+    assert_eq!(Case::new(3, 3).reach().tolerated(), 1);
+    for lost in [&[][..], &[1], &[1, 3]] {
+        let case = Case::new(3, 3).without(lost, Outage::HostDown);
+        assert_eq!(case.line(WELL), "Failure: the cluster has no leader, and rejects changes");
+        assert_eq!((case.reach().tolerated(), case.reach().lacks_majority()), (0, lost.len() == 2));
+    }
+}
+
+#[test]
+fn each_obstacle_on_this_node_is_a_failure_with_a_reason() {
+    let case = || Case::new(3, 3);
+    let mut removed = case();
+    removed.state.nodes.remove(&NodeId(2));
+    for (line, words) in [
+        (removed.line(WELL), "was removed"),
+        (case().with_state(2, NodeState::Joining).line(WELL), "still joining"),
+        (case().with_state(2, NodeState::Down).line(WELL), "as down"),
+        (case().line(Condition { disk_full: true, ..WELL }), "disk of the leader"),
+        (case().line(Condition { is_stalled: true, ..WELL }), "no majority"),
+        (case().line(Condition { is_apart: true, ..WELL }), "takes no part"),
+        (case().line(Condition { failed_steps: None, ..WELL }), "has not prepared"),
+        (case().line(Condition { failed_steps: Some(2), ..WELL }), "2 of the latest steps"),
+    ] {
+        assert!(line.starts_with("Failure: ") && line.contains(words), "{line}");
+    }
+}
+
+#[test]
+fn a_lost_majority_names_the_host_for_the_recovery() {
+    let cure = |case: Case| case.reach().leader_cure();
+    let off = "bring back node1; if node1 is lost for good, run pontoon recover on node2";
+    assert_eq!(cure(Case::new(2, 1).without(&[1], Outage::HostDown)), off);
+    let wiped = "the data of node1 is lost: run pontoon recover on node2";
+    assert_eq!(cure(Case::new(2, 1).without(&[1], Outage::DataLost)), wiped);
+    assert!(
+        cure(Case::new(5, 5).without(&[3, 4, 5], Outage::HostDown))
+            .contains("recover on node1, node2, and add --force only")
+    );
+    let observer = Case { members: [RaftId(1)].into(), ..Case::new(2, 1).without(&[1], Outage::HostDown) };
+    assert!(cure(observer).ends_with("pontoon restore with a backup"));
+    assert!(!cure(Case::new(3, 3).without(&[1], Outage::HostDown)).contains("recover"), "an election follows");
+    let returned = Case::new(3, 3).with_state(3, NodeState::Down).without(&[1], Outage::HostDown);
+    assert!(!cure(returned).contains("recover"), "the state is outdated");
+}
+
+#[test]
+fn only_a_blocked_port_gets_firewall_advice() {
+    use Outage::{DaemonDown, DaemonHung, DataLost, HostDown, OtherNode, PortBlocked};
+    for outage in [HostDown, DaemonDown, DaemonHung, PortBlocked, DataLost, OtherNode] {
+        let case = Case::new(2, 1).without(&[1], outage);
+        let mut found = vec![Finding::failure(Check::Peers, "silent", "allow TCP port 7300").about("node1")];
+        case.reach().advise(&mut found);
+        for text in [case.warning(1).unwrap(), found.remove(0).cure] {
+            assert_eq!(text.contains("allow"), outage == PortBlocked, "{text}");
+            assert!(!text.contains("node rm") && !text.contains("--replace"), "these need a majority: {text}");
+        }
+        assert_eq!(case.warning(2), None);
+    }
+}
+
+#[test]
+fn with_a_majority_a_lost_node_is_removed_or_replaced() {
+    let mut case = Case::new(3, 3).with_state(3, NodeState::Down);
+    assert!(case.warning(3).unwrap().ends_with("run pontoon node rm node3 --force"));
+    case.outages.insert(NodeId(3), Outage::DataLost);
+    assert!(case.warning(3).unwrap().contains("pontoon join TOKEN --replace node3"));
+}

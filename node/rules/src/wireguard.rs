@@ -1,0 +1,209 @@
+//! WireGuard devices in the daemon's own namespace, with their peers and routes. The namespace has no other routes, so
+//! the packets of an encrypted network either take a tunnel or get lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use ipnet::IpNet;
+use pontoon_model::encryption::{Slot, Transport, Tunnel, TunnelKey};
+use pontoon_model::id::NodeId;
+use pontoon_model::object::{Cluster, Family, Node};
+use pontoon_model::state::State;
+use pontoon_model::time::Timestamp;
+
+use super::desired::Desired;
+use super::object::{Address, Object, Place};
+
+/// Interval of keepalive packets, in seconds, as recommended by wg(8). The packets keep NAT mappings open. A new peer
+/// with a keepalive also begins its handshake at once, before a container needs the tunnel.
+const KEEPALIVE: u16 = 25;
+
+/// Lifetime of a session: `REJECT_AFTER_TIME` (WireGuard paper, section 6.1).
+const SESSION_LIFE: Duration = Duration::from_secs(180);
+
+/// MTU of a device without networks: the kernel's default.
+const DEFAULT_MTU: u32 = 1420;
+
+/// A WireGuard device. The device's UDP socket is in the host's namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WireGuard {
+    /// Slot.
+    pub slot: Slot,
+    /// Public half of the device's key. `None`: the device has no key.
+    pub key: Option<TunnelKey>,
+    /// UDP port.
+    pub port: u16,
+    /// MTU.
+    pub mtu: u32,
+    /// True if the device is administratively up.
+    pub up: bool,
+}
+
+/// Another node on a WireGuard device.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WireGuardPeer {
+    /// Slot of the device.
+    pub slot: Slot,
+    /// Public key.
+    pub key: TunnelKey,
+    /// Configured address and port. `None`: the device answers at the source of the peer's packets.
+    pub endpoint: Option<SocketAddr>,
+    /// Source addresses that the peer may use.
+    pub allowed: BTreeSet<IpNet>,
+    /// Interval of keepalive packets, in seconds.
+    pub keepalive: u16,
+    /// True if another program has set a preshared key.
+    pub preshared: bool,
+}
+
+/// Route through a WireGuard device.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TunnelRoute {
+    /// Address of another node inside the tunnels.
+    pub to: IpAddr,
+    /// Slot of the device.
+    pub slot: Slot,
+}
+
+/// Traffic between a WireGuard device and one peer.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct PeerSession {
+    /// Address and port to which the device sends.
+    pub endpoint: Option<SocketAddr>,
+    /// Time of the latest handshake.
+    pub handshake: Option<Timestamp>,
+    /// Received bytes.
+    pub received: u64,
+    /// Sent bytes.
+    pub sent: u64,
+}
+
+impl PeerSession {
+    /// Returns whether the latest handshake is still valid.
+    pub fn is_live(&self, now: Timestamp) -> bool {
+        self.handshake.is_some_and(|time| now.since(time) < SESSION_LIFE)
+    }
+
+    /// Returns the endpoint to compare with the desired endpoint. A peer with a live session may have roamed, so the
+    /// `configured` endpoint then counts as present.
+    pub fn observed_endpoint(&self, configured: Option<SocketAddr>, now: Timestamp) -> Option<SocketAddr> {
+        if self.is_live(now) || configured.is_none() { configured } else { self.endpoint }
+    }
+}
+
+/// Result of a test of this node's tunnels.
+#[derive(Debug, Default, Clone)]
+pub struct TunnelLook {
+    /// Time of the test.
+    pub time: Timestamp,
+    /// Nodes that have answered an echo request through the tunnel.
+    pub answered: BTreeSet<NodeId>,
+    /// Keys of this node's devices.
+    pub keys: BTreeMap<Slot, TunnelKey>,
+    /// Sessions, by device and key of the peer.
+    pub sessions: BTreeMap<(Slot, TunnelKey), PeerSession>,
+    /// Number of dropped plain packets of encrypted networks, by the other node's data address. `None`: strangers.
+    pub clear: BTreeMap<Option<IpAddr>, u64>,
+}
+
+impl TunnelLook {
+    /// Returns the session with another node on the device of a slot.
+    pub fn session(&self, cluster: &Cluster, slot: Slot, other: &Tunnel) -> PeerSession {
+        self.sessions.get(&(slot, cluster.rotations.key_of(other, slot))).copied().unwrap_or_default()
+    }
+}
+
+/// Returns the name of a slot's device. Before Linux 6.15, no interface of the host may have the same name.
+pub fn device_name(slot: Slot) -> &'static str {
+    match slot {
+        Slot::First => "pontoon_wg0",
+        Slot::Second => "pontoon_wg1",
+    }
+}
+
+/// Returns the slot of the device with this name.
+pub fn slot_named(name: &str) -> Option<Slot> {
+    [Slot::First, Slot::Second].into_iter().find(|slot| device_name(*slot) == name)
+}
+
+/// Returns the end of the tunnels on node `me`, if the cluster needs tunnels.
+pub fn own(state: &State, me: NodeId) -> Option<&Tunnel> {
+    state.nodes.get(&me)?.tunnel.as_ref().filter(|_| state.uses_tunnels())
+}
+
+/// Returns the nodes to which node `me` has a tunnel.
+pub fn peers(state: &State, me: NodeId) -> impl Iterator<Item = (&Node, &Tunnel)> {
+    let has_tunnels = own(state, me).is_some();
+    state.tunnels().filter(move |(node, _)| has_tunnels && node.id != me)
+}
+
+/// Returns the address of a node's VXLAN devices. `None`: the node has no WireGuard.
+pub(super) fn vtep(node: &Node, transport: Transport) -> Option<IpAddr> {
+    match transport {
+        Transport::Plain => Some(node.data_addr),
+        Transport::Encrypted => node.tunnel.as_ref().map(Tunnel::address),
+    }
+}
+
+/// Returns the address at which node `me` reaches the tunnel ports of another node.
+fn endpoint(me: &Node, other: &Node, tunnel: &Tunnel) -> Option<IpAddr> {
+    tunnel.public_addr.or(match (me.behind_nat, other.behind_nat) {
+        (false, true) => None,
+        // A node behind NAT reaches the other daemon there, so the address is public.
+        (true, false) => Some(other.advertise.ip()),
+        (false, false) | (true, true) => Some(other.data_addr),
+    })
+}
+
+/// Adds the devices, a peer for each other node, and the routes.
+pub(super) fn add(desired: &mut Desired, state: &State, cluster: &Cluster, me: &Node) {
+    let Some(own) = own(state, me.id) else { return };
+    // WireGuard pads packets up to the MTU, so a larger MTU could exceed a narrow path.
+    let largest = state.networks.values().filter(|network| network.needs_tunnel()).map(|network| network.mtu).max();
+    let mtu = largest.map_or(DEFAULT_MTU, |mtu| mtu + Family::V4.vxlan_overhead());
+    let rotations = &cluster.rotations;
+    for slot in rotations.slots().all() {
+        let (key, port) = (Some(rotations.key_of(own, slot)), own.port_of(slot));
+        desired.insert(Object::WireGuard(WireGuard { slot, key, port, mtu, up: true }));
+        let (place, ifname, address) = (Place::Overlay, device_name(slot).to_owned(), own.address().into());
+        desired.insert(Object::Address(Address { place, ifname, address, broadcast: None, endpoint: None }));
+        for (other, tunnel) in peers(state, me.id) {
+            desired.insert(Object::WireGuardPeer(Box::new(WireGuardPeer {
+                slot,
+                key: rotations.key_of(tunnel, slot),
+                endpoint: endpoint(me, other, tunnel).map(|address| SocketAddr::new(address, tunnel.port_of(slot))),
+                allowed: [tunnel.address().into()].into(),
+                keepalive: KEEPALIVE,
+                preshared: false,
+            })));
+        }
+    }
+    for (_, tunnel) in peers(state, me.id) {
+        desired.insert(Object::TunnelRoute(TunnelRoute { to: tunnel.address(), slot: rotations.slots().sending }));
+    }
+}
+
+impl fmt::Display for WireGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "WireGuard device {} (port {}, mtu {}", device_name(self.slot), self.port, self.mtu)?;
+        self.key.iter().try_for_each(|key| write!(f, ", public key {key}"))?;
+        f.write_str(if self.up { ", up)" } else { ", down)" })
+    }
+}
+
+impl fmt::Display for WireGuardPeer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "peer {} of {} (keepalive {}", self.key, device_name(self.slot), self.keepalive)?;
+        self.endpoint.iter().try_for_each(|endpoint| write!(f, ", at {endpoint}"))?;
+        self.allowed.iter().try_for_each(|allowed| write!(f, ", from {allowed}"))?;
+        f.write_str(if self.preshared { ", with a preshared key)" } else { ")" })
+    }
+}
+
+impl fmt::Display for TunnelRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "route to {} dev {}", self.to, device_name(self.slot))
+    }
+}

@@ -1,0 +1,221 @@
+//! Address allocation for new endpoints.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use crate::command::AS_WRITTEN;
+use crate::id::{NetworkId, NodeId};
+use crate::object::{Family, Lease, LeaseState, Network, Subnet};
+use crate::rejection::{Reason, Rejection};
+use crate::subnet::{address, handed_out, is_host};
+use crate::time::{Timestamp, millis};
+
+use super::{Changing, list};
+
+/// Container that needs an address.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Requester<'a> {
+    /// Node of the container.
+    pub(super) node: NodeId,
+    /// Name of the container.
+    pub(super) name: &'a str,
+    /// True if an engine asks for a specific address. The name of the container may then be unknown.
+    pub(super) engine: bool,
+}
+
+impl fmt::Display for Requester<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.name.is_empty() { f.write_str("a container") } else { write!(f, "container {}", self.name) }
+    }
+}
+
+impl Changing<'_> {
+    /// Chooses one address from each subnet. In order of preference: the requested address, an address that is reserved
+    /// for the name, the container's last address, the lowest free address, and the address that has cooled longest.
+    pub(super) fn choose_addresses(
+        &self,
+        requester: Requester<'_>,
+        addresses: &[IpAddr],
+        network: &Network,
+    ) -> Result<Vec<IpAddr>, Rejection> {
+        let mut requested = [None, None];
+        for &address in addresses {
+            self.check_requested(requester, network, address)?;
+            let slot = &mut requested[usize::from(address.is_ipv6())];
+            if let Some(other) = slot.replace(address) {
+                return Err(Rejection::new(
+                    Reason::InvalidAddress,
+                    format!("{requester} cannot have {other} and {address} of network {}", network.name),
+                    "ask for one address of each family at most",
+                ));
+            }
+        }
+        let choose = |subnet: &Subnet| {
+            let requested = requested[usize::from(subnet.cidr.addr().is_ipv6())];
+            requested.map_or_else(|| self.choose_address(requester, network, subnet), Ok)
+        };
+        network.subnets.iter().map(choose).collect()
+    }
+
+    pub(super) fn check_requested(
+        &self,
+        requester: Requester<'_>,
+        network: &Network,
+        requested: IpAddr,
+    ) -> Result<(), Rejection> {
+        let refuse = |reason: Reason, why: String, hint: &str| {
+            let message = format!("{requester} cannot have {requested} of network {}: {why}", network.name);
+            Err(Rejection::new(reason, message, hint))
+        };
+        if !network.subnets.iter().any(|subnet| is_host(subnet.cidr, requested)) {
+            let inside = network.subnets.iter().find(|subnet| subnet.cidr.contains(&requested));
+            let why = match inside {
+                Some(subnet) if subnet.cidr.network() == requested => {
+                    format!("it is the network address of {}", subnet.cidr)
+                }
+                Some(subnet) => format!("it is the broadcast address of {}", subnet.cidr),
+                None => format!("it is not in {}", list(network.subnets.iter().map(|s| s.cidr.to_string()))),
+            };
+            return refuse(Reason::InvalidAddress, why, "ask for a host address of the network, or for none");
+        }
+        let Some(lease) = self.state.leases.get(&(network.id, requested)) else { return Ok(()) };
+        let node = lease.node.and_then(|node| self.state.nodes.get(&node));
+        let node = node.map_or("a removed node", |node| &node.name);
+        let hint = "ask for another one, or for none; see `pontoon lease inspect`";
+        match lease.state {
+            _ if self.may_have(requester, lease) => Ok(()),
+            LeaseState::Reserved => refuse(Reason::AddressReserved, format!("it is kept for {}", lease.name), hint),
+            LeaseState::Pending | LeaseState::Active => {
+                let name = if lease.name.is_empty() { "a container that starts" } else { &lease.name };
+                refuse(Reason::AddressTaken, format!("{name} on {node} has it"), hint)
+            }
+            LeaseState::Kept => {
+                let why = format!("it is kept for {}, which is stopped on {node}", lease.name);
+                refuse(Reason::AddressTaken, why, "ask for another one, or for none; or remove that container")
+            }
+            LeaseState::Spare => {
+                let why = format!("{node} keeps it for its next container, and has not given it back");
+                refuse(
+                    Reason::AddressTaken,
+                    why,
+                    "ask for another one, or for none; or start pontoond and Docker on that node",
+                )
+            }
+            LeaseState::Cooling { until } => {
+                let left = seconds(until.since(self.now));
+                let why = format!("{} on {node} released it, and it is free in {left} s", lease.name);
+                refuse(Reason::AddressTaken, why, hint)
+            }
+        }
+    }
+
+    /// Returns whether the container may have an address with an existing lease.
+    fn may_have(&self, requester: Requester<'_>, lease: &Lease) -> bool {
+        match lease.state {
+            LeaseState::Reserved => lease.reserved_for.as_deref() == Some(requester.name),
+            LeaseState::Pending => requester.engine && lease.held_for() == Some(requester.node),
+            LeaseState::Active | LeaseState::Kept | LeaseState::Spare => false,
+            // The cluster has never known a container with this address, so no host has answered with its name.
+            LeaseState::Cooling { .. } if lease.name == Lease::SPARE => true,
+            // On the same node, an engine may reuse a requested address at once. The default MAC depends only on the
+            // address, so ARP entries stay correct.
+            LeaseState::Cooling { until } => {
+                let same_name = lease.name == requester.name || requester.engine;
+                until <= self.now || (lease.node == Some(requester.node) && same_name) || self.is_settled(lease)
+            }
+        }
+    }
+
+    pub(super) fn choose_address(
+        &self,
+        requester: Requester<'_>,
+        network: &Network,
+        subnet: &Subnet,
+    ) -> Result<IpAddr, Rejection> {
+        let state = &self.state;
+        let free = |address: &IpAddr| {
+            let lease = state.leases.get(&(network.id, *address));
+            subnet.cidr.contains(address) && lease.is_none_or(|lease| self.may_have(requester, lease))
+        };
+        if let Some(reserved) = state.index.reserved(network.id, requester.name).find(free) {
+            return Ok(reserved);
+        }
+        let mut had = state.index.released(network.id, requester.node, requester.name);
+        if let Some(last) = had.find(|address| subnet.cidr.contains(address)).filter(free) {
+            return Ok(last);
+        }
+        let (first, last) = handed_out(subnet);
+        let family = Family::of(subnet.cidr.addr());
+        let lowest = state.index.free_address(network.id, family, first, last, self.now);
+        lowest
+            .or_else(|| self.longest_cooled(network, subnet))
+            .ok_or_else(|| self.network_full(requester, network, subnet))
+    }
+
+    /// Returns whether every ready node has known of the address's release for some seconds. No traffic for the last
+    /// holder remains then.
+    fn is_settled(&self, lease: &Lease) -> bool {
+        let age = self.now.since(lease.since);
+        self.state.has_level(AS_WRITTEN) && lease.epoch.index() <= self.settled && age >= Lease::SETTLING
+    }
+
+    /// Returns the address that has cooled longest, if any cooling address may already be reused.
+    fn longest_cooled(&self, network: &Network, subnet: &Subnet) -> Option<IpAddr> {
+        let leases = self.state.leases.range(handed_out_keys(network, subnet)).map(|(_, lease)| lease);
+        let cooled = leases.filter(|l| matches!(l.state, LeaseState::Cooling { .. }) && self.is_settled(l));
+        cooled.min_by_key(|lease| (lease.since, lease.address)).map(|lease| lease.address)
+    }
+
+    fn network_full(&self, requester: Requester<'_>, network: &Network, subnet: &Subnet) -> Rejection {
+        let (mut reserved, mut pending, mut active, mut stopped, mut cooling) = (0, 0, 0, 0, 0);
+        let mut spare = 0;
+        let mut next = Timestamp(u64::MAX);
+        for lease in self.state.leases.range(handed_out_keys(network, subnet)).map(|(_, lease)| lease) {
+            match lease.state {
+                LeaseState::Reserved => reserved += 1,
+                LeaseState::Pending => pending += 1,
+                LeaseState::Active => active += 1,
+                LeaseState::Kept => stopped += 1,
+                LeaseState::Spare => spare += 1,
+                LeaseState::Cooling { until } => {
+                    cooling += 1;
+                    next = next.min(until);
+                }
+            }
+        }
+        let mut counts = format!("{active} active, {pending} pending, {cooling} cooling, {reserved} reserved");
+        if stopped > 0 {
+            counts.push_str(&format!(", {stopped} kept for stopped containers"));
+        }
+        if spare > 0 {
+            counts.push_str(&format!(", {spare} spare on nodes that have not given them back"));
+        }
+        let range = subnet.ip_range.unwrap_or(subnet.cidr);
+        let hint = if cooling > 0 {
+            format!(
+                "try again in {} s, when the next one has cooled, or use a larger network",
+                seconds(next.since(self.now))
+            )
+        } else if stopped > 0 {
+            "remove stopped containers (docker container prune), or use a larger network".to_owned()
+        } else {
+            "detach a container, or use a larger network".to_owned()
+        };
+        let message = format!("network {} has no free address in {range} for {requester}", network.name);
+        Rejection::new(Reason::NetworkFull, format!("{message}: {counts}"), hint)
+    }
+}
+
+/// Returns the range of keys of the leases in a subnet's allocation range.
+fn handed_out_keys(network: &Network, subnet: &Subnet) -> RangeInclusive<(NetworkId, IpAddr)> {
+    let family = Family::of(subnet.cidr.addr());
+    let (first, last) = handed_out(subnet);
+    (network.id, address(family, first))..=(network.id, address(family, last))
+}
+
+/// Returns a duration in whole seconds, rounded up.
+fn seconds(duration: Duration) -> u64 {
+    millis(duration).div_ceil(1000)
+}

@@ -1,0 +1,189 @@
+//! Encryption of networks, tunnel keys, and the steps of switches.
+
+use std::collections::BTreeSet;
+
+use crate::command::{AdmitNode, Outcome};
+use crate::encryption::{ConfirmStep, Encryption, NO_TUNNEL_HINT, ReportTunnel, RotateKeys, Tunnel};
+use crate::id::{NetworkId, NodeId};
+use crate::object::{Cluster, Network, Node};
+use crate::rejection::{Reason, Rejection};
+use crate::switch::{Switch, SwitchStep};
+
+use super::{Changing, list};
+
+/// Rejects an action if some nodes lack WireGuard.
+fn require_tunnels<'a>(action: &str, nodes: impl IntoIterator<Item = &'a Node>) -> Result<(), Rejection> {
+    let lacking = list(nodes.into_iter().filter(|node| node.tunnel.is_none()).map(|node| node.name.clone()));
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    Err(Rejection::new(Reason::NoTunnel, format!("cannot {action}: no WireGuard on node {lacking}"), NO_TUNNEL_HINT))
+}
+
+/// Checks that a node can have a container on a network.
+pub(super) fn check_transport(network: &Network, node: &Node) -> Result<(), Rejection> {
+    if !network.needs_tunnel() {
+        return Ok(());
+    }
+    require_tunnels(&format!("connect a container to the encrypted network {}", network.name), [node])
+}
+
+/// Checks that a joining host can follow the cluster's rule.
+pub(super) fn check_admission(admit: &AdmitNode, cluster: &Cluster) -> Result<(), Rejection> {
+    if cluster.encryption != Encryption::Required || admit.wireguard || admit.voter_only {
+        return Ok(());
+    }
+    let message =
+        format!("node {} cannot be admitted: the host has no WireGuard, and encryption is required", admit.name);
+    Err(Rejection::new(Reason::NoTunnel, message, NO_TUNNEL_HINT))
+}
+
+impl Changing<'_> {
+    /// Checks that the nodes and the networks fit a new rule.
+    pub(super) fn check_rule(&self, rule: Encryption) -> Result<(), Rejection> {
+        if rule != Encryption::Required {
+            return Ok(());
+        }
+        require_tunnels("require encryption", self.state.nodes_without_tunnel())?;
+        let plain = self.state.networks.values().filter(|network| !network.encrypted || network.switch.is_some());
+        let plain = list(plain.map(|network| network.name.clone()));
+        if plain.is_empty() {
+            return Ok(());
+        }
+        let message = format!("cannot require encryption: these networks are not encrypted yet: {plain}");
+        Err(Rejection::new(Reason::EncryptionRequired, message, "run `pontoon network set NAME --encrypted on` first"))
+    }
+
+    /// Returns whether a network is to be encrypted. `name` is the network's name for messages.
+    pub(super) fn choose_encrypted(&self, name: &str, wanted: Option<bool>) -> Result<bool, Rejection> {
+        let rule = self.state.encryption();
+        if (rule, wanted) == (Encryption::Required, Some(false)) {
+            let message = format!("{name} cannot be plain: the cluster requires encryption");
+            let hint = "allow plain networks with `pontoon cluster set encryption=wanted`";
+            return Err(Rejection::new(Reason::EncryptionRequired, message, hint));
+        }
+        Ok(wanted.unwrap_or(rule != Encryption::Off))
+    }
+
+    /// Returns the switch of a network to plain or encrypted. A switch in the opposite direction turns around.
+    pub(super) fn switch_to(
+        &self,
+        network: &Network,
+        encrypted: bool,
+        skip: &BTreeSet<NodeId>,
+    ) -> Result<Option<Switch>, Rejection> {
+        let nodes = self.state.nodes_of_network(network.id);
+        let mut switch = network.switch.clone();
+        if encrypted != network.encrypted {
+            if encrypted {
+                let needed = nodes.difference(skip).filter_map(|id| self.state.nodes.get(id));
+                require_tunnels(&format!("encrypt network {}", network.name), needed)?;
+            }
+            let step = switch.map_or(SwitchStep::Adding, |switch| switch.step.reversed());
+            switch = Some(Switch::at(step, self.entry_index, nodes));
+        }
+        Ok(switch.and_then(|switch| self.advance(switch.skipping(skip), network.id, encrypted)))
+    }
+
+    /// Advances the switch of a network. Skipped nodes may still send in clear, so an encryption stays at its last step
+    /// until these nodes have confirmed.
+    fn advance(&self, switch: Switch, network: NetworkId, encrypted: bool) -> Option<Switch> {
+        let nodes = self.state.nodes_of_network(network);
+        let skipped = &switch.skipped & &nodes;
+        let last = Switch { skipped: skipped.clone(), ..Switch::at(SwitchStep::Removing, self.entry_index, skipped) };
+        switch.advanced(self.entry_index, &nodes).or((encrypted && !last.waiting.is_empty()).then_some(last))
+    }
+
+    pub(super) fn report_tunnel(&mut self, ReportTunnel { node, tunnel }: ReportTunnel) -> Result<Outcome, Rejection> {
+        let old = self.working_node(node)?;
+        let others = || self.state.tunnels().filter(|(other, _)| other.id != node);
+        if let Some((other, _)) =
+            others().find(|(_, other)| other.keys().any(|key| tunnel.keys().any(|own| own == key)))
+        {
+            let message = format!("node {} reports the tunnel key of node {}", old.name, other.name);
+            return Err(Rejection::new(Reason::NodeKeyTaken, message, "remove the folder `tunnel` in its data folder"));
+        }
+        let used: BTreeSet<u32> = others().map(|(_, other)| other.number).collect();
+        let free = || (1..).find(|number| !used.contains(number)).expect("a cluster has fewer nodes than numbers");
+        let number = old.tunnel.map_or_else(free, |known| known.number);
+        let next_key = tunnel.next_key.filter(|_| self.state.switch_of(None).is_some());
+        let node = Node { tunnel: Some(Tunnel { number, next_key, ..tunnel }), ..old.clone() };
+        if node != *old {
+            self.put_node(node);
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn confirm_step(&mut self, ConfirmStep { node, network, since }: ConfirmStep) -> Outcome {
+        if self.state.switch_of(network).is_some_and(|switch| switch.since == since) {
+            self.stop_waiting(network, node);
+        }
+        Outcome::Done
+    }
+
+    /// Lets all switches continue without a removed node.
+    pub(super) fn leave_switches(&mut self, node: NodeId) {
+        let networks = self.state.switches().map(|(network, _)| network.map(|network| network.id));
+        networks.collect::<Vec<_>>().into_iter().for_each(|network| self.stop_waiting(network, node));
+    }
+
+    fn stop_waiting(&mut self, network: Option<NetworkId>, node: NodeId) {
+        let Some(switch) = self.state.switch_of(network).filter(|switch| switch.waiting.contains(&node)) else {
+            return;
+        };
+        let switch = switch.clone().without(node);
+        if let Some(network) = network.and_then(|id| self.state.networks.get(&id)).cloned() {
+            let switch = self.advance(switch, network.id, network.encrypted);
+            self.put_network(Network { switch, ..network });
+        } else if let Some(cluster) = self.state.cluster.clone() {
+            self.put_rotation(cluster, switch);
+        }
+    }
+
+    pub(super) fn rotate_keys(&mut self, RotateKeys { nodes, skip }: &RotateKeys) -> Result<Outcome, Rejection> {
+        let Some(mut cluster) = self.state.cluster.clone() else { return Ok(Outcome::Done) };
+        let named = nodes.difference(skip).map(|id| self.working_node(*id)).collect::<Result<Vec<_>, _>>()?;
+        require_tunnels("rotate the tunnel key", named.iter().copied())?;
+        let switch = match cluster.rotations.switch.take() {
+            Some(switch) => {
+                check_rotating(&switch, &named)?;
+                switch
+            }
+            None if named.is_empty() => return Ok(Outcome::Done),
+            None => {
+                cluster.rotations.generation = cluster.rotations.generation.wrapping_add(1);
+                if self.state.tunnels().all(|(node, _)| nodes.contains(&node.id)) {
+                    cluster.rotations.latest = Some(self.now);
+                }
+                Switch::at(SwitchStep::Preparing, self.entry_index, nodes.clone())
+            }
+        };
+        self.put_rotation(cluster, switch.skipping(skip));
+        Ok(Outcome::Done)
+    }
+
+    /// Advances the key rotation. At its end, the next keys replace the current keys.
+    fn put_rotation(&mut self, mut cluster: Cluster, switch: Switch) {
+        let nodes = self.state.tunnels().map(|(node, _)| node.id).collect();
+        cluster.rotations.switch = switch.advanced(self.entry_index, &nodes);
+        if cluster.rotations.switch.is_none() {
+            let rotated = self.state.tunnels().filter_map(|(node, tunnel)| {
+                let tunnel = Some(Tunnel { key: tunnel.next_key?, next_key: None, ..*tunnel });
+                Some(Node { tunnel, ..node.clone() })
+            });
+            rotated.collect::<Vec<_>>().into_iter().for_each(|node| self.put_node(node));
+        }
+        self.put_cluster(cluster);
+    }
+}
+
+/// Checks that the rotation in progress gives these nodes a new key.
+fn check_rotating(switch: &Switch, nodes: &[&Node]) -> Result<(), Rejection> {
+    let is_rotating = |node: &Node| {
+        node.tunnel.is_some_and(|tunnel| tunnel.next_key.is_some())
+            || switch.step == SwitchStep::Preparing && switch.waiting.contains(&node.id)
+    };
+    let Some(node) = nodes.iter().find(|node| !is_rotating(node)) else { return Ok(()) };
+    let message = format!("cannot rotate the tunnel key of node {}: another rotation is in progress", node.name);
+    Err(Rejection::new(Reason::RotationInProgress, message, "try again after its end; `pontoon status` shows its step"))
+}

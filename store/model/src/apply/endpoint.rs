@@ -1,0 +1,261 @@
+//! Endpoints and their leases.
+
+use std::net::IpAddr;
+
+use crate::command::{AS_WRITTEN, CreateEndpoint, Outcome};
+use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
+use crate::name;
+use crate::object::{Endpoint, EndpointState, Lease, LeaseState, Network, Node, PastHolder, Placement, Sandbox};
+use crate::rejection::{Reason, Rejection};
+use crate::service::Service;
+
+use super::Changing;
+use super::address::Requester;
+use super::encryption::check_transport;
+use super::engine::{check_engine_id, check_named};
+
+/// Maximum length of a container id, in bytes: engines use 64 hexadecimal digits.
+const MAX_CONTAINER_ID: usize = 128;
+/// Maximum length of a namespace path, in bytes (`PATH_MAX` of linux/limits.h).
+const MAX_NETNS: usize = 4096;
+/// Maximum length of a sandbox key, in bytes.
+const MAX_SANDBOX_KEY: usize = 256;
+
+impl Changing<'_> {
+    pub(super) fn create_endpoint(&mut self, wanted: &CreateEndpoint) -> Result<Outcome, Rejection> {
+        let endpoint = self.new_endpoint(wanted)?;
+        let former = self.former_with_mac(wanted, &endpoint)?;
+        for &address in &endpoint.addresses {
+            self.take_lease(&endpoint, address);
+        }
+        self.put_endpoint(endpoint.clone());
+        former.into_iter().for_each(|former| self.put_endpoint(former));
+        Ok(Outcome::Endpoint(endpoint))
+    }
+
+    /// Returns the endpoint for a command, after all checks.
+    pub(super) fn new_endpoint(&self, wanted: &CreateEndpoint) -> Result<Endpoint, Rejection> {
+        let network = self.network(wanted.network)?;
+        let node = self.working_node(wanted.node)?;
+        self.check_texts(&wanted.name, wanted.container_id.as_deref(), &wanted.aliases)?;
+        check_named(network)?;
+        check_transport(network, node)?;
+        let sandbox = match &wanted.engine_id {
+            Some(id) => {
+                self.check_new_in_engine(node, id)?;
+                None
+            }
+            None => {
+                let sandbox = named_sandbox(&wanted.name, wanted.sandbox.as_ref())?;
+                self.check_not_on(network, node.id, sandbox, None)?;
+                Some(sandbox)
+            }
+        };
+        self.check_name_free(network, node, &wanted.name, None)?;
+        let requester = Requester { node: node.id, name: &wanted.name, engine: wanted.engine_id.is_some() };
+        let addresses = self.choose_addresses(requester, &wanted.addresses, network)?;
+        let mac = self.choose_mac(wanted, network, &addresses)?;
+        let (placement, egress) = match sandbox {
+            Some(sandbox) => {
+                let ifname = self.choose_ifname(wanted, sandbox)?;
+                let placement = Placement { sandbox: sandbox.clone(), ifname };
+                let egress = self.choose_egress(&wanted.name, network, node, &placement)?;
+                (Some(placement), egress)
+            }
+            None => (None, None),
+        };
+        Ok(Endpoint {
+            id: EndpointId::at(self.entry_index),
+            network: network.id,
+            node: node.id,
+            name: wanted.name.clone(),
+            container_id: wanted.container_id.clone(),
+            aliases: wanted.aliases.clone(),
+            mac,
+            addresses,
+            state: EndpointState::Pending,
+            placement,
+            egress,
+            created: self.now,
+            epoch: Epoch::at(self.entry_index),
+            engine_id: wanted.engine_id.clone(),
+            ports: Vec::new(),
+            service: Service::default(),
+        })
+    }
+
+    /// Checks that a node's engine has no endpoint with this id.
+    fn check_new_in_engine(&self, node: &Node, id: &str) -> Result<(), Rejection> {
+        check_engine_id("endpoint", id)?;
+        if self.state.endpoint_of_engine(node.id, id).is_none() {
+            return Ok(());
+        }
+        let message = format!("endpoint {id} of the engine of node {} is there already", node.name);
+        Err(Rejection::new(Reason::AlreadyAttached, message, "make each endpoint once"))
+    }
+
+    /// Checks that no endpoint of the sandbox, other than `me`, is on the network.
+    pub(super) fn check_not_on(
+        &self,
+        network: &Network,
+        node: NodeId,
+        sandbox: &Sandbox,
+        me: Option<EndpointId>,
+    ) -> Result<(), Rejection> {
+        let mut in_sandbox = self.state.endpoints_of_sandbox(node, &sandbox.key);
+        match in_sandbox.find(|endpoint| endpoint.network == network.id && Some(endpoint.id) != me) {
+            Some(other) => Err(Rejection::new(
+                Reason::AlreadyAttached,
+                format!("{} is on network {} already, as container {}", sandbox.netns, network.name, other.name),
+                "detach it first",
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that no endpoint on this network and node, other than `me`, has the name.
+    pub(super) fn check_name_free(
+        &self,
+        network: &Network,
+        node: &Node,
+        name: &str,
+        me: Option<EndpointId>,
+    ) -> Result<(), Rejection> {
+        let other = self.state.endpoint_named(network.id, node.id, name).filter(|other| Some(other.id) != me);
+        let Some(other) = other else { return Ok(()) };
+        let place = other.sandbox().map_or("", |sandbox| &sandbox.netns);
+        let message = format!(
+            "there is a container {name} on network {} and node {} already, in {place}",
+            network.name, node.name
+        );
+        Err(Rejection::new(Reason::EndpointNameTaken, message, "use another --name, or detach that one"))
+    }
+
+    pub(super) fn take_lease(&mut self, endpoint: &Endpoint, address: IpAddr) {
+        let lease = self.pending_lease(endpoint.network, address, endpoint.node, &endpoint.name);
+        self.put_lease(Lease { endpoint: Some(endpoint.id), state: endpoint.state.of_leases(), ..lease });
+    }
+
+    /// Returns a new lease that starts with this entry. The record of past holders and the reservation are kept.
+    pub(super) fn pending_lease(&self, network: NetworkId, address: IpAddr, node: NodeId, name: &str) -> Lease {
+        let old = self.state.leases.get(&(network, address));
+        Lease {
+            network,
+            address,
+            epoch: Epoch::at(self.entry_index),
+            state: LeaseState::Pending,
+            endpoint: None,
+            node: Some(node),
+            name: name.to_owned(),
+            since: self.now,
+            reserved_for: old.and_then(|lease| lease.reserved_for.clone()),
+            previous: old.map_or_else(Vec::new, |lease| lease.previous.clone()),
+        }
+    }
+
+    pub(super) fn activate_endpoint(&mut self, id: EndpointId, epoch: Epoch) -> Result<Outcome, Rejection> {
+        let endpoint = self.endpoint_of_epoch(id, epoch)?;
+        Ok(if endpoint.state == EndpointState::Pending { self.activate(endpoint) } else { Outcome::Endpoint(endpoint) })
+    }
+
+    /// Writes an endpoint as active, together with its leases.
+    pub(super) fn activate(&mut self, endpoint: Endpoint) -> Outcome {
+        let endpoint = Endpoint { state: EndpointState::Active, ..endpoint };
+        self.put_with_leases(endpoint.clone());
+        Outcome::Endpoint(endpoint)
+    }
+
+    pub(super) fn remove_endpoint(&mut self, id: EndpointId, epoch: Epoch) -> Result<Outcome, Rejection> {
+        let endpoint = self.endpoint_of_epoch(id, epoch)?;
+        self.end_endpoint(&endpoint);
+        Ok(Outcome::Endpoint(endpoint))
+    }
+
+    pub(super) fn endpoint_of_epoch(&self, id: EndpointId, epoch: Epoch) -> Result<Endpoint, Rejection> {
+        let endpoint = self.endpoint(id)?;
+        if endpoint.epoch == epoch {
+            return Ok(endpoint.clone());
+        }
+        Err(Rejection::new(
+            Reason::EpochMismatch,
+            format!("endpoint {id} of container {} has epoch {}, not {epoch}", endpoint.name, endpoint.epoch),
+            "look at the endpoint again: it was ended and made anew",
+        ))
+    }
+
+    /// Removes an endpoint, releases the leases and passes the egress interface to another endpoint of the sandbox.
+    pub(super) fn end_endpoint(&mut self, endpoint: &Endpoint) {
+        // Read the endpoint again: the removal of another endpoint may have passed an egress interface to this
+        // endpoint.
+        let Some(endpoint) = self.state.endpoints.get(&endpoint.id).cloned() else { return };
+        self.drop_endpoint(&endpoint);
+        for &address in &endpoint.addresses {
+            self.release_lease(&endpoint, address);
+        }
+        if let Some(egress) = &endpoint.egress
+            && let Some(successor) = self.egress_successor(&endpoint)
+        {
+            self.put_endpoint(Endpoint { egress: Some(egress.clone()), ..successor });
+        }
+    }
+
+    fn release_lease(&mut self, endpoint: &Endpoint, address: IpAddr) {
+        let Some(mut lease) = self.state.leases.get(&(endpoint.network, address)).cloned() else { return };
+        if endpoint.is_spare() {
+            return self.release_spare(lease);
+        }
+        let now = self.now;
+        let holder = PastHolder { name: lease.name.clone(), node: endpoint.node, from: endpoint.created, to: now };
+        lease.previous.insert(0, holder);
+        lease.previous.truncate(Lease::MAX_PREVIOUS);
+        lease.endpoint = None;
+        lease.since = now;
+        if self.state.has_level(AS_WRITTEN) {
+            // The epoch of the lease shows which nodes know of the release: all nodes that have applied this entry.
+            lease.epoch = Epoch::at(self.entry_index);
+        }
+        if let Some(name) = &lease.reserved_for {
+            lease.name = name.clone();
+            lease.node = None;
+            lease.state = LeaseState::Reserved;
+        } else {
+            lease.state = LeaseState::Cooling { until: now + Lease::COOLING };
+        }
+        self.put_lease(lease);
+    }
+
+    /// Checks the name, the id and the aliases of a container.
+    pub(super) fn check_texts(
+        &self,
+        container: &str,
+        container_id: Option<&str>,
+        aliases: &[String],
+    ) -> Result<(), Rejection> {
+        self.check_name("container", container, name::MAX_CONTAINER_NAME)?;
+        name::check_text("container id", container_id.unwrap_or_default(), MAX_CONTAINER_ID)?;
+        if aliases.len() > Endpoint::MAX_ALIASES {
+            let message = format!("container {container} would have {} aliases", aliases.len());
+            return Err(Rejection::new(Reason::TooLarge, message, format!("use {} at most", Endpoint::MAX_ALIASES)));
+        }
+        aliases.iter().try_for_each(|alias| self.check_name("container", alias, name::MAX_CONTAINER_NAME))
+    }
+}
+
+/// Returns the network namespace of a container, after all checks.
+fn named_sandbox<'a>(container: &str, sandbox: Option<&'a Sandbox>) -> Result<&'a Sandbox, Rejection> {
+    let sandbox = sandbox.ok_or_else(|| no_sandbox(container))?;
+    check_sandbox(container, sandbox)?;
+    Ok(sandbox)
+}
+
+fn no_sandbox(container: &str) -> Rejection {
+    let message = format!("container {container} has no namespace");
+    Rejection::new(Reason::InvalidName, message, "give its path and its key")
+}
+
+/// Checks the network namespace of a container.
+pub(super) fn check_sandbox(container: &str, sandbox: &Sandbox) -> Result<(), Rejection> {
+    name::check_text("namespace", &sandbox.netns, MAX_NETNS)?;
+    name::check_text("sandbox key", &sandbox.key, MAX_SANDBOX_KEY)?;
+    if sandbox.netns.is_empty() || sandbox.key.is_empty() { Err(no_sandbox(container)) } else { Ok(()) }
+}

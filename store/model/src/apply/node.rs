@@ -1,0 +1,506 @@
+//! Node admission, reports, labels and removal.
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use ipnet::IpNet;
+
+use crate::command::{ATTEMPT_ENDS, AdmitNode, MoveNode, OBSERVERS, Outcome, ReportNode, SHORT_ANSWERS};
+use crate::id::{NodeId, RaftId};
+use crate::name;
+use crate::object::{Cluster, Endpoint, Family, Labels, Node, NodeState, Route, Token, TokenRole, Voting};
+use crate::rejection::{Reason, Rejection};
+use crate::state::State;
+use crate::voters::{self, MAX_NODES};
+
+use super::encryption::check_admission;
+use super::spare::named_first;
+use super::{Change, Changing, list, without_lists};
+
+/// Maximum length of a version text, in bytes.
+const MAX_VERSION: usize = 64;
+/// Maximum number of routes in a report. Hosts of a routed fabric have thousands of routes.
+const MAX_ROUTES: usize = 4096;
+/// Maximum length of a route's interface name, in bytes (`IFNAMSIZ` of linux/if.h).
+const MAX_DEVICE: usize = 16;
+
+impl State {
+    /// Checks the name, the key and the token of a joining node, and the node to replace.
+    ///
+    /// # Errors
+    ///
+    /// The rejection that the admission would get.
+    pub fn may_admit(&self, admit: &AdmitNode) -> Result<(), Rejection> {
+        if !(admit.name.is_empty() && is_replacement(admit)) {
+            name::check("node", &admit.name, name::MAX_NAME)?;
+        }
+        if self.retried(admit)?.is_none() {
+            self.token_of(admit, self.clock)?;
+            self.replaced(admit)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the node that the joining node replaces. Only a node that is down can be replaced.
+    fn replaced(&self, admit: &AdmitNode) -> Result<Option<&Node>, Rejection> {
+        let wanted = &admit.replaces;
+        if wanted.is_empty() {
+            return Ok(None);
+        }
+        let node = self.find_node(wanted).ok_or_else(|| {
+            let message = format!("this host cannot take the place of node {wanted}: there is no such node");
+            Rejection::new(
+                Reason::NodeNotFound,
+                message,
+                "see `pontoon node ls`; without --replace it joins as a new one",
+            )
+        })?;
+        if node.state != NodeState::Down {
+            let message = format!("this host cannot take the place of node {}: that one is there", node.name);
+            let hint = "stop its daemon, and wait until `pontoon node ls` shows it as down; or join as a new node";
+            return Err(Rejection::new(Reason::NodeAlive, message, hint));
+        }
+        Ok(Some(node))
+    }
+
+    /// Returns the member that an earlier try of the same join attempt admitted.
+    fn retried(&self, admit: &AdmitNode) -> Result<Option<&Node>, Rejection> {
+        match self.node_with_key(&admit.public_key) {
+            Some(member) if is_retry(admit, member) => Ok(Some(member)),
+            // A host may replace its own node, once the node is down.
+            Some(member) if self.replaced(admit)?.is_none_or(|old| old.id != member.id) => {
+                Err(key_taken(admit, member))
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
+impl Changing<'_> {
+    pub(super) fn admit_node(&mut self, admit: &AdmitNode) -> Result<Outcome, Rejection> {
+        if let Some(member) = self.state.retried(admit)? {
+            return Ok(Outcome::Node(member.clone()));
+        }
+        let Some(cluster) = self.state.cluster.clone() else {
+            return Err(Rejection::new(Reason::NotFounded, "there is no cluster yet", "use `pontoon init`"));
+        };
+        let token = self.state.token_of(admit, self.now)?.cloned();
+        let old = self.state.replaced(admit)?.cloned();
+        let named = old.as_ref().filter(|_| admit.name.is_empty()).map(|old| old.name.clone());
+        let admit = &AdmitNode { name: named.unwrap_or_else(|| admit.name.clone()), ..admit.clone() };
+        let mut node = self.checked_node(admit, &cluster, old.as_ref().map(|old| old.id))?;
+        if let Some(old) = old {
+            if old.voter_only && !admit.voter_only {
+                let message = format!("this host cannot take the place of node {}: that one only votes", old.name);
+                return Err(Rejection::new(Reason::NodeVoterOnly, message, "join with --voter-only as well"));
+            }
+            if admit.voter_only && self.state.endpoints_of_node(old.id).next().is_some() {
+                let message = format!("this host cannot take the place of node {}: that one has containers", old.name);
+                return Err(Rejection::new(Reason::NodeVoterOnly, message, "join without --voter-only"));
+            }
+            // The new node keeps the id of the old node, and thus the endpoints and the engine's objects. The session
+            // of the old daemon ends.
+            let Node { id, labels, voting, egress_subnets, .. } = old;
+            node = Node { id, labels, voting, egress_subnets, ..node };
+            self.drop_session(old.id);
+        }
+        if admit.behind_nat {
+            node.voting = Voting::Demoted;
+        }
+        if let Some(token) = token {
+            if token.role == TokenRole::Observer {
+                node.voting = Voting::Demoted;
+            }
+            self.put_token(Token { used: token.used + 1, ..token });
+        }
+        self.put_node(node.clone());
+        self.raise_feature_level();
+        Ok(Outcome::Node(node))
+    }
+
+    /// Returns the node for an admission, after all checks. `replaced` is the node to replace, if any.
+    pub(super) fn checked_node(
+        &self,
+        admit: &AdmitNode,
+        cluster: &Cluster,
+        replaced: Option<NodeId>,
+    ) -> Result<Node, Rejection> {
+        name::check("node", &admit.name, name::MAX_NAME)?;
+        name::check_text("version", &admit.version, MAX_VERSION)?;
+        let raft_id = admit.raft_id.unwrap_or(RaftId::at(self.entry_index));
+        let AdmitNode { advertise, data_addr, .. } = *admit;
+        let place =
+            UniqueProperty { cannot: "be admitted", id: replaced, name: &admit.name, raft_id, advertise, data_addr };
+        self.check_place(&place, cluster.underlay)?;
+        check_admission(admit, cluster)?;
+        let most = voters::most_nodes(cluster.feature_level);
+        if replaced.is_none() && self.state.nodes.len() >= most {
+            return Err(Rejection::new(
+                Reason::TooManyNodes,
+                format!("node {} cannot be admitted: the cluster has {most} nodes already", admit.name),
+                format!(
+                    "a cluster has {MAX_NODES} nodes at most, once all of them know feature level {OBSERVERS}; remove one \
+                     with `pontoon node rm`"
+                ),
+            ));
+        }
+        if admit.feature_level < cluster.feature_level {
+            return Err(Rejection::new(
+                Reason::FeatureLevelTooLow,
+                format!(
+                    "node {} runs version {:?}, which knows feature level {}; the cluster uses {}",
+                    admit.name, admit.version, admit.feature_level, cluster.feature_level
+                ),
+                "upgrade its daemon",
+            ));
+        }
+        Ok(Node {
+            id: NodeId::at(self.entry_index),
+            raft_id,
+            name: admit.name.clone(),
+            advertise: admit.advertise,
+            data_addr: admit.data_addr,
+            public_key: admit.public_key,
+            labels: Arc::default(),
+            version: admit.version.clone(),
+            feature_level: admit.feature_level,
+            state: NodeState::Joining,
+            joined: self.now,
+            routes: Vec::new(),
+            underlay_mtu: None,
+            path_mtus: BTreeMap::new(),
+            egress_subnets: Vec::new(),
+            engine: None,
+            attempt: admit.attempt,
+            voting: Voting::Auto,
+            voter_only: admit.voter_only,
+            certificate: None,
+            tunnel: None,
+            behind_nat: admit.behind_nat,
+        })
+    }
+
+    /// Changes the addresses of a node.
+    pub(super) fn move_node(&mut self, moved: MoveNode) -> Result<Outcome, Rejection> {
+        let MoveNode { node: id, advertise, data_addr } = moved;
+        let old = self.node(id)?.clone();
+        let underlay = self.state.cluster.as_ref().map_or(Family::of(old.data_addr), |cluster| cluster.underlay);
+        let (cannot, name, raft_id) = ("move", &old.name, old.raft_id);
+        self.check_place(&UniqueProperty { cannot, id: Some(id), name, raft_id, advertise, data_addr }, underlay)?;
+        let node = Node { advertise, data_addr, ..old.clone() };
+        if node != old {
+            self.put_node(node.clone());
+        }
+        Ok(Outcome::Node(node))
+    }
+
+    fn check_place(&self, place: &UniqueProperty<'_>, underlay: Family) -> Result<(), Rejection> {
+        check_addresses(place, underlay)?;
+        self.check_unique(place)?;
+        self.check_outside_networks(place)
+    }
+
+    fn check_unique(&self, place: &UniqueProperty<'_>) -> Result<(), Rejection> {
+        let UniqueProperty { cannot, name, raft_id, advertise, data_addr, .. } = *place;
+        for other in self.state.nodes.values().filter(|other| Some(other.id) != place.id) {
+            let taken = |what: String| {
+                let message = format!("node {name} cannot {cannot}: {what} is node {}'s", other.name);
+                let hint = format!(
+                    "use another, or remove that node with `pontoon node rm {0}`; if this host was node {0}, and was wiped, \
+                     join with `--replace {0}`",
+                    other.name
+                );
+                (message, hint)
+            };
+            if other.name == name {
+                let (message, hint) = taken(format!("the name {name}"));
+                return Err(Rejection::new(Reason::NodeNameTaken, message, hint));
+            }
+            let what = if other.advertise == advertise {
+                format!("the advertise address {advertise}")
+            } else if other.data_addr == data_addr {
+                format!("the data address {data_addr}")
+            } else if other.raft_id == raft_id {
+                format!("the Raft id {raft_id}")
+            } else {
+                continue;
+            };
+            let (message, hint) = taken(what);
+            return Err(Rejection::new(Reason::NodeAddressTaken, message, hint));
+        }
+        Ok(())
+    }
+
+    /// Rejects node addresses inside the subnet of a network. Otherwise, VXLAN packets to the node would be routed into
+    /// the network.
+    fn check_outside_networks(&self, place: &UniqueProperty<'_>) -> Result<(), Rejection> {
+        let addresses = [place.data_addr, place.advertise.ip()];
+        for network in self.state.networks.values() {
+            for cidr in network.subnets.iter().map(|subnet| subnet.cidr) {
+                if let Some(address) = addresses.iter().find(|address| cidr.contains(*address)) {
+                    return Err(Rejection::new(
+                        Reason::InvalidNodeAddress,
+                        format!(
+                            "node {} cannot {}: its address {address} is in {cidr} of network {}",
+                            place.name, place.cannot, network.name
+                        ),
+                        "use an address outside the networks, or remove that network",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn report_node(&mut self, report: &ReportNode) -> Result<Outcome, Rejection> {
+        let old = self.node(report.node)?;
+        name::check_text("version", &report.version, MAX_VERSION)?;
+        name::check_text("engine", report.engine.as_deref().unwrap_or_default(), MAX_VERSION)?;
+        if report.routes.len() > MAX_ROUTES {
+            let message = format!("node {} reports {} routes", old.name, report.routes.len());
+            return Err(Rejection::new(Reason::TooLarge, message, format!("report {MAX_ROUTES} at most")));
+        }
+        for route in &report.routes {
+            name::check_text("interface", &route.device, MAX_DEVICE)?;
+        }
+        let attempt_ends = self.state.has_level(ATTEMPT_ENDS);
+        let node = Node {
+            attempt: if attempt_ends { 0 } else { old.attempt },
+            version: report.version.clone(),
+            feature_level: report.feature_level,
+            routes: tidy_routes(&report.routes),
+            underlay_mtu: report.underlay_mtu,
+            egress_subnets: one_per_family(&report.egress_subnets),
+            engine: report.engine.clone(),
+            state: if old.state == NodeState::Joining { NodeState::Ready } else { old.state },
+            ..old.clone()
+        };
+        if node != *old {
+            self.put_node(node);
+            self.raise_feature_level();
+            self.lower_auto_mtus();
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Raises the cluster's feature level to the lowest feature level of the nodes. The level never decreases.
+    fn raise_feature_level(&mut self) {
+        let lowest = self.state.nodes.values().map(|node| node.feature_level).min();
+        let (Some(cluster), Some(lowest)) = (&self.state.cluster, lowest) else { return };
+        if lowest > cluster.feature_level {
+            let cluster = Cluster { feature_level: lowest, ..cluster.clone() };
+            self.put_cluster(cluster);
+        }
+    }
+
+    /// Updates the state of a node. A node that has reported neither routes nor an MTU becomes `Joining` instead of
+    /// `Ready`. A request for the state `Joining` has no effect.
+    pub(super) fn set_node_state(&mut self, id: NodeId, state: NodeState) -> Result<Outcome, Rejection> {
+        let old = self.node(id)?;
+        let reported = !old.routes.is_empty() || old.underlay_mtu.is_some() || old.state == NodeState::Ready;
+        let state = match state {
+            NodeState::Ready if !reported => NodeState::Joining,
+            NodeState::Joining => old.state,
+            state => state,
+        };
+        if state != old.state {
+            let node = Node { state, ..old.clone() };
+            self.put_node(node);
+            self.lower_auto_mtus();
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn label_node(&mut self, id: NodeId, set: &Labels, remove: &[String]) -> Result<Outcome, Rejection> {
+        let node = self.node(id)?;
+        let (old, what) = (&node.labels, format!("node {}", node.name));
+        let removed: BTreeSet<_> =
+            remove.iter().filter(|key| old.contains_key(*key) && !set.contains_key(*key)).collect();
+        let added = set.keys().filter(|key| !old.contains_key(*key)).count();
+        name::check_label_count(&what, old.len() - removed.len() + added)?;
+        name::check_labels(&what, set)?;
+        if !removed.is_empty() || set.iter().any(|(key, value)| old.get(key) != Some(value)) {
+            self.change(Change::Node(id), |state| {
+                let Some(node) = state.nodes.get_mut(&id) else { return };
+                let labels = Arc::make_mut(&mut node.labels);
+                removed.iter().for_each(|key| drop(labels.remove(*key)));
+                labels.extend(set.clone());
+            });
+        }
+        // An answer with the labels would make the next command of the batch copy all labels.
+        let node = Outcome::Node(self.node(id)?.clone());
+        Ok(if self.state.has_level(SHORT_ANSWERS) { without_lists(node) } else { node })
+    }
+
+    /// Sets the voting preference. The leader then adjusts the voters as soon as possible.
+    pub(super) fn set_voting(&mut self, id: NodeId, voting: Voting) -> Result<Outcome, Rejection> {
+        let node = Node { voting, ..self.node(id)?.clone() };
+        if node.behind_nat && voting != Voting::Demoted {
+            let message = format!("node {} cannot vote: the leader cannot connect to a node behind NAT", node.name);
+            return Err(Rejection::new(Reason::InvalidNodeAddress, message, "let the host join without --behind-nat"));
+        }
+        let others = || self.state.nodes.values().filter(|other| other.id != id);
+        let able = others().filter(|other| other.voting != Voting::Demoted).count() + 1;
+        let limit = self.state.cluster.as_ref().and_then(|cluster| cluster.voters);
+        let seats = voters::seats(limit, able);
+        let promoted: Vec<String> =
+            others().filter(|other| other.voting == Voting::Promoted).map(|other| other.name.clone()).collect();
+        if voting == Voting::Promoted && promoted.len() >= seats {
+            return Err(Rejection::new(
+                Reason::VotersFull,
+                format!(
+                    "node {} cannot be promoted: {seats} of {able} nodes vote, and {} are promoted already",
+                    node.name,
+                    promoted.join(", ")
+                ),
+                "demote one of them with `pontoon node demote`, or let more nodes vote with `pontoon cluster set voters=`",
+            ));
+        }
+        if self.state.nodes.get(&id) != Some(&node) {
+            self.put_node(node.clone());
+        }
+        Ok(Outcome::Node(node))
+    }
+
+    /// Gives the node a new Raft id, because the node deletes its log. Under the old Raft id and without the log, the
+    /// node could vote twice in a term.
+    pub(super) fn retire_member(&mut self, id: NodeId) -> Result<Outcome, Rejection> {
+        let node = Node { raft_id: RaftId::at(self.entry_index), ..self.node(id)?.clone() };
+        self.put_node(node.clone());
+        Ok(Outcome::Node(node))
+    }
+
+    pub(super) fn remove_node(&mut self, id: NodeId, force: bool) -> Result<Outcome, Rejection> {
+        let node = self.node(id)?.clone();
+        let endpoints: Vec<Endpoint> = self.state.endpoints_of_node(id).cloned().collect();
+        if !force && !endpoints.is_empty() {
+            let endpoints = named_first(endpoints.iter());
+            let users = list(endpoints.iter().map(|endpoint| self.describe_on_network(endpoint)));
+            return Err(Rejection::new(
+                Reason::NodeInUse,
+                format!("node {} cannot be removed: it has {} endpoints: {users}", node.name, endpoints.len()),
+                "detach them, or remove the containers (docker rm), or use --force: if they still run, their addresses may be \
+                 given to others",
+            ));
+        }
+        if !force && self.state.nodes.len() == 1 {
+            return Err(Rejection::new(
+                Reason::NodeInUse,
+                format!("node {} cannot be removed: it is the last one of the cluster", node.name),
+                "use --force: the cluster and its networks are gone then",
+            ));
+        }
+        for endpoint in &endpoints {
+            self.end_endpoint(endpoint);
+        }
+        self.end_engine(id);
+        self.change(Change::Node(id), |state| state.nodes.remove(&id));
+        self.drop_session(id);
+        self.leave_switches(id);
+        self.raise_feature_level();
+        Ok(Outcome::Node(node))
+    }
+
+    fn describe_on_network(&self, endpoint: &Endpoint) -> String {
+        let network = self.state.networks.get(&endpoint.network).map_or("?", |network| &network.name);
+        let addresses: Vec<String> = endpoint.addresses.iter().map(IpAddr::to_string).collect();
+        let stopped = if endpoint.is_up() { "" } else { ", not running" };
+        format!("{} on network {network} ({}{stopped})", endpoint.name, addresses.join(", "))
+    }
+}
+
+/// Returns whether the admission replaces a node. Such an admission may omit the name of the new node.
+fn is_replacement(admit: &AdmitNode) -> bool {
+    !admit.replaces.is_empty()
+}
+
+/// Returns whether the admission repeats the join attempt that admitted `member`, because the answer was lost. The node
+/// then has no log yet, and can keep its Raft id. Any other host with the member's key may have lost its log. Under the
+/// old Raft id, such a host could vote twice.
+fn is_retry(admit: &AdmitNode, member: &Node) -> bool {
+    let never_came = member.underlay_mtu.is_none() && member.routes.is_empty() && !member.voter_only;
+    (member.state == NodeState::Joining || member.state == NodeState::Down && never_came)
+        && admit.attempt != 0
+        && admit.attempt == member.attempt
+        && (admit.name == member.name || admit.name.is_empty() && is_replacement(admit))
+        && admit.advertise == member.advertise
+        && admit.data_addr == member.data_addr
+        && admit.voter_only == member.voter_only
+}
+
+fn key_taken(admit: &AdmitNode, member: &Node) -> Rejection {
+    Rejection::new(
+        Reason::NodeKeyTaken,
+        format!("node {} cannot be admitted: the key of this host is node {}'s already", admit.name, member.name),
+        format!(
+            "if this host is a copy of {0}, run `pontoon reset` here; if this host was {0} itself, run `pontoon node rm \
+             {0} --force` on a member; then join again",
+            member.name
+        ),
+    )
+}
+
+/// Properties of a node that must be unique in the cluster.
+struct UniqueProperty<'a> {
+    /// Rejected action for the error message, such as "be admitted".
+    cannot: &'static str,
+    /// Id of the node, if the node exists already.
+    id: Option<NodeId>,
+    name: &'a str,
+    raft_id: RaftId,
+    advertise: SocketAddr,
+    data_addr: IpAddr,
+}
+
+fn check_addresses(place: &UniqueProperty<'_>, underlay: Family) -> Result<(), Rejection> {
+    let refuse = |message: String, hint: &str| Err(Rejection::new(Reason::InvalidNodeAddress, message, hint));
+    let UniqueProperty { name, advertise, data_addr, .. } = *place;
+    if !is_destination(data_addr) {
+        let message = format!("node {name} cannot have the data address {data_addr}: no packet can go to it");
+        return refuse(message, "use an address of the host that the other hosts reach");
+    }
+    if Family::of(data_addr) != underlay {
+        let message = format!(
+            "node {name} cannot have the data address {data_addr}: the cluster's data addresses are {}",
+            family_name(underlay)
+        );
+        return refuse(message, "use --data-addr with an address of that family");
+    }
+    if !is_destination(advertise.ip()) || advertise.port() == 0 {
+        let message = format!("node {name} cannot be reached at {advertise}");
+        return refuse(message, "use an address of the host that the other hosts reach, and the peer port");
+    }
+    Ok(())
+}
+
+/// Returns whether other hosts can send packets to the address. Loopback is allowed, for several daemons on one
+/// machine. An IPv6 link-local address would need an interface.
+fn is_destination(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => !v4.is_unspecified() && !v4.is_multicast() && !v4.is_broadcast(),
+        IpAddr::V6(v6) => !v6.is_unspecified() && !v6.is_multicast() && !v6.is_unicast_link_local(),
+    }
+}
+
+fn family_name(family: Family) -> &'static str {
+    match family {
+        Family::V4 => "IPv4",
+        Family::V6 => "IPv6",
+    }
+}
+
+/// Sorts and deduplicates routes, and removes host bits and default routes.
+fn tidy_routes(routes: &[Route]) -> Vec<Route> {
+    let tidy = |route: &Route| Route { destination: route.destination.trunc(), device: route.device.clone() };
+    let mut tidied: Vec<Route> = routes.iter().filter(|r| r.destination.prefix_len() > 0).map(tidy).collect();
+    tidied.sort();
+    tidied.dedup();
+    tidied
+}
+
+fn one_per_family(subnets: &[IpNet]) -> Vec<IpNet> {
+    let first = |v4: bool| subnets.iter().find(|subnet| subnet.addr().is_ipv4() == v4).map(IpNet::trunc);
+    [first(true), first(false)].into_iter().flatten().collect()
+}

@@ -1,0 +1,65 @@
+//! Creation, recall and end of spares.
+
+use std::net::IpAddr;
+
+use crate::command::{CreateEndpoint, Outcome};
+use crate::id::{NetworkId, NodeId};
+use crate::object::{Endpoint, EndpointState, Lease, LeaseState};
+use crate::rejection::{Reason, Rejection};
+
+use super::Changing;
+
+impl Changing<'_> {
+    pub(super) fn create_spare(&mut self, network: NetworkId, node: NodeId) -> Result<Outcome, Rejection> {
+        let network = self.network(network)?;
+        let Some(addresses) = self.state.next_spare(network, node, self.now) else {
+            let message = format!("network {} has no further spare address for node {node}", network.name);
+            return Err(Rejection::new(Reason::NetworkFull, message, "start containers without a spare"));
+        };
+        // The checks of a new endpoint need a valid name. No container can have the final name.
+        let checked = format!("pontoon-spare-{}", self.entry_index);
+        let endpoint = self.new_endpoint(&CreateEndpoint {
+            network: network.id,
+            node,
+            name: checked.clone(),
+            container_id: None,
+            aliases: Vec::new(),
+            mac: None,
+            addresses,
+            sandbox: None,
+            ifname: None,
+            engine_id: Some(checked),
+        })?;
+        let name = format!("(spare {})", endpoint.id);
+        let spare = Endpoint { state: EndpointState::Spare, engine_id: Some(name.clone()), name, ..endpoint };
+        spare.addresses.iter().for_each(|address| self.take_lease(&spare, *address));
+        self.put_endpoint(spare.clone());
+        Ok(Outcome::Endpoint(spare))
+    }
+
+    /// Asks a node to give a spare back. Only the node can end the spare: a container may have started on the spare
+    /// without a majority.
+    pub(super) fn recall_spare(&mut self, network: NetworkId, address: IpAddr) -> Result<Outcome, Rejection> {
+        let holder = self.state.leases.get(&(network, address)).and_then(|lease| lease.endpoint);
+        let Some(spare) = holder.and_then(|id| self.state.endpoints.get(&id)).filter(|e| e.is_spare()) else {
+            let message = format!("{address} of network {network} is no spare address");
+            return Err(Rejection::new(Reason::EndpointNotFound, message, "see `pontoon lease inspect`"));
+        };
+        let recalled = Endpoint { state: EndpointState::Recalled, ..spare.clone() };
+        self.put_endpoint(recalled.clone());
+        Ok(Outcome::Endpoint(recalled))
+    }
+
+    /// Releases the address of a spare. For a moment, only a request for this very address gets the address: another
+    /// spare must not take the address before the container that has caused a recall.
+    pub(super) fn release_spare(&mut self, lease: Lease) {
+        let (state, name) = (LeaseState::Cooling { until: self.now + Lease::SETTLING }, Lease::SPARE.to_owned());
+        self.put_lease(Lease { state, name, endpoint: None, since: self.now, ..lease });
+    }
+}
+
+/// Returns the endpoints to name in a refusal: spares only if no container is left.
+pub(super) fn named_first<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> Vec<&'a Endpoint> {
+    let (spares, containers): (Vec<_>, Vec<_>) = endpoints.partition(|endpoint| endpoint.is_spare());
+    if containers.is_empty() { spares } else { containers }
+}

@@ -1,0 +1,95 @@
+//! Signs of a node that does not work: a stalled replica, and failing background tasks.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::log_index::LogIndex;
+use crate::time::Timestamp;
+
+/// Copy of the state that does not receive the cluster's entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Standstill {
+    /// Index of the last entry in the copy.
+    pub applied: LogIndex,
+    /// Index of the last entry in the cluster.
+    pub committed: LogIndex,
+    /// Time since the copy advanced, or since the latest message from a leader.
+    pub since: Duration,
+    /// True if the leader answers this node's calls, but none of the leader's own calls arrives.
+    pub unheard: bool,
+}
+
+impl Standstill {
+    /// Returns the number of entries that the copy lacks.
+    pub fn missing(&self) -> u64 {
+        self.committed.since(self.applied)
+    }
+}
+
+impl fmt::Display for Standstill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (applied, seconds) = (self.applied, self.since.as_secs());
+        if self.unheard {
+            write!(
+                f,
+                "this node has received nothing from the cluster for {seconds} s, although the leader answers: the \
+                 other nodes cannot reach the port of this node, or the address of this node has changed"
+            )?;
+        } else {
+            write!(f, "the replica of this node has not advanced for {seconds} s")?;
+        }
+        match self.missing() {
+            0 => Ok(()),
+            missing => write!(f, "; the replica ends at entry {applied}, and lacks {missing} entries of the cluster"),
+        }
+    }
+}
+
+/// Activity of a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskState {
+    /// The task waits for work.
+    Idle,
+    /// The task is working.
+    Running,
+    /// The last run failed, and the task will retry.
+    Failing,
+    /// The task has ended.
+    Stopped,
+}
+
+/// Status of a background task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskReport {
+    /// Name.
+    pub name: String,
+    /// Activity.
+    pub state: TaskState,
+    /// Number of runs.
+    pub runs: u64,
+    /// Number of failed runs.
+    pub failures: u64,
+    /// Error of the last run. `None` after a success.
+    pub last_error: Option<String>,
+    /// Start of the last run. `None`: no run yet.
+    pub last_run: Option<Timestamp>,
+    /// Time since when every run has failed.
+    pub failing_since: Option<Timestamp>,
+}
+
+impl TaskReport {
+    /// Returns how long the task has been failing. `None` if the current run has lasted for [`Self::FAILING`].
+    pub fn failing(&self, now: Timestamp) -> Option<Duration> {
+        let works = self.state == TaskState::Running && self.has_run_for(Self::FAILING, now);
+        self.failing_since.filter(|_| !works).map(|since| now.since(since))
+    }
+
+    /// Returns whether the last run began at least `time` ago.
+    pub fn has_run_for(&self, time: Duration, now: Timestamp) -> bool {
+        self.last_run.is_some_and(|began| now.since(began) >= time)
+    }
+
+    /// Time after which a failing task needs attention. An election takes less time, so failures during an election are
+    /// ignored.
+    pub const FAILING: Duration = Duration::from_secs(10);
+}

@@ -1,0 +1,32 @@
+//! Tests of commands: results and rejections.
+
+mod admins;
+mod allocation;
+mod commands;
+mod encryption;
+mod endpoints;
+mod engines;
+mod invariants;
+mod leases;
+mod limits;
+mod lookups;
+mod membership;
+mod mtu;
+mod networks;
+mod nodes;
+mod observers;
+mod requests;
+mod tokens;
+mod voters;
+mod voting;
+
+use crate::apply::Change;
+use crate::command::{Command, CreateEndpoint, CreateNetwork, Outcome, ReportNode, WantedSubnet};
+use crate::entry::{Entry, RequestId};
+pub(crate) use crate::fixtures::world::*;
+use crate::fixtures::{admission, container, settings};
+use crate::id::NodeId;
+use crate::log_index::LogIndex;
+use crate::object::{Endpoint, Network, Node};
+use crate::rejection::Reason;
+use crate::state::State;
