@@ -43,11 +43,19 @@ const HEX_FIELDS: [&str; 6] = [
     "pontoon.v1.Tunnel.next_key",
 ];
 
+/// Files with the services that nodes call on each other.
+const PEER_FILES: [&str; 2] = ["pontoon/v1/peer.proto", "pontoon/v1/warnings.proto"];
+
 fn main() -> Result<(), Box<dyn Error>> {
-    let files =
-        ["admin", "objects", "peer", "store", "warnings", "watch"].map(|name| format!("pontoon/v1/{name}.proto"));
+    let mut files =
+        std::fs::read_dir("pontoon/v1")?.map(|file| Ok(file?.path())).collect::<std::io::Result<Vec<_>>>()?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
+    files.sort();
     println!("cargo:rerun-if-changed=pontoon");
     let descriptors = protox::compile(files, ["."])?;
+    let for_admins = descriptors.file.iter().filter(|file| !PEER_FILES.contains(&file.name()));
+    let services = for_admins.flat_map(|file| &file.service).map(|service| format!("pontoon.v1.{}", service.name()));
+    println!("cargo:rustc-env=ADMIN_SERVICES={}", services.collect::<Vec<_>>().join(" "));
     let mut config = tonic_prost_build::configure()
         // Maps keep their keys in order, so that encoding is deterministic.
         .btree_map(".")

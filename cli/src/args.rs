@@ -451,7 +451,7 @@ pub(crate) struct WatchArgs {
     pub(crate) from: u64,
 }
 
-/// Kind of an object, on the command line.
+/// Kind of an object, on the command line. Each variant has the name of its `ObjectKind`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum KindArg {
     /// Settings of the cluster
@@ -478,18 +478,8 @@ pub(crate) enum KindArg {
 
 impl From<KindArg> for ObjectKind {
     fn from(kind: KindArg) -> Self {
-        match kind {
-            KindArg::Cluster => Self::Cluster,
-            KindArg::Node => Self::Node,
-            KindArg::Network => Self::Network,
-            KindArg::Endpoint => Self::Endpoint,
-            KindArg::Lease => Self::Lease,
-            KindArg::Claim => Self::Claim,
-            KindArg::EngineNetwork => Self::EngineNetwork,
-            KindArg::Token => Self::Token,
-            KindArg::Admin => Self::Admin,
-            KindArg::Audited => Self::Audited,
-        }
+        let name = kind.to_possible_value().map(|value| value.get_name().replace('-', "_").to_uppercase());
+        name.and_then(|name| Self::from_str_name(&format!("OBJECT_KIND_{name}"))).unwrap_or_default()
     }
 }
 

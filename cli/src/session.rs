@@ -11,7 +11,6 @@ use hyper_util::rt::TokioIo;
 use indicatif::{ProgressBar, ProgressStyle};
 use pontoon_proto::ContextFile;
 use pontoon_proto::v1::StatusRequest;
-use pontoon_proto::v1::admin_service_client::AdminServiceClient;
 use pontoon_proto::v1::cluster_service_client::ClusterServiceClient;
 use pontoon_proto::v1::diagnosis_service_client::DiagnosisServiceClient;
 use pontoon_proto::v1::endpoint_service_client::EndpointServiceClient;
@@ -31,7 +30,7 @@ use crate::failure::{Effect, Failure};
 use crate::host::Host;
 
 /// Maximum size of an answer, in bytes. Enough for a million leases.
-const MAX_ANSWER_BYTES: usize = 256 << 20;
+pub(crate) const MAX_ANSWER_BYTES: usize = 256 << 20;
 
 /// Timeout for requests that only read or write the cluster's state.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,7 +72,7 @@ impl Kind {
 pub(crate) struct Session {
     host: Host,
     limit: Option<Duration>,
-    channel: Channel,
+    pub(crate) channel: Channel,
 }
 
 impl Session {
@@ -164,11 +163,6 @@ impl Session {
     /// Returns a client for the cluster service.
     pub(crate) fn cluster(&self) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
-    }
-
-    /// Returns a client for remote administrators and the audit log.
-    pub(crate) fn admins(&self) -> AdminServiceClient<Channel> {
-        AdminServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
     }
 
     /// Returns a client for join tokens.

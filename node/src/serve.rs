@@ -300,14 +300,15 @@ fn make_public(dir: &Path) -> io::Result<()> {
 
 /// Describes the services of the admin API, and the details of its errors.
 fn reflection() -> tonic_reflection::server::Builder<'static> {
-    let own = ["Admin", "Cluster", "Diagnosis", "Endpoint", "Name", "Network", "Node", "Token", "Watch"];
-    let own = own.map(|name| format!("pontoon.v1.{name}Service"));
-    let general = ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"].map(str::to_owned);
+    let general = ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"];
     let builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(pontoon_proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET);
-    general.into_iter().chain(own).fold(builder, tonic_reflection::server::Builder::with_service_name)
+    general
+        .into_iter()
+        .chain(pontoon_proto::ADMIN_SERVICES.split(' '))
+        .fold(builder, tonic_reflection::server::Builder::with_service_name)
 }
 
 /// Serves the admin API until `stop`, on the admin socket and to remote administrators.

@@ -12,6 +12,7 @@ pub use context::{ContextError, ContextFile};
 pub use json::ShortName;
 pub use printable::{one_line, printable};
 pub use token::{JoinToken, Secret, TokenError};
+pub use tonic::Code;
 pub use unlock::{UnlockKey, UnlockKeyError};
 
 /// Package `pontoon.v1`.
@@ -84,6 +85,9 @@ pub mod metadata {
 
 /// All services and messages, as an encoded `FileDescriptorSet`. For clients without the `.proto` files.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// Full names of the services of the admin API, separated by spaces.
+pub const ADMIN_SERVICES: &str = env!("ADMIN_SERVICES");
 
 /// Maximum size of a message that a daemon accepts, in bytes. Log entries and batches have much lower limits.
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use pontoon_proto::ShortName;
+use pontoon_proto::v1::admin_service_client::AdminServiceClient;
 use pontoon_proto::v1::{
     CreateAdminRequest, CreateAdminResponse, ListAdminsRequest, ListAuditRequest, ReadOptions, RemoveAdminRequest, Role,
 };
+use tonic::transport::Channel;
 
 use super::{each, line};
 use crate::args::{AdminCommand, AuditArgs, CertCommand, ContextCommand, Pair, accepts};
@@ -15,7 +17,14 @@ use crate::context::{self, Context};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
-use crate::session::{Kind, Session};
+use crate::session::{Kind, MAX_ANSWER_BYTES, Session};
+
+impl Session {
+    /// Returns a client for remote administrators and the audit log.
+    pub(crate) fn admins(&self) -> AdminServiceClient<Channel> {
+        AdminServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
+    }
+}
 
 pub(super) async fn run(command: &AdminCommand, session: &Session, output: &Output) -> Result<(), Failure> {
     let AdminCommand::Cert(command) = command;

@@ -77,7 +77,7 @@ pub(super) fn lacking_ipv6<'a>(state: &'a State, me: NodeId, facts: &HostFacts) 
     let attached = state.endpoints_of_node(me).filter(|endpoint| endpoint.egress.is_some());
     let mut served: BTreeSet<&String> = attached.filter_map(|endpoint| Some(&endpoint.sandbox()?.key)).collect();
     let lacks = |endpoint: &&'a Endpoint| {
-        endpoint.engine_id.is_some()
+        endpoint.owner().gives_egress()
             && endpoint.addresses.iter().any(IpAddr::is_ipv6)
             && state.networks.get(&endpoint.network).is_some_and(|network| !network.internal)
             && endpoint.sandbox().is_some_and(|sandbox| served.insert(&sandbox.key))

@@ -11,6 +11,7 @@ use pontoon_model::id::{ClusterId, EndpointId, Epoch, NetworkId, NodeId};
 use pontoon_model::object::{
     Endpoint, EngineContainer, EngineNetwork, Labels, Lease, LeaseState, Network, PastHolder, Subnet, Written,
 };
+use pontoon_model::owner::Owner;
 use pontoon_model::service::Service;
 use pontoon_model::state::State;
 
@@ -512,7 +513,7 @@ pub fn is_name(name: &str) -> bool {
 fn attached_as<'a>(state: &'a State, endpoint: &Endpoint, name: &str) -> Option<&'a str> {
     let other = state.endpoint_named(endpoint.network, endpoint.node, name)?;
     let network = state.networks.get(&endpoint.network)?;
-    other.engine_id.is_none().then_some(network.name.as_str())
+    (other.owner() != Owner::Engine).then_some(network.name.as_str())
 }
 
 /// Returns the container that most likely starts on a network: the stopped container that released its address last.

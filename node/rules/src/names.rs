@@ -10,14 +10,14 @@ use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Family, Network, NodeState};
+use pontoon_model::owner::Owner;
 use pontoon_model::service::{Health, Protocol};
 use pontoon_model::state::State;
 
-pub use fence::{Fence, Fences};
-pub use local::{Inspected, LocalNames, NetworkKind, Observation};
-
 use super::engine::Links;
+pub use fence::{Fence, Fences};
 use local::Rank;
+pub use local::{Inspected, LocalNames, NetworkKind, Observation};
 
 /// Minimum length of a container id that serves as a name, in digits. Engines show ids with this length.
 const SHORTEST_ID: usize = 12;
@@ -36,7 +36,7 @@ const SERVICE_NAMES: [(&str, u16); 8] = [
 
 /// Returns the endpoints in each network namespace of this node's engine, by the path of the namespace.
 pub fn placed(state: &State, me: NodeId) -> BTreeMap<&str, BTreeSet<EndpointId>> {
-    let of_engine = |e: &&Endpoint| e.is_up() && e.engine_id.is_some();
+    let of_engine = |e: &&Endpoint| e.is_up() && e.owner().gets_dns();
     let mut placed: BTreeMap<&str, BTreeSet<EndpointId>> = BTreeMap::new();
     for endpoint in state.endpoints_of_node(me).filter(of_engine) {
         if let Some(sandbox) = endpoint.sandbox() {
@@ -77,7 +77,7 @@ static NO_LINKS: Links = Links::new();
 
 /// Source of the names on a network.
 #[derive(Debug, Clone, Copy)]
-enum Owner<'a> {
+enum Source<'a> {
     /// The cluster has the network.
     Cluster(NetworkId),
     /// Only the engine has the network, with these names and address families.
@@ -88,7 +88,7 @@ enum Owner<'a> {
 #[derive(Debug, Clone, Copy)]
 struct Scope<'a> {
     name: &'a str,
-    owner: Owner<'a>,
+    source: Source<'a>,
     links: &'a Links,
 }
 
@@ -120,8 +120,11 @@ impl<'a> Directory<'a> {
     }
 
     fn of_networks(state: &'a State, networks: Vec<&'a Network>, ended: &'a BTreeSet<EndpointId>) -> Self {
-        let scope =
-            |network: &&'a Network| Scope { name: &network.name, owner: Owner::Cluster(network.id), links: &NO_LINKS };
+        let scope = |network: &&'a Network| Scope {
+            name: &network.name,
+            source: Source::Cluster(network.id),
+            links: &NO_LINKS,
+        };
         Self { state, scopes: networks.iter().map(scope).collect(), networks, ended, own: None }
     }
 
@@ -135,9 +138,9 @@ impl<'a> Directory<'a> {
     pub fn asked_in(mut self, netns: &str) -> Self {
         let Some(scopes) = self.own.and_then(|own| own.local.scopes(netns)) else { return self };
         // The container may have left a network since the engine was observed.
-        let is_on = |scope: &Scope<'_>| match scope.owner {
-            Owner::Cluster(id) => self.networks.iter().any(|network| network.id == id),
-            Owner::Engine(..) => true,
+        let is_on = |scope: &Scope<'_>| match scope.source {
+            Source::Cluster(id) => self.networks.iter().any(|network| network.id == id),
+            Source::Engine(..) => true,
         };
         self.scopes = scopes.filter(is_on).collect();
         self
@@ -148,7 +151,8 @@ impl<'a> Directory<'a> {
     fn runs(&self, endpoint: &Endpoint) -> bool {
         let is_outdated =
             |own: OwnFacts<'_>| own.rebound.contains_key(&endpoint.id) || own.local.is_authority(endpoint);
-        let is_current = endpoint.engine_id.is_none() || endpoint.is_placed() && !self.own.is_some_and(is_outdated);
+        let is_current =
+            endpoint.owner() != Owner::Engine || endpoint.is_placed() && !self.own.is_some_and(is_outdated);
         endpoint.is_up() && is_current && !self.ended.contains(&endpoint.id)
     }
 
@@ -174,32 +178,32 @@ impl<'a> Directory<'a> {
     /// Returns whether the first network with this name belongs to another driver, and lacks an address family. Docker's
     /// resolver before version 28 would answer from a later network.
     pub fn is_without(&self, name: &str, family: Family) -> bool {
-        matches!(self.search(name), Some((Owner::Engine(_, families), _)) if !families.contains(&family))
+        matches!(self.search(name), Some((Source::Engine(_, families), _)) if !families.contains(&family))
     }
 
     /// Like Docker, tries the whole name first, and then each `NAME.NETWORK` with the longest name first.
-    fn search(&self, name: &str) -> Option<(Owner<'a>, Vec<&'a Endpoint>)> {
+    fn search(&self, name: &str) -> Option<(Source<'a>, Vec<&'a Endpoint>)> {
         let splits = name.rmatch_indices('.').map(|(dot, _)| (&name[..dot], Some(&name[dot + 1..])));
         [(name, None)].into_iter().chain(splits).find_map(|(name, network)| self.on_first_network(name, network))
     }
 
     /// Searches the links on all networks, and then the names. A link hides the equal name on its own network.
-    fn on_first_network(&self, name: &str, network: Option<&str>) -> Option<(Owner<'a>, Vec<&'a Endpoint>)> {
+    fn on_first_network(&self, name: &str, network: Option<&str>) -> Option<(Source<'a>, Vec<&'a Endpoint>)> {
         let is_meant = |scope: &&Scope<'_>| network.is_none_or(|network| scope.name.eq_ignore_ascii_case(network));
         let scopes = || self.scopes.iter().filter(is_meant);
         let linked = |scope: &Scope<'a>| {
             let target = scope.links.get(name)?;
-            Some((scope.owner, self.linked(self.on(scope, target)?, target)))
+            Some((scope.source, self.linked(self.on(scope, target)?, target)))
         };
-        let named = |scope: &Scope<'a>| Some((scope.owner, self.on(scope, name)?));
+        let named = |scope: &Scope<'a>| Some((scope.source, self.on(scope, name)?));
         scopes().find_map(linked).or_else(|| scopes().filter(|scope| !scope.links.contains_key(name)).find_map(named))
     }
 
     /// Returns the running containers with a name on one network; `None` if the network lacks the name.
     fn on(&self, scope: &Scope<'a>, name: &str) -> Option<Vec<&'a Endpoint>> {
-        let network = match scope.owner {
-            Owner::Cluster(network) => network,
-            Owner::Engine(names, _) => return names.contains(name).then(Vec::new),
+        let network = match scope.source {
+            Source::Cluster(network) => network,
+            Source::Engine(names, _) => return names.contains(name).then(Vec::new),
         };
         let known = named(self.state, network, name).filter(|endpoint| self.runs(endpoint));
         let local = self.own.into_iter().flat_map(|own| named(own.local.endpoints(), network, name));

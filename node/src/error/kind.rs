@@ -30,7 +30,7 @@ macro_rules! kinds {
             /// Returns the gRPC code.
             pub(super) fn code(self) -> Code {
                 match self {
-                    Self::Refused(reason) => code_of(reason),
+                    Self::Refused(reason) => reason.code(),
                     $(Self::$name => Code::$code),*
                 }
             }
@@ -160,34 +160,5 @@ impl From<Reason> for ErrorKind {
 impl fmt::Display for ErrorKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
-    }
-}
-
-fn code_of(reason: Reason) -> Code {
-    use Reason::{
-        AddressReserved, AddressTaken, AdminNameTaken, AdminNotFound, AlreadyAttached, AlreadyFounded, AuthorityInUse,
-        EgressFull, EncryptionRequired, EndpointNameTaken, EndpointNotFound, EpochMismatch, FeatureLevelTooLow,
-        IfnameTaken, InvalidAddress, InvalidAdmin, InvalidCluster, InvalidGateway, InvalidIfname, InvalidLabel,
-        InvalidMtu, InvalidName, InvalidNodeAddress, InvalidRange, InvalidSubnet, InvalidToken, MacTaken, NetworkFull,
-        NetworkInUse, NetworkNameTaken, NetworkNotFound, NetworkProvisional, NoTunnel, NodeAddressTaken, NodeAlive,
-        NodeInUse, NodeKeyTaken, NodeNameTaken, NodeNotFound, NodeVoterOnly, NotFounded, PoolExhausted, RequestTooOld,
-        RotationInProgress, RouteOverlap, SubnetOverlap, TokenExpired, TokenNotFound, TokenRevoked, TokenRole,
-        TokenUnknown, TokenUsedUp, TooLarge, TooManyNodes, VniExhausted, VniTaken, VotersFull,
-    };
-    match reason {
-        InvalidName | InvalidLabel | InvalidCluster | InvalidNodeAddress | InvalidSubnet | InvalidGateway
-        | InvalidRange | InvalidMtu | InvalidAddress | InvalidIfname | InvalidAdmin | InvalidToken | TooLarge => {
-            Code::InvalidArgument
-        }
-        NodeNotFound | NetworkNotFound | EndpointNotFound | TokenNotFound | AdminNotFound => Code::NotFound,
-        TokenUnknown | TokenExpired | TokenUsedUp | TokenRevoked | TokenRole => Code::PermissionDenied,
-        AlreadyFounded | AdminNameTaken | NodeNameTaken | NodeKeyTaken | NodeAddressTaken | NetworkNameTaken
-        | VniTaken | AddressTaken | MacTaken | IfnameTaken | EndpointNameTaken | AlreadyAttached => Code::AlreadyExists,
-        NotFounded | AddressReserved | AuthorityInUse | FeatureLevelTooLow | NodeAlive | NodeInUse | NetworkInUse
-        | SubnetOverlap | RouteOverlap | NetworkProvisional | NodeVoterOnly | VotersFull => Code::FailedPrecondition,
-        TooManyNodes | PoolExhausted | VniExhausted | NetworkFull | EgressFull => Code::ResourceExhausted,
-        NoTunnel | EncryptionRequired | RotationInProgress => Code::FailedPrecondition,
-        EpochMismatch => Code::Aborted,
-        RequestTooOld => Code::Unknown,
     }
 }

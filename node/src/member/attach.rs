@@ -14,6 +14,7 @@ use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateEndpoint, Outcome};
 use pontoon_store::model::id::{EndpointId, Epoch, Mac, NetworkId};
 use pontoon_store::model::object::{Endpoint, EndpointState, Sandbox};
+use pontoon_store::model::owner::Owner;
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::watch;
@@ -22,8 +23,7 @@ use tracing::warn;
 
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
-use crate::member::objects;
-use crate::member::{Member, WRITE_DEADLINE};
+use crate::member::{Member, WRITE_DEADLINE, objects};
 use crate::periodic::{PERIOD, Periodic, changed};
 use crate::reconcile::{DataPlaneStatus, PassReport};
 
@@ -201,7 +201,7 @@ fn select(member: &Member, selection: &Selection) -> Result<Vec<Endpoint>, Daemo
     let endpoints = endpoints.filter(|endpoint| network.is_none_or(|id| endpoint.network == id));
     let endpoints = endpoints.filter(|endpoint| selection.name.as_deref().is_none_or(|name| endpoint.name == name));
     let selected: Vec<Endpoint> = endpoints.filter(|endpoint| in_sandbox(endpoint)).cloned().collect();
-    if let Some(endpoint) = selected.iter().find(|endpoint| endpoint.engine_id.is_some()) {
+    if let Some(endpoint) = selected.iter().find(|endpoint| endpoint.owner() == Owner::Engine) {
         let network = state.networks.get(&endpoint.network).map_or("NETWORK", |network| &network.name);
         let message = format!(
             "container {} belongs to Docker: pontoond detaches only containers that pontoon attach has attached",
@@ -276,7 +276,7 @@ async fn release(
     (endpoint, epoch): (EndpointId, Epoch),
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
-    let known = member.store().state().endpoints.get(&endpoint).cloned().filter(|e| e.engine_id.is_some());
+    let known = member.store().state().endpoints.get(&endpoint).cloned().filter(|e| e.owner() == Owner::Engine);
     let command = match known {
         // A container has used the spare without a majority. The spare stays for the next container.
         Some(known) if known.is_spare() && known.epoch == epoch => Command::StopEndpoint { endpoint, epoch },
@@ -358,7 +358,7 @@ async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Re
 fn garbage(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Vec<Endpoint> {
     let state = member.view();
     // Ignore an engine's pending endpoints: the sync loop compares these endpoints with the engine's list.
-    let unfinished = |e: &Endpoint| e.state == EndpointState::Pending && e.engine_id.is_none();
+    let unfinished = |e: &Endpoint| e.state == EndpointState::Pending && e.owner() != Owner::Engine;
     let unused = |e: &&Endpoint| unfinished(e) || vanished.get(&e.id).is_some_and(|key| e.is_in(key));
     let endpoints = state.endpoints_of_node(member.node()).filter(unused);
     endpoints.filter(|endpoint| !member.own.is_in_work(endpoint)).cloned().collect()

@@ -1,14 +1,25 @@
-//! Admins, who may administer the cluster remotely, and the audit log.
+//! Admins, who may administer the cluster remotely: the object, its messages and its commands.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::command::{Command, Outcome};
-use super::id::{AdminId, NodeId};
-use super::log_index::LogIndex;
-use super::object::Voting;
-use super::time::Timestamp;
+use pontoon_proto::v1;
+
+use crate::apply::Changing;
+pub use crate::audit::{Audited, Origin};
+use crate::codec::field::{enumeration, field, message};
+use crate::command::{Action, MOVES, Outcome, PERSONAL_NAMES};
+use crate::id::AdminId;
+use crate::kind::{Interest, Kind};
+use crate::name;
+use crate::rejection::{Reason, Rejection};
+use crate::state::Change;
+use crate::time::{Timestamp, millis};
+
+/// Maximum number of admins.
+const MAX_ADMINS: usize = 1_000;
 
 /// Permissions of an admin. Each role includes the permissions of the previous roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +31,8 @@ pub enum Role {
     /// Full access.
     Admin,
 }
+
+enumeration!(Role = v1::Role, "a role that this version knows" { Viewer, Operator, Admin });
 
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -40,7 +53,7 @@ pub struct Admin {
     pub name: String,
     /// Role.
     pub role: Role,
-    /// Ed25519 public key.
+    /// Ed25519 public key, or the digest of an ECDSA key.
     pub public_key: [u8; 32],
     /// Creation time.
     pub created: Timestamp,
@@ -55,6 +68,20 @@ impl Admin {
     pub const DEFAULT_LIFE: Duration = Duration::from_secs(90 * 24 * 3_600);
 }
 
+message!(Admin = v1::Admin, "admin" { id, name, role, public_key, created: created_ms, until: until_ms });
+
+impl Kind for Admin {
+    type Key = AdminId;
+
+    fn key(&self) -> Self::Key {
+        self.id
+    }
+
+    fn concerns(_: Self::Key, _: Option<&Self>, _: Interest<'_>) -> bool {
+        true
+    }
+}
+
 /// Arguments of [`Command::CreateAdmin`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateAdmin {
@@ -62,112 +89,92 @@ pub struct CreateAdmin {
     pub name: String,
     /// Role.
     pub role: Role,
-    /// Ed25519 public key.
+    /// Ed25519 public key, or the digest of an ECDSA key.
     pub public_key: [u8; 32],
     /// Lifetime.
     pub life: Duration,
 }
 
-/// Author of a command.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Origin {
-    /// Name of an admin or a local user, id of a join token, `docker`, or `pontoond`.
-    pub who: String,
-    /// IP address of the client. Without a remote client: a description, such as `the admin socket`.
-    pub from: String,
-}
+message!(CreateAdmin = v1::CreateAdmin, "create_admin" { name, role, public_key, life: life_ms });
 
-/// An entry of the audit log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Audited {
-    /// Log index of the change.
-    pub index: LogIndex,
-    /// Time of the change.
-    pub time: Timestamp,
-    /// Node that received the request; 0 while the cluster is founded.
-    pub node: NodeId,
-    /// Author of the change.
-    pub origin: Origin,
-    /// Description of the change.
-    pub what: String,
-}
+impl Action for CreateAdmin {
+    fn feature_level(&self) -> u32 {
+        if name::is_personal(&self.name) { PERSONAL_NAMES } else { MOVES }
+    }
 
-impl Audited {
-    /// Maximum number of entries in the audit log. The oldest entries are dropped.
-    pub const MAX_ENTRIES: usize = 10_000;
-}
+    fn audit(&self, _: &Outcome) -> Option<String> {
+        Some(format!("let in {} as {}", self.name, self.role))
+    }
 
-/// Describes a successful command for the audit log. Returns `None` for commands that are not audited, such as reports
-/// of nodes.
-pub(super) fn describe(command: &Command, outcome: &Outcome) -> Option<String> {
-    let did = |verb: &str| Some(format!("{verb} {}", subject(outcome)?));
-    match command {
-        Command::FoundCluster { .. } => did("made the cluster with"),
-        Command::AdmitNode(admit) if admit.replaces.is_empty() => did("joined as"),
-        Command::AdmitNode(_) => did("took the place of"),
-        Command::LabelNode { .. } => did("labelled"),
-        Command::SetVoting { voting, .. } => did(match voting {
-            Voting::Auto => "let the leader choose about",
-            Voting::Promoted => "promoted",
-            Voting::Demoted => "demoted",
-        }),
-        Command::MoveNode(moved) => did(&format!("moved to {} (data {})", moved.advertise, moved.data_addr)),
-        Command::RemoveNode { force: false, .. } => did("removed"),
-        Command::RemoveNode { .. } => did("removed by force"),
-        Command::ConfigurePools(_) => Some("changed the pools".to_owned()),
-        Command::ConfigureCluster(_) => Some("changed the settings of the cluster".to_owned()),
-        // A network that an engine creates has no name yet: [`Command::NameNetwork`] is described instead.
-        Command::CreateNetwork(wanted) if wanted.engine.is_some() => None,
-        Command::CreateNetwork(_) | Command::NameNetwork { .. } => did("created"),
-        Command::ConfigureNetwork(wanted) => did(match wanted.encrypted {
-            Some(true) => "encrypted",
-            Some(false) => "ended the encryption of",
-            None => "changed",
-        }),
-        Command::RotateKeys(_) => Some("rotated tunnel keys".to_owned()),
-        Command::RemoveNetwork { .. } => did("removed"),
-        Command::CreateEndpoint(_) => did("attached"),
-        Command::RemoveEndpoint { .. } => did("detached"),
-        Command::StopEndpoint { .. } => did("stopped"),
-        Command::CreateToken(_) => did("made"),
-        Command::RevokeToken { .. } => did("revoked"),
-        Command::RotateToken { .. } => did("rotated a token to"),
-        Command::RotateAuthority(_) => Some("exchanged the authority".to_owned()),
-        Command::CreateAdmin(_) => did("let in"),
-        Command::RemoveAdmin(_) => did("locked out"),
-        Command::ReportNode(_)
-        | Command::ReportPaths(_)
-        | Command::ReportTunnel(_)
-        | Command::ConfirmStep(_)
-        | Command::SetNodeState { .. }
-        | Command::RetireMember { .. }
-        | Command::ActivateEndpoint { .. }
-        | Command::ClaimSubnet(_)
-        | Command::ReleaseClaim { .. }
-        | Command::ReportEngineNetwork(_)
-        | Command::HoldAddress(_)
-        | Command::ReleaseAddress { .. }
-        | Command::PlaceEndpoint(_)
-        | Command::RebindEndpoint(_)
-        | Command::CreateSpare { .. }
-        | Command::RecallSpare { .. }
-        | Command::DropAuthorities
-        | Command::ReportCertificate { .. } => None,
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        if !(change.state.has_level(PERSONAL_NAMES) && name::is_personal(&self.name)) {
+            name::check("admin", &self.name, name::MAX_NAME)?;
+        }
+        if !Admin::LIFE.contains(&self.life) {
+            let message = format!("admin {} cannot be let in for {} ms", self.name, millis(self.life));
+            return Err(Rejection::new(Reason::InvalidAdmin, message, "use 1m to 3650d (ten years)"));
+        }
+        let now = change.now;
+        let mut known = change.state.admins.values();
+        if let Some(other) = known.find(|admin| admin.name == self.name && admin.until > now) {
+            let message = format!("there is an admin {} already", other.name);
+            let hint = format!("use another name, or lock that one out with `pontoon admin cert rm {}`", other.name);
+            return Err(Rejection::new(Reason::AdminNameTaken, message, hint));
+        }
+        if change.state.admin_with_key(&self.public_key).is_some() {
+            let message = format!("admin {} cannot have that key: another has it", self.name);
+            return Err(Rejection::new(Reason::InvalidAdmin, message, "use another key"));
+        }
+        // Expired admins are removed if a new admin has the same name, or if the maximum number is reached.
+        let ended: Vec<AdminId> =
+            change.state.admins.values().filter(|admin| admin.until <= now).map(|a| a.id).collect();
+        if change.state.admins.len() - ended.len() >= MAX_ADMINS {
+            let message = format!("there are {MAX_ADMINS} admins already");
+            return Err(Rejection::new(
+                Reason::InvalidAdmin,
+                message,
+                "see `pontoon admin cert ls`, and lock some out",
+            ));
+        }
+        let gone = |admin: &&Admin| admin.until <= now && admin.name == self.name;
+        let gone = change.state.admins.values().filter(gone).map(|admin| admin.id);
+        let evicted = if change.state.admins.len() >= MAX_ADMINS { ended.first().copied() } else { None };
+        for id in gone.chain(evicted).collect::<Vec<_>>() {
+            change.delete(Change::Admin(id));
+        }
+        let admin = Admin {
+            id: AdminId::at(change.entry_index),
+            name: self.name.clone(),
+            role: self.role,
+            public_key: self.public_key,
+            created: now,
+            until: now + self.life,
+        };
+        change.put(admin.clone());
+        Ok(Outcome::Admin(admin))
     }
 }
 
-/// Describes the object of an audited command.
-fn subject(outcome: &Outcome) -> Option<String> {
-    Some(match outcome {
-        Outcome::Node(node) => format!("node {}", node.name),
-        Outcome::Network(network) => format!("network {}", network.name),
-        Outcome::Endpoint(endpoint) if endpoint.is_spare() => return None,
-        Outcome::Endpoint(endpoint) => {
-            let addresses: Vec<String> = endpoint.addresses.iter().map(ToString::to_string).collect();
-            format!("{} (network {}, {})", endpoint.name, endpoint.network, addresses.join(", "))
-        }
-        Outcome::Token(token) => format!("token {}", token.id()),
-        Outcome::Admin(admin) => format!("{} as {}", admin.name, admin.role),
-        Outcome::Done | Outcome::Claim(_) | Outcome::Lease(_) | Outcome::Cluster(_) => return None,
-    })
+field!(AdminId as v1::RemoveAdmin, Infallible, |id| v1::RemoveAdmin { id: id.0 }, |wire| Ok(Self(wire.id)));
+
+/// [`Command::RemoveAdmin`].
+impl Action for AdminId {
+    fn feature_level(&self) -> u32 {
+        MOVES
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        let Outcome::Admin(admin) = outcome else { return None };
+        Some(format!("locked out {} as {}", admin.name, admin.role))
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let id = *self;
+        let Some(admin) = change.state.admins.get(&id).cloned() else {
+            let message = format!("there is no admin {id}");
+            return Err(Rejection::new(Reason::AdminNotFound, message, "see `pontoon admin cert ls`"));
+        };
+        change.delete(Change::Admin(id));
+        Ok(Outcome::Admin(admin))
+    }
 }

@@ -129,13 +129,15 @@ impl State {
         found.unique("interface", own.chain(egress().map(|(node, key, way)| (node, key, &way.ifname))));
         let with: BTreeSet<(NodeId, &String)> = egress().map(|(node, key, _)| (node, key)).collect();
         for endpoint in self.endpoints.values() {
-            let of_engine = endpoint.engine_id.is_some();
-            found.unless(of_engine || endpoint.is_placed(), || format!("endpoint {} is nowhere", endpoint.id));
-            found.unless(!of_engine || endpoint.egress.is_none(), || {
+            let owner = endpoint.owner();
+            found.unless(owner.moves_interface() || endpoint.is_placed(), || {
+                format!("endpoint {} is nowhere", endpoint.id)
+            });
+            found.unless(!owner.gives_egress() || endpoint.egress.is_none(), || {
                 format!("endpoint {} has a way out besides its engine's", endpoint.id)
             });
         }
-        for (endpoint, at) in placed().filter(|(endpoint, _)| endpoint.engine_id.is_none()) {
+        for (endpoint, at) in placed().filter(|(endpoint, _)| !endpoint.owner().gives_egress()) {
             let internal = self.networks.get(&endpoint.network).is_none_or(|network| network.internal);
             let out = internal || with.contains(&(endpoint.node, &at.sandbox.key));
             found.unless(out, || format!("the sandbox of endpoint {} has no way out", endpoint.id));
@@ -169,7 +171,7 @@ impl State {
 impl State {
     fn check_engines(&self, found: &mut Violations) {
         for endpoint in self.endpoints.values().filter(|endpoint| !endpoint.is_up()) {
-            let nowhere = !endpoint.is_placed() && endpoint.engine_id.is_some();
+            let nowhere = !endpoint.is_placed() && endpoint.owner().moves_interface();
             found.unless(nowhere, || format!("endpoint {} of a stopped container is placed", endpoint.id));
         }
         let subnets = || self.networks.values().flat_map(|n| n.subnets.iter().map(|s| s.cidr));

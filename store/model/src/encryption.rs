@@ -5,8 +5,8 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+pub use super::apply::encryption::{ConfirmStep, ReportTunnel, RotateKeys};
 use super::id::{NetworkId, NodeId};
-use super::log_index::LogIndex;
 use super::object::{Cluster, Network, Node};
 use super::state::State;
 use super::switch::{Devices, Switch};
@@ -201,33 +201,4 @@ impl State {
     pub fn switch_of(&self, network: Option<NetworkId>) -> Option<&Switch> {
         self.switches().find(|(of, _)| of.map(|of| of.id) == network).map(|(_, switch)| switch)
     }
-}
-
-/// Arguments of [`super::command::Command::ReportTunnel`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReportTunnel {
-    /// Node.
-    pub node: NodeId,
-    /// Keys, port and address. `number` is ignored: the cluster chooses the number.
-    pub tunnel: Tunnel,
-}
-
-/// Arguments of [`super::command::Command::ConfirmStep`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ConfirmStep {
-    /// Node.
-    pub node: NodeId,
-    /// Network of the switch. `None`: the switch is the key rotation.
-    pub network: Option<NetworkId>,
-    /// Start of the step. The confirmation of an earlier step has no effect.
-    pub since: LogIndex,
-}
-
-/// Arguments of [`super::command::Command::RotateKeys`].
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct RotateKeys {
-    /// Nodes that need a new key.
-    pub nodes: BTreeSet<NodeId>,
-    /// Nodes that the rotation does not wait for.
-    pub skip: BTreeSet<NodeId>,
 }

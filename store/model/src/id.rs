@@ -1,11 +1,13 @@
 //! Ids and small values with checked types.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use thiserror::Error;
 
+use super::codec::field::field;
 use super::log_index::LogIndex;
 
 macro_rules! index_id {
@@ -25,6 +27,8 @@ macro_rules! index_id {
                 LogIndex(self.0)
             }
         }
+
+        field!($name as u64, Infallible, |id| id.0, |number| Ok(Self(number)));
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

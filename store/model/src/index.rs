@@ -12,7 +12,7 @@ use super::time::Timestamp;
 
 /// Lookup tables for endpoints and leases.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Index {
+pub(crate) struct Index {
     names: BTreeMap<(NetworkId, NodeId, String), EndpointId>,
     /// Endpoints by the container's DNS names: [`Endpoint::called`].
     called: BTreeSet<(NetworkId, String, EndpointId)>,

@@ -1,39 +1,23 @@
 //! Selection of the objects that concern one node. An observer does not need the whole state.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use super::apply::Change;
+use crate::id::{EndpointId, TokenId};
+use crate::index::Index;
+use crate::object::{Claim, Endpoint, EngineNetwork, Network, Node, Token};
+use crate::time::Timestamp;
+use ipnet::IpNet;
+
 use super::id::{NetworkId, NodeId};
+use super::kind::{Interest, Kind};
 use super::object::{Lease, LeaseState};
-use super::state::State;
+use super::state::{Change, State};
 
 impl State {
     /// Returns the networks that a node has endpoints on. All objects of these networks concern the node.
     pub fn networks_of_node(&self, node: NodeId) -> BTreeSet<NetworkId> {
         self.endpoints_of_node(node).map(|endpoint| endpoint.network).collect()
-    }
-
-    /// Returns whether an object concerns a node with endpoints on `networks`. A removed endpoint or lease always
-    /// concerns the node, because its network or node is no longer known.
-    pub fn concerns(&self, object: &Change, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
-        match object {
-            Change::Cluster
-            | Change::Node(_)
-            | Change::Network(_)
-            | Change::Claim(_)
-            | Change::Token(_)
-            | Change::Admin(_) => true,
-            Change::Endpoint(id) => {
-                let endpoint = self.endpoints.get(id);
-                endpoint.is_none_or(|endpoint| endpoint.node == node || networks.contains(&endpoint.network))
-            }
-            Change::Lease(network, address) => {
-                let lease = self.leases.get(&(*network, *address));
-                networks.contains(network) || lease.is_none_or(|lease| lease.node == Some(node) || is_reserved(lease))
-            }
-            Change::EngineNetwork(network, other) => *other == node || networks.contains(network),
-            Change::Audited(_) | Change::SealedKey | Change::Answer(..) => false,
-        }
     }
 
     /// Returns whether a change may affect the kernel of a node with endpoints on `networks`. Unlike [`Self::concerns`],
@@ -65,8 +49,117 @@ impl State {
     }
 }
 
-/// Returns whether an address is reserved, for example for a gateway. Every node needs the reserved addresses, because
-/// an engine gets these addresses together with the network.
-fn is_reserved(lease: &Lease) -> bool {
-    lease.state == LeaseState::Reserved || lease.reserved_for.is_some()
+impl Kind for Node {
+    type Key = NodeId;
+
+    fn key(&self) -> Self::Key {
+        self.id
+    }
+
+    fn concerns(_: Self::Key, _: Option<&Self>, _: Interest<'_>) -> bool {
+        true
+    }
+}
+
+impl Kind for Network {
+    type Key = NetworkId;
+
+    fn key(&self) -> Self::Key {
+        self.id
+    }
+
+    fn concerns(_: Self::Key, _: Option<&Self>, _: Interest<'_>) -> bool {
+        true
+    }
+
+    fn network(network: Self::Key) -> Option<NetworkId> {
+        Some(network)
+    }
+}
+
+impl Kind for Claim {
+    type Key = IpNet;
+
+    fn key(&self) -> Self::Key {
+        self.cidr
+    }
+
+    fn concerns(_: Self::Key, _: Option<&Self>, _: Interest<'_>) -> bool {
+        true
+    }
+}
+
+impl Kind for Token {
+    type Key = TokenId;
+
+    fn key(&self) -> Self::Key {
+        self.id()
+    }
+
+    fn concerns(_: Self::Key, _: Option<&Self>, _: Interest<'_>) -> bool {
+        true
+    }
+}
+
+impl Kind for Endpoint {
+    type Key = EndpointId;
+
+    fn key(&self) -> Self::Key {
+        self.id
+    }
+
+    /// A removed endpoint concerns every node, because its network is no longer known.
+    fn concerns(_: Self::Key, endpoint: Option<&Self>, of: Interest<'_>) -> bool {
+        endpoint.is_none_or(|endpoint| endpoint.node == of.node || of.networks.contains(&endpoint.network))
+    }
+
+    fn index(&self, index: &mut Index, _: Timestamp) {
+        index.add_endpoint(self);
+    }
+
+    fn unindex(&self, index: &mut Index) {
+        index.remove_endpoint(self);
+    }
+}
+
+impl Kind for Lease {
+    type Key = (NetworkId, IpAddr);
+
+    fn key(&self) -> Self::Key {
+        (self.network, self.address)
+    }
+
+    /// Every node needs the reserved addresses, because an engine gets these addresses together with the network.
+    fn concerns((network, _): Self::Key, lease: Option<&Self>, of: Interest<'_>) -> bool {
+        let is_reserved = |lease: &Self| lease.state == LeaseState::Reserved || lease.reserved_for.is_some();
+        of.networks.contains(&network) || lease.is_none_or(|lease| lease.node == Some(of.node) || is_reserved(lease))
+    }
+
+    fn network((network, _): Self::Key) -> Option<NetworkId> {
+        Some(network)
+    }
+
+    fn index(&self, index: &mut Index, clock: Timestamp) {
+        index.add_lease(self, clock);
+    }
+
+    fn unindex(&self, index: &mut Index) {
+        index.remove_lease(self);
+    }
+}
+
+impl Kind for EngineNetwork {
+    type Key = (NetworkId, NodeId);
+
+    fn key(&self) -> Self::Key {
+        (self.network, self.node)
+    }
+
+    fn concerns((network, node): Self::Key, _: Option<&Self>, of: Interest<'_>) -> bool {
+        node == of.node || of.networks.contains(&network)
+    }
+
+    fn network((network, _): Self::Key) -> Option<NetworkId> {
+        Some(network)
+    }
 }

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use ipnet::{IpNet, Ipv4Net};
 
 use super::alloc::{free_subnet, last_free_subnet};
+pub use super::apply::cluster::ConfigurePools;
 use super::object::{Pool, Route};
 
 /// Ranges for the pool of a new cluster, best first. Docker's own default pools begin behind the second range. The last
@@ -19,15 +20,6 @@ const CANDIDATES: [Ipv4Net; 5] = [
 
 /// Number of free subnets that the pool of a new cluster should have.
 const ROOM: usize = 128;
-
-/// Arguments of [`Command::ConfigurePools`](super::command::Command::ConfigurePools).
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ConfigurePools {
-    /// Pools to add. A pool replaces the pool with the same range.
-    pub add: Vec<Pool>,
-    /// Ranges of the pools to remove.
-    pub remove: Vec<Ipv4Net>,
-}
 
 impl Route {
     /// Device of the address of a host's name server.

@@ -3,12 +3,13 @@
 use std::fmt;
 use std::str::FromStr;
 
+use pontoon_proto::Code;
 use thiserror::Error;
 
 use super::id::ParseError;
 
 macro_rules! reasons {
-    ($($(#[$doc:meta])* $name:ident $text:literal),* $(,)?) => {
+    ($($(#[$doc:meta])* $name:ident $text:literal $code:ident),* $(,)?) => {
         /// Machine-readable reason of a rejection. The text form is part of the API: docs/api.md lists the reasons.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Reason {
@@ -23,126 +24,131 @@ macro_rules! reasons {
             pub fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text),* }
             }
+
+            /// Returns the code of the gRPC status.
+            pub fn code(self) -> Code {
+                match self { $(Self::$name => Code::$code),* }
+            }
         }
     };
 }
 
 reasons! {
     /// The cluster exists already.
-    AlreadyFounded "ALREADY_FOUNDED",
+    AlreadyFounded "ALREADY_FOUNDED" AlreadyExists,
     /// The cluster does not exist yet.
-    NotFounded "NOT_FOUNDED",
+    NotFounded "NOT_FOUNDED" FailedPrecondition,
     /// The name is empty, too long, or has an invalid character.
-    InvalidName "INVALID_NAME",
+    InvalidName "INVALID_NAME" InvalidArgument,
     /// The number of uses, the lifetime or the secret of the token is not allowed.
-    InvalidToken "INVALID_TOKEN",
+    InvalidToken "INVALID_TOKEN" InvalidArgument,
     /// No such token.
-    TokenNotFound "TOKEN_NOT_FOUND",
+    TokenNotFound "TOKEN_NOT_FOUND" NotFound,
     /// The joining host sent no token, or the cluster does not know the token.
-    TokenUnknown "TOKEN_UNKNOWN",
+    TokenUnknown "TOKEN_UNKNOWN" PermissionDenied,
     /// The token has expired.
-    TokenExpired "TOKEN_EXPIRED",
+    TokenExpired "TOKEN_EXPIRED" PermissionDenied,
     /// The maximum number of hosts has joined with the token.
-    TokenUsedUp "TOKEN_USED_UP",
+    TokenUsedUp "TOKEN_USED_UP" PermissionDenied,
     /// The token was revoked.
-    TokenRevoked "TOKEN_REVOKED",
+    TokenRevoked "TOKEN_REVOKED" PermissionDenied,
     /// The token's role is observer, but the node only votes.
-    TokenRole "TOKEN_ROLE",
+    TokenRole "TOKEN_ROLE" PermissionDenied,
     /// Another admin has this name.
-    AdminNameTaken "ADMIN_NAME_TAKEN",
+    AdminNameTaken "ADMIN_NAME_TAKEN" AlreadyExists,
     /// No such admin.
-    AdminNotFound "ADMIN_NOT_FOUND",
+    AdminNotFound "ADMIN_NOT_FOUND" NotFound,
     /// The lifetime or the key of the admin is not allowed, or the cluster has too many admins.
-    InvalidAdmin "INVALID_ADMIN",
+    InvalidAdmin "INVALID_ADMIN" InvalidArgument,
     /// An authority rotation is in progress, or nodes still have certificates of the previous authority.
-    AuthorityInUse "AUTHORITY_IN_USE",
+    AuthorityInUse "AUTHORITY_IN_USE" FailedPrecondition,
     /// A label has no key or is too long, or the object has too many labels.
-    InvalidLabel "INVALID_LABEL",
+    InvalidLabel "INVALID_LABEL" InvalidArgument,
     /// A setting of the cluster is not allowed.
-    InvalidCluster "INVALID_CLUSTER",
+    InvalidCluster "INVALID_CLUSTER" InvalidArgument,
     /// Another node has this name.
-    NodeNameTaken "NODE_NAME_TAKEN",
+    NodeNameTaken "NODE_NAME_TAKEN" AlreadyExists,
     /// Another member has this key.
-    NodeKeyTaken "NODE_KEY_TAKEN",
+    NodeKeyTaken "NODE_KEY_TAKEN" AlreadyExists,
     /// Another node has this advertise or data address.
-    NodeAddressTaken "NODE_ADDRESS_TAKEN",
+    NodeAddressTaken "NODE_ADDRESS_TAKEN" AlreadyExists,
     /// The data address has another family than the underlay, or is not a valid destination.
-    InvalidNodeAddress "INVALID_NODE_ADDRESS",
+    InvalidNodeAddress "INVALID_NODE_ADDRESS" InvalidArgument,
     /// The cluster has the maximum number of nodes.
-    TooManyNodes "TOO_MANY_NODES",
+    TooManyNodes "TOO_MANY_NODES" ResourceExhausted,
     /// The node's daemon does not support the cluster's feature level.
-    FeatureLevelTooLow "FEATURE_LEVEL_TOO_LOW",
+    FeatureLevelTooLow "FEATURE_LEVEL_TOO_LOW" FailedPrecondition,
     /// No such node.
-    NodeNotFound "NODE_NOT_FOUND",
+    NodeNotFound "NODE_NOT_FOUND" NotFound,
     /// The node is not down, so no other host can replace the node.
-    NodeAlive "NODE_ALIVE",
+    NodeAlive "NODE_ALIVE" FailedPrecondition,
     /// The node has endpoints.
-    NodeInUse "NODE_IN_USE",
+    NodeInUse "NODE_IN_USE" FailedPrecondition,
     /// The node only votes.
-    NodeVoterOnly "NODE_VOTER_ONLY",
+    NodeVoterOnly "NODE_VOTER_ONLY" FailedPrecondition,
     /// The maximum number of voters is already promoted.
-    VotersFull "VOTERS_FULL",
+    VotersFull "VOTERS_FULL" FailedPrecondition,
     /// Another network has this name.
-    NetworkNameTaken "NETWORK_NAME_TAKEN",
+    NetworkNameTaken "NETWORK_NAME_TAKEN" AlreadyExists,
     /// No such network.
-    NetworkNotFound "NETWORK_NOT_FOUND",
+    NetworkNotFound "NETWORK_NOT_FOUND" NotFound,
     /// The network has containers, running or stopped.
-    NetworkInUse "NETWORK_IN_USE",
+    NetworkInUse "NETWORK_IN_USE" FailedPrecondition,
     /// The engine that created the network has not reported the network's name yet.
-    NetworkProvisional "NETWORK_PROVISIONAL",
+    NetworkProvisional "NETWORK_PROVISIONAL" FailedPrecondition,
     /// The subnet cannot be used: host bits, too small, two of one family, not unicast, unrequested IPv6, or an overlap
     /// with a node's address.
-    InvalidSubnet "INVALID_SUBNET",
+    InvalidSubnet "INVALID_SUBNET" InvalidArgument,
     /// The subnet overlaps a subnet of another network.
-    SubnetOverlap "SUBNET_OVERLAP",
+    SubnetOverlap "SUBNET_OVERLAP" FailedPrecondition,
     /// The subnet overlaps a route of a ready node.
-    RouteOverlap "ROUTE_OVERLAP",
+    RouteOverlap "ROUTE_OVERLAP" FailedPrecondition,
     /// The pools have no free subnet.
-    PoolExhausted "POOL_EXHAUSTED",
+    PoolExhausted "POOL_EXHAUSTED" ResourceExhausted,
     /// The gateway is not a host address of the subnet.
-    InvalidGateway "INVALID_GATEWAY",
+    InvalidGateway "INVALID_GATEWAY" InvalidArgument,
     /// The address range is not part of the subnet.
-    InvalidRange "INVALID_RANGE",
+    InvalidRange "INVALID_RANGE" InvalidArgument,
     /// The MTU is too small or too large.
-    InvalidMtu "INVALID_MTU",
+    InvalidMtu "INVALID_MTU" InvalidArgument,
     /// A node has no WireGuard.
-    NoTunnel "NO_TUNNEL",
+    NoTunnel "NO_TUNNEL" FailedPrecondition,
     /// A plain network conflicts with the rule `required`.
-    EncryptionRequired "ENCRYPTION_REQUIRED",
+    EncryptionRequired "ENCRYPTION_REQUIRED" FailedPrecondition,
     /// Another rotation of tunnel keys is in progress.
-    RotationInProgress "ROTATION_IN_PROGRESS",
+    RotationInProgress "ROTATION_IN_PROGRESS" FailedPrecondition,
     /// Another network has this VNI.
-    VniTaken "VNI_TAKEN",
+    VniTaken "VNI_TAKEN" AlreadyExists,
     /// The cluster has no free VNI.
-    VniExhausted "VNI_EXHAUSTED",
+    VniExhausted "VNI_EXHAUSTED" ResourceExhausted,
     /// The address is not a host address of the network, or two addresses have the same family.
-    InvalidAddress "INVALID_ADDRESS",
+    InvalidAddress "INVALID_ADDRESS" InvalidArgument,
     /// Another endpoint has the address, or had the address until a moment ago.
-    AddressTaken "ADDRESS_TAKEN",
+    AddressTaken "ADDRESS_TAKEN" AlreadyExists,
     /// The address is reserved for another name, or cannot be reserved a second time.
-    AddressReserved "ADDRESS_RESERVED",
+    AddressReserved "ADDRESS_RESERVED" FailedPrecondition,
     /// The network has no free address.
-    NetworkFull "NETWORK_FULL",
+    NetworkFull "NETWORK_FULL" ResourceExhausted,
     /// Another endpoint of the network has this MAC.
-    MacTaken "MAC_TAKEN",
+    MacTaken "MAC_TAKEN" AlreadyExists,
     /// Linux does not allow the interface name.
-    InvalidIfname "INVALID_IFNAME",
+    InvalidIfname "INVALID_IFNAME" InvalidArgument,
     /// Another interface of the sandbox has this name.
-    IfnameTaken "IFNAME_TAKEN",
+    IfnameTaken "IFNAME_TAKEN" AlreadyExists,
     /// Another container on this network and node has this name.
-    EndpointNameTaken "ENDPOINT_NAME_TAKEN",
+    EndpointNameTaken "ENDPOINT_NAME_TAKEN" AlreadyExists,
     /// The sandbox is already attached to this network.
-    AlreadyAttached "ALREADY_ATTACHED",
+    AlreadyAttached "ALREADY_ATTACHED" AlreadyExists,
     /// No such endpoint.
-    EndpointNotFound "ENDPOINT_NOT_FOUND",
+    EndpointNotFound "ENDPOINT_NOT_FOUND" NotFound,
     /// The endpoint has been removed or reused since the epoch of the command.
-    EpochMismatch "EPOCH_MISMATCH",
+    EpochMismatch "EPOCH_MISMATCH" Aborted,
     /// The node's gateway bridge has no free address.
-    EgressFull "EGRESS_FULL",
+    EgressFull "EGRESS_FULL" ResourceExhausted,
     /// The answer to this request is no longer kept, so the state cannot tell whether the request was applied.
-    RequestTooOld "REQUEST_TOO_OLD",
+    RequestTooOld "REQUEST_TOO_OLD" Unknown,
     /// The object is too large.
-    TooLarge "TOO_LARGE",
+    TooLarge "TOO_LARGE" InvalidArgument,
 }
 
 impl fmt::Display for Reason {

@@ -9,6 +9,7 @@ use super::object::{Endpoint, EndpointState, Family, LeaseState, Network, Subnet
 use super::state::State;
 use super::subnet::handed_out;
 use super::time::Timestamp;
+use crate::owner::Owner;
 
 /// Maximum number of spares of one node on a network.
 pub const MAX_SPARES: usize = 3;
@@ -57,7 +58,8 @@ impl State {
     /// Returns the number of spares that a node may keep on a network. The nodes with containers of an engine share the
     /// spares equally. No node keeps a spare while more than half of the addresses are taken.
     fn spare_limit(&self, network: &Network, node: NodeId, now: Timestamp) -> usize {
-        let is_container = |e: &Endpoint| e.network == network.id && e.engine_id.is_some() && e.container_id.is_some();
+        let is_container =
+            |e: &Endpoint| e.network == network.id && e.owner() == Owner::Engine && e.container_id.is_some();
         if !self.has_level(SPARES) || !self.endpoints_of_node(node).any(is_container) {
             return 0;
         }

@@ -1,15 +1,23 @@
 //! The replicated state of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
+use pontoon_proto::v1;
+use prost::Message;
 
-use super::admin::{Admin, Audited};
+use super::admin::Admin;
+use super::audit::Audited;
+use super::codec::error::{CodecError, required};
+use super::codec::field::{Field, decode};
+use super::codec::key;
+use super::codec::stored::{SNAPSHOT_FORMAT, of_bytes};
 use super::command::Outcome;
 use super::id::{AdminId, EndpointId, Mac, NetworkId, NodeId, RaftId, TokenId};
 use super::index::Index;
+use super::kind::{Interest, Kind, kinds};
 use super::log_index::LogIndex;
 use super::object::{Claim, Cluster, Endpoint, EngineNetwork, Lease, Network, Node, Token};
 use super::rejection::Rejection;
@@ -50,6 +58,18 @@ pub struct State {
     pub applied_index: LogIndex,
     /// Lookup tables, derived from the fields above and never stored.
     pub(super) index: Index,
+}
+
+kinds! {
+    Node(id: NodeId) in nodes, tag 2;
+    Network(id: NetworkId) in networks, tag 3;
+    Endpoint(id: EndpointId) in endpoints, tag 4;
+    Lease(network: NetworkId, address: IpAddr) in leases, tag 5;
+    Claim(cidr: IpNet) in claims, tag 7;
+    EngineNetwork(network: NetworkId, node: NodeId) in engine_networks, tag 8;
+    Token(id: TokenId) in tokens, tag 9;
+    Admin(id: AdminId) in admins, tag 11;
+    Audited(id: LogIndex) in audit, tag 12;
 }
 
 /// Latest answers to a node, from one run of the node's daemon.
@@ -225,4 +245,10 @@ pub(super) fn lease_keys(network: NetworkId) -> RangeInclusive<(NetworkId, IpAdd
     let first = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
     let last = IpAddr::V6(Ipv6Addr::from(u128::MAX));
     (network, first)..=(network, last)
+}
+
+impl From<Cluster> for Observed {
+    fn from(cluster: Cluster) -> Self {
+        Self::Cluster(cluster)
+    }
 }

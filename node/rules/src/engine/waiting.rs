@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, Epoch, NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, EndpointState, EngineContainer, Family, Network, Subnet};
+use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
@@ -46,7 +47,7 @@ impl<'a> Waiting<'a> {
 
     fn is_waiting(self, endpoint: &Endpoint) -> bool {
         let stopped = !endpoint.is_up() || self.ended.contains(&endpoint.id);
-        stopped && endpoint.engine_id.is_some()
+        stopped && endpoint.owner() == Owner::Engine
     }
 
     fn container_of(self, endpoint: &Endpoint) -> Option<&'a EngineContainer> {

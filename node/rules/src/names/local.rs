@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, EndpointState, Family, Network};
+use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 
-use super::{Owner, Scope};
+use super::Scope;
 use crate::engine::{Links, SeenAttachment, SeenContainer, SeenEngine};
+use crate::names::Source;
 
 /// Docker's default network. Docker's resolver has no names there.
 const DEFAULT_BRIDGE: &str = "bridge";
@@ -169,7 +171,7 @@ impl LocalNames {
 
     /// Returns whether the engine's report replaces the cluster's state for an endpoint.
     pub(super) fn is_authority(&self, endpoint: &Endpoint) -> bool {
-        self.node == Some(endpoint.node) && endpoint.engine_id.is_some()
+        self.node == Some(endpoint.node) && endpoint.owner() == Owner::Engine
     }
 
     pub(super) fn endpoints(&self) -> &State {
@@ -179,9 +181,9 @@ impl LocalNames {
     /// Returns the networks of the container in the namespace at `netns`, in Docker's order.
     pub(super) fn scopes(&self, netns: &str) -> Option<impl Iterator<Item = Scope<'_>>> {
         let scopes = self.clients.get(netns)?.networks.iter().filter_map(|network| {
-            let other = || Some(Owner::Engine(self.others.get(&network.name)?, &network.families));
-            let owner = network.id.map(Owner::Cluster).or_else(other)?;
-            Some(Scope { name: &network.name, owner, links: &network.links })
+            let other = || Some(Source::Engine(self.others.get(&network.name)?, &network.families));
+            let source = network.id.map(Source::Cluster).or_else(other)?;
+            Some(Scope { name: &network.name, source, links: &network.links })
         });
         Some(scopes)
     }

@@ -5,14 +5,13 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::{Changing, list};
 use crate::command::AS_WRITTEN;
 use crate::id::{NetworkId, NodeId};
 use crate::object::{Family, Lease, LeaseState, Network, Subnet};
 use crate::rejection::{Reason, Rejection};
 use crate::subnet::{address, handed_out, is_host};
 use crate::time::{Timestamp, millis};
-
-use super::{Changing, list};
 
 /// Container that needs an address.
 #[derive(Debug, Clone, Copy)]

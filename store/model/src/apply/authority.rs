@@ -1,69 +1,106 @@
 //! Rotation of the authority that issues the nodes' certificates.
 
-use crate::command::{Outcome, RotateAuthority};
-use crate::id::NodeId;
-use crate::object::{Cluster, Node, NodeCertificate, NodeState};
-use crate::rejection::{Reason, Rejection};
-use crate::time::Timestamp;
+use pontoon_proto::v1;
 
 use super::{Changing, list};
+use crate::codec::field::message;
+use crate::command::{Action, DropAuthorities, MOVES, Outcome, ReportCertificate, TOKENS};
+use crate::object::{Cluster, Node, NodeCertificate, NodeState};
+use crate::rejection::{Reason, Rejection};
 
-impl Changing<'_> {
-    pub(super) fn rotate_authority(&mut self, new: &RotateAuthority) -> Result<Outcome, Rejection> {
-        let cluster = self.cluster()?.clone();
+/// Arguments of [`Command::RotateAuthority`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RotateAuthority {
+    /// Certificate of the new authority (X.509, DER).
+    pub certificate: Vec<u8>,
+    /// Certificate of the new authority, cross-signed by the previous authority.
+    pub cross_signed: Vec<u8>,
+    /// Encrypted key of the new authority.
+    pub sealed_key: Vec<u8>,
+    /// True if the rotation locks the cluster: the key that encrypts the authority's key is on no disk.
+    pub locks: bool,
+}
+
+message!(RotateAuthority = v1::RotateAuthority { certificate, cross_signed: crossed, sealed_key, locks });
+
+impl Action for RotateAuthority {
+    fn feature_level(&self) -> u32 {
+        if self.locks { MOVES } else { TOKENS }
+    }
+
+    fn audit(&self, _: &Outcome) -> Option<String> {
+        Some("exchanged the authority".to_owned())
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let cluster = change.cluster()?.clone();
         let Some(issuing) = cluster.authorities.last().cloned() else {
             let message = "this cluster has no authority: it was founded by a version before there were any";
             return Err(Rejection::new(Reason::AuthorityInUse, message, "make the cluster anew"));
         };
         if cluster.authorities.len() > 1 {
-            return Err(self.in_use("the authority cannot be exchanged: it was a moment ago"));
+            return Err(change.in_use("the authority cannot be exchanged: it was a moment ago"));
         }
-        self.put_sealed_key(&new.sealed_key);
+        change.put_sealed_key(&self.sealed_key);
         // Live tokens refer to the previous authority, so they are revoked.
-        let live: Vec<_> = self.state.tokens.values().filter(|token| token.revoked.is_none()).cloned().collect();
+        let live: Vec<_> = change.state.tokens.values().filter(|token| token.revoked.is_none()).cloned().collect();
         for mut token in live {
-            token.revoked = Some(self.now);
-            self.put_token(token);
+            token.revoked = Some(change.now);
+            change.put(token);
         }
         let cluster = Cluster {
-            authorities: vec![issuing, new.certificate.clone()],
-            cross_signed: new.cross_signed.clone(),
+            authorities: vec![issuing, self.certificate.clone()],
+            cross_signed: self.cross_signed.clone(),
             authority: cluster.authority + 1,
-            locked: cluster.locked || new.locks,
+            locked: cluster.locked || self.locks,
             ..cluster
         };
-        self.put_cluster(cluster.clone());
+        change.put(cluster.clone());
         Ok(Outcome::Cluster(cluster))
     }
+}
 
-    pub(super) fn drop_authorities(&mut self) -> Result<Outcome, Rejection> {
-        let cluster = self.cluster()?.clone();
-        if self.behind().next().is_some() {
-            return Err(self.in_use("the authority before is needed still"));
+message!(DropAuthorities = v1::DropAuthorities {});
+
+impl Action for DropAuthorities {
+    fn feature_level(&self) -> u32 {
+        TOKENS
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let cluster = change.cluster()?.clone();
+        if change.behind().next().is_some() {
+            return Err(change.in_use("the authority before is needed still"));
         }
         let cluster = Cluster { authorities: cluster.authorities.last().cloned().into_iter().collect(), ..cluster };
-        if self.state.cluster.as_ref() != Some(&cluster) {
-            self.put_cluster(cluster.clone());
+        if change.state.cluster.as_ref() != Some(&cluster) {
+            change.put(cluster.clone());
         }
         Ok(Outcome::Cluster(cluster))
     }
+}
 
-    pub(super) fn report_certificate(
-        &mut self,
-        id: NodeId,
-        authority: u32,
-        until: Timestamp,
-    ) -> Result<Outcome, Rejection> {
-        let old = self.node(id)?;
+message!(ReportCertificate = v1::ReportCertificate { node, authority, until: until_ms });
+
+impl Action for ReportCertificate {
+    fn feature_level(&self) -> u32 {
+        TOKENS
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { node: id, authority, until } = *self;
+        let old = change.node(id)?;
         // On disk, the number 0 means that the node has no certificate.
         let certificate = (authority != 0).then_some(NodeCertificate { authority, until });
         let node = Node { certificate, ..old.clone() };
         if node != *old {
-            self.put_node(node);
+            change.put(node);
         }
         Ok(Outcome::Done)
     }
+}
 
+impl Changing<'_> {
     fn cluster(&self) -> Result<&Cluster, Rejection> {
         let missing = || Rejection::new(Reason::NotFounded, "there is no cluster yet", "use `pontoon init`");
         self.state.cluster.as_ref().ok_or_else(missing)

@@ -3,17 +3,20 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ipnet::{IpNet, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use pontoon_proto::v1;
 
-use crate::command::{AdmitNode, ConfigureCluster, Outcome};
+use super::{Changing, list};
+use crate::audit;
+use crate::codec::CodecError;
+use crate::codec::field::{Field, field, message};
+use crate::command::{Action, ENCRYPTION, FoundCluster, MOVES, Outcome, PATHS, SITES, TOKENS, VOTING, highest};
+use crate::encryption::Encryption;
 use crate::id::ClusterId;
 use crate::object::{Cluster, Family, Pool};
-use crate::pools::ConfigurePools;
 use crate::rejection::{Reason, Rejection};
 use crate::subnet::overlap;
 use crate::time::millis;
-
-use super::{Changing, list};
 
 /// Maximum number of pools.
 const MAX_POOLS: usize = 16;
@@ -24,14 +27,23 @@ const MIN_POOL_PREFIX: u8 = 8;
 /// Allowed time before an unreachable voter is replaced: 5 s to 30 days.
 const REPLACE_AFTER: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(30 * 24 * 3_600);
 
-impl Changing<'_> {
-    pub(super) fn found_cluster(
-        &mut self,
-        wanted: &Cluster,
-        node: &AdmitNode,
-        sealed_key: &[u8],
-    ) -> Result<Outcome, Rejection> {
-        if let Some(cluster) = &self.state.cluster {
+field!(Box<Cluster> as Option<v1::Cluster>, Option<CodecError>, |cluster| (**cluster).encode(), |wire| {
+    Field::decode(wire).map(Box::new)
+});
+message!(FoundCluster = v1::FoundCluster, "found_cluster" { cluster, node, sealed_key });
+
+impl Action for FoundCluster {
+    fn feature_level(&self) -> u32 {
+        if self.sealed_key.is_empty() { 1 } else { TOKENS }
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("made the cluster with", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { cluster: ref wanted, ref node, ref sealed_key } = *self;
+        if let Some(cluster) = &change.state.cluster {
             return Err(Rejection::new(
                 Reason::AlreadyFounded,
                 format!("there is a cluster already: {}", cluster.id),
@@ -40,27 +52,57 @@ impl Changing<'_> {
         }
         check_settings(wanted)?;
         let cluster = Cluster {
-            created: self.now,
+            created: change.now,
             feature_level: node.feature_level,
             underlay: Family::of(node.data_addr),
-            ..wanted.clone()
+            ..Cluster::clone(wanted)
         };
-        let node = self.checked_node(node, &cluster, None)?;
-        self.put_cluster(cluster);
+        let node = change.checked_node(node, &cluster, None)?;
+        change.put(cluster);
         if !sealed_key.is_empty() {
-            self.put_sealed_key(sealed_key);
+            change.put_sealed_key(sealed_key);
         }
-        self.put_node(node.clone());
+        change.put(node.clone());
         Ok(Outcome::Node(node))
     }
 }
 
-impl Changing<'_> {
-    pub(super) fn configure_cluster(&mut self, wanted: ConfigureCluster) -> Result<Outcome, Rejection> {
-        let Some(mut cluster) = self.state.cluster.clone() else {
+/// Arguments of [`Command::ConfigureCluster`]. `None` keeps a setting.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct ConfigureCluster {
+    /// Maximum number of voters: 1, 3 or 5. 0: depends on the number of nodes.
+    pub voters: Option<u32>,
+    /// Time before an unreachable voter is replaced. Zero: [`Cluster::REPLACE_AFTER`].
+    pub replace_after: Option<Duration>,
+    /// True to unlock the cluster: the key that encrypts the authority's key is on the disks again.
+    pub lock_off: bool,
+    /// True to switch the fast path on, false to switch the fast path off.
+    pub fast_path: Option<bool>,
+    /// Rule for the encryption of networks.
+    pub encryption: Option<Encryption>,
+    /// Number of days between two rotations of all tunnel keys. 0: only on request.
+    pub rotate_keys_days: Option<u32>,
+}
+
+message!(ConfigureCluster = v1::ConfigureCluster, "configure_cluster" {
+    voters, replace_after: replace_after_ms, lock_off, fast_path, encryption, rotate_keys_days
+});
+
+impl Action for ConfigureCluster {
+    fn feature_level(&self) -> u32 {
+        let encrypts = self.encryption.is_some() || self.rotate_keys_days.is_some();
+        highest([(encrypts, ENCRYPTION), (self.fast_path.is_some(), PATHS), (self.lock_off, MOVES), (true, VOTING)])
+    }
+
+    fn audit(&self, _: &Outcome) -> Option<String> {
+        Some("changed the settings of the cluster".to_owned())
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Some(mut cluster) = change.state.cluster.clone() else {
             return Err(Rejection::new(Reason::NotFounded, "there is no cluster yet", "use `pontoon init`"));
         };
-        if let Some(voters) = wanted.voters {
+        if let Some(voters) = self.voters {
             let known = u8::try_from(voters).ok().filter(|voters| [0, 1, 3, 5].contains(voters));
             let refused = || {
                 let hint = "use auto, 1, 3 or 5: an even number stands no more losses than one less";
@@ -68,7 +110,7 @@ impl Changing<'_> {
             };
             cluster.voters = Some(known.ok_or_else(refused)?).filter(|voters| *voters != 0);
         }
-        if let Some(wait) = wanted.replace_after {
+        if let Some(wait) = self.replace_after {
             if !wait.is_zero() && !REPLACE_AFTER.contains(&wait) {
                 let message = format!("a voter cannot be replaced after {} ms without an answer", millis(wait));
                 let hint = "use 5s to 720h: one that restarts must not be replaced";
@@ -76,39 +118,60 @@ impl Changing<'_> {
             }
             cluster.replace_after = Some(wait).filter(|wait| !wait.is_zero());
         }
-        if let Some(rule) = wanted.encryption {
-            self.check_rule(rule)?;
+        if let Some(rule) = self.encryption {
+            change.check_rule(rule)?;
             cluster.encryption = rule;
         }
-        if let Some(days) = wanted.rotate_keys_days {
+        if let Some(days) = self.rotate_keys_days {
             cluster.rotations.every_days = (days != 0).then_some(days);
         }
-        cluster.locked &= !wanted.lock_off;
-        cluster.fast_path = wanted.fast_path.unwrap_or(cluster.fast_path);
-        if self.state.cluster.as_ref() != Some(&cluster) {
-            self.put_cluster(cluster.clone());
+        cluster.locked &= !self.lock_off;
+        cluster.fast_path = self.fast_path.unwrap_or(cluster.fast_path);
+        if change.state.cluster.as_ref() != Some(&cluster) {
+            change.put(cluster.clone());
         }
         Ok(Outcome::Cluster(cluster))
     }
+}
 
-    pub(super) fn configure_pools(&mut self, wanted: &ConfigurePools) -> Result<Outcome, Rejection> {
-        let Some(mut cluster) = self.state.cluster.clone() else {
+/// Arguments of [`Command::ConfigurePools`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ConfigurePools {
+    /// Pools to add. A pool replaces the pool with the same range.
+    pub add: Vec<Pool>,
+    /// Ranges of the pools to remove.
+    pub remove: Vec<Ipv4Net>,
+}
+
+message!(ConfigurePools = v1::ConfigurePools, "configure_pools" { add, remove });
+
+impl Action for ConfigurePools {
+    fn feature_level(&self) -> u32 {
+        SITES
+    }
+
+    fn audit(&self, _: &Outcome) -> Option<String> {
+        Some("changed the pools".to_owned())
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Some(mut cluster) = change.state.cluster.clone() else {
             return Err(Rejection::new(Reason::NotFounded, "there is no cluster yet", "use `pontoon init`"));
         };
-        if let Some(unknown) = wanted.remove.iter().find(|cidr| cluster.pools.iter().all(|pool| pool.cidr != **cidr)) {
+        if let Some(unknown) = self.remove.iter().find(|cidr| cluster.pools.iter().all(|pool| pool.cidr != **cidr)) {
             let hint = format!("use one of {}", list(cluster.pools.iter().map(|pool| pool.cidr.to_string())));
             return Err(Rejection::new(Reason::InvalidCluster, format!("there is no pool {unknown}"), hint));
         }
-        cluster.pools.retain(|pool| !wanted.remove.contains(&pool.cidr));
-        for pool in &wanted.add {
+        cluster.pools.retain(|pool| !self.remove.contains(&pool.cidr));
+        for pool in &self.add {
             match cluster.pools.iter_mut().find(|known| known.cidr == pool.cidr) {
                 Some(known) => *known = *pool,
                 None => cluster.pools.push(*pool),
             }
         }
         check_settings(&cluster)?;
-        if self.state.cluster.as_ref() != Some(&cluster) {
-            self.put_cluster(cluster.clone());
+        if change.state.cluster.as_ref() != Some(&cluster) {
+            change.put(cluster.clone());
         }
         Ok(Outcome::Cluster(cluster))
     }

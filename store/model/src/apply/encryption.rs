@@ -2,14 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::command::{AdmitNode, Outcome};
-use crate::encryption::{ConfirmStep, Encryption, NO_TUNNEL_HINT, ReportTunnel, RotateKeys, Tunnel};
+use pontoon_proto::v1;
+
+use super::{Changing, list};
+use crate::codec::field::message;
+use crate::command::{Action, AdmitNode, ENCRYPTION, Outcome};
+use crate::encryption::{Encryption, NO_TUNNEL_HINT, Tunnel};
 use crate::id::{NetworkId, NodeId};
+use crate::log_index::LogIndex;
 use crate::object::{Cluster, Network, Node};
 use crate::rejection::{Reason, Rejection};
 use crate::switch::{Switch, SwitchStep};
-
-use super::{Changing, list};
 
 /// Rejects an action if some nodes lack WireGuard.
 fn require_tunnels<'a>(action: &str, nodes: impl IntoIterator<Item = &'a Node>) -> Result<(), Rejection> {
@@ -36,6 +39,123 @@ pub(super) fn check_admission(admit: &AdmitNode, cluster: &Cluster) -> Result<()
     let message =
         format!("node {} cannot be admitted: the host has no WireGuard, and encryption is required", admit.name);
     Err(Rejection::new(Reason::NoTunnel, message, NO_TUNNEL_HINT))
+}
+
+/// Arguments of [`Command::ReportTunnel`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReportTunnel {
+    /// Node.
+    pub node: NodeId,
+    /// Keys, port and address. `number` is ignored: the cluster chooses the number.
+    pub tunnel: Tunnel,
+}
+
+message!(ReportTunnel = v1::ReportTunnel, "report_tunnel" { node, tunnel });
+
+impl Action for ReportTunnel {
+    fn feature_level(&self) -> u32 {
+        ENCRYPTION
+    }
+
+    fn author(&self) -> Option<NodeId> {
+        Some(self.node)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { node, tunnel } = *self;
+        let old = change.working_node(node)?;
+        let others = || change.state.tunnels().filter(|(other, _)| other.id != node);
+        if let Some((other, _)) =
+            others().find(|(_, other)| other.keys().any(|key| tunnel.keys().any(|own| own == key)))
+        {
+            let message = format!("node {} reports the tunnel key of node {}", old.name, other.name);
+            return Err(Rejection::new(Reason::NodeKeyTaken, message, "remove the folder `tunnel` in its data folder"));
+        }
+        let used: BTreeSet<u32> = others().map(|(_, other)| other.number).collect();
+        let free = || (1..).find(|number| !used.contains(number)).expect("a cluster has fewer nodes than numbers");
+        let number = old.tunnel.map_or_else(free, |known| known.number);
+        let next_key = tunnel.next_key.filter(|_| change.state.switch_of(None).is_some());
+        let node = Node { tunnel: Some(Tunnel { number, next_key, ..tunnel }), ..old.clone() };
+        if node != *old {
+            change.put(node);
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+/// Arguments of [`Command::ConfirmStep`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConfirmStep {
+    /// Node.
+    pub node: NodeId,
+    /// Network of the switch. `None`: the switch is the key rotation.
+    pub network: Option<NetworkId>,
+    /// Start of the step. The confirmation of an earlier step has no effect.
+    pub since: LogIndex,
+}
+
+message!(ConfirmStep = v1::ConfirmStep { node, network, since });
+
+impl Action for ConfirmStep {
+    fn feature_level(&self) -> u32 {
+        ENCRYPTION
+    }
+
+    fn author(&self) -> Option<NodeId> {
+        Some(self.node)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { node, network, since } = *self;
+        if change.state.switch_of(network).is_some_and(|switch| switch.since == since) {
+            change.stop_waiting(network, node);
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+/// Arguments of [`Command::RotateKeys`].
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct RotateKeys {
+    /// Nodes that need a new key.
+    pub nodes: BTreeSet<NodeId>,
+    /// Nodes that the rotation does not wait for.
+    pub skip: BTreeSet<NodeId>,
+}
+
+message!(RotateKeys = v1::RotateKeys { nodes, skip });
+
+impl Action for RotateKeys {
+    fn feature_level(&self) -> u32 {
+        ENCRYPTION
+    }
+
+    fn audit(&self, _: &Outcome) -> Option<String> {
+        Some("rotated tunnel keys".to_owned())
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { nodes, skip } = self;
+        let Some(mut cluster) = change.state.cluster.clone() else { return Ok(Outcome::Done) };
+        let named = nodes.difference(skip).map(|id| change.working_node(*id)).collect::<Result<Vec<_>, _>>()?;
+        require_tunnels("rotate the tunnel key", named.iter().copied())?;
+        let switch = match cluster.rotations.switch.take() {
+            Some(switch) => {
+                check_rotating(&switch, &named)?;
+                switch
+            }
+            None if named.is_empty() => return Ok(Outcome::Done),
+            None => {
+                cluster.rotations.generation = cluster.rotations.generation.wrapping_add(1);
+                if change.state.tunnels().all(|(node, _)| nodes.contains(&node.id)) {
+                    cluster.rotations.latest = Some(change.now);
+                }
+                Switch::at(SwitchStep::Preparing, change.entry_index, nodes.clone())
+            }
+        };
+        change.put_rotation(cluster, switch.skipping(skip));
+        Ok(Outcome::Done)
+    }
 }
 
 impl Changing<'_> {
@@ -94,33 +214,6 @@ impl Changing<'_> {
         switch.advanced(self.entry_index, &nodes).or((encrypted && !last.waiting.is_empty()).then_some(last))
     }
 
-    pub(super) fn report_tunnel(&mut self, ReportTunnel { node, tunnel }: ReportTunnel) -> Result<Outcome, Rejection> {
-        let old = self.working_node(node)?;
-        let others = || self.state.tunnels().filter(|(other, _)| other.id != node);
-        if let Some((other, _)) =
-            others().find(|(_, other)| other.keys().any(|key| tunnel.keys().any(|own| own == key)))
-        {
-            let message = format!("node {} reports the tunnel key of node {}", old.name, other.name);
-            return Err(Rejection::new(Reason::NodeKeyTaken, message, "remove the folder `tunnel` in its data folder"));
-        }
-        let used: BTreeSet<u32> = others().map(|(_, other)| other.number).collect();
-        let free = || (1..).find(|number| !used.contains(number)).expect("a cluster has fewer nodes than numbers");
-        let number = old.tunnel.map_or_else(free, |known| known.number);
-        let next_key = tunnel.next_key.filter(|_| self.state.switch_of(None).is_some());
-        let node = Node { tunnel: Some(Tunnel { number, next_key, ..tunnel }), ..old.clone() };
-        if node != *old {
-            self.put_node(node);
-        }
-        Ok(Outcome::Done)
-    }
-
-    pub(super) fn confirm_step(&mut self, ConfirmStep { node, network, since }: ConfirmStep) -> Outcome {
-        if self.state.switch_of(network).is_some_and(|switch| switch.since == since) {
-            self.stop_waiting(network, node);
-        }
-        Outcome::Done
-    }
-
     /// Lets all switches continue without a removed node.
     pub(super) fn leave_switches(&mut self, node: NodeId) {
         let networks = self.state.switches().map(|(network, _)| network.map(|network| network.id));
@@ -134,32 +227,10 @@ impl Changing<'_> {
         let switch = switch.clone().without(node);
         if let Some(network) = network.and_then(|id| self.state.networks.get(&id)).cloned() {
             let switch = self.advance(switch, network.id, network.encrypted);
-            self.put_network(Network { switch, ..network });
+            self.put(Network { switch, ..network });
         } else if let Some(cluster) = self.state.cluster.clone() {
             self.put_rotation(cluster, switch);
         }
-    }
-
-    pub(super) fn rotate_keys(&mut self, RotateKeys { nodes, skip }: &RotateKeys) -> Result<Outcome, Rejection> {
-        let Some(mut cluster) = self.state.cluster.clone() else { return Ok(Outcome::Done) };
-        let named = nodes.difference(skip).map(|id| self.working_node(*id)).collect::<Result<Vec<_>, _>>()?;
-        require_tunnels("rotate the tunnel key", named.iter().copied())?;
-        let switch = match cluster.rotations.switch.take() {
-            Some(switch) => {
-                check_rotating(&switch, &named)?;
-                switch
-            }
-            None if named.is_empty() => return Ok(Outcome::Done),
-            None => {
-                cluster.rotations.generation = cluster.rotations.generation.wrapping_add(1);
-                if self.state.tunnels().all(|(node, _)| nodes.contains(&node.id)) {
-                    cluster.rotations.latest = Some(self.now);
-                }
-                Switch::at(SwitchStep::Preparing, self.entry_index, nodes.clone())
-            }
-        };
-        self.put_rotation(cluster, switch.skipping(skip));
-        Ok(Outcome::Done)
     }
 
     /// Advances the key rotation. At its end, the next keys replace the current keys.
@@ -171,9 +242,9 @@ impl Changing<'_> {
                 let tunnel = Some(Tunnel { key: tunnel.next_key?, next_key: None, ..*tunnel });
                 Some(Node { tunnel, ..node.clone() })
             });
-            rotated.collect::<Vec<_>>().into_iter().for_each(|node| self.put_node(node));
+            rotated.collect::<Vec<_>>().into_iter().for_each(|node| self.put(node));
         }
-        self.put_cluster(cluster);
+        self.put(cluster);
     }
 }
 

@@ -2,17 +2,22 @@
 
 use std::net::IpAddr;
 
-use crate::command::{AS_WRITTEN, CreateEndpoint, Outcome};
-use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
-use crate::name;
-use crate::object::{Endpoint, EndpointState, Lease, LeaseState, Network, Node, PastHolder, Placement, Sandbox};
-use crate::rejection::{Reason, Rejection};
-use crate::service::Service;
+use pontoon_proto::v1;
 
 use super::Changing;
 use super::address::Requester;
 use super::encryption::check_transport;
 use super::engine::{check_engine_id, check_named};
+use crate::codec::field::message;
+use crate::codec::object::{decode_sandbox, encode_sandbox};
+use crate::command::{AS_WRITTEN, Action, ActivateEndpoint, ENGINES, Outcome, RemoveEndpoint};
+use crate::id::{EndpointId, Epoch, Mac, NetworkId, NodeId};
+use crate::object::{Endpoint, EndpointState, Lease, LeaseState, Network, Node, PastHolder, Placement, Sandbox};
+use crate::owner::Owner;
+use crate::rejection::{Reason, Rejection};
+use crate::service::Service;
+use crate::state::Change;
+use crate::{audit, name};
 
 /// Maximum length of a container id, in bytes: engines use 64 hexadecimal digits.
 const MAX_CONTAINER_ID: usize = 128;
@@ -21,18 +26,99 @@ const MAX_NETNS: usize = 4096;
 /// Maximum length of a sandbox key, in bytes.
 const MAX_SANDBOX_KEY: usize = 256;
 
-impl Changing<'_> {
-    pub(super) fn create_endpoint(&mut self, wanted: &CreateEndpoint) -> Result<Outcome, Rejection> {
-        let endpoint = self.new_endpoint(wanted)?;
-        let former = self.former_with_mac(wanted, &endpoint)?;
-        for &address in &endpoint.addresses {
-            self.take_lease(&endpoint, address);
-        }
-        self.put_endpoint(endpoint.clone());
-        former.into_iter().for_each(|former| self.put_endpoint(former));
-        Ok(Outcome::Endpoint(endpoint))
+/// Arguments of [`Command::CreateEndpoint`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateEndpoint {
+    /// Network.
+    pub network: NetworkId,
+    /// Node.
+    pub node: NodeId,
+    /// Name of the container.
+    pub name: String,
+    /// The engine's id of the container.
+    pub container_id: Option<String>,
+    /// Other names of the container.
+    pub aliases: Vec<String>,
+    /// MAC. `None`: 02:42 and the IPv4 address.
+    pub mac: Option<Mac>,
+    /// Requested addresses, at most one per family.
+    pub addresses: Vec<IpAddr>,
+    /// Network namespace of the interface. `None` if an engine creates the endpoint.
+    pub sandbox: Option<Sandbox>,
+    /// Name of the interface. `None`: the first ethN that is free in the sandbox.
+    pub ifname: Option<String>,
+    /// The engine's id of the endpoint. `None` for `pontoon attach`. An engine's endpoint may use the addresses that
+    /// [`Command::HoldAddress`] holds for the node.
+    pub engine_id: Option<String>,
+}
+
+message!(
+    CreateEndpoint = v1::CreateEndpoint, "create_endpoint" {
+        network, node, name, container_id, aliases, mac, addresses, ifname, engine_id
+    }
+    encode |wanted| { sandbox: encode_sandbox(wanted.sandbox.as_ref()) }
+    decode |wire| { sandbox: decode_sandbox("create_endpoint", wire.sandbox)? }
+);
+
+impl Action for CreateEndpoint {
+    fn feature_level(&self) -> u32 {
+        if self.owner() == Owner::Engine { ENGINES } else { 1 }
     }
 
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("attached", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let endpoint = change.new_endpoint(self)?;
+        let former = change.former_with_mac(self, &endpoint)?;
+        for &address in &endpoint.addresses {
+            change.take_lease(&endpoint, address);
+        }
+        change.put(endpoint.clone());
+        former.into_iter().for_each(|former| change.put(former));
+        Ok(Outcome::Endpoint(endpoint))
+    }
+}
+
+message!(ActivateEndpoint = v1::ActivateEndpoint { endpoint, epoch });
+
+impl Action for ActivateEndpoint {
+    fn feature_level(&self) -> u32 {
+        1
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { endpoint: id, epoch } = *self;
+        let endpoint = change.endpoint_of_epoch(id, epoch)?;
+        Ok(if endpoint.state == EndpointState::Pending {
+            change.activate(endpoint)
+        } else {
+            Outcome::Endpoint(endpoint)
+        })
+    }
+}
+
+message!(RemoveEndpoint = v1::RemoveEndpoint { endpoint, epoch });
+
+impl Action for RemoveEndpoint {
+    fn feature_level(&self) -> u32 {
+        1
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("detached", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { endpoint: id, epoch } = *self;
+        let endpoint = change.endpoint_of_epoch(id, epoch)?;
+        change.end_endpoint(&endpoint);
+        Ok(Outcome::Endpoint(endpoint))
+    }
+}
+
+impl Changing<'_> {
     /// Returns the endpoint for a command, after all checks.
     pub(super) fn new_endpoint(&self, wanted: &CreateEndpoint) -> Result<Endpoint, Rejection> {
         let network = self.network(wanted.network)?;
@@ -52,7 +138,7 @@ impl Changing<'_> {
             }
         };
         self.check_name_free(network, node, &wanted.name, None)?;
-        let requester = Requester { node: node.id, name: &wanted.name, engine: wanted.engine_id.is_some() };
+        let requester = Requester { node: node.id, name: &wanted.name, engine: wanted.owner() == Owner::Engine };
         let addresses = self.choose_addresses(requester, &wanted.addresses, network)?;
         let mac = self.choose_mac(wanted, network, &addresses)?;
         let (placement, egress) = match sandbox {
@@ -133,7 +219,7 @@ impl Changing<'_> {
 
     pub(super) fn take_lease(&mut self, endpoint: &Endpoint, address: IpAddr) {
         let lease = self.pending_lease(endpoint.network, address, endpoint.node, &endpoint.name);
-        self.put_lease(Lease { endpoint: Some(endpoint.id), state: endpoint.state.of_leases(), ..lease });
+        self.put(Lease { endpoint: Some(endpoint.id), state: endpoint.state.of_leases(), ..lease });
     }
 
     /// Returns a new lease that starts with this entry. The record of past holders and the reservation are kept.
@@ -153,22 +239,11 @@ impl Changing<'_> {
         }
     }
 
-    pub(super) fn activate_endpoint(&mut self, id: EndpointId, epoch: Epoch) -> Result<Outcome, Rejection> {
-        let endpoint = self.endpoint_of_epoch(id, epoch)?;
-        Ok(if endpoint.state == EndpointState::Pending { self.activate(endpoint) } else { Outcome::Endpoint(endpoint) })
-    }
-
     /// Writes an endpoint as active, together with its leases.
     pub(super) fn activate(&mut self, endpoint: Endpoint) -> Outcome {
         let endpoint = Endpoint { state: EndpointState::Active, ..endpoint };
         self.put_with_leases(endpoint.clone());
         Outcome::Endpoint(endpoint)
-    }
-
-    pub(super) fn remove_endpoint(&mut self, id: EndpointId, epoch: Epoch) -> Result<Outcome, Rejection> {
-        let endpoint = self.endpoint_of_epoch(id, epoch)?;
-        self.end_endpoint(&endpoint);
-        Ok(Outcome::Endpoint(endpoint))
     }
 
     pub(super) fn endpoint_of_epoch(&self, id: EndpointId, epoch: Epoch) -> Result<Endpoint, Rejection> {
@@ -188,14 +263,14 @@ impl Changing<'_> {
         // Read the endpoint again: the removal of another endpoint may have passed an egress interface to this
         // endpoint.
         let Some(endpoint) = self.state.endpoints.get(&endpoint.id).cloned() else { return };
-        self.drop_endpoint(&endpoint);
+        self.delete(Change::Endpoint(endpoint.id));
         for &address in &endpoint.addresses {
             self.release_lease(&endpoint, address);
         }
         if let Some(egress) = &endpoint.egress
             && let Some(successor) = self.egress_successor(&endpoint)
         {
-            self.put_endpoint(Endpoint { egress: Some(egress.clone()), ..successor });
+            self.put(Endpoint { egress: Some(egress.clone()), ..successor });
         }
     }
 
@@ -221,7 +296,7 @@ impl Changing<'_> {
         } else {
             lease.state = LeaseState::Cooling { until: now + Lease::COOLING };
         }
-        self.put_lease(lease);
+        self.put(lease);
     }
 
     /// Checks the name, the id and the aliases of a container.

@@ -3,21 +3,24 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-
-use crate::command::{ClaimSubnet, HoldAddress, Outcome, PlaceEndpoint};
-use crate::id::{Epoch, NetworkId, NodeId};
-use crate::name;
-use crate::object::{
-    Claim, Endpoint, EngineContainer, EngineNetwork, Family, Labels, Lease, LeaseState, Network, Placement, Subnet,
-    Written,
-};
-use crate::rejection::{Reason, Rejection};
-use crate::service::Service;
+use pontoon_proto::v1;
 
 use super::Changing;
 use super::address::Requester;
 use super::encryption::check_transport;
 use super::endpoint::check_sandbox;
+use crate::codec::field::message;
+use crate::command::{
+    AS_WRITTEN, Action, ENGINES, NameNetwork, Outcome, ReleaseAddress, ReleaseClaim, RemoveNetwork, SERVICES, SITES,
+};
+use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
+use crate::object::{
+    Claim, Endpoint, EngineContainer, EngineNetwork, Family, Lease, LeaseState, Network, Placement, Sandbox, Subnet,
+};
+use crate::pools::is_size;
+use crate::rejection::{Reason, Rejection};
+use crate::service::Service;
+use crate::{audit, name};
 
 /// Maximum length of an id that an engine gives to an object, in bytes: engines use 64 hexadecimal digits.
 const MAX_ENGINE_ID: usize = 128;
@@ -35,35 +38,71 @@ impl Endpoint {
 /// Maximum length of a published port, in bytes: two addresses and ports, and a protocol.
 const MAX_PORT: usize = 128;
 
-impl Changing<'_> {
-    pub(super) fn claim_subnet(&mut self, wanted: &ClaimSubnet) -> Result<Outcome, Rejection> {
-        let node = self.working_node(wanted.node)?.id;
-        let Subnet { cidr, ip_range, .. } = self.claimable(wanted)?;
-        let now = self.now;
-        self.drop_claims(|claim| claim.until <= now);
+/// Arguments of [`Command::ClaimSubnet`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClaimSubnet {
+    /// Node.
+    pub node: NodeId,
+    /// Family.
+    pub family: Family,
+    /// The prefix. `None`: the lowest free prefix of the pools. 0.0.0.0/N: the lowest free /N.
+    pub cidr: Option<IpNet>,
+    /// Part of the prefix that addresses are allocated from.
+    pub ip_range: Option<IpNet>,
+}
+
+message!(ClaimSubnet = v1::ClaimSubnet, "claim_subnet" { node, family, cidr, ip_range });
+
+impl Action for ClaimSubnet {
+    fn feature_level(&self) -> u32 {
+        if self.cidr.is_some_and(is_size) { SITES } else { ENGINES }
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let node = change.working_node(self.node)?.id;
+        let Subnet { cidr, ip_range, .. } = change.claimable(self)?;
+        let now = change.now;
+        change.drop_claims(|claim| claim.until <= now);
         let claim = Claim { cidr, ip_range, node, until: now + Claim::LIFE };
-        self.put_claim(claim);
+        change.put(claim);
         Ok(Outcome::Claim(claim))
     }
+}
 
-    pub(super) fn release_claim(&mut self, node: NodeId, cidr: IpNet) -> Outcome {
-        self.drop_claims(|claim| claim.node == node && claim.cidr == cidr);
-        Outcome::Done
+message!(ReleaseClaim = v1::ReleaseClaim, "release_claim" { node, cidr });
+
+impl Action for ReleaseClaim {
+    fn feature_level(&self) -> u32 {
+        ENGINES
     }
 
-    pub(super) fn name_network(
-        &mut self,
-        id: NetworkId,
-        name: &str,
-        labels: &Labels,
-        written: Option<&Written>,
-    ) -> Result<Outcome, Rejection> {
-        let network = self.network(id)?.clone();
-        if !network.provisional && network.name == name {
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { node, cidr } = *self;
+        change.drop_claims(|claim| claim.node == node && claim.cidr == cidr);
+        Ok(Outcome::Done)
+    }
+}
+
+message!(NameNetwork = v1::NameNetwork { network, name, labels, written });
+
+impl Action for NameNetwork {
+    fn feature_level(&self) -> u32 {
+        if self.written.is_some() { AS_WRITTEN } else { ENGINES }
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("created", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { network: id, ref name, ref labels, ref written } = *self;
+        let written = written.as_ref();
+        let network = change.network(id)?.clone();
+        if !network.provisional && network.name == *name {
             return Ok(Outcome::Network(network));
         }
-        self.check_name("network", name, name::MAX_NAME)?;
-        self.check_labels(&format!("network {name}"), labels)?;
+        change.check_name("network", name, name::MAX_NAME)?;
+        change.check_labels(&format!("network {name}"), labels)?;
         if let Some(written) = written {
             name::check_written(&format!("network {name}"), written)?;
         }
@@ -74,7 +113,7 @@ impl Changing<'_> {
                 "make another network",
             ));
         }
-        if let Some(other) = self.state.network_named(name) {
+        if let Some(other) = change.state.network_named(name) {
             return Err(Rejection::new(
                 Reason::NetworkNameTaken,
                 format!("there is a network {name} already: id {}", other.id),
@@ -83,79 +122,113 @@ impl Changing<'_> {
         }
         let (labels, written) = (labels.clone(), written.cloned());
         let network = Network { name: name.to_owned(), labels, written, provisional: false, ..network };
-        self.put_network(network.clone());
+        change.put(network.clone());
         Ok(Outcome::Network(network))
     }
+}
 
-    pub(super) fn report_engine_network(&mut self, known: &EngineNetwork) -> Result<Outcome, Rejection> {
-        let (network, node) = (self.network(known.network)?, self.node(known.node)?.id);
-        if known.id.is_empty() {
-            let gone = known.network;
-            self.drop_engine_networks(|other| other.network == gone && other.node == node);
+/// [`Command::ReportEngineNetwork`].
+impl Action for EngineNetwork {
+    fn feature_level(&self) -> u32 {
+        ENGINES
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let (network, node) = (change.network(self.network)?, change.node(self.node)?.id);
+        if self.id.is_empty() {
+            let gone = self.network;
+            change.drop_engine_networks(|other| other.network == gone && other.node == node);
             return Ok(Outcome::Done);
         }
         // Only the creating engine can report a network without a final name.
         if network.engine != Some(node) {
             check_named(network)?;
         }
-        check_engine_id("network", &known.id)?;
-        if let Some(other) = self.state.network_of_engine(node, &known.id).filter(|other| other.id != known.network) {
+        check_engine_id("network", &self.id)?;
+        if let Some(other) = change.state.network_of_engine(node, &self.id).filter(|other| other.id != self.network) {
             return Err(Rejection::new(
                 Reason::NetworkNameTaken,
-                format!("the engine's network {} is network {} already, not {}", known.id, other.name, network.name),
+                format!("the engine's network {} is network {} already, not {}", self.id, other.name, network.name),
                 "report each network of an engine once",
             ));
         }
-        if known.containers.len() > EngineNetwork::MAX_CONTAINERS {
-            let message = format!("network {} has {} containers on one engine", network.name, known.containers.len());
+        if self.containers.len() > EngineNetwork::MAX_CONTAINERS {
+            let message = format!("network {} has {} containers on one engine", network.name, self.containers.len());
             let hint = format!("report {} at most", EngineNetwork::MAX_CONTAINERS);
             return Err(Rejection::new(Reason::TooLarge, message, hint));
         }
-        for container in &known.containers {
-            self.check_name("container", &container.name, name::MAX_CONTAINER_NAME)?;
+        for container in &self.containers {
+            change.check_name("container", &container.name, name::MAX_CONTAINER_NAME)?;
             check_engine_id("container", &container.id)?;
         }
-        if self.state.engine_networks.get(&(known.network, node)) != Some(known) {
-            self.put_engine_network(known.clone());
-            self.rename_stopped(known);
+        if change.state.engine_networks.get(&(self.network, node)) != Some(self) {
+            change.put(self.clone());
+            change.rename_stopped(self);
         }
         Ok(Outcome::Done)
     }
+}
 
-    pub(super) fn hold_address(&mut self, wanted: &HoldAddress) -> Result<Outcome, Rejection> {
-        let network = self.network(wanted.network)?.clone();
-        let node = self.working_node(wanted.node)?.id;
+/// Arguments of [`Command::HoldAddress`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HoldAddress {
+    /// Network.
+    pub network: NetworkId,
+    /// Node.
+    pub node: NodeId,
+    /// Family.
+    pub family: Family,
+    /// The address. `None`: the cluster chooses an address as for a new endpoint.
+    pub address: Option<IpAddr>,
+    /// Name of the container, or of the container that is most likely starting. Empty if unknown.
+    pub name: String,
+}
+
+message!(HoldAddress = v1::HoldAddress, "hold_address" { network, node, family, address, name });
+
+impl Action for HoldAddress {
+    fn feature_level(&self) -> u32 {
+        ENGINES
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let network = change.network(self.network)?.clone();
+        let node = change.working_node(self.node)?.id;
         check_named(&network)?;
-        check_transport(&network, self.node(node)?)?;
-        if !wanted.name.is_empty() {
-            self.check_name("container", &wanted.name, name::MAX_CONTAINER_NAME)?;
+        check_transport(&network, change.node(node)?)?;
+        if !self.name.is_empty() {
+            change.check_name("container", &self.name, name::MAX_CONTAINER_NAME)?;
         }
-        let known = wanted.address.and_then(|address| self.state.leases.get(&(network.id, address)));
-        if let Some(lease) = known.filter(|lease| is_repeated(lease, wanted)) {
+        let known = self.address.and_then(|address| change.state.leases.get(&(network.id, address)));
+        if let Some(lease) = known.filter(|lease| is_repeated(lease, self)) {
             return Ok(Outcome::Lease(lease.clone()));
         }
-        let requester = Requester { node, name: &wanted.name, engine: wanted.address.is_some() };
-        let address = match wanted.address {
+        let requester = Requester { node, name: &self.name, engine: self.address.is_some() };
+        let address = match self.address {
             Some(address) => {
-                self.check_requested(requester, &network, address)?;
+                change.check_requested(requester, &network, address)?;
                 address
             }
-            None => self.choose_address(requester, &network, subnet_of(&network, wanted.family)?)?,
+            None => change.choose_address(requester, &network, subnet_of(&network, self.family)?)?,
         };
-        let lease = self.pending_lease(network.id, address, node, &wanted.name);
-        self.put_lease(lease.clone());
+        let lease = change.pending_lease(network.id, address, node, &self.name);
+        change.put(lease.clone());
         Ok(Outcome::Lease(lease))
+    }
+}
+
+message!(ReleaseAddress = v1::ReleaseAddress, "release_address" { network, address, epoch });
+
+impl Action for ReleaseAddress {
+    fn feature_level(&self) -> u32 {
+        ENGINES
     }
 
     /// Releases a held address that no endpoint took. The record of past holders is unchanged.
-    pub(super) fn release_address(
-        &mut self,
-        network: NetworkId,
-        address: IpAddr,
-        epoch: Epoch,
-    ) -> Result<Outcome, Rejection> {
-        self.network(network)?;
-        let Some(lease) = self.state.leases.get(&(network, address)).cloned() else { return Ok(Outcome::Done) };
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { network, address, epoch } = *self;
+        change.network(network)?;
+        let Some(lease) = change.state.leases.get(&(network, address)).cloned() else { return Ok(Outcome::Done) };
         if lease.epoch != epoch {
             return Err(Rejection::new(
                 Reason::EpochMismatch,
@@ -166,64 +239,97 @@ impl Changing<'_> {
         if lease.held_for().is_none() {
             return Ok(Outcome::Done);
         }
-        let now = self.now;
+        let now = change.now;
         match (&lease.reserved_for, lease.previous.first().cloned()) {
             (Some(name), _) => {
                 let name = name.clone();
-                self.put_lease(Lease { state: LeaseState::Reserved, node: None, name, since: now, ..lease });
+                change.put(Lease { state: LeaseState::Reserved, node: None, name, since: now, ..lease });
             }
             (None, Some(last)) => {
                 let state = LeaseState::Cooling { until: now };
-                self.put_lease(Lease { state, node: Some(last.node), name: last.name, since: now, ..lease });
+                change.put(Lease { state, node: Some(last.node), name: last.name, since: now, ..lease });
             }
-            (None, None) => self.drop_lease(network, address),
+            (None, None) => change.drop_lease(network, address),
         }
         Ok(Outcome::Done)
     }
+}
 
-    pub(super) fn place_endpoint(&mut self, placed: &PlaceEndpoint) -> Result<Outcome, Rejection> {
-        let endpoint = self.endpoint_of_epoch(placed.endpoint, placed.epoch)?;
-        let (network, node) = (self.network(endpoint.network)?, self.node(endpoint.node)?);
+/// Arguments of [`Command::PlaceEndpoint`]. Also updates the names of a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlaceEndpoint {
+    /// Endpoint.
+    pub endpoint: EndpointId,
+    /// Expected epoch of the endpoint. The command is rejected if the endpoint has another epoch.
+    pub epoch: Epoch,
+    /// Name of the container.
+    pub name: String,
+    /// The engine's id of the container.
+    pub container_id: String,
+    /// Other names of the container.
+    pub aliases: Vec<String>,
+    /// Network namespace of the interface.
+    pub sandbox: Sandbox,
+    /// Name of the interface in the namespace.
+    pub ifname: String,
+    /// Ports that the engine publishes for the container.
+    pub ports: Vec<String>,
+    /// Health and exposed ports of the container.
+    pub service: Service,
+}
+
+message!(PlaceEndpoint = v1::PlaceEndpoint, "place_endpoint" {
+    endpoint, epoch, name, container_id, aliases, sandbox, ifname, ports, service
+});
+
+impl Action for PlaceEndpoint {
+    fn feature_level(&self) -> u32 {
+        if self.service.is_empty() { ENGINES } else { SERVICES }
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let endpoint = change.endpoint_of_epoch(self.endpoint, self.epoch)?;
+        let (network, node) = (change.network(endpoint.network)?, change.node(endpoint.node)?);
         if !endpoint.is_up() {
             let message = format!("container {} of endpoint {} has stopped", endpoint.name, endpoint.id);
             return Err(Rejection::new(Reason::EndpointNotFound, message, "look at the container again"));
         }
-        self.check_texts(&placed.name, Some(&placed.container_id), &placed.aliases)?;
-        check_sandbox(&placed.name, &placed.sandbox)?;
-        name::check_ifname(&placed.ifname)?;
-        check_ports(placed)?;
-        let handed = self.handed_over(&endpoint, placed);
+        change.check_texts(&self.name, Some(&self.container_id), &self.aliases)?;
+        check_sandbox(&self.name, &self.sandbox)?;
+        name::check_ifname(&self.ifname)?;
+        check_ports(self)?;
+        let handed = change.handed_over(&endpoint, self);
         let handed_id = handed.as_ref().map(|handed| handed.id);
-        let holder = self.state.endpoint_named(endpoint.network, endpoint.node, &placed.name).map(|holder| holder.id);
-        let former = self.former_holder(&endpoint, &placed.name).filter(|former| Some(former.id) != handed_id);
+        let holder = change.state.endpoint_named(endpoint.network, endpoint.node, &self.name).map(|holder| holder.id);
+        let former = change.former_holder(&endpoint, &self.name).filter(|former| Some(former.id) != handed_id);
         match &former {
-            Some(former) => self.check_name_free(network, node, &former.name, Some(former.id))?,
+            Some(former) => change.check_name_free(network, node, &former.name, Some(former.id))?,
             // The stopped endpoint of this container has the name, and loses the name in this command.
             None if holder.is_some() && holder == handed_id => {}
-            None => self.check_name_free(network, node, &placed.name, Some(endpoint.id))?,
+            None => change.check_name_free(network, node, &self.name, Some(endpoint.id))?,
         }
         if let Some(handed) = handed.as_ref().filter(|handed| handed.name != endpoint.name) {
-            self.check_name_free(network, node, &handed.name, Some(handed.id))?;
+            change.check_name_free(network, node, &handed.name, Some(handed.id))?;
         }
-        let is_placed = |other: &Endpoint| other.name == placed.name;
+        let is_placed = |other: &Endpoint| other.name == self.name;
         let is_same = matches!((&former, &handed), (Some(former), Some(handed)) if former.name == handed.name);
         if is_same || former.as_ref().is_some_and(is_placed) || handed.as_ref().is_some_and(is_placed) {
-            let message = format!(
-                "the name {} of container {} is the engine's id of an endpoint",
-                placed.name, placed.container_id
-            );
+            let message =
+                format!("the name {} of container {} is the engine's id of an endpoint", self.name, self.container_id);
             return Err(Rejection::new(Reason::EndpointNameTaken, message, "rename the container"));
         }
-        self.check_not_on(network, node.id, &placed.sandbox, Some(endpoint.id))?;
-        self.check_ifname_free(&endpoint, placed)?;
-        former.into_iter().for_each(|former| self.put_with_leases(former));
-        let PlaceEndpoint { name, container_id, aliases, sandbox, ifname, ports, service, .. } = placed.clone();
+        change.check_not_on(network, node.id, &self.sandbox, Some(endpoint.id))?;
+        change.check_ifname_free(&endpoint, self)?;
+        former.into_iter().for_each(|former| change.put_with_leases(former));
+        let PlaceEndpoint { name, container_id, aliases, sandbox, ifname, ports, service, .. } = self.clone();
         let (container_id, placement) = (Some(container_id), Some(Placement { sandbox, ifname }));
-        let outcome = self.activate(Endpoint { name, container_id, aliases, placement, ports, service, ..endpoint });
-        handed.into_iter().for_each(|handed| self.put_with_leases(handed));
+        let outcome = change.activate(Endpoint { name, container_id, aliases, placement, ports, service, ..endpoint });
+        handed.into_iter().for_each(|handed| change.put_with_leases(handed));
         Ok(outcome)
     }
+}
 
+impl Changing<'_> {
     /// Returns another endpoint of the engine that still has this name, renamed to its short engine id. An engine gives
     /// a name to one container at a time, so the other container was renamed or removed.
     fn former_holder(&self, endpoint: &Endpoint, name: &str) -> Option<Endpoint> {
@@ -264,12 +370,12 @@ impl Changing<'_> {
         for network in unnamed.map(|network| network.id).collect::<Vec<_>>() {
             // Only the removed engine could report the network's name. The removal cannot fail, because a network
             // without a name has no users.
-            let _ = self.remove_network(network);
+            let _ = RemoveNetwork { network }.apply(self);
         }
         let held = self.state.leases.values().filter(|lease| lease.held_for() == Some(node));
         for (network, address, epoch) in held.map(|l| (l.network, l.address, l.epoch)).collect::<Vec<_>>() {
             // The release cannot fail: the epoch is current.
-            let _ = self.release_address(network, address, epoch);
+            let _ = ReleaseAddress { network, address, epoch }.apply(self);
         }
     }
 }

@@ -2,14 +2,13 @@
 
 use std::net::IpAddr;
 
-use crate::alloc;
+use super::Changing;
 use crate::command::CreateEndpoint;
 use crate::id::{Mac, NetworkId, NodeId};
-use crate::name;
 use crate::object::{EgressInterface, Endpoint, Network, Node, Placement, Sandbox};
+use crate::owner::Owner;
 use crate::rejection::{Reason, Rejection};
-
-use super::Changing;
+use crate::{alloc, name};
 
 impl Changing<'_> {
     pub(super) fn choose_mac(
@@ -20,7 +19,7 @@ impl Changing<'_> {
     ) -> Result<Mac, Rejection> {
         let free = |mac: &Mac| self.state.index.with_mac(network.id, *mac).is_none();
         if let Some(mac) = wanted.mac {
-            let engine_of = wanted.engine_id.is_some().then_some(wanted.node);
+            let engine_of = (wanted.owner() == Owner::Engine).then_some(wanted.node);
             return self.check_mac(&wanted.name, network, mac, engine_of).map(|()| mac);
         }
         // The last four bytes of the first address. A network with IPv4 has its IPv4 subnet first.
@@ -137,7 +136,7 @@ impl Changing<'_> {
     pub(super) fn egress_successor(&self, ended: &Endpoint) -> Option<Endpoint> {
         let internal = |id: NetworkId| self.state.networks.get(&id).is_none_or(|network| network.internal);
         let mut others = self.state.endpoints_of_sandbox(ended.node, &ended.sandbox()?.key);
-        others.find(|other| other.id != ended.id && other.engine_id.is_none() && !internal(other.network)).cloned()
+        others.find(|other| other.id != ended.id && !other.owner().gives_egress() && !internal(other.network)).cloned()
     }
 }
 

@@ -1,41 +1,36 @@
 //! Application of commands to the state: atomic, and deterministic on every node.
 
 mod address;
-mod admin;
-mod authority;
-mod cluster;
-mod encryption;
-mod endpoint;
-mod engine;
+pub(crate) mod authority;
+pub(crate) mod cluster;
+pub(crate) mod encryption;
+pub(crate) mod endpoint;
+pub(crate) mod engine;
 mod interface;
-mod mtu;
-mod network;
-mod node;
+pub(crate) mod mtu;
+pub(crate) mod network;
+pub(crate) mod node;
 mod observed;
 mod refound;
 mod spare;
-mod stopped;
+pub(crate) mod stopped;
 mod subnets;
-mod token;
+pub(crate) mod token;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use ipnet::IpNet;
-
-use super::command::{AS_WRITTEN, Command, Outcome, SHORT_ANSWERS};
+use super::command::{Command, Outcome, SHORT_ANSWERS};
 use super::entry::{Entry, RequestId};
-use super::id::{AdminId, EndpointId, NetworkId, NodeId, TokenId};
-use super::name;
-use super::object::{Claim, Cluster, Endpoint, EngineNetwork, Labels, Lease, Network, Node, Token};
+use super::id::{EndpointId, NetworkId, NodeId};
+use super::object::{Claim, Endpoint, EngineNetwork, Labels, Network, Node};
 use super::rejection::{Reason, Rejection};
 use super::state::{Session, State, StoredAnswer};
 use super::time::Timestamp;
 use crate::log_index::LogIndex;
-
-pub use observed::Observed;
+pub use crate::state::{Change, Observed};
 pub use refound::{FirstNode, Refounding};
 
 /// Result of applying a log entry.
@@ -46,35 +41,6 @@ pub struct Applied {
     /// Keys of the changed objects, in order and without duplicates. A rejected command changes only the kept answers.
     /// Every entry also changes the clock and the log index, which have no key.
     pub changes: Vec<Change>,
-}
-
-/// Key of an object that was written or deleted. A deleted object is no longer in the state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Change {
-    /// The cluster's settings.
-    Cluster,
-    /// A node.
-    Node(NodeId),
-    /// A network.
-    Network(NetworkId),
-    /// An endpoint.
-    Endpoint(EndpointId),
-    /// A lease.
-    Lease(NetworkId, IpAddr),
-    /// A claimed subnet.
-    Claim(IpNet),
-    /// A network in a node's engine.
-    EngineNetwork(NetworkId, NodeId),
-    /// A token.
-    Token(TokenId),
-    /// An admin.
-    Admin(AdminId),
-    /// An entry of the audit log, by log index.
-    Audited(LogIndex),
-    /// The encrypted key of the authority.
-    SealedKey,
-    /// An answer that is kept for retries: node that sent the request, and sequence number of the request.
-    Answer(NodeId, u64),
 }
 
 impl State {
@@ -196,19 +162,19 @@ fn without_lists(outcome: Outcome) -> Outcome {
 }
 
 /// State and context of the command that is being applied. A command finishes its checks before the first change.
-struct Changing<'a> {
-    state: Target<'a>,
+pub(crate) struct Changing<'a> {
+    pub(crate) state: Target<'a>,
     /// Index of the entry, used as id of new objects.
-    entry_index: LogIndex,
+    pub(crate) entry_index: LogIndex,
     /// Time of the entry.
-    now: Timestamp,
+    pub(crate) now: Timestamp,
     /// Log index that every ready node had applied some seconds ago: [`Entry::settled`].
     settled: LogIndex,
     changes: BTreeSet<Change>,
 }
 
 /// The state that a command runs on.
-enum Target<'a> {
+pub(crate) enum Target<'a> {
     /// The command changes the state.
     Real(&'a mut State),
     /// The command is a trial: only the keys of the changes are recorded.
@@ -254,50 +220,7 @@ impl Changing<'_> {
                 "make one with `pontoon init`, or join one with `pontoon join`",
             ));
         }
-        match command {
-            Command::FoundCluster { cluster, node, sealed_key } => self.found_cluster(cluster, node, sealed_key),
-            Command::AdmitNode(admit) => self.admit_node(admit),
-            Command::ReportNode(report) => self.report_node(report),
-            Command::ReportPaths(report) => self.report_paths(report),
-            Command::ReportTunnel(report) => self.report_tunnel(*report),
-            Command::ConfirmStep(confirmed) => Ok(self.confirm_step(*confirmed)),
-            Command::RotateKeys(wanted) => self.rotate_keys(wanted),
-            Command::SetNodeState { node, state } => self.set_node_state(*node, *state),
-            Command::LabelNode { node, set, remove } => self.label_node(*node, set, remove),
-            Command::ConfigureCluster(wanted) => self.configure_cluster(*wanted),
-            Command::ConfigurePools(wanted) => self.configure_pools(wanted),
-            Command::SetVoting { node, voting } => self.set_voting(*node, *voting),
-            Command::RetireMember { node } => self.retire_member(*node),
-            Command::RemoveNode { node, force } => self.remove_node(*node, *force),
-            Command::CreateNetwork(wanted) => self.create_network(wanted),
-            Command::ConfigureNetwork(wanted) => self.configure_network(wanted),
-            Command::RemoveNetwork { network } => self.remove_network(*network),
-            Command::CreateEndpoint(wanted) => self.create_endpoint(wanted),
-            Command::ActivateEndpoint { endpoint, epoch } => self.activate_endpoint(*endpoint, *epoch),
-            Command::RemoveEndpoint { endpoint, epoch } => self.remove_endpoint(*endpoint, *epoch),
-            Command::ClaimSubnet(wanted) => self.claim_subnet(wanted),
-            Command::ReleaseClaim { node, cidr } => Ok(self.release_claim(*node, *cidr)),
-            Command::NameNetwork { network, name, labels, written } => {
-                self.name_network(*network, name, labels, written.as_ref())
-            }
-            Command::ReportEngineNetwork(known) => self.report_engine_network(known),
-            Command::HoldAddress(wanted) => self.hold_address(wanted),
-            Command::ReleaseAddress { network, address, epoch } => self.release_address(*network, *address, *epoch),
-            Command::PlaceEndpoint(placed) => self.place_endpoint(placed),
-            Command::StopEndpoint { endpoint, epoch } => self.stop_endpoint(*endpoint, *epoch),
-            Command::RebindEndpoint(rebound) => self.rebind_endpoint(rebound),
-            Command::CreateSpare { network, node } => self.create_spare(*network, *node),
-            Command::RecallSpare { network, address } => self.recall_spare(*network, *address),
-            Command::CreateToken(wanted) => self.create_token(wanted),
-            Command::RevokeToken { token } => self.revoke_token(*token),
-            Command::RotateAuthority(new) => self.rotate_authority(new),
-            Command::DropAuthorities => self.drop_authorities(),
-            Command::ReportCertificate { node, authority, until } => self.report_certificate(*node, *authority, *until),
-            Command::CreateAdmin(wanted) => self.create_admin(wanted),
-            Command::RemoveAdmin(admin) => self.remove_admin(*admin),
-            Command::MoveNode(moved) => self.move_node(*moved),
-            Command::RotateToken { token, hash } => self.rotate_token(*token, *hash),
-        }
+        command.with_action(|action| action.apply(self))
     }
 
     fn keep_answer(&mut self, request: RequestId, result: &Result<Outcome, Rejection>) {
@@ -328,21 +251,6 @@ impl Changing<'_> {
         let answers = self.state.sessions.get(&node).into_iter().flat_map(|session| session.answers.keys());
         self.changes.extend(answers.map(|seq| Change::Answer(node, *seq)));
         self.make(|state| state.sessions.remove(&node));
-    }
-
-    /// Checks the name of a network or a container. The names that engines allow are valid from feature level
-    /// [`AS_WRITTEN`] on.
-    fn check_name(&self, what: &str, name: &str, max: usize) -> Result<(), Rejection> {
-        if self.state.has_level(AS_WRITTEN) { name::check_of_engine(what, name) } else { name::check(what, name, max) }
-    }
-
-    /// Checks the labels of a network.
-    fn check_labels(&self, what: &str, labels: &Labels) -> Result<(), Rejection> {
-        if self.state.has_level(AS_WRITTEN) {
-            name::check_labels_of_engine(what, labels)
-        } else {
-            name::check_labels(what, labels)
-        }
     }
 
     fn node(&self, id: NodeId) -> Result<&Node, Rejection> {
@@ -376,85 +284,38 @@ impl Changing<'_> {
         self.state.endpoints.get(&id).ok_or_else(missing)
     }
 
-    fn put_cluster(&mut self, cluster: Cluster) {
-        self.change(Change::Cluster, |state| state.cluster = Some(cluster));
+    /// Adds or replaces an object.
+    pub(crate) fn put(&mut self, object: impl Into<Observed>) {
+        let object = object.into();
+        self.change(object.key(), |state| state.insert(object));
+    }
+
+    /// Removes an object.
+    pub(crate) fn delete(&mut self, key: Change) {
+        self.change(key, |state| state.remove(key));
     }
 
     fn put_sealed_key(&mut self, sealed_key: &[u8]) {
         self.change(Change::SealedKey, |state| state.sealed_key = sealed_key.to_vec());
     }
 
-    fn put_node(&mut self, node: Node) {
-        self.change(Change::Node(node.id), |state| state.nodes.insert(node.id, node));
-    }
-
-    fn put_network(&mut self, network: Network) {
-        self.change(Change::Network(network.id), |state| state.networks.insert(network.id, network));
-    }
-
-    fn put_claim(&mut self, claim: Claim) {
-        self.change(Change::Claim(claim.cidr), |state| state.claims.insert(claim.cidr, claim));
+    /// Removes the objects whose keys `select` finds in the state.
+    pub(crate) fn delete_all(&mut self, select: impl FnOnce(&State) -> Vec<Change>) {
+        select(&self.state).into_iter().for_each(|key| self.delete(key));
     }
 
     fn drop_claims(&mut self, ended: impl Fn(&Claim) -> bool) {
-        let gone = self.state.claims.values().filter(|claim| ended(claim)).map(|claim| claim.cidr);
-        for cidr in gone.collect::<Vec<_>>() {
-            self.change(Change::Claim(cidr), |state| state.claims.remove(&cidr));
-        }
-    }
-
-    fn put_engine_network(&mut self, known: EngineNetwork) {
-        let key = (known.network, known.node);
-        self.change(Change::EngineNetwork(key.0, key.1), |state| state.engine_networks.insert(key, known));
+        self.delete_all(|state| state.claims.values().filter(|c| ended(c)).map(|c| Change::Claim(c.cidr)).collect());
     }
 
     fn drop_engine_networks(&mut self, gone: impl Fn(&EngineNetwork) -> bool) {
-        let keys = self.state.engine_networks.values().filter(|known| gone(known)).map(|k| (k.network, k.node));
-        for key in keys.collect::<Vec<_>>() {
-            self.change(Change::EngineNetwork(key.0, key.1), |state| state.engine_networks.remove(&key));
-        }
-    }
-
-    fn put_token(&mut self, token: Token) {
-        self.change(Change::Token(token.id()), |state| state.tokens.insert(token.id(), token));
-    }
-
-    fn put_endpoint(&mut self, endpoint: Endpoint) {
-        self.change(Change::Endpoint(endpoint.id), |state| {
-            if let Some(old) = state.endpoints.get(&endpoint.id) {
-                state.index.remove_endpoint(old);
-            }
-            state.index.add_endpoint(&endpoint);
-            state.endpoints.insert(endpoint.id, endpoint);
-        });
-    }
-
-    fn drop_endpoint(&mut self, endpoint: &Endpoint) {
-        self.change(Change::Endpoint(endpoint.id), |state| {
-            state.index.remove_endpoint(endpoint);
-            state.endpoints.remove(&endpoint.id);
-        });
-    }
-
-    fn put_lease(&mut self, lease: Lease) {
-        let key = (lease.network, lease.address);
-        self.change(Change::Lease(key.0, key.1), |state| {
-            if let Some(old) = state.leases.get(&key) {
-                state.index.remove_lease(old);
-            }
-            state.index.add_lease(&lease, state.clock);
-            state.leases.insert(key, lease);
-        });
+        let key = |known: &EngineNetwork| Change::EngineNetwork(known.network, known.node);
+        self.delete_all(|state| state.engine_networks.values().filter(|known| gone(known)).map(key).collect());
     }
 
     fn drop_lease(&mut self, network: NetworkId, address: IpAddr) {
-        let key = (network, address);
-        if self.state.leases.contains_key(&key) {
-            self.change(Change::Lease(network, address), |state| {
-                if let Some(old) = state.leases.remove(&key) {
-                    state.index.remove_lease(&old);
-                }
-            });
+        if self.state.leases.contains_key(&(network, address)) {
+            self.delete(Change::Lease(network, address));
         }
     }
 }

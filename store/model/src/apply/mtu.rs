@@ -1,12 +1,16 @@
 //! MTUs of the networks, and of the paths between the nodes.
 
-use crate::command::{Outcome, ReportPaths, WantedMtu};
+use pontoon_proto::v1;
+
+use super::Changing;
+use crate::apply::BTreeMap;
+use crate::codec::field::message;
+use crate::command::{Action, Outcome, PATHS, WantedMtu};
 use crate::encryption::TUNNEL_OVERHEAD;
+use crate::id::NodeId;
 use crate::object::{Family, Network, Node, NodeState, Subnet};
 use crate::rejection::{Reason, Rejection};
 use crate::state::State;
-
-use super::Changing;
 
 /// Minimum MTU of IPv4 (RFC 791: every host accepts packets of 576 bytes).
 const MIN_MTU: u32 = 576;
@@ -58,19 +62,36 @@ fn overlay_mtu(underlay: u32, overhead: u32) -> u32 {
     underlay.min(MAX_UNDERLAY_MTU).saturating_sub(overhead)
 }
 
-impl Changing<'_> {
-    pub(super) fn report_paths(&mut self, report: &ReportPaths) -> Result<Outcome, Rejection> {
-        let old = self.node(report.node)?;
-        let mut path_mtus = report.path_mtus.clone();
-        path_mtus.retain(|peer, _| self.state.nodes.contains_key(peer));
+/// Arguments of [`Command::ReportPaths`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReportPaths {
+    /// Node that has probed the paths.
+    pub node: NodeId,
+    /// New value of [`Node::path_mtus`].
+    pub path_mtus: BTreeMap<NodeId, u32>,
+}
+
+message!(ReportPaths = v1::ReportPaths { node, path_mtus });
+
+impl Action for ReportPaths {
+    fn feature_level(&self) -> u32 {
+        PATHS
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let old = change.node(self.node)?;
+        let mut path_mtus = self.path_mtus.clone();
+        path_mtus.retain(|peer, _| change.state.nodes.contains_key(peer));
         if path_mtus != old.path_mtus {
             let node = Node { path_mtus, ..old.clone() };
-            self.put_node(node);
-            self.lower_auto_mtus();
+            change.put(node);
+            change.lower_auto_mtus();
         }
         Ok(Outcome::Done)
     }
+}
 
+impl Changing<'_> {
     /// Fits the networks with an automatic MTU to the paths and the underlays. Never raises an MTU: a path that changes
     /// back and forth would lose packets at each change.
     pub(super) fn lower_auto_mtus(&mut self) {
@@ -82,7 +103,7 @@ impl Changing<'_> {
         };
         let automatic = self.state.networks.values().filter(|network| network.mtu_auto);
         for network in automatic.filter_map(lowered).collect::<Vec<_>>() {
-            self.put_network(network);
+            self.put(network);
         }
     }
 

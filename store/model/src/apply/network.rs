@@ -1,20 +1,24 @@
 //! Creation and removal of networks.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::net::IpAddr;
 
-use crate::alloc;
-use crate::command::{ConfigureNetwork, CreateNetwork, EngineRef, Outcome, WantedMtu};
-use crate::encryption::Encryption;
-use crate::id::{Epoch, NetworkId, NodeId, Vni};
-use crate::name;
-use crate::object::{EngineNetwork, Family, Lease, LeaseState, Network, Subnet};
-use crate::rejection::{Reason, Rejection};
-use crate::subnet::{is_host, overlap};
+use ipnet::IpNet;
+use pontoon_proto::v1;
 
 use super::engine::check_engine_id;
 use super::spare::named_first;
 use super::{Change, Changing, list};
+use crate::codec::field::{field, message};
+use crate::command::{Action, ENCRYPTION, ENGINES, IPV6_ONLY, Outcome, PATHS, RemoveNetwork, SITES, highest};
+use crate::encryption::Encryption;
+use crate::id::{Epoch, NetworkId, NodeId, Vni};
+use crate::object::{Claim, EngineNetwork, Family, Labels, Lease, LeaseState, Network, Subnet};
+use crate::pools::is_size;
+use crate::rejection::{Reason, Rejection};
+use crate::subnet::{is_host, overlap};
+use crate::{alloc, audit, name};
 
 /// Maximum number of reservations in a new network. Each reservation keeps an address for a container's name.
 const MAX_RESERVATIONS: usize = 1024;
@@ -32,60 +36,263 @@ impl Network {
     }
 }
 
-impl Changing<'_> {
-    pub(super) fn create_network(&mut self, wanted: &CreateNetwork) -> Result<Outcome, Rejection> {
-        if let Some(known) = self.made_already(wanted)? {
+/// Arguments of [`Command::CreateNetwork`]. Unset or empty fields are chosen automatically.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CreateNetwork {
+    /// Name.
+    pub name: String,
+    /// Subnets, at most one per family.
+    pub subnets: Vec<WantedSubnet>,
+    /// MTU.
+    pub mtu: Option<u32>,
+    /// VNI.
+    pub vni: Option<Vni>,
+    /// True for a network without egress.
+    pub internal: bool,
+    /// Labels.
+    pub labels: Labels,
+    /// True for a network with an IPv6 subnet.
+    pub ipv6: bool,
+    /// True for a network without an IPv4 subnet. Needs `ipv6`.
+    pub no_ipv4: bool,
+    /// Reserved addresses, each with the name of the container that may use the address.
+    pub reservations: Vec<(String, IpAddr)>,
+    /// True to allow a subnet that overlaps a route of a ready node.
+    pub force: bool,
+    /// Engine that creates the network, and the engine's id of the network. The real name follows with
+    /// [`Command::NameNetwork`]. The network may use subnets that the node has claimed.
+    pub engine: Option<EngineRef>,
+    /// True for an encrypted network. `None`: the cluster's rule decides.
+    pub encrypted: Option<bool>,
+}
+
+impl CreateNetwork {
+    /// Returns the network's name for messages. A network that an engine creates has no name yet.
+    pub(crate) fn shown(&self) -> String {
+        if self.name.is_empty() || self.engine.is_some() {
+            "a new network".to_owned()
+        } else {
+            format!("network {}", self.name)
+        }
+    }
+
+    /// Returns whether the network may use a claim: the engine that creates the network made the claim, for exactly
+    /// this prefix.
+    pub(crate) fn may_have(&self, claim: &Claim, cidr: IpNet) -> bool {
+        claim.cidr == cidr && self.engine.as_ref().is_some_and(|engine| engine.node == claim.node)
+    }
+}
+
+/// A requested subnet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WantedSubnet {
+    /// The prefix as typed. `apply` rejects host bits, a /31 and a /32.
+    pub cidr: IpNet,
+    /// Gateway. `None`: the first host address.
+    pub gateway: Option<IpAddr>,
+    /// Part of the prefix that addresses are allocated from.
+    pub ip_range: Option<IpNet>,
+}
+
+/// An object of an engine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EngineRef {
+    /// Node of the engine.
+    pub node: NodeId,
+    /// The engine's id of the object.
+    pub id: String,
+}
+
+message!(WantedSubnet = v1::Subnet, "subnet" { cidr, gateway, ip_range });
+message!(EngineRef = v1::EngineRef { node, id });
+message!(CreateNetwork = v1::CreateNetwork, "create_network" {
+    name, subnets, mtu, vni, internal, labels, ipv6, no_ipv4, reservations, force, engine, encrypted
+});
+
+impl Action for CreateNetwork {
+    fn feature_level(&self) -> u32 {
+        highest([
+            (self.subnets.iter().any(|subnet| is_size(subnet.cidr)), SITES),
+            (self.no_ipv4, IPV6_ONLY),
+            (self.encrypted == Some(true), ENCRYPTION),
+            (self.engine.is_some(), ENGINES),
+        ])
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        // A network that an engine creates has no name yet: `NameNetwork` is audited instead.
+        audit::did("created", outcome).filter(|_| self.engine.is_none())
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        if let Some(known) = change.made_already(self)? {
             return Ok(Outcome::Network(known));
         }
-        self.check_name("network", &wanted.name, name::MAX_NAME)?;
-        if let Some(other) = self.state.network_named(&wanted.name) {
+        change.check_name("network", &self.name, name::MAX_NAME)?;
+        if let Some(other) = change.state.network_named(&self.name) {
             return Err(Rejection::new(
                 Reason::NetworkNameTaken,
                 format!("there is a network {} already: id {}", other.name, other.id),
                 "use another name, or remove that network",
             ));
         }
-        self.check_labels(&format!("network {}", wanted.name), &wanted.labels)?;
-        let subnets = self.choose_subnets(wanted)?;
-        for (name, _) in &wanted.reservations {
-            self.check_name("container", name, name::MAX_CONTAINER_NAME)?;
+        change.check_labels(&format!("network {}", self.name), &self.labels)?;
+        let subnets = change.choose_subnets(self)?;
+        for (name, _) in &self.reservations {
+            change.check_name("container", name, name::MAX_CONTAINER_NAME)?;
         }
-        check_reservations(wanted, &subnets)?;
-        let encrypted = self.choose_encrypted(&wanted.shown(), wanted.encrypted)?;
+        check_reservations(self, &subnets)?;
+        let encrypted = change.choose_encrypted(&self.shown(), self.encrypted)?;
         // In a cluster that encrypts, a later switch of a plain network then needs no change of the MTU.
-        let for_tunnel = encrypted || wanted.mtu.is_none() && self.state.encryption() != Encryption::Off;
-        let mtu = wanted.mtu.map_or(WantedMtu::Auto, WantedMtu::Fixed);
+        let for_tunnel = encrypted || self.mtu.is_none() && change.state.encryption() != Encryption::Off;
+        let mtu = self.mtu.map_or(WantedMtu::Auto, WantedMtu::Fixed);
         let network = Network {
-            id: NetworkId::at(self.entry_index),
-            name: wanted.name.clone(),
-            vni: self.choose_vni(wanted)?,
-            mtu: self.choose_mtu(&wanted.shown(), mtu, &subnets, for_tunnel)?,
+            id: NetworkId::at(change.entry_index),
+            name: self.name.clone(),
+            vni: change.choose_vni(self)?,
+            mtu: change.choose_mtu(&self.shown(), mtu, &subnets, for_tunnel)?,
             mtu_auto: false,
             description: None,
             subnets,
-            internal: wanted.internal,
-            labels: wanted.labels.clone(),
-            created: self.now,
-            engine: wanted.engine.as_ref().map(|engine| engine.node),
-            provisional: wanted.engine.is_some(),
+            internal: self.internal,
+            labels: self.labels.clone(),
+            created: change.now,
+            engine: self.engine.as_ref().map(|engine| engine.node),
+            provisional: self.engine.is_some(),
             written: None,
             encrypted,
             switch: None,
         };
-        self.drop_claims(|claim| network.subnets.iter().any(|subnet| overlap(subnet.cidr, claim.cidr)));
-        if let Some(EngineRef { node, id }) = wanted.engine.clone() {
-            self.put_engine_network(EngineNetwork { network: network.id, node, id, containers: Vec::new() });
+        change.drop_claims(|claim| network.subnets.iter().any(|subnet| overlap(subnet.cidr, claim.cidr)));
+        if let Some(EngineRef { node, id }) = self.engine.clone() {
+            change.put(EngineNetwork { network: network.id, node, id, containers: Vec::new() });
         }
         for subnet in &network.subnets {
-            self.reserve(network.id, subnet.gateway, Lease::GATEWAY, None);
+            change.reserve(network.id, subnet.gateway, Lease::GATEWAY, None);
         }
-        for (name, address) in &wanted.reservations {
-            self.reserve(network.id, *address, name, Some(name.clone()));
+        for (name, address) in &self.reservations {
+            change.reserve(network.id, *address, name, Some(name.clone()));
         }
-        self.put_network(network.clone());
+        change.put(network.clone());
         Ok(Outcome::Network(network))
     }
+}
 
+/// Arguments of [`Command::ConfigureNetwork`]. `None` keeps a setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigureNetwork {
+    /// Network.
+    pub network: NetworkId,
+    /// MTU.
+    pub mtu: Option<WantedMtu>,
+    /// Labels to set.
+    pub set_labels: Labels,
+    /// Keys of the labels to remove.
+    pub remove_labels: Vec<String>,
+    /// Description. An empty text removes the description.
+    pub description: Option<String>,
+    /// True to switch the encryption on, false to switch the encryption off.
+    pub encrypted: Option<bool>,
+    /// Nodes that the switch does not wait for.
+    pub skip: BTreeSet<NodeId>,
+}
+
+/// Requested MTU of a network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WantedMtu {
+    /// The largest MTU that fits all paths. The cluster lowers the MTU when a path shrinks.
+    Auto,
+    /// This number of bytes.
+    Fixed(u32),
+}
+
+field!(WantedMtu as u32, Infallible, |mtu| if let Self::Fixed(mtu) = mtu { *mtu } else { 0 }, |mtu| Ok(if mtu == 0 {
+    Self::Auto
+} else {
+    Self::Fixed(mtu)
+}));
+message!(
+    ConfigureNetwork = v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description, encrypted, skip }
+);
+
+impl Action for ConfigureNetwork {
+    fn feature_level(&self) -> u32 {
+        if self.encrypted.is_some() { ENCRYPTION } else { PATHS }
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        let verb = match self.encrypted {
+            Some(true) => "encrypted",
+            Some(false) => "ended the encryption of",
+            None => "changed",
+        };
+        audit::did(verb, outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let old = change.network(self.network)?;
+        let (mut network, shown) = (old.clone(), format!("network {}", old.name));
+        if self.encrypted.is_some() {
+            network.encrypted = change.choose_encrypted(&shown, self.encrypted)?;
+            network.switch = change.switch_to(old, network.encrypted, &self.skip)?;
+        }
+        if network.encrypted && !old.encrypted {
+            network.mtu = network.mtu.min(change.choose_mtu(&shown, WantedMtu::Auto, &network.subnets, true)?);
+        }
+        if let Some(mtu) = self.mtu {
+            network.mtu = change.choose_mtu(&shown, mtu, &network.subnets, network.needs_tunnel())?;
+            network.mtu_auto = mtu == WantedMtu::Auto;
+        }
+        network.labels.retain(|key, _| !self.remove_labels.contains(key));
+        network.labels.extend(self.set_labels.clone());
+        change.check_labels(&shown, &network.labels)?;
+        if let Some(text) = &self.description {
+            Network::check_description(text)?;
+            network.description = Some(text.clone()).filter(|text| !text.is_empty());
+        }
+        if network != *old {
+            change.put(network.clone());
+        }
+        Ok(Outcome::Network(network))
+    }
+}
+
+message!(RemoveNetwork = v1::RemoveNetwork { network });
+
+impl Action for RemoveNetwork {
+    fn feature_level(&self) -> u32 {
+        1
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("removed", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { network: id } = *self;
+        let network = change.network(id)?.clone();
+        let users = change.users(id);
+        if !users.is_empty() {
+            let count =
+                if users.len() == 1 { "1 container is".to_owned() } else { format!("{} containers are", users.len()) };
+            return Err(Rejection::new(
+                Reason::NetworkInUse,
+                format!("network {} cannot be removed: {count} on it: {}", network.name, list(users.into_iter())),
+                "detach them, or remove the containers, first; what a host without its engine still has goes with the host \
+                 (pontoon leave --force)",
+            ));
+        }
+        let addresses: Vec<IpAddr> = change.state.leases_of_network(id).map(|lease| lease.address).collect();
+        for address in addresses {
+            change.drop_lease(id, address);
+        }
+        change.drop_engine_networks(|known| known.network == id);
+        change.delete(Change::Network(id));
+        Ok(Outcome::Network(network))
+    }
+}
+
+impl Changing<'_> {
     /// Returns the network that the engine has already created under this id.
     fn made_already(&self, wanted: &CreateNetwork) -> Result<Option<Network>, Rejection> {
         let Some(EngineRef { node, id }) = &wanted.engine else { return Ok(None) };
@@ -95,7 +302,7 @@ impl Changing<'_> {
     }
 
     fn reserve(&mut self, network: NetworkId, address: IpAddr, name: &str, reserved_for: Option<String>) {
-        self.put_lease(Lease {
+        self.put(Lease {
             network,
             address,
             epoch: Epoch::at(self.entry_index),
@@ -126,55 +333,6 @@ impl Changing<'_> {
             Rejection::new(Reason::VniExhausted, message, "give one with --vni, or remove a network")
         };
         alloc::free_vni(&used).ok_or_else(exhausted)
-    }
-
-    pub(super) fn configure_network(&mut self, wanted: &ConfigureNetwork) -> Result<Outcome, Rejection> {
-        let old = self.network(wanted.network)?;
-        let (mut network, shown) = (old.clone(), format!("network {}", old.name));
-        if wanted.encrypted.is_some() {
-            network.encrypted = self.choose_encrypted(&shown, wanted.encrypted)?;
-            network.switch = self.switch_to(old, network.encrypted, &wanted.skip)?;
-        }
-        if network.encrypted && !old.encrypted {
-            network.mtu = network.mtu.min(self.choose_mtu(&shown, WantedMtu::Auto, &network.subnets, true)?);
-        }
-        if let Some(mtu) = wanted.mtu {
-            network.mtu = self.choose_mtu(&shown, mtu, &network.subnets, network.needs_tunnel())?;
-            network.mtu_auto = mtu == WantedMtu::Auto;
-        }
-        network.labels.retain(|key, _| !wanted.remove_labels.contains(key));
-        network.labels.extend(wanted.set_labels.clone());
-        self.check_labels(&shown, &network.labels)?;
-        if let Some(text) = &wanted.description {
-            Network::check_description(text)?;
-            network.description = Some(text.clone()).filter(|text| !text.is_empty());
-        }
-        if network != *old {
-            self.put_network(network.clone());
-        }
-        Ok(Outcome::Network(network))
-    }
-
-    pub(super) fn remove_network(&mut self, id: NetworkId) -> Result<Outcome, Rejection> {
-        let network = self.network(id)?.clone();
-        let users = self.users(id);
-        if !users.is_empty() {
-            let count =
-                if users.len() == 1 { "1 container is".to_owned() } else { format!("{} containers are", users.len()) };
-            return Err(Rejection::new(
-                Reason::NetworkInUse,
-                format!("network {} cannot be removed: {count} on it: {}", network.name, list(users.into_iter())),
-                "detach them, or remove the containers, first; what a host without its engine still has goes with the host \
-                 (pontoon leave --force)",
-            ));
-        }
-        let addresses: Vec<IpAddr> = self.state.leases_of_network(id).map(|lease| lease.address).collect();
-        for address in addresses {
-            self.drop_lease(id, address);
-        }
-        self.drop_engine_networks(|known| known.network == id);
-        self.change(Change::Network(id), |state| state.networks.remove(&id));
-        Ok(Outcome::Network(network))
     }
 
     /// Describes the users of a network: endpoints, containers that are starting, and stopped containers of engines.

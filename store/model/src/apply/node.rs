@@ -1,23 +1,27 @@
 //! Node admission, reports, labels and removal.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-
-use crate::command::{ATTEMPT_ENDS, AdmitNode, MoveNode, OBSERVERS, Outcome, ReportNode, SHORT_ANSWERS};
-use crate::id::{NodeId, RaftId};
-use crate::name;
-use crate::object::{Cluster, Endpoint, Family, Labels, Node, NodeState, Route, Token, TokenRole, Voting};
-use crate::rejection::{Reason, Rejection};
-use crate::state::State;
-use crate::voters::{self, MAX_NODES};
+use pontoon_proto::v1;
 
 use super::encryption::check_admission;
 use super::spare::named_first;
 use super::{Change, Changing, list, without_lists};
+use crate::codec::field::message;
+use crate::command::{
+    ATTEMPT_ENDS, Action, ENCRYPTION, LabelNode, MOVES, OBSERVERS, Outcome, RemoveNode, RetireMember, SHORT_ANSWERS,
+    SetNodeState, SetVoting, TOKENS, VOTING, highest,
+};
+use crate::hash::TokenHash;
+use crate::id::{NodeId, RaftId};
+use crate::object::{Cluster, Endpoint, Family, Node, NodeState, Route, Token, TokenRole, Voting};
+use crate::rejection::{Reason, Rejection};
+use crate::state::State;
+use crate::voters::{self, MAX_NODES};
+use crate::{audit, name};
 
 /// Maximum length of a version text, in bytes.
 const MAX_VERSION: usize = 64;
@@ -78,25 +82,75 @@ impl State {
     }
 }
 
-impl Changing<'_> {
-    pub(super) fn admit_node(&mut self, admit: &AdmitNode) -> Result<Outcome, Rejection> {
-        if let Some(member) = self.state.retried(admit)? {
+/// Arguments of [`Command::AdmitNode`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AdmitNode {
+    /// Name.
+    pub name: String,
+    /// Address of the daemon.
+    pub advertise: SocketAddr,
+    /// Address of the VTEP.
+    pub data_addr: IpAddr,
+    /// Ed25519 public key.
+    pub public_key: [u8; 32],
+    /// Version of the daemon.
+    pub version: String,
+    /// Highest feature level that the daemon knows.
+    pub feature_level: u32,
+    /// Raft id. `None`: the log index of the entry.
+    pub raft_id: Option<RaftId>,
+    /// Random number of the join attempt, never 0. Retries use the same number and get the same answer.
+    pub attempt: u64,
+    /// True if the node only votes.
+    pub voter_only: bool,
+    /// SHA-256 of the join token's secret.
+    pub token: Option<TokenHash>,
+    /// Name or id of the node to replace. The new node takes over the endpoints. Empty for an additional node.
+    pub replaces: String,
+    /// True if the host's kernel has WireGuard.
+    pub wireguard: bool,
+    /// True if the other nodes cannot open connections to this node. The node becomes an observer.
+    pub behind_nat: bool,
+}
+
+message!(AdmitNode = v1::AdmitNode, "admit_node" {
+    name, advertise, data_addr, public_key, version, feature_level, raft_id, attempt, voter_only, token, replaces,
+    wireguard, behind_nat
+});
+
+impl Action for AdmitNode {
+    fn feature_level(&self) -> u32 {
+        highest([
+            (self.behind_nat, ENCRYPTION),
+            (!self.replaces.is_empty(), MOVES),
+            (self.token.is_some(), TOKENS),
+            (self.voter_only, VOTING),
+        ])
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did(if self.replaces.is_empty() { "joined as" } else { "took the place of" }, outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let admit = self;
+        if let Some(member) = change.state.retried(admit)? {
             return Ok(Outcome::Node(member.clone()));
         }
-        let Some(cluster) = self.state.cluster.clone() else {
+        let Some(cluster) = change.state.cluster.clone() else {
             return Err(Rejection::new(Reason::NotFounded, "there is no cluster yet", "use `pontoon init`"));
         };
-        let token = self.state.token_of(admit, self.now)?.cloned();
-        let old = self.state.replaced(admit)?.cloned();
+        let token = change.state.token_of(admit, change.now)?.cloned();
+        let old = change.state.replaced(admit)?.cloned();
         let named = old.as_ref().filter(|_| admit.name.is_empty()).map(|old| old.name.clone());
         let admit = &AdmitNode { name: named.unwrap_or_else(|| admit.name.clone()), ..admit.clone() };
-        let mut node = self.checked_node(admit, &cluster, old.as_ref().map(|old| old.id))?;
+        let mut node = change.checked_node(admit, &cluster, old.as_ref().map(|old| old.id))?;
         if let Some(old) = old {
             if old.voter_only && !admit.voter_only {
                 let message = format!("this host cannot take the place of node {}: that one only votes", old.name);
                 return Err(Rejection::new(Reason::NodeVoterOnly, message, "join with --voter-only as well"));
             }
-            if admit.voter_only && self.state.endpoints_of_node(old.id).next().is_some() {
+            if admit.voter_only && change.state.endpoints_of_node(old.id).next().is_some() {
                 let message = format!("this host cannot take the place of node {}: that one has containers", old.name);
                 return Err(Rejection::new(Reason::NodeVoterOnly, message, "join without --voter-only"));
             }
@@ -104,7 +158,7 @@ impl Changing<'_> {
             // of the old daemon ends.
             let Node { id, labels, voting, egress_subnets, .. } = old;
             node = Node { id, labels, voting, egress_subnets, ..node };
-            self.drop_session(old.id);
+            change.drop_session(old.id);
         }
         if admit.behind_nat {
             node.voting = Voting::Demoted;
@@ -113,13 +167,282 @@ impl Changing<'_> {
             if token.role == TokenRole::Observer {
                 node.voting = Voting::Demoted;
             }
-            self.put_token(Token { used: token.used + 1, ..token });
+            change.put(Token { used: token.used + 1, ..token });
         }
-        self.put_node(node.clone());
-        self.raise_feature_level();
+        change.put(node.clone());
+        change.raise_feature_level();
         Ok(Outcome::Node(node))
     }
+}
 
+/// Arguments of [`Command::ReportNode`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReportNode {
+    /// Node.
+    pub node: NodeId,
+    /// Version of the daemon.
+    pub version: String,
+    /// Highest feature level that the daemon knows.
+    pub feature_level: u32,
+    /// Routes of the host.
+    pub routes: Vec<Route>,
+    /// MTU of the underlay interface. `None` for a node that only votes.
+    pub underlay_mtu: Option<u32>,
+    /// Subnets of the gateway bridge.
+    pub egress_subnets: Vec<IpNet>,
+    /// Container engine that the daemon works with. `None`: the daemon reaches no engine.
+    pub engine: Option<String>,
+}
+
+message!(ReportNode = v1::ReportNode, "report_node" {
+    node, version, feature_level, routes, underlay_mtu, egress_subnets, engine
+});
+
+impl Action for ReportNode {
+    fn feature_level(&self) -> u32 {
+        1
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let old = change.node(self.node)?;
+        name::check_text("version", &self.version, MAX_VERSION)?;
+        name::check_text("engine", self.engine.as_deref().unwrap_or_default(), MAX_VERSION)?;
+        if self.routes.len() > MAX_ROUTES {
+            let message = format!("node {} reports {} routes", old.name, self.routes.len());
+            return Err(Rejection::new(Reason::TooLarge, message, format!("report {MAX_ROUTES} at most")));
+        }
+        for route in &self.routes {
+            name::check_text("interface", &route.device, MAX_DEVICE)?;
+        }
+        let attempt_ends = change.state.has_level(ATTEMPT_ENDS);
+        let node = Node {
+            attempt: if attempt_ends { 0 } else { old.attempt },
+            version: self.version.clone(),
+            feature_level: self.feature_level,
+            routes: tidy_routes(&self.routes),
+            underlay_mtu: self.underlay_mtu,
+            egress_subnets: one_per_family(&self.egress_subnets),
+            engine: self.engine.clone(),
+            state: if old.state == NodeState::Joining { NodeState::Ready } else { old.state },
+            ..old.clone()
+        };
+        if node != *old {
+            change.put(node);
+            change.raise_feature_level();
+            change.lower_auto_mtus();
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+message!(SetNodeState = v1::SetNodeState, "set_node_state" { node, state });
+
+impl Action for SetNodeState {
+    fn feature_level(&self) -> u32 {
+        1
+    }
+
+    /// Updates the state of a node. A node that has reported neither routes nor an MTU becomes `Joining` instead of
+    /// `Ready`. A request for the state `Joining` has no effect.
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { node: id, state } = *self;
+        let old = change.node(id)?;
+        let reported = !old.routes.is_empty() || old.underlay_mtu.is_some() || old.state == NodeState::Ready;
+        let state = match state {
+            NodeState::Ready if !reported => NodeState::Joining,
+            NodeState::Joining => old.state,
+            state => state,
+        };
+        if state != old.state {
+            let node = Node { state, ..old.clone() };
+            change.put(node);
+            change.lower_auto_mtus();
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+message!(LabelNode = v1::LabelNode { node, set, remove });
+
+impl Action for LabelNode {
+    fn feature_level(&self) -> u32 {
+        1
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("labelled", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { node: id, ref set, ref remove } = *self;
+        let node = change.node(id)?;
+        let (old, what) = (&node.labels, format!("node {}", node.name));
+        let removed: BTreeSet<_> =
+            remove.iter().filter(|key| old.contains_key(*key) && !set.contains_key(*key)).collect();
+        let added = set.keys().filter(|key| !old.contains_key(*key)).count();
+        name::check_label_count(&what, old.len() - removed.len() + added)?;
+        name::check_labels(&what, set)?;
+        if !removed.is_empty() || set.iter().any(|(key, value)| old.get(key) != Some(value)) {
+            change.change(Change::Node(id), |state| {
+                let Some(node) = state.nodes.get_mut(&id) else { return };
+                let labels = Arc::make_mut(&mut node.labels);
+                removed.iter().for_each(|key| drop(labels.remove(*key)));
+                labels.extend(set.clone());
+            });
+        }
+        // An answer with the labels would make the next command of the batch copy all labels.
+        let node = Outcome::Node(change.node(id)?.clone());
+        Ok(if change.state.has_level(SHORT_ANSWERS) { without_lists(node) } else { node })
+    }
+}
+
+message!(SetVoting = v1::SetVoting, "set_voting" { node, voting });
+
+impl Action for SetVoting {
+    fn feature_level(&self) -> u32 {
+        VOTING
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        let verb = match self.voting {
+            Voting::Auto => "let the leader choose about",
+            Voting::Promoted => "promoted",
+            Voting::Demoted => "demoted",
+        };
+        audit::did(verb, outcome)
+    }
+
+    /// Sets the voting preference. The leader then adjusts the voters as soon as possible.
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { node: id, voting } = *self;
+        let node = Node { voting, ..change.node(id)?.clone() };
+        if node.behind_nat && voting != Voting::Demoted {
+            let message = format!("node {} cannot vote: the leader cannot connect to a node behind NAT", node.name);
+            return Err(Rejection::new(Reason::InvalidNodeAddress, message, "let the host join without --behind-nat"));
+        }
+        let others = || change.state.nodes.values().filter(|other| other.id != id);
+        let able = others().filter(|other| other.voting != Voting::Demoted).count() + 1;
+        let limit = change.state.cluster.as_ref().and_then(|cluster| cluster.voters);
+        let seats = voters::seats(limit, able);
+        let promoted: Vec<String> =
+            others().filter(|other| other.voting == Voting::Promoted).map(|other| other.name.clone()).collect();
+        if voting == Voting::Promoted && promoted.len() >= seats {
+            return Err(Rejection::new(
+                Reason::VotersFull,
+                format!(
+                    "node {} cannot be promoted: {seats} of {able} nodes vote, and {} are promoted already",
+                    node.name,
+                    promoted.join(", ")
+                ),
+                "demote one of them with `pontoon node demote`, or let more nodes vote with `pontoon cluster set voters=`",
+            ));
+        }
+        if change.state.nodes.get(&id) != Some(&node) {
+            change.put(node.clone());
+        }
+        Ok(Outcome::Node(node))
+    }
+}
+
+message!(RetireMember = v1::RetireMember { node });
+
+impl Action for RetireMember {
+    fn feature_level(&self) -> u32 {
+        OBSERVERS
+    }
+
+    /// Gives the node a new Raft id, because the node deletes its log. Under the old Raft id and without the log, the
+    /// node could vote twice in a term.
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { node: id } = *self;
+        let node = Node { raft_id: RaftId::at(change.entry_index), ..change.node(id)?.clone() };
+        change.put(node.clone());
+        Ok(Outcome::Node(node))
+    }
+}
+
+message!(RemoveNode = v1::RemoveNode { node, force });
+
+impl Action for RemoveNode {
+    fn feature_level(&self) -> u32 {
+        1
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did(if self.force { "removed by force" } else { "removed" }, outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { node: id, force } = *self;
+        let node = change.node(id)?.clone();
+        let endpoints: Vec<Endpoint> = change.state.endpoints_of_node(id).cloned().collect();
+        if !force && !endpoints.is_empty() {
+            let endpoints = named_first(endpoints.iter());
+            let users = list(endpoints.iter().map(|endpoint| change.describe_on_network(endpoint)));
+            return Err(Rejection::new(
+                Reason::NodeInUse,
+                format!("node {} cannot be removed: it has {} endpoints: {users}", node.name, endpoints.len()),
+                "detach them, or remove the containers (docker rm), or use --force: if they still run, their addresses may be \
+                 given to others",
+            ));
+        }
+        if !force && change.state.nodes.len() == 1 {
+            return Err(Rejection::new(
+                Reason::NodeInUse,
+                format!("node {} cannot be removed: it is the last one of the cluster", node.name),
+                "use --force: the cluster and its networks are gone then",
+            ));
+        }
+        for endpoint in &endpoints {
+            change.end_endpoint(endpoint);
+        }
+        change.end_engine(id);
+        change.delete(Change::Node(id));
+        change.drop_session(id);
+        change.leave_switches(id);
+        change.raise_feature_level();
+        Ok(Outcome::Node(node))
+    }
+}
+
+/// Arguments of [`Command::MoveNode`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MoveNode {
+    /// Node.
+    pub node: NodeId,
+    /// New address of the daemon.
+    pub advertise: SocketAddr,
+    /// New address of the VTEP.
+    pub data_addr: IpAddr,
+}
+
+message!(MoveNode = v1::MoveNode, "move_node" { node, advertise, data_addr });
+
+impl Action for MoveNode {
+    fn feature_level(&self) -> u32 {
+        MOVES
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did(&format!("moved to {} (data {})", self.advertise, self.data_addr), outcome)
+    }
+
+    /// Changes the addresses of a node.
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let MoveNode { node: id, advertise, data_addr } = *self;
+        let old = change.node(id)?.clone();
+        let underlay = change.state.cluster.as_ref().map_or(Family::of(old.data_addr), |cluster| cluster.underlay);
+        let (cannot, name, raft_id) = ("move", &old.name, old.raft_id);
+        change.check_place(&UniqueProperty { cannot, id: Some(id), name, raft_id, advertise, data_addr }, underlay)?;
+        let node = Node { advertise, data_addr, ..old.clone() };
+        if node != old {
+            change.put(node.clone());
+        }
+        Ok(Outcome::Node(node))
+    }
+}
+
+impl Changing<'_> {
     /// Returns the node for an admission, after all checks. `replaced` is the node to replace, if any.
     pub(super) fn checked_node(
         &self,
@@ -182,20 +505,6 @@ impl Changing<'_> {
         })
     }
 
-    /// Changes the addresses of a node.
-    pub(super) fn move_node(&mut self, moved: MoveNode) -> Result<Outcome, Rejection> {
-        let MoveNode { node: id, advertise, data_addr } = moved;
-        let old = self.node(id)?.clone();
-        let underlay = self.state.cluster.as_ref().map_or(Family::of(old.data_addr), |cluster| cluster.underlay);
-        let (cannot, name, raft_id) = ("move", &old.name, old.raft_id);
-        self.check_place(&UniqueProperty { cannot, id: Some(id), name, raft_id, advertise, data_addr }, underlay)?;
-        let node = Node { advertise, data_addr, ..old.clone() };
-        if node != old {
-            self.put_node(node.clone());
-        }
-        Ok(Outcome::Node(node))
-    }
-
     fn check_place(&self, place: &UniqueProperty<'_>, underlay: Family) -> Result<(), Rejection> {
         check_addresses(place, underlay)?;
         self.check_unique(place)?;
@@ -254,153 +563,14 @@ impl Changing<'_> {
         Ok(())
     }
 
-    pub(super) fn report_node(&mut self, report: &ReportNode) -> Result<Outcome, Rejection> {
-        let old = self.node(report.node)?;
-        name::check_text("version", &report.version, MAX_VERSION)?;
-        name::check_text("engine", report.engine.as_deref().unwrap_or_default(), MAX_VERSION)?;
-        if report.routes.len() > MAX_ROUTES {
-            let message = format!("node {} reports {} routes", old.name, report.routes.len());
-            return Err(Rejection::new(Reason::TooLarge, message, format!("report {MAX_ROUTES} at most")));
-        }
-        for route in &report.routes {
-            name::check_text("interface", &route.device, MAX_DEVICE)?;
-        }
-        let attempt_ends = self.state.has_level(ATTEMPT_ENDS);
-        let node = Node {
-            attempt: if attempt_ends { 0 } else { old.attempt },
-            version: report.version.clone(),
-            feature_level: report.feature_level,
-            routes: tidy_routes(&report.routes),
-            underlay_mtu: report.underlay_mtu,
-            egress_subnets: one_per_family(&report.egress_subnets),
-            engine: report.engine.clone(),
-            state: if old.state == NodeState::Joining { NodeState::Ready } else { old.state },
-            ..old.clone()
-        };
-        if node != *old {
-            self.put_node(node);
-            self.raise_feature_level();
-            self.lower_auto_mtus();
-        }
-        Ok(Outcome::Done)
-    }
-
     /// Raises the cluster's feature level to the lowest feature level of the nodes. The level never decreases.
     fn raise_feature_level(&mut self) {
         let lowest = self.state.nodes.values().map(|node| node.feature_level).min();
         let (Some(cluster), Some(lowest)) = (&self.state.cluster, lowest) else { return };
         if lowest > cluster.feature_level {
             let cluster = Cluster { feature_level: lowest, ..cluster.clone() };
-            self.put_cluster(cluster);
+            self.put(cluster);
         }
-    }
-
-    /// Updates the state of a node. A node that has reported neither routes nor an MTU becomes `Joining` instead of
-    /// `Ready`. A request for the state `Joining` has no effect.
-    pub(super) fn set_node_state(&mut self, id: NodeId, state: NodeState) -> Result<Outcome, Rejection> {
-        let old = self.node(id)?;
-        let reported = !old.routes.is_empty() || old.underlay_mtu.is_some() || old.state == NodeState::Ready;
-        let state = match state {
-            NodeState::Ready if !reported => NodeState::Joining,
-            NodeState::Joining => old.state,
-            state => state,
-        };
-        if state != old.state {
-            let node = Node { state, ..old.clone() };
-            self.put_node(node);
-            self.lower_auto_mtus();
-        }
-        Ok(Outcome::Done)
-    }
-
-    pub(super) fn label_node(&mut self, id: NodeId, set: &Labels, remove: &[String]) -> Result<Outcome, Rejection> {
-        let node = self.node(id)?;
-        let (old, what) = (&node.labels, format!("node {}", node.name));
-        let removed: BTreeSet<_> =
-            remove.iter().filter(|key| old.contains_key(*key) && !set.contains_key(*key)).collect();
-        let added = set.keys().filter(|key| !old.contains_key(*key)).count();
-        name::check_label_count(&what, old.len() - removed.len() + added)?;
-        name::check_labels(&what, set)?;
-        if !removed.is_empty() || set.iter().any(|(key, value)| old.get(key) != Some(value)) {
-            self.change(Change::Node(id), |state| {
-                let Some(node) = state.nodes.get_mut(&id) else { return };
-                let labels = Arc::make_mut(&mut node.labels);
-                removed.iter().for_each(|key| drop(labels.remove(*key)));
-                labels.extend(set.clone());
-            });
-        }
-        // An answer with the labels would make the next command of the batch copy all labels.
-        let node = Outcome::Node(self.node(id)?.clone());
-        Ok(if self.state.has_level(SHORT_ANSWERS) { without_lists(node) } else { node })
-    }
-
-    /// Sets the voting preference. The leader then adjusts the voters as soon as possible.
-    pub(super) fn set_voting(&mut self, id: NodeId, voting: Voting) -> Result<Outcome, Rejection> {
-        let node = Node { voting, ..self.node(id)?.clone() };
-        if node.behind_nat && voting != Voting::Demoted {
-            let message = format!("node {} cannot vote: the leader cannot connect to a node behind NAT", node.name);
-            return Err(Rejection::new(Reason::InvalidNodeAddress, message, "let the host join without --behind-nat"));
-        }
-        let others = || self.state.nodes.values().filter(|other| other.id != id);
-        let able = others().filter(|other| other.voting != Voting::Demoted).count() + 1;
-        let limit = self.state.cluster.as_ref().and_then(|cluster| cluster.voters);
-        let seats = voters::seats(limit, able);
-        let promoted: Vec<String> =
-            others().filter(|other| other.voting == Voting::Promoted).map(|other| other.name.clone()).collect();
-        if voting == Voting::Promoted && promoted.len() >= seats {
-            return Err(Rejection::new(
-                Reason::VotersFull,
-                format!(
-                    "node {} cannot be promoted: {seats} of {able} nodes vote, and {} are promoted already",
-                    node.name,
-                    promoted.join(", ")
-                ),
-                "demote one of them with `pontoon node demote`, or let more nodes vote with `pontoon cluster set voters=`",
-            ));
-        }
-        if self.state.nodes.get(&id) != Some(&node) {
-            self.put_node(node.clone());
-        }
-        Ok(Outcome::Node(node))
-    }
-
-    /// Gives the node a new Raft id, because the node deletes its log. Under the old Raft id and without the log, the
-    /// node could vote twice in a term.
-    pub(super) fn retire_member(&mut self, id: NodeId) -> Result<Outcome, Rejection> {
-        let node = Node { raft_id: RaftId::at(self.entry_index), ..self.node(id)?.clone() };
-        self.put_node(node.clone());
-        Ok(Outcome::Node(node))
-    }
-
-    pub(super) fn remove_node(&mut self, id: NodeId, force: bool) -> Result<Outcome, Rejection> {
-        let node = self.node(id)?.clone();
-        let endpoints: Vec<Endpoint> = self.state.endpoints_of_node(id).cloned().collect();
-        if !force && !endpoints.is_empty() {
-            let endpoints = named_first(endpoints.iter());
-            let users = list(endpoints.iter().map(|endpoint| self.describe_on_network(endpoint)));
-            return Err(Rejection::new(
-                Reason::NodeInUse,
-                format!("node {} cannot be removed: it has {} endpoints: {users}", node.name, endpoints.len()),
-                "detach them, or remove the containers (docker rm), or use --force: if they still run, their addresses may be \
-                 given to others",
-            ));
-        }
-        if !force && self.state.nodes.len() == 1 {
-            return Err(Rejection::new(
-                Reason::NodeInUse,
-                format!("node {} cannot be removed: it is the last one of the cluster", node.name),
-                "use --force: the cluster and its networks are gone then",
-            ));
-        }
-        for endpoint in &endpoints {
-            self.end_endpoint(endpoint);
-        }
-        self.end_engine(id);
-        self.change(Change::Node(id), |state| state.nodes.remove(&id));
-        self.drop_session(id);
-        self.leave_switches(id);
-        self.raise_feature_level();
-        Ok(Outcome::Node(node))
     }
 
     fn describe_on_network(&self, endpoint: &Endpoint) -> String {

@@ -1,24 +1,30 @@
 //! Creation, recall and end of spares.
 
-use std::net::IpAddr;
+use pontoon_proto::v1;
 
-use crate::command::{CreateEndpoint, Outcome};
-use crate::id::{NetworkId, NodeId};
+use super::Changing;
+use crate::codec::field::message;
+use crate::command::{Action, CreateEndpoint, CreateSpare, Outcome, RecallSpare, SPARES};
 use crate::object::{Endpoint, EndpointState, Lease, LeaseState};
 use crate::rejection::{Reason, Rejection};
 
-use super::Changing;
+message!(CreateSpare = v1::CreateSpare { network, node });
 
-impl Changing<'_> {
-    pub(super) fn create_spare(&mut self, network: NetworkId, node: NodeId) -> Result<Outcome, Rejection> {
-        let network = self.network(network)?;
-        let Some(addresses) = self.state.next_spare(network, node, self.now) else {
+impl Action for CreateSpare {
+    fn feature_level(&self) -> u32 {
+        SPARES
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { network, node } = *self;
+        let network = change.network(network)?;
+        let Some(addresses) = change.state.next_spare(network, node, change.now) else {
             let message = format!("network {} has no further spare address for node {node}", network.name);
             return Err(Rejection::new(Reason::NetworkFull, message, "start containers without a spare"));
         };
         // The checks of a new endpoint need a valid name. No container can have the final name.
-        let checked = format!("pontoon-spare-{}", self.entry_index);
-        let endpoint = self.new_endpoint(&CreateEndpoint {
+        let checked = format!("pontoon-spare-{}", change.entry_index);
+        let endpoint = change.new_endpoint(&CreateEndpoint {
             network: network.id,
             node,
             name: checked.clone(),
@@ -32,29 +38,40 @@ impl Changing<'_> {
         })?;
         let name = format!("(spare {})", endpoint.id);
         let spare = Endpoint { state: EndpointState::Spare, engine_id: Some(name.clone()), name, ..endpoint };
-        spare.addresses.iter().for_each(|address| self.take_lease(&spare, *address));
-        self.put_endpoint(spare.clone());
+        spare.addresses.iter().for_each(|address| change.take_lease(&spare, *address));
+        change.put(spare.clone());
         Ok(Outcome::Endpoint(spare))
+    }
+}
+
+message!(RecallSpare = v1::RecallSpare, "recall_spare" { network, address });
+
+impl Action for RecallSpare {
+    fn feature_level(&self) -> u32 {
+        SPARES
     }
 
     /// Asks a node to give a spare back. Only the node can end the spare: a container may have started on the spare
     /// without a majority.
-    pub(super) fn recall_spare(&mut self, network: NetworkId, address: IpAddr) -> Result<Outcome, Rejection> {
-        let holder = self.state.leases.get(&(network, address)).and_then(|lease| lease.endpoint);
-        let Some(spare) = holder.and_then(|id| self.state.endpoints.get(&id)).filter(|e| e.is_spare()) else {
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { network, address } = *self;
+        let holder = change.state.leases.get(&(network, address)).and_then(|lease| lease.endpoint);
+        let Some(spare) = holder.and_then(|id| change.state.endpoints.get(&id)).filter(|e| e.is_spare()) else {
             let message = format!("{address} of network {network} is no spare address");
             return Err(Rejection::new(Reason::EndpointNotFound, message, "see `pontoon lease inspect`"));
         };
         let recalled = Endpoint { state: EndpointState::Recalled, ..spare.clone() };
-        self.put_endpoint(recalled.clone());
+        change.put(recalled.clone());
         Ok(Outcome::Endpoint(recalled))
     }
+}
 
+impl Changing<'_> {
     /// Releases the address of a spare. For a moment, only a request for this very address gets the address: another
     /// spare must not take the address before the container that has caused a recall.
     pub(super) fn release_spare(&mut self, lease: Lease) {
         let (state, name) = (LeaseState::Cooling { until: self.now + Lease::SETTLING }, Lease::SPARE.to_owned());
-        self.put_lease(Lease { state, name, endpoint: None, since: self.now, ..lease });
+        self.put(Lease { state, name, endpoint: None, since: self.now, ..lease });
     }
 }
 

@@ -1,68 +1,107 @@
 //! Endpoints of stopped containers, which the node's engine can reuse.
 
-use crate::command::{Outcome, PlaceEndpoint, RebindEndpoint};
-use crate::id::{EndpointId, Epoch};
-use crate::object::{Endpoint, EndpointState};
-use crate::rejection::{Reason, Rejection};
+use pontoon_proto::v1;
 
 use super::Changing;
 use super::engine::check_engine_id;
+use crate::audit;
+use crate::codec::field::message;
+use crate::command::{Action, ENGINES, Outcome, PlaceEndpoint, StopEndpoint};
+use crate::id::{EndpointId, Epoch, Mac};
+use crate::object::{Endpoint, EndpointState};
+use crate::owner::Owner;
+use crate::rejection::{Reason, Rejection};
 
-impl Changing<'_> {
+message!(StopEndpoint = v1::StopEndpoint { endpoint, epoch });
+
+impl Action for StopEndpoint {
+    fn feature_level(&self) -> u32 {
+        ENGINES
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("stopped", outcome)
+    }
+
     /// Marks an endpoint as stopped and keeps the addresses and the MAC. Only the node removes the endpoint later. A
     /// node without contact to the cluster can therefore still reuse the endpoint.
-    pub(super) fn stop_endpoint(&mut self, id: EndpointId, epoch: Epoch) -> Result<Outcome, Rejection> {
-        let endpoint = self.endpoint_of_epoch(id, epoch)?;
-        if endpoint.engine_id.is_none() {
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { endpoint: id, epoch } = *self;
+        let endpoint = change.endpoint_of_epoch(id, epoch)?;
+        if endpoint.owner() != Owner::Engine {
             return Err(not_of_an_engine(&endpoint));
         }
         if endpoint.is_spare() {
             return Ok(Outcome::Endpoint(endpoint));
         }
         let stopped = Endpoint { state: EndpointState::Stopped, ..endpoint.unplaced() };
-        self.put_with_leases(stopped.clone());
+        change.put_with_leases(stopped.clone());
         Ok(Outcome::Endpoint(stopped))
+    }
+}
+
+/// Arguments of [`Command::RebindEndpoint`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RebindEndpoint {
+    /// Endpoint.
+    pub endpoint: EndpointId,
+    /// Expected epoch of the endpoint. The command is rejected if the endpoint has another epoch, unless the endpoint
+    /// already runs under this engine id.
+    pub epoch: Epoch,
+    /// The engine's new id of the endpoint.
+    pub engine_id: String,
+    /// New MAC. `None` keeps the MAC.
+    pub mac: Option<Mac>,
+}
+
+message!(RebindEndpoint = v1::RebindEndpoint, "rebind_endpoint" { endpoint, epoch, engine_id, mac });
+
+impl Action for RebindEndpoint {
+    fn feature_level(&self) -> u32 {
+        ENGINES
     }
 
     /// Reuses an endpoint for a container that an engine starts. The endpoint gets a new epoch, so that late commands
     /// for the previous use have no effect.
-    pub(super) fn rebind_endpoint(&mut self, wanted: &RebindEndpoint) -> Result<Outcome, Rejection> {
-        let known = self.endpoint(wanted.endpoint)?;
-        if known.engine_id.as_ref() == Some(&wanted.engine_id) && known.is_up() {
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let known = change.endpoint(self.endpoint)?;
+        if known.engine_id.as_ref() == Some(&self.engine_id) && known.is_up() {
             return Ok(Outcome::Endpoint(known.clone()));
         }
-        let endpoint = self.endpoint_of_epoch(wanted.endpoint, wanted.epoch)?;
-        check_engine_id("endpoint", &wanted.engine_id)?;
-        if endpoint.engine_id.is_none() {
+        let endpoint = change.endpoint_of_epoch(self.endpoint, self.epoch)?;
+        check_engine_id("endpoint", &self.engine_id)?;
+        if endpoint.owner() != Owner::Engine {
             return Err(not_of_an_engine(&endpoint));
         }
-        let other = self.state.endpoint_of_engine(endpoint.node, &wanted.engine_id);
+        let other = change.state.endpoint_of_engine(endpoint.node, &self.engine_id);
         if let Some(other) = other.filter(|other| other.id != endpoint.id) {
-            let message = format!("endpoint {} of the engine is container {}'s already", wanted.engine_id, other.name);
+            let message = format!("endpoint {} of the engine is container {}'s already", self.engine_id, other.name);
             return Err(Rejection::new(Reason::AlreadyAttached, message, "make each endpoint once"));
         }
-        let mac = wanted.mac.unwrap_or(endpoint.mac);
+        let mac = self.mac.unwrap_or(endpoint.mac);
         if mac != endpoint.mac {
-            let network = self.network(endpoint.network)?;
-            self.check_mac(&endpoint.name, network, mac, Some(endpoint.node))?;
+            let network = change.network(endpoint.network)?;
+            change.check_mac(&endpoint.name, network, mac, Some(endpoint.node))?;
         }
-        let former = self.state.stopped_with_mac(endpoint.network, endpoint.node, mac);
+        let former = change.state.stopped_with_mac(endpoint.network, endpoint.node, mac);
         let former = former.filter(|former| former.id != endpoint.id).cloned();
         // The stopped endpoint with the requested MAC gets the old MAC of the reused endpoint.
         let former = former.map(|former| Endpoint { mac: endpoint.mac, ..former });
         let was_spare = endpoint.is_spare();
         let mut rebound =
-            Endpoint { mac, epoch: Epoch::at(self.entry_index), ..endpoint.rebound(wanted.engine_id.clone()) };
+            Endpoint { mac, epoch: Epoch::at(change.entry_index), ..endpoint.rebound(self.engine_id.clone()) };
         if was_spare {
-            let (network, node) = (self.network(rebound.network)?, self.node(rebound.node)?);
-            self.check_name_free(network, node, &rebound.name, Some(rebound.id))?;
-            rebound.created = self.now;
+            let (network, node) = (change.network(rebound.network)?, change.node(rebound.node)?);
+            change.check_name_free(network, node, &rebound.name, Some(rebound.id))?;
+            rebound.created = change.now;
         }
-        self.put_with_leases(rebound.clone());
-        former.into_iter().for_each(|former| self.put_endpoint(former));
+        change.put_with_leases(rebound.clone());
+        former.into_iter().for_each(|former| change.put(former));
         Ok(Outcome::Endpoint(rebound))
     }
+}
 
+impl Changing<'_> {
     /// Writes an endpoint, and updates the endpoint's leases to match.
     pub(super) fn put_with_leases(&mut self, endpoint: Endpoint) {
         let state = endpoint.state.of_leases();
@@ -73,10 +112,10 @@ impl Changing<'_> {
                 }
                 lease.name.clone_from(&endpoint.name);
                 lease.epoch = endpoint.epoch;
-                self.put_lease(lease);
+                self.put(lease);
             }
         }
-        self.put_endpoint(endpoint);
+        self.put(endpoint);
     }
 
     /// Returns the stopped endpoint of a container, on the network and node of `me`.

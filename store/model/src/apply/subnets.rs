@@ -4,13 +4,12 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
+use super::{Changing, list};
 use crate::command::{ClaimSubnet, CreateNetwork, SITES, WantedSubnet};
 use crate::object::{Claim, Family, Node, NodeState, Route, Subnet};
 use crate::pools::{self, is_size};
 use crate::rejection::{Reason, Rejection};
 use crate::subnet::{checked, overlap};
-
-use super::{Changing, list};
 
 /// Prefix length of IPv6 subnets (RFC 4291, section 2.5.4).
 const V6_SUBNET: u8 = 64;

@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
-use crate::command::{AdmitNode, CreateToken, Outcome};
+use pontoon_proto::v1;
+
+use super::{Change, Changing};
+use crate::audit;
+use crate::codec::field::message;
+use crate::command::{Action, AdmitNode, Outcome, RevokeToken, RotateToken, TOKENS};
 use crate::hash::TokenHash;
 use crate::id::TokenId;
 use crate::object::{Token, TokenRole};
 use crate::rejection::{Reason, Rejection};
 use crate::state::State;
 use crate::time::{Timestamp, millis};
-
-use super::{Change, Changing};
 
 /// Maximum number of tokens.
 const MAX_TOKENS: usize = 1_000;
@@ -20,64 +23,115 @@ const KEEP: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Hint for a rejected token.
 const NEW_TOKEN_HINT: &str = "make a new one with `pontoon token create` on a node of the cluster";
 
-impl Changing<'_> {
-    pub(super) fn create_token(&mut self, wanted: &CreateToken) -> Result<Outcome, Rejection> {
+/// Arguments of [`Command::CreateToken`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateToken {
+    /// SHA-256 of the secret.
+    pub hash: TokenHash,
+    /// Role of the nodes that join with the token.
+    pub role: TokenRole,
+    /// Number of hosts that may join with the token.
+    pub uses: u32,
+    /// Lifetime.
+    pub life: Duration,
+}
+
+message!(CreateToken = v1::CreateToken, "create_token" { hash, role, uses, life: life_ms });
+
+impl Action for CreateToken {
+    fn feature_level(&self) -> u32 {
+        TOKENS
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("made", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let refuse = |message: String, hint: &str| Err(Rejection::new(Reason::InvalidToken, message, hint));
-        if !(1..=Token::MAX_USES).contains(&wanted.uses) {
-            let message = format!("a token cannot be for {} hosts", wanted.uses);
+        if !(1..=Token::MAX_USES).contains(&self.uses) {
+            let message = format!("a token cannot be for {} hosts", self.uses);
             return refuse(message, "use 1 to 1000: each host that joins counts");
         }
-        if !Token::LIFE.contains(&wanted.life) {
-            return refuse(format!("a token cannot last {} ms", millis(wanted.life)), "use 1s to 8760h (a year)");
+        if !Token::LIFE.contains(&self.life) {
+            return refuse(format!("a token cannot last {} ms", millis(self.life)), "use 1s to 8760h (a year)");
         }
-        let now = self.now;
+        let now = change.now;
         let over = |token: &Token| token.revoked.unwrap_or(token.until) + KEEP <= now;
-        let forgotten: Vec<_> = self.state.tokens.values().filter(|token| over(token)).map(Token::id).collect();
-        if self.state.tokens.len() - forgotten.len() >= MAX_TOKENS {
+        let forgotten: Vec<_> = change.state.tokens.values().filter(|token| over(token)).map(Token::id).collect();
+        if change.state.tokens.len() - forgotten.len() >= MAX_TOKENS {
             let message = format!("there are {MAX_TOKENS} tokens already");
             return refuse(
                 message,
                 "they are forgotten a week after they end: use those that there are, or longer ones",
             );
         }
-        if self.state.tokens.contains_key(&wanted.hash.id()) {
+        if change.state.tokens.contains_key(&self.hash.id()) {
             return refuse("there is such a token already".to_owned(), "use another secret");
         }
         for id in forgotten {
-            self.change(Change::Token(id), |state| state.tokens.remove(&id));
+            change.delete(Change::Token(id));
         }
         let token = Token {
-            hash: wanted.hash,
-            role: wanted.role,
-            uses: wanted.uses,
+            hash: self.hash,
+            role: self.role,
+            uses: self.uses,
             used: 0,
             created: now,
-            until: now + wanted.life,
+            until: now + self.life,
             revoked: None,
         };
-        self.put_token(token.clone());
+        change.put(token.clone());
         Ok(Outcome::Token(token))
     }
+}
 
-    pub(super) fn revoke_token(&mut self, id: TokenId) -> Result<Outcome, Rejection> {
-        let mut token = self.token(id)?.clone();
+message!(RevokeToken = v1::RevokeToken, "revoke_token" { token: id });
+
+impl Action for RevokeToken {
+    fn feature_level(&self) -> u32 {
+        TOKENS
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("revoked", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { token: id } = *self;
+        let mut token = change.token(id)?.clone();
         if token.revoked.is_none() {
-            token.revoked = Some(self.now);
-            self.put_token(token.clone());
+            token.revoked = Some(change.now);
+            change.put(token.clone());
         }
         Ok(Outcome::Token(token))
     }
+}
 
-    pub(super) fn rotate_token(&mut self, id: TokenId, hash: TokenHash) -> Result<Outcome, Rejection> {
-        let Token { role, uses, created, until, .. } = *self.token(id)?;
-        let made = self.create_token(&CreateToken { hash, role, uses, life: until.since(created) })?;
+message!(RotateToken = v1::RotateToken, "rotate_token" { token: id, hash });
+
+impl Action for RotateToken {
+    fn feature_level(&self) -> u32 {
+        TOKENS
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("rotated a token to", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { token: id, hash } = *self;
+        let Token { role, uses, created, until, .. } = *change.token(id)?;
+        let made = CreateToken { hash, role, uses, life: until.since(created) }.apply(change)?;
         // A token that expired long ago is already deleted.
-        if self.state.tokens.contains_key(&id) {
-            self.revoke_token(id)?;
+        if change.state.tokens.contains_key(&id) {
+            RevokeToken { token: id }.apply(change)?;
         }
         Ok(made)
     }
+}
 
+impl Changing<'_> {
     fn token(&self, id: TokenId) -> Result<&Token, Rejection> {
         let missing =
             || Rejection::new(Reason::TokenNotFound, format!("there is no token {id}"), "see `pontoon token ls`");

@@ -1,6 +1,6 @@
 //! Errors of encoded messages and objects.
 
-use std::str::FromStr;
+use std::convert::Infallible;
 
 use thiserror::Error;
 
@@ -58,36 +58,47 @@ pub enum CodecError {
 }
 
 /// Returns the value of a required field.
-pub(super) fn required<T>(what: &'static str, field: &'static str, value: Option<T>) -> Result<T, CodecError> {
+pub(crate) fn required<T>(what: &'static str, field: &'static str, value: Option<T>) -> Result<T, CodecError> {
     value.ok_or(CodecError::Missing { what, field })
 }
 
-/// Creates the error for an invalid value.
-pub(super) fn invalid(what: &'static str, field: &'static str, value: &str, expected: &'static str) -> CodecError {
-    CodecError::Invalid { what, field, value: value.chars().take(80).collect(), expected }
+/// Error of a field that does not know its own name yet.
+pub(crate) trait FieldError {
+    /// Names the message and the field.
+    fn at(self, what: &'static str, field: &'static str) -> CodecError;
 }
 
-/// Parses a field in text form.
-pub(super) fn parse<T: FromStr>(
-    what: &'static str,
-    field: &'static str,
-    text: &str,
-    expected: &'static str,
-) -> Result<T, CodecError> {
-    text.parse().map_err(|_| invalid(what, field, text, expected))
+/// An invalid value, shortened, and the expected kind of value.
+pub(crate) struct Invalid(String, &'static str);
+
+impl Invalid {
+    pub(crate) fn new(value: impl ToString, expected: &'static str) -> Self {
+        Self(value.to_string().chars().take(80).collect(), expected)
+    }
 }
 
-/// Parses an optional field in text form. An empty text means `None`.
-pub(super) fn parse_optional<T: FromStr>(
-    what: &'static str,
-    field: &'static str,
-    text: &str,
-    expected: &'static str,
-) -> Result<Option<T>, CodecError> {
-    (!text.is_empty()).then(|| parse(what, field, text, expected)).transpose()
+impl FieldError for Invalid {
+    fn at(self, what: &'static str, field: &'static str) -> CodecError {
+        CodecError::Invalid { what, field, value: self.0, expected: self.1 }
+    }
 }
 
-pub(super) const ADDRESS: &str = "an IP address";
-pub(super) const PREFIX: &str = "a prefix such as 10.0.0.0/24";
-pub(super) const ENDPOINT_ADDRESS: &str = "an address and port such as 192.168.140.200:7300";
-pub(super) const MAC: &str = "a MAC address";
+/// The error of a nested message names that message.
+impl FieldError for CodecError {
+    fn at(self, _: &'static str, _: &'static str) -> Self {
+        self
+    }
+}
+
+/// `None`: the field is missing.
+impl<E: FieldError> FieldError for Option<E> {
+    fn at(self, what: &'static str, field: &'static str) -> CodecError {
+        self.map_or(CodecError::Missing { what, field }, |error| error.at(what, field))
+    }
+}
+
+impl FieldError for Infallible {
+    fn at(self, _: &'static str, _: &'static str) -> CodecError {
+        match self {}
+    }
+}

@@ -2,115 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use pontoon_proto::v1::{self, ObjectKind, object};
+use pontoon_proto::v1;
 
-use crate::apply::{Change, Observed};
-use crate::id::{AdminId, EndpointId, NetworkId, NodeId, TokenId};
+use super::error::{CodecError, FieldError, Invalid};
 use crate::log_index::LogIndex;
-use crate::state::State;
+use crate::state::{Change, Observed, State};
 use crate::time::Timestamp;
 
-use super::error::{ADDRESS, CodecError, PREFIX, invalid, parse, required};
-
-impl Change {
-    /// Returns the object's key for watchers. `None`: watchers never get the object.
-    pub fn watched(&self) -> Option<v1::ObjectKey> {
-        let key = |kind: ObjectKind| v1::ObjectKey { kind: kind.into(), ..v1::ObjectKey::default() };
-        Some(match self {
-            Self::Cluster => key(ObjectKind::Cluster),
-            Self::Node(id) => v1::ObjectKey { id: id.0, ..key(ObjectKind::Node) },
-            Self::Network(id) => v1::ObjectKey { id: id.0, ..key(ObjectKind::Network) },
-            Self::Endpoint(id) => v1::ObjectKey { id: id.0, ..key(ObjectKind::Endpoint) },
-            Self::Lease(network, address) => {
-                v1::ObjectKey { network: network.0, address: address.to_string(), ..key(ObjectKind::Lease) }
-            }
-            Self::Claim(cidr) => v1::ObjectKey { cidr: cidr.to_string(), ..key(ObjectKind::Claim) },
-            Self::EngineNetwork(network, node) => {
-                v1::ObjectKey { network: network.0, node: node.0, ..key(ObjectKind::EngineNetwork) }
-            }
-            Self::Token(id) => v1::ObjectKey { id: id.0, ..key(ObjectKind::Token) },
-            Self::Admin(id) => v1::ObjectKey { id: id.0, ..key(ObjectKind::Admin) },
-            Self::Audited(index) => v1::ObjectKey { id: index.0, ..key(ObjectKind::Audited) },
-            Self::SealedKey | Self::Answer(..) => return None,
-        })
-    }
-
-    /// Returns the object's network, if the key contains the network.
-    pub fn network(&self) -> Option<NetworkId> {
-        match self {
-            Self::Network(id) | Self::Lease(id, _) | Self::EngineNetwork(id, _) => Some(*id),
-            Self::Cluster | Self::Node(_) | Self::Endpoint(_) | Self::Claim(_) => None,
-            Self::Token(_) | Self::Admin(_) | Self::Audited(_) | Self::SealedKey | Self::Answer(..) => None,
-        }
-    }
-}
-
-impl State {
-    /// Returns an object as sent to watchers. `None`: the object does not exist, or watchers never get the object.
-    pub fn watched(&self, change: &Change) -> Option<v1::Object> {
-        use object::Object;
-        let object = match change {
-            Change::Cluster => Object::Cluster(self.cluster.as_ref()?.into()),
-            Change::Node(id) => Object::Node(self.nodes.get(id)?.into()),
-            Change::Network(id) => Object::Network(self.networks.get(id)?.into()),
-            Change::Endpoint(id) => Object::Endpoint(self.endpoints.get(id)?.into()),
-            Change::Lease(network, address) => Object::Lease(self.leases.get(&(*network, *address))?.into()),
-            Change::Claim(cidr) => Object::Claim(self.claims.get(cidr)?.into()),
-            Change::EngineNetwork(network, node) => {
-                Object::EngineNetwork(self.engine_networks.get(&(*network, *node))?.into())
-            }
-            Change::Token(id) => Object::Token(self.tokens.get(id)?.into()),
-            Change::Admin(id) => Object::Admin(self.admins.get(id)?.into()),
-            Change::Audited(index) => Object::Audited(self.audit.get(index)?.into()),
-            Change::SealedKey | Change::Answer(..) => return None,
-        };
-        Some(v1::Object { object: Some(object) })
-    }
-}
-
-impl TryFrom<v1::Object> for Observed {
-    type Error = CodecError;
-
-    fn try_from(object: v1::Object) -> Result<Self, CodecError> {
-        use object::Object;
-        Ok(match required("object", "object", object.object)? {
-            Object::Cluster(cluster) => Self::Cluster(cluster.try_into()?),
-            Object::Node(node) => Self::Node(node.try_into()?),
-            Object::Network(network) => Self::Network(network.try_into()?),
-            Object::Endpoint(endpoint) => Self::Endpoint(endpoint.try_into()?),
-            Object::Lease(lease) => Self::Lease(lease.try_into()?),
-            Object::Claim(claim) => Self::Claim(claim.try_into()?),
-            Object::EngineNetwork(known) => Self::EngineNetwork(known.into()),
-            Object::Token(token) => Self::Token(token.try_into()?),
-            Object::Admin(admin) => Self::Admin(admin.try_into()?),
-            Object::Audited(audited) => Self::Audited(audited.try_into()?),
-        })
-    }
-}
-
 /// Converts the key of a watched object.
-fn named(key: &v1::ObjectKey) -> Result<Change, CodecError> {
-    let (id, network) = (key.id, NetworkId(key.network));
-    Ok(match key.kind() {
-        ObjectKind::Unspecified => {
-            return Err(invalid(
-                "object_key",
-                "kind",
-                &key.kind.to_string(),
-                "a kind of objects that this version knows",
-            ));
-        }
-        ObjectKind::Cluster => Change::Cluster,
-        ObjectKind::Node => Change::Node(NodeId(id)),
-        ObjectKind::Network => Change::Network(NetworkId(id)),
-        ObjectKind::Endpoint => Change::Endpoint(EndpointId(id)),
-        ObjectKind::Lease => Change::Lease(network, parse("object_key", "address", &key.address, ADDRESS)?),
-        ObjectKind::Claim => Change::Claim(parse("object_key", "cidr", &key.cidr, PREFIX)?),
-        ObjectKind::EngineNetwork => Change::EngineNetwork(network, NodeId(key.node)),
-        ObjectKind::Token => Change::Token(TokenId(id)),
-        ObjectKind::Admin => Change::Admin(AdminId(id)),
-        ObjectKind::Audited => Change::Audited(LogIndex(id)),
-    })
+fn named(key: v1::ObjectKey) -> Result<Change, CodecError> {
+    let unknown = Invalid::new(key.kind, "a kind of objects that this version knows");
+    Change::of_watched(key)?.ok_or_else(|| unknown.at("object_key", "kind"))
 }
 
 impl State {
@@ -133,7 +35,7 @@ impl State {
     /// This version cannot read an object.
     pub fn take_watched(&mut self, changes: v1::WatchChanges) -> Result<BTreeSet<Change>, CodecError> {
         let put = changes.put.into_iter().map(Observed::try_from).collect::<Result<_, _>>()?;
-        let deleted = changes.deleted.iter().map(named).collect::<Result<Vec<_>, _>>()?;
+        let deleted = changes.deleted.into_iter().map(named).collect::<Result<Vec<_>, _>>()?;
         Ok(self.observe(LogIndex(changes.index), Timestamp(changes.time_ms), put, deleted))
     }
 }

@@ -1,7 +1,6 @@
 //! Feature levels, audit texts and stored answers of commands.
 
 use super::*;
-use crate::admin::describe;
 use crate::command::{AdmitNode, ConfigureCluster, CreateToken, EngineRef, MOVES, OBSERVERS, RotateAuthority, TOKENS};
 use crate::hash::TokenHash;
 use crate::id::{AdminId, NetworkId};
@@ -59,7 +58,8 @@ fn an_audit_text_names_the_action_and_the_object() {
         (network_of_engine(world.node(1).id), None),
     ];
     for (command, text) in cases {
-        assert_eq!(describe(&command, &world.ok(command.clone())).as_deref(), text);
+        let outcome = world.ok(command.clone());
+        assert_eq!(command.with_action(|action| action.audit(&outcome)).as_deref(), text);
     }
 }
 
