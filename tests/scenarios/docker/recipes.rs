@@ -164,6 +164,13 @@ fn read(page: &str) -> Result<String> {
     fs::read_to_string(docs.join(page)).with_context(|| format!("cannot read docs/{page}"))
 }
 
+/// Returns the section of a platform in docs/recipes/platforms.md.
+fn platform(name: &str) -> Result<String> {
+    let page = read("recipes/platforms.md")?;
+    let section = page.split("\n## ").find(|section| section.starts_with(name));
+    section.map(str::to_owned).with_context(|| format!("docs/recipes/platforms.md has no section {name}"))
+}
+
 /// Follows a page on as many hosts as the page names. The page or the function creates the cluster.
 fn follow(page: &str, then: impl FnOnce(&Reader<'_>) -> Result<()>) -> Result<()> {
     let text = read(page)?;
@@ -260,8 +267,8 @@ fn platforms() -> Result<()> {
             prepare(cluster, host)?;
             fs::create_dir(reader.folder(host))?;
         }
-        for page in ["recipes/kamal.md", "recipes/dokploy.md"] {
-            steps(&read(page)?)?.iter().try_for_each(|step| reader.carry_out(step))?;
+        for name in ["Kamal", "Dokploy"] {
+            steps(&platform(name)?)?.iter().try_for_each(|step| reader.carry_out(step))?;
         }
         cluster.engine(0).refuses("network create kamal", &["network with name kamal already exists"])?;
         let run = |host: usize, name: &str| {
@@ -280,7 +287,7 @@ fn platforms() -> Result<()> {
         cluster.engine(1).docker("network create --driver overlay --attachable dokploy-network")?;
         // As Dokploy's proxy. Without a container, Docker 26.1 does not find the network for Compose.
         cluster.engine(1).docker("run --detach --network dokploy-network busybox sleep 1d")?;
-        write(&reader.folder(1).join("compose.yaml"), compose_file(&read("recipes/dokploy.md")?)?)?;
+        write(&reader.folder(1).join("compose.yaml"), compose_file(&platform("Dokploy")?)?)?;
         reader.run(1, "docker compose up --detach")?;
         reaches("client", "db")?;
         reader.run(1, "docker compose down").map(drop)
@@ -298,7 +305,7 @@ fn coolify_in_a_cloud() -> Result<()> {
     super::on_site(&ENGINES[..2], as_installed, |cluster| {
         let resolver = site::name_server(cluster)?;
         let mut reader = Reader { cluster, hosts: 2, token: String::new() };
-        let page = read("recipes/coolify.md")?;
+        let page = platform("Coolify")?;
         for host in [0, 1] {
             prepare(cluster, host)?;
             write(&reader.folder(host).join("compose.yaml"), compose_file(&page)?)?;
