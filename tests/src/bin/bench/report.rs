@@ -69,13 +69,14 @@ pub(crate) fn soak_results(old: &str) -> &str {
     old.find(SOAK_HEADING).map_or("", |at| &old[at..])
 }
 
+/// Heading that follows the summary. The summary has no figures of a single run, and stays in each new report.
+const MACHINES_HEADING: &str = "\n## Machines\n";
+
 /// Returns the text of docs/benchmarks.md.
 pub(crate) fn document(machine: &str, sections: &[Section]) -> String {
-    let mut text = String::from(
-        "# Benchmarks\n\nWritten by `make bench`, except the last two sections. The hosts are network namespaces of one \
-         machine. All nodes,\nclients and peers share the cores and the disk of this machine: trust the ratios, not the \
-         absolute figures. Each\nrun measures Pontoon and its peers in turn.\n\n",
-    );
+    let page = include_str!("../../../../docs/benchmarks.md");
+    let summary = page.split(MACHINES_HEADING).next().unwrap_or_default();
+    let mut text = format!("{summary}{MACHINES_HEADING}\n");
     text.push_str(machine);
     text.push('\n');
     for section in sections {
@@ -88,6 +89,13 @@ pub(crate) fn document(machine: &str, sections: &[Section]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_summary_is_kept() {
+        let text = document("Machine: new.", &[]);
+        assert!(text.starts_with("# Benchmarks\n\n## Summary\n") && text.ends_with("\n## Machines\n\nMachine: new.\n"));
+        assert!(!text.contains(SOAK_HEADING));
+    }
 
     #[test]
     fn soak_results_are_kept() {
