@@ -24,7 +24,7 @@ fn reasons(commit: Option<&str>) -> Result<Facts> {
 
 /// Returns Pontoon's own labels and options of Docker's networks. Only a Docker Engine would show the labels.
 fn labels(commit: Option<&str>) -> Result<Facts> {
-    let constants = grep(commit, &["-o", r#": &str = "(com\.docker\.)?pontoon\.[a-z.-]+""#], "node/src")?;
+    let constants = grep(commit, &["-o", r#": &str = "(com\.docker\.)?pontoon\.[a-z.-]+""#], "node")?;
     Ok(constants.split('"').skip(1).step_by(2).map(str::to_owned).collect())
 }
 
