@@ -11,7 +11,6 @@ use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
 use pontoon_store::tasks::Task;
-use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -71,14 +70,14 @@ pub(crate) fn start(
     let folder = TunnelFolder::of(&daemon.config.data_dir);
     let linux =
         Linux::open(in_kernel.clone())?.with_fast_path(daemon.config.fast_path).with_tunnel_keys(folder.clone());
-    let (stop, wake) = (CancellationToken::new(), Arc::new(Notify::new()));
+    let stop = CancellationToken::new();
     let source = Arc::new(Source { store: store.clone(), node: membership.node, own: at_work.own.clone() });
     let tasks = &daemon.tasks;
     let applied = store.applied();
     let (reconciler, run) =
-        reconcile::new(linux, in_kernel.clone(), source, applied, wake.clone(), tasks.task("reconcile"));
+        reconcile::new(linux, in_kernel.clone(), source, applied, Arc::default(), tasks.task("reconcile"));
     let run = run.not_before(at_work.reached.max(folder.confirmed(membership.cluster)));
-    let member = Arc::new(Member::new(membership, store, at_work, reconciler, stop.clone()));
+    let member = Arc::new(Member::new(membership, store, at_work, reconciler.clone(), stop.clone()));
     let (opened, ending) = (member.store().clone(), stop.clone());
     let reconcile = tokio::spawn(async move {
         ending.run_until_cancelled(recovered(&opened, membership.node)).await;
@@ -97,7 +96,12 @@ pub(crate) fn start(
         clock::Comparisons { member: member.clone(), applied: member.store().applied(), nodes: BTreeMap::new() };
     let switching = Switching::new(member.clone(), in_kernel.clone(), daemon.config.tunnel, folder);
     let mut others = vec![
-        tokio::spawn(kernel::watch::watch(in_kernel.clone(), wake, tasks.task("watch"), stop.clone())),
+        tokio::spawn(kernel::watch::mark_scopes(
+            in_kernel.clone(),
+            move |mark| reconciler.mark(mark),
+            tasks.task("watch"),
+            stop.clone(),
+        )),
         spawn_periodic(&member, tasks.task("report"), reports),
         spawn_periodic(&member, tasks.task("collect"), collector),
         spawn_periodic(&member, tasks.task("clock"), comparisons),

@@ -34,6 +34,7 @@ impl fmt::Display for Object {
             Self::Firewall(object) => object.fmt(f),
             Self::DockerUser(object) => object.fmt(f),
             Self::Guard(object) => object.fmt(f),
+            Self::Table(object) => object.fmt(f),
             Self::Bridge(object) => object.fmt(f),
             Self::Vxlan(object) => object.fmt(f),
             Self::Forwarding(object) => object.fmt(f),

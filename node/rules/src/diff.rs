@@ -262,6 +262,7 @@ impl Gone {
             Object::Firewall(_)
             | Object::DockerUser(_)
             | Object::Guard(_)
+            | Object::Table(_)
             | Object::Forwarding(_)
             | Object::SubnetRoute(_)
             | Object::Route(_)
@@ -295,6 +296,7 @@ impl Gone {
         match object {
             Object::Bridge(bridge) => self.namespace && bridge.purpose != BridgeUse::Gateway,
             Object::Vxlan(_) | Object::Guard(_) => self.namespace,
+            Object::Table(table) => self.namespace && table.place == Place::Overlay,
             Object::WireGuardPeer(peer) => self.slots.contains(&peer.slot),
             Object::TunnelRoute(route) => {
                 self.slots.contains(&route.slot)

@@ -16,11 +16,16 @@ pub const DOCKER_GATEWAY: &str = "docker_gwbridge";
 /// Name of the interface that leads a container of the engine to the outside over IPv6. Engines use the names `ethN`.
 const IPV6_IFNAME: &str = "pontoon6";
 
+/// MTU of the gateway bridge if no interface has the VTEP's address.
+const ETHERNET_MTU: u32 = 1500;
+
 /// A container's interface on the gateway bridge.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Egress {
     pub(super) endpoint: EndpointId,
     pub(super) placement: Placement,
     pub(super) mac: Mac,
+    pub(super) mtu: u32,
     /// Address in each subnet.
     pub(super) addresses: BTreeMap<IpNet, IpAddr>,
     /// Increase of the metric of the default routes. An engine fails to add a route if the usual metric is taken.
@@ -30,17 +35,24 @@ pub(super) struct Egress {
 /// Returns the interfaces on a node's gateway bridge. Containers of the engine get no interface on a host that cannot
 /// forward IPv6: their connections would hang instead of falling back to IPv4.
 pub(super) fn interfaces(state: &State, node: &Node, facts: &HostFacts) -> Vec<Egress> {
+    let mtu = gateway_mtu(facts);
     let running = state.endpoints_of_node(node.id).filter(|endpoint| endpoint.is_up());
-    let mut interfaces: Vec<Egress> = running.filter_map(|endpoint| of_attached(node, endpoint)).collect();
+    let mut interfaces: Vec<Egress> = running.filter_map(|endpoint| of_attached(node, endpoint, mtu)).collect();
     if facts.forwarding6 != Forwarding6::Off && !facts.gateway_taken {
-        interfaces
-            .extend(lacking_ipv6(state, node.id, facts).into_iter().filter_map(|endpoint| of_engine(node, endpoint)));
+        interfaces.extend(
+            lacking_ipv6(state, node.id, facts).into_iter().filter_map(|endpoint| of_engine(node, endpoint, mtu)),
+        );
     }
     interfaces
 }
 
+pub(super) fn gateway_mtu(facts: &HostFacts) -> u32 {
+    let underlay = if facts.underlay_mtu == 0 { ETHERNET_MTU } else { facts.underlay_mtu };
+    facts.uplink_mtu.map_or(underlay, |uplink| uplink.min(underlay))
+}
+
 /// Returns the interface of a container of `pontoon attach`.
-fn of_attached(node: &Node, endpoint: &Endpoint) -> Option<Egress> {
+fn of_attached(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egress> {
     let egress = endpoint.egress.as_ref().filter(|_| !node.egress_subnets.is_empty())?;
     let placement = Placement { sandbox: endpoint.sandbox()?.clone(), ifname: egress.ifname.clone() };
     let addresses: BTreeMap<_, _> =
@@ -50,11 +62,11 @@ fn of_attached(node: &Node, endpoint: &Endpoint) -> Option<Egress> {
         // Without an IPv4 subnet, Docker's default subnet gives a unique MAC.
         _ => Ipv4Addr::from(0xac12_0000_u32.wrapping_add(egress.host)),
     });
-    Some(Egress { endpoint: endpoint.id, placement, mac, addresses, added_metric: 0 })
+    Some(Egress { endpoint: endpoint.id, placement, mac, mtu, addresses, added_metric: 0 })
 }
 
 /// Returns the IPv6 interface of a container of the engine. The endpoint's id makes the MAC and the address unique.
-fn of_engine(node: &Node, endpoint: &Endpoint) -> Option<Egress> {
+fn of_engine(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egress> {
     let [.., a, b, c, d, e] = endpoint.id.0.to_be_bytes();
     let mac = Mac::new([0x12, a, b, c, d, e]).expect("the first byte is even and not zero");
     let address = |subnet: &IpNet| {
@@ -65,7 +77,7 @@ fn of_engine(node: &Node, endpoint: &Endpoint) -> Option<Egress> {
     };
     let addresses = [node.egress_subnets.iter().find_map(address)?].into();
     let placement = Placement { sandbox: endpoint.sandbox()?.clone(), ifname: IPV6_IFNAME.to_owned() };
-    Some(Egress { endpoint: endpoint.id, placement, mac, addresses, added_metric: 1024 })
+    Some(Egress { endpoint: endpoint.id, placement, mac, mtu, addresses, added_metric: 1024 })
 }
 
 /// Returns one endpoint for each container of the engine that should reach the outside over IPv6, unless

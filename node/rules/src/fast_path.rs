@@ -6,11 +6,10 @@ use std::fmt;
 use std::net::IpAddr;
 
 use pontoon_model::id::{Mac, NodeId, Vni};
-use pontoon_model::object::{Endpoint, Network};
+use pontoon_model::object::Network;
 use pontoon_model::state::State;
 
-use super::desired::{Desired, Names, local_networks, vxlan_name, with_interface};
-use super::object::{Key, Object};
+use super::desired::local_networks;
 use super::observed::HostFacts;
 
 /// Maximum number of shortcuts on a node: the size of the map in `node/bpf/forward.c`.
@@ -92,46 +91,8 @@ pub fn data_paths<'a>(
     })
 }
 
-/// Adds an accelerator for each port, and a shortcut for each endpoint on the networks of node `me`.
-pub(super) fn add(desired: &mut Desired, state: &State, me: NodeId, names: &Names, facts: &HostFacts) {
-    if obstacle(state, facts).is_some() {
-        return;
-    }
-    let ports: BTreeSet<_> = with_interface(state, me).map(|endpoint| endpoint.id).collect();
-    let (mut local, mut remote) = (Vec::new(), Vec::new());
-    for network in local_networks(state, me) {
-        let (vni, transports) = (network.vni, network.transports());
-        let device = |of| desired.objects.contains_key(&Key::Vxlan(vni, of)).then(|| vxlan_name(vni, of));
-        let (sending, standby) = (device(transports.sending), transports.standby.and_then(device));
-        sending.iter().chain(&standby).for_each(|port| desired.insert(accelerator(vni, port.clone(), None)));
-        for endpoint in state.endpoints_of_network(network.id) {
-            if endpoint.node != me {
-                remote.extend(sending.clone().map(|port| Shortcut { vni, mac: endpoint.mac, port, local: false }));
-            } else if ports.contains(&endpoint.id) {
-                let port = names.port(false, endpoint.id);
-                desired.insert(accelerator(vni, port.clone(), Some(endpoint)));
-                local.push(Shortcut { vni, mac: endpoint.mac, port, local: true });
-            }
-        }
-    }
-    let mut shortcuts = local.into_iter().chain(remote);
-    shortcuts.by_ref().take(MAX_SHORTCUTS).for_each(|shortcut| desired.insert(Object::Shortcut(shortcut)));
-    if let omitted @ 1.. = shortcuts.count() {
-        desired.notes.push(format!(
-            "the fast path holds {MAX_SHORTCUTS} containers: frames to {omitted} more take the bridge, which is slower"
-        ));
-    }
-}
-
-fn accelerator(vni: Vni, port: String, endpoint: Option<&Endpoint>) -> Object {
-    let addresses = endpoint.iter().flat_map(|endpoint| &endpoint.addresses).copied().collect();
-    Object::Accelerator(Accelerator {
-        vni,
-        port,
-        mac: endpoint.map(|endpoint| endpoint.mac),
-        addresses,
-        attached: true,
-    })
+pub(super) fn is_possible(state: &State, facts: &HostFacts) -> bool {
+    obstacle(state, facts).is_none()
 }
 
 impl fmt::Display for Obstacle<'_> {

@@ -5,6 +5,9 @@
 //! - [`desired`]: objects required by the cluster's state
 //! - [`observed`]: objects present in the kernel
 //! - [`diff`]: steps from the observed to the desired objects
+//! - [`scope`]: parts of the kernel that a pass reads
+//! - [`nft`]: tables, sets and elements of nftables
+//! - [`firewall`]: rules in the host's namespace
 //! - [`drift`]: repairs of changes by other programs
 //! - [`egress`]: subnets and interfaces of the gateway bridge
 //! - [`fast_path`]: forwarding past the bridges
@@ -20,6 +23,7 @@
 //! - [`doctor`]: problems of this host and of the cluster, with cures
 //! - [`verdict`]: one line on whether this node works
 
+mod compat;
 mod describe;
 pub mod desired;
 pub mod diff;
@@ -28,6 +32,7 @@ pub mod drift;
 pub mod egress;
 pub mod engine;
 pub mod fast_path;
+pub mod firewall;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
 pub mod guard;
@@ -36,12 +41,14 @@ pub mod hosts;
 pub mod memory;
 mod messages;
 pub mod names;
+pub mod nft;
 pub mod object;
 pub mod observed;
 pub mod path_mtu;
 pub mod ping;
 pub mod probe;
 pub mod refusals;
+pub mod scope;
 pub mod switching;
 #[cfg(test)]
 mod tests;

@@ -77,7 +77,7 @@ impl Memory {
     pub fn observed(&self, desired: &Desired) -> Observed {
         let state = |s: &Sandbox| self.absent.get(s).cloned().unwrap_or(SandboxState::Present);
         let sandboxes = desired.sandboxes.keys().map(|s| (s.clone(), state(s))).collect();
-        Observed { objects: self.objects.clone(), sandboxes }
+        Observed { objects: self.objects.clone(), sandboxes, disturbed: false }
     }
 
     /// Removes an object and its dependent objects.
@@ -89,6 +89,7 @@ impl Memory {
                     matches!(
                         k,
                         Key::Guard
+                            | Key::Table(Place::Overlay, _)
                             | Key::WireGuard(_)
                             | Key::Vxlan(..)
                             | Key::Bridge(BridgeUse::Overlay(_))
@@ -190,6 +191,7 @@ impl Memory {
             Object::WireGuardPeer(p) => self.objects.contains_key(&Key::WireGuard(p.slot)),
             Object::TunnelRoute(r) => self.objects.contains_key(&Key::WireGuard(r.slot)),
             Object::Guard(_) | Object::WireGuard(_) => self.objects.contains_key(&Key::Namespace),
+            Object::Table(t) => t.place != Place::Overlay || self.objects.contains_key(&Key::Namespace),
             Object::Fdb(f) => self.objects.contains_key(&Key::Vxlan(f.vni, f.transport)),
             Object::Neighbour(n) => self.objects.contains_key(&Key::Vxlan(n.vni, n.transport)),
             Object::Station(s) => self.objects.contains_key(&Key::Veth(true, s.endpoint)),
@@ -226,6 +228,16 @@ impl Memory {
                     return Err(format!("{step}: it is there"));
                 }
                 self.put(step, None, object)?;
+            }
+            Step::Change { from: Object::Table(from), to: Object::Table(to) } if from.altered.is_none() => {
+                let Some(Object::Table(table)) = self.objects.get_mut(&key) else {
+                    return Err(format!("{step}: no table"));
+                };
+                if from.elements.iter().any(|(element, value)| table.elements.get(element) != Some(value)) {
+                    return Err(format!("{step}: it is not so"));
+                }
+                table.elements.retain(|element, _| !from.elements.contains_key(element));
+                table.elements.extend(to.elements.clone());
             }
             Step::Change { from, to } => {
                 let old = from.key();

@@ -8,8 +8,9 @@ use pontoon_model::encryption::{Slot, Transport, TunnelKey};
 use pontoon_model::id::{EndpointId, Mac, Vni};
 use pontoon_model::object::{Family, Sandbox};
 
+use super::compat::Guard;
 use super::fast_path::{Accelerator, Shortcut};
-use super::guard::Guard;
+use super::nft::{self, Table};
 use super::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, slot_named};
 
 /// Network namespace of an interface.
@@ -44,6 +45,8 @@ pub enum Key {
     DockerUser,
     /// The guard table, in the daemon's own namespace.
     Guard,
+    /// Another table.
+    Table(Place, nft::Family),
     /// A WireGuard device.
     WireGuard(Slot),
     /// A bridge.
@@ -93,7 +96,7 @@ impl OurNamespace {
 }
 
 /// The daemon's firewall table in the host's namespace: VTEP filter, NAT and forwarding rules.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Firewall {
     /// UDP port of VXLAN.
     pub vxlan_port: u16,
@@ -404,7 +407,9 @@ pub enum Object {
     Namespace(OurNamespace),
     Firewall(Box<Firewall>),
     DockerUser(DockerUser),
+    /// The form of the guard table in earlier releases. Can be created, but is neither desired nor observed.
     Guard(Box<Guard>),
+    Table(Box<Table>),
     Bridge(Bridge),
     Vxlan(Vxlan),
     Forwarding(Forwarding),
@@ -495,6 +500,7 @@ impl Object {
             Self::Firewall(_) => Key::Firewall,
             Self::DockerUser(_) => Key::DockerUser,
             Self::Guard(_) => Key::Guard,
+            Self::Table(table) => table.key(),
             Self::Bridge(b) => Key::Bridge(b.purpose),
             Self::Vxlan(v) => Key::Vxlan(v.vni, v.transport),
             Self::Forwarding(f) => Key::Forwarding(f.family, f.ifname.clone()),
@@ -517,7 +523,7 @@ impl Object {
     pub fn kind(&self) -> Kind {
         match self {
             Self::Namespace(_) => Kind::Namespace,
-            Self::Firewall(_) | Self::DockerUser(_) | Self::Guard(_) => Kind::Rule,
+            Self::Firewall(_) | Self::DockerUser(_) | Self::Guard(_) | Self::Table(_) => Kind::Rule,
             Self::Bridge(_) | Self::Vxlan(_) | Self::Veth(_) | Self::WireGuard(_) => Kind::Link,
             Self::WireGuardPeer(_) => Kind::Peer,
             Self::Forwarding(_) => Kind::Forwarding,
@@ -533,7 +539,7 @@ impl Object {
     pub fn scope(&self) -> Scope {
         let of = |endpoint: Option<EndpointId>| endpoint.map_or(Scope::Egress, Scope::Endpoint);
         match self {
-            Self::Namespace(_) | Self::Firewall(_) | Self::Guard(_) => Scope::Node,
+            Self::Namespace(_) | Self::Firewall(_) | Self::Guard(_) | Self::Table(_) => Scope::Node,
             Self::DockerUser(_) | Self::Forwarding(_) => Scope::Egress,
             Self::Bridge(Bridge { purpose: BridgeUse::Gateway, .. }) => Scope::Egress,
             Self::Bridge(Bridge { purpose: BridgeUse::Overlay(vni), .. }) => Scope::Network(*vni),
@@ -570,6 +576,7 @@ impl Object {
             Self::Veth(v) => v.sandbox.as_ref(),
             Self::Address(Address { place: Place::Sandbox(sandbox), .. })
             | Self::SubnetRoute(SubnetRoute { place: Place::Sandbox(sandbox), .. }) => Some(sandbox),
+            Self::Table(table) if let Place::Sandbox(sandbox) = &table.place => Some(sandbox),
             Self::Route(r) => Some(&r.sandbox),
             Self::Station(s) => s.sandbox.as_ref(),
             _ => None,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use pontoon_model::object::{Family, Route, Sandbox};
 
+use super::desired::Desired;
 use super::fast_path::Support;
 use super::object::{Key, Object};
 
@@ -29,12 +30,26 @@ pub struct Observed {
     pub objects: BTreeMap<Key, Object>,
     /// State of each requested sandbox.
     pub sandboxes: BTreeMap<Sandbox, SandboxState>,
+    /// True if another program has changed a table, and so perhaps elements outside of the extent.
+    pub disturbed: bool,
 }
 
 impl Observed {
     /// Adds an object.
     pub fn insert(&mut self, object: Object) {
         self.objects.insert(object.key(), object);
+    }
+
+    /// Forgets the objects and elements outside of the extent of `desired`. A kernel may report more than it must.
+    #[must_use]
+    pub fn within(mut self, Desired { extent, sandboxes, .. }: &Desired) -> Self {
+        self.objects.retain(|key, object| {
+            if let Object::Table(table) = object {
+                table.elements.retain(|element, _| extent.has_element(key, element));
+            }
+            extent.has(key) || object.sandbox().is_some_and(|sandbox| sandboxes.contains_key(sandbox))
+        });
+        self
     }
 }
 
@@ -78,6 +93,8 @@ pub struct HostFacts {
     pub inside: BTreeSet<String>,
     /// Reason why this host cannot have the guard table. `None`: the table can be created.
     pub unguarded: Option<String>,
+    /// Reason why the guard table cannot check neighbour advertisements.
+    pub guard_gap: Option<String>,
     /// Number of frames that the guard table and the fast path have dropped, by kind.
     pub forged: BTreeMap<String, u64>,
     /// True if Docker's chain `DOCKER-USER` exists.

@@ -10,6 +10,7 @@ mod objects;
 mod ping;
 mod repairs;
 mod routes;
+mod scopes;
 mod switching;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +85,8 @@ fn an_endpoint_is_made_in_order() {
     let expected = [
         "create our namespace",
         "create firewall table (port 4789, 2 VNIs, 3 members, NAT for 172.18.0.0/16, NAT for fd00:1:2:3::/64)",
-        "create guard table (1 ports, 2 leased addresses)",
+        "create guard table (7 elements)",
+        "create socket guard table (0 elements)",
         "create bridge pontoon_gw (02:42:ac:12:00:01, mtu 1500, up)",
         "create bridge br65537 (0a:50:01:00:01:01, mtu 1450, up)",
         "create VXLAN device vx65537 (VNI 65537, local 192.168.140.201, port 4789, 0e:50:01:00:01:01, mtu 1450, \
@@ -234,7 +236,8 @@ fn damage(object: &mut Object, how: u8) {
         Object::Namespace(n) => n.mounted = false,
         Object::Firewall(f) => f.altered = Some("3 rules".into()),
         Object::DockerUser(d) => d.complete = false,
-        Object::Guard(g) => match how % 2 {
+        Object::Guard(_) => panic!("no longer desired"),
+        Object::Table(g) => match how % 2 {
             0 => g.altered = Some("3 rules".into()),
             _ => g.elements.clear(),
         },

@@ -59,8 +59,6 @@ struct Seen {
     trials: Result<Vec<FeatureTest>, String>,
     engine: Option<(EngineLook, PluginLook)>,
     settings: EngineSettings,
-    /// Reason why the guard cannot filter neighbour advertisements.
-    gap: Option<String>,
     greetings: BTreeMap<NodeId, Result<Greeting, String>>,
     /// Packet sizes sent to the other nodes, and packet sizes that were answered.
     paths: (PathSizes, Result<PathSizes, String>),
@@ -129,10 +127,9 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         let Some(member) = member else { return Ok(TunnelLook::default()) };
         tunnels::test(member, &daemon.config.names()).await.map_err(|error| error.to_string())
     };
-    let (host, trials, gap, engine, settings, greetings, paths, probes, wireguard, tunnels, answers) = tokio::join!(
+    let (host, trials, engine, settings, greetings, paths, probes, wireguard, tunnels, answers) = tokio::join!(
         blocking(move || kernel::look(&names, vtep, port).map_err(|error| error.to_string())),
         blocking(|| Ok(kernel::trials())),
-        blocking(|| Ok(kernel::guard_gap())),
         engine,
         settings,
         greetings(member),
@@ -142,19 +139,7 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         tunnels,
         answers,
     );
-    Seen {
-        host,
-        trials,
-        engine,
-        settings,
-        gap: gap.unwrap_or_default(),
-        greetings,
-        paths,
-        probes,
-        wireguard,
-        tunnels,
-        answers,
-    }
+    Seen { host, trials, engine, settings, greetings, paths, probes, wireguard, tunnels, answers }
 }
 
 /// Returns the UDP port for VXLAN: the cluster's port, or the configured port outside a cluster.
@@ -327,7 +312,7 @@ fn of_host(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen, host:
         Some(problem) => found.push(problem),
         None => found.extend(doctor::forwarding(host, &daemon.config.gateway_bridge, docker, place)),
     }
-    found.extend(doctor::guard(place.map(|place| place.state), &host.facts, seen.gap.as_deref()));
+    found.extend(doctor::guard(place.map(|place| place.state), &host.facts, host.facts.guard_gap.as_deref()));
     found.extend(daemon.neighbours.tables().iter().filter_map(doctor::overflow));
     found.extend(seen.settings.findings(&host.facts));
     if let Some(place) = place {

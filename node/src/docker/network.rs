@@ -7,6 +7,7 @@ use std::time::Duration;
 use pontoon_proto::value::{keyword, switch, trimmed};
 use pontoon_rules::engine::{Chosen, chosen, gone, is_copy, is_idle, is_unused};
 use pontoon_rules::refusals::{check_encryption, check_port};
+use pontoon_rules::scope::Mark;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateEndpoint, CreateNetwork, EngineRef, Outcome, WantedSubnet};
 use pontoon_store::model::id::{Mac, NetworkId, Vni};
@@ -356,8 +357,10 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
     requested.iter().for_each(|address| daemon.engine.starts.take_back(network, *address));
     // Create the interface while the engine stores the endpoint.
     let reconciler = &member.reconciler;
-    let pass =
-        if found_spare { reconciler.begin_pass_after_spare(&endpoint).await } else { reconciler.begin_pass().await };
+    let pass = match found_spare {
+        true => reconciler.begin_pass_after_spare(&endpoint).await,
+        false => reconciler.begin_pass_over(vec![Mark::Endpoint(endpoint.id)]).await,
+    };
     if let Ok(pass) = pass {
         member.own.makes_interface(endpoint.id, pass);
     }
@@ -400,7 +403,7 @@ pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<
         report.index >= endpoint.epoch.index() && attach::made(&member, &endpoint, report).is_ok()
     };
     if !begun.as_ref().is_some_and(is_made) {
-        attach::made(&member, &endpoint, &*member.reconciler.pass_now().await?)?;
+        attach::made(&member, &endpoint, &*member.reconciler.pass_for([endpoint.id]).await?)?;
     }
     // Register the container's network namespace now: the container may send DNS queries before the cluster knows the
     // namespace.
@@ -422,7 +425,7 @@ pub(super) async fn end_endpoint(daemon: &Daemon, request: wire::EndpointRef) ->
     member.own.journal.settle(endpoint.id, &request.endpoint_id).await?;
     let endpoints = [(endpoint.id, endpoint.epoch)];
     if member.own.is_left(endpoint.id, endpoint.epoch) {
-        return Ok(member.reconciler.pass_now().await.map(drop)?);
+        return Ok(member.reconciler.pass_for([endpoint.id]).await.map(drop)?);
     }
     let (by, origin) = (Instant::now() + CLUSTER_TIMEOUT, by_engine());
     match daemon.engine.silence.unless(attach::end_until(by, &member, &endpoints, Some(&origin))).await {

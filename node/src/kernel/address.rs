@@ -55,7 +55,14 @@ fn family_of(address: IpAddr) -> AddressFamily {
 
 /// Lists all addresses: `ip address show`.
 pub(super) fn list(netlink: &mut Netlink) -> Result<Vec<SeenAddress>, Refusal> {
-    let answers = netlink.dump(&RouteNetlinkMessage::GetAddress(AddressMessage::default()))?;
+    list_on(netlink, 0)
+}
+
+/// Lists the addresses of an interface. 0: of all interfaces.
+pub(super) fn list_on(netlink: &mut Netlink, index: u32) -> Result<Vec<SeenAddress>, Refusal> {
+    let mut message = AddressMessage::default();
+    message.header.index = index;
+    let answers = netlink.dump(&RouteNetlinkMessage::GetAddress(message))?;
     let seen = answers.into_iter().filter_map(|answer| match answer {
         RouteNetlinkMessage::NewAddress(message) => parse(message),
         _ => None,
@@ -63,7 +70,7 @@ pub(super) fn list(netlink: &mut Netlink) -> Result<Vec<SeenAddress>, Refusal> {
     Ok(seen.collect())
 }
 
-fn parse(message: AddressMessage) -> Option<SeenAddress> {
+pub(super) fn parse(message: AddressMessage) -> Option<SeenAddress> {
     let (mut address, mut local, mut broadcast, mut ours) = (None, None, None, false);
     for attribute in message.attributes {
         match attribute {
@@ -100,17 +107,18 @@ pub(super) fn delete(netlink: &mut Netlink, index: u32, address: IpNet) -> Resul
     netlink.run(netlink.handle.address().del(message).execute())
 }
 
-/// Lists the unicast routes of the main table: `ip route show table main` and `ip -6 route show table main`.
-pub(super) fn list_routes(netlink: &mut Netlink) -> Result<Vec<SeenRoute>, Refusal> {
-    Ok(list_all_routes(netlink)?.into_iter().filter(|route| route.table.is_none()).collect())
+/// Lists the unicast routes of the main table: `ip route show table main [dev INDEX]`, for both families.
+pub(super) fn list_routes(netlink: &mut Netlink, index: Option<u32>) -> Result<Vec<SeenRoute>, Refusal> {
+    Ok(list_all_routes(netlink, index)?.into_iter().filter(|route| route.table.is_none()).collect())
 }
 
-/// Lists the unicast routes of all tables: `ip route show table all`.
-pub(super) fn list_all_routes(netlink: &mut Netlink) -> Result<Vec<SeenRoute>, Refusal> {
+/// Lists the unicast routes of all tables: `ip route show table all type unicast [dev INDEX]`.
+pub(super) fn list_all_routes(netlink: &mut Netlink, index: Option<u32>) -> Result<Vec<SeenRoute>, Refusal> {
     let mut routes = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let mut message = RouteMessage::default();
-        message.header.address_family = family;
+        (message.header.address_family, message.header.kind) = (family, RouteType::Unicast);
+        message.attributes.extend(index.map(RouteAttribute::Oif));
         let answers = netlink.dump(&RouteNetlinkMessage::GetRoute(message))?;
         routes.extend(answers.into_iter().filter_map(|answer| match answer {
             RouteNetlinkMessage::NewRoute(route) => parse_route(&route),
@@ -121,7 +129,7 @@ pub(super) fn list_all_routes(netlink: &mut Netlink) -> Result<Vec<SeenRoute>, R
 }
 
 /// Returns the routes of a message: a separate route for each next hop.
-fn parse_route(route: &RouteMessage) -> Option<Vec<SeenRoute>> {
+pub(super) fn parse_route(route: &RouteMessage) -> Option<Vec<SeenRoute>> {
     let header = &route.header;
     if header.kind != RouteType::Unicast {
         return None;

@@ -1,6 +1,5 @@
 //! Inspection of the host for a diagnosis, and trials of kernel features. Nothing on the host is changed.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
@@ -16,9 +15,9 @@ use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{Mac, Vni};
 
 use super::error::KernelError;
-use super::firewall::{self, Table};
 use super::link::{self, Link, Settings};
 use super::netns::Namespace;
+use super::nft::{self, Shapes, Tables};
 use super::socket::Netlink;
 use super::{Kernel, Linux, address, dns_redirect, offloads, ports};
 
@@ -43,7 +42,7 @@ pub fn look(names: &Names, vtep: Option<IpAddr>, port: u16) -> Result<HostLook, 
         path: PathBuf::from("/proc/self/net/udp"),
         source,
     })?;
-    let (chains, docker_rules) = firewall::chains(&names.table(), &[DOCKER_GATEWAY, &names.gateway])?;
+    let (chains, docker_rules) = nft::chains(&names.table(), &[DOCKER_GATEWAY, &names.gateway])?;
     let devices = links.iter().filter_map(vxlan_device).collect();
     let addresses = address::list(&mut linux.host).map_err(KernelError::netlink("list the host's addresses"))?;
     let underlay = addresses.iter().find(|seen| Some(seen.address.addr()) == vtep);
@@ -187,17 +186,15 @@ fn try_nftables(host: &Namespace) -> Result<(), KernelError> {
         vxlan_port: pontoon_proto::DEFAULT_VXLAN_PORT,
         vnis: [vni().get(), vni().get() + 1].into(),
         cluster_vnis: [vni().get(), vni().get() + 1].into(),
-        encrypted_vnis: BTreeSet::new(),
         members: [IpAddr::from([203, 0, 113, 1])].into(),
         inside: [names.gateway.clone()].into(),
         peer_port: pontoon_proto::DEFAULT_PEER_PORT,
         peers: [([203, 0, 113, 1], pontoon_proto::DEFAULT_PEER_PORT).into()].into(),
         gateway: names.gateway.clone(),
         egress: egress.into(),
-        opened: BTreeSet::new(),
-        altered: None,
+        ..Firewall::default()
     };
-    host.enter(|| Table::new(names.table()).write(&firewall).map(drop))
+    Tables::open(&host.file, names.table())?.write_firewall(&firewall, &mut Shapes::default())
 }
 
 #[cfg(test)]

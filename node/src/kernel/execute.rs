@@ -1,12 +1,13 @@
 //! Execution of steps. Each step has the object's old and new state, so no decisions are necessary here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
-use pontoon_rules::desired::{vxlan_name, vxlan_named};
+use pontoon_rules::desired::vxlan_name;
 use pontoon_rules::diff::Step;
 use pontoon_rules::fast_path::{Accelerator, Shortcut};
+use pontoon_rules::nft::Family;
 use pontoon_rules::object::{Address, Bridge, BridgeUse, Object, Place, Route, Station, SubnetRoute, Veth};
 use pontoon_rules::wireguard::device_name;
 use pontoon_store::model::encryption::Transport;
@@ -32,8 +33,6 @@ type Outcome = Result<Effect, KernelError>;
 pub(super) struct Run<'a> {
     linux: &'a mut Linux,
     sandboxes: BTreeMap<Sandbox, Namespace>,
-    /// Indexes of the VXLAN devices. Read for the first forwarding entry.
-    vxlans: Option<BTreeMap<(Vni, Transport), u32>>,
     /// Indexes of the ports that shortcuts lead to. A plan creates shortcuts after all ports.
     ports: BTreeMap<String, u32>,
     wireguard: Option<WireGuardSocket>,
@@ -63,7 +62,7 @@ fn unless_gone<T>(found: Result<T, KernelError>) -> Result<Option<T>, KernelErro
 
 impl<'a> Run<'a> {
     pub(super) fn new(linux: &'a mut Linux) -> Self {
-        Self { linux, sandboxes: BTreeMap::new(), vxlans: None, ports: BTreeMap::new(), wireguard: None }
+        Self { linux, sandboxes: BTreeMap::new(), ports: BTreeMap::new(), wireguard: None }
     }
 
     /// Carries out all steps and returns the result of each step. Continues after a failed step.
@@ -95,8 +94,11 @@ impl<'a> Run<'a> {
         let result = match to {
             Object::Namespace(_) => self.linux.put_namespace(),
             Object::Firewall(firewall) => self.linux.write_firewall(firewall),
-            Object::DockerUser(rules) => self.linux.write_docker_rules(Some(&rules.gateway)),
-            Object::Guard(guard) => self.linux.write_guard(from, guard),
+            Object::DockerUser(rules) => {
+                self.linux.host_tables.write_docker_user(Some(rules), &self.linux.names.mark())
+            }
+            Object::Guard(guard) => self.linux.write_guard(guard),
+            Object::Table(table) => self.linux.write_table(from, table),
             Object::Bridge(bridge) => self.put_bridge(from, bridge),
             Object::Vxlan(vxlan) => self.put_vxlan(from, vxlan),
             Object::Forwarding(f) => {
@@ -125,8 +127,9 @@ impl<'a> Run<'a> {
         let result = match object {
             Object::Namespace(_) => self.linux.remove_namespace(),
             Object::Firewall(_) => self.linux.remove_firewall(),
-            Object::DockerUser(_) => self.linux.write_docker_rules(None),
-            Object::Guard(_) => self.linux.remove_guard(),
+            Object::DockerUser(_) => self.linux.host_tables.write_docker_user(None, &self.linux.names.mark()),
+            Object::Guard(_) => self.linux.remove_table(&Place::Overlay, Family::Bridge),
+            Object::Table(table) => self.linux.remove_table(&table.place, table.family),
             Object::Bridge(Bridge { purpose: BridgeUse::Gateway, name, .. }) => {
                 return match unless_gone(self.gateway())? {
                     None => Ok(Effect::Unchanged),
@@ -134,10 +137,7 @@ impl<'a> Run<'a> {
                 };
             }
             Object::Bridge(Bridge { name, .. }) => return self.delete(&Place::Overlay, name),
-            Object::Vxlan(vxlan) => {
-                self.vxlans = None;
-                return self.delete(&Place::Overlay, &vxlan.name);
-            }
+            Object::Vxlan(vxlan) => return self.delete(&Place::Overlay, &vxlan.name),
             Object::Forwarding(f) => {
                 if f.ifname == self.linux.names.gateway && unless_gone(self.gateway())?.is_none() {
                     return Ok(Effect::Unchanged);
@@ -321,7 +321,7 @@ impl<'a> Run<'a> {
 
     /// Carries out the steps for forwarding entries and neighbours in batches.
     fn entries(&mut self, steps: &[Step]) -> Vec<Outcome> {
-        let vxlans = self.vxlans().cloned();
+        let vxlans = self.vxlans(steps);
         let (vxlans, netlink) = match vxlans.and_then(|vxlans| Ok((vxlans, &mut self.linux.overlay()?.netlink))) {
             Ok(found) => found,
             Err(error) => {
@@ -359,14 +359,14 @@ impl<'a> Run<'a> {
         steps.iter().zip(counts).map(outcome).collect()
     }
 
-    fn vxlans(&mut self) -> Result<&BTreeMap<(Vni, Transport), u32>, KernelError> {
-        if self.vxlans.is_none() {
-            let links = link::list(&mut self.linux.overlay()?.netlink);
-            let links = links.map_err(KernelError::netlink("list the links in our namespace"))?;
-            let of = |l: link::Link| Some((vxlan_named(&l.name)?, l.index));
-            self.vxlans = Some(links.into_iter().filter_map(of).collect());
+    /// Returns the indexes of the VXLAN devices of these steps.
+    fn vxlans(&mut self, steps: &[Step]) -> Result<BTreeMap<(Vni, Transport), u32>, KernelError> {
+        let mut indexes = BTreeMap::new();
+        for device in steps.iter().filter_map(device_of).collect::<BTreeSet<_>>() {
+            indexes
+                .extend(self.find(&Place::Overlay, &vxlan_name(device.0, device.1))?.map(|link| (device, link.index)));
         }
-        Ok(self.vxlans.get_or_insert_default())
+        Ok(indexes)
     }
 }
 

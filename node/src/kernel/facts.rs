@@ -10,7 +10,7 @@ use pontoon_rules::desired::Names;
 use pontoon_rules::observed::{Forwarding6, HostFacts};
 use pontoon_store::model::object::{Family, Route};
 
-use super::error::KernelError;
+use super::error::{KernelError, Refusal};
 use super::link::Link;
 use super::socket::Netlink;
 use super::{address, link, sysctl};
@@ -31,7 +31,8 @@ const RESOLVER_FILES: [&str; 4] = [
 pub fn facts_now(names: &Names, before: &HostFacts, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError> {
     let mut host = Netlink::open().map_err(|e| KernelError::netlink("open a netlink socket")(e.into()))?;
     let facts = gather(&mut host, names, before.opened.clone(), before.docker_user, vtep)?;
-    Ok(HostFacts { unguarded: before.unguarded.clone(), forged: before.forged.clone(), ..facts })
+    let HostFacts { unguarded, guard_gap, forged, .. } = before.clone();
+    Ok(HostFacts { unguarded, guard_gap, forged, ..facts })
 }
 
 /// Collects facts about the calling thread's host. `opened`: interfaces on which we enabled forwarding. `vtep`: data
@@ -43,11 +44,14 @@ pub(super) fn gather(
     docker_user: bool,
     vtep: Option<IpAddr>,
 ) -> Result<HostFacts, KernelError> {
-    let links = link::list(host).map_err(KernelError::netlink("list the host's links"))?;
     let addresses = address::list(host).map_err(KernelError::netlink("list the host's addresses"))?;
-    let routes = address::list_all_routes(host).map_err(KernelError::netlink("list the host's routes"))?;
+    let routes = address::list_all_routes(host, None).map_err(KernelError::netlink("list the host's routes"))?;
     let (routes, elsewhere): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.table.is_none());
-    let links: BTreeMap<u32, Link> = links.into_iter().map(|l| (l.index, l)).collect();
+    // The host has an interface with a link-local address and route for each container of Docker.
+    let routes: Vec<_> = routes.into_iter().filter(|route| !route.destination.is_some_and(is_on_link)).collect();
+    let addressed = addresses.iter().filter(|seen| !is_on_link(seen.address) || Some(seen.address.addr()) == vtep);
+    let used = routes.iter().filter_map(|route| route.index).chain(addressed.map(|seen| seen.index)).collect();
+    let links = links_of_interest(host, names, &used).map_err(KernelError::netlink("list the host's links"))?;
     let name = |index: u32| links.get(&index).map_or("?", |l| l.name.as_str());
     let gateway = links.values().find(|l| l.name == names.gateway);
     let gateway_taken = gateway.is_some_and(|l| !l.is_bridge_of(names.group()));
@@ -105,6 +109,28 @@ pub(super) fn gather(
     Ok(facts)
 }
 
+/// Returns the links with these indexes, a link with the gateway's name, all bridges, and the ports of unknown bridges.
+fn links_of_interest(host: &mut Netlink, names: &Names, used: &BTreeSet<u32>) -> Result<BTreeMap<u32, Link>, Refusal> {
+    let mut links = link::bridges(host)?;
+    let is_unknown = |bridge: &&Link| !is_docker_name(&bridge.name) && !bridge.is_bridge_of(names.group());
+    for bridge in links.iter().filter(is_unknown).map(|bridge| bridge.index).collect::<Vec<_>>() {
+        links.extend(link::ports(host, bridge)?);
+    }
+    links.extend(link::find(host, &names.gateway)?);
+    let mut links: BTreeMap<u32, Link> = links.into_iter().map(|link| (link.index, link)).collect();
+    for index in used {
+        if !links.contains_key(index) {
+            links.extend(link::at(host, *index)?.map(|link| (*index, link)));
+        }
+    }
+    Ok(links)
+}
+
+/// Returns whether an address or subnet is link-local in IPv6, as on nearly every interface.
+pub(super) fn is_on_link(net: IpNet) -> bool {
+    matches!(net, IpNet::V6(net) if net.addr().is_unicast_link_local())
+}
+
 /// Returns whether a route is a part of a default route, such as 0.0.0.0/1 of a VPN.
 fn is_default(destination: IpNet) -> bool {
     destination.prefix_len() <= 3
@@ -139,7 +165,7 @@ fn is_inside(bridge: &Link, links: &BTreeMap<u32, Link>) -> bool {
 
 /// Returns whether the name is a default name of Docker's bridges: `docker0`, `docker_gwbridge`, or `br-` and 12 digits
 /// of the network's id.
-fn is_docker_name(name: &str) -> bool {
+pub(super) fn is_docker_name(name: &str) -> bool {
     let is_id = |id: &str| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit());
     matches!(name, "docker0" | "docker_gwbridge") || name.strip_prefix("br-").is_some_and(is_id)
 }

@@ -3,14 +3,14 @@
 mod filter;
 mod maps;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
-use aya::Ebpf;
 use aya::maps::{HashMap, Map, MapData, MapError, PerCpuArray, ProgramArray};
 use aya::programs::{ProgramError, ProgramFd, SchedClassifier};
+use aya::{Ebpf, Pod};
 use pontoon_rules::fast_path::{Accelerator, Shortcut};
-use pontoon_rules::object::Object;
+use pontoon_rules::object::{Key, Object};
 
 use self::maps::{PortValue, ShortcutValue, StationKey};
 use super::bpf;
@@ -82,15 +82,17 @@ impl FastPath {
     }
 
     /// Returns the accelerators and the shortcuts. Deletes the entries of ports that no longer exist, as the kernel does
-    /// for its own tables.
+    /// for its own tables. `only`: look up these keys and the `links`, instead of listing the maps.
     pub(super) fn observe(
         &mut self,
         netlink: &mut Netlink,
         links: &BTreeMap<u32, Link>,
-        entries: &[SeenNeighbour],
+        entries: &BTreeSet<SeenNeighbour>,
+        only: Option<&BTreeSet<Key>>,
     ) -> Result<Vec<Object>, KernelError> {
         let mut objects = Vec::new();
-        for (index, value) in self.ports.iter().collect::<Result<Vec<_>, _>>().map_err(failed("list the ports"))? {
+        let ports = read(&self.ports, only.map(|_| links.keys().copied()));
+        for (index, value) in ports.map_err(failed("list the ports"))? {
             let (Some(link), Some((vni, mac, addresses))) = (links.get(&index), maps::decode_port(value)) else {
                 self.ports.remove(&index).map_err(failed("remove a port"))?;
                 continue;
@@ -100,7 +102,11 @@ impl FastPath {
             let attached = runs && mac.is_none_or(|mac| entries.contains(&SeenNeighbour::Static { index, mac }));
             objects.push(Object::Accelerator(Accelerator { vni, port: link.name.clone(), mac, addresses, attached }));
         }
-        let shortcuts = self.shortcuts.iter().collect::<Result<Vec<_>, _>>();
+        let station = |key: &Key| match key {
+            Key::Shortcut(vni, mac) => Some(maps::encode_station(*vni, Some(*mac))),
+            _ => None,
+        };
+        let shortcuts = read(&self.shortcuts, only.map(|keys| keys.iter().filter_map(station)));
         for (key, [index, local]) in shortcuts.map_err(failed("list the destinations"))? {
             let (Some(link), Some((vni, Some(mac)))) = (links.get(&index), maps::decode_station(key)) else {
                 self.shortcuts.remove(&key).map_err(failed("remove a destination"))?;
@@ -151,6 +157,16 @@ impl FastPath {
         let key = maps::encode_station(shortcut.vni, Some(shortcut.mac));
         self.shortcuts.remove(&key).map_err(failed("remove a destination"))
     }
+}
+
+/// Returns the entries with these keys, or all entries.
+fn read<K: Pod, V: Pod>(
+    map: &HashMap<MapData, K, V>,
+    keys: Option<impl Iterator<Item = K>>,
+) -> Result<Vec<(K, V)>, MapError> {
+    let Some(keys) = keys else { return map.iter().collect() };
+    let entries = keys.map(|key| Ok((key, map.get(&key, 0)?)));
+    entries.filter(|entry| !matches!(entry, Err(MapError::KeyNotFound))).collect()
 }
 
 fn load_program(object: &mut Ebpf, name: &str) -> Result<LoadedProgram, ProgramError> {

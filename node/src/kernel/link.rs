@@ -3,12 +3,11 @@
 use std::net::IpAddr;
 use std::os::fd::RawFd;
 
-use futures::TryStreamExt;
+use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, BridgePortState, In6AddrGenMode, InfoBridge, InfoBridgePort, InfoData, InfoKind,
     InfoPortData, InfoVeth, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, State,
 };
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use pontoon_rules::object::{Bridge, Ipv6, Peer, Port, Vxlan};
 use pontoon_store::model::id::Mac;
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, LinkWireguard};
@@ -34,8 +33,8 @@ pub(super) struct Link {
     pub(super) master: Option<u32>,
     /// Index of the veth peer, in the peer's namespace.
     pub(super) link: Option<u32>,
-    /// True if the link's socket or veth peer is in another namespace.
-    pub(super) from_elsewhere: bool,
+    /// Id of the namespace of the link's socket or veth peer. `None`: the link's own namespace.
+    pub(super) elsewhere: Option<i32>,
     pub(super) kind: Option<InfoKind>,
     pub(super) data: Option<InfoData>,
     pub(super) port: Vec<InfoBridgePort>,
@@ -49,7 +48,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    fn parse(message: LinkMessage) -> Self {
+    pub(super) fn parse(message: LinkMessage) -> Self {
         let flags = message.header.flags;
         let mut link = Self {
             index: message.header.index,
@@ -61,7 +60,7 @@ impl Link {
             group: 0,
             master: None,
             link: None,
-            from_elsewhere: false,
+            elsewhere: None,
             kind: None,
             data: None,
             port: Vec::new(),
@@ -76,7 +75,7 @@ impl Link {
                 LinkAttribute::Mtu(mtu) => link.mtu = mtu,
                 LinkAttribute::Controller(index) => link.master = Some(index).filter(|i| *i != 0),
                 LinkAttribute::Link(index) => link.link = Some(index),
-                LinkAttribute::LinkNetNsId(_) => link.from_elsewhere = true,
+                LinkAttribute::LinkNetNsId(id) => link.elsewhere = Some(id),
                 LinkAttribute::Group(group) => link.group = group,
                 LinkAttribute::LinkInfo(infos) => link.take_info(infos),
                 LinkAttribute::AfSpecUnspec(families) => {
@@ -198,27 +197,42 @@ pub(super) struct Settings {
     pub(super) up: Option<bool>,
 }
 
+fn request(index: u32, filter: Option<LinkAttribute>) -> RouteNetlinkMessage {
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    message.attributes.extend([LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])].into_iter().chain(filter));
+    RouteNetlinkMessage::GetLink(message)
+}
+
+fn link_in(answer: RouteNetlinkMessage) -> Option<Link> {
+    if let RouteNetlinkMessage::NewLink(link) = answer { Some(Link::parse(link)) } else { None }
+}
+
 /// Lists all links: `ip -d link show`.
 pub(super) fn list(netlink: &mut Netlink) -> Result<Vec<Link>, Refusal> {
-    let mut message = LinkMessage::default();
-    message.attributes.push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
-    let answers = netlink.dump(&RouteNetlinkMessage::GetLink(message))?;
-    let links = answers.into_iter().filter_map(|answer| match answer {
-        RouteNetlinkMessage::NewLink(link) => Some(Link::parse(link)),
-        _ => None,
-    });
-    Ok(links.collect())
+    Ok(netlink.dump(&request(0, None))?.into_iter().filter_map(link_in).collect())
+}
+
+/// Lists the bridges: `ip -d link show type bridge`. A kernel without the module of bridges ignores the filter.
+pub(super) fn bridges(netlink: &mut Netlink) -> Result<Vec<Link>, Refusal> {
+    let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]);
+    let links = netlink.dump(&request(0, Some(kind)))?.into_iter().filter_map(link_in);
+    Ok(links.filter(|link| link.is(&InfoKind::Bridge)).collect())
+}
+
+/// Lists the ports of a bridge: `ip -d link show master BRIDGE`.
+pub(super) fn ports(netlink: &mut Netlink, bridge: u32) -> Result<Vec<Link>, Refusal> {
+    Ok(netlink.dump(&request(0, Some(LinkAttribute::Controller(bridge))))?.into_iter().filter_map(link_in).collect())
 }
 
 /// Returns the link with this name, or `None` if no such link exists: `ip -d link show dev NAME`.
 pub(super) fn find(netlink: &mut Netlink, name: &str) -> Result<Option<Link>, Refusal> {
-    let request = netlink.handle.link().get().match_name(name);
-    let mut answer = request.set_filter_mask(AddressFamily::Unspec, vec![LinkExtentMask::SkipStats]).execute();
-    match netlink.run(answer.try_next()) {
-        Ok(link) => Ok(link.map(Link::parse)),
-        Err(Refusal { errno: libc::ENODEV, .. }) => Ok(None),
-        Err(refusal) => Err(refusal),
-    }
+    Ok(netlink.get(request(0, Some(LinkAttribute::IfName(name.to_owned()))))?.and_then(link_in))
+}
+
+/// Returns the link with this index, or `None` if no such link exists.
+pub(super) fn at(netlink: &mut Netlink, index: u32) -> Result<Option<Link>, Refusal> {
+    Ok(netlink.get(request(index, None))?.and_then(link_in))
 }
 
 fn make(netlink: &mut Netlink, link: LinkMessage) -> Result<(), Refusal> {

@@ -1,17 +1,18 @@
 //! Implementation of [`Kernel`] for the host's Linux kernel.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod tables;
+
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use pontoon_rules::desired::{Desired, Names};
 use pontoon_rules::diff::{Step, plan};
 use pontoon_rules::fast_path::Support;
-use pontoon_rules::guard::Guard;
-use pontoon_rules::object::{DockerUser, Firewall, Forwarding, Key, Object, OurNamespace, Vxlan};
+use pontoon_rules::nft;
+use pontoon_rules::object::{Forwarding, Key, Object, OurNamespace, Vxlan};
 use pontoon_rules::observed::{HostFacts, Observed};
 use pontoon_rules::wireguard::device_name;
 
@@ -20,15 +21,12 @@ use super::execute::Run;
 use super::facts;
 use pontoon_store::model::encryption::{Slot, Transport};
 use pontoon_store::model::object::Family;
-use serde_json::Value;
 
 use super::fast_path::FastPath;
-use super::firewall::{self, Table};
-use super::guard::GuardTable;
 use super::link;
 use super::netns::{self, DIRECTORY, Namespace};
+use super::nft::{Shapes, Tables};
 use super::observe::{self, Observer, PeerEndpoints};
-use super::ruleset::Ruleset;
 use super::socket::Netlink;
 use super::{Effect, Kernel, sysctl, wireguard};
 use crate::identity::TunnelFolder;
@@ -38,8 +36,12 @@ use crate::identity::TunnelFolder;
 pub struct Linux {
     pub(super) names: Names,
     pub(super) host: Netlink,
-    pub(super) table: Table,
-    guard: GuardTable,
+    pub(super) host_tables: Tables,
+    /// Tables in our own namespace.
+    overlay_tables: Option<Tables>,
+    shapes: Shapes,
+    /// Reason why the host cannot have the guard table, and why the table has a gap. The first pass tests the table.
+    guard_support: Option<(Option<String>, Option<String>)>,
     /// True if the daemon's options allow the fast path.
     fast_path_allowed: bool,
     /// The fast path, or the kernel's refusal. The first pass loads the programs.
@@ -54,25 +56,9 @@ pub struct Linux {
     /// True if the host has refused to keep our bridges from iptables. The setting only saves time, so the namespace
     /// then counts as complete.
     bridge_sysctls_refused: bool,
-    ruleset: Ruleset,
-    /// Rules of the last listing, with their generation. Cached, because running nft is the slowest part of a pass.
-    rules: Option<(u32, Arc<Rules>)>,
-    /// Desired table that the kernel's table is known to match. `None` if the tables differ or were not compared yet.
-    in_force: Option<Firewall>,
-    /// Our rules in Docker's chain, as nft listed them after the last write. Another version of nft may format the
-    /// rules differently.
-    docker: Option<Vec<Value>>,
     /// Interfaces on which we enabled forwarding. The nftables table also has this list, for the next start of the
     /// daemon. This copy is necessary because another program may delete the table.
     pub(super) opened: BTreeSet<(Family, String)>,
-}
-
-/// Rules as listed by nft.
-struct Rules {
-    /// Our table. `None` if the table does not exist.
-    table: Option<Vec<Value>>,
-    /// Our rules in Docker's chains.
-    docker: firewall::DockerRules,
 }
 
 impl fmt::Debug for Linux {
@@ -88,24 +74,21 @@ impl Linux {
     /// When a netlink socket cannot be opened.
     pub fn open(names: Names) -> Result<Self, KernelError> {
         let host = Netlink::open().map_err(|e| KernelError::netlink("open a netlink socket")(e.into()))?;
-        let ruleset = Ruleset::open().map_err(|e| KernelError::netlink("open a netfilter socket")(e.into()))?;
-        let (table, guard) = (Table::new(names.table()), GuardTable::new(names.table()));
+        let host_tables = Tables::open(&netns::current()?, names.table())?;
         Ok(Self {
             names,
             host,
-            table,
-            guard,
+            host_tables,
+            overlay_tables: None,
+            shapes: Shapes::default(),
+            guard_support: None,
             fast_path_allowed: false,
             fast_path: None,
             overlay: None,
             bridge_sysctls_refused: false,
-            ruleset,
             tunnel_folder: None,
             endpoints: PeerEndpoints::new(),
             unthreaded: BTreeSet::new(),
-            rules: None,
-            in_force: None,
-            docker: None,
             opened: BTreeSet::new(),
         })
     }
@@ -212,56 +195,8 @@ impl Linux {
     }
 
     pub(super) fn remove_namespace(&mut self) -> Result<(), KernelError> {
-        self.overlay = None;
-        self.guard.forget();
+        (self.overlay, self.overlay_tables) = (None, None);
         netns::remove(&self.path())
-    }
-
-    pub(super) fn write_firewall(&mut self, firewall: &Firewall) -> Result<(), KernelError> {
-        let before = self.rules.take();
-        let listed = self.table.write(firewall)?;
-        // Forget the interfaces that are no longer in `firewall.opened`. An earlier step has disabled forwarding on
-        // them.
-        self.opened.clone_from(&firewall.opened);
-        let Some((generation, rules)) = before else { return Ok(()) };
-        // If our write was the only change since the last listing, no new listing is necessary.
-        let next = generation.wrapping_add(1);
-        if self.generation()? == next {
-            let rules = Rules { table: listed, docker: rules.docker.clone() };
-            self.rules = Some((next, Arc::new(rules)));
-            self.in_force = Some(firewall.clone());
-        } else {
-            self.table.forget();
-        }
-        Ok(())
-    }
-
-    pub(super) fn write_docker_rules(&mut self, gateway: Option<&str>) -> Result<(), KernelError> {
-        let mark = self.names.mark();
-        firewall::write_docker_rules(&mark, gateway)?;
-        let shown = firewall::docker_rules(&mark)?.remove("ip");
-        self.docker = shown.filter(|_| gateway.is_some()).map(|rules| firewall::expressions(&rules));
-        Ok(())
-    }
-
-    pub(super) fn remove_firewall(&mut self) -> Result<(), KernelError> {
-        self.opened.clear();
-        self.table.remove()
-    }
-
-    pub(super) fn write_guard(&mut self, from: Option<&Object>, to: &Guard) -> Result<(), KernelError> {
-        let overlay = self.overlay.as_ref().ok_or_else(|| KernelError::NoOverlay(self.names.netns.clone()))?;
-        let from = match from {
-            Some(Object::Guard(from)) => Some(from.as_ref()),
-            _ => None,
-        };
-        // Another program may have changed the table since the last observation. If so, write the whole table.
-        let written = self.guard.write(overlay, from, to);
-        if written.is_err() && from.is_some() { self.guard.write(overlay, None, to) } else { written }
-    }
-
-    pub(super) fn remove_guard(&mut self) -> Result<(), KernelError> {
-        self.overlay.as_ref().map_or(Ok(()), |overlay| self.guard.remove(overlay))
     }
 
     pub(super) fn add_wireguard(&mut self, name: &str) -> Result<(), KernelError> {
@@ -270,15 +205,6 @@ impl Linux {
             libc::EOPNOTSUPP => KernelError::NoWireGuard,
             _ => KernelError::netlink(format!("create WireGuard device {name}"))(refusal),
         })
-    }
-
-    /// Returns the netlink socket of our namespace, if the guard keeps the containers from the namespace's sockets.
-    fn guarded_overlay(&mut self) -> Result<&mut Netlink, KernelError> {
-        let overlay = self.overlay.as_mut().ok_or_else(|| KernelError::NoOverlay(self.names.netns.clone()))?;
-        if self.guard.refusal().is_none() && self.guard.observe(overlay)?.is_some_and(|guard| guard.altered.is_none()) {
-            return Ok(&mut overlay.netlink);
-        }
-        Err(KernelError::Impossible("an encrypted network needs the guard table, which is missing".to_owned()))
     }
 
     pub(super) fn add_vxlan(&mut self, vxlan: &Vxlan) -> Result<(), KernelError> {
@@ -293,24 +219,6 @@ impl Linux {
             }
             _ => KernelError::netlink(format!("create VXLAN device {}", vxlan.name))(refusal),
         })
-    }
-
-    fn generation(&mut self) -> Result<u32, KernelError> {
-        self.ruleset.generation().map_err(|e| KernelError::netlink("check whether rules have changed")(e.into()))
-    }
-
-    /// Returns the current rules. Runs nft only if the generation has changed.
-    fn rules(&mut self) -> Result<Arc<Rules>, KernelError> {
-        let generation = self.generation()?;
-        if let Some((_, rules)) = self.rules.as_ref().filter(|(of, _)| *of == generation) {
-            return Ok(rules.clone());
-        }
-        // Read the generation before the listing: a change during the listing then causes a new listing.
-        let docker = firewall::docker_rules(&self.names.mark())?;
-        let rules = Arc::new(Rules { table: self.table.list()?, docker });
-        self.rules = Some((generation, rules.clone()));
-        self.in_force = None;
-        Ok(rules)
     }
 
     /// Removes everything that Pontoon created: our namespace with the containers' interfaces, the gateway bridge, the
@@ -334,14 +242,12 @@ impl Linux {
 
 impl Kernel for Linux {
     fn facts(&mut self, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError> {
-        let rules = self.rules()?;
-        self.opened.extend(firewall::opened(rules.table.as_deref().unwrap_or_default()));
-        let facts = facts::gather(&mut self.host, &self.names, self.opened.clone(), !rules.docker.is_empty(), vtep)?;
+        self.opened.extend(self.host_tables.opened()?);
+        let docker_user = self.host_tables.has_docker_user(nft::Family::Ip)?;
+        let facts = facts::gather(&mut self.host, &self.names, self.opened.clone(), docker_user, vtep)?;
         self.adopt()?;
-        let unguarded = self.guard.refusal();
-        let overlay = self.overlay.as_ref().filter(|_| unguarded.is_none());
-        let forged = overlay.map_or_else(|| Ok(BTreeMap::new()), |overlay| self.guard.dropped(overlay))?;
-        let mut facts = HostFacts { unguarded, forged, ..facts };
+        let (unguarded, guard_gap) = self.guard_support().clone();
+        let mut facts = HostFacts { unguarded, guard_gap, forged: self.forged()?, ..facts };
         if self.fast_path_allowed {
             self.add_fast_path(&mut facts);
         }
@@ -350,7 +256,7 @@ impl Kernel for Linux {
 
     fn observe(&mut self, desired: &Desired) -> Result<Observed, KernelError> {
         self.adopt()?;
-        let (path, rules) = (self.path(), self.rules()?);
+        let (path, (tables, disturbed)) = (self.path(), self.observe_tables(desired)?);
         let mut observer = Observer::new(&self.names, desired);
         if let Some(overlay) = &mut self.overlay {
             // The module `br_netfilter` may be loaded at any time, and then switches itself on in every namespace.
@@ -363,40 +269,23 @@ impl Kernel for Linux {
                     tracing::warn!(%error, device = device_name(*slot), "cannot switch threaded NAPI off");
                 }
             }
-            if let Some(guard) = self.guard.observe(overlay)? {
-                observer.insert(Object::Guard(Box::new(guard)));
-            }
         }
         observer.host(&mut self.host)?;
         for sandbox in desired.sandboxes.keys() {
             observer.sandbox(sandbox);
         }
-        if let Some(listed) = &rules.table {
-            let known = self.in_force.take().filter(|known| desired.firewall() == Some(known));
-            let seen = known.unwrap_or_else(|| self.table.compare(listed, desired.firewall()));
-            self.in_force = seen.altered.is_none().then(|| seen.clone());
-            observer.insert(Object::Firewall(Box::new(seen)));
-        }
-        if rules.docker.values().any(|rules| !rules.is_empty()) {
-            let gateway = self.names.gateway.clone();
-            let complete = rules
-                .docker
-                .values()
-                .all(|rules| firewall::docker_rules_complete(rules, &gateway, self.docker.as_deref()));
-            observer.insert(Object::DockerUser(DockerUser { gateway, complete }));
-        }
+        tables.into_iter().for_each(|object| observer.insert(object));
         let wanted = desired.objects.keys().filter_map(|key| match key {
             Key::Forwarding(family, ifname) => Some((*family, ifname.clone())),
             _ => None,
         });
-        self.opened.extend(firewall::opened(rules.table.as_deref().unwrap_or_default()));
         for (family, ifname) in self.opened.iter().cloned().chain(wanted) {
             let theirs = ifname == self.names.gateway && !observer.has_gateway();
             if !theirs && sysctl::forwards(family, &ifname)? {
                 observer.insert(Object::Forwarding(Forwarding { family, ifname }));
             }
         }
-        Ok(observer.finish())
+        Ok(Observed { disturbed, ..observer.finish() })
     }
 
     fn execute(&mut self, steps: &[Step]) -> Vec<Result<Effect, KernelError>> {

@@ -13,8 +13,6 @@ mod examine;
 mod execute;
 mod facts;
 mod fast_path;
-mod firewall;
-mod guard;
 mod link;
 mod linux;
 #[cfg(any(test, feature = "memory-kernel"))]
@@ -22,14 +20,13 @@ pub mod memory;
 mod neighbour;
 mod neighbour_limits;
 mod netns;
+mod nft;
 mod observe;
 mod offloads;
 mod placed;
 mod ports;
 mod privileges;
 mod probe;
-mod render;
-mod ruleset;
 mod socket;
 mod sysctl;
 pub mod watch;
@@ -42,13 +39,12 @@ pub use echo::{answered, round_trips};
 pub use error::{KernelError, Refusal};
 pub use examine::{look, release, trials};
 pub use facts::facts_now;
-pub(crate) use firewall::host_firewall;
-pub use firewall::{ClearPackets, clear_packets};
-pub(crate) use guard::guard_gap;
 pub use linux::Linux;
 pub(crate) use neighbour_limits::NeighbourLimits;
 pub(crate) use netns::set_engine_process;
 pub use netns::{in_overlay, in_sandbox, sandbox};
+pub(crate) use nft::host_firewall;
+pub use nft::{ClearPackets, clear_packets};
 pub use placed::{enable_mtu_probing, placed};
 pub use privileges::check_privileges;
 pub use probe::{ProbeRequest, answer_probes, probe};
@@ -67,8 +63,8 @@ pub trait Kernel: Send + 'static {
     /// When the kernel cannot be read.
     fn facts(&mut self, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError>;
 
-    /// Returns Pontoon's objects in the kernel. `desired` lists the sandboxes to inspect and the firewall to compare
-    /// with.
+    /// Returns Pontoon's objects in the kernel. `desired` has the extent and the sandboxes to inspect, and the tables to
+    /// compare with. The result may have more than the extent.
     ///
     /// # Errors
     /// When the kernel cannot be read.

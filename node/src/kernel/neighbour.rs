@@ -1,10 +1,12 @@
 //! Forwarding entries and neighbours.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
+use netlink_packet_route::route::RouteType;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use pontoon_store::model::id::Mac;
 use rtnetlink::{Handle, NeighbourAddRequest};
@@ -13,7 +15,7 @@ use super::error::Refusal;
 use super::socket::Netlink;
 
 /// Entry as reported by the kernel.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SeenNeighbour {
     /// Entry of a VXLAN device: frames to the MAC go to the VTEP.
     Tunnel { index: u32, mac: Mac, vtep: IpAddr },
@@ -26,8 +28,8 @@ pub(super) enum SeenNeighbour {
 }
 
 /// Lists all forwarding entries and permanent neighbours: `bridge fdb show` and `ip neighbour show nud permanent`.
-pub(super) fn list(netlink: &mut Netlink) -> Result<Vec<SeenNeighbour>, Refusal> {
-    let mut seen = Vec::new();
+pub(super) fn list(netlink: &mut Netlink) -> Result<BTreeSet<SeenNeighbour>, Refusal> {
+    let mut seen = BTreeSet::new();
     for family in [AddressFamily::Bridge, AddressFamily::Inet, AddressFamily::Inet6] {
         let mut message = NeighbourMessage::default();
         message.header.family = family;
@@ -40,7 +42,19 @@ pub(super) fn list(netlink: &mut Netlink) -> Result<Vec<SeenNeighbour>, Refusal>
     Ok(seen)
 }
 
-fn parse(message: &NeighbourMessage) -> Option<SeenNeighbour> {
+/// Looks up one entry, which is given as for [`set`]: `bridge fdb get …` or `ip neighbour get …`.
+pub(super) fn find(netlink: &mut Netlink, mut entry: NeighbourAddRequest) -> Result<Option<SeenNeighbour>, Refusal> {
+    let mut message = std::mem::take(entry.message_mut());
+    (message.header.state, message.header.kind) = (NeighbourState::None, RouteType::Unspec);
+    match netlink.get(RouteNetlinkMessage::GetNeighbour(message)) {
+        Ok(Some(RouteNetlinkMessage::NewNeighbour(entry))) => Ok(parse(&entry)),
+        // The device is on no bridge, or is of another kind than its name says.
+        Ok(_) | Err(Refusal { errno: libc::EINVAL | libc::EOPNOTSUPP, .. }) => Ok(None),
+        Err(refusal) => Err(refusal),
+    }
+}
+
+pub(super) fn parse(message: &NeighbourMessage) -> Option<SeenNeighbour> {
     let header = &message.header;
     let (mut destination, mut mac, mut master) = (None, None, None);
     for attribute in &message.attributes {
@@ -70,7 +84,7 @@ fn parse(message: &NeighbourMessage) -> Option<SeenNeighbour> {
 }
 
 /// Converts an address. Forwarding entries have the family of the bridge, so the length determines the kind of address.
-fn ip(family: AddressFamily, address: &NeighbourAddress) -> Option<IpAddr> {
+pub(super) fn ip(family: AddressFamily, address: &NeighbourAddress) -> Option<IpAddr> {
     match address {
         NeighbourAddress::Inet(a) => Some(IpAddr::V4(*a)),
         NeighbourAddress::Inet6(a) => Some(IpAddr::V6(*a)),

@@ -1,11 +1,13 @@
 //! Observation of Pontoon's objects in the kernel.
 
-use std::collections::BTreeMap;
+mod read;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoVxlan};
-use pontoon_rules::desired::{Desired, Names, bridge_name, vxlan_named};
+use pontoon_rules::desired::{Desired, Names, bridge_named, vxlan_named};
 use pontoon_rules::egress::host_of;
 use pontoon_rules::object::{
     Address, Bridge, BridgeUse, Fdb, Ipv6, Key, Neighbour, Object, Peer, Place, Port, Route, Station, SubnetRoute,
@@ -18,29 +20,15 @@ use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::Sandbox;
 use pontoon_store::rt::wall_clock;
 
+use self::read::Links;
 use super::error::KernelError;
+use super::facts::is_on_link;
 use super::fast_path::FastPath;
 use super::link::Link;
 use super::netns::{self, Namespace};
 use super::socket::Netlink;
 use super::wireguard::WireGuardSocket;
-use super::{address, link, neighbour};
-
-/// Links of a namespace.
-struct LinksByIndex(BTreeMap<u32, Link>);
-
-impl LinksByIndex {
-    fn of(netlink: &mut Netlink, place: &Place) -> Result<Self, KernelError> {
-        let links = link::list(netlink).map_err(KernelError::netlink(format!("list the links {place}")))?;
-        Ok(Self(links.into_iter().map(|l| (l.index, l)).collect()))
-    }
-
-    fn master_of(&self, link: &Link) -> Option<String> {
-        let master = link.master?;
-        // If the bridge was deleted during the listing, use a name that none of our bridges has.
-        Some(self.0.get(&master).map_or_else(|| format!("#{master}"), |l| l.name.clone()))
-    }
-}
+use super::{address, neighbour};
 
 /// Our interfaces in a namespace: name and endpoint by index.
 type Interfaces = BTreeMap<u32, (String, Option<EndpointId>)>;
@@ -85,10 +73,11 @@ impl<'a> Observer<'a> {
         netlink: &mut Netlink,
         fast_path: Option<&mut FastPath>,
     ) -> Result<(), KernelError> {
-        let links = LinksByIndex::of(netlink, &Place::Overlay)?;
+        let only = self.desired.extent.lookups();
+        let links = Links::read(netlink, &Place::Overlay, only.map(|keys| read::link_names(self.names, keys, false)))?;
         let mut vxlans = BTreeMap::new();
         for link in links.0.values() {
-            if let Some(vni) = number_of(&link.name, "br").filter(|v| bridge_name(*v) == link.name) {
+            if let Some(vni) = bridge_named(&link.name) {
                 self.insert(Object::Bridge(bridge(link, BridgeUse::Overlay(vni))));
             } else if let Some(vxlan) = vxlan(link, &links) {
                 vxlans.insert(link.index, (vxlan.vni, vxlan.transport));
@@ -99,16 +88,16 @@ impl<'a> Observer<'a> {
                 self.half(link, &links, endpoint, false);
             }
         }
-        let entries = neighbour::list(netlink);
+        let entries = read::entries(netlink, &links, self.desired, None);
         let entries = entries.map_err(KernelError::netlink("list the neighbours in our namespace"))?;
         if let Some(fast_path) = fast_path {
-            fast_path.observe(netlink, &links.0, &entries)?.into_iter().for_each(|object| self.insert(object));
+            fast_path.observe(netlink, &links.0, &entries, only)?.into_iter().for_each(|object| self.insert(object));
         }
         self.entries(&vxlans, entries);
         // Only the WireGuard devices should have addresses. The kernel would answer in place of a container.
         let addresses = address::list(netlink).map_err(KernelError::netlink("list the addresses in our namespace"))?;
         for seen in addresses {
-            let link = links.0.get(&seen.index).filter(|link| !link.loopback && !is_link_local(seen.address.addr()));
+            let link = links.0.get(&seen.index).filter(|link| !link.loopback && !is_on_link(seen.address));
             let Some(ifname) = link.map(|link| link.name.clone()) else { continue };
             let (address, broadcast) = (seen.address, seen.broadcast);
             self.insert(Object::Address(Address { place: Place::Overlay, ifname, address, broadcast, endpoint: None }));
@@ -127,7 +116,7 @@ impl<'a> Observer<'a> {
             return Ok(());
         }
         let (socket, now) = (overlay.enter(WireGuardSocket::open)?, wall_clock());
-        let routes = address::list_routes(&mut overlay.netlink);
+        let routes = address::list_routes(&mut overlay.netlink, None);
         let routes = routes.map_err(KernelError::netlink("list the routes in our namespace"))?;
         for (slot, Link { index, mtu, up, .. }) in std::mem::take(&mut self.devices) {
             let device = socket.device(slot)?;
@@ -151,7 +140,7 @@ impl<'a> Observer<'a> {
         Ok(())
     }
 
-    fn entries(&mut self, vxlans: &BTreeMap<u32, (Vni, Transport)>, entries: Vec<neighbour::SeenNeighbour>) {
+    fn entries(&mut self, vxlans: &BTreeMap<u32, (Vni, Transport)>, entries: BTreeSet<neighbour::SeenNeighbour>) {
         let mut fdb: BTreeMap<(Vni, Transport, Mac), (Option<IpAddr>, bool)> = BTreeMap::new();
         for entry in entries {
             let (neighbour::SeenNeighbour::Tunnel { index, .. }
@@ -177,7 +166,8 @@ impl<'a> Observer<'a> {
 
     /// Observes the host's namespace.
     pub(super) fn host(&mut self, netlink: &mut Netlink) -> Result<(), KernelError> {
-        let links = LinksByIndex::of(netlink, &Place::Host)?;
+        let only = self.desired.extent.lookups().map(|keys| read::link_names(self.names, keys, true));
+        let links = Links::read(netlink, &Place::Host, only)?;
         for link in links.0.values() {
             if let Some(endpoint) = self.names.endpoint_of_port(true, &link.name).filter(|_| link.is(&InfoKind::Veth)) {
                 self.half(link, &links, endpoint, true);
@@ -186,16 +176,19 @@ impl<'a> Observer<'a> {
         let group = self.names.group();
         let gateway = links.0.values().find(|l| l.name == self.names.gateway && l.is_bridge_of(group));
         let Some(gateway) = gateway else { return Ok(()) };
-        let entries = neighbour::list(netlink).map_err(KernelError::netlink("list the host's neighbours"))?;
+        let entries = read::entries(netlink, &links, self.desired, Some(gateway));
+        let entries = entries.map_err(KernelError::netlink("list the host's neighbours"))?;
         let own = neighbour::SeenNeighbour::Own { index: gateway.index, mac: mac_of(gateway) };
         let deaf = gateway.up && !entries.contains(&own);
         self.insert(Object::Bridge(Bridge { deaf, ..bridge(gateway, BridgeUse::Gateway) }));
-        let mut addresses = address::list(netlink).map_err(KernelError::netlink("list the host's addresses"))?;
+        let addresses = address::list_on(netlink, gateway.index);
+        let mut addresses = addresses.map_err(KernelError::netlink("list the host's addresses"))?;
         // Kernels before 5.18 keep no protocol number. Each first address of a subnet then counts as ours.
         if !addresses.iter().any(|seen| seen.ours) {
             addresses.iter_mut().for_each(|seen| seen.ours = host_of(seen.address, 1) == Some(seen.address.addr()));
         }
-        let routes = address::list_routes(netlink).map_err(KernelError::netlink("list the host's routes"))?;
+        let routes = address::list_routes(netlink, Some(gateway.index))
+            .map_err(KernelError::netlink("list the host's routes"))?;
         let ours = BTreeMap::from([(gateway.index, (gateway.name.clone(), None))]);
         self.addresses(&Place::Host, &ours, addresses);
         self.connected(&Place::Host, &ours, &routes);
@@ -204,30 +197,30 @@ impl<'a> Observer<'a> {
     }
 
     /// Adds the static forwarding entries and neighbours of the containers that are connected to the gateway bridge.
-    fn stations(&mut self, gateway: u32, entries: &[neighbour::SeenNeighbour]) {
-        for half in self.halves.iter().filter(|half| half.veth.network.is_none()) {
-            let mac = entries.iter().find_map(|entry| match entry {
-                neighbour::SeenNeighbour::Static { index, mac } if *index == half.link.index => Some(*mac),
-                _ => None,
-            });
-            let Some(mac) = mac else { continue };
-            let addresses = entries.iter().filter_map(|entry| match entry {
-                neighbour::SeenNeighbour::Neighbour { index, address, mac: of } if (*index, *of) == (gateway, mac) => {
-                    Some(*address)
+    fn stations(&mut self, gateway: u32, entries: &BTreeSet<neighbour::SeenNeighbour>) {
+        let (mut macs, mut addresses) = (BTreeMap::new(), BTreeMap::<Mac, BTreeSet<IpAddr>>::new());
+        for entry in entries {
+            match *entry {
+                neighbour::SeenNeighbour::Static { index, mac } => _ = macs.insert(index, mac),
+                neighbour::SeenNeighbour::Neighbour { index, address, mac } if index == gateway => {
+                    addresses.entry(mac).or_default().insert(address);
                 }
-                _ => None,
-            });
+                _ => {}
+            }
+        }
+        for half in self.halves.iter().filter(|half| half.veth.network.is_none()) {
+            let Some(&mac) = macs.get(&half.link.index) else { continue };
             self.observed.insert(Object::Station(Station {
                 endpoint: half.veth.endpoint,
                 sandbox: half.veth.sandbox.clone(),
                 port: half.link.name.clone(),
                 mac: Some(mac),
-                addresses: addresses.collect(),
+                addresses: addresses.remove(&mac).unwrap_or_default(),
             }));
         }
     }
 
-    fn half(&mut self, link: &Link, links: &LinksByIndex, endpoint: EndpointId, egress: bool) {
+    fn half(&mut self, link: &Link, links: &Links, endpoint: EndpointId, egress: bool) {
         let wanted = match self.desired.objects.get(&Key::Veth(egress, endpoint)) {
             Some(Object::Veth(veth)) => Some(veth),
             _ => None,
@@ -283,7 +276,7 @@ impl<'a> Observer<'a> {
 
     fn inside(&mut self, sandbox: &Sandbox, namespace: &mut Namespace) -> Result<(), KernelError> {
         let place = Place::Sandbox(sandbox.clone());
-        let links = LinksByIndex::of(&mut namespace.netlink, &place)?;
+        let links = Links::read(&mut namespace.netlink, &place, None)?;
         let mut ours = BTreeMap::new();
         for half in self.halves.iter_mut().filter(|h| h.veth.sandbox.as_ref() == Some(sandbox)) {
             let other = half.link.link.and_then(|index| links.0.get(&index)).filter(|l| l.is_pair(&half.link));
@@ -295,7 +288,7 @@ impl<'a> Observer<'a> {
         let failed = |what: &str| KernelError::netlink(format!("list the {what} {place}"));
         let addresses = address::list(&mut namespace.netlink).map_err(failed("addresses"))?;
         self.addresses(&place, &ours, addresses);
-        let routes = address::list_routes(&mut namespace.netlink).map_err(failed("routes"))?;
+        let routes = address::list_routes(&mut namespace.netlink, None).map_err(failed("routes"))?;
         self.routes(sandbox, &links, &ours, &routes);
         Ok(())
     }
@@ -303,7 +296,7 @@ impl<'a> Observer<'a> {
     /// Adds the routes of a container's namespace: the desired routes to subnets, and all default routes. A default
     /// route on our interface is ours if the route has our protocol number or is desired. All other default routes are
     /// foreign.
-    fn routes(&mut self, sandbox: &Sandbox, links: &LinksByIndex, ours: &Interfaces, routes: &[address::SeenRoute]) {
+    fn routes(&mut self, sandbox: &Sandbox, links: &Links, ours: &Interfaces, routes: &[address::SeenRoute]) {
         self.connected(&Place::Sandbox(sandbox.clone()), ours, routes);
         for route in routes.iter().filter(|route| route.destination.is_none() && !route.advertised) {
             let Some(index) = route.index else { continue };
@@ -378,18 +371,10 @@ impl<'a> Observer<'a> {
 
 /// Returns whether the interface name follows our naming scheme for our own namespace.
 pub(super) fn is_our_name(names: &Names, name: &str) -> bool {
-    number_of(name, "br").is_some_and(|vni| bridge_name(vni) == name)
+    bridge_named(name).is_some()
         || vxlan_named(name).is_some()
         || slot_named(name).is_some()
         || names.endpoint_of_port(false, name).is_some()
-}
-
-fn is_link_local(address: IpAddr) -> bool {
-    matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
-}
-
-fn number_of(name: &str, prefix: &str) -> Option<Vni> {
-    name.strip_prefix(prefix)?.parse().ok().and_then(Vni::new)
 }
 
 /// Returns the link's MAC, or a placeholder that none of our objects has.
@@ -415,7 +400,7 @@ fn bridge(link: &Link, purpose: BridgeUse) -> Bridge {
     }
 }
 
-fn vxlan(link: &Link, links: &LinksByIndex) -> Option<Vxlan> {
+fn vxlan(link: &Link, links: &Links) -> Option<Vxlan> {
     let (vni, transport) = vxlan_named(&link.name)?;
     let Some(InfoData::Vxlan(data)) = &link.data else { return None };
     let mut tunnel = Tunnel { local: None, port: 0, learning: false, proxy: false, misses: false };
@@ -435,7 +420,7 @@ fn vxlan(link: &Link, links: &LinksByIndex) -> Option<Vxlan> {
     // A device with our name but another VNI must be created again. Setting `misses` has this effect.
     tunnel.misses |= id != Some(vni.get());
     // So must an encrypted device with a socket outside our namespace, which would send past the tunnels.
-    tunnel.misses |= transport == Transport::Encrypted && link.from_elsewhere;
+    tunnel.misses |= transport == Transport::Encrypted && link.elsewhere.is_some();
     Some(Vxlan {
         vni,
         transport,

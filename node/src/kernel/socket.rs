@@ -96,6 +96,14 @@ impl Netlink {
         self.answers(message, flags | NLM_F_ACK).map(drop)
     }
 
+    /// Requests one object. `None`: the object does not exist.
+    pub(super) fn get(&mut self, message: RouteNetlinkMessage) -> Result<Option<RouteNetlinkMessage>, Refusal> {
+        match self.answers(message, 0) {
+            Err(Refusal { errno: libc::ENOENT | libc::ENODEV, .. }) => Ok(None),
+            answers => Ok(answers?.into_iter().flatten().next()),
+        }
+    }
+
     /// Requests all objects of a kind. rtnetlink's own dumps hide the flag for an interrupted dump.
     pub(super) fn dump(&mut self, message: &RouteNetlinkMessage) -> Result<Vec<RouteNetlinkMessage>, Refusal> {
         for _ in 0..DUMP_TRIES {
@@ -284,8 +292,15 @@ fn extended_text(payload: &[u8]) -> String {
     String::from_utf8_lossy(text).trim_end_matches('\0').to_owned()
 }
 
-/// Returns the value of the first attribute of this kind. Stops at the first malformed attribute.
-pub(super) fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    let found = NlasIterator::new(attributes).map_while(Result::ok).find(|attribute| attribute.kind() == kind)?;
-    Some(found.into_inner().get(ATTRIBUTE_HEADER_BYTES..usize::from(found.length())).unwrap_or_default())
+/// Returns the kind and the value of each attribute. Stops at the first malformed attribute.
+pub(super) fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    NlasIterator::new(bytes).map_while(Result::ok).map(|found| {
+        let (kind, length) = (found.kind(), usize::from(found.length()));
+        (kind, found.into_inner().get(ATTRIBUTE_HEADER_BYTES..length).unwrap_or_default())
+    })
+}
+
+/// Returns the value of the first attribute of this kind.
+pub(super) fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
+    attributes(bytes).find(|(of, _)| *of == kind).map(|(_, value)| value)
 }

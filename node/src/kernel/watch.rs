@@ -1,105 +1,141 @@
-//! Kernel events. An event only wakes the reconcile loop; the next pass reads the new state.
+//! Kernel events. An event only marks a scope for the reconcile loop; the next pass reads the new state.
+
+mod marks;
 
 use std::fs::{self, File};
-use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::io::{self, IoSliceMut};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::{Stream, StreamExt, future};
-use netlink_sys::protocols::NETLINK_NETFILTER;
-use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
+use futures::future::select_all;
+use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use netlink_sys::{Socket, SocketAddr};
+use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
 use pontoon_rules::desired::Names;
+use pontoon_rules::scope::Mark;
 use pontoon_store::tasks::Task;
-use rtnetlink::MulticastGroup::{self, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link, Neigh, Tc};
+use rtnetlink::MulticastGroup::{
+    self, Ipv4Ifaddr, Ipv4Netconf, Ipv4Route, Ipv6Ifaddr, Ipv6Netconf, Ipv6Route, Link, Neigh, Tc,
+};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use self::marks::Topology;
 use super::netns::{self, DIRECTORY};
+use super::socket::MAX_DATAGRAM_BYTES;
 
 /// Multicast group for changes to rules (linux/netfilter/nfnetlink.h: NFNLGRP_NFTABLES).
 const NFTABLES: u32 = 7;
-
-/// Groups for the host's namespace. Neighbours are excluded, because the host's neighbours change all the time.
-const HOST_GROUPS: [MulticastGroup; 5] = [Link, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route];
-/// Groups for our own namespace.
-const OVERLAY_GROUPS: [MulticastGroup; 3] = [Link, Neigh, Tc];
-/// Groups for the sandboxes. The socket is in our namespace. The kernel also delivers the events of each namespace that
-/// has a veth pair with our namespace.
-const SANDBOX_GROUPS: [MulticastGroup; 5] = HOST_GROUPS;
-
-/// Maximum number of bytes read from a datagram. The content is ignored.
-const DATAGRAM: usize = 64 * 1024;
+/// Groups for every namespace.
+const GROUPS: [MulticastGroup; 5] = [Link, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route];
+/// Room for unread events of a socket, in bytes.
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// Number and interval of checks until a new namespace file is mounted.
 const MOUNT_TRIES: u32 = 100;
-const MOUNT_WAIT: std::time::Duration = std::time::Duration::from_millis(10);
-
+const MOUNT_WAIT: Duration = Duration::from_millis(10);
 /// Delay before a failed socket is opened again.
-const RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Delay after lost events, in which the burst can end.
+const BURST_DELAY: Duration = Duration::from_millis(100);
 
-/// Notifies `wake` of changes to links, addresses, routes, neighbours and rules, until `stop`. Watches the host's
-/// namespace, our namespace and the sandboxes. Must run on threads in the host's network namespace.
-///
-/// Events can be lost, so the reconcile loop also runs every 30 s. After a failure, opens all sockets again and counts
-/// this as a new run of `task`.
-pub async fn watch(names: Names, wake: Arc<Notify>, task: Task, stop: CancellationToken) {
-    while !stop.is_cancelled() {
-        task.begin();
-        let once = watch_once(&names, &wake);
-        let ended = tokio::select! {
-            ended = once => ended,
-            () = stop.cancelled() => return,
-        };
-        let failed = ended.is_err();
-        if let Err(error) = &ended {
-            tracing::warn!(%error, "cannot receive the kernel's events: trying again");
-        }
-        task.end(ended);
-        if failed {
-            tokio::select! {
-                () = tokio::time::sleep(RETRY_DELAY) => {}
-                () = stop.cancelled() => return,
-            }
-        }
-        // Events may have been missed while no socket was open.
-        wake.notify_one();
-    }
+/// Origin of a socket's events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// The host's namespace, without its neighbours, which change all the time.
+    Host,
+    /// Our own namespace.
+    Overlay,
+    /// Each namespace that has a veth pair with our namespace.
+    Sandboxes,
+    /// Rules of a namespace, with the mark for every event.
+    Rules(Mark),
 }
 
-/// Listens until a socket fails or the file of our namespace changes. The caller then opens new sockets.
-async fn watch_once(names: &Names, wake: &Notify) -> io::Result<()> {
+/// Notifies `wake` of every event that [`mark_scopes`] would report.
+pub async fn watch(names: Names, wake: Arc<Notify>, task: Task, stop: CancellationToken) {
+    mark_scopes(names, move |_| wake.notify_one(), task, stop).await;
+}
+
+/// Reports the scopes in which links, addresses, routes, neighbours or rules change, until `stop`. Watches the host's
+/// namespace, our namespace and the sandboxes. Must run on threads in the host's network namespace.
+///
+/// After a failure, opens all sockets again and counts this as a new run of `task`.
+pub async fn mark_scopes(names: Names, report: impl Fn(Mark) + Sync, task: Task, stop: CancellationToken) {
+    let forever = async {
+        loop {
+            task.begin();
+            let ended = watch_once(&names, &report).await;
+            let failed = ended
+                .as_ref()
+                .inspect_err(|error| tracing::warn!(%error, "cannot receive the kernel's events: trying again"));
+            let pause = if failed.is_err() { RETRY_DELAY } else { Duration::ZERO };
+            task.end(ended);
+            tokio::time::sleep(pause).await;
+            // Events may have been missed while no socket was open.
+            report(Mark::Everything);
+        }
+    };
+    stop.run_until_cancelled(forever).await;
+}
+
+/// Listens until a socket fails, events are lost, or the file of our namespace changes.
+async fn watch_once(names: &Names, report: &(impl Fn(Mark) + Sync)) -> io::Result<()> {
     let directory = DirectoryWatch::open()?;
-    let overlay = PathBuf::from(DIRECTORY).join(&names.netns);
     // The namespace does not exist before the first pass of the reconcile loop. `directory` reports the creation of its
     // file.
-    let overlay = named(&overlay).await;
-    let opening = tokio::task::spawn_blocking(move || open_all(overlay.as_ref()));
-    let (mut rules, changes) = opening.await.map_err(io::Error::other)??;
-    // The sockets now report all later changes. This notification starts a pass that reads the earlier changes.
-    wake.notify_one();
-    let wake_up = |()| {
-        wake.notify_one();
-        future::ready(())
-    };
-    let listening = changes.into_iter().map(|changes| changes.for_each(wake_up));
+    let (overlay, owned) = (named(&PathBuf::from(DIRECTORY).join(&names.netns)).await, names.clone());
+    let opening = tokio::task::spawn_blocking(move || open_all(owned, overlay.as_ref()));
+    let (sockets, topology) = opening.await.map_err(io::Error::other)??;
+    let sockets = sockets.into_iter().map(|(origin, socket)| Ok((origin, register(socket)?)));
+    let sockets = sockets.collect::<io::Result<Vec<_>>>()?;
+    // The sockets now report all later changes. This mark starts a pass that reads the earlier changes.
+    report(Mark::Everything);
     tokio::select! {
-        _ = future::select_all(listening) => Err(io::Error::other("a netlink socket failed")),
-        ended = listen(&mut rules, wake) => ended,
+        ended = listen(&sockets, topology, report) => ended,
         changed = directory.changed(&names.netns) => changed,
     }
 }
 
-/// Listens for changes to rules. rtnetlink has no netfilter sockets.
-async fn listen(socket: &mut TokioSocket, wake: &Notify) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(DATAGRAM);
+async fn listen(
+    sockets: &[(Origin, AsyncFd<OwnedFd>)],
+    mut topology: Topology,
+    report: &impl Fn(Mark),
+) -> io::Result<()> {
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
-        buffer.clear();
-        socket.recv(&mut buffer).await?;
-        wake.notify_one();
+        let (ready, at, _) = select_all(sockets.iter().map(|(_, socket)| Box::pin(socket.readable()))).await;
+        let Ok(received) = ready?.try_io(|socket| receive(socket.get_ref(), &mut buffer)) else { continue };
+        match (received, sockets[at].0) {
+            (Ok(_), Origin::Rules(mark)) => report(mark),
+            (Ok((length, _)), Origin::Host) => topology.of_host(&buffer[..length], report),
+            (Ok((length, _)), Origin::Overlay) => topology.of_overlay(&buffer[..length], report),
+            (Ok((_, namespace)), Origin::Sandboxes) => topology.endpoints_in(namespace).for_each(report),
+            (Err(error), _) if error.raw_os_error() != Some(Errno::ENOBUFS as i32) => return Err(error),
+            (Err(_), Origin::Rules(mark)) => report(mark),
+            (Err(_), Origin::Sandboxes) => report(Mark::Everything),
+            // The topology is outdated.
+            (Err(_), Origin::Host | Origin::Overlay) => return Ok(tokio::time::sleep(BURST_DELAY).await),
+        }
+        // A container can send events without end.
+        tokio::task::coop::consume_budget().await;
     }
+}
+
+/// Receives a datagram. Returns its length, and the id of its namespace if the socket listens to all namespaces.
+fn receive(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<(usize, Option<i32>)> {
+    let (mut parts, mut control) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(i32));
+    let message = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
+    let namespace = message.cmsgs()?.find_map(|control| match control {
+        ControlMessageOwned::Unknown(control) => control.data_bytes.try_into().ok().map(i32::from_ne_bytes),
+        _ => None,
+    });
+    Ok((message.bytes, namespace))
 }
 
 /// Opens the namespace at `path`. Waits while the file is not a namespace yet: a new file exists shortly before its
@@ -115,35 +151,44 @@ async fn named(path: &Path) -> Option<File> {
     None
 }
 
-/// Opens a socket for changes to rules, and sockets for changes to links, addresses, routes and neighbours. The sockets
-/// do not report lost events. The kernel only drops events while a socket has unread events, and each unread event
-/// starts a pass anyway.
-fn open_all(overlay: Option<&File>) -> io::Result<(TokioSocket, Vec<impl Stream<Item = ()> + use<>>)> {
-    let mut rules = TokioSocket::new(NETLINK_NETFILTER)?;
-    rules.socket_mut().bind(&SocketAddr::new(0, 0))?;
-    rules.socket_mut().add_membership(NFTABLES)?;
-    rules.socket_mut().set_no_enobufs(true)?;
-    let mut sockets = vec![open(&HOST_GROUPS, false)?];
-    if let Some(file) = overlay {
-        let runtime = tokio::runtime::Handle::current();
-        let inside = || {
-            let _entered = runtime.enter();
-            Ok::<_, io::Error>([open(&OVERLAY_GROUPS, false)?, open(&SANDBOX_GROUPS, true)?])
-        };
-        if let Ok(inside) = netns::run_in(file, inside) {
-            sockets.extend(inside?);
+/// Opens the sockets, and then reads the links to which their events refer.
+fn open_all(names: Names, overlay: Option<&File>) -> io::Result<(Vec<(Origin, OwnedFd)>, Topology)> {
+    let mut sockets = vec![open(Origin::Host)?, open(Origin::Rules(Mark::Host))?];
+    let mut topology = Topology::of_this_host(names)?;
+    let inside = || {
+        for origin in [Origin::Overlay, Origin::Rules(Mark::Overlay), Origin::Sandboxes] {
+            sockets.push(open(origin)?);
         }
-    }
-    Ok((rules, sockets))
+        topology.add_this_overlay()
+    };
+    overlay.and_then(|file| netns::run_in(file, inside).ok()).transpose()?;
+    Ok((sockets, topology))
 }
 
-/// Returns a stream with an item for each change. The stream ends when its socket fails.
-fn open(groups: &[MulticastGroup], all_namespaces: bool) -> io::Result<impl Stream<Item = ()> + use<>> {
-    let (mut connection, _, changes) = rtnetlink::new_multicast_connection(groups)?;
-    let socket = connection.socket_mut().socket_mut();
-    socket.set_listen_all_namespaces(all_namespaces)?;
-    socket.set_no_enobufs(true)?;
-    Ok(changes.map(drop).take_until(connection))
+fn open(origin: Origin) -> io::Result<(Origin, OwnedFd)> {
+    let with = |more: &[MulticastGroup]| GROUPS.iter().chain(more).map(|group| *group as u32).collect();
+    let (protocol, groups): (_, Vec<u32>) = match origin {
+        Origin::Host => (NETLINK_ROUTE, with(&[Ipv4Netconf, Ipv6Netconf])),
+        Origin::Overlay => (NETLINK_ROUTE, with(&[Neigh, Tc])),
+        Origin::Sandboxes => (NETLINK_ROUTE, with(&[])),
+        Origin::Rules(_) => (NETLINK_NETFILTER, vec![NFTABLES]),
+    };
+    let mut socket = Socket::new(protocol)?;
+    socket.bind(&SocketAddr::new(0, 0))?;
+    groups.into_iter().try_for_each(|group| socket.add_membership(group))?;
+    if origin == Origin::Sandboxes {
+        socket.set_listen_all_namespaces(true)?;
+    }
+    // A user namespace may refuse the size. Lost events then cost more passes.
+    let _ = setsockopt(&socket.as_fd(), sockopt::RcvBufForce, &BUFFER_BYTES);
+    Ok((origin, socket.as_fd().try_clone_to_owned()?))
+}
+
+#[allow(unsafe_code, reason = "tokio has no safe way to register a descriptor of a kind that it does not know")]
+fn register(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+    // SAFETY: the registered value owns the descriptor and never releases it. The descriptor therefore stays open and
+    // unchanged while registered.
+    Ok(unsafe { AsyncFd::register(descriptor) }?)
 }
 
 /// Watch on the directory of namespace files.
@@ -154,16 +199,12 @@ struct DirectoryWatch {
 }
 
 impl DirectoryWatch {
-    #[allow(unsafe_code, reason = "tokio has no safe way to register a descriptor of a kind that it does not know")]
     fn open() -> io::Result<Self> {
         fs::create_dir_all(DIRECTORY)?;
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
         let what = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
         inotify.add_watch(DIRECTORY, what)?;
-        // SAFETY: the registered value owns the descriptor and never releases it. The descriptor therefore stays open
-        // and unchanged while registered.
-        let ready = unsafe { AsyncFd::register(inotify.as_fd().try_clone_to_owned()?) }?;
-        Ok(Self { inotify, ready })
+        Ok(Self { ready: register(inotify.as_fd().try_clone_to_owned()?)?, inotify })
     }
 
     /// Waits until a file with this name is created, deleted or moved.

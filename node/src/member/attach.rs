@@ -129,7 +129,7 @@ fn unfinished(member: &Member, network: NetworkId, sandbox: &Sandbox) -> Vec<(En
 }
 
 async fn carry_out(member: &Member, endpoint: &Endpoint, origin: Option<&Origin>) -> Result<Endpoint, DaemonError> {
-    made(member, endpoint, &*member.reconciler.pass_now().await?)?;
+    made(member, endpoint, &*member.reconciler.pass_for([endpoint.id]).await?)?;
     let active = Command::ActivateEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch };
     expect_endpoint(member.propose(active, origin).await?)
 }
@@ -246,7 +246,7 @@ pub(crate) async fn end_until(
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
     let _guard = member.own.begin_ending(endpoints);
-    let report = member.reconciler.pass_now().await?;
+    let report = member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
     let mut result = Ok(());
     for (endpoint, epoch) in endpoints {
         if let Some(problem) = report.not_removed.get(endpoint) {
@@ -258,14 +258,14 @@ pub(crate) async fn end_until(
     }
     // Remove the bridge and the egress interface if no other endpoint needs them. Another endpoint of the container may
     // take over the egress interface.
-    member.reconciler.pass_now().await?;
+    member.reconciler.pass_for([]).await?;
     result
 }
 
 /// Removes the interfaces of endpoints now. The collector releases the leases later.
 pub(crate) async fn end_later(member: &Member, endpoints: &[(EndpointId, Epoch)]) -> Result<(), DaemonError> {
     let _guard = member.own.begin_ending(endpoints);
-    Ok(member.reconciler.pass_now().await.map(drop)?)
+    Ok(member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await.map(drop)?)
 }
 
 /// Releases the leases of an endpoint, or reserves them if the endpoint belongs to a container of an engine. Succeeds

@@ -1,13 +1,16 @@
 //! Single pass of the reconcile loop: read, plan, execute, record.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use pontoon_rules::desired::{Desired, Names, desired};
-use pontoon_rules::diff::{Step, plan};
+use pontoon_rules::desired::{Change, Desired, Inputs, Names, Plan};
+use pontoon_rules::diff::Step;
 use pontoon_rules::drift::drift;
 use pontoon_rules::object::{Key, Kind, Object, Scope};
 use pontoon_rules::observed::{HostFacts, Observed, SandboxState};
+use pontoon_rules::scope::{Mark, Sweep};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::repeats::Repeats;
@@ -16,7 +19,7 @@ use pontoon_store::tasks::Task;
 use tracing::{debug, info, warn};
 
 use super::retry::Retries;
-use super::{Answer, DataPlaneStatus, MAX_FAILURES, Need, Offers, PassError, PassReport, StateSource, StepFailure};
+use super::{Answer, DataPlaneStatus, MAX_FAILURES, Offers, PassError, PassReport, StateSource, StepFailure};
 use crate::kernel::{Effect, Kernel, KernelError};
 
 /// State that passes share.
@@ -24,11 +27,17 @@ use crate::kernel::{Effect, Kernel, KernelError};
 pub(super) struct PassState<K> {
     pub(super) kernel: K,
     names: Names,
-    /// Objects that earlier passes created or found in place; `None` before the first pass.
-    established: Option<BTreeMap<Key, Object>>,
-    /// Desired state of the latest pass, even if some steps failed: failed steps have their own backoff. `None` before
-    /// the first pass, and if the latest pass returned an error.
-    pub(super) last: Option<Desired>,
+    /// Inputs of the latest complete pass, even if some steps failed: failed steps have their own backoff.
+    inputs: Inputs,
+    /// False before the first pass, and if the latest pass returned an error.
+    pub(super) is_current: bool,
+    /// Objects of `inputs` that no pass has created or found in place.
+    unsettled: BTreeSet<Key>,
+    /// Scopes of the next pass. Scopes with a problem stay marked, so that each report has all problems.
+    pub(super) marks: BTreeSet<Mark>,
+    sweep: Sweep,
+    /// Data address for which the facts were gathered.
+    vtep: Option<IpAddr>,
     /// Index of the latest reconciled state.
     pub(super) index: LogIndex,
     pub(super) status: DataPlaneStatus,
@@ -44,8 +53,12 @@ impl<K: Kernel> PassState<K> {
         Self {
             kernel,
             names,
-            established: None,
-            last: None,
+            inputs: Inputs::default(),
+            is_current: false,
+            unsettled: BTreeSet::new(),
+            marks: BTreeSet::new(),
+            sweep: Sweep::default(),
+            vtep: None,
             index: LogIndex::ZERO,
             status: DataPlaneStatus::default(),
             retries: Retries::default(),
@@ -55,44 +68,45 @@ impl<K: Kernel> PassState<K> {
         }
     }
 
-    /// Returns the work that the current state needs after a successful pass.
-    pub(super) fn need(&mut self, source: &impl StateSource) -> Need {
-        let (Some(last), Some(me)) = (&self.last, source.node()) else { return Need::Pass };
-        if let Some(index) = source.unaffected_until(self.index) {
+    /// Returns how the current state differs from the state of the latest pass.
+    pub(super) fn change(&mut self, source: &impl StateSource) -> Change {
+        let Some(me) = source.node().filter(|_| self.is_current) else { return Change::Objects };
+        let (change, index) = match source.unaffected_until(self.index) {
+            Some(index) => (Change::None, index),
+            None => match self.inputs(source, me, &self.status.facts) {
+                Some(inputs) => (inputs.change_since(&self.inputs), inputs.index()),
+                None => return Change::Objects,
+            },
+        };
+        if change == Change::None {
             (self.index, self.status.reconciled_index) = (index, index);
-            return Need::Nothing;
         }
-        let Some(desired) = self.desired(source, me, &self.status.facts) else { return Need::Pass };
-        if desired.sandboxes != last.sandboxes || desired.objects.len() != last.objects.len() {
-            return Need::Pass;
-        }
-        let mut need = Need::Nothing;
-        for (now, before) in desired.objects.iter().zip(&last.objects).filter(|(now, before)| now != before) {
-            match (now, before) {
-                ((_, Object::Firewall(now)), (_, Object::Firewall(before))) if now.differs_in_networks_only(before) => {
-                    need = Need::Ahead;
-                }
-                _ => return Need::Pass,
-            }
-        }
-        if need == Need::Nothing {
-            self.index = desired.index;
-            self.status.reconciled_index = desired.index;
-        }
-        need
+        change
     }
 
-    /// Returns the desired state; `None` while this node is not a member.
-    fn desired(&self, source: &impl StateSource, me: NodeId, facts: &HostFacts) -> Option<Desired> {
+    /// Returns the inputs of the current state; `None` while this node is not a member.
+    fn inputs(&self, source: &impl StateSource, me: NodeId, facts: &HostFacts) -> Option<Inputs> {
         source.with_state(|state, ending| {
             // Ignore a state that is older than the reconciled state.
             let usable = state.nodes.contains_key(&me) && source.is_known(state) && state.applied_index >= self.index;
-            usable.then(|| desired(state, me, &self.names, facts).without_interfaces_of(ending))
+            usable.then(|| Inputs::of(state, me, &self.names, facts).without_interfaces_of(ending))
         })
     }
 
+    /// Marks the next slice of the periodic check.
+    pub(super) fn sweep(&mut self) {
+        self.marks.extend(self.sweep.advance(&self.inputs));
+    }
+
+    /// Returns the number of slices in a round of the periodic check.
+    pub(super) fn slices(&self) -> usize {
+        Sweep::slices(&self.inputs)
+    }
+
     pub(super) fn pass(&mut self, source: &impl StateSource, requested: bool, now: Instant) -> Answer {
-        self.last = None;
+        if !mem::take(&mut self.is_current) {
+            self.marks.insert(Mark::Everything);
+        }
         self.offers.lock().clear();
         self.task.begin();
         let answer = self.try_pass(source, requested, now);
@@ -117,20 +131,25 @@ impl<K: Kernel> PassState<K> {
         let vtep = source.with_state(|state, _| state.nodes.get(&me).map(|node| node.data_addr));
         let vtep = vtep.ok_or(PassError::NoMember)?;
         let failed = |error| PassError::Kernel(Arc::new(error));
-        let facts = self.kernel.facts(Some(vtep)).map_err(failed)?;
-        let desired = self.desired(source, me, &facts).ok_or(PassError::NoMember)?;
-        let observed = self.kernel.observe(&desired).map_err(failed)?;
-        let report = self.carry_out(&desired, &observed, requested, now);
+        let marks = mem::take(&mut self.marks);
+        let moved = self.vtep.replace(vtep) != Some(vtep);
+        let facts = match moved || marks.contains(&Mark::Host) || marks.contains(&Mark::Everything) {
+            true => self.kernel.facts(Some(vtep)).map_err(failed)?,
+            false => self.status.facts.clone(),
+        };
+        let inputs = self.inputs(source, me, &facts).ok_or(PassError::NoMember)?;
+        let plan = inputs.plan(&self.inputs, marks, |desired| self.kernel.observe(desired)).map_err(failed)?;
+        let report = self.carry_out(plan, requested, now);
         if report.failures.is_empty() {
-            *self.offers.lock() = desired.offers().collect();
+            *self.offers.lock() = inputs.offers().collect();
         }
-        self.status.facts = facts;
-        self.last = Some(desired);
+        (self.status.facts, self.inputs, self.is_current) = (facts, inputs, true);
         Ok(Arc::new(report))
     }
 
-    fn carry_out(&mut self, desired: &Desired, observed: &Observed, requested: bool, now: Instant) -> PassReport {
-        let steps = plan(desired, observed);
+    fn carry_out(&mut self, plan: Plan, requested: bool, now: Instant) -> PassReport {
+        let Plan { before: mut established, ref desired, ref observed, steps } = plan;
+        established.retain(|key, _| !self.unsettled.contains(key));
         let mut report = PassReport { index: desired.index, steps: steps.len(), ..PassReport::default() };
         if !self.status.first_pass_done {
             self.status.first_pass_steps =
@@ -157,7 +176,8 @@ impl<K: Kernel> PassState<K> {
             }
         }
         let outcomes = self.kernel.execute(&due);
-        failed.extend(self.take(observed, &due, outcomes, now));
+        failed.extend(self.take((&established, observed), &due, outcomes, now));
+        self.marks.extend(self.retries.open().flat_map(Mark::containing));
         let mut keys = BTreeSet::new();
         for (step, error) in failed {
             if let Step::Remove(Object::Veth(veth)) = &step
@@ -176,20 +196,28 @@ impl<K: Kernel> PassState<K> {
             };
             list.extend(endpoints.iter().map(|id| (*id, text.clone())));
         }
-        self.note(desired, observed, &report, &keys);
+        self.marks.extend(report.vanished.keys().chain(report.hidden.keys()).copied().map(Mark::Endpoint));
+        // An established object that needs a repair stays established until the repair succeeds.
+        let is_unsettled = |(key, object): &(&Key, &Object)| {
+            let sandbox = object.sandbox().and_then(|sandbox| observed.sandboxes.get(sandbox));
+            keys.contains(key) && established.get(key) != Some(object)
+                || sandbox.is_some_and(|state| *state != SandboxState::Present)
+        };
+        self.unsettled = desired.objects.iter().filter(is_unsettled).map(|(key, _)| key.clone()).collect();
+        self.note(desired, &report);
         report
     }
 
     /// Records the outcomes of steps. Returns the failed steps.
     fn take(
         &mut self,
-        observed: &Observed,
+        (established, observed): (&BTreeMap<Key, Object>, &Observed),
         steps: &[Step],
         outcomes: Vec<Result<Effect, KernelError>>,
         now: Instant,
     ) -> Vec<(Step, Arc<KernelError>)> {
-        let established = self.established.as_ref();
-        let repairs = established.map_or_else(Vec::new, |established| drift(established, observed, steps));
+        // Before the first pass, no object is known to be a stray.
+        let repairs = if self.status.passes == 0 { Vec::new() } else { drift(established, observed, steps) };
         let mut repairs = repairs.into_iter().peekable();
         let (mut failed, mut logged) = (Vec::new(), 0);
         for (step, outcome) in steps.iter().zip(outcomes) {
@@ -220,7 +248,7 @@ impl<K: Kernel> PassState<K> {
         failed
     }
 
-    fn note(&mut self, desired: &Desired, observed: &Observed, report: &PassReport, failed: &BTreeSet<Key>) {
+    fn note(&mut self, desired: &Desired, report: &PassReport) {
         let status = &mut self.status;
         status.passes += 1;
         status.last_pass_steps = report.steps as u64;
@@ -239,14 +267,5 @@ impl<K: Kernel> PassState<K> {
         status.vanished = vanished.map(|(id, sandbox)| (id, sandbox.key.clone())).collect();
         status.hidden = report.hidden.clone();
         self.index = report.index;
-        let present = |object: &Object| {
-            let sandbox = object.sandbox().and_then(|s| observed.sandboxes.get(s));
-            matches!(sandbox, None | Some(SandboxState::Present))
-        };
-        // An established object that needs a repair stays established until the repair succeeds.
-        let before = self.established.take().unwrap_or_default();
-        let in_place = |key: &Key, object: &Object| !failed.contains(key) || before.get(key) == Some(object);
-        let established = desired.objects.iter().filter(|(key, object)| in_place(key, object) && present(object));
-        self.established = Some(established.map(|(key, object)| (key.clone(), object.clone())).collect());
     }
 }

@@ -1,8 +1,8 @@
 //! Reconcile loop: reads the desired and the observed state, plans the difference, executes the steps and reports.
 //!
-//! State changes, kernel events, requests and a timer wake the loop. Each pass reads the complete state, so a restart
-//! needs no special code. Most state changes concern other nodes. If a state change leaves the desired state of this
-//! node unchanged, the loop does not read the kernel.
+//! State changes, kernel events, requests and a timer wake the loop. A pass covers the scopes that were marked or whose
+//! inputs have changed. The first pass covers all scopes, so a restart needs no special code. If a state change leaves
+//! the desired state of this node unchanged, the loop does not read the kernel.
 
 mod core;
 mod pace;
@@ -14,9 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::{Change, Names};
 use pontoon_rules::object::Scope;
 use pontoon_rules::observed::HostFacts;
+use pontoon_rules::scope::Mark;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, Mac, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
@@ -38,6 +39,9 @@ const COALESCE_DELAY: Duration = Duration::from_millis(5);
 
 /// Maximum number of requests that wait for a pass. Each attach and each detach makes a request.
 const MAX_REQUESTS: usize = 256;
+
+/// Number of marks above which a pass over all scopes is cheaper.
+const MAX_MARKS: usize = 4096;
 
 /// Maximum number of failed steps in the status. The first failures are enough to show a common cause.
 const MAX_FAILURES: usize = 20;
@@ -169,11 +173,21 @@ type Answer = Result<Arc<PassReport>, PassError>;
 /// Interfaces that wait for an engine, with their MACs. Empty during a pass, which may remove any of them.
 type Offers = Arc<Mutex<BTreeMap<EndpointId, Mac>>>;
 
+/// Scopes of a requested pass, and the receiver of its report.
+type Request = (Vec<Mark>, oneshot::Sender<Answer>);
+
+/// Scopes that events have marked since the latest pass began.
+#[derive(Debug, Default)]
+struct Marked {
+    marks: Mutex<BTreeSet<Mark>>,
+    changed: Notify,
+}
+
 /// Handle of the reconcile loop.
 #[derive(Debug, Clone)]
 pub struct Reconciler {
-    requests: mpsc::Sender<oneshot::Sender<Answer>>,
-    wake: Arc<Notify>,
+    requests: mpsc::Sender<Request>,
+    marked: Arc<Marked>,
     status: watch::Receiver<DataPlaneStatus>,
     offers: Offers,
 }
@@ -193,7 +207,7 @@ impl PendingPass {
 }
 
 impl Reconciler {
-    /// Requests a pass that begins after this call, and returns the report.
+    /// Requests a pass over all scopes that begins after this call, and returns the report.
     ///
     /// # Errors
     /// If the pass was not made.
@@ -201,13 +215,26 @@ impl Reconciler {
         self.begin_pass().await?.report().await
     }
 
-    /// Requests a pass that begins after this call, without waiting for the end of the pass.
+    /// Requests a pass over these endpoints and over all changes of the state, and returns the report.
+    ///
+    /// # Errors
+    /// If the pass was not made.
+    pub async fn pass_for(&self, endpoints: impl IntoIterator<Item = EndpointId>) -> Answer {
+        self.begin_pass_over(endpoints.into_iter().map(Mark::Endpoint).collect()).await?.report().await
+    }
+
+    /// Requests a pass over all scopes that begins after this call, without waiting for the end of the pass.
     ///
     /// # Errors
     /// If the loop has ended.
     pub async fn begin_pass(&self) -> Result<PendingPass, PassError> {
+        self.begin_pass_over(vec![Mark::Everything]).await
+    }
+
+    /// Requests a pass over some scopes, without waiting for the end of the pass.
+    pub(crate) async fn begin_pass_over(&self, marks: Vec<Mark>) -> Result<PendingPass, PassError> {
         let (answer, result) = oneshot::channel();
-        self.requests.send(answer).await.map_err(|_| PassError::Stopped)?;
+        self.requests.send((marks, answer)).await.map_err(|_| PassError::Stopped)?;
         Ok(PendingPass(result))
     }
 
@@ -218,7 +245,7 @@ impl Reconciler {
     /// If the loop has ended.
     pub async fn begin_pass_after_spare(&self, used: &Endpoint) -> Result<PendingPass, PassError> {
         let is_made = self.offers.lock().get(&used.id) == Some(&used.mac);
-        let pass = self.begin_pass().await?;
+        let pass = self.begin_pass_over(vec![Mark::Endpoint(used.id)]).await?;
         if !is_made {
             return Ok(pass);
         }
@@ -228,9 +255,18 @@ impl Reconciler {
         Ok(PendingPass(result))
     }
 
-    /// Wakes the loop without waiting for a pass.
+    /// Makes the loop check all scopes soon.
     pub fn wake(&self) {
-        self.wake.notify_one();
+        self.mark(Mark::Everything);
+    }
+
+    /// Makes the loop check a scope soon.
+    pub fn mark(&self, mark: Mark) {
+        let mut marks = self.marked.marks.lock();
+        let mark = if marks.len() < MAX_MARKS { mark } else { Mark::Everything };
+        if marks.insert(mark) {
+            self.marked.changed.notify_one();
+        }
     }
 
     /// Returns the status of the loop. The status changes with each pass, and with each state change that needs no
@@ -246,7 +282,8 @@ pub struct ReconcileLoop<K, S> {
     core: PassState<K>,
     source: Arc<S>,
     changes: watch::Receiver<LogIndex>,
-    requests: mpsc::Receiver<oneshot::Sender<Answer>>,
+    requests: mpsc::Receiver<Request>,
+    marked: Arc<Marked>,
     wake: Arc<Notify>,
     status: watch::Sender<DataPlaneStatus>,
 }
@@ -254,7 +291,7 @@ pub struct ReconcileLoop<K, S> {
 /// Creates the reconcile loop and its handle.
 ///
 /// - `changes`: log index up to which the state is applied. A new index wakes the loop.
-/// - `wake`: wakes the loop after a change in the kernel. [`crate::kernel::watch::watch`] sends this notification.
+/// - `wake`: has the effect of [`Reconciler::wake`].
 /// - `task`: reports each pass for `pontoon status`.
 pub fn new<K: Kernel, S: StateSource>(
     kernel: K,
@@ -267,8 +304,9 @@ pub fn new<K: Kernel, S: StateSource>(
     let (requests, inbox) = mpsc::channel(MAX_REQUESTS);
     let (status, seen) = watch::channel(DataPlaneStatus::default());
     let core = PassState::new(kernel, names, task);
-    let handle = Reconciler { requests, wake: wake.clone(), status: seen, offers: core.offers.clone() };
-    (handle, ReconcileLoop { core, source, changes, requests: inbox, wake, status })
+    let marked = Arc::<Marked>::default();
+    let handle = Reconciler { requests, marked: marked.clone(), status: seen, offers: core.offers.clone() };
+    (handle, ReconcileLoop { core, source, changes, requests: inbox, marked, wake, status })
 }
 
 /// Reason for an iteration of the loop.
@@ -279,17 +317,6 @@ enum Reason {
     State,
     /// Any other reason: a pass is needed.
     Look,
-}
-
-/// Work that a state change needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Need {
-    /// No work: the desired state is unchanged, according to the host facts of the latest pass.
-    Nothing,
-    /// An update of the firewall rules for networks without endpoints on this node. The update can wait.
-    Ahead,
-    /// A full pass.
-    Pass,
 }
 
 impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
@@ -314,38 +341,46 @@ impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
             while let Ok(request) = self.requests.try_recv() {
                 waiting.push(request);
             }
+            self.core.marks.extend(waiting.iter().flat_map(|(marks, _)| marks));
             let reason = if waiting.is_empty() { reason } else { Reason::Look };
+            if reason == Reason::Look && pace.take_slice() {
+                self.core.sweep();
+            }
             self.changes.borrow_and_update();
             let begin = now();
             let done;
             (self, done) = self.pass(reason, !waiting.is_empty()).await;
             let answer = match done {
                 Ok(answer) => answer,
-                Err(Need::Ahead) => {
+                Err(Change::IdleRules) => {
                     pace.ahead();
                     continue;
                 }
                 Err(_) => continue,
             };
             let failed = matches!(&answer, Err(error) if !matches!(error, PassError::NoMember));
-            for request in mem::take(&mut waiting) {
+            for (_, request) in mem::take(&mut waiting) {
                 // The requester may have stopped waiting.
                 let _ = request.send(answer.clone());
             }
-            pace.after(now() - begin, failed, self.core.retries.next());
+            pace.after(now() - begin, failed, self.core.retries.next(), self.core.slices());
             if self.core.retries.is_unseen() {
                 pace.hurry();
             }
         }
     }
 
-    /// Runs a pass on a blocking thread. If no full pass is needed, returns the [`Need`] instead of an answer.
-    async fn pass(mut self, reason: Reason, requested: bool) -> (Self, Result<Answer, Need>) {
-        let (mut core, source) = (self.core, self.source.clone());
+    /// Runs a pass on a blocking thread. If no pass is needed now, returns the [`Change`] instead of an answer.
+    async fn pass(mut self, reason: Reason, requested: bool) -> (Self, Result<Answer, Change>) {
+        let (mut core, source, marked) = (self.core, self.source.clone(), self.marked.clone());
         let pass = rt::spawn_blocking(move || {
-            let need = if reason == Reason::State { core.need(source.as_ref()) } else { Need::Pass };
-            let done = if need == Need::Pass { Ok(core.pass(source.as_ref(), requested, now())) } else { Err(need) };
-            (core, done)
+            let change = if reason == Reason::State { core.change(source.as_ref()) } else { Change::Objects };
+            if change != Change::Objects {
+                return (core, Err(change));
+            }
+            core.marks.append(&mut marked.marks.lock());
+            let answer = core.pass(source.as_ref(), requested, now());
+            (core, Ok(answer))
         });
         let done;
         (self.core, done) = match pass.await {
@@ -363,7 +398,7 @@ impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
 
     /// Waits for a reason to make a pass; `None` if the store has ended. Cancel-safe: a change stays marked as unseen,
     /// a wake-up stays stored or is in `pace`, and a request stays in its channel or is in `waiting`.
-    async fn wait(&mut self, waiting: &mut Vec<oneshot::Sender<Answer>>, pace: &mut PassTimer) -> Option<Reason> {
+    async fn wait(&mut self, waiting: &mut Vec<Request>, pace: &mut PassTimer) -> Option<Reason> {
         loop {
             tokio::select! {
                 biased;
@@ -372,11 +407,17 @@ impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
                     return Some(Reason::Look);
                 }
                 () = sleep_until(pace.due) => return Some(Reason::Look),
-                () = self.wake.notified() => pace.hurry(),
+                () = self.marked.changed.notified() => if !self.marked.marks.lock().is_empty() {
+                    pace.hurry();
+                },
+                () = self.wake.notified() => {
+                    self.core.marks.insert(Mark::Everything);
+                    pace.hurry();
+                }
                 changed = self.changes.changed() => {
                     // The store ends before the loop only when the daemon stops.
                     changed.ok()?;
-                    if self.core.last.is_some() {
+                    if self.core.is_current {
                         break;
                     }
                     pace.hurry();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pontoon_store::rt::{Instant, now};
 
-/// Interval between passes without an event.
+/// Time in which the periodic check covers every scope.
 const PASS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Minimum and maximum delay after an event to collect further events.
@@ -26,6 +26,10 @@ const FIRST_RETRY: Duration = Duration::from_millis(200);
 pub(super) struct PassTimer {
     /// Latest time of the next pass. A request makes a pass earlier.
     pub(super) due: Instant,
+    /// Time of the latest slice of the periodic check.
+    swept: Instant,
+    /// Interval between slices.
+    slice: Duration,
     /// Delay after an event to collect further events.
     debounce: Duration,
     /// Delay after the next failure.
@@ -35,16 +39,24 @@ pub(super) struct PassTimer {
 impl PassTimer {
     /// Creates the timing with the first pass due at once.
     pub(super) fn new() -> Self {
-        Self { due: now(), debounce: DEBOUNCE.0, retry: FIRST_RETRY }
+        Self { due: now(), swept: now(), slice: PASS_INTERVAL, debounce: DEBOUNCE.0, retry: FIRST_RETRY }
     }
 
     /// Schedules the next pass after a pass that took `took`. `failed`: the kernel could not be read. `next`: time of
-    /// the next retry of a failed step.
-    pub(super) fn after(&mut self, took: Duration, failed: bool, next: Option<Instant>) {
+    /// the next retry of a failed step. `slices`: number of slices in a round of the periodic check.
+    pub(super) fn after(&mut self, took: Duration, failed: bool, next: Option<Instant>, slices: usize) {
+        self.slice = PASS_INTERVAL / u32::try_from(slices).unwrap_or(u32::MAX);
         self.debounce = (took * 4).clamp(DEBOUNCE.0, DEBOUNCE.1);
-        self.due = now() + if failed { self.retry } else { PASS_INTERVAL };
+        self.due = if failed { now() + self.retry } else { self.swept + self.slice };
         self.due = next.map_or(self.due, |next| self.due.min(next));
         self.retry = if failed { (self.retry * 2).min(PASS_INTERVAL) } else { FIRST_RETRY };
+    }
+
+    /// Returns whether the pass that begins now includes a slice of the periodic check.
+    pub(super) fn take_slice(&mut self) -> bool {
+        let is_due = now() >= self.swept + self.slice;
+        self.swept = if is_due { now() } else { self.swept };
+        is_due
     }
 
     /// Schedules a pass soon, after an event.

@@ -156,6 +156,11 @@ impl Retries {
         self.0.values().flatten().filter(|attempt| attempt.planned && !attempt.unseen).map(|attempt| attempt.due).min()
     }
 
+    /// Returns the steps that a later pass must find again, or must confirm.
+    pub(super) fn open(&self) -> impl Iterator<Item = &Step> {
+        self.0.values().flatten().filter(|attempt| attempt.planned).map(|attempt| &attempt.step)
+    }
+
     /// Returns whether a repair still has to be confirmed by another pass.
     pub(super) fn is_unseen(&self) -> bool {
         self.0.values().flatten().any(|attempt| attempt.unseen)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pontoon_node::kernel::{Linux, watch::watch};
+use pontoon_node::kernel::{Linux, watch::mark_scopes};
 use pontoon_node::reconcile::{self, DataPlaneStatus, Reconciler, StateSource};
 use pontoon_store::model::id::{EndpointId, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
@@ -64,9 +64,10 @@ impl Daemon {
             runtime.block_on(async { tokio::task::spawn_blocking(|| Linux::open(kernel)).await }).unwrap().unwrap();
         let tasks = TaskBoard::new(wall_clock);
         let task = tasks.task("reconcile");
-        let (reconciler, looping) = reconcile::new(kernel, names, source.clone(), seen, wake.clone(), task);
+        let (reconciler, looping) = reconcile::new(kernel, names, source.clone(), seen, wake, task);
         runtime.spawn(looping.run(stop.clone()));
-        runtime.spawn(watch(names2, wake, tasks.task("watch"), stop.clone()));
+        let marked = reconciler.clone();
+        runtime.spawn(mark_scopes(names2, move |mark| marked.mark(mark), tasks.task("watch"), stop.clone()));
         Self { runtime, reconciler, changes, source, stop }
     }
 

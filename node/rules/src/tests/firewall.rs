@@ -3,7 +3,7 @@
 use pontoon_model::log_index::LogIndex;
 
 use super::*;
-use crate::guard::{ALLOW_ROUTERS, Set, guard};
+use crate::guard::{ALLOW_ROUTERS, Set, guard, socket_table};
 use crate::probe;
 
 /// Returns the keys of all objects except the objects of the probe network.
@@ -32,7 +32,7 @@ fn the_first_container_of_an_engine_does_not_wait_for_rules() {
         let known = EngineNetwork { network: net.id, node, id: format!("{node:064}"), containers: Vec::new() };
         state.engine_networks.insert((net.id, node), known);
     }
-    assert_eq!(without_probes(&want(&state)), [&Key::Namespace, &Key::Firewall, &Key::Guard]);
+    assert_eq!(without_probes(&want(&state)), [&Key::Namespace, &Key::Firewall, &Key::Guard, &socket_table().key()]);
     let probes = probe::vni(&state, ME).unwrap().get();
     assert_eq!(want(&state).firewall().unwrap().vnis, [net.vni.get(), probes].into());
     state.engine_networks.remove(&(net.id, NodeId(1)));
@@ -70,4 +70,5 @@ fn a_guard_knows_ports_of_this_node_and_leases_of_all_nodes() {
     assert_eq!(of_set(Set::Targets), targets.map(|target| format!("65537 {target}")));
     assert_eq!(of_set(Set::Routers), ["v2", "vx65537"]);
     assert_eq!(of(3), None);
+    assert_eq!(Object::Table(Box::new(of(1).unwrap().table(true).unwrap())), want(&state).objects[&Key::Guard]);
 }

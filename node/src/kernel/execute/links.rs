@@ -83,7 +83,6 @@ impl Run<'_> {
     }
 
     pub(super) fn put_vxlan(&mut self, from: Option<&Object>, vxlan: &Vxlan) -> Result<(), KernelError> {
-        self.vxlans = None;
         if from.is_none() {
             self.linux.add_vxlan(vxlan)?;
         }

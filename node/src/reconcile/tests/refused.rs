@@ -72,6 +72,12 @@ impl Passes {
         }
     }
 
+    /// Removes an object, as another program would.
+    fn remove(&mut self, key: &Key) {
+        self.core.kernel.remove(key);
+        self.core.marks.insert(Mark::Everything);
+    }
+
     fn repairs(&self) -> u64 {
         self.core.status.drift.values().sum()
     }
@@ -125,7 +131,7 @@ proptest! {
         if keys.is_empty() {
             return Ok(());
         }
-        passes.core.kernel.remove(hit.get(&keys));
+        passes.remove(hit.get(&keys));
         passes.watch(Duration::from_secs(1));
         prop_assert_eq!(&passes.core.kernel.objects, &best, "the repair waited for the step that fails");
     }
@@ -167,7 +173,7 @@ fn a_step_without_effect_is_no_repair_and_is_tried_with_growing_pauses() {
     passes.watch(Duration::from_secs(1));
     let before = passes.core.kernel.clone();
     let key = before.objects.keys().find(|key| matches!(key, Key::Neighbour(..))).unwrap().clone();
-    passes.core.kernel.remove(&key);
+    passes.remove(&key);
     passes.core.kernel.ignore = Some("create neighbour");
     let (steps, seen) = (passes.core.kernel.steps, passes.passes);
     passes.watch(WATCHED);
@@ -196,7 +202,7 @@ fn a_repair_is_counted_once_it_is_seen() {
     let keys: Vec<Key> = passes.core.kernel.objects.keys().cloned().collect();
     let key = keys.iter().find(|key| matches!(key, Key::Neighbour(..))).unwrap();
     for times in 1..4 {
-        passes.core.kernel.remove(key);
+        passes.remove(key);
         passes.pass(false);
         assert_eq!(passes.repairs(), times - 1);
         passes.watch(Duration::from_secs(5));

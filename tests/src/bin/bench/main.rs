@@ -11,6 +11,7 @@ mod docker;
 mod etcd;
 mod failover;
 mod fill;
+mod growth;
 mod handover;
 mod heartbeats;
 mod least;
@@ -82,6 +83,8 @@ enum Part {
     Names,
     /// `docker run` and `docker network create`, compared with the engine's bridge and Swarm
     Docker,
+    /// Processor time of the daemon beside 300 containers, compared with 30
+    Growth,
     /// Boot of a host with ten containers without a majority, compared with a boot with one
     Boot,
     /// Networks and voter replacement on 27 nodes, mostly observers
@@ -118,6 +121,7 @@ fn main() -> Result<()> {
             Part::Memory => vec![memory::measure(&runtime)?],
             Part::Names => names::measure()?,
             Part::Docker => docker::measure()?,
+            Part::Growth => vec![growth::measure()?],
             Part::Boot => vec![boot::measure()?],
             Part::Observers => observers::measure(&runtime)?,
             Part::Scale => vec![scale::measure(line.markdown.as_deref().and_then(Path::parent))?],

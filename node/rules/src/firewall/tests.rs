@@ -1,6 +1,6 @@
-//! Properties of the rendered table. A small interpreter runs packets through the rules.
+//! Properties of the table. A small interpreter runs packets through the rules.
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use proptest::prelude::*;
@@ -29,73 +29,95 @@ struct Packet {
 }
 
 impl Packet {
-    /// Returns the value of an expression, or `None` if the packet lacks the field.
-    fn value(&self, left: &Value) -> Option<Value> {
-        let (ip, nfproto) = if self.from.is_ipv4() { ("ip", "ipv4") } else { ("ip6", "ipv6") };
-        let known = [
-            (payload(ip, "saddr"), json!(self.from)),
-            (payload(ip, "daddr"), json!(self.to)),
-            (payload("udp", "dport"), json!(self.port)),
-            (json!({ "payload": { "base": "th", "offset": 96, "len": 24 } }), json!(self.vni)),
-            (json!({ "payload": { "base": "th", "offset": 96, "len": 32 } }), json!(self.vni * 256 + self.reserved)),
-            (json!({ "meta": { "key": "iifname" } }), json!(self.interfaces[0])),
-            (json!({ "meta": { "key": "oifname" } }), json!(self.interfaces[1])),
-            (json!({ "meta": { "key": "nfproto" } }), json!(nfproto)),
-            (json!({ "meta": { "key": "skuid" } }), json!(self.of_process.then_some(1000))),
-            (json!({ "fib": { "result": "oif", "flags": ["saddr", "iif"] } }), json!(self.routed)),
-            (json!({ "ct": { "key": "status" } }), json!(self.published.then_some("dnat"))),
-            (json!({ "ct": { "key": "state" } }), json!(if self.established { "established" } else { "new" })),
+    /// Returns the expressions of the rules, each with its value if the packet has the field.
+    fn fields(&self) -> Vec<(String, Option<String>)> {
+        let (ip, other, nfproto) = if self.from.is_ipv4() { ("ip", "ip6", "ipv4") } else { ("ip6", "ip", "ipv6") };
+        let some = |value: &dyn ToString| Some(value.to_string());
+        let fields = [
+            (format!("{other} saddr . iif"), None),
+            (format!("{other} saddr"), None),
+            (format!("{ip} daddr . tcp dport"), None),
+            (format!("{other} daddr . tcp dport"), None),
+            (format!("{other} daddr"), None),
+            (format!("{ip} saddr . iif"), some(&"sender")),
+            (format!("{ip} saddr"), some(&self.from)),
+            (format!("{ip} daddr"), some(&self.to)),
         ];
-        known.into_iter().find(|(name, value)| name == left && !value.is_null()).map(|(_, value)| value)
+        let others = [
+            ("udp dport", some(&self.port)),
+            ("tcp dport", None),
+            ("@th,96,32 & 0xffffff00", some(&(self.vni * 256))),
+            ("@th,96,32", some(&(self.vni * 256 + self.reserved))),
+            ("iifname", some(&self.interfaces[0])),
+            ("oifname", some(&self.interfaces[1])),
+            ("meta nfproto", some(&nfproto)),
+            ("meta skuid", self.of_process.then(|| "0-4294967295".to_owned())),
+            ("fib saddr . iif oif", some(&if self.routed { "exists" } else { "missing" })),
+            ("ct status", self.published.then(|| "dnat".to_owned())),
+            ("ct state", some(&if self.established { "established" } else { "new" })),
+        ];
+        fields.into_iter().chain(others.map(|(name, value)| (name.to_owned(), value))).collect()
     }
 
     fn verified_set(&self) -> &'static str {
         if self.from.is_ipv4() { "@verified4" } else { "@verified6" }
     }
 
-    fn matches(&self, table: &[Value], test: &Value) -> bool {
-        if test["right"] == self.verified_set() {
-            let source = payload(if self.from.is_ipv4() { "ip" } else { "ip6" }, "saddr");
-            assert_eq!(test["left"]["concat"], json!([source, { "meta": { "key": "iif" } }]));
+    fn matches(&self, table: &Table, value: &str, right: &str) -> bool {
+        if value == "sender" {
+            assert_eq!(right, self.verified_set());
             // The set has the sender if a packet of any network has reached the rule that adds senders.
             let adds = |vni| Packet { vni, reserved: 0, repeated: false, ..*self }.run(table, "vtep") == "add";
             return self.repeated && (1..4).any(adds);
         }
-        let (Some(value), right) = (self.value(&test["left"]), &test["right"]) else { return false };
-        let has = |list: &Value| list.as_array().is_some_and(|list| list.contains(&value));
-        let found = match (right.as_str().and_then(|text| text.strip_prefix('@')), right.get("range")) {
-            (Some(name), _) => has(&table.iter().find(|object| object["set"]["name"] == name).unwrap()["set"]["elem"]),
-            (_, Some(range)) => (range[0].as_u64()..=range[1].as_u64()).contains(&value.as_u64()),
-            _ if let Some(prefix) = right.get("prefix") => {
-                let subnet: IpNet = format!("{}/{}", prefix["addr"].as_str().unwrap(), prefix["len"]).parse().unwrap();
-                subnet.contains(&serde_json::from_value::<IpAddr>(value).unwrap())
+        if let Some(name) = right.strip_prefix('@') {
+            assert!(table.sets.iter().any(|set| set.name == name), "{name}");
+            return table.elements.keys().any(|element| element.set == name && element.key[0].to_string() == value);
+        }
+        match right.parse::<IpNet>() {
+            Ok(subnet) => subnet.contains(&value.parse::<IpAddr>().unwrap()),
+            Err(_) => right.trim_matches('"').split(',').any(|one| one == value),
+        }
+    }
+
+    /// Returns the statements of a rule, if the packet matches.
+    fn statements<'a>(&self, table: &Table, mut rule: &'a str) -> Option<&'a str> {
+        while let Some((name, value)) = self.fields().into_iter().find(|(name, _)| rule.starts_with(name)) {
+            let rest = rule[name.len()..].trim_start();
+            let (right, after) = rest.trim_start_matches("!= ").split_once(' ').unwrap();
+            if self.matches(table, &value?, right) == rest.starts_with("!=") {
+                return None;
             }
-            _ => *right == value || has(right) || has(&right["set"]),
-        };
-        found != (test["op"] == "!=")
+            rule = after;
+        }
+        Some(rule)
     }
 
     /// Returns `drop`, `masquerade`, `notrack` or `accept`; `add` for an untracked packet that verifies its sender.
-    fn run(&self, table: &[Value], chain: &str) -> &'static str {
+    fn run(&self, table: &Table, chain: &str) -> &'static str {
         let mut passed = "accept";
-        for rule in table.iter().map(|object| &object["rule"]).filter(|rule| rule["chain"] == chain) {
-            for (kind, argument) in rule["expr"].as_array().unwrap().iter().flat_map(|part| part.as_object().unwrap()) {
-                match kind.as_str() {
-                    "match" if self.matches(table, argument) => {}
-                    "match" => break,
-                    "counter" => {}
-                    "notrack" => passed = "notrack",
-                    "set" if argument["set"] == self.verified_set() && passed == "notrack" => passed = "add",
-                    "goto" => return self.run(table, argument["target"].as_str().unwrap()),
-                    "accept" | "return" => return passed,
-                    "drop" => return "drop",
-                    "masquerade" => return "masquerade",
-                    other => panic!("unknown statement {other}"),
-                }
+        let rules = chains(table).remove(chain).unwrap_or_default();
+        for statements in rules.into_iter().filter_map(|rule| self.statements(table, rule)) {
+            match statements.split(' ').collect::<Vec<_>>()[..] {
+                ["notrack", "accept"] => return "notrack",
+                ["notrack", "add", set, ..] if set == self.verified_set() => passed = "add",
+                ["notrack", "add", ..] => {}
+                ["goto", chain] => return self.run(table, chain),
+                ["accept" | "return"] => return passed,
+                ["drop"] | ["add" | "counter", .., "drop"] => return "drop",
+                ["masquerade"] => return "masquerade",
+                _ => panic!("unknown statements {statements}"),
             }
         }
         passed
     }
+}
+
+/// Returns the rules of each chain.
+fn chains(table: &Table) -> BTreeMap<&str, Vec<&str>> {
+    let chains = table.rules.split("    chain ").skip(1).map(|chain| chain.split_once(" {").unwrap());
+    let is_rule = |line: &&str| !line.starts_with("type ") && !["", "}"].contains(line);
+    chains.map(|(name, body)| (name, body.lines().map(str::trim).filter(is_rule).collect())).collect()
 }
 
 fn address(v6: bool, number: u8) -> IpAddr {
@@ -159,7 +181,7 @@ fn intended(firewall: &Firewall, packet: &Packet) -> [&'static str; 3] {
 proptest! {
     #[test]
     fn every_table_filters_as_intended(firewall in any_firewall(), packets in prop::collection::vec(any_packet(), 8)) {
-        let table = render("t", &firewall);
+        let table = firewall.table();
         for packet in packets {
             let results = ["vtep", "vtep_out", "forward"].map(|chain| packet.run(&table, chain).replace("add", "notrack"));
             prop_assert_eq!(results, intended(&firewall, &packet), "{:?}", packet);
@@ -169,18 +191,23 @@ proptest! {
     #[test]
     fn only_packets_that_leave_the_gateway_bridge_are_masqueraded(firewall in any_firewall(), packet in any_packet()) {
         let leaves = firewall.egress.iter().any(|subnet| subnet.contains(&packet.from)) && packet.interfaces[1] != "gw";
-        prop_assert_eq!(packet.run(&render("t", &firewall), "nat") == "masquerade", leaves);
+        prop_assert_eq!(packet.run(&firewall.table(), "nat") == "masquerade", leaves);
     }
 
     #[test]
     fn no_chain_is_empty_and_only_egress_tracks_connections(firewall in any_firewall()) {
-        let table = render("t", &firewall);
-        for chain in table.iter().filter_map(|object| object.get("chain")) {
-            prop_assert!(table.iter().any(|object| object["rule"]["chain"] == chain["name"]), "{}", chain);
+        let table = firewall.table();
+        for (chain, rules) in chains(&table) {
+            prop_assert!(!rules.is_empty(), "{}", chain);
         }
-        let text = json!(table).to_string();
-        for word in ["\"ct\"", "\"nat\"", "masquerade"] {
-            prop_assert_eq!(text.contains(word), !firewall.egress.is_empty(), "{}", word);
+        for word in [" ct ", " nat ", "masquerade"] {
+            prop_assert_eq!(table.rules.contains(word), !firewall.egress.is_empty(), "{}", word);
         }
+    }
+
+    #[test]
+    fn networks_members_and_interfaces_change_no_rule(firewall in any_firewall(), other in any_firewall()) {
+        let other = Firewall { egress: firewall.egress.clone(), ..other };
+        prop_assert_eq!(firewall.table().declaration("t"), other.table().declaration("t"));
     }
 }

@@ -1,0 +1,97 @@
+//! Names of the daemon's interfaces, namespace and tables.
+
+use pontoon_model::encryption::Transport;
+use pontoon_model::id::{EndpointId, Vni};
+
+/// Names that this daemon uses in its host's kernel. Several daemons on one host need distinct names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Names {
+    /// The daemon's own namespace, under `/run/netns`.
+    pub netns: String,
+    /// The gateway bridge, at most 15 bytes.
+    pub gateway: String,
+}
+
+impl Default for Names {
+    fn default() -> Self {
+        Self { netns: "pontoon".into(), gateway: "pontoon_gw".into() }
+    }
+}
+
+impl Names {
+    /// Returns the name of the daemon's nftables table, of the family `inet`: the name of the namespace, with `_` for
+    /// characters that table names cannot have.
+    pub fn table(&self) -> String {
+        let clean = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+        let name: String = self.netns.chars().map(clean).collect();
+        if name == "pontoon" { name } else { format!("pontoon_{name}") }
+    }
+
+    /// Returns the comment that marks the daemon's rules in Docker's `DOCKER-USER` chain.
+    pub fn mark(&self) -> String {
+        format!("pontoon:{}", self.netns)
+    }
+
+    /// Returns the hash of the namespace's name (FNV-1a, 32 bits).
+    fn hash(&self) -> u32 {
+        self.netns.bytes().fold(0x811c_9dc5_u32, |h, b| (h ^ u32::from(b)).wrapping_mul(0x0100_0193))
+    }
+
+    /// Returns the interface group (IFLA_GROUP) that marks the daemon's bridges. The kernel sets group and name
+    /// together, so that a bridge is never without its mark. Never 0, which is the default group, and at most 31 bits,
+    /// because the kernel stores a signed integer.
+    pub fn group(&self) -> u32 {
+        (self.hash() & 0x7fff_ffff).max(1)
+    }
+
+    /// Returns the prefix of the daemon's interface names in the host's namespace: "pt" and four digits. The digits are
+    /// the folded hash of the namespace's name, so that the endpoint's number still fits into 15 bytes.
+    pub fn port_prefix(&self) -> String {
+        let hash = self.hash();
+        format!("pt{:04x}", (hash >> 16) ^ (hash & 0xffff))
+    }
+
+    /// Returns the name of the bridge port for an endpoint: on the gateway bridge if `egress` is true, otherwise on the
+    /// overlay bridge.
+    pub fn port(&self, egress: bool, endpoint: EndpointId) -> String {
+        if egress { format!("{}{:x}", self.port_prefix(), endpoint.0) } else { format!("v{:x}", endpoint.0) }
+    }
+
+    /// Returns the temporary name of a container's overlay interface. The interface has this name in the host's
+    /// namespace, until the engine moves the interface into the container.
+    pub fn offer(&self, endpoint: EndpointId) -> String {
+        format!("{}{:x}o", self.port_prefix(), endpoint.0)
+    }
+
+    /// Returns the endpoint to which an interface name belongs.
+    pub fn endpoint_of_port(&self, egress: bool, name: &str) -> Option<EndpointId> {
+        let prefix = if egress { self.port_prefix() } else { "v".into() };
+        let number = u64::from_str_radix(name.strip_prefix(&prefix)?, 16).ok()?;
+        (self.port(egress, EndpointId(number)) == name).then_some(EndpointId(number))
+    }
+}
+
+/// Returns the name of a network's bridge.
+pub fn bridge_name(vni: Vni) -> String {
+    format!("br{vni}")
+}
+
+/// Returns the network of the bridge with this name.
+pub fn bridge_named(name: &str) -> Option<Vni> {
+    name.strip_prefix("br")?.parse().ok().and_then(Vni::new).filter(|vni| bridge_name(*vni) == name)
+}
+
+/// Returns the name of a network's VXLAN device.
+pub fn vxlan_name(vni: Vni, transport: Transport) -> String {
+    match transport {
+        Transport::Plain => format!("vx{vni}"),
+        Transport::Encrypted => format!("vxe{vni}"),
+    }
+}
+
+/// Returns the network and the transport of the VXLAN device with this name.
+pub fn vxlan_named(name: &str) -> Option<(Vni, Transport)> {
+    let vni = Vni::new(name.trim_start_matches(char::is_alphabetic).parse().ok()?)?;
+    let transport = [Transport::Plain, Transport::Encrypted].into_iter().find(|of| vxlan_name(vni, *of) == name)?;
+    Some((vni, transport))
+}
