@@ -71,7 +71,7 @@ fn at_size(cluster: &mut Cluster, kind: Kind, added: std::ops::Range<usize>) -> 
     for name in (0..RUNS).map(|run| format!("r{size}-{run}")) {
         times[0].push(cost(cluster, CALM, |cluster| start(cluster, kind, &name))?);
         times[1].push(cost(cluster, CALM, |cluster| match kind {
-            Kind::Attach => cluster.cli(0).run(&format!("detach n --name {name}")).map(drop),
+            Kind::Attach => cluster.cli(0).run(&format!("detach --name {name}")).map(drop),
             Kind::Docker => cluster.engine(0).docker(&format!("rm -f {name}")).map(drop),
         })?);
     }
