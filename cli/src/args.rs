@@ -2,6 +2,7 @@
 
 mod admin;
 mod cluster;
+mod daemon;
 mod examples;
 mod filter;
 mod habits;

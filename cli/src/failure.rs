@@ -11,7 +11,6 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
 use crate::host::Host;
-use crate::output::yaml;
 
 /// Domain of Pontoon's reasons in a gRPC `ErrorInfo`. docs/api.md lists the reasons.
 const DOMAIN: &str = "pontoon";
@@ -131,11 +130,6 @@ impl Failure {
     pub(crate) fn json(&self) -> String {
         let line = serde_json::to_string(&BTreeMap::from([("error", self)]));
         format!("{}\n", line.expect("a struct of texts has a JSON form"))
-    }
-
-    /// Returns the error as a YAML document.
-    pub(crate) fn yaml(&self) -> String {
-        yaml(&BTreeMap::from([("error", self)])).expect("a struct of texts has a YAML form")
     }
 
     /// Returns whether the daemon may answer later: the daemon starts, stops or is busy.

@@ -1,6 +1,7 @@
 //! Output of answers and errors.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, Write};
 
@@ -117,7 +118,7 @@ impl Output {
         stderr(&match self.format {
             Format::Table => failure.text(),
             Format::Json => failure.json(),
-            Format::Yaml => failure.yaml(),
+            Format::Yaml => yaml(&BTreeMap::from([("error", failure)])).expect("a struct of texts has a YAML form"),
         });
     }
 

@@ -9,23 +9,12 @@ use pontoon_model::id::{Mac, NodeId, Vni};
 use pontoon_model::object::Network;
 use pontoon_model::state::State;
 
-use super::desired::local_networks;
+use super::local::local_networks;
 use super::observed::HostFacts;
+pub use super::observed::Support;
 
 /// Maximum number of shortcuts on a node: the size of the map in `node/bpf/forward.c`.
 pub const MAX_SHORTCUTS: usize = 32_768;
-
-/// Ability of a host to use the fast path.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Support {
-    /// The daemon's options switch the fast path off.
-    #[default]
-    Off,
-    /// The kernel has refused the programs, for this reason.
-    Refused(String),
-    /// The programs are loaded.
-    Loaded,
-}
 
 /// The program of the fast path on one port of an overlay bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //! random numbers or I/O. Tests need only values.
 //!
 //! - [`object`]: objects in a node's kernel
-//! - [`desired`]: objects required by the cluster's state
+//! - [`inputs`], [`desired`]: objects required by the cluster's state
 //! - [`observed`]: objects present in the kernel
 //! - [`diff`]: steps from the observed to the desired objects
 //! - [`scope`]: parts of the kernel that a pass reads
@@ -37,6 +37,8 @@ pub mod firewall;
 pub mod fixtures;
 pub mod guard;
 pub mod hosts;
+pub mod inputs;
+mod local;
 #[cfg(any(test, feature = "memory-kernel"))]
 pub mod memory;
 mod messages;
@@ -46,6 +48,7 @@ pub mod object;
 pub mod observed;
 pub mod path_mtu;
 pub mod ping;
+mod place;
 pub mod probe;
 pub mod refusals;
 pub mod scope;

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use pontoon_model::id::Mac;
 
-use crate::object::{Key, Place};
+use crate::place::Place;
 
 /// Family of a table: the packets that its chains see.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -167,14 +167,6 @@ impl Table {
     /// Returns a table that differs from every table in the kernel, for the observation of a table that is not desired.
     pub fn without_rules(place: Place, family: Family, title: &'static str) -> Self {
         Self::new(place, family, title, Vec::new(), String::new())
-    }
-
-    /// Returns the key of the table.
-    pub fn key(&self) -> Key {
-        match (&self.place, self.family) {
-            (Place::Overlay, Family::Bridge) => Key::Guard,
-            (place, family) => Key::Table(place.clone(), family),
-        }
     }
 
     /// Adds elements to a set.

@@ -11,18 +11,8 @@ use pontoon_model::object::{Family, Sandbox};
 use super::compat::Guard;
 use super::fast_path::{Accelerator, Shortcut};
 use super::nft::{self, Table};
+pub use super::place::Place;
 use super::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, slot_named};
-
-/// Network namespace of an interface.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
-    /// The host's network namespace, in which the daemon runs.
-    Host,
-    /// The daemon's own namespace, which holds the overlay bridges.
-    Overlay,
-    /// A container's namespace.
-    Sandbox(Sandbox),
-}
 
 /// Purpose of a bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -488,6 +478,16 @@ impl Kind {
             Self::Forwarding => "forwarding",
             Self::FastPath => "fast-path",
             Self::Peer => "peer",
+        }
+    }
+}
+
+impl Table {
+    /// Returns the key of the table.
+    pub fn key(&self) -> Key {
+        match (&self.place, self.family) {
+            (Place::Overlay, nft::Family::Bridge) => Key::Guard,
+            (place, family) => Key::Table(place.clone(), family),
         }
     }
 }

@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use pontoon_model::object::{Family, Route, Sandbox};
 
-use super::desired::Desired;
-use super::fast_path::Support;
 use super::object::{Key, Object};
 
 /// State of a sandbox's namespace.
@@ -39,18 +37,6 @@ impl Observed {
     pub fn insert(&mut self, object: Object) {
         self.objects.insert(object.key(), object);
     }
-
-    /// Forgets the objects and elements outside of the extent of `desired`. A kernel may report more than it must.
-    #[must_use]
-    pub fn within(mut self, Desired { extent, sandboxes, .. }: &Desired) -> Self {
-        self.objects.retain(|key, object| {
-            if let Object::Table(table) = object {
-                table.elements.retain(|element, _| extent.has_element(key, element));
-            }
-            extent.has(key) || object.sandbox().is_some_and(|sandbox| sandboxes.contains_key(sandbox))
-        });
-        self
-    }
 }
 
 /// IPv6 forwarding of the host.
@@ -63,6 +49,18 @@ pub enum Forwarding6 {
     /// Off, and the kernel can switch forwarding on only for the whole host. The daemon never does so.
     #[default]
     Off,
+}
+
+/// Ability of a host to use the fast path.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Support {
+    /// The daemon's options switch the fast path off.
+    #[default]
+    Off,
+    /// The kernel has refused the programs, for this reason.
+    Refused(String),
+    /// The programs are loaded.
+    Loaded,
 }
 
 /// Facts about the host that the daemon does not control.

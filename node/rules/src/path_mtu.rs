@@ -8,7 +8,7 @@ use pontoon_model::id::NodeId;
 use pontoon_model::object::NodeState;
 use pontoon_model::state::State;
 
-use super::desired::local_networks;
+use super::local::local_networks;
 
 /// Smallest size of a probe, in bytes. Every host accepts this size (RFC 791).
 const MIN_SIZE: u32 = 576;

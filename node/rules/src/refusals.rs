@@ -76,7 +76,7 @@ mod tests {
     use pontoon_model::object::{Endpoint, EndpointState};
 
     use super::*;
-    use crate::desired::with_interface;
+    use crate::local::with_interface;
     use crate::tests::small_state;
 
     #[test]

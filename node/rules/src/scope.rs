@@ -1,15 +1,12 @@
 //! Scopes of a pass. An event or a commit marks scopes, and a pass reads and plans only the marked scopes. Every pass
 //! includes the objects of the host, whose number does not grow with the containers.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, Mac, Vni};
 
-use crate::desired::Inputs;
 use crate::diff::Step;
-use crate::nft::{Element, Elements};
-use crate::object::{BridgeUse, Key, Object, Place, Scope, Station};
+use crate::object::{BridgeUse, Object, Place, Scope};
 
 /// Part of the kernel that may have changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,71 +63,5 @@ impl Mark {
             (Scope::Network(vni) | Scope::FastPath(vni), _) => vec![Self::Listing, Self::Network(vni)],
             (Scope::Node | Scope::Egress | Scope::Tunnel(_), _) => Vec::new(),
         }
-    }
-}
-
-/// The periodic check, which finds changes without an event. A round has several slices, each with some containers.
-#[derive(Debug, Default)]
-pub struct Sweep {
-    /// First endpoint of the next slice. `None`: a new round begins.
-    next: Option<EndpointId>,
-}
-
-impl Sweep {
-    /// Number of endpoints in a slice.
-    const SLICE: usize = 32;
-
-    /// Returns the number of slices in a round.
-    pub fn slices(inputs: &Inputs) -> usize {
-        inputs.placed().len().div_ceil(Self::SLICE).max(1)
-    }
-
-    /// Returns the marks of the next slice. The first slice of a round has all scopes besides containers.
-    pub fn advance(&mut self, inputs: &Inputs) -> Vec<Mark> {
-        let mut marks = if self.next.is_none() { vec![Mark::Host, Mark::Listing] } else { Vec::new() };
-        let mut rest = inputs.placed().into_iter().filter(|id| Some(*id) >= self.next);
-        marks.extend(rest.by_ref().take(Self::SLICE).map(Mark::Endpoint));
-        self.next = rest.next();
-        marks
-    }
-}
-
-/// Part of the kernel that a pass observes. The default is everything.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Extent {
-    /// True: the extent has only `keys` and `elements`, besides the host and the desired sandboxes. False: the extent has
-    /// everything else.
-    pub only: bool,
-    /// Keys of objects.
-    pub keys: BTreeSet<Key>,
-    /// Elements, by the key of their table.
-    pub elements: BTreeMap<Key, Elements>,
-    /// Present and former entries on the gateway bridge, whose keys do not tell what to look up.
-    pub stations: Vec<Station>,
-}
-
-impl Extent {
-    /// Returns the keys to look up. `None`: the kernel must list its objects.
-    pub fn lookups(&self) -> Option<&BTreeSet<Key>> {
-        self.only.then_some(&self.keys)
-    }
-
-    /// Returns whether the extent has an object outside of the desired sandboxes.
-    pub(crate) fn has(&self, key: &Key) -> bool {
-        let is_of_host = match key {
-            Key::Namespace | Key::Firewall | Key::DockerUser | Key::Guard | Key::Forwarding(..) => true,
-            Key::WireGuard(_) | Key::WireGuardPeer(..) | Key::TunnelRoute(_) => true,
-            Key::Bridge(purpose) => *purpose == BridgeUse::Gateway,
-            Key::Table(place, _) | Key::Address(place, ..) | Key::SubnetRoute(place, ..) => {
-                !matches!(place, Place::Sandbox(_))
-            }
-            Key::Vxlan(..) | Key::Fdb(..) | Key::Neighbour(..) | Key::Accelerator(_) | Key::Shortcut(..) => false,
-            Key::Veth(..) | Key::Route(..) | Key::Station(_) => false,
-        };
-        is_of_host || self.keys.contains(key) == self.only
-    }
-
-    pub(crate) fn has_element(&self, table: &Key, element: &Element) -> bool {
-        self.elements.get(table).is_some_and(|elements| elements.contains_key(element)) == self.only
     }
 }

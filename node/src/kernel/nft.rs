@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 
+use pontoon_rules::desired::Extent;
 use pontoon_rules::guard;
 use pontoon_rules::nft::{Elements, Family, Table};
-use pontoon_rules::scope::Extent;
 
 pub use self::firewall::{ClearPackets, clear_packets};
 use self::listing::{Listing, Shape};

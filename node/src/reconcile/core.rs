@@ -5,12 +5,13 @@ use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pontoon_rules::desired::{Change, Desired, Inputs, Names, Plan};
+use pontoon_rules::desired::{Desired, Names};
 use pontoon_rules::diff::Step;
 use pontoon_rules::drift::drift;
+use pontoon_rules::inputs::{Difference, Inputs, Plan, Sweep};
 use pontoon_rules::object::{Key, Kind, Object, Scope};
 use pontoon_rules::observed::{HostFacts, Observed, SandboxState};
-use pontoon_rules::scope::{Mark, Sweep};
+use pontoon_rules::scope::Mark;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::repeats::Repeats;
@@ -69,16 +70,16 @@ impl<K: Kernel> PassState<K> {
     }
 
     /// Returns how the current state differs from the state of the latest pass.
-    pub(super) fn change(&mut self, source: &impl StateSource) -> Change {
-        let Some(me) = source.node().filter(|_| self.is_current) else { return Change::Objects };
+    pub(super) fn change(&mut self, source: &impl StateSource) -> Difference {
+        let Some(me) = source.node().filter(|_| self.is_current) else { return Difference::Objects };
         let (change, index) = match source.unaffected_until(self.index) {
-            Some(index) => (Change::None, index),
+            Some(index) => (Difference::None, index),
             None => match self.inputs(source, me, &self.status.facts) {
                 Some(inputs) => (inputs.change_since(&self.inputs), inputs.index()),
-                None => return Change::Objects,
+                None => return Difference::Objects,
             },
         };
-        if change == Change::None {
+        if change == Difference::None {
             (self.index, self.status.reconciled_index) = (index, index);
         }
         change

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_rules::desired::{Change, Names};
+use pontoon_rules::desired::Names;
+use pontoon_rules::inputs::Difference;
 use pontoon_rules::object::Scope;
 use pontoon_rules::observed::HostFacts;
 use pontoon_rules::scope::Mark;
@@ -352,7 +353,7 @@ impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
             (self, done) = self.pass(reason, !waiting.is_empty()).await;
             let answer = match done {
                 Ok(answer) => answer,
-                Err(Change::IdleRules) => {
+                Err(Difference::IdleRules) => {
                     pace.ahead();
                     continue;
                 }
@@ -370,12 +371,12 @@ impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
         }
     }
 
-    /// Runs a pass on a blocking thread. If no pass is needed now, returns the [`Change`] instead of an answer.
-    async fn pass(mut self, reason: Reason, requested: bool) -> (Self, Result<Answer, Change>) {
+    /// Runs a pass on a blocking thread. If no pass is needed now, returns the [`Difference`] instead of an answer.
+    async fn pass(mut self, reason: Reason, requested: bool) -> (Self, Result<Answer, Difference>) {
         let (mut core, source, marked) = (self.core, self.source.clone(), self.marked.clone());
         let pass = rt::spawn_blocking(move || {
-            let change = if reason == Reason::State { core.change(source.as_ref()) } else { Change::Objects };
-            if change != Change::Objects {
+            let change = if reason == Reason::State { core.change(source.as_ref()) } else { Difference::Objects };
+            if change != Difference::Objects {
                 return (core, Err(change));
             }
             core.marks.append(&mut marked.marks.lock());

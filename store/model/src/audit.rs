@@ -4,10 +4,11 @@ use pontoon_proto::v1;
 
 use crate::apply::Changing;
 use crate::codec::field::message;
-use crate::command::{AS_WRITTEN, Command, MOVES, Outcome};
+use crate::command::{Command, Outcome};
 use crate::entry::RequestId;
 use crate::id::NodeId;
 use crate::kind::{Interest, Kind};
+use crate::level::{AS_WRITTEN, MOVES};
 use crate::log_index::LogIndex;
 use crate::state::Change;
 use crate::time::Timestamp;

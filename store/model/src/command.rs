@@ -21,70 +21,12 @@ use super::codec::error::CodecError;
 use super::codec::field::{Field, decode, field};
 use super::hash::TokenHash;
 use super::id::{AdminId, EndpointId, Epoch, NetworkId, NodeId, TokenId};
+pub use super::level::*;
 use super::object::{
     Claim, Cluster, Endpoint, EngineNetwork, Labels, Lease, Network, Node, NodeState, Token, Voting, Written,
 };
 use super::rejection::Rejection;
 use super::time::Timestamp;
-
-/// Highest feature level of this version. A command kind from a later version has a higher level, and is proposed only
-/// once every member reports that level.
-pub const FEATURE_LEVEL: u32 = 13;
-
-/// Lowest feature level with container engines.
-pub const ENGINES: u32 = 2;
-
-/// Lowest feature level with settings for the voters, and with nodes that only vote.
-pub const VOTING: u32 = 3;
-
-/// Lowest feature level with observers: nodes outside the Raft membership.
-pub const OBSERVERS: u32 = 4;
-
-/// Lowest feature level with node certificates and join tokens.
-pub const TOKENS: u32 = 5;
-
-/// Lowest feature level with node replacement, address changes, admins and the audit log.
-pub const MOVES: u32 = 6;
-
-/// Lowest feature level that allows the names and labels of engines, and that stores [`Written`] for a network. From
-/// this level on, a released address can be reused some seconds after every ready node has applied the release.
-pub const AS_WRITTEN: u32 = 7;
-
-/// Lowest feature level at which the hash of the state contains no texts for people. Two versions of the daemon may
-/// word a text differently, and members of both versions must agree on the hash during an upgrade.
-pub const WORDED_FREELY: u32 = 8;
-
-/// Lowest feature level at which the first report of a node ends the node's join attempt. A voter-only node reports
-/// nothing else that shows that the node has a log.
-pub const ATTEMPT_ENDS: u32 = 8;
-
-/// Lowest feature level with the setting for the fast path, path MTUs, and changes of a network.
-pub const PATHS: u32 = 9;
-
-/// Lowest feature level with encrypted networks, and with nodes behind NAT.
-pub const ENCRYPTION: u32 = 10;
-
-/// Lowest feature level with the health and the exposed ports of containers.
-pub const SERVICES: u32 = 11;
-
-/// Lowest feature level with networks without IPv4.
-pub const IPV6_ONLY: u32 = 11;
-
-/// Lowest feature level with spares.
-pub const SPARES: u32 = 12;
-
-/// Lowest feature level at which two answers lack the labels and lists of their object: the kept answer to a removal,
-/// and the answer to [`Command::LabelNode`].
-pub const SHORT_ANSWERS: u32 = 12;
-
-/// Lowest feature level with changes of the pools, with subnets by size, and with [`Route::is_advisory`].
-pub const SITES: u32 = 13;
-
-/// Lowest feature level at which the name of an admin may be a mail address, or have letters outside ASCII.
-pub const PERSONAL_NAMES: u32 = 13;
-
-/// Lowest feature level at which all members accept an admin with an ECDSA key.
-pub const ECDSA_ADMINS: u32 = 13;
 
 /// The behaviour of a command. The arguments of each command implement this trait, in the file of the command's object.
 pub(crate) trait Action {

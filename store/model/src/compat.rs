@@ -4,9 +4,10 @@ use pontoon_proto::v1;
 use prost::Message;
 
 use crate::apply::Changing;
-use crate::command::{AS_WRITTEN, ConfigureCluster, WORDED_FREELY};
+use crate::command::ConfigureCluster;
 use crate::encryption::Tunnel;
 use crate::entry::RequestId;
+use crate::level::{AS_WRITTEN, WORDED_FREELY};
 use crate::name;
 use crate::object::Labels;
 use crate::rejection::Rejection;

@@ -7,9 +7,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::command::{AdmitNode, ConfigureNetwork, CreateEndpoint, FEATURE_LEVEL};
+use super::command::{AdmitNode, ConfigureNetwork, CreateEndpoint};
 use super::encryption::{Encryption, Rotations, Tunnel, TunnelKey};
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, Vni};
+use super::level::FEATURE_LEVEL;
 use super::object::{
     Cluster, Endpoint, EndpointState, Family, Network, Node, NodeState, Pool, Sandbox, Subnet, Voting,
 };

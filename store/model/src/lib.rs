@@ -24,6 +24,7 @@ pub mod id;
 mod index;
 pub mod interest;
 mod kind;
+pub mod level;
 pub mod log_index;
 mod name;
 pub mod object;

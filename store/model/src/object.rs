@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::command::OBSERVERS;
 use super::encryption::{Encryption, Rotations, Tunnel};
 use super::hash::TokenHash;
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
+use super::level::OBSERVERS;
 use super::service::Service;
 use super::switch::Switch;
 use super::time::Timestamp;
-
 pub use super::written::{Written, WrittenSubnet};
 
 /// User-defined labels of a node or a network.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::command::SPARES;
 use super::id::{NetworkId, NodeId};
+use super::level::SPARES;
 use super::object::{Endpoint, EndpointState, Family, LeaseState, Network, Subnet};
 use super::state::State;
 use super::subnet::handed_out;

@@ -3,10 +3,11 @@
 use std::convert::Infallible;
 
 use super::*;
-use crate::desired::{Change, Inputs, Plan, vxlan_named};
+use crate::desired::vxlan_named;
 use crate::fast_path::Support;
+use crate::inputs::{Difference, Inputs, Plan, Sweep};
 use crate::object::{Neighbour, Scope};
-use crate::scope::{Entry, Mark, Sweep};
+use crate::scope::{Entry, Mark};
 
 fn inputs(state: &State, fast: bool) -> Inputs {
     let fast_path = if fast { Support::Loaded } else { Support::Off };
@@ -127,7 +128,7 @@ proptest! {
 fn a_new_container_costs_the_same_beside_any_number_of_containers() {
     let work = [3, 200].map(|containers| {
         let (old, new) = (inputs(&crowd(containers), true), inputs(&crowd(containers + 1), true));
-        assert_eq!((new.change_since(&old), new.change_since(&new)), (Change::Objects, Change::None));
+        assert_eq!((new.change_since(&old), new.change_since(&new)), (Difference::Objects, Difference::None));
         let Plan { desired, steps, .. } = pass(&mut settled(&old), &old, &new, []);
         let elements = desired.extent.elements[&Key::Guard].len();
         (desired.sandboxes.len(), desired.extent.lookups().unwrap().len(), elements, steps.len())

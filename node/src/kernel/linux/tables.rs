@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use pontoon_rules::desired::Desired;
+use pontoon_rules::desired::{Desired, Extent};
 use pontoon_rules::guard::{self, Guard};
 use pontoon_rules::nft::{Family, Table};
 use pontoon_rules::object::{Firewall, Key, Object, Place};
-use pontoon_rules::scope::Extent;
 
 use super::Linux;
 use crate::kernel::error::KernelError;

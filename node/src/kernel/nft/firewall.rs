@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::{Extent, Names};
 use pontoon_rules::firewall::{CLEAR, OPENED, TITLE};
 use pontoon_rules::nft::{Family, Table};
 use pontoon_rules::object::{Firewall, Place};
-use pontoon_rules::scope::Extent;
 use pontoon_store::model::object::Family as AddressFamily;
 
 use super::listing::{counters, elements, key_of, packets_of};

@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::{Changing, list};
-use crate::command::AS_WRITTEN;
 use crate::id::{NetworkId, NodeId};
+use crate::level::AS_WRITTEN;
 use crate::object::{Family, Lease, LeaseState, Network, Subnet};
 use crate::rejection::{Reason, Rejection};
 use crate::subnet::{address, handed_out, is_host};

@@ -4,7 +4,8 @@ use pontoon_proto::v1;
 
 use super::{Changing, list};
 use crate::codec::field::message;
-use crate::command::{Action, DropAuthorities, MOVES, Outcome, ReportCertificate, TOKENS};
+use crate::command::{Action, DropAuthorities, Outcome, ReportCertificate};
+use crate::level::{MOVES, TOKENS};
 use crate::object::{Cluster, Node, NodeCertificate, NodeState};
 use crate::rejection::{Reason, Rejection};
 

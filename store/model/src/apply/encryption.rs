@@ -6,9 +6,10 @@ use pontoon_proto::v1;
 
 use super::{Changing, list};
 use crate::codec::field::message;
-use crate::command::{Action, AdmitNode, ENCRYPTION, Outcome};
+use crate::command::{Action, AdmitNode, Outcome};
 use crate::encryption::{Encryption, NO_TUNNEL_HINT, Tunnel};
 use crate::id::{NetworkId, NodeId};
+use crate::level::ENCRYPTION;
 use crate::log_index::LogIndex;
 use crate::object::{Cluster, Network, Node};
 use crate::rejection::{Reason, Rejection};

@@ -10,10 +10,9 @@ use super::address::Requester;
 use super::encryption::check_transport;
 use super::endpoint::check_sandbox;
 use crate::codec::field::message;
-use crate::command::{
-    AS_WRITTEN, Action, ENGINES, NameNetwork, Outcome, ReleaseAddress, ReleaseClaim, RemoveNetwork, SERVICES, SITES,
-};
+use crate::command::{Action, NameNetwork, Outcome, ReleaseAddress, ReleaseClaim, RemoveNetwork};
 use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
+use crate::level::{AS_WRITTEN, ENGINES, SERVICES, SITES};
 use crate::object::{
     Claim, Endpoint, EngineContainer, EngineNetwork, Family, Lease, LeaseState, Network, Placement, Sandbox, Subnet,
 };

@@ -22,9 +22,10 @@ use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::command::{Command, Outcome, SHORT_ANSWERS};
+use super::command::{Command, Outcome};
 use super::entry::{Entry, RequestId};
 use super::id::{EndpointId, NetworkId, NodeId};
+use super::level::SHORT_ANSWERS;
 use super::object::{Claim, Endpoint, EngineNetwork, Labels, Network, Node};
 use super::rejection::{Reason, Rejection};
 use super::state::{Session, State, StoredAnswer};

@@ -11,12 +11,10 @@ use super::encryption::check_admission;
 use super::spare::named_first;
 use super::{Change, Changing, list, without_lists};
 use crate::codec::field::message;
-use crate::command::{
-    ATTEMPT_ENDS, Action, ENCRYPTION, LabelNode, MOVES, OBSERVERS, Outcome, RemoveNode, RetireMember, SHORT_ANSWERS,
-    SetNodeState, SetVoting, TOKENS, VOTING, highest,
-};
+use crate::command::{Action, LabelNode, Outcome, RemoveNode, RetireMember, SetNodeState, SetVoting, highest};
 use crate::hash::TokenHash;
 use crate::id::{NodeId, RaftId};
+use crate::level::{ATTEMPT_ENDS, ENCRYPTION, MOVES, OBSERVERS, SHORT_ANSWERS, TOKENS, VOTING};
 use crate::object::{Cluster, Endpoint, Family, Node, NodeState, Route, Token, TokenRole, Voting};
 use crate::rejection::{Reason, Rejection};
 use crate::state::State;

@@ -4,7 +4,8 @@ use pontoon_proto::v1;
 
 use super::Changing;
 use crate::codec::field::message;
-use crate::command::{Action, CreateEndpoint, CreateSpare, Outcome, RecallSpare, SPARES};
+use crate::command::{Action, CreateEndpoint, CreateSpare, Outcome, RecallSpare};
+use crate::level::SPARES;
 use crate::object::{Endpoint, EndpointState, Lease, LeaseState};
 use crate::rejection::{Reason, Rejection};
 

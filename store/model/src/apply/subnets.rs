@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::{Changing, list};
-use crate::command::{ClaimSubnet, CreateNetwork, SITES, WantedSubnet};
+use crate::command::{ClaimSubnet, CreateNetwork, WantedSubnet};
+use crate::level::SITES;
 use crate::object::{Claim, Family, Node, NodeState, Route, Subnet};
 use crate::pools::{self, is_size};
 use crate::rejection::{Reason, Rejection};

@@ -6,7 +6,8 @@ use pontoon_model::encryption::Transport;
 use pontoon_model::id::{Mac, NodeId, Vni};
 use pontoon_model::object::Network;
 
-use super::{Part, Site, bridge_name, vxlan_name};
+use super::{Part, Site};
+use crate::desired::{bridge_name, vxlan_name};
 use crate::fast_path::Accelerator;
 use crate::object::{Bridge, BridgeUse, Fdb, Key, Object, Tunnel, Vxlan};
 use crate::{guard, probe, wireguard};

@@ -6,12 +6,13 @@ use pontoon_model::encryption::Transport;
 use pontoon_model::id::{EndpointId, Vni};
 use pontoon_model::object::Sandbox;
 
+use super::Inputs;
 use super::endpoint::EndpointInputs;
-use super::{Desired, Inputs, vxlan_name};
+use crate::desired::{Desired, Extent, vxlan_name};
 use crate::diff::{Step, plan};
 use crate::object::{BridgeUse, Key, Object};
 use crate::observed::Observed;
-use crate::scope::{Entry, Extent, Mark};
+use crate::scope::{Entry, Mark};
 
 /// Scopes of a pass, besides the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub struct Plan {
 
 /// Difference between the inputs of two states.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum Difference {
     /// The desired objects are the same.
     None,
     /// Only the firewall differs, in networks without endpoints on this node. The update can wait.
@@ -63,15 +64,15 @@ impl Inputs {
     }
 
     /// Compares with the inputs of an earlier state.
-    pub fn change_since(&self, old: &Self) -> Change {
+    pub fn change_since(&self, old: &Self) -> Difference {
         let (before, now) = (&old.host.objects, &self.host.objects);
         let others = |(key, _): &(&Key, &Object)| **key != Key::Firewall;
         let same = (&old.endpoints, &old.networks, &old.ending) == (&self.endpoints, &self.networks, &self.ending);
         match (old.host.firewall(), self.host.firewall()) {
-            _ if !same || before.iter().filter(others).ne(now.iter().filter(others)) => Change::Objects,
-            (before, now) if before == now => Change::None,
-            (Some(before), Some(now)) if now.differs_in_networks_only(before) => Change::IdleRules,
-            _ => Change::Objects,
+            _ if !same || before.iter().filter(others).ne(now.iter().filter(others)) => Difference::Objects,
+            (before, now) if before == now => Difference::None,
+            (Some(before), Some(now)) if now.differs_in_networks_only(before) => Difference::IdleRules,
+            _ => Difference::Objects,
         }
     }
 

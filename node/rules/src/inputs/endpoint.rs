@@ -8,9 +8,11 @@ use pontoon_model::encryption::Transport;
 use pontoon_model::id::{EndpointId, Mac, Vni};
 use pontoon_model::object::{Endpoint, Family, Network, Placement, Sandbox};
 
-use super::{MIN_MTU_V6, Names, Part, Site, bridge_name, vxlan_name, with_interface};
+use super::{MIN_MTU_V6, Part, Site};
+use crate::desired::{Names, bridge_name, vxlan_name};
 use crate::egress::{Egress, host_of};
 use crate::fast_path::{Accelerator, MAX_SHORTCUTS, Shortcut};
+use crate::local::with_interface;
 use crate::object::{Fdb, Ipv6, Key, Neighbour, Object, Peer, Place, Port, Route, Station, Veth};
 use crate::{guard, wireguard};
 

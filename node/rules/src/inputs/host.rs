@@ -8,7 +8,8 @@ use pontoon_model::encryption::Transport;
 use pontoon_model::id::{Mac, Vni};
 use pontoon_model::object::{Family, Network};
 
-use super::{Names, Part, Site};
+use super::{Part, Site};
+use crate::desired::Names;
 use crate::egress::{Egress, gateway_mtu, host_of};
 use crate::guard::{self, CURE};
 use crate::object::{Bridge, BridgeUse, DockerUser, Firewall, Forwarding, Object, Place};
