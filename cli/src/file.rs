@@ -49,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    /// `pontoon backup /dev/null` made /dev/null a file.
+    /// `pontoon backup /dev/null` must not turn /dev/null into a file.
     #[test]
     fn only_the_content_of_a_file_is_replaced() {
         let dir = tempfile::tempdir().unwrap();

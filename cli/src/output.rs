@@ -167,7 +167,6 @@ pub(crate) fn without_secrets(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Report A10: a mistyped token was printed completely.
     #[test]
     fn no_secret_is_printed_on_standard_error() {
         let secret = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";

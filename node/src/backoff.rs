@@ -64,7 +64,6 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// R1: a permanently refused step was repeated 76 times a second.
     #[test]
     fn pauses_grow_until_the_input_changes() {
         let (mut backoff, start) = (Backoff::new(SECOND, SECOND * 30), Instant::now());

@@ -280,7 +280,7 @@ mod tests {
         let (starts, fresh) = (Starts::default(), |name: &str, is_recent| Fresh { name: name.into(), is_recent });
         assert_eq!(starts.fresh(), None);
         starts.created("", "nobody");
-        assert_eq!(starts.fresh(), None, "A7: an empty id names nothing");
+        assert_eq!(starts.fresh(), None, "an empty id names nothing");
         starts.created("1", "c1");
         assert_eq!(starts.fresh(), Some(fresh("c1", true)));
         assert_eq!(starts.fresh_at(Instant::now() + FRESH_AGE), Some(fresh("c1", false)));
@@ -291,8 +291,7 @@ mod tests {
         assert_eq!(starts.fresh(), None);
     }
 
-    /// On a busy host, a container did not get the address that is reserved for its name, because the event with the
-    /// name came after the request for the address.
+    /// On a busy host, the event with the container's name can arrive after the request for the address.
     #[tokio::test]
     async fn a_request_waits_for_the_event_of_its_container() {
         let starts = Starts::default();

@@ -151,7 +151,6 @@ mod tests {
         }
     }
 
-    /// R1: the same warnings filled the log with 12 kB per second.
     #[test]
     fn a_warning_that_repeats_is_one_line() {
         let lines = Lines::default();

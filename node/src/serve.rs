@@ -373,7 +373,6 @@ mod tests {
         }
     }
 
-    /// A5: files of any kind at the path of a socket were removed.
     #[tokio::test]
     async fn only_a_socket_makes_way_for_a_socket() {
         use std::os::unix::fs::MetadataExt;

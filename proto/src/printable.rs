@@ -41,7 +41,7 @@ fn is_hidden(c: char) -> bool {
 mod tests {
     use super::*;
 
-    /// Report A10: untrusted labels and ids reached terminals and logs unescaped.
+    /// Labels and ids are untrusted, and reach terminals and logs.
     #[test]
     fn control_characters_are_escaped() {
         for (text, shown) in [

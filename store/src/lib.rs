@@ -95,7 +95,6 @@ mod error_tests {
     #[error("cannot reach Docker")]
     struct Silent(#[source] Transport);
 
-    /// Report "Odd": one cause was printed three times.
     #[test]
     fn a_cause_is_printed_once() {
         assert_eq!(error_chain(&Repeats(Transport(MissingVoter))), "cannot reach Docker at /x: Socket not found: /x");

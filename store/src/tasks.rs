@@ -126,7 +126,6 @@ mod tests {
     #[error("refused")]
     struct Refused;
 
-    /// R1: failing tasks went unnoticed.
     #[test]
     fn a_task_fails_since_its_last_success() {
         let board = TaskBoard::new(clock);

@@ -57,7 +57,7 @@ fn a_certificate_is_renewed_before_it_ends() -> Result<()> {
     })
 }
 
-/// moby#24132, moby#42660: a daemon did not start after a downtime longer than the validity of the certificate.
+/// A daemon starts after a downtime longer than the validity of its certificate (compare moby#24132, moby#42660).
 #[test]
 fn nodes_that_were_off_for_a_year_come_back() -> Result<()> {
     run(|cluster| {
@@ -122,8 +122,7 @@ fn keys_are_their_owners_alone() -> Result<()> {
     })
 }
 
-/// Test for Docker's bug moby#45027: one stopped node blocked the rotation of the certificate authority
-/// forever. In Pontoon, the other nodes finish the rotation. The stopped node can still rejoin the cluster later.
+/// The other nodes finish the rotation, and the stopped node can rejoin the cluster later (compare moby#45027).
 #[test]
 fn the_authority_is_exchanged_while_a_node_is_down() -> Result<()> {
     run(|cluster| {
@@ -235,8 +234,7 @@ fn a_locked_cluster_has_no_key_on_any_disk() -> Result<()> {
     })
 }
 
-/// Report A9: `cluster.key` was missing, or was the key of another cluster. No warning appeared until a node tried to
-/// join. Now `pontoon status` shows a warning.
+/// `pontoon status` warns if `cluster.key` is missing or belongs to another cluster.
 #[test]
 fn a_node_without_the_clusters_key_says_so() -> Result<()> {
     run(|cluster| {

@@ -133,8 +133,8 @@ pub(crate) fn fails(cluster: &Cluster, host: usize, check: &str, command: &str) 
     })
 }
 
-/// Reports R3 and R9: for each of three faults, the doctor names the command that repairs the fault. The faults are a
-/// firewall that drops the cluster's packets, an interface that is down, and a changed address.
+/// For each of three faults, the doctor names the command that repairs the fault. The faults are a firewall that drops
+/// the cluster's packets, an interface that is down, and a changed address.
 #[test]
 fn the_suggested_command_reconnects_an_isolated_host() -> Result<()> {
     run_with(Options { hosts: 3, ..Options::default() }, |cluster| {
@@ -245,7 +245,7 @@ fn host_misconfigurations_are_reported() -> Result<()> {
                        nft insert rule inet strict forward oifname docker_gwbridge ct state established,related accept";
         cures(cluster, found, &["docker_gwbridge"], 0, opening)?;
 
-        // An earlier version did not report the loss of Docker's own chains.
+        // The doctor also reports the loss of Docker's own chains.
         host.run("nft", &["flush ruleset"])?;
         finds(cluster, 0, "forwarding", "warning", "Docker", &["published ports", "outgoing connections"])?;
         cluster.engine_mut(0).stop()?;
@@ -301,8 +301,7 @@ fn a_way_that_large_packets_are_lost_on_is_named() -> Result<()> {
     Ok(())
 }
 
-/// R8: the doctor tested data addresses only with ICMP, and found no problem with a node that VXLAN did not reach. The
-/// doctor now also sends VXLAN packets.
+/// ICMP may reach a node that VXLAN does not reach, so the doctor also sends VXLAN packets.
 #[test]
 fn blocked_vxlan_traffic_is_reported() -> Result<()> {
     run_with(Options { hosts: 3, ..Options::default() }, |cluster| {

@@ -170,7 +170,7 @@ fn doctor_names_a_missing_offload_and_changes_nothing() -> Result<()> {
     })
 }
 
-/// Without GRO on the VXLAN device, the kernel dropped large segments at the container's port.
+/// Without GRO on the VXLAN device, the kernel drops large segments at the container's port.
 #[test]
 fn large_tcp_segments_cross_the_bridge() -> Result<()> {
     const BYTES: u64 = 64 << 20;

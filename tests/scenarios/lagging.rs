@@ -80,8 +80,7 @@ fn a_member_that_lags_writes_to_what_has_the_name_now() -> Result<()> {
     })
 }
 
-/// R3: a node could send, but received nothing from the other nodes. The copy of the state on this node no longer
-/// advanced. The node showed no warning, and left its operations unfinished.
+/// A node can send, but receives nothing from the other nodes, so the node's copy of the state does not advance.
 #[test]
 fn a_node_that_does_not_hear_says_so_and_leaves_nothing_half_done() -> Result<()> {
     run(|cluster| {

@@ -133,8 +133,7 @@ fn more_nodes_than_members() -> Result<()> {
     })
 }
 
-/// In an earlier version, an observer with a new Raft id tried to open its local state a second time. The attempt
-/// failed, and the cluster treated the observer as down.
+/// An observer with a new Raft id must not open its local state a second time: the attempt would fail.
 #[test]
 fn an_observer_that_gets_another_raft_id_goes_on() -> Result<()> {
     let runtime = Runtime::new()?;
@@ -214,7 +213,6 @@ fn an_observer_takes_the_place_of_a_learner() -> Result<()> {
     })
 }
 
-/// The observer saw no change for five seconds, and its writes ended with `NOT_HEARD`.
 #[test]
 fn an_observer_leaves_a_member_that_retires() -> Result<()> {
     run_with(hosts(3), |cluster| {

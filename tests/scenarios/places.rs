@@ -92,8 +92,8 @@ fn a_node_that_moves() -> Result<()> {
     })
 }
 
-/// R9: a host returns from a downtime with another address, and has no contact to the other nodes. No message named the
-/// command that repairs this, and the command itself failed.
+/// A host returns with another address and has no contact to the other nodes. A message names the command that repairs
+/// this fault, and the command succeeds.
 #[test]
 fn a_host_that_comes_back_elsewhere() -> Result<()> {
     run(|cluster| {

@@ -156,8 +156,7 @@ fn calls_that_come_out_of_order() -> Result<()> {
     })
 }
 
-/// Report A7: a request without ids ended a container of `pontoon attach`. Report A10: an id was printed without
-/// escapes.
+/// A request without ids does not end a container of `pontoon attach`. An id is printed with escapes.
 #[test]
 fn ids_that_are_empty_or_no_text() -> Result<()> {
     with_plugins(1, |cluster, plugin| {

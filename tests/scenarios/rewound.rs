@@ -1,4 +1,4 @@
-//! R2: data folders that go back in time, like a virtual machine that is reverted to a snapshot.
+//! Data folders that go back in time, like a virtual machine that is reverted to a snapshot.
 
 use std::fs;
 use std::process::Command;
@@ -48,8 +48,7 @@ fn all_vote(cluster: &Cluster) -> Result<()> {
     cluster.wait_same_state()
 }
 
-/// R2 (a): after a reset of its data folder, h3 stayed behind for good, without a warning. R2 (b): the acknowledged
-/// network `acked` was lost, and h2, which still had `acked`, was fenced.
+/// After a reset of its data folder, h3 warns. The acknowledged network `acked` survives, and h2 is not fenced.
 #[test]
 fn a_voter_whose_disk_went_back_in_time() -> Result<()> {
     run(|cluster| {
@@ -66,8 +65,8 @@ fn a_voter_whose_disk_went_back_in_time() -> Result<()> {
     })
 }
 
-/// R2 (a): resets the data folder of h3 while the other nodes run. The record outside the data folder is missing, as
-/// after a restart of the host.
+/// Resets the data folder of h3 while the other nodes run. The record outside the data folder is missing, as after a
+/// restart of the host.
 fn put_back_while_the_others_run(cluster: &mut Cluster) -> Result<()> {
     copy_data(cluster, 2, "copy-a")?;
     cluster.daemon(2).up()?;
@@ -87,7 +86,7 @@ fn put_back_while_the_others_run(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// R2 (b).
+/// Resets the data folder of h3, and starts h3 with h1, which lacks the network `acked`.
 fn put_back_while_only_a_lagging_one_runs(cluster: &mut Cluster) -> Result<()> {
     copy_data(cluster, 2, "copy-b")?;
     cluster.daemon(2).up()?;

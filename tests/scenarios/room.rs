@@ -143,10 +143,9 @@ fn a_leader_lets_another_one_lead_and_a_follower_takes_nothing_more() -> Result<
     })
 }
 
-/// A8: a daemon on a small disk kept no ballast file, and could not start on the full disk. On a larger disk, the
-/// ballast file was enough for only one start.
+/// The daemon keeps a ballast file on a small disk, and starts repeatedly on the full disk.
 ///
-/// A10: the mounted disk gives other users access, which the daemon must remove.
+/// The mounted disk gives other users access, which the daemon must remove.
 #[test]
 fn a_small_full_disk_prevents_no_start() -> Result<()> {
     run_with(Options { hosts: 1, ..Options::default() }, |cluster| {
@@ -195,7 +194,6 @@ fn a_small_full_disk_prevents_no_start() -> Result<()> {
     })
 }
 
-/// A5: with `identity.json` gone, a cluster of one node lost the store, the authority's key and the journal for good.
 #[test]
 fn a_daemon_without_its_identity_does_not_start_and_removes_nothing() -> Result<()> {
     run_with(Options { hosts: 1, ..Options::default() }, |cluster| {

@@ -136,7 +136,6 @@ fn the_unit_files_capabilities_are_enough() -> Result<()> {
     })
 }
 
-/// R8: under systemd the daemon could not open the sockets of the VXLAN probes.
 #[test]
 fn the_unit_file_allows_the_sockets_in_the_overlays_namespace() -> Result<()> {
     let unit = unit("pontoond.service")?;

@@ -61,7 +61,6 @@ fn a_typing_error_is_no_time_out() -> Result<()> {
             let start = Instant::now();
             let error = cluster.cli(1).refused(&format!("join {wrong}"))?;
             ensure!(error.code == 2 && error.message.contains(text), "{wrong}: {error}");
-            // Report A10: the whole token was printed.
             let secret = wrong.strip_prefix("PTN1-").unwrap_or("PTN1-");
             ensure!(secret.len() < 8 || !error.to_string().contains(&secret[..8]), "the token is printed: {error}");
             ensure!(start.elapsed() < AT_ONCE, "{wrong}: only after {:?}", start.elapsed());
@@ -183,7 +182,7 @@ fn a_token_on_the_standard_input() -> Result<()> {
     })
 }
 
-/// docker/for-linux#400: a host with a wrong clock could not join, and the only error was a time-out.
+/// A host with a wrong clock gets a clearer error than a time-out (compare docker/for-linux#400).
 #[test]
 fn a_clock_that_is_wrong_by_days() -> Result<()> {
     let library = super::faketime()?;

@@ -144,7 +144,7 @@ fn nodes_are_promoted_and_demoted() -> Result<()> {
     })
 }
 
-/// The promotion waited at the store of the node's former role, and warned that the node does not vote.
+/// The promotion must not wait at the store of the node's former role, and gives no warning.
 #[test]
 fn a_node_is_promoted_through_itself_while_it_becomes_an_observer() -> Result<()> {
     run_with(hosts(4), |cluster| {

@@ -256,7 +256,7 @@ fn leases() {
         view(lease("10.0.0.1", LeaseState::Reserved, "gateway", 0), "", ""),
         view(lease("10.0.0.2", LeaseState::Active, "centos1", 1), "host1", "02:42:0a:00:00:02"),
     ];
-    // Report "Odd": some cooling leases were listed with a name of 64 digits.
+    // A cooling lease without a name shows the first 12 digits of the id.
     let unnamed = view(lease("10.0.0.3", LeaseState::Cooling, &"0123456789abcdef".repeat(4), 1), "host1", "");
     let listed = lease::list(&[unnamed], now());
     assert!(listed.contains("cooling   0123456789ab   host1"), "{listed}");

@@ -377,7 +377,7 @@ mod tests {
         pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
     }
 
-    /// Report R5: `Network "shop_back" needs to be recreated - option "pontoon.cluster" has changed`.
+    /// Compose wants to recreate a network whose options have changed.
     #[test]
     fn a_network_is_made_elsewhere_as_its_maker_wrote_it() {
         let subnet = IpamConfig { subnet: "10.50.0.0/24".to_owned(), ..IpamConfig::default() };

@@ -345,7 +345,7 @@ mod tests {
             assert_eq!(seen(json!({ "Names": names })).name, expected, "{names:?}");
         }
         assert_eq!(seen(json!({})).attachments[0].network, "w", "it has never run, and names its network only");
-        // Report R4: the cluster accepts every alias that Docker accepts.
+        // The cluster accepts every alias that Docker accepts.
         let aliases = ["web", "a b", "", " ", "-x", "0123456789ab", "db", "web", "a\nb"].map(str::to_owned).to_vec();
         assert_eq!(aliases_of("0123456789abcdef", aliases), ["-x", "a b", "db", "web"]);
         let links = ["mydb:DB", "web", "/mydb:/linked/db2"].map(str::to_owned);

@@ -74,7 +74,7 @@ mod tests {
         Port { ip: ip.to_owned(), public_port: public, private_port: private, protocol: protocol.to_owned() }
     }
 
-    /// R1: 150 ports on two addresses gave 300 texts, but the store accepts 256.
+    /// Without ranges, 150 ports on two addresses are 300 texts. The store accepts 256.
     #[test]
     fn many_published_ports_are_ranges() {
         let range = |ip| (10_000..10_150).map(move |number| port(ip, Some(number), number, UDP));
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(published(vec![port("", Some(u16::MAX), u16::MAX, UDP)]), [":65535->65535/udp"]);
     }
 
-    /// R1: excess ports are counted. The test publishes every second port, so no ranges form.
+    /// The test publishes every second port, so no ranges form.
     #[test]
     fn of_too_many_ranges_the_rest_is_counted() {
         let all = (0..2000).map(|number| port("0.0.0.0", Some(10_000 + 2 * number), 80, TCP));

@@ -210,7 +210,6 @@ fn of_a_member() -> tempfile::TempDir {
     dir
 }
 
-/// A5: if `identity.json` was missing, the daemon removed the store, the cluster key and the journal.
 #[test]
 fn a_lost_identity_is_no_order_to_delete() {
     let dir = of_a_member();
@@ -242,7 +241,6 @@ fn a_lost_identity_is_no_order_to_delete() {
     }
 }
 
-/// A5: the daemon refuses to start if a file of a cluster node is empty or the node's key is missing.
 #[test]
 fn a_folder_with_empty_or_missing_files_is_refused_and_kept() {
     for file in ["identity.json", "node.key", "cluster.key"] {
@@ -269,7 +267,6 @@ fn a_folder_with_empty_or_missing_files_is_refused_and_kept() {
     assert_eq!(DataDir::open(dir.path()).unwrap().public_key(), second);
 }
 
-/// A5: the daemon deleted the file of the cluster key when no cluster key was in memory.
 #[test]
 fn a_cluster_key_goes_from_the_disk_only_by_an_order() {
     let dir = of_a_member();
@@ -286,7 +283,6 @@ fn a_cluster_key_goes_from_the_disk_only_by_an_order() {
     assert_eq!(DataDir::open(dir.path()).unwrap().cluster_key().get(), Some(ClusterKey::new([6; 32])));
 }
 
-/// A5: a recovery interrupted after the last rename lost the new cluster key.
 #[test]
 fn a_recovery_goes_on_after_each_of_its_steps() {
     for step in 0..3 {
@@ -318,7 +314,7 @@ fn a_recovery_goes_on_after_each_of_its_steps() {
 const SEGMENT: &str = "504f4e5457414c0001000000ce69f3850700000000000000000000000000000001000000000000000100000000000000\
     00000000000000000000000000000000";
 
-/// A5: a node with the identity of an observer removed every log in its folder, even the log of another node.
+/// The log in an observer's folder may belong to another node.
 #[test]
 fn a_log_that_no_observer_had_stays() {
     let dir = of_a_member();
@@ -337,7 +333,6 @@ fn a_log_that_no_observer_had_stays() {
     assert!(!log.exists());
 }
 
-/// A10: the folder had mode 0755 and its files 0644, readable by every user of the host.
 #[test]
 fn only_the_owner_can_read_the_data_folder() {
     use std::os::unix::fs::PermissionsExt;

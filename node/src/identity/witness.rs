@@ -75,7 +75,6 @@ mod tests {
 
     use super::*;
 
-    /// R2: the record survives a restart of the daemon, but not of the host.
     #[test]
     fn the_record_is_there_for_the_next_daemon_and_not_after_a_reboot() {
         let dir = TempDir::new().unwrap();

@@ -198,8 +198,6 @@ mod tests {
         let ahead = warning("h2", 3_600_000).unwrap();
         assert!(ahead.starts_with("the clock of node h2 is 3600.0 s ahead of this host's") && ahead.contains("NTP"));
         assert!(warning("h2", -501).unwrap().contains("0.5 s behind this host's"));
-        // A9: a clock was 100 days ahead, writes from its host failed, and the warning only called containers
-        // unaffected.
         let far = warning("h2", 100 * 86_400_000).unwrap();
         assert!(far.contains("nodes may reject certificates") && far.contains("accepts no changes"), "{far}");
     }

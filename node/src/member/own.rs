@@ -449,7 +449,7 @@ mod tests {
         assert_eq!(view.stopped(), BTreeSet::new());
     }
 
-    /// R3: a write was committed after the engine had received an error, and the lease stayed forever.
+    /// A write may be committed after the engine has received an error. The lease must still end.
     #[test]
     fn an_endpoint_that_the_engine_was_refused_is_known_to_have_ended() {
         let (_dir, own) = own();

@@ -216,7 +216,6 @@ mod tests {
         assert_eq!(report(&state), of_voter(NodeId(1)));
     }
 
-    /// R1: a text that the store rejects was reported every second.
     #[test]
     fn engine_and_device_names_are_cut_to_fit_a_report() {
         assert_eq!(bounded("Docker 20.10.24", MAX_ENGINE), "Docker 20.10.24");

@@ -55,7 +55,6 @@ impl UndoneChanges {
 mod tests {
     use super::*;
 
-    /// Report R4: undone changes appeared only in a log.
     #[test]
     fn warnings_about_undone_changes_expire_and_are_limited() {
         let undone = UndoneChanges::default();

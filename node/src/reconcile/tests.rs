@@ -98,7 +98,7 @@ async fn a_second_daemon_finds_everything_in_place() {
     assert_eq!(bench.status().first_pass_steps, 0);
 }
 
-/// Join waited for the interface of the next spare, which took longer than all other work for a container.
+/// The interface of the next spare takes longer than all other work for a container, so Join must not wait for it.
 #[tokio::test]
 async fn a_used_spare_waits_for_a_pass_only_if_its_interface_must_change() {
     let mut state = small_state();

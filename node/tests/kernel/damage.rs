@@ -23,7 +23,7 @@ fn places(pair: &Pair) -> [String; 3] {
     [overlay, host, format!("nsenter --net={}", pair.c1.path())]
 }
 
-/// A3: an MTU below 1280 was never repaired, because `addrgenmode` was set first and failed without IPv6.
+/// The MTU must be set before `addrgenmode`, which fails without IPv6.
 #[test]
 fn an_mtu_below_1280_is_repaired() {
     let pair = Pair::new();
@@ -51,8 +51,7 @@ fn an_mtu_below_1280_is_repaired() {
     }
 }
 
-/// A3: an underlay with an MTU of 1280 leaves an MTU of 1230 for a network. A container could not attach to such a
-/// network.
+/// An underlay with an MTU of 1280 leaves an MTU of 1230 for a network.
 #[test]
 fn a_network_with_an_mtu_below_1280_works() {
     let mut pair = Pair::new();
@@ -70,8 +69,7 @@ fn a_network_with_an_mtu_below_1280_works() {
     }
 }
 
-/// A6: `ip route flush` also removes the route to the subnet. The kernel accepts the default route only after this
-/// route.
+/// `ip route flush` also removes the route to the subnet. The kernel accepts the default route only after this route.
 #[test]
 fn routes_that_are_flushed_come_back() {
     let mut pair = Pair::new();
@@ -106,7 +104,6 @@ fn give_ipv6_way_out(pair: &mut Pair) {
     pair.one.settle(&pair.cluster.state);
 }
 
-/// A6: Pontoon tried each second to remove a container's own second default route.
 #[test]
 fn a_default_route_of_the_containers_own_stays() {
     let mut pair = Pair::new();
@@ -136,8 +133,7 @@ fn a_default_route_of_the_containers_own_stays() {
     assert!(pair.c1.run("ip route").contains("default via 172.18.0.1 dev eth1"));
 }
 
-/// Variants of A3 and A6: Pontoon did not repair some settings of its links. The changed settings disconnected
-/// containers, or let a container impersonate another container.
+/// A changed setting can disconnect containers, or let a container impersonate another container.
 #[test]
 fn settings_of_our_links_come_back() {
     let pair = Pair::new();
@@ -171,7 +167,7 @@ fn settings_of_our_links_come_back() {
     }
 }
 
-/// Variants of A3 and A6: after any manual change, Pontoon needs at most two passes.
+/// After any manual change, Pontoon needs at most two passes.
 #[test]
 fn no_change_by_hand_is_repaired_for_ever() {
     let pair = Pair::new();

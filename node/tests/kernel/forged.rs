@@ -1,4 +1,4 @@
-//! Tests with VXLAN packets that do not come from a member's kernel (A1), and tests of the daemon's port (A10).
+//! Tests with VXLAN packets that do not come from a member's kernel, and tests of the daemon's port.
 
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
@@ -66,7 +66,7 @@ fn neighbour(host: &Host, bridge: Option<&str>, third: u8) -> Netns {
 }
 
 #[test]
-fn a1_only_a_members_kernel_gets_a_frame_into_a_container() {
+fn only_a_members_kernel_gets_a_frame_into_a_container() {
     let lan = Lan::new();
     let (one, two, three) = (Host::on(&lan, 1), Host::on(&lan, 2), Host::on(&lan, 3));
     let (c1, c2, b2) = (Netns::new("c"), Netns::new("c"), Netns::new("c"));
@@ -131,7 +131,7 @@ fn a1_only_a_members_kernel_gets_a_frame_into_a_container() {
 }
 
 #[test]
-fn a1_vxlan_of_others_passes_through_a_member_that_is_their_router() {
+fn vxlan_of_others_passes_through_a_member_that_is_their_router() {
     let lan = Lan::new();
     let (one, two) = (Host::on(&lan, 1), Host::on(&lan, 2));
     let c1 = Netns::new("c");
@@ -158,7 +158,7 @@ fn a1_vxlan_of_others_passes_through_a_member_that_is_their_router() {
 }
 
 #[test]
-fn a10_containers_do_not_reach_a_daemons_port() {
+fn containers_do_not_reach_a_daemons_port() {
     let lan = Lan::new();
     let (one, two) = (Host::on(&lan, 1), Host::on(&lan, 2));
     let c1 = Netns::new("c");

@@ -1,4 +1,4 @@
-//! Tests that a container cannot impersonate another container (A4), and cannot fill a bridge's forwarding table (A2).
+//! Tests that a container cannot impersonate another container, and cannot fill a bridge's forwarding table.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
@@ -143,8 +143,7 @@ fn forged_frames() -> Vec<(&'static str, Vec<u8>)> {
         ("router", ndp(local, me, "fe80::3", ROUTER_ADVERTISEMENT, "::")),
         ("router", ndp(remote, me, "fe80::3", REDIRECT, "::")),
         ("dhcp", ipv4(local, me, "10.0.0.3", 68)),
-        // Variants of A4: the guard did not see the content behind a VLAN tag, and did not know the owners of
-        // link-local addresses.
+        // The guard checks the content behind a VLAN tag, and knows the owners of link-local addresses.
         ("mac", tagged(arp_reply(local, me, (me, far4)), 0x8100)),
         ("mac", tagged(arp_reply(local, me, (me, far4)), 0x88a8)),
         ("mac", tagged(ndp(local, me, "fe80::3", ROUTER_ADVERTISEMENT, "::"), 0x8100)),
@@ -157,7 +156,7 @@ fn forged_frames() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
-fn a4_the_fast_path_forwards_no_forged_frame() {
+fn the_fast_path_forwards_no_forged_frame() {
     let lan = Lan::new();
     let (one, two) = (Host::on(&lan, 1), Host::on(&lan, 2));
     one.use_fast_path();
@@ -180,7 +179,7 @@ fn a4_the_fast_path_forwards_no_forged_frame() {
 }
 
 #[test]
-fn a4_nobody_speaks_as_somebody_else() {
+fn nobody_speaks_as_somebody_else() {
     let lan = Lan::new();
     let (one, two) = (Host::on(&lan, 1), Host::on(&lan, 2));
     let (victim, attacker, far) = (Netns::new("c"), Netns::new("c"), Netns::new("c"));
@@ -227,10 +226,9 @@ fn a4_nobody_speaks_as_somebody_else() {
     wait_for("a router that is allowed", || far.received() > received);
 }
 
-/// A4 and A2 on the gateway bridge: a container received the packets for its neighbour, and became the host's IPv6
-/// router.
+/// On the gateway bridge, a container can neither receive a neighbour's packets nor become the host's IPv6 router.
 #[test]
-fn a4_nobody_takes_a_neighbours_way_out() {
+fn nobody_takes_a_neighbours_way_out() {
     let lan = Lan::new();
     let one = Host::on(&lan, 1);
     let (victim, attacker) = (Netns::new("c"), Netns::new("c"));
@@ -271,7 +269,7 @@ fn a4_nobody_takes_a_neighbours_way_out() {
 }
 
 #[test]
-fn a4_the_guard_is_repaired_and_follows_the_endpoints() {
+fn the_guard_is_repaired_and_follows_the_endpoints() {
     let lan = Lan::new();
     let (one, two) = (Host::on(&lan, 1), Host::on(&lan, 2));
     let (victim, attacker, far) = (Netns::new("c"), Netns::new("c"), Netns::new("c"));
@@ -308,7 +306,7 @@ fn a4_the_guard_is_repaired_and_follows_the_endpoints() {
 }
 
 #[test]
-fn a2_a_container_with_too_many_routes_is_left_alone_and_the_others_are_not() {
+fn a_container_with_too_many_routes_is_left_alone_and_the_others_are_not() {
     let lan = Lan::new();
     let one = Host::on(&lan, 1);
     let (greedy, other) = (Netns::new("c"), Netns::new("c"));
@@ -329,7 +327,7 @@ fn a2_a_container_with_too_many_routes_is_left_alone_and_the_others_are_not() {
 }
 
 #[test]
-fn a2_new_macs_of_a_container_do_not_grow_what_the_loop_reads() {
+fn new_macs_of_a_container_do_not_grow_what_the_loop_reads() {
     const MACS: u32 = 300_000;
     let lan = Lan::new();
     let (one, two) = (Host::on(&lan, 1), Host::on(&lan, 2));

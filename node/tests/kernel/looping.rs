@@ -168,7 +168,7 @@ fn a_change_of_the_state_is_carried_out_and_a_request_is_answered() {
     assert_eq!(lost, 0);
 }
 
-/// A3, A6: Pontoon repeated a step that the kernel refused, and the removal of a second default route, each second.
+/// A container's second default route does not keep the loop busy either.
 #[test]
 fn a_step_that_the_kernel_refuses_does_not_keep_the_loop_busy() {
     let mut pair = Pair::new();

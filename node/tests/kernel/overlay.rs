@@ -149,7 +149,7 @@ fn an_mtu_that_grows_past_1280_brings_no_ipv6() {
     assert_eq!(host.overlay("ip -6 addr show scope link") + &container.run("ip -6 addr show scope link"), "");
 }
 
-/// The kernel reported each port again after 15 s, and each report caused a pass.
+/// With a forward delay, the kernel reports each port again after 15 s, and each report causes a pass.
 #[test]
 fn bridges_have_no_forward_delay() {
     let pair = Pair::new();

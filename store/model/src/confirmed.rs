@@ -195,7 +195,7 @@ mod tests {
         assert!(confirmed(6, 50) > replaced);
     }
 
-    /// R2: a voter whose disk was reverted asks the peers before voting.
+    /// A voter whose disk was reverted asks the peers before voting.
     #[test]
     fn a_rebooted_host_waits_for_a_majority_and_a_copied_folder_for_every_possible_majority() {
         let wait = |missing: &[u64]| Verdict::Wait { for_members: ids(missing) };

@@ -62,7 +62,7 @@ mod tests {
 
     use super::*;
 
-    /// R2: a folder that was restored from a copy is recognised, even if the copy preserves the files' times.
+    /// A folder that was restored from a copy is recognised, even if the copy preserves the files' times.
     #[test]
     fn a_copied_folder_is_recognised_until_it_is_marked_anew() {
         let dir = TempDir::new().unwrap();

@@ -488,8 +488,7 @@ mod tests {
         assert_eq!(Sled::load(sled.db).unwrap().1.audit, state.audit);
     }
 
-    /// A8: sled reported a full disk without an error number. The store took the error for damage, and moved the state
-    /// aside.
+    /// sled reports a full disk without an error number.
     #[test]
     fn a_full_disk_is_not_taken_for_damage() {
         for full in [io::Error::from_raw_os_error(28), io::Error::new(ErrorKind::StorageFull, "no space")] {

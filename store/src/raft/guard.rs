@@ -72,8 +72,7 @@ mod once {
 mod tests {
     use super::*;
 
-    /// A node that founded a cluster held two guards at once. A write that began between the two guards caused a
-    /// deadlock.
+    /// If a thread holds two guards at once, a write that begins between the two guards causes a deadlock.
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "it would wait for itself")]

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
     use crate::rt::now;
 
-    /// The next heartbeat after a lost one came after 768 ms, and the followers wait only 732 ms.
+    /// After a lost heartbeat, the long pause would delay the next heartbeat to 768 ms. The followers wait only 732 ms.
     #[tokio::test]
     async fn a_lost_heartbeat_ends_the_long_pause() {
         let idle = Idle::default();

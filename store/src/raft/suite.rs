@@ -45,8 +45,7 @@ async fn openraft_storage_suite() {
     Suite::test_all(OnDisk).await.unwrap();
 }
 
-/// A leader purged its log while a stream to a member was being closed. The stream then sent the entries after the
-/// purged entries as if none were missing.
+/// A leader may purge its log while a stream to a member is closing. The stream must not skip the purged entries.
 #[tokio::test]
 async fn entries_behind_purged_ones_are_not_read_in_their_place() {
     let (_dir, mut log, _machine) = OnDisk.build().await.unwrap();

@@ -203,7 +203,6 @@ impl Store {
 mod tests {
     use super::*;
 
-    /// A8: the ballast file required free space of twice the reserve, so a small disk had no ballast file.
     #[test]
     fn the_ballast_is_as_large_as_the_disk_allows() {
         let cases = [(0, 0), (800, 0), (802, 1), (1000, 100), (1200, 200), (1_000_000, 200), (u64::MAX, 200)];

@@ -193,7 +193,6 @@ mod tests {
     /// Second, applied and committed index.
     type Look = (u64, u64, u64);
 
-    /// R3, Odd: "97 more to apply" was the only sign of a copy that stands still.
     #[test]
     fn a_copy_that_lacks_entries_and_does_not_move_stands_still() {
         let start = now();

@@ -187,7 +187,7 @@ fn lasting_voters(configs: &[BTreeSet<u64>]) -> BTreeSet<RaftId> {
 mod tests {
     use super::*;
 
-    /// The status listed three voters while every decision still required the first voter.
+    /// The status must not list three voters while every decision still requires the first voter.
     #[test]
     fn a_voter_that_is_only_coming_is_not_counted() {
         let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();

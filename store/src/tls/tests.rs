@@ -97,7 +97,7 @@ fn a_certificate_needs_a_known_authority_and_a_valid_date() {
     }
 }
 
-/// A certificate that ended before its start made the daemon panic.
+/// A certificate that ends before its start must not make the daemon panic.
 #[test]
 fn a_certificate_with_a_wrong_byte_is_rejected() {
     let (authority, key) = (Authority::found(CLUSTER).unwrap(), key());

@@ -210,7 +210,7 @@ fn a_published_port_is_reached_and_shown() -> Result<()> {
     })
 }
 
-/// R5: the same project on two hosts, with containers of the same names, on an external network.
+/// The same project on two hosts, with containers of the same names, on an external network.
 #[test]
 fn a_compose_project_on_both_hosts() -> Result<()> {
     on_engines(&TWO, |cluster| {

@@ -1,4 +1,4 @@
-//! Containers that were once refused or stayed pending: many published ports, and short runs on a small network.
+//! Containers with many published ports, and short runs on a small network.
 
 use std::time::Duration;
 
@@ -17,7 +17,6 @@ fn last_index(cluster: &Cluster) -> Result<u64> {
     cluster.status(0)?["last_index"].as_u64().context("no index")
 }
 
-/// R1: a container that publishes 150 UDP ports stayed pending, and the log grew by 76 entries a second.
 #[test]
 fn a_container_with_many_published_ports_is_placed() -> Result<()> {
     on_engines(&TWO, |cluster| {
@@ -41,8 +40,6 @@ fn a_container_with_many_published_ports_is_placed() -> Result<()> {
     })
 }
 
-/// R10: in a loop of short containers on an empty /28, the 11th container was refused for 29 s. An address could not be
-/// used on a second host for a minute.
 #[test]
 fn short_containers_follow_each_other_on_a_small_network() -> Result<()> {
     on_engines(&TWO, |cluster| {

@@ -16,7 +16,6 @@ fn shown(cluster: &Cluster, host: usize, network: &str) -> Result<String> {
     cluster.engine(host).docker_args(&["network", "inspect", "-f", format, network])
 }
 
-/// Reports R4, R5 and R6.
 #[test]
 fn input_that_docker_accepts_appears_unchanged_on_all_hosts() -> Result<()> {
     on_engines(&TWO, |cluster| {
@@ -51,7 +50,7 @@ fn names_and_labels(cluster: &Cluster) -> Result<()> {
         ensure!(words.iter().all(|word| warnings.contains(word)), "{warnings}");
         Ok(())
     })?;
-    // An earlier version ignored the unknown option.
+    // An unknown option is rejected; the error names the option.
     let refused = cluster.engine(0).docker(&format!("{CREATE} --ipam-opt foo=bar odd"));
     ensure!(refused.is_err_and(|error| error.to_string().contains("foo")), "--ipam-opt foo=bar was accepted");
     Ok(())
@@ -75,7 +74,7 @@ fn projects_that_bring_their_network(cluster: &Cluster) -> Result<()> {
             let output = run(host, &["up", "-d"])?;
             ensure!(!output.contains("ecreat") && (!again || !output.contains("Creating")), "h{}: {output}", host + 1);
         }
-        // Compose removes the network as soon as the containers are gone: the network came back (R4).
+        // Compose removes the network as soon as the containers are gone. The network must not come back.
         run(1, &["down"])?;
         run(0, &["down"])?;
         for host in [0, 1] {

@@ -56,7 +56,7 @@ fn seeds_26_to_50_violate_nothing() {
     expect_no_violation(26..=50);
 }
 
-/// A deposed leader took a delayed answer for the answer to a later request, and confirmed a stale read.
+/// A deposed leader must not take a delayed answer for the answer to a later request.
 #[test]
 fn a_deposed_leader_confirms_no_read() {
     expect_no_violation(536..=536);
@@ -102,7 +102,7 @@ fn an_id_that_is_used_again_is_found() {
     expect_found(Bug::IdReused, &split);
 }
 
-/// R2: a voter with an old disk elected a leader that lacked acknowledged writes.
+/// A voter with an old disk can elect a leader that lacks acknowledged writes.
 #[test]
 fn a_vote_with_a_disk_that_went_back_is_found() {
     expect_found(Bug::VoteWithOldDisk, &LOST);

@@ -78,7 +78,7 @@ fn membership() {
     at(&state, &[1], |place| reports(&cluster(Some(place)), Level::Ok, "", &words));
     let stopped = |place: &ClusterPlace<'_>| cluster(Some(&ClusterPlace { stopped: Some("it was removed"), ..*place }));
     reports(&at(&state, &[1], stopped), Level::Failure, "", &["it was removed"]);
-    // R2: a node's data folder lacks entries that the node has confirmed.
+    // A node's data folder lacks entries that the node has confirmed.
     let apart = [("this data folder is older".to_owned(), "it enters again by itself".to_owned())];
     let older = |place: &ClusterPlace<'_>| cluster(Some(&ClusterPlace { apart: &apart, ..*place }));
     reports(&at(&state, &[1], older), Level::Failure, "", &["this data folder is older"]);
@@ -152,7 +152,6 @@ fn clocks() {
         (-500, Level::Ok, "node2"),
         (501, Level::Warning, "0.5 s ahead of this host's"),
         (-61_300, Level::Warning, "61.3 s behind this host's"),
-        // A9: with a very wrong clock, a node's writes failed without an explanation.
         (i64::MAX, Level::Failure, "rejects the other's certificate"),
     ];
     let state = state();
@@ -402,7 +401,7 @@ fn overlapping_routes() {
         let found = ask(&state, &mine(route(destination, device)));
         reports_only(&found, Level::Warning, "net7", &["node1", destination, device, "net7", "10.0.7.0/24"]);
     }
-    // Report "Odd": a cure that removes the route would break the bridge of a Docker network.
+    // A cure that removes the route would break the bridge of a Docker network.
     for (device, cure, not) in [
         ("br-0123456789ab", "docker network rm 0123456789ab", "ip route del"),
         ("docker0", "daemon.json", "ip route del"),
@@ -479,7 +478,7 @@ fn ways_to_other_nodes() {
     let silent = ask(&state, &[]);
     reports_only(&silent, Level::Warning, "node2", &["node2", "echo", &address.to_string()]);
     assert!(silent[0].cure.contains(&format!("ping -M do -s 1472 {address}")), "{silent:?}");
-    // Other checks report a node whose daemon does not answer, and a node that VXLAN packets do not reach (R8).
+    // Other checks report a node whose daemon does not answer, and a node that VXLAN packets do not reach.
     let (reached, nothing) = (Ok([OTHER].into()), Ok(PathSizes::from([(address, BTreeSet::new())])));
     let away = greet(Err("refused".to_owned()));
     assert_eq!(at(&state, &[1], |place| paths(place, &tested, &nothing, &reached, &away)), []);
@@ -533,7 +532,6 @@ fn passes_of_the_loop() {
     reports(&found[10], Level::Failure, "", &["2 more"]);
 }
 
-/// R1: `pontoon doctor` reported no problem, although the docker task failed 76 times a second.
 #[test]
 fn a_task_that_has_failed_for_long_is_a_failure() {
     let task = |name: &str, since: Option<u64>| TaskReport {

@@ -406,7 +406,6 @@ fn the_containers_of_a_network_are_reported() {
     assert_eq!(world.planned(seen, vec![]).steps, [EngineStep::Report(nobody)]);
 }
 
-/// R1: an engine's container list exceeded the maximum length, and the store rejected every report.
 #[test]
 fn more_containers_than_the_cluster_keeps_are_reported_up_to_the_bound() {
     let net = own("n1", "app");

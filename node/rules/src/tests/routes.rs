@@ -22,7 +22,6 @@ fn without_default(observed: &mut Observed, family: Family) {
     observed.objects.retain(|_, object| !matches!(object, Object::Route(route) if route.family == family));
 }
 
-/// A6: a second default route caused one "repair" per second, and no route was removed.
 #[test]
 fn a_default_route_of_the_containers_own_is_left_alone() {
     let own = [
@@ -39,7 +38,7 @@ fn a_default_route_of_the_containers_own_is_left_alone() {
     }
 }
 
-/// A6: the creation of a default route failed in an endless loop, with "File exists" or "Nexthop has invalid gateway".
+/// The kernel refuses a conflicting default route with "File exists".
 #[test]
 fn a_default_route_in_the_place_of_ours_is_replaced_on_our_interface_and_stays_on_another() {
     let (right4, right6) =
@@ -68,7 +67,6 @@ fn a_default_route_in_the_place_of_ours_is_replaced_on_our_interface_and_stays_o
     }
 }
 
-/// A6: the step that removes a route contains the observed metric and next hop.
 #[test]
 fn a_stale_route_is_removed_with_its_observed_metric_and_next_hop() {
     let steps = steps_with(|observed| {
@@ -78,7 +76,7 @@ fn a_stale_route_is_removed_with_its_observed_metric_and_next_hop() {
     assert_eq!(steps, ["remove default route via fd00:1:2:3::99 dev eth9 in /run/netns/c2 (metric 512)"]);
 }
 
-/// A6: `ip route flush dev eth1` also removes the route to the subnet. The default route requires this route.
+/// `ip route flush dev eth1` also removes the route to the subnet. The default route requires this route.
 #[test]
 fn the_route_to_a_subnet_is_made_before_the_default_route() {
     let steps = steps_with(|observed| {
@@ -99,7 +97,7 @@ fn the_route_to_a_subnet_is_made_before_the_default_route() {
     assert_eq!(steps, expected);
 }
 
-/// A3: the kernel has no IPv6 on an interface with an MTU below 1280.
+/// The kernel has no IPv6 on an interface with an MTU below 1280.
 #[test]
 fn below_an_mtu_of_1280_no_ipv6_is_asked_for() {
     let mut net = network(1, false, false);

@@ -154,8 +154,7 @@ mod tests {
     use super::*;
     use crate::member::journal::Journal;
 
-    /// R1: a container that needed more than 20 s to publish its ports lost its endpoint and did not start.
-    /// R3: a write was committed after the engine had received an error, and the lease stayed forever.
+    /// A container may need more than 20 s to publish its ports.
     #[test]
     fn a_container_that_starts_slowly_keeps_its_endpoint_until_the_engine_ends_it() {
         let dir = tempfile::tempdir().unwrap();

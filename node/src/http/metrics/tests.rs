@@ -153,7 +153,6 @@ fn a_leader_tells_all() {
     for (most, count) in [("0.001", 1), ("0.01", 3), ("+Inf", 4)] {
         has(&text, &[&format!("pontoon_wal_sync_seconds_bucket{{le=\"{most}\"}} {count}")]);
     }
-    // R1: repeated rejections of the same write went unnoticed.
     has(&text, &["pontoon_refused_writes_total{reason=\"NETWORK_NAME_TAKEN\"} 3"]);
     has(&text, &["pontoon_table_bytes{table=\"log\"} 4096"]);
     has(&text, &["pontoon_wal_entries_total 60", "pontoon_watchers 2", "pontoon_watch_events_total 9"]);

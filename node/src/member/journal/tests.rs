@@ -40,7 +40,7 @@ async fn journal_entries_survive_a_restart() {
     assert_eq!(reopened(&path), content);
 }
 
-/// After the report of a start without a majority and a crash, an old local state offered the used spare again.
+/// After a crash, an old local state can offer a spare whose use the node has already reported.
 #[tokio::test]
 async fn a_reported_use_is_not_repeated_on_an_old_state() {
     let dir = tempfile::tempdir().unwrap();
@@ -98,7 +98,6 @@ fn a_journal_that_makes_no_sense_is_refused_by_line() {
     assert!(error.contains("cannot read") && error.contains("write access"), "{error}");
 }
 
-/// A5: after the loss of a journal, endpoints were reused whose addresses may belong to another host.
 #[tokio::test]
 async fn a_lost_journal_gives_up_what_it_may_have_given_up() {
     let dir = tempfile::tempdir().unwrap();
@@ -110,7 +109,7 @@ async fn a_lost_journal_gives_up_what_it_may_have_given_up() {
     assert_eq!(reopened(&path).given_up, lost);
 }
 
-/// A8: opening a journal that needs no change must not write: the disk may be full.
+/// Opening a journal that needs no change must not write: the disk may be full.
 #[tokio::test]
 async fn a_journal_that_needs_no_change_is_left_alone() {
     use std::os::unix::fs::MetadataExt;
@@ -141,8 +140,7 @@ fn the_oldest_given_up_are_forgotten() {
     assert_eq!(content.latest.len(), MAX_GIVEN_UP);
 }
 
-/// Regression test (report R2): a journal was restored from an old copy. An outdated record in the journal then
-/// overwrote Docker's id of a running endpoint.
+/// An outdated record in a restored journal must not overwrite Docker's id of a running endpoint.
 #[tokio::test]
 async fn a_journal_that_went_back_does_not_bring_back_what_was_rebound() {
     let dir = tempfile::tempdir().unwrap();

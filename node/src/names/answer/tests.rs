@@ -299,7 +299,6 @@ fn malformed_queries_are_refused_or_dropped() {
     assert_eq!(failure(&longest).map(|bytes| bytes[3] & 0xf), Some(2));
 }
 
-/// The query was forwarded, and the client got no answer if the resolver was silent.
 #[test]
 fn a_name_that_points_into_the_header_is_malformed() {
     let message = [0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0xc0, 6, 0, 1, 0, 1];

@@ -1,4 +1,4 @@
-//! A step that the kernel always refuses or does not keep: the other steps succeed, and the loop stays quiet (A3, A6).
+//! A step that the kernel always refuses or does not keep: the other steps succeed, and the loop stays quiet.
 
 use std::io;
 
@@ -166,7 +166,6 @@ proptest! {
     }
 }
 
-/// A6: 240 counted repairs in two minutes, without any effect.
 #[test]
 fn a_step_without_effect_is_no_repair_and_is_tried_with_growing_pauses() {
     let mut passes = Passes::new(kernel(), small_state());
@@ -194,7 +193,6 @@ fn a_step_without_effect_is_no_repair_and_is_tried_with_growing_pauses() {
     assert_eq!((passes.repairs(), passes.core.status.failures.len()), (1, 0));
 }
 
-/// A6: a repair is counted only after a later pass has confirmed the result.
 #[test]
 fn a_repair_is_counted_once_it_is_seen() {
     let mut passes = Passes::new(kernel(), small_state());

@@ -380,7 +380,7 @@ fn an_engine_has_a_network_under_one_id() {
     world.refused(Command::CreateNetwork(wrong), Reason::InvalidName, &["engine"]);
 }
 
-/// Report A7: `DeleteEndpoint {}` ended an endpoint of `pontoon attach`, because both had an empty id.
+/// An endpoint of `pontoon attach` has an empty id. `DeleteEndpoint {}` must not end that endpoint.
 #[test]
 fn an_empty_id_of_an_engine_names_nothing() {
     let (mut world, web) = World::with_network();
@@ -391,7 +391,6 @@ fn an_empty_id_of_an_engine_names_nothing() {
     assert_eq!(world.state.network_of_engine(node, ""), None);
 }
 
-/// Report R5: a network looked different on hosts that had not created the network.
 #[test]
 fn a_network_is_kept_as_its_maker_wrote_it() {
     let (mut world, _) = World::with_network();

@@ -175,8 +175,7 @@ impl World {
     }
 }
 
-/// Report R10: on a small network with short-lived containers, the 11th start was rejected for 29 s. `--ip` could not
-/// move to another host for a minute.
+/// Short-lived containers on a small network need addresses before the cooling time ends.
 #[test]
 fn the_address_that_has_cooled_longest_is_given_once_every_node_knows_of_its_release() {
     let (mut world, _) = World::with_network();

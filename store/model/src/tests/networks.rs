@@ -249,7 +249,6 @@ fn a_network_in_use_stays() {
     world.refused(Command::RemoveNetwork { network: NetworkId(99) }, Reason::NetworkNotFound, &["99"]);
 }
 
-/// Report R4: Docker accepted a network, and a moment later the network was gone.
 #[test]
 fn names_and_labels_that_an_engine_takes_are_taken() {
     let (mut world, _) = World::with_network();

@@ -116,8 +116,8 @@ fn only_the_same_attempt_of_a_node_without_log_gets_the_old_answer() {
     assert_ne!(anew.raft_id, second.raft_id);
 }
 
-/// A voter-only node that was down is `Joining` until its next report. Its old join attempt gave out the old Raft id
-/// again, although the node had had a log.
+/// A voter-only node that was down is `Joining` until its next report. The node has had a log, so the old join attempt
+/// must not return the old Raft id.
 #[test]
 fn a_voter_only_node_that_was_down_does_not_repeat_its_join_attempt() {
     let mut world = World::founded();

@@ -64,7 +64,6 @@ fn each_host_counts_and_a_retry_does_not() {
     world.refused(with(7, 4), Reason::TokenUsedUp, &["n4", "0707070707070707", "2 hosts", "pontoon token create"]);
     // A retry of an admitted host needs no free use of the token.
     world.ok(with(7, 2));
-    // Report "Odd": a token for one host was "for 1 hosts".
     world.ok(Command::CreateToken(create(8, 1)));
     world.ok(with(8, 4));
     world.refused(with(8, 5), Reason::TokenUsedUp, &["it was for 1 host /"]);
@@ -229,7 +228,7 @@ fn a_cluster_stays_locked_until_that_is_taken_back() {
     assert!(!locked(world.ok(set(true))));
 }
 
-/// Regression test: the rotation created the new token, and then failed because the old token was already deleted.
+/// The rotation succeeds even if the old token is already deleted.
 #[test]
 fn a_token_that_ended_long_ago_is_rotated_all_the_same() {
     let mut world = closed();

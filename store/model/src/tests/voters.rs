@@ -304,7 +304,7 @@ fn those_who_do_not_vote_are_observers_once_there_are_many() {
             Some(Retire(RaftId(4))),
         ),
         (
-            // The third voter lost its vote, because its disk had gone back in time (simulation, seed 1558).
+            // The third voter loses its vote, because its disk has gone back in time.
             "two voters become one, because the demoted nodes get no vote",
             members([&[1, 2, 3, 4], &[1, 2], &[], &[1, 2, 3, 4]], 1).observers().voting(&[3, 4], Voting::Demoted),
             promote(&[1]),

@@ -117,7 +117,7 @@ fn holds_what_was_written() {
     assert_eq!(open(dir.path()).1, model(&writes));
 }
 
-/// A10: a disk that was slower than its log let the queue grow without a bound.
+/// The queue is bounded, even if the disk is slower than the log.
 #[tokio::test]
 async fn a_writer_waits_while_too_many_bytes_are_queued() {
     let backlog = WriteBacklog::default();
@@ -306,7 +306,7 @@ fn a_log_without_its_beginning_is_refused() {
     drop(wal);
     fs::remove_file(&segments(dir.path())[0]).unwrap();
     refused(dir.path());
-    // A5: the remaining segment contains only votes, so no entry index reveals the missing entries.
+    // The remaining segment contains only votes, so no entry index reveals the missing entries.
     let dir = TempDir::new().unwrap();
     let (wal, _) = open(dir.path());
     write(&wal, vec![entry(0), entry(1)]);

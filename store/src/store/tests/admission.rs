@@ -95,8 +95,8 @@ async fn a_request_without_connection_was_not_sent() {
     }
 }
 
-/// The deadline of a write passed while the last of many connections failed. The outcome was then reported as unknown,
-/// although no connection had succeeded.
+/// The deadline of a write passes while the last of many connections fails. No connection has succeeded, so the outcome
+/// is known.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_no_leader_can_have_got_is_not_unknown() {
     let mut daemons = three().await;

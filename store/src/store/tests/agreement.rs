@@ -53,7 +53,7 @@ async fn one_of_three_that_has_gone_astray_stops_and_the_others_go_on() {
         (one, other) = (other, one);
     }
     assert!(reason.contains(&format!("differs from the state of {one}, {other}")), "{reason}");
-    // Odd: the hint recommended a way that loses the node's containers.
+    // The hint recommends the way that keeps the node's containers.
     assert!(reason.contains(&format!("pontoon join TOKEN --replace {}", name(2))), "{reason}");
 }
 

@@ -54,9 +54,8 @@ async fn the_next_write_after_the_leaders_death_takes_about_a_second() {
     until("everybody is ready", || names() == 3).await;
 }
 
-/// A leader that was killed and restarted quickly continued in its old term. The leader had sent entries to a peer
-/// without writing the entries to its own disk. The leader then reused the indexes for other entries, and the states
-/// differed.
+/// A leader may send entries before writing the entries to its own disk. In the old term, a restarted leader would
+/// reuse the indexes for other entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_restarted_does_not_go_on_in_its_term() {
     for _ in 0..3 {

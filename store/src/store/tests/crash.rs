@@ -112,8 +112,8 @@ async fn a_member_that_is_killed_while_it_takes_a_snapshot_goes_on() {
     }
 }
 
-/// A leader with a slow disk was killed, and the state was ahead of the log. Raft purged the log up to the state,
-/// beyond every snapshot. The state is never synced, so a loss of the state would have lost all data.
+/// A killed leader with a slow disk can have a state that is ahead of the log. Raft purges the log up to the state. The
+/// state is never synced, so only a snapshot protects the data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_that_is_ahead_of_its_log_goes_into_a_snapshot() {
     let mut daemon = Daemon::start(1).await;

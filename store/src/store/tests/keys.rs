@@ -221,8 +221,7 @@ async fn a_silent_connection_holds_up_no_other() {
     hello(&new_key(), daemon.address, Duration::from_secs(2)).await.unwrap();
 }
 
-/// Connections last for months. A connection was kept although its certificate had been renewed. When the old
-/// certificate expired, the node was locked out.
+/// Connections last for months. A connection with the old certificate locks the node out when the certificate expires.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_is_made_anew_once_the_certificate_is_another() {
     let daemons = three().await;

@@ -135,7 +135,7 @@ async fn until_a_follower_hears(daemons: &[Daemon]) {
     until("a follower gets the heartbeats", || daemons.iter().filter_map(|daemon| daemon.slot.get()).any(hears)).await;
 }
 
-/// An observer kept its member after the member's election, so a leader answered the heartbeats of many observers.
+/// An observer's member may win an election. The leader must not answer the heartbeats of many observers.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_observer_moves_its_heartbeats_away_from_the_leader() {
     let mut daemons = three_and_an_observer().await;
@@ -267,7 +267,7 @@ async fn an_observer_that_knows_all_members_by_earlier_ids_finds_them() {
     assert_eq!(daemons[3].networks(), ["there"]);
 }
 
-/// An earlier version accepted an empty membership from a member. The observer then had no member to ask.
+/// With an empty membership, the observer would have no member to ask.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_observer_rejects_an_empty_membership() {
     let mut daemons = three_and_an_observer().await;
@@ -376,8 +376,7 @@ async fn an_observer_that_is_away_is_down_and_ready_when_it_is_back() {
     until("it is ready", || is(&daemons, NodeState::Ready)).await;
 }
 
-/// The health check of an observer reported that writes were impossible. Without a member, a watch said that the daemon
-/// was stopping.
+/// Without a member, a watch fails with `NoQuorum`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_observer_knows_whether_a_member_answers() {
     let mut daemons = three_and_an_observer().await;
@@ -392,7 +391,7 @@ async fn an_observer_knows_whether_a_member_answers() {
     assert_eq!(error.reason(), WatchReason::NoQuorum, "{error}");
 }
 
-/// The leader took such a learner for down, retired the learner, added the node again, and never stopped.
+/// Otherwise the leader would retire the learner and add the node again, in an endless loop.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_learner_is_not_down_while_it_opens_its_log() {
     let daemons = three_and_an_observer().await;

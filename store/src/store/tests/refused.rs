@@ -21,7 +21,7 @@ fn rejection(result: Result<Outcome, ProposeError>) -> Rejection {
     rejection
 }
 
-/// R1: each refused command was written to all disks as a log entry, and woke the task that had proposed the command.
+/// A log entry costs a write on every disk, and wakes the task that proposed the command.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_command_leaves_no_log_entry() {
     let daemons = three().await;

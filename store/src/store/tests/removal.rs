@@ -80,8 +80,8 @@ async fn a_removed_node_gets_no_more_data_on_open_connections() {
     leader.create("goes-on").await.unwrap();
 }
 
-/// In an earlier version, a removed node stopped as soon as another member refused its calls. The change of the
-/// membership still needed the vote of the removed node, so the cluster lost its majority for good.
+/// The change of the membership may need the vote of the removed node. Without that vote, the cluster loses its
+/// majority for good.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_node_stays_until_its_vote_was_taken() {
     let daemons = three().await;

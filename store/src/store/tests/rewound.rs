@@ -1,4 +1,4 @@
-//! R2: data folders that are reset to an earlier state.
+//! Data folders that are reset to an earlier state.
 
 use std::fs;
 use std::path::Path;
@@ -21,7 +21,6 @@ fn put_back(copied: &Path, dir: &Path) {
     copy(copied, dir);
 }
 
-/// R2 (a): a voter whose data folder was replaced by an older copy stayed behind for good, without any report.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_whose_folder_was_put_back_says_so_and_does_not_vote() {
     for reboot in [false, true] {
@@ -69,8 +68,8 @@ async fn a_voter_whose_folder_was_put_back_says_so_and_does_not_vote() {
     }
 }
 
-/// R2: an observer confirms no log entries, so an older copy of its data folder does no harm. The observer continues
-/// from the index of the copy.
+/// An observer confirms no log entries, so an older copy of its data folder does no harm. The observer continues from
+/// the index of the copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_observer_whose_copy_went_back_follows_again() {
     let mut daemons = super::observers::three_and_an_observer().await;
@@ -88,7 +87,7 @@ async fn an_observer_whose_copy_went_back_follows_again() {
     until("it takes its folder for the original again", || !daemons[3].store().may_be_older()).await;
 }
 
-/// A10: a log that had lost its last entries, and ended before the applied state, caused no report.
+/// The log ends before the applied state.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_has_lost_its_end_is_older_and_not_voted_from() {
     let mut daemons = three().await;

@@ -67,7 +67,7 @@ async fn a_snapshot_that_is_cut_off_again_and_again_goes_on_where_it_was() {
     assert!(cuts >= 4, "{cuts} connections were cut, for a snapshot of {size} bytes");
 }
 
-/// Only the number of entries limited the log, so that large entries could fill gigabytes of memory.
+/// With a limit only on the number of entries, large entries could fill gigabytes of memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_of_large_entries_is_shortened_early() {
     let daemon = Daemon::start(1).await;

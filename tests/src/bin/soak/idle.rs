@@ -43,7 +43,6 @@ fn growth<'a>(names: impl Iterator<Item = &'a str>, before: &[u64], after: &[u64
 mod tests {
     use super::*;
 
-    /// Report R1: an idle cluster wrote 76 log entries a second.
     #[test]
     fn log_growth_is_reported() {
         let names = || ["h1", "h2"].into_iter();

@@ -19,7 +19,6 @@ pub(super) fn host(known: &[(&str, &str, bool, bool)]) -> Vec<HostAddress> {
     known.iter().map(address).collect()
 }
 
-/// R9: after a change of its address, a host was advised to leave and join again. A single command would have sufficed.
 #[test]
 fn a_lost_address_is_named_with_the_command_that_cures_it() {
     let state = state();
@@ -51,7 +50,7 @@ fn a_lost_address_is_named_with_the_command_that_cures_it() {
     }
 }
 
-/// R9: a separate data address, and an advertise address behind address translation.
+/// A separate data address, and an advertise address behind address translation.
 #[test]
 fn each_of_two_addresses_has_its_own_command() {
     let mut state = state();
@@ -70,7 +69,6 @@ fn each_of_two_addresses_has_its_own_command() {
     assert_eq!(at(&state, &[1], |place| addresses(place, &known)), []);
 }
 
-/// R3, Odd: a node without contact to the cluster had neither a failure nor a warning.
 #[test]
 fn a_copy_that_stands_still_is_a_failure() {
     let state = state();
@@ -84,7 +82,6 @@ fn a_copy_that_stands_still_is_a_failure() {
     assert!(deaf.cure.contains("TCP port 7300") && deaf.cure.contains("pontoon node move"), "{deaf:?}");
 }
 
-/// Odd: MTU and route warnings were repeated for each network.
 #[test]
 fn a_finding_for_several_networks_is_reported_once() {
     let mut state = state();

@@ -4,7 +4,6 @@ use super::address::host;
 use super::*;
 use crate::probe;
 
-/// R8: an unreachable data address cut a node off without any warning.
 #[test]
 fn a_silent_data_address_is_named_with_the_command_that_cures_it() {
     let mut state = state();

@@ -123,8 +123,7 @@ fn a_network_of_another_cluster_is_not_taken_for_this_ones() {
     assert_eq!(world.planned(vec![unsaid], vec![]), EnginePlan::default());
 }
 
-/// R3: Docker 20.10 lists the endpoint of a container whose start has failed. The daemon treated the endpoint as
-/// attached: every attempt to place the endpoint failed, and the lease stayed pending.
+/// Docker 20.10 lists the endpoint of a container whose start has failed.
 #[test]
 fn a_container_that_does_not_run_is_not_attached() {
     let mut world = World::new();

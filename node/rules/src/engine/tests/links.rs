@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Report R6: a name of the cluster overruled a link of a container in Docker.
+/// A container's link in Docker takes precedence over a name of the cluster.
 #[test]
 fn links_are_known_by_endpoint() {
     let mut world = World::new();

@@ -36,7 +36,6 @@ fn fuzz_log_entry() {
     });
 }
 
-/// The state had another hash after a restart.
 #[test]
 fn a_certificate_without_an_authority_leaves_a_state_that_the_disk_can_hold() {
     let (mut state, entry) = steps().swap_remove(1);

@@ -299,8 +299,8 @@ fn a_state_is_the_sum_of_its_objects() {
     assert_eq!(object_hash(b"a", b"bc", false), StateHash(0xba78_16bf_8f01_cfea_4141_40de_5dae_2223));
 }
 
-/// Two versions of the daemon may have different texts for a rejection or for the audit log. During an upgrade, the
-/// members had different hashes, and the smaller group stopped.
+/// Two versions of the daemon may have different texts for a rejection or for the audit log. During an upgrade,
+/// different hashes would stop the smaller group of members.
 #[test]
 fn the_wording_of_a_text_does_not_change_the_hash() {
     let state = |level: u32, text: &str, reason: Reason| {

@@ -96,7 +96,7 @@ fn a_container_that_started_without_a_majority_keeps_a_recalled_spare() {
     assert_eq!(world.surplus(&network), 0);
 }
 
-/// The node proposed a spare after every check of its engine, and the cluster refused each proposal.
+/// Otherwise the node would propose a spare after every check of its engine, and the cluster would refuse each one.
 #[test]
 fn a_node_lacks_no_spare_when_the_upper_addresses_are_taken() {
     let (mut world, network) = World::with_network();
