@@ -98,13 +98,13 @@ fn a_failed_cleanup_is_finished_at_the_next_start() -> Result<()> {
         cluster.form()?;
         cluster.cli(0).run("network create n")?;
         let (container, _) = cluster.attached(0, "c1", "n")?;
-        // From now on the daemon finds no nft, and cannot inspect the host.
+        // From now on the daemon finds no nft, and cannot delete its table.
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().env = vec![("PATH".to_owned(), "/nowhere".to_owned())];
         cluster.daemon(0).up()?;
         let answer = cluster.cli(0).run("leave --force")?;
         ensure!(answer["warnings"].to_string().contains("next start"), "{answer}");
-        ensure!(container.interface("eth0")?.is_some(), "there is nothing to remove any more");
+        ensure!(is_clean(cluster, 0).is_err(), "there is nothing to remove any more");
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().env.clear();
         cluster.daemon(0).up()?;

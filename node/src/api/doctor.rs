@@ -24,13 +24,10 @@ use super::ping::ping;
 use super::status::{self, Answers};
 use super::warnings;
 use crate::daemon::Daemon;
-use crate::docker;
-use crate::host;
-use crate::kernel;
 use crate::member::Member;
-use crate::member::clock;
-use crate::member::place::with_place;
-use crate::member::{hosts, probe, switching, tunnels};
+use crate::member::cluster_view::with_place;
+use crate::member::monitors::{clock, hosts, probe, switching, tunnels};
+use crate::{docker, host, kernel};
 
 /// Diagnosis service of the admin API.
 #[derive(Debug)]

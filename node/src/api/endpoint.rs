@@ -12,7 +12,8 @@ use tonic::{Request, Response, Status};
 use super::access::origin;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
-use crate::member::attach::{self, Attachment, Selection};
+use crate::member::endpoints::attach;
+use crate::member::endpoints::attach::{Attachment, Selection};
 
 /// Endpoint service of the admin API.
 #[derive(Debug)]

@@ -40,9 +40,9 @@ fn members<'a>(
     status: &StoreStatus,
     nodes: impl IntoIterator<Item = &'a Node>,
 ) -> Vec<v1::Member> {
-    let (round_trips, mut unreached) = (own.probes.round_trips(), own.silent.unreached());
-    let tunnels = own.tunnels.latest().answered;
-    unreached.extend(own.tunnels.silent.unreached().difference(&tunnels));
+    let (round_trips, mut unreached) = (own.monitors.probes.round_trips(), own.monitors.silent.unreached());
+    let tunnels = own.monitors.tunnels.latest().answered;
+    unreached.extend(own.monitors.tunnels.silent.unreached().difference(&tunnels));
     let convert = |node: &Node| {
         let (mut member, outage) = (member(node, status), reach.outages.get(&node.id).copied());
         let runs = !reach.is_down(node) && outage.is_none();

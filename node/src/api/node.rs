@@ -8,15 +8,14 @@ use pontoon_store::model::command::{Command, Outcome};
 use tonic::{Request, Response, Status};
 
 use crate::api::access::origin;
-use crate::api::encryption;
-use crate::api::token;
-use crate::api::voting;
+use crate::api::{encryption, token, voting};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::lifecycle;
+use crate::member::monitors::tunnels;
+use crate::member::objects;
 use crate::member::read::ReadExtent;
 use crate::member::vote::VotingEnd;
-use crate::member::{objects, tunnels};
 
 /// Node service of the admin API.
 #[derive(Debug)]
@@ -46,7 +45,8 @@ impl NodeService for Nodes {
         let member = self.0.member()?;
         let freshness = member.read(request.read, ReadExtent::Endpoints).await;
         // The task board reports a test that fails.
-        let look = tunnels::test(&member, &self.0.config.names()).await.unwrap_or_else(|_| member.tunnels.latest());
+        let look =
+            tunnels::test(&member, &self.0.config.names()).await.unwrap_or_else(|_| member.monitors.tunnels.latest());
         let node = objects::find_node(&freshness.look(&member), &request.node)?.clone();
         let has_read = freshness.of(&freshness.look(&member)).linearizable;
         let contact = member.heard_leader(has_read);

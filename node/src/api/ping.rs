@@ -13,9 +13,10 @@ use super::doctor::blocking;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
-use crate::member::place::with_place;
+use crate::member::cluster_view::with_place;
+use crate::member::monitors::{hosts, probe};
 use crate::member::read::ReadExtent;
-use crate::member::{Member, hosts, objects, probe};
+use crate::member::{Member, objects};
 
 /// Number of packets whose round-trip time is measured.
 const PACKETS: usize = 3;

@@ -17,8 +17,9 @@ use tokio::time::timeout;
 use super::{encryption, warnings};
 use crate::api;
 use crate::daemon::Daemon;
+use crate::member::Member;
 use crate::member::leader::Contact;
-use crate::member::{Member, hosts, probe, tunnels};
+use crate::member::monitors::{hosts, probe, tunnels};
 
 /// Maximum time for the tests of the other nodes. The status then shows the results so far.
 const TEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -73,7 +74,7 @@ pub(super) async fn test_nodes(daemon: &Daemon, member: &Member) {
     let is_ready = |id: &_| member.store().state().nodes.get(id).is_some_and(|node| node.state == NodeState::Ready);
     let returned = hosts::test_all(member, member.outages().into_keys().filter(is_ready).collect());
     let silent_tunnels = async {
-        if member.tunnels.silent.unreached().iter().any(is_ready) {
+        if member.monitors.tunnels.silent.unreached().iter().any(is_ready) {
             let _ = tunnels::test(member, &names).await;
         }
     };
@@ -169,7 +170,7 @@ pub(super) fn data_paths(member: &Member, state: &State) -> Vec<v1::DataPath> {
 
 fn data_plane(member: &Member, state: &State, names: Names) -> v1::DataPlane {
     let status = member.reconciler.status().borrow().clone();
-    let (repairs, tunnels) = (member.repairs(), member.tunnels.latest());
+    let (repairs, tunnels) = (member.repairs(), member.monitors.tunnels.latest());
     let latest: Vec<&str> =
         [&status.last_drift, &repairs.latest].into_iter().map(String::as_str).filter(|text| !text.is_empty()).collect();
     v1::DataPlane {

@@ -19,7 +19,8 @@ use crate::daemon::Daemon;
 use crate::error::NOT_HEARD_HINT;
 use crate::kernel;
 use crate::lifecycle::{lock, renewal};
-use crate::member::{Member, clock, place, report, standing};
+use crate::member::monitors::{clock, report};
+use crate::member::{Member, cluster_view, rollback};
 use crate::reconcile::DataPlaneStatus;
 
 /// Maximum number of warnings about this host, or about silent nodes. Further warnings are only counted.
@@ -40,7 +41,7 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
     warnings.extend(standing_still(state, status));
     let addresses = doctor::of_addresses(&reach.place).into_iter();
     warnings.extend(addresses.map(|finding| format!("{}: {}", finding.evidence, finding.cure)));
-    let apart = standing::apart(state, status).into_iter();
+    let apart = rollback::apart(state, status).into_iter();
     warnings.extend(apart.map(|apart| format!("{}; {}", apart.evidence, apart.cure)));
     // Most daemons of a locked cluster lack the unlock key on purpose.
     warnings.extend(lock::warning(member, state).filter(|_| member.store().is_locked(state)));
@@ -81,8 +82,8 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     let mut warnings = limited(ready.filter_map(|node| reach.warning_about(node)), "nodes that do not answer");
     // A node whose daemon or host is silent anyway needs no firewall rule.
     let runs = |id: &NodeId| status.leader.is_some() && !reach.outages.contains_key(id);
-    let unreached = member.silent.unreached().into_iter().filter(runs).collect();
-    warnings.extend(limited(place::unreached(&reach.place, &unreached).into_iter(), "VXLAN paths"));
+    let unreached = member.monitors.silent.unreached().into_iter().filter(runs).collect();
+    warnings.extend(limited(cluster_view::unreached(&reach.place, &unreached).into_iter(), "VXLAN paths"));
     warnings.extend(encryption::own_warnings(member, state, runs));
     warnings.extend(renewal::warning(member.store().key().certified().as_ref(), wall_clock()));
     warnings.extend(lock::warning(member, state).filter(|_| !member.store().is_locked(state)));

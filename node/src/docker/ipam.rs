@@ -30,7 +30,8 @@ use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
-use crate::member::{Member, WRITE_DEADLINE, report};
+use crate::member::monitors::report;
+use crate::member::{Member, WRITE_DEADLINE};
 
 /// Option with the purpose of a requested address.
 const ADDRESS_TYPE: &str = "RequestAddressType";

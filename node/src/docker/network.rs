@@ -25,7 +25,8 @@ use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
 use crate::daemon::Daemon;
 use crate::engine::CLUSTER_TIMEOUT;
 use crate::error::DaemonError;
-use crate::member::{Member, WRITE_DEADLINE, attach};
+use crate::member::endpoints::attach;
+use crate::member::{Member, WRITE_DEADLINE};
 use crate::reconcile::PassReport;
 
 /// Maximum time to report a removed container to the cluster.

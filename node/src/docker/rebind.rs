@@ -11,8 +11,8 @@ use tracing::{error, info};
 
 use crate::engine::{CLUSTER_TIMEOUT, Silence, Starts};
 use crate::error::{DaemonError, ErrorKind};
-use crate::member::attach;
-use crate::member::own::has_id;
+use crate::member::endpoints::attach;
+use crate::member::endpoints::local::has_id;
 use crate::member::{Member, WRITE_DEADLINE};
 
 /// Calls `look` with the endpoints of this node's stopped containers.

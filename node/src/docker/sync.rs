@@ -31,7 +31,7 @@ use crate::backoff::Backoff;
 use crate::engine::EngineFacts;
 use crate::error::DaemonError;
 use crate::kernel;
-use crate::member::journal::JournalError;
+use crate::member::endpoints::journal::JournalError;
 use crate::member::{Member, WRITE_DEADLINE};
 use crate::names::Resolver;
 use orphans::Orphans;

@@ -26,7 +26,7 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::identity::{Credentials, DataDir, Membership};
 use crate::lifecycle::token;
-use crate::member::switching;
+use crate::member::monitors::switching;
 use crate::{docker, kernel};
 
 /// Timeout for the founding: one election with a single node, and one write.

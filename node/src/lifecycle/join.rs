@@ -19,8 +19,7 @@ use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::identity::{Credentials, Membership};
 use crate::member::Member;
-use crate::member::clock;
-use crate::member::{probe, switching};
+use crate::member::monitors::{clock, probe, switching};
 use crate::{docker, host};
 
 /// Timeout for one address. Then the next address is tried.

@@ -26,17 +26,15 @@ use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::background;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
-use crate::host;
 use crate::identity::witness::RuntimeRecord;
 use crate::identity::{DataDir, DataDirError, Membership};
 use crate::kernel::{self, Linux};
-use crate::member::journal::Journal;
-use crate::member::own::OwnEndpoints;
+use crate::member::endpoints::journal::Journal;
+use crate::member::endpoints::local::OwnEndpoints;
 use crate::member::{AtWork, Member};
-
+use crate::{background, host};
 use address::{data_address, first_advertise, parse_address};
 pub use copy::reset;
 pub use init::init;

@@ -11,8 +11,8 @@ use tracing::info;
 use super::{copy, data_address, exclusive, listening_port, parse_address};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
+use crate::member::monitors::probe;
 use crate::member::objects;
-use crate::member::probe;
 
 /// Changes this node's addresses in the cluster, after another member has reached the node at the new address.
 pub async fn move_to(

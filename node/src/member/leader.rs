@@ -10,8 +10,9 @@ use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::{MissingVoter, ProposeError, ReadError, StoreStatus};
 use tokio::time::timeout;
 
-use super::{Member, place, standing};
+use super::{Member, rollback};
 use crate::error::{DaemonError, UNKNOWN_OUTCOME_HINT};
+use crate::member::cluster_view;
 use crate::periodic::changed;
 
 /// Maximum time for the leader's answer. An election takes less, so the election is no failure, as for a write.
@@ -64,9 +65,9 @@ impl Member {
         let mut status = self.store.status();
         status.leader = status.leader.filter(|_| contact.answered);
         let (members, outages) = (&status.members.keys().copied().collect(), &self.outages());
-        let older = &standing::older(&status);
+        let older = &rollback::older(&status);
         let state = self.store.state();
-        let place = ClusterPlace { older, ..place::place(self, &state, &status) };
+        let place = ClusterPlace { older, ..cluster_view::place(self, &state, &status) };
         call(&Reach { place, members, missing: &contact.missing, outages }, &status)
     }
 

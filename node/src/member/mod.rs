@@ -1,22 +1,12 @@
 //! Cluster member of this daemon: the store, the reconcile loop and the other background tasks.
 
-pub mod attach;
-pub(crate) mod clock;
-pub(crate) mod hosts;
-pub mod journal;
+pub(crate) mod cluster_view;
+pub mod endpoints;
 pub(crate) mod leader;
+pub(crate) mod monitors;
 pub(crate) mod objects;
-pub(crate) mod own;
-pub(crate) mod path_mtu;
-pub(crate) mod place;
-pub(crate) mod probe;
 pub mod read;
-pub(crate) mod report;
-mod spare;
-pub(crate) mod standing;
-pub(crate) mod switching;
-pub(crate) mod tunnels;
-pub(crate) mod undone;
+pub(crate) mod rollback;
 pub(crate) mod vote;
 
 use std::collections::BTreeMap;
@@ -29,20 +19,21 @@ use parking_lot::Mutex;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{ClusterId, NodeId, RaftId};
-use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::{ReadError, Store};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+pub(crate) use self::endpoints::AtWork;
+use self::endpoints::local::{OwnEndpoints, View};
+use self::endpoints::reverted::UndoneChanges;
+pub use self::endpoints::{attach, journal};
+use self::monitors::clock::ClockComparison;
 use crate::error::DaemonError;
 use crate::identity::Membership;
 use crate::kernel::Linux;
 use crate::reconcile::Reconciler;
-use clock::ClockComparison;
-use own::{OwnEndpoints, View};
-use undone::UndoneChanges;
 
 /// Maximum time for a write. Less than the 5 s within which a request without quorum must be answered.
 pub(crate) const WRITE_DEADLINE: Duration = Duration::from_secs(4);
@@ -65,15 +56,7 @@ pub struct Member {
     repairs: Mutex<Repairs>,
     /// Changes that the engine accepted and the cluster refused later.
     pub(crate) undone: Arc<UndoneChanges>,
-    clocks: Mutex<ClockComparison>,
-    /// Outages of the other hosts.
-    hosts: hosts::Hosts,
-    /// Nodes without a reply to VXLAN probes.
-    pub(crate) silent: probe::SilentNodes,
-    /// Time and round-trip times of the latest VXLAN probes.
-    pub(crate) probes: probe::LatestRound,
-    /// Results of the tests of the tunnels.
-    pub(crate) tunnels: tunnels::TunnelHealth,
+    pub(crate) monitors: monitors::Monitors,
     stop: CancellationToken,
     background: Mutex<Option<Background>>,
 }
@@ -85,17 +68,6 @@ pub struct Repairs {
     pub counts: BTreeMap<&'static str, u64>,
     /// Description of the latest repair. Empty if there was none.
     pub latest: String,
-}
-
-/// Work on this node's endpoints. The work continues when the role of the node changes.
-#[derive(Debug, Clone)]
-pub(crate) struct AtWork {
-    /// Facts about this node's endpoints that the cluster's state does not have yet.
-    pub(crate) own: Arc<OwnEndpoints>,
-    /// Index of the latest state that was applied to the kernel. An older state must not be applied.
-    pub(crate) reached: LogIndex,
-    /// Changes that the engine accepted and the cluster refused later.
-    pub(crate) undone: Arc<UndoneChanges>,
 }
 
 /// Background tasks that end with the member.
@@ -131,11 +103,7 @@ impl Member {
             reclaimed: AtomicU64::new(0),
             repairs: Mutex::default(),
             undone,
-            clocks: Mutex::default(),
-            hosts: hosts::Hosts::default(),
-            silent: probe::SilentNodes::default(),
-            probes: probe::LatestRound::default(),
-            tunnels: tunnels::TunnelHealth::default(),
+            monitors: monitors::Monitors::default(),
             stop,
             background: Mutex::new(None),
         }
@@ -223,11 +191,11 @@ impl Member {
 
     /// Returns the clock comparison with the nodes that answered last time.
     pub(crate) fn clocks(&self) -> ClockComparison {
-        self.clocks.lock().clone()
+        self.monitors.clocks.lock().clone()
     }
 
     fn set_clocks(&self, clocks: ClockComparison) {
-        *self.clocks.lock() = clocks;
+        *self.monitors.clocks.lock() = clocks;
     }
 
     /// Writes through the leader. `origin` is the user who asked for the write.

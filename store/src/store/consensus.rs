@@ -1,14 +1,11 @@
 //! Raft on a member, as a part of the store.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
-use super::gate::Gate;
 use super::periodic::Periodic;
-use super::{END_STEP, Store, voting};
+use super::rollback::fence::Gate;
+use super::{END_STEP, Store};
 use crate::disk::wal::Wal;
 use crate::raft::node::RaftNode;
 use crate::rt::timeout;
@@ -19,12 +16,7 @@ pub(crate) struct Consensus {
     pub(super) wal: Arc<Wal>,
     /// Gate that admits or refuses the Raft calls of peers.
     pub(crate) gate: Gate,
-    /// Locked during a change of the membership.
-    pub(super) changing: tokio::sync::Mutex<()>,
-    /// Time for which the peers have not answered this leader.
-    pub(super) silence: Mutex<voting::Silence>,
-    /// Number of voters that this member has replaced as the leader.
-    pub(super) replaced: AtomicU64,
+    pub(super) membership: super::membership::Reconfiguration,
 }
 
 impl Consensus {

@@ -2,32 +2,19 @@
 //!
 //! Each operation has its own error type, in the file of the operation.
 
-mod agreement;
-mod certify;
+mod auth;
 mod consensus;
-mod disk_space;
-mod forward;
-mod gate;
-mod hearing;
-mod heartbeat;
-mod known;
-mod members;
-mod observe;
-mod only_vote;
+mod force_new_cluster;
+mod health;
+mod membership;
+mod observer;
 mod open;
 mod periodic;
-mod propose;
-mod reached;
 mod read;
-mod refound;
-mod replica;
-mod settled;
-mod standing;
-mod status;
+mod rollback;
 #[cfg(test)]
 mod tests;
-mod voting;
-mod window;
+mod write;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,12 +22,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use pontoon_proto::v1;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
@@ -56,41 +41,43 @@ use crate::model::voters::MAX_MEMBERS;
 use crate::raft::channel::Channels;
 use crate::raft::convert;
 use crate::raft::guard::StateGuard;
+
 #[cfg(feature = "sim")]
 use crate::raft::probe::Probe;
 use crate::raft::settings::Timing;
 use crate::raft::state_machine::SharedState;
 use crate::raft::status::RaftStatus;
 use crate::raft::types::{Peer, StoredMembership};
-use crate::rt::{Instant, JoinHandle, timeout, watch};
+use crate::rt::{JoinHandle, timeout, watch};
 use crate::tasks::TaskBoard;
 use crate::thread_safe::ThreadSafe;
-use crate::tls::{HeldKey, NodeKey, PublicKey};
+use crate::tls::{HeldKey, NodeKey};
 
-pub(crate) use agreement::hash_out;
-pub use certify::CertifyError;
+pub use self::auth::certify::CertifyError;
+pub(crate) use self::health::consistency::hash_out;
+pub use self::health::disk_space::DiskSpace;
+pub use self::health::disk_space::Level;
+pub use self::health::stall::Standstill;
+pub use self::health::status::MemberStatus;
+pub use self::health::status::StoreStatus;
+pub use self::membership::handover::HandOverError;
+pub use self::membership::quorum::NeededError;
+pub use self::membership::quorum::Outlook;
+pub use self::membership::reachability::ReachError;
+pub use self::membership::tasks::ExpelError;
+pub(crate) use self::observer::follow::Coming;
+use self::observer::follow::Observing;
+use self::observer::heartbeat::Heartbeats;
+pub use self::rollback::fence::Standing;
+pub use self::write::propose::MissingVoter;
+pub use self::write::propose::ProposeError;
+pub(crate) use self::write::propose::Proposed;
+pub(crate) use self::write::propose::was_not_sent;
+pub use self::write::sequence::Requests;
 pub(crate) use consensus::Consensus;
-pub(crate) use disk_space::DiskSpaceWatch;
-pub use disk_space::{DiskSpace, Level};
-use forward::Forwarder;
-pub use gate::Standing;
-use hearing::Hearing;
-pub use hearing::Standstill;
-use heartbeat::Heartbeats;
-pub use members::ExpelError;
-pub(crate) use observe::Coming;
-use observe::Observing;
-pub use only_vote::HandOverError;
 pub(crate) use open::LOG_FOLDER;
 pub use open::OpenError;
-pub use propose::{MissingVoter, ProposeError};
-pub(crate) use propose::{Proposed, was_not_sent};
-pub use reached::ReachError;
 pub use read::ReadError;
-use settled::Settled;
-pub use status::{MemberStatus, StoreStatus};
-pub use voting::{NeededError, Outlook};
-pub use window::Requests;
 
 /// Callback for a failed write to the log, with the reason. Called once. The callback should end the process, because
 /// the contents of the disk are unknown then.
@@ -174,24 +161,18 @@ struct Inner {
     options: StoreOptions,
     part: Part,
     shared: Arc<SharedState>,
-    disk_space: DiskSpaceWatch,
+    health: health::Health,
     channels: Channels,
-    forwarder: Forwarder,
+    writes: write::Writes,
     heartbeats: Heartbeats,
-    settled: Settled,
-    hearing: Hearing,
     role: watch::Sender<Option<NextRole>>,
     /// Cancelled when the background tasks must end.
     ending: CancellationToken,
     /// Cancelled when Raft has ended.
     ended: CancellationToken,
     tasks: tokio::sync::Mutex<Vec<JoinHandle<()>>>,
-    /// Keys of members that are newer than the local state, as reported by known members.
-    vouched: Mutex<BTreeMap<RaftId, PublicKey>>,
-    /// True once a member that is newer than the local state has called.
-    called_by_newer: AtomicBool,
-    /// Members that have called with an outdated data folder, by Raft id, and the time of the latest call.
-    rewound: Mutex<BTreeMap<u64, Instant>>,
+    vouched: auth::VouchedKeys,
+    rollbacks: rollback::Rollbacks,
 }
 
 /// New role of a node, which takes effect when the node's store is opened again.

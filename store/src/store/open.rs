@@ -3,24 +3,23 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use pontoon_proto::v1;
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
+use super::auth::VouchedKeys;
 use super::consensus::{Consensus, LogLimit};
-use super::forward::Forwarder;
-use super::gate::{self, Gate, Standing};
-use super::heartbeat::Heartbeats;
+use super::health::{Health, consistency, disk_space, stall};
+use super::membership::{Reconfiguration, tasks};
+use super::observer::heartbeat::Heartbeats;
 use super::periodic::repeat;
-use super::settled::Settled;
-use super::standing;
-use super::{DiskSpaceWatch, Hearing, Inner, Part, Store, StoreOptions, agreement, disk_space, hearing, members};
-use crate::codec;
+use super::rollback::fence::{Gate, Standing};
+use super::rollback::{Rollbacks, detection, fence};
+use super::write::Writes;
+use super::{Inner, Part, Store, StoreOptions};
 use crate::disk::marker;
 use crate::disk::snapshot::{SnapshotDir, SnapshotError, SnapshotFile};
 use crate::disk::state::{StateDb, StateError, StateMeta};
@@ -35,8 +34,8 @@ use crate::raft::node::{RaftNode, Storage};
 use crate::raft::settings::RaftSettings;
 use crate::raft::state_machine::{SharedState, StateMachine};
 use crate::raft::types::{SnapshotMeta, index_of};
-use crate::rt;
 use crate::thread_safe::ThreadSafe;
+use crate::{codec, rt};
 
 /// Name of the log's folder.
 pub(crate) const LOG_FOLDER: &str = "log";
@@ -138,17 +137,15 @@ impl Store {
                 raft: raft.map_err(|error| OpenError::raft(&error))?,
                 wal,
                 gate,
-                changing: tokio::sync::Mutex::default(),
-                silence: Mutex::default(),
-                replaced: AtomicU64::new(0),
+                membership: Reconfiguration::default(),
             };
             let store = Self::of(Part::Member(Box::new(consensus)), shared, channels, options);
-            let mut tasks = members::spawn(&store);
+            let mut tasks = tasks::spawn(&store);
             tasks.extend([
-                agreement::spawn(&store),
-                hearing::spawn(&store),
+                consistency::spawn(&store),
+                stall::spawn(&store),
                 disk_space::spawn(&store),
-                standing::spawn(&store),
+                detection::spawn(&store),
                 repeat(&store, LogLimit),
             ]);
             *store.0.tasks.lock().await = tasks;
@@ -161,16 +158,13 @@ impl Store {
         Self(Arc::new(ThreadSafe::new(Inner {
             part,
             shared,
-            disk_space: DiskSpaceWatch::default(),
+            health: Health::new(),
             channels,
-            forwarder: Forwarder::default(),
+            writes: Writes::default(),
             heartbeats: Heartbeats::default(),
-            settled: Settled::default(),
-            hearing: Hearing::new(),
             role: rt::watch::channel(None).0,
-            vouched: Mutex::default(),
-            called_by_newer: AtomicBool::new(false),
-            rewound: Mutex::default(),
+            vouched: VouchedKeys::default(),
+            rollbacks: Rollbacks::default(),
             ending: CancellationToken::new(),
             ended: CancellationToken::new(),
             tasks: tokio::sync::Mutex::default(),
@@ -180,7 +174,7 @@ impl Store {
 }
 
 fn open_disk(options: &StoreOptions) -> Result<OpenedFolder, OpenError> {
-    let mark = agreement::mark_of(&options.dir).map_err(|error| OpenError::disk("data folder")(error.into()))?;
+    let mark = consistency::mark_of(&options.dir).map_err(|error| OpenError::disk("data folder")(error.into()))?;
     if let Some(reason) = mark {
         return Err(OpenError::Differs { reason });
     }
@@ -229,8 +223,8 @@ fn open_disk(options: &StoreOptions) -> Result<OpenedFolder, OpenError> {
 /// Returns the member's right to take part. With a sound data folder, also starts to record the member's confirmations.
 fn standing_of(options: &StoreOptions, confirmations: &Confirmations, is_new: bool) -> Result<Standing, OpenError> {
     let failed = |error: std::io::Error| OpenError::disk("data folder")(error.into());
-    gate::load_seen(&options.dir, confirmations);
-    let standing = gate::at_start(options, confirmations, is_new).map_err(failed)?;
+    fence::load_seen(&options.dir, confirmations);
+    let standing = fence::at_start(options, confirmations, is_new).map_err(failed)?;
     if standing == Standing::Sound {
         marker::mark(&options.dir);
         confirmations.begin_recording();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Store;
-use super::members::upgrade;
+use super::membership::tasks::upgrade;
 use crate::rt::{self, JoinHandle, now, sleep_until};
 
 /// Minimum pause between two runs of a task in an idle cluster. The end of the idle mode ends the longer pause.

@@ -7,7 +7,7 @@ use pontoon_proto::v1;
 use thiserror::Error;
 
 use super::Store;
-use super::propose::{MissingVoter, list};
+use super::write::propose::{MissingVoter, list};
 use crate::model::log_index::LogIndex;
 use crate::model::voters;
 use crate::rt::{now, sleep, timeout_at};

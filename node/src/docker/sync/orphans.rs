@@ -12,8 +12,8 @@ use tracing::info;
 
 use super::{EngineSync, SyncError, input, propose};
 use crate::backoff::Backoff;
-use crate::member::attach;
-use crate::member::own::OwnEndpoints;
+use crate::member::endpoints::attach;
+use crate::member::endpoints::local::OwnEndpoints;
 
 /// Time before an orphan is removed: the engine may still be creating or removing the object.
 const ORPHAN_GRACE: Duration = Duration::from_secs(20);
@@ -152,7 +152,7 @@ mod tests {
     use pontoon_store::model::id::{EndpointId, Epoch};
 
     use super::*;
-    use crate::member::journal::Journal;
+    use crate::member::endpoints::journal::Journal;
 
     /// A container may need more than 20 s to publish its ports.
     #[test]

@@ -1,13 +1,12 @@
 //! Errors for a newcomer that is not admitted.
 
+use tokio::io::AsyncReadExt;
 use tonic::Code;
 
-use tokio::io::AsyncReadExt;
-
-use super::super::propose::was_not_sent;
 use super::*;
 use crate::AdmitError;
 use crate::raft::channel::Channels;
+use crate::store::write::propose::was_not_sent;
 
 /// Maximum time for any answer of the daemon.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -115,7 +114,7 @@ async fn a_write_that_no_leader_can_have_got_is_not_unknown() {
         }
     });
     // A write on an old connection, whose end has not arrived yet, is rightly unknown.
-    daemons[last].store().0.forwarder.close();
+    daemons[last].store().0.writes.forwarder.close();
     daemons[last].store().0.channels.close();
     let error = daemons[last].create("never").await.unwrap_err();
     assert!(matches!(&error, ProposeError::NoQuorum { missing } if missing.len() == 2), "{error:?}");

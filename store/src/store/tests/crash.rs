@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::process::{Child, Stdio};
+use std::sync::Mutex;
 
 use super::*;
-use crate::disk::wal::Wal;
-use crate::disk::wal::{Identity, WalOptions, Write};
+use crate::disk::wal::{Identity, Wal, WalOptions, Write};
 
 /// Number of moments at which the test kills the member during the installation of a snapshot.
 const MOMENTS: u32 = 12;

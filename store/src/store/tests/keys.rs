@@ -4,12 +4,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use super::super::propose::was_not_sent;
 use super::*;
 use crate::AdmitError;
 use crate::model::encryption::ReportTunnel;
 use crate::model::fixtures::tunnel;
 use crate::raft::channel::Purpose;
+use crate::store::write::propose::was_not_sent;
 
 fn channels(me: RaftId, key: &NodeKey) -> Channels {
     Channels::new(CLUSTER, me, key.clone())

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pontoon_proto::{JoinToken, Secret};
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;

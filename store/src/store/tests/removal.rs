@@ -87,7 +87,7 @@ async fn a_removed_node_stays_until_its_vote_was_taken() {
     let daemons = three().await;
     let first = leader(&daemons);
     let (leader, other) = (daemons[first].store(), daemons[(first + 1) % 3].store());
-    let changing = leader.in_raft().unwrap().changing.lock().await;
+    let changing = leader.in_raft().unwrap().membership.changing.lock().await;
     leader.propose(Command::RemoveNode { node: other.node(), force: true }, PATIENCE).await.unwrap();
     let mut client = other.channels().peer(leader.id().0, &daemons[first].peer()).unwrap();
     let answer = client.read_index(other.channels().request(leader.id().0, v1::ReadIndexRequest {})).await;

@@ -22,7 +22,7 @@ use crate::daemon::Daemon;
 /// Time for which the start of a container waits for the cluster. Most faults last longer.
 const START_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The journals of all nodes, which survive every crash (node/src/member/journal.rs).
+/// The journals of all nodes, which survive every crash (node/src/member/endpoints/journal.rs).
 #[derive(Debug, Default)]
 pub(super) struct Journals {
     given_up: GivenUp,

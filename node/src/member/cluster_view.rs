@@ -1,0 +1,44 @@
+//! View of the cluster from one member, for diagnoses.
+
+use std::collections::BTreeSet;
+
+use pontoon_rules::doctor::{self, ClusterPlace, Finding};
+use pontoon_store::StoreStatus;
+use pontoon_store::model::id::NodeId;
+use pontoon_store::model::state::State;
+
+use super::{Member, rollback};
+use crate::host;
+
+/// Calls a function with a member's view of the cluster.
+pub(crate) fn with_place<T>(member: &Member, call: impl FnOnce(&ClusterPlace<'_>) -> T) -> T {
+    let status = member.store().status();
+    let state = member.store().state();
+    let apart = rollback::apart(&state, &status).into_iter().map(|apart| (apart.evidence, apart.cure));
+    let apart: Vec<(String, String)> = apart.collect();
+    call(&ClusterPlace { apart: &apart, ..place(member, &state, &status) })
+}
+
+/// Returns a member's view of the cluster, without [`ClusterPlace::apart`].
+pub(crate) fn place<'a>(member: &Member, state: &'a State, status: &'a StoreStatus) -> ClusterPlace<'a> {
+    ClusterPlace {
+        state,
+        cluster: member.cluster(),
+        me: member.node(),
+        voters: &status.voters,
+        leader: status.leader,
+        stopped: status.stopped.as_deref(),
+        standstill: status.standstill.as_ref(),
+        apart: &[],
+        older: &status.rewound,
+    }
+}
+
+/// Returns a warning for each node without a reply to VXLAN probes.
+pub(crate) fn unreached(place: &ClusterPlace<'_>, silent: &BTreeSet<NodeId>) -> Vec<String> {
+    if silent.is_empty() {
+        return Vec::new();
+    }
+    let host = host::interface_addresses().unwrap_or_default();
+    doctor::unreached(place, silent, &host).into_iter().map(Finding::warning_text).collect()
+}

@@ -1,0 +1,25 @@
+//! Endpoints of this node: their beginning and end, and what this node knows about them ahead of the cluster.
+
+pub mod attach;
+pub mod journal;
+pub(crate) mod local;
+pub(crate) mod reverted;
+mod spare;
+
+use std::sync::Arc;
+
+use pontoon_store::model::log_index::LogIndex;
+
+use self::local::OwnEndpoints;
+use self::reverted::UndoneChanges;
+
+/// Work on this node's endpoints. The work continues when the role of the node changes.
+#[derive(Debug, Clone)]
+pub(crate) struct AtWork {
+    /// Facts about this node's endpoints that the cluster's state does not have yet.
+    pub(crate) own: Arc<OwnEndpoints>,
+    /// Index of the latest state that was applied to the kernel. An older state must not be applied.
+    pub(crate) reached: LogIndex,
+    /// Changes that the engine accepted and the cluster refused later.
+    pub(crate) undone: Arc<UndoneChanges>,
+}

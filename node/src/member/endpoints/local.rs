@@ -1,0 +1,465 @@
+//! Facts about this node's endpoints that the cluster's state does not have yet.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_rules::engine::GivenUp;
+use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
+use pontoon_store::model::object::{Endpoint, Sandbox};
+use pontoon_store::model::state::State;
+use pontoon_store::{StateGuard, Store};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::journal::Journal;
+use crate::error::{DaemonError, ErrorKind};
+use crate::reconcile::PendingPass;
+
+/// Time for which ended endpoints of the engine are remembered. Later, the sync loop still removes such endpoints, but
+/// only after a grace period.
+const ENDED_RETENTION: Duration = Duration::from_secs(3600);
+/// Time for which the result of a pass counts as current. After that, the interface may have been removed.
+const PASS_AGE: Duration = Duration::from_secs(1);
+
+/// Facts about this node's endpoints that the cluster's state does not have yet. Survives a change of the node's role.
+#[derive(Debug)]
+pub(crate) struct OwnEndpoints {
+    /// Facts that survive a restart of the daemon.
+    pub(crate) journal: Arc<Journal>,
+    facts: Mutex<Facts>,
+    /// Wakes the collector when an attach or an ending is over.
+    left: Notify,
+    /// Wakes the name service when the engine places an endpoint, or removes an endpoint from its namespace.
+    placed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Facts {
+    /// Networks and namespaces of the running attach requests. A pending endpoint of this node without an entry here is
+    /// unfinished: the daemon was killed, or the answer to a write was lost.
+    attaching: BTreeSet<(NetworkId, String)>,
+    /// Endpoints to end, from detaches and failed attaches. The reconcile loop removes their interfaces. An entry stays
+    /// until the cluster has confirmed the end.
+    ending: BTreeMap<EndpointId, Ending>,
+    /// Passes that make the interfaces of new engine endpoints, with the request time.
+    making: BTreeMap<EndpointId, (PendingPass, Instant)>,
+    /// Files of the network namespaces in which the engine places endpoints. An entry stays until the cluster's state
+    /// has the placement.
+    joined: BTreeMap<EndpointId, String>,
+    /// Engine ids of endpoints whose containers the engine is about to start.
+    starting: BTreeSet<String>,
+    /// Engine ids of endpoints that the engine has ended, or whose creation failed, with the time.
+    ended: BTreeMap<String, Instant>,
+}
+
+/// Endpoint that is to be ended.
+#[derive(Debug, Clone, Copy)]
+struct Ending {
+    epoch: Epoch,
+    /// True if the request returned before the endpoint had ended. The collector then ends the endpoint.
+    left: bool,
+}
+
+impl OwnEndpoints {
+    /// Creates the facts from the journal of the previous run.
+    pub(crate) fn new(journal: Arc<Journal>) -> Self {
+        Self { journal, facts: Mutex::default(), left: Notify::new(), placed: Notify::new() }
+    }
+
+    /// Returns the cluster's state with the facts about this node's endpoints.
+    pub(crate) fn view<'a>(&self, store: &'a Store) -> View<'a> {
+        // Read the endings before the state. Otherwise an endpoint that ends in between would appear as running.
+        let (ending, given_up) = (self.ending(), self.journal.given_up());
+        let (state, rebound) = with_rebound(store.state(), self.journal.rebound());
+        View { state, rebound, ending, given_up, vanished: BTreeMap::new() }
+    }
+
+    /// Returns the ended endpoints that the cluster's state still has as running, like [`View::ended`]. Creates a
+    /// [`View`] only if necessary.
+    pub(crate) fn ended(&self, store: &Store) -> BTreeSet<EndpointId> {
+        if self.facts.lock().ending.is_empty() { BTreeSet::new() } else { self.view(store).ended() }
+    }
+
+    /// Begins to attach a namespace to a network.
+    ///
+    /// # Errors
+    ///
+    /// Another request is attaching the same namespace.
+    pub(crate) fn begin_attaching(&self, network: NetworkId, sandbox: &Sandbox) -> Result<Attaching<'_>, DaemonError> {
+        let key = (network, sandbox.key.clone());
+        if !self.facts.lock().attaching.insert(key.clone()) {
+            let message = format!("another request is attaching {} to this network", sandbox.netns);
+            return Err(DaemonError::new(
+                ErrorKind::AttachInProgress,
+                message,
+                "wait for the end of the other request",
+            ));
+        }
+        Ok(Attaching { own: self, key })
+    }
+
+    /// Returns whether a request is attaching the endpoint's namespace, or the endpoint has not ended completely.
+    pub(crate) fn is_in_work(&self, endpoint: &Endpoint) -> bool {
+        let facts = self.facts.lock();
+        let is_attaching = |sandbox: &Sandbox| facts.attaching.contains(&(endpoint.network, sandbox.key.clone()));
+        endpoint.sandbox().is_some_and(is_attaching) || facts.ending.contains_key(&endpoint.id)
+    }
+
+    /// Begins to end endpoints, given with their epochs.
+    pub(crate) fn begin_ending<'a>(&'a self, endpoints: &'a [(EndpointId, Epoch)]) -> EndingGuard<'a> {
+        let endings = endpoints.iter().map(|(id, epoch)| (*id, Ending { epoch: *epoch, left: false }));
+        self.facts.lock().ending.extend(endings);
+        EndingGuard { own: self, endpoints }
+    }
+
+    /// Returns the endpoints that are being ended, with their epochs. The interface of such an endpoint must be removed
+    /// before the lease is released.
+    pub(crate) fn ending(&self) -> BTreeMap<EndpointId, Epoch> {
+        self.facts.lock().ending.iter().map(|(id, ending)| (*id, ending.epoch)).collect()
+    }
+
+    /// Removes the endpoint from the list of endpoints to end. Keeps the entry while `view` still has the endpoint as
+    /// running, because the local state can be outdated.
+    pub(crate) fn has_ended(&self, endpoint: EndpointId, view: &View<'_>) {
+        let mut facts = self.facts.lock();
+        if facts.ending.get(&endpoint).is_some_and(|ending| !view.must_end(endpoint, ending.epoch)) {
+            facts.ending.remove(&endpoint);
+        }
+    }
+
+    /// Returns whether the collector has to end this endpoint.
+    pub(crate) fn is_left(&self, endpoint: EndpointId, epoch: Epoch) -> bool {
+        self.facts.lock().ending.get(&endpoint).is_some_and(|ending| ending.left && ending.epoch == epoch)
+    }
+
+    /// Returns the endpoints that the collector has to end, with their epochs. Removes the entries of endpoints that
+    /// have ended.
+    pub(crate) fn left_over(&self, view: &View<'_>) -> Vec<(EndpointId, Epoch)> {
+        let ending = &mut self.facts.lock().ending;
+        ending.retain(|id, ending| !ending.left || view.must_end(*id, ending.epoch));
+        ending.iter().filter(|(_, ending)| ending.left).map(|(id, ending)| (*id, ending.epoch)).collect()
+    }
+
+    /// Waits until an attach or an ending is over. Returns at once if that has happened since the last call.
+    pub(crate) async fn left(&self) {
+        self.left.notified().await;
+    }
+
+    /// Records that a pass makes the interface of an endpoint.
+    pub(crate) fn makes_interface(&self, endpoint: EndpointId, pass: PendingPass) {
+        let making = &mut self.facts.lock().making;
+        making.retain(|_, (_, since)| since.elapsed() < PASS_AGE);
+        making.insert(endpoint, (pass, Instant::now()));
+    }
+
+    /// Takes the pass that makes the interface of an endpoint. Returns `None` without a pass, or if the pass is older
+    /// than [`PASS_AGE`].
+    pub(crate) fn take_pass(&self, endpoint: EndpointId) -> Option<PendingPass> {
+        let (pass, since) = self.facts.lock().making.remove(&endpoint)?;
+        (since.elapsed() < PASS_AGE).then_some(pass)
+    }
+
+    /// Records that the engine has connected a container to an endpoint, and starts the container next. `netns` is the
+    /// file of the container's namespace.
+    pub(crate) fn joins(&self, endpoint: EndpointId, engine_id: &str, netns: String) {
+        let mut facts = self.facts.lock();
+        facts.starting.insert(engine_id.to_owned());
+        if !netns.is_empty() {
+            facts.joined.insert(endpoint, netns);
+            self.placed.notify_one();
+        }
+    }
+
+    /// Records that the engine has removed an endpoint from its namespace.
+    pub(crate) fn leaves(&self, endpoint: EndpointId) {
+        self.facts.lock().joined.remove(&endpoint);
+        self.placed.notify_one();
+    }
+
+    /// Returns the namespaces of endpoints whose placement the cluster does not know yet.
+    pub(crate) fn joined(&self, view: &View<'_>) -> BTreeMap<EndpointId, String> {
+        let is_known = |endpoint: &Endpoint, netns: &str| {
+            endpoint.is_up() && endpoint.sandbox().is_some_and(|sandbox| sandbox.netns == netns)
+        };
+        let joined = &mut self.facts.lock().joined;
+        joined.retain(|id, netns| view.endpoints.get(id).is_some_and(|endpoint| !is_known(endpoint, netns)));
+        joined.clone()
+    }
+
+    /// Waits until the engine places an endpoint, or removes an endpoint from its namespace. Returns at once if that
+    /// has happened since the last call.
+    pub(crate) async fn placed(&self) {
+        self.placed.notified().await;
+    }
+
+    /// Returns whether the engine is about to start the container of an endpoint, or has started the container.
+    pub(crate) fn is_starting(&self, engine_id: &str) -> bool {
+        self.facts.lock().starting.contains(engine_id)
+    }
+
+    /// Clears the starting containers, because a restarted engine no longer starts them.
+    pub(crate) fn forget_starting(&self) {
+        self.facts.lock().starting.clear();
+    }
+
+    /// Begins the creation of an endpoint for an engine.
+    pub(crate) fn begin_creating(&self, engine_id: &str) -> Creating<'_> {
+        self.facts.lock().ended.remove(engine_id);
+        Creating { own: self, engine_id: engine_id.to_owned(), created: false }
+    }
+
+    /// Records that the engine no longer has an endpoint of this id.
+    pub(crate) fn ended_in_engine(&self, engine_id: &str) {
+        let mut facts = self.facts.lock();
+        facts.starting.remove(engine_id);
+        facts.ended.retain(|_, since| since.elapsed() < ENDED_RETENTION);
+        facts.ended.insert(engine_id.to_owned(), Instant::now());
+    }
+
+    /// Returns whether the engine has ended the endpoint with this id, or has received an error for its creation. The
+    /// cluster may still create the endpoint, because a write can succeed after this error.
+    pub(crate) fn has_ended_in_engine(&self, engine_id: &str) -> bool {
+        self.facts.lock().ended.contains_key(engine_id)
+    }
+}
+
+/// Guard for a namespace that is being attached.
+pub(crate) struct Attaching<'a> {
+    own: &'a OwnEndpoints,
+    key: (NetworkId, String),
+}
+
+impl Drop for Attaching<'_> {
+    fn drop(&mut self) {
+        self.own.facts.lock().attaching.remove(&self.key);
+        self.own.left.notify_one();
+    }
+}
+
+/// Guard for endpoints that are being ended. On drop, unfinished endpoints are left to the collector.
+pub(crate) struct EndingGuard<'a> {
+    own: &'a OwnEndpoints,
+    endpoints: &'a [(EndpointId, Epoch)],
+}
+
+impl Drop for EndingGuard<'_> {
+    fn drop(&mut self) {
+        let mut facts = self.own.facts.lock();
+        for (id, _) in self.endpoints {
+            if let Some(ending) = facts.ending.get_mut(id) {
+                ending.left = true;
+                self.own.left.notify_one();
+            }
+        }
+    }
+}
+
+/// Guard for an endpoint that is being created for an engine. If the guard is dropped without a call of
+/// [`Self::created`], the endpoint counts as ended in the engine.
+pub(crate) struct Creating<'a> {
+    own: &'a OwnEndpoints,
+    engine_id: String,
+    created: bool,
+}
+
+impl Creating<'_> {
+    /// Completes the creation: the engine gets a positive answer.
+    pub(crate) fn created(mut self) {
+        self.created = true;
+    }
+}
+
+impl Drop for Creating<'_> {
+    fn drop(&mut self) {
+        if !self.created {
+            self.own.ended_in_engine(&self.engine_id);
+        }
+    }
+}
+
+/// The cluster's state with the facts about this node's endpoints.
+pub(crate) struct View<'a> {
+    state: ViewState<'a>,
+    /// Rebound endpoints that the cluster does not know yet. The state in this view has them.
+    rebound: BTreeSet<EndpointId>,
+    ending: BTreeMap<EndpointId, Epoch>,
+    given_up: Arc<GivenUp>,
+    /// Namespaces that are gone, by endpoint.
+    vanished: BTreeMap<EndpointId, String>,
+}
+
+enum ViewState<'a> {
+    /// The cluster's state, without changes.
+    Shared(StateGuard<'a>),
+    /// A copy with rebound endpoints.
+    Own(Box<State>),
+}
+
+impl Deref for View<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        match &self.state {
+            ViewState::Shared(state) => state,
+            ViewState::Own(state) => state,
+        }
+    }
+}
+
+impl View<'_> {
+    /// Adds the endpoints whose namespaces are gone.
+    pub(crate) fn without(self, vanished: BTreeMap<EndpointId, String>) -> Self {
+        Self { vanished, ..self }
+    }
+
+    /// Returns whether an endpoint is rebound and the cluster does not know the change yet.
+    pub(crate) fn is_rebound(&self, endpoint: EndpointId) -> bool {
+        self.rebound.contains(&endpoint)
+    }
+
+    /// Returns whether an endpoint still needs to be ended: the epoch is unchanged, and the endpoint is up and not
+    /// rebound.
+    fn must_end(&self, id: EndpointId, epoch: Epoch) -> bool {
+        let known = self.endpoints.get(&id);
+        known.is_some_and(|endpoint| endpoint.epoch == epoch && endpoint.is_up()) && !self.is_rebound(id)
+    }
+
+    /// Returns the ended endpoints that the cluster's state still has as running.
+    pub(crate) fn ended(&self) -> BTreeSet<EndpointId> {
+        self.ending.iter().filter(|(id, epoch)| self.must_end(**id, **epoch)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the endpoints whose containers have stopped, although the cluster's state has them as running: ended
+    /// endpoints, and endpoints that were up when the host went down.
+    pub(crate) fn stopped(&self) -> BTreeSet<EndpointId> {
+        let is_placed = |id: &EndpointId, key: &str| self.endpoints.get(id).is_some_and(|e| e.is_in(key));
+        let gone = self.vanished.iter().filter(|(id, key)| is_placed(id, key)).map(|(id, _)| *id);
+        self.ended().into_iter().chain(gone).collect()
+    }
+
+    /// Returns the endpoints that the cluster may have ended at this node's request. The value of each entry is the
+    /// endpoint's latest epoch in such a request.
+    pub(crate) fn given_up(&self) -> &GivenUp {
+        &self.given_up
+    }
+}
+
+/// Adds rebound endpoints to a state. Returns the ids of those that the cluster does not know yet.
+fn with_rebound(state: StateGuard<'_>, rebound: BTreeMap<EndpointId, String>) -> (ViewState<'_>, BTreeSet<EndpointId>) {
+    let mut unknown = BTreeSet::new();
+    if rebound.is_empty() {
+        return (ViewState::Shared(state), unknown);
+    }
+    let mut own = state.clone();
+    for (id, engine_id) in rebound {
+        if let Some(endpoint) = own.endpoints.get_mut(&id).filter(|endpoint| !has_id(endpoint, &engine_id)) {
+            *endpoint = endpoint.clone().rebound(engine_id);
+            unknown.insert(id);
+        }
+    }
+    own.reindex();
+    (ViewState::Own(Box::new(own)), unknown)
+}
+
+/// Returns whether the cluster knows this engine id for the endpoint.
+pub(crate) fn has_id(endpoint: &Endpoint, engine_id: &str) -> bool {
+    endpoint.engine_id.as_deref() == Some(engine_id) && endpoint.is_up()
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_store::model::object::EndpointState;
+
+    use super::*;
+
+    fn own() -> (tempfile::TempDir, OwnEndpoints) {
+        let dir = tempfile::tempdir().unwrap();
+        let journal = Journal::open(&dir.path().join("journal")).unwrap();
+        (dir, OwnEndpoints::new(Arc::new(journal)))
+    }
+
+    /// Returns a view of a state with these endpoints, of which some are rebound.
+    fn view(endpoints: &[Endpoint], rebound: &[EndpointId]) -> View<'static> {
+        let mut state = State::default();
+        state.endpoints.extend(endpoints.iter().map(|endpoint| (endpoint.id, endpoint.clone())));
+        View {
+            state: ViewState::Own(Box::new(state)),
+            rebound: rebound.iter().copied().collect(),
+            ending: BTreeMap::new(),
+            given_up: Arc::default(),
+            vanished: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn an_abandoned_endpoint_removal_is_left_to_the_collector() {
+        let (_dir, own) = own();
+        let endpoint = pontoon_rules::fixtures::small_state().endpoints[&EndpointId(11)].clone();
+        let both = [(endpoint.id, endpoint.epoch), (EndpointId(12), Epoch(12))];
+        let view = view(std::slice::from_ref(&endpoint), &[]);
+        let guard = own.begin_ending(&both);
+        assert_eq!(own.ending(), both.into());
+        assert!(own.is_in_work(&endpoint) && own.left_over(&view).is_empty());
+        drop(guard);
+        // The state lacks the second endpoint.
+        assert_eq!(own.left_over(&view), both[..1]);
+        assert_eq!(own.ending(), both[..1].iter().copied().collect());
+        // A new request takes over the ending and completes it.
+        let guard = own.begin_ending(&both[..1]);
+        assert!(own.left_over(&view).is_empty());
+        own.has_ended(endpoint.id, &view);
+        assert_eq!(own.ending(), both[..1].iter().copied().collect(), "the state is older than the answer");
+        own.has_ended(endpoint.id, &self::view(&[], &[]));
+        drop(guard);
+        assert!(own.left_over(&view).is_empty() && !own.is_in_work(&endpoint));
+    }
+
+    #[test]
+    fn an_endpoint_that_was_taken_into_use_again_is_not_ended() {
+        let (_dir, own) = own();
+        let endpoint = pontoon_rules::fixtures::small_state().endpoints[&EndpointId(11)].clone();
+        let ended = [(endpoint.id, endpoint.epoch)];
+        let left = |endpoint: Option<Endpoint>, rebound: &[EndpointId]| {
+            drop(own.begin_ending(&ended));
+            let left = own.left_over(&view(&Vec::from_iter(endpoint), rebound));
+            assert_eq!(own.is_left(ended[0].0, ended[0].1), !left.is_empty());
+            left
+        };
+        assert_eq!(left(Some(endpoint.clone()), &[]), ended);
+        assert_eq!(left(Some(endpoint.clone()), &[endpoint.id]), []);
+        assert_eq!(left(Some(Endpoint { epoch: Epoch(endpoint.epoch.0 + 1), ..endpoint.clone() }), &[]), []);
+        assert_eq!(left(Some(Endpoint { state: EndpointState::Stopped, ..endpoint }), &[]), []);
+        assert_eq!(left(None, &[]), []);
+    }
+
+    #[test]
+    fn a_view_has_the_endpoints_whose_containers_have_stopped() {
+        let endpoints = pontoon_rules::fixtures::small_state().endpoints;
+        let endpoint = &endpoints[&EndpointId(11)];
+        let view = View { ending: [(endpoint.id, endpoint.epoch)].into(), ..view(std::slice::from_ref(endpoint), &[]) };
+        assert_eq!((view.ended(), view.stopped()), ([endpoint.id].into(), [endpoint.id].into()));
+        let view = View { ending: [(endpoint.id, Epoch(endpoint.epoch.0 + 1))].into(), ..view };
+        assert_eq!((view.ended(), view.stopped()), (BTreeSet::new(), BTreeSet::new()));
+        let view = view.without([(endpoint.id, endpoint.sandbox().unwrap().key.clone())].into());
+        assert_eq!((view.ended(), view.stopped()), (BTreeSet::new(), [endpoint.id].into()));
+        let view = view.without([(endpoint.id, "another namespace".to_owned())].into());
+        assert_eq!(view.stopped(), BTreeSet::new());
+    }
+
+    /// A write may be committed after the engine has received an error. The lease must still end.
+    #[test]
+    fn an_endpoint_that_the_engine_was_refused_is_known_to_have_ended() {
+        let (_dir, own) = own();
+        let creating = own.begin_creating("e1");
+        assert!(!own.has_ended_in_engine("e1"), "it is being made");
+        drop(creating);
+        assert!(own.has_ended_in_engine("e1"));
+        own.begin_creating("e1").created();
+        assert!(!own.has_ended_in_engine("e1"));
+        own.ended_in_engine("e1");
+        assert!(own.has_ended_in_engine("e1") && !own.has_ended_in_engine("e2"));
+    }
+}

@@ -1,0 +1,94 @@
+//! Creates this node's spares and gives them back, and recalls the spares whose addresses a container requests.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use pontoon_store::model::admin::Origin;
+use pontoon_store::model::command::{Command, Outcome};
+use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
+use pontoon_store::model::rejection::Reason;
+use pontoon_store::model::spare::MAX_SPARES;
+use tokio::time::{Instant, sleep};
+
+use crate::error::DaemonError;
+use crate::member::Member;
+
+/// Maximum time to wait for another node to give a spare back. A node that works needs some 20 ms.
+const RECALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before another request for the address of a recalled spare.
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+
+impl Member {
+    /// Creates the spares that this node lacks on a network.
+    pub(crate) async fn create_spares(&self, network: NetworkId) -> Result<(), DaemonError> {
+        let lacks_one = || {
+            let state = self.store().state();
+            state.networks.get(&network).is_some_and(|network| state.lacks_spare(network, self.node()))
+        };
+        for _ in (0..MAX_SPARES).take_while(|_| lacks_one()) {
+            match self.propose(Command::CreateSpare { network, node: self.node() }, None).await {
+                Ok(_) => {}
+                Err(error) if error.is_unanswered() => return Err(error),
+                // The node has enough spares, or can have none. Containers start without a spare too.
+                Err(_) => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Proposes a command that requests addresses of a network, like [`Self::propose_until`]. If a spare has one of the
+    /// addresses, recalls the spare and tries again.
+    pub(crate) async fn propose_with_addresses(
+        &self,
+        end: Instant,
+        (network, addresses): (NetworkId, &[IpAddr]),
+        command: Command,
+        origin: Option<&Origin>,
+    ) -> Result<Outcome, DaemonError> {
+        let mut recalled_until = None;
+        loop {
+            let answer = self.propose_until(end, command.clone(), origin).await;
+            if !answer.as_ref().is_err_and(|error| error.is(Reason::AddressTaken)) {
+                return answer;
+            }
+            match recalled_until {
+                None if self.recall(end, network, addresses).await => {
+                    recalled_until = Some(Instant::now() + RECALL_TIMEOUT);
+                }
+                Some(until) if Instant::now() < until => sleep(RETRY_DELAY).await,
+                _ => return answer,
+            }
+        }
+    }
+
+    /// Removes a spare or a stopped endpoint of this node. Succeeds if the endpoint has already ended.
+    pub(crate) async fn give_back(
+        &self,
+        end: Instant,
+        (endpoint, epoch): (EndpointId, Epoch),
+        origin: Option<&Origin>,
+    ) -> Result<(), DaemonError> {
+        // Write to the journal first: after the removal, another endpoint may get the address.
+        self.own.journal.give_up(endpoint, epoch).await?;
+        match self.propose_until(end, Command::RemoveEndpoint { endpoint, epoch }, origin).await {
+            Err(error) if !error.is_over() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Recalls the spares with these addresses. Returns whether there were any.
+    async fn recall(&self, end: Instant, network: NetworkId, addresses: &[IpAddr]) -> bool {
+        let mut found = false;
+        for &address in addresses {
+            let recalled = self.propose_until(end, Command::RecallSpare { network, address }, None).await;
+            let Ok(Outcome::Endpoint(spare)) = recalled else { continue };
+            found = true;
+            // The sync loop ends recalled spares, but only while the engine runs. After a failure here, the caller gets
+            // the refusal of the address.
+            if spare.node == self.node() {
+                let _ = self.give_back(end, (spare.id, spare.epoch), None).await;
+            }
+        }
+        found
+    }
+}

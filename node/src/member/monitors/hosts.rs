@@ -1,0 +1,211 @@
+//! Tells a dead host from a dead daemon. The kernel of a living host answers a connection to the peer port, or an echo
+//! request. The tests need no majority.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use nix::sys::socket::{setsockopt, sockopt};
+use parking_lot::Mutex;
+use pontoon_rules::hosts::{MAX_TESTS, Outage, Outages, Suspicion, suspects};
+use pontoon_store::model::id::NodeId;
+use pontoon_store::model::object::{Node, NodeState};
+use pontoon_store::rt::sleep_until;
+use pontoon_store::{Cadence, PublicKey};
+use tokio::io::{AsyncWriteExt, copy, sink};
+use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::info;
+
+use crate::kernel;
+use crate::member::Member;
+
+/// Interval of the rounds of tests.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Maximum time for a connection. The kernel repeats the first packet after a second.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Time without a connection after which the echo requests begin. Their tries take a second.
+const ECHO_DELAY: Duration = Duration::from_millis(500);
+/// Maximum time for an answer of a daemon.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of unanswered keepalive probes, a second apart, after which a connection ends.
+const KEEPALIVE_PROBES: u32 = 2;
+
+/// Results of the latest tests.
+#[derive(Debug, Default)]
+pub(crate) struct Hosts(Mutex<Found>);
+
+#[derive(Debug, Default)]
+struct Found {
+    outages: Outages,
+    /// Nodes with [`Outage::HostDown`].
+    dead: Arc<BTreeSet<NodeId>>,
+}
+
+impl Hosts {
+    /// Records the result of a test. Returns true if the result is new.
+    fn note(&self, node: NodeId, outage: Option<Outage>) -> bool {
+        let mut found = self.0.lock();
+        let before = match outage {
+            Some(outage) => found.outages.insert(node, outage),
+            None => found.outages.remove(&node),
+        };
+        if before != outage {
+            let dead = found.outages.iter().filter(|(_, outage)| **outage == Outage::HostDown);
+            found.dead = Arc::new(dead.map(|(id, _)| *id).collect());
+        }
+        before != outage
+    }
+}
+
+impl Member {
+    /// Returns the nodes whose host answers nothing. The host of a dead or hung daemon is not among them.
+    pub(crate) fn dead_hosts(&self) -> Arc<BTreeSet<NodeId>> {
+        self.monitors.hosts.0.lock().dead.clone()
+    }
+
+    /// Returns the nodes whose daemon did not answer the latest test, with the reasons.
+    pub(crate) fn outages(&self) -> Outages {
+        self.monitors.hosts.0.lock().outages.clone()
+    }
+}
+
+/// Tests the suspect hosts until the member stops.
+pub(crate) async fn run(member: Arc<Member>) {
+    member.unless_stopped(rounds(&member)).await;
+}
+
+async fn rounds(member: &Member) {
+    let (me, mut testing, mut tests) = (member.node(), BTreeSet::new(), FuturesUnordered::new());
+    // A daemon that has just started cannot have heard a leader yet.
+    let (mut last, mut has_leader) = (me, true);
+    let (mut leader, mut former_leader) = (None, None);
+    loop {
+        let outages = member.outages();
+        let chosen = {
+            let state = member.store().state();
+            for removed in outages.keys().filter(|id| !state.nodes.contains_key(id)) {
+                member.monitors.hosts.note(*removed, None);
+            }
+            suspects(&state, &Suspicion { me, has_leader, former_leader, outages: &outages, testing: &testing, last })
+        };
+        for node in chosen {
+            testing.insert(node);
+            last = node;
+            tests.push(async move {
+                // Further connections would fill the queue of a hung daemon, and its kernel would stop answering.
+                if let Some(mut waiting) = test(member, node).await {
+                    closed(&mut waiting).await;
+                }
+                node
+            });
+        }
+        let mut pause = pin!(sleep_until(Cadence::default().after(PERIOD)));
+        loop {
+            tokio::select! {
+                () = &mut pause => break,
+                Some(node) = tests.next() => drop(testing.remove(&node)),
+            }
+        }
+        let before = std::mem::replace(&mut leader, member.store().live_leader());
+        (has_leader, former_leader) = (leader.is_some(), before.filter(|_| before != leader));
+    }
+}
+
+/// Tests these nodes at once, unless their outage is known. Takes two seconds at most.
+pub(crate) async fn test_new(member: &Member, nodes: impl IntoIterator<Item = NodeId>) {
+    let known = member.outages();
+    test_all(member, nodes.into_iter().filter(|id| *id != member.node() && !known.contains_key(id)).collect()).await;
+}
+
+/// Tests the first [`MAX_TESTS`] of these nodes at once. Takes two seconds at most.
+pub(crate) async fn test_all(member: &Member, nodes: Vec<NodeId>) {
+    let tests: Vec<_> = nodes.into_iter().take(MAX_TESTS).map(|id| test(member, id)).collect();
+    let _ = timeout(2 * ANSWER_TIMEOUT, join_all(tests)).await;
+}
+
+/// Tests a node, and records the result. Returns the connection that a hung daemon has not taken yet.
+async fn test(member: &Member, id: NodeId) -> Option<TcpStream> {
+    let Node { name, advertise, public_key, behind_nat, state, .. } = member.store().state().nodes.get(&id)?.clone();
+    let (outage, waiting) = if behind_nat {
+        // Only the tunnel reaches such a host. The kernel answers there.
+        let is_dead = state == NodeState::Down && member.monitors.tunnels.silent.unreached().contains(&id);
+        (is_dead.then_some(Outage::HostDown), None)
+    } else {
+        match connect(advertise).await {
+            Ok(mut stream) => match timeout(ANSWER_TIMEOUT, closed(&mut stream)).await {
+                Ok(()) => (identify(member, id, advertise, public_key).await, None),
+                Err(_) => (Some(Outage::DaemonHung), Some(stream)),
+            },
+            Err(outage) => (outage, None),
+        }
+    };
+    if member.monitors.hosts.note(id, outage) {
+        info!(node = name, ?outage, "the test of a host has a new result");
+    }
+    waiting
+}
+
+/// Opens a connection that sends nothing. A daemon closes such a connection at once. The error is `None` if this host
+/// cannot make the test.
+async fn connect(address: SocketAddr) -> Result<TcpStream, Option<Outage>> {
+    use ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, NetworkDown, NetworkUnreachable, TimedOut};
+    let echo = AbortOnDropHandle::new(tokio::spawn(answers_echo(address.ip())));
+    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    match connected.map_or(Err(TimedOut), |connected| connected.map_err(|error| error.kind())) {
+        Ok(mut stream) => {
+            keep_alive(&stream).map_err(|_| None)?;
+            // After an error, the next read ends at once.
+            let _ = stream.shutdown().await;
+            Ok(stream)
+        }
+        Err(ConnectionRefused | ConnectionReset) => Err(Some(Outage::DaemonDown)),
+        Err(TimedOut | HostUnreachable | NetworkUnreachable | NetworkDown) => {
+            Err(Some(if echo.await.unwrap_or(false) { Outage::PortBlocked } else { Outage::HostDown }))
+        }
+        Err(_) => Err(None),
+    }
+}
+
+/// Makes the connection end within seconds after the death of the other host.
+fn keep_alive(stream: &TcpStream) -> io::Result<()> {
+    setsockopt(stream, sockopt::TcpKeepIdle, &1)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &1)?;
+    setsockopt(stream, sockopt::TcpKeepCount, &KEEPALIVE_PROBES)?;
+    Ok(setsockopt(stream, sockopt::KeepAlive, &true)?)
+}
+
+/// Waits until the daemon closes the connection, or its host no longer answers.
+async fn closed(stream: &mut TcpStream) {
+    // The next test finds the reason of an error.
+    let _ = copy(stream, &mut sink()).await;
+}
+
+async fn answers_echo(to: IpAddr) -> bool {
+    sleep(ECHO_DELAY).await;
+    let from = if to.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+    let answered = spawn_blocking(move || kernel::answered(from, &[(to, [0].into())].into())).await;
+    matches!(answered, Ok(Ok(sizes)) if sizes.values().any(|sizes| !sizes.is_empty()))
+}
+
+/// Asks the daemon at a node's address for its identity. Returns `None` if the node's own daemon answers.
+async fn identify(member: &Member, node: NodeId, address: SocketAddr, key: PublicKey) -> Option<Outage> {
+    let Ok(daemon) = pontoon_store::hello(member.store().key(), address, ANSWER_TIMEOUT).await else {
+        return Some(Outage::DaemonHung);
+    };
+    match daemon.cluster {
+        Some(cluster) if cluster == member.cluster() && daemon.node == node => None,
+        Some(_) => Some(Outage::OtherNode),
+        // A daemon answers before it has opened its store.
+        None if daemon.public_key == key => Some(Outage::DaemonDown),
+        None => Some(Outage::DataLost),
+    }
+}

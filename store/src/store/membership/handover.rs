@@ -1,0 +1,158 @@
+//! Handover of the only vote, before the host of the only voter shuts down (docs/decisions/failover.md).
+//!
+//! The handover is an ordinary change of the membership, so a crash at any moment is safe. In the middle of the change,
+//! the cluster needs both nodes. The change therefore begins only after the successor has shown that it works.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use pontoon_proto::v1;
+use thiserror::Error;
+
+use super::quorum;
+use crate::model::id::RaftId;
+use crate::model::log_index::LogIndex;
+use crate::model::object::NodeState;
+use crate::model::voters;
+use crate::raft::channel::Purpose;
+use crate::raft::convert;
+use crate::raft::status::RaftStatus;
+use crate::raft::types::{LeaderId, Peer, Vote};
+use crate::rt::{now, sleep, timeout, timeout_at};
+use crate::store::{Consensus, HAND_OVER_TIMEOUT, Store};
+
+/// Maximum time for the search for a successor. A node that has just started needs up to two seconds to take part.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for the search and the change of the membership together.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time for the answers of a possible successor.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between two checks of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Reason why the only voter has not handed over its vote.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum HandOverError {
+    /// No other node is ready to vote. This node is still the only voter.
+    #[error(
+        "this node keeps the only vote, because no other node that may vote answers and has the whole log: the \
+         cluster rejects changes until this node is back"
+    )]
+    NoSuccessor,
+    /// The change of the membership has begun, and its outcome is unknown.
+    #[error(
+        "the handover of the only vote to {successor} is not complete: the cluster may reject changes until both \
+         nodes run"
+    )]
+    Unfinished {
+        /// Name of the successor.
+        successor: String,
+    },
+}
+
+impl Store {
+    /// Returns whether the cluster has other nodes, and this member alone is its set of voters, or one of the two sets
+    /// during a change.
+    pub fn has_only_vote(&self) -> bool {
+        let alone = BTreeSet::from([self.id().0]);
+        !self.observes() && self.membership().get_joint_config().contains(&alone) && self.state().nodes.len() > 1
+    }
+
+    /// Makes another node the only voter and the leader, if this member [has the only vote](Self::has_only_vote).
+    /// Returns the name of that node, or `None` if there is no vote to hand over. Takes milliseconds, and six seconds at
+    /// most.
+    ///
+    /// After a handover, this member receives no more entries: the caller must shut the store down.
+    ///
+    /// # Errors
+    ///
+    /// See [`HandOverError`].
+    pub fn hand_over_vote(&self) -> BoxFuture<'_, Result<Option<String>, HandOverError>> {
+        Box::pin(async move {
+            let Some(consensus) = self.consensus() else { return Ok(None) };
+            let begun = now();
+            let search = async {
+                let Some(changing) = self.lead_alone(consensus).await else { return Ok(None) };
+                let index = consensus.raft.write_blank().await.ok_or(HandOverError::NoSuccessor)?;
+                Ok(Some((changing, self.ready_successor(index).await)))
+            };
+            let found = timeout_at(begun + SEARCH_TIMEOUT, search).await.unwrap_or(Err(HandOverError::NoSuccessor));
+            let Some((changing, (successor, peer))) = found? else { return Ok(None) };
+            let name = quorum::name(&self.state(), successor);
+            let voters = BTreeSet::from([successor.0]);
+            // The committed membership shows the outcome.
+            let _ = timeout_at(begun + CHANGE_TIMEOUT, consensus.raft.replace_voters(voters)).await;
+            let is_done = |status: &RaftStatus| status.committed_membership.voter_ids().eq([successor.0]);
+            if !matches!(timeout_at(begun + CHANGE_TIMEOUT, consensus.raft.wait_until(is_done)).await, Ok(Some(_))) {
+                return Err(HandOverError::Unfinished { successor: name });
+            }
+            // A leader gives the vote back to a promoted node that answers. The next leader must not hear this node.
+            consensus.gate.close();
+            drop(changing);
+            // If the transfer fails, the successor elects itself after the end of this daemon.
+            let _ = timeout(HAND_OVER_TIMEOUT, self.transfer_to(consensus, successor, &peer)).await;
+            Ok(Some(name))
+        })
+    }
+
+    /// Waits until this member leads as the only voter, and locks the membership. Returns `None` if this member does
+    /// not have the only vote.
+    async fn lead_alone<'a>(&self, consensus: &'a Consensus) -> Option<tokio::sync::MutexGuard<'a, ()>> {
+        while self.has_only_vote() {
+            let changing = consensus.membership.changing.lock().await;
+            let status = self.raft_status();
+            if status.membership.voter_ids().eq([self.id().0]) {
+                match status.leader {
+                    // A leader that has lost its vote to this member still leads.
+                    Some(leader) if leader != self.id().0 => consensus.raft.elect().await,
+                    Some(_) if *status.membership.log_id() <= status.applied => return Some(changing),
+                    _ => {}
+                }
+            }
+            drop(changing);
+            sleep(POLL_INTERVAL).await;
+        }
+        None
+    }
+
+    /// Waits for a learner that may vote, and that has synced and applied the entry at `index`.
+    async fn ready_successor(&self, index: LogIndex) -> (RaftId, Peer) {
+        loop {
+            let status = self.raft_status();
+            for id in voters::stand_ins(&self.known(&status)) {
+                let has_joined = self.state().node_with_raft_id(id).is_some_and(|it| it.state != NodeState::Joining);
+                let is_synced = status.matched.get(&id.0).is_some_and(|matched| *matched >= index);
+                if let Some(peer) = status.membership.get_node(&id.0).filter(|_| has_joined && is_synced)
+                    && matches!(timeout(ANSWER_TIMEOUT, self.can_lead(id, peer, index)).await, Ok(Some(true)))
+                {
+                    return (id, peer.clone());
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether a learner has applied the entry at `index`, and takes part in elections. Returns `None` if a
+    /// call fails. Uses only calls that earlier versions know.
+    async fn can_lead(&self, id: RaftId, peer: &Peer, index: LogIndex) -> Option<bool> {
+        let channels = &self.0.channels;
+        // A member that must not lead fails each pre-vote. Any other member denies a pre-vote for term 0.
+        let vote = Vote { leader_id: LeaderId { term: 0, node_id: self.id().0 }, committed: false };
+        let request = v1::VoteRequest { vote: Some(convert::vote_out(&vote)), ..Default::default() };
+        channels.raft(id.0, peer, Purpose::Control).ok()?.pre_vote(channels.raft_request(id.0, request)).await.ok()?;
+        let answer = channels.peer(id.0, peer).ok()?.hashes(channels.request(id.0, v1::HashesRequest {})).await.ok()?;
+        Some(answer.get_ref().hashes.last()?.index >= index.0)
+    }
+
+    /// Hands over the leadership, and waits until the successor answers as the leader. Behind its closed gate, this
+    /// member's Raft does not learn of the new leader.
+    async fn transfer_to(&self, consensus: &Consensus, successor: RaftId, peer: &Peer) {
+        consensus.raft.begin_transfer(successor).await;
+        let Ok(mut client) = self.0.channels.peer(successor.0, peer) else { return };
+        while client.read_index(self.0.channels.request(successor.0, v1::ReadIndexRequest {})).await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
