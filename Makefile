@@ -49,7 +49,7 @@ demo-docker: ## Two hosts with a Docker Engine each, and what their administrato
 	@$(BUILD) --bin demo-docker
 	@KEEP=$(KEEP) PONTOON_BIN_DIR=$(DEBUG) $(ROOT) $(DEBUG)/demo-docker
 
-unit: ## The tests that need no root (FILTER=plan:: selects by name, also in the next targets)
+unit: ## The tests that need no root (FILTER=doctor:: selects by name, also in the next targets)
 	@tests/setup.sh unit
 	@tests/run.sh unit
 

@@ -25,7 +25,7 @@ use crate::member::monitors::{clock, hosts, path_mtu, probe, report};
 use crate::member::{AtWork, Background, Member};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
-use crate::{docker, names};
+use crate::{dns, docker};
 
 /// Maximum time that the reconcile loop waits before the first pass, until the whole log is applied. An election takes
 /// up to a second.
@@ -118,7 +118,7 @@ pub(crate) fn start(
         tokio::spawn(hosts::run(member.clone())),
     ];
     if let Some(docker) = &daemon.config.docker {
-        others.push(tokio::spawn(names::run(member.clone(), daemon.names.clone(), tasks.task("names"))));
+        others.push(tokio::spawn(dns::run(member.clone(), daemon.names.clone(), tasks.task("names"))));
         others.push(tokio::spawn(docker::run(docker::EngineSync {
             member: member.clone(),
             socket: docker.socket.clone(),

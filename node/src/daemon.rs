@@ -11,13 +11,13 @@ use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
+use crate::dns::Resolver;
 use crate::engine::EngineFacts;
 use crate::error::{DaemonError, ErrorKind};
 use crate::host;
 use crate::identity::DataDir;
 use crate::kernel::NeighbourLimits;
 use crate::member::Member;
-use crate::names::Resolver;
 
 type Renewing = parking_lot::Mutex<Option<AbortHandle>>;
 

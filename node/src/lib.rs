@@ -9,7 +9,7 @@
 //! - [`reconcile`]: loop that applies the plan to the kernel
 //! - `docker`: Docker plugin, and synchronisation of networks and endpoints with the engine
 //! - `http`: status page and metrics
-//! - `names`: DNS for containers across hosts
+//! - `dns`: DNS for containers across hosts
 //! - `systemd`: notifications, the watchdog, and the state of the host
 
 // The futures of a write are nested deeper than the compiler's default limit of 128 types.
@@ -20,6 +20,7 @@ mod background;
 mod backoff;
 pub mod config;
 pub mod daemon;
+mod dns;
 mod docker;
 mod engine;
 pub mod error;
@@ -30,7 +31,6 @@ pub mod kernel;
 pub mod lifecycle;
 pub mod log;
 pub mod member;
-mod names;
 mod periodic;
 pub mod reconcile;
 pub mod serve;
@@ -43,6 +43,7 @@ use std::time::{Duration, Instant};
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use nix::sys::stat::{Mode, umask};
+pub use pontoon_rules as plan;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::Task;
 use pontoon_store::{PeerServer, StoreSlot};
@@ -53,8 +54,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
-
-pub use pontoon_rules as plan;
 
 use config::Config;
 use daemon::Daemon;

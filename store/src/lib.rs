@@ -8,7 +8,7 @@ mod cadence;
 mod change_log;
 mod disk;
 mod join;
-mod port;
+mod peer_server;
 mod raft;
 pub mod repeats;
 pub mod rt;
@@ -23,16 +23,17 @@ use std::io;
 use std::path::Path;
 
 use model::id::{ClusterId, RaftId};
+pub use pontoon_model::{self as model, MAX_COMMAND_BYTES, codec};
 
+pub use crate::disk::last_vote::Witness;
+pub use crate::peer_server::warnings::WARNING_LIFE;
+pub use crate::peer_server::{PeerServer, StoreSlot};
+pub use crate::raft::read_lock::StateGuard;
 pub use cadence::Cadence;
 pub use change_log::{Changes, Compacted, KeptObject};
 pub use disk::durable::write_durably;
-pub use disk::witness::Witness;
 pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, has_same_key, hello, hello_member};
-pub use pontoon_model::{self as model, MAX_COMMAND_BYTES, codec};
-pub use port::warnings::WARNING_LIFE;
-pub use port::{PeerServer, StoreSlot};
-pub use raft::guard::StateGuard;
+
 #[cfg(feature = "sim")]
 pub use raft::probe::{Logged, Probe};
 pub use raft::settings::Timing;

@@ -25,19 +25,18 @@ use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::rt::{timeout, watch};
 use crate::store::Store;
-
 pub use error::{WatchError, WatchReason};
 pub use remote::RemoteWatch;
 
 mod awaited;
 mod backlog;
-mod concern;
 mod error;
+mod observer_stream;
 mod remote;
 
+pub(crate) use self::observer_stream::ObserverEvents;
 use awaited::Awaited;
 use backlog::{Backlog, BufferedSnapshot};
-pub(crate) use concern::ObserverEvents;
 
 /// Maximum bytes of objects in one part of a snapshot. Each idle watcher costs one part in memory, plus the data that
 /// its connection has buffered: up to 400 KB in hyper.

@@ -21,7 +21,7 @@ const HOUSES: [(&str, &[&str]); 2] = [
             "docker",
             "daemon",
             "engine",
-            "names",
+            "dns",
             "member",
             "reconcile",
             "host",
@@ -37,7 +37,7 @@ const HOUSES: [(&str, &[&str]); 2] = [
     (
         "store/src/",
         &[
-            "port",
+            "peer_server",
             "watch",
             "join",
             "store",
@@ -113,6 +113,6 @@ fn an_import_that_runs_upward_is_found() {
         expect_found(upward, ("node/src/kernel/a.rs", line), ("node/src/api/a.rs", line));
     }
     let line = "use crate::store::Store;";
-    expect_found(upward, ("store/src/disk/a.rs", line), ("store/src/port/a.rs", line));
+    expect_found(upward, ("store/src/disk/a.rs", line), ("store/src/peer_server/a.rs", line));
     expect_found(upward, ("node/src/attic.rs", ""), ("node/src/kernel/tests.rs", "use crate::member::Member;"));
 }

@@ -14,7 +14,7 @@ const OWN_PLACE: [(&str, &[&str]); 10] = [
     ("aya", &["node/src/kernel"]),
     ("hyper", &["node/src/docker"]),
     ("axum", &["node/src/docker", "node/src/http"]),
-    ("hickory_proto", &["node/src/names"]),
+    ("hickory_proto", &["node/src/dns"]),
 ];
 
 /// Forbidden words in the whole repository: unfinished code and disabled tests.

@@ -7,6 +7,7 @@ use pontoon_model::id::NodeId;
 use pontoon_model::state::State;
 
 use crate::desired::{Names, desired};
+pub use crate::dns as names;
 use crate::nft::{Table, Type, Value};
 use crate::object::{Key, Object};
 use crate::observed::HostFacts;

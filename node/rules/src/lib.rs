@@ -19,7 +19,7 @@
 //! - [`hosts`]: outages of other hosts, and the hosts to test
 //! - [`path_mtu`]: largest packet size between two nodes
 //! - [`ping`]: path of a ping
-//! - [`names`]: names of containers, and the networks on which they resolve
+//! - [`dns`]: names of containers, and the networks on which they resolve
 //! - [`doctor`]: problems of this host and of the cluster, with cures
 //! - [`verdict`]: one line on whether this node works
 
@@ -27,6 +27,7 @@ mod compat;
 mod describe;
 pub mod desired;
 pub mod diff;
+pub mod dns;
 pub mod doctor;
 pub mod drift;
 pub mod egress;
@@ -42,7 +43,6 @@ mod local;
 #[cfg(any(test, feature = "memory-kernel"))]
 pub mod memory;
 mod messages;
-pub mod names;
 pub mod nft;
 pub mod object;
 pub mod observed;
@@ -57,3 +57,5 @@ pub mod switching;
 mod tests;
 pub mod verdict;
 pub mod wireguard;
+
+pub use compat::names;

@@ -9,8 +9,8 @@ use pontoon_model::object::{Endpoint, Family, Network, Node, Sandbox};
 use pontoon_model::state::State;
 
 use super::doctor::sizes_up_to;
-use super::names::{Directory, OwnFacts};
 use super::wireguard;
+use crate::dns::{Directory, OwnFacts};
 
 /// Target of a ping.
 #[derive(Debug, Clone)]

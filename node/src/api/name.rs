@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use pontoon_proto::v1;
 use pontoon_proto::v1::name_service_server::NameService;
-use pontoon_rules::names::Directory;
+use pontoon_rules::dns::Directory;
 use pontoon_store::codec::lease_view;
 use pontoon_store::model::object::{Endpoint, Network};
 use pontoon_store::model::state::State;
 use tonic::{Request, Response, Status};
 
 use crate::daemon::Daemon;
+use crate::dns::TTL;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::objects;
-use crate::names::TTL;
 
 /// Name service of the admin API.
 #[derive(Debug)]

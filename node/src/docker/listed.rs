@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_rules::dns::Inspected;
 use pontoon_rules::engine::{Links, SeenAttachment, SeenContainer, SeenNetwork, is_name};
-use pontoon_rules::names::Inspected;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Family, Labels, Written, WrittenSubnet};
 use pontoon_store::model::service::{Health, Service};

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
+use pontoon_rules::dns::Observation;
 use pontoon_rules::engine::is_name;
-use pontoon_rules::names::Observation;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 

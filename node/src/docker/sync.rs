@@ -28,12 +28,12 @@ use super::network::by_engine;
 use super::observer::{CHECK_INTERVAL, DEBOUNCE, Look, Observer};
 use super::{rebind, revive};
 use crate::backoff::Backoff;
+use crate::dns::Resolver;
 use crate::engine::EngineFacts;
 use crate::error::DaemonError;
 use crate::kernel;
 use crate::member::endpoints::journal::JournalError;
 use crate::member::{Member, WRITE_DEADLINE};
-use crate::names::Resolver;
 use orphans::Orphans;
 
 /// Delay after a failure.

@@ -16,10 +16,10 @@
 
 mod error;
 mod file;
+pub(crate) mod last_vote;
 mod modes;
 mod traces;
 mod tunnel;
-pub(crate) mod witness;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -3,12 +3,12 @@
 mod address;
 pub(crate) mod backup;
 pub(crate) mod copy;
+mod force_new_cluster;
 mod init;
 mod join;
 mod leave;
 pub(crate) mod lock;
 mod moving;
-mod refound;
 pub(crate) mod renewal;
 pub(crate) mod role;
 pub(crate) mod token;
@@ -26,9 +26,10 @@ use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+pub use self::force_new_cluster::{recover, restore};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
-use crate::identity::witness::RuntimeRecord;
+use crate::identity::last_vote::RuntimeRecord;
 use crate::identity::{DataDir, DataDirError, Membership};
 use crate::kernel::{self, Linux};
 use crate::member::endpoints::journal::Journal;
@@ -43,7 +44,6 @@ pub use join::join;
 pub use leave::leave;
 pub(crate) use leave::still_voting;
 pub use moving::move_to;
-pub use refound::{recover, restore};
 
 /// Maximum time to wait for the data folder, which a certificate renewal may hold.
 const FOLDER_TIMEOUT: Duration = Duration::from_secs(1);

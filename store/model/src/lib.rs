@@ -15,6 +15,7 @@ pub mod command;
 mod compat;
 pub mod confirmed;
 pub mod encryption;
+mod engine_spec;
 pub mod entry;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
@@ -38,7 +39,6 @@ mod subnet;
 pub mod switch;
 pub mod time;
 pub mod voters;
-mod written;
 
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,7 @@ use super::level::OBSERVERS;
 use super::service::Service;
 use super::switch::Switch;
 use super::time::Timestamp;
-pub use super::written::{Written, WrittenSubnet};
+pub use crate::engine_spec::{Written, WrittenSubnet};
 
 /// User-defined labels of a node or a network.
 pub type Labels = BTreeMap<String, String>;

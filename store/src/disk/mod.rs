@@ -1,7 +1,9 @@
 //! Data on disk: the write-ahead log, the snapshots, and the materialised state. The log is authoritative. The state
 //! can be rebuilt from the log and a snapshot. Only this module uses sled.
 
+pub(crate) mod dirty_set;
 pub(crate) mod durable;
+pub(crate) mod last_vote;
 pub(crate) mod marker;
 #[cfg(feature = "sim")]
 mod memory_sled;
@@ -10,6 +12,4 @@ mod pages;
 mod sled_threads;
 pub(crate) mod snapshot;
 pub(crate) mod state;
-pub(crate) mod unwritten;
 pub(crate) mod wal;
-pub(crate) mod witness;

@@ -403,7 +403,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::disk::unwritten::Unwritten;
+    use crate::disk::dirty_set::Unwritten;
     use crate::model::admin::{Audited, Origin};
     use crate::model::command::WORDED_FREELY;
     use crate::model::fixtures::settings;

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::types::{LeaderId, LogId, Vote};
+use crate::disk::last_vote;
+use crate::disk::last_vote::Witness;
 use crate::disk::wal::Identity;
-use crate::disk::witness::{self, Witness};
 use crate::model::confirmed::{Confirmed, Leader};
 use crate::model::log_index::LogIndex;
 
@@ -55,7 +56,7 @@ impl Confirmations {
         let record = own.witness.as_ref()?.read();
         let record = record
             .inspect_err(|error| tracing::warn!(%error, "cannot read the record of this member's confirmed entries"));
-        witness::decode(self.0.identity, &record.ok()??)
+        last_vote::decode(self.0.identity, &record.ok()??)
     }
 
     /// Writes the current and all later confirmations to the witness.
@@ -143,7 +144,7 @@ impl Own {
     /// cannot reveal an outdated data folder.
     fn record(&mut self, identity: Identity) {
         let Some(witness) = &self.witness else { return };
-        let Err(error) = witness.write(&witness::encode(identity, self.confirmed)) else { return };
+        let Err(error) = witness.write(&last_vote::encode(identity, self.confirmed)) else { return };
         tracing::warn!(%error, "cannot write the record of this member's confirmed entries outside the data folder");
         match witness.clear() {
             Ok(()) => self.witness = None,

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::iter;
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use std::{iter, mem};
 
 use futures::channel::mpsc;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
@@ -29,7 +30,7 @@ use super::channel::{Channels, Purpose, RaftClient};
 use super::confirmations::{Confirmations, confirmed, leader_of};
 use super::convert;
 use super::idle::Idle;
-use super::rounds::{Round, Rounds};
+use super::read_confirmation::{Round, Rounds};
 use super::types::{Peer, Types, Vote};
 use crate::cadence::Cadence;
 use crate::disk::snapshot::SnapshotFile;

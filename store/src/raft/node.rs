@@ -18,21 +18,20 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
-use super::arrival::SnapshotArrival;
 use super::channel::Channels;
 use super::confirmations::Confirmations;
-use super::convert;
-use super::groups;
 use super::idle::Idle;
 use super::log_store::LogStore;
 use super::network::ClientFactory;
-use super::rounds::Rounds;
+use super::read_confirmation::Rounds;
 use super::settings::RaftSettings;
+use super::snapshot_receiver::SnapshotArrival;
 use super::state_machine::StateMachine;
 use super::timers::{Signals, Timers};
 use super::types::{
     EntryBytes, LeaderId, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Types, Vote, index_of,
 };
+use super::{convert, group_commit};
 use crate::cadence::Cadence;
 use crate::codec::encode_snapshot;
 use crate::disk::snapshot::{SnapshotDir, SnapshotError};
@@ -73,7 +72,7 @@ pub(crate) struct RaftNode {
     signals: Arc<Signals>,
     rounds: Rounds,
     /// Writes that wait for their group. Each node limits the number of its open requests.
-    writes: mpsc::UnboundedSender<groups::Write>,
+    writes: mpsc::UnboundedSender<group_commit::Write>,
     /// Ends the timers, which would keep Raft alive.
     _timers: DropGuard,
 }
@@ -133,7 +132,7 @@ impl RaftNode {
             Timers { raft: raft.clone(), channels, timing, cadence, idle: idle.clone(), signals: Arc::clone(&signals) };
         drop(spawn(end.clone().run_until_cancelled_owned(timers.run())));
         let (writes, queue) = mpsc::unbounded_channel();
-        drop(spawn(groups::commit(raft.clone(), queue)));
+        drop(spawn(group_commit::commit(raft.clone(), queue)));
         Ok(Self {
             raft,
             rounds,

@@ -11,15 +11,15 @@ use openraft::{OptionalSend, Snapshot};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use super::convert;
-use super::guard::{StateGuard, check_not_looking};
 use super::log_store::LogStore;
+use super::read_lock::{StateGuard, check_not_looking};
 use super::types::{Answer, LogEntry, LogId, Payload, SnapshotMeta, StoredMembership, Types, index_of};
 use super::write_behind::WriteBehind;
 use crate::change_log::ChangeLog;
 use crate::codec;
+use crate::disk::dirty_set::Unwritten;
 use crate::disk::snapshot::{self, SnapshotDir, SnapshotFile};
 use crate::disk::state::{StateDb, StateMeta};
-use crate::disk::unwritten::Unwritten;
 use crate::model::agreement::IndexedHash;
 use crate::model::apply::Change;
 use crate::model::hash::StateHash;

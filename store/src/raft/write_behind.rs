@@ -11,8 +11,8 @@ use super::convert;
 use super::log_store::LogStore;
 use super::state_machine::SharedState;
 use super::types::SnapshotMeta;
+use crate::disk::dirty_set::Unwritten;
 use crate::disk::state::{StateBatch, StateDb};
-use crate::disk::unwritten::Unwritten;
 use crate::model::log_index::LogIndex;
 use crate::{error_chain, rt};
 

@@ -31,7 +31,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
 use crate::change_log::{Changes, Compacted};
-use crate::disk::witness::Witness;
+use crate::disk::last_vote::Witness;
 use crate::model::id::{ClusterId, NodeId, RaftId};
 use crate::model::log_index::LogIndex;
 use crate::model::object::Cluster;
@@ -40,7 +40,7 @@ use crate::model::time::Timestamp;
 use crate::model::voters::MAX_MEMBERS;
 use crate::raft::channel::Channels;
 use crate::raft::convert;
-use crate::raft::guard::StateGuard;
+use crate::raft::read_lock::StateGuard;
 
 #[cfg(feature = "sim")]
 use crate::raft::probe::Probe;

@@ -19,7 +19,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use super::usage::{ByNetwork, Usage, by_state};
-use crate::names::Counts;
+use crate::dns::Counts;
 
 /// Data for the metrics.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use super::families::{MemberData, MetricsData, text};
 use super::usage::Usage;
-use crate::names::Counts;
+use crate::dns::Counts;
 
 const DASHBOARD: &str = include_str!("../../../../docs/grafana.json");
 const DOCUMENT: &str = include_str!("../../../../docs/pontoond.md");

@@ -19,7 +19,7 @@ use aya::{Ebpf, EbpfError};
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
 use nix::time::{ClockId, clock_gettime};
-use pontoon_rules::names::Fence;
+use pontoon_rules::dns::Fence;
 use sha2::{Digest, Sha256};
 use tracing::warn;
 

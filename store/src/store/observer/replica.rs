@@ -10,8 +10,8 @@ use pontoon_proto::v1::watch_response::Event;
 use thiserror::Error;
 
 use crate::codec::CodecError;
+use crate::disk::dirty_set::Unwritten;
 use crate::disk::state::{StateDb, StateError, StateMeta};
-use crate::disk::unwritten::Unwritten;
 use crate::model::hash::StateHash;
 use crate::model::id::NodeId;
 use crate::model::log_index::LogIndex;

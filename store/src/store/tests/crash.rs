@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::process::{Child, Stdio};
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use super::*;
 use crate::disk::wal::{Identity, Wal, WalOptions, Write};

@@ -8,9 +8,8 @@ use pontoon_model::object::{Endpoint, EndpointState, Family, Network};
 use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 
-use super::Scope;
+use super::{Scope, Source};
 use crate::engine::{Links, SeenAttachment, SeenContainer, SeenEngine};
-use crate::names::Source;
 
 /// Docker's default network. Docker's resolver has no names there.
 const DEFAULT_BRIDGE: &str = "bridge";

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::port::StoreSlot;
-use crate::port::refusals::RefusalReason;
+use super::StoreSlot;
+use super::refusals::RefusalReason;
 use crate::tls::{CONNECT_TIMEOUT, CertificateError, Connection, NodeKey};
 
 /// Maximum number of concurrent handshakes.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hickory_proto::rr::RData;
 use parking_lot::RwLock;
-use pontoon_rules::names::{Directory, aliases};
+use pontoon_rules::dns::{Directory, aliases};
 use pontoon_store::model::id::EndpointId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};

@@ -11,9 +11,9 @@ use pontoon_proto::v1;
 use pontoon_proto::v1::warning_board_client::WarningBoardClient;
 use tonic::{Request, Response, Status};
 
+use super::StoreSlot;
 use crate::model::id::RaftId;
 use crate::model::object::NodeState;
-use crate::port::StoreSlot;
 use crate::raft::channel::{Caller, Link, Purpose};
 use crate::rt::{Instant, now, timeout};
 use crate::store::{Level, Store};

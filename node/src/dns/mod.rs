@@ -2,7 +2,7 @@
 //! daemon. The daemon answers from the replicated state and from the report of its own engine, and forwards other queries
 //! to Docker's resolver.
 //!
-//! - `answer`: parses queries and builds responses; `plan::names` finds the endpoints
+//! - `answer`: parses queries and builds responses; `plan::dns` finds the endpoints
 //! - `serve`: sockets of one container
 //! - `forwarder`: forwards queries to Docker's resolver
 //! - `counts`: counters of queries and responses
@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
-use pontoon_rules::names::{Fences, LocalNames, Observation, OwnFacts, placed};
+use pontoon_rules::dns::{Fences, LocalNames, Observation, OwnFacts, placed};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::rt::sleep_until;
 use pontoon_store::tasks::Task;

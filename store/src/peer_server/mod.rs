@@ -7,6 +7,7 @@ pub(crate) mod warnings;
 
 use std::future::Future;
 use std::io;
+
 #[cfg(feature = "sim")]
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,12 +34,16 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tonic::{Code, Request, Status};
 
+use self::accept::ConnectionQueues;
+use self::accept::MAX_HANDSHAKES;
+use self::accept::accept;
+use self::refusals::RefusalReason;
+use self::refusals::Refusals;
+use self::service::Service;
+use self::warnings::Board;
+use self::warnings::BoardService;
 use crate::join::process;
 use crate::model::time::Timestamp;
-use crate::port::accept::{ConnectionQueues, MAX_HANDSHAKES, accept};
-use crate::port::refusals::{RefusalReason, Refusals};
-use crate::port::service::Service;
-use crate::port::warnings::{Board, BoardService};
 use crate::raft::channel::{Caller, shown};
 #[cfg(feature = "sim")]
 use crate::rt::sim::link;
