@@ -15,6 +15,8 @@ mod flaky;
 mod floors;
 #[path = "tidy/length.rs"]
 mod length;
+#[path = "tidy/old_paths.rs"]
+mod old_paths;
 #[path = "tidy/security.rs"]
 mod security;
 #[path = "tidy/words.rs"]

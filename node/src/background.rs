@@ -18,11 +18,11 @@ use crate::daemon::Daemon;
 use crate::identity::{Membership, TunnelFolder};
 use crate::kernel::{self, KernelError, Linux};
 use crate::member::endpoints::attach;
-use crate::member::endpoints::local::OwnEndpoints;
+use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::monitors::switching::Switching;
 use crate::member::monitors::tunnels::TunnelTests;
 use crate::member::monitors::{clock, hosts, path_mtu, probe, report};
-use crate::member::{AtWork, Background, Member};
+use crate::member::{Background, CarriedState, Member};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
 use crate::{dns, docker};
@@ -35,7 +35,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 struct Source {
     store: Store,
     node: NodeId,
-    own: Arc<OwnEndpoints>,
+    own: Arc<LocalEndpoints>,
 }
 
 impl StateSource for Source {
@@ -66,7 +66,7 @@ pub(crate) fn start(
     daemon: &Daemon,
     membership: Membership,
     store: Store,
-    at_work: AtWork,
+    at_work: CarriedState,
 ) -> Result<Arc<Member>, KernelError> {
     let in_kernel = daemon.config.names();
     let folder = TunnelFolder::of(&daemon.config.data_dir);

@@ -16,7 +16,7 @@ use pontoon_proto::{DEFAULT_PEER_PORT, DEFAULT_TUNNEL_PORT, DEFAULT_VXLAN_PORT};
 use serde::Deserialize;
 use thiserror::Error;
 
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::switching::TunnelOptions;
 use value::{FromText, from_file};
 
@@ -244,8 +244,8 @@ pub struct PageConfig {
 
 impl Config {
     /// Returns the names that this daemon uses in the host's kernel.
-    pub fn names(&self) -> Names {
-        Names { netns: self.netns.clone(), gateway: self.gateway_bridge.clone() }
+    pub fn names(&self) -> KernelNames {
+        KernelNames { netns: self.netns.clone(), gateway: self.gateway_bridge.clone() }
     }
 }
 

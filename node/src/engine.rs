@@ -9,7 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::object::Route;
+use pontoon_store::model::object::HostRoute;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
@@ -49,7 +49,7 @@ impl EngineFacts {
 
     /// Adds the engine's pools to the routes of the host. Returns name and version of the engine.
     pub(crate) fn describe(&self, facts: &mut HostFacts) -> String {
-        let route = |pool: &IpNet| Route { destination: pool.trunc(), device: Route::ENGINE_POOL.to_owned() };
+        let route = |pool: &IpNet| HostRoute { destination: pool.trunc(), device: HostRoute::ENGINE_POOL.to_owned() };
         facts.routes.extend(self.pools.lock().iter().map(route));
         facts.routes.sort();
         facts.routes.dedup();

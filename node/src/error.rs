@@ -51,7 +51,7 @@ impl DaemonError {
     }
 
     /// Returns whether a retry can succeed without any change: there was no answer, or no answer in time.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self.kind.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Aborted)
     }
 

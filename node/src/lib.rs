@@ -18,6 +18,7 @@
 pub mod api;
 mod background;
 mod backoff;
+mod compat;
 pub mod config;
 pub mod daemon;
 mod dns;

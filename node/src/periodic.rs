@@ -47,7 +47,7 @@ pub(crate) async fn repeat<W: Periodic>(task: Task, mut work: W) {
                 failures.succeeded(&());
                 *period
             }
-            Err(error) => failures.failed((), error.to_string(), error.is_passing(), Instant::now()),
+            Err(error) => failures.failed((), error.to_string(), error.is_transient(), Instant::now()),
         };
         task.end(result.map(drop));
         let due = async { if failed { work.input_changed().await } else { work.wake().await } };

@@ -8,7 +8,7 @@ use pontoon_proto::v1;
 use prost::Message;
 use thiserror::Error;
 
-use crate::model::apply::Change;
+use crate::model::apply::ObjectKey;
 use crate::model::id::NetworkId;
 use crate::model::log_index::LogIndex;
 use crate::model::state::State;
@@ -54,7 +54,7 @@ pub struct Changes {
     /// Time of the last entry.
     pub time: Timestamp,
     /// Changed objects at this index, without duplicates. `None`: the object was deleted.
-    pub objects: Vec<(Change, Option<KeptObject>)>,
+    pub objects: Vec<(ObjectKey, Option<KeptObject>)>,
 }
 
 /// Error for a watcher that needs changes that are no longer in memory.
@@ -90,9 +90,9 @@ impl ChangeLog {
     }
 
     /// Adds the changes up to the state's index.
-    pub(crate) fn add(&mut self, state: &State, changes: &BTreeSet<Change>) {
+    pub(crate) fn add(&mut self, state: &State, changes: &BTreeSet<ObjectKey>) {
         self.latest = state.applied_index;
-        let watched = changes.iter().filter(|change| !matches!(change, Change::Answer(..)));
+        let watched = changes.iter().filter(|change| !matches!(change, ObjectKey::Answer(..)));
         let mut objects: Vec<_> =
             watched.map(|change| (*change, state.watched(change).as_ref().map(KeptObject::of))).collect();
         objects.shrink_to_fit();
@@ -155,7 +155,7 @@ mod tests {
         for index in indexes {
             change_log.add(
                 &at(index),
-                &BTreeSet::from([Change::Endpoint(EndpointId(index)), Change::Answer(NodeId(1), index)]),
+                &BTreeSet::from([ObjectKey::Endpoint(EndpointId(index)), ObjectKey::Answer(NodeId(1), index)]),
             );
         }
         change_log
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn entries_that_change_nothing_are_progress() {
         let mut change_log = change_log(MAX_BYTES, 1..=2);
-        change_log.add(&at(7), &BTreeSet::from([Change::Answer(NodeId(1), 1)]));
+        change_log.add(&at(7), &BTreeSet::from([ObjectKey::Answer(NodeId(1), 1)]));
         assert_eq!(indexes(&change_log, 1, 9), Ok((vec![2], 7)));
         assert_eq!(indexes(&change_log, 0, 1), Ok((vec![1], 1)), "there is more");
     }

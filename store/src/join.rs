@@ -17,7 +17,7 @@ use crate::model::rejection::Rejection;
 use crate::model::time::Timestamp;
 use crate::raft::channel::{JoinServiceClient, dial, greet};
 use crate::raft::convert::{Malformed, peer_in};
-use crate::raft::types::Peer;
+use crate::raft::types::RaftPeer;
 use crate::rt::{now, timeout, timeout_at, wall_clock};
 use crate::status::{ADVERTISE_UNREACHABLE, NO_QUORUM, UNKNOWN_OUTCOME, reason_of, rejection_of};
 use crate::store::Store;
@@ -48,7 +48,7 @@ pub struct Admitted {
     /// Raft id.
     pub raft_id: RaftId,
     /// Members of the cluster.
-    pub members: BTreeMap<RaftId, Peer>,
+    pub members: BTreeMap<RaftId, RaftPeer>,
     /// True if the node begins as an observer.
     pub observer: bool,
     /// Certificate of the node, and the trusted authorities.

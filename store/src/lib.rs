@@ -6,6 +6,7 @@
 
 mod cadence;
 mod change_log;
+mod compat;
 mod disk;
 mod join;
 mod peer_server;
@@ -25,23 +26,24 @@ use std::path::Path;
 use model::id::{ClusterId, RaftId};
 pub use pontoon_model::{self as model, MAX_COMMAND_BYTES, codec};
 
-pub use crate::disk::last_vote::Witness;
+pub use crate::disk::last_vote::LastVoteRecord;
 pub use crate::peer_server::warnings::WARNING_LIFE;
 pub use crate::peer_server::{PeerServer, StoreSlot};
 pub use crate::raft::read_lock::StateGuard;
 pub use cadence::Cadence;
 pub use change_log::{Changes, Compacted, KeptObject};
+pub use compat::*;
 pub use disk::durable::write_durably;
 pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, has_same_key, hello, hello_member};
 
 #[cfg(feature = "sim")]
 pub use raft::probe::{Logged, Probe};
 pub use raft::settings::Timing;
-pub use raft::types::Peer;
+pub use raft::types::RaftPeer;
 pub use store::{
-    CertifyError, DiskSpace, ExpelError, Fatal, HandOverError, Level, MemberStatus, MissingVoter, NeededError,
-    NextRole, OpenError, Outlook, ProposeError, ReachError, ReadError, Requests, Standing, Standstill, Store,
-    StoreOptions, StoreStatus,
+    CertifyError, DiskLevel, DiskSpace, ExpelError, Fatal, HandOverError, MemberStatus, MissingVoter, NeededError,
+    NextRole, OpenError, Outlook, ProposeError, ReachError, ReadError, ReplicationStall, Requests, RollbackStatus,
+    Store, StoreOptions, StoreStatus,
 };
 pub use tls::{
     AdminKey, Authority, AuthorityError, Certificate, CertificateError, Certified, ClusterKey, Connection, HeldKey,

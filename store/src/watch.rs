@@ -19,7 +19,7 @@ use prost::Message;
 use tokio_util::sync::CancellationToken;
 
 use crate::change_log::Changes;
-use crate::model::apply::Change;
+use crate::model::apply::ObjectKey;
 use crate::model::id::NetworkId;
 use crate::model::log_index::LogIndex;
 use crate::model::state::State;
@@ -88,9 +88,9 @@ impl Interest {
     }
 
     /// Returns whether the watcher wants an object of a state.
-    fn takes_from(&self, state: &State, object: &Change) -> bool {
+    fn takes_from(&self, state: &State, object: &ObjectKey) -> bool {
         let network = match object {
-            Change::Endpoint(id) => state.endpoints.get(id).map(|endpoint| endpoint.network),
+            ObjectKey::Endpoint(id) => state.endpoints.get(id).map(|endpoint| endpoint.network),
             _ => None,
         };
         object.watched().is_some_and(|key| self.takes(object, &key, network))
@@ -98,7 +98,7 @@ impl Interest {
 
     /// Returns whether the watcher wants a change. The network of a deleted endpoint is unknown. The filter for
     /// networks applies only to objects whose network is known.
-    fn takes(&self, change: &Change, key: &v1::ObjectKey, network_of_endpoint: Option<NetworkId>) -> bool {
+    fn takes(&self, change: &ObjectKey, key: &v1::ObjectKey, network_of_endpoint: Option<NetworkId>) -> bool {
         let network = network_of_endpoint.or(change.network());
         let is_meant = network.is_none_or(|id| self.networks.is_empty() || self.networks.contains(&id));
         is_meant && (self.kinds.is_empty() || self.kinds.contains(&key.kind))
@@ -286,7 +286,7 @@ async fn check(store: &Store, wanted: &str, from_index: LogIndex) -> Result<(), 
 }
 
 /// Returns a snapshot of the wanted objects, in parts.
-fn snapshot(state: &State, takes: impl Fn(&Change) -> bool) -> VecDeque<Event> {
+fn snapshot(state: &State, takes: impl Fn(&ObjectKey) -> bool) -> VecDeque<Event> {
     let index = state.applied_index;
     let part = || v1::WatchSnapshot { index: index.0, time_ms: state.clock.0, ..v1::WatchSnapshot::default() };
     let (mut parts, mut current, mut bytes) = (VecDeque::new(), part(), 0);
@@ -368,7 +368,7 @@ mod tests {
     fn a_deleted_object_is_reported_by_its_key() {
         let state = small_state();
         let interest = interest(&state, &["web"], &[ObjectKind::Endpoint]).unwrap();
-        let objects = vec![(Change::Endpoint(EndpointId(99)), None), (Change::Cluster, None)];
+        let objects = vec![(ObjectKey::Endpoint(EndpointId(99)), None), (ObjectKey::Cluster, None)];
         let Some(Event::Changes(changes)) =
             wanted(&Changes { index: LogIndex(7), time: Timestamp(1), objects }, &interest)
         else {
@@ -376,7 +376,7 @@ mod tests {
         };
         assert_eq!((changes.index, changes.put.len(), changes.deleted.len()), (7, 0, 1));
         assert_eq!((changes.deleted[0].id, changes.deleted[0].kind()), (99, ObjectKind::Endpoint));
-        let others = Changes { index: LogIndex(8), time: Timestamp(1), objects: vec![(Change::Cluster, None)] };
+        let others = Changes { index: LogIndex(8), time: Timestamp(1), objects: vec![(ObjectKey::Cluster, None)] };
         assert!(wanted(&others, &interest).is_none());
     }
 

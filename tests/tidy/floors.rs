@@ -5,7 +5,7 @@ use crate::files::{Tree, code};
 use crate::{expect_found, expect_none};
 
 /// Files above all layers.
-const ROOF: [&str; 2] = ["lib", "main"];
+const ROOF: [&str; 3] = ["lib", "main", "compat"];
 
 /// Source folders with their layers, from top to bottom. A layer is a folder or a file.
 const HOUSES: [(&str, &[&str]); 2] = [

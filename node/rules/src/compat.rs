@@ -6,11 +6,16 @@ use std::fmt;
 use pontoon_model::id::NodeId;
 use pontoon_model::state::State;
 
-use crate::desired::{Names, desired};
+use crate::desired::{KernelNames, desired};
 pub use crate::dns as names;
 use crate::nft::{Table, Type, Value};
 use crate::object::{Key, Object};
 use crate::observed::HostFacts;
+pub use crate::{
+    desired::KernelNames as Names,
+    doctor::{ClusterView as ClusterPlace, Severity as Level},
+    object::{VethPeer as Peer, VxlanSettings as Tunnel},
+};
 
 /// A set of the guard table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +77,7 @@ impl Guard {
 }
 
 /// Returns the guard table of a node. `None`: the node needs no such table.
-pub fn guard(state: &State, me: NodeId, names: &Names) -> Option<Guard> {
+pub fn guard(state: &State, me: NodeId, names: &KernelNames) -> Option<Guard> {
     let Object::Table(table) = desired(state, me, names, &HostFacts::default()).objects.remove(&Key::Guard)? else {
         return None;
     };

@@ -5,8 +5,8 @@ use std::fmt;
 use pontoon_model::object::Family;
 
 use super::object::{
-    Address, Bridge, BridgeUse, DockerUser, Fdb, Firewall, Forwarding, Ipv6, Neighbour, Object, OurNamespace, Peer,
-    Place, Route, Station, SubnetRoute, Veth, Vxlan,
+    Address, Bridge, BridgeUse, DockerUser, Fdb, Firewall, Forwarding, Ipv6, Neighbour, Object, OurNamespace, Place,
+    Route, Station, SubnetRoute, Veth, VethPeer, Vxlan,
 };
 
 fn updown(up: bool) -> &'static str {
@@ -146,7 +146,7 @@ impl fmt::Display for Veth {
 }
 
 /// Returns a note if the interface accepts router advertisements, which the daemon never permits.
-fn ipv6(peer: &Peer) -> &'static str {
+fn ipv6(peer: &VethPeer) -> &'static str {
     if peer.ipv6 == Ipv6::Obedient { ", accepting router advertisements" } else { "" }
 }
 

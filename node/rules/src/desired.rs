@@ -10,7 +10,8 @@ use pontoon_model::log_index::LogIndex;
 use pontoon_model::object::Sandbox;
 
 pub use self::extent::Extent;
-pub use self::naming::{Names, bridge_name, bridge_named, vxlan_name, vxlan_named};
+pub use self::naming::{KernelNames, bridge_name, bridge_named, vxlan_name, vxlan_named};
+pub use crate::compat::Names;
 pub use crate::inputs::desired;
 use crate::object::{Firewall, Key, Object};
 

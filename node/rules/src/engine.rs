@@ -6,13 +6,13 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use pontoon_model::MAX_COMMAND_BYTES;
-use pontoon_model::command::{AS_WRITTEN, Command, SERVICES};
+use pontoon_model::command::{AS_WRITTEN, Command, HEALTH};
 use pontoon_model::id::{ClusterId, EndpointId, Epoch, NetworkId, NodeId};
 use pontoon_model::object::{
-    Endpoint, EngineContainer, EngineNetwork, Labels, Lease, LeaseState, Network, PastHolder, Subnet, Written,
+    Endpoint, EngineContainer, EngineNetwork, EngineSpec, Labels, Lease, LeaseState, Network, PastHolder, Subnet,
 };
 use pontoon_model::owner::Owner;
-use pontoon_model::service::Service;
+use pontoon_model::service::HealthAndPorts;
 use pontoon_model::state::State;
 
 use super::egress;
@@ -51,7 +51,7 @@ pub struct SeenNetwork {
     /// Labels, without Pontoon's own.
     pub labels: Labels,
     /// Settings as the user wrote them.
-    pub written: Written,
+    pub written: EngineSpec,
 }
 
 impl SeenNetwork {
@@ -80,7 +80,7 @@ pub struct SeenContainer {
     /// Published ports.
     pub ports: Vec<String>,
     /// Health and exposed ports of the container.
-    pub service: Service,
+    pub service: HealthAndPorts,
 }
 
 /// Linked containers by alias, both in lower case. Only the container that has the links can resolve an alias.
@@ -149,7 +149,7 @@ pub enum EngineStep {
         /// Labels.
         labels: Labels,
         /// Settings as the user wrote them. `None`: some node of the cluster does not support these settings yet.
-        written: Option<Written>,
+        written: Option<EngineSpec>,
     },
     /// Creates a network of the cluster in the engine.
     Create(Network),
@@ -187,7 +187,7 @@ pub enum EngineStep {
         /// Published ports.
         ports: Vec<String>,
         /// Health and exposed ports.
-        service: Service,
+        service: HealthAndPorts,
     },
     /// Creates the spares that this node lacks on a network.
     Spares(NetworkId),
@@ -476,7 +476,7 @@ fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenE
             }
         };
         let aliases = usable_aliases(state, &attachment.aliases);
-        let service = if state.has_level(SERVICES) { container.service.clone() } else { Service::default() };
+        let service = if state.has_level(HEALTH) { container.service.clone() } else { HealthAndPorts::default() };
         let placed = endpoint.is_placed()
             && endpoint.service == service
             && endpoint.name == name

@@ -23,7 +23,7 @@ use self::endpoint::EndpointInputs;
 use self::select::Selection;
 pub use self::select::{Difference, Plan};
 pub use self::sweep::Sweep;
-use crate::desired::{Desired, Names};
+use crate::desired::{Desired, KernelNames};
 use crate::local::local_networks;
 use crate::nft::Elements;
 use crate::object::{Address, Key, Object, OurNamespace, Place, SubnetRoute};
@@ -74,7 +74,7 @@ impl Part {
 /// Everything that the objects of a node depend on, by scope.
 #[derive(Debug, Clone, Default)]
 pub struct Inputs {
-    names: Names,
+    names: KernelNames,
     /// Objects of the host.
     host: Desired,
     networks: BTreeMap<Vni, Part>,
@@ -87,7 +87,7 @@ pub struct Inputs {
 impl Inputs {
     /// Derives the inputs of node `me`. A node that is missing in the state keeps only its empty namespace. A node that
     /// only votes has no objects.
-    pub fn of(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> Self {
+    pub fn of(state: &State, me: NodeId, names: &KernelNames, facts: &HostFacts) -> Self {
         let host = Desired { index: state.applied_index, ..Desired::default() };
         let mut inputs = Self { names: names.clone(), host, ..Self::default() };
         if state.nodes.get(&me).is_some_and(|node| node.voter_only) {
@@ -150,7 +150,7 @@ struct Site<'a> {
     state: &'a State,
     cluster: &'a pontoon_model::object::Cluster,
     node: &'a pontoon_model::object::Node,
-    names: &'a Names,
+    names: &'a KernelNames,
     facts: &'a HostFacts,
     /// Networks on which this node has an interface of a container.
     local: Vec<&'a Network>,
@@ -159,7 +159,7 @@ struct Site<'a> {
 }
 
 /// Derives all objects for the kernel of node `me`.
-pub fn desired(state: &State, me: NodeId, names: &Names, facts: &HostFacts) -> Desired {
+pub fn desired(state: &State, me: NodeId, names: &KernelNames, facts: &HostFacts) -> Desired {
     let inputs = Inputs::of(state, me, names, facts);
     inputs.objects(&inputs.everything())
 }

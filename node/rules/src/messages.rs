@@ -2,7 +2,7 @@
 
 use pontoon_proto::v1;
 
-use crate::doctor::{Check, Finding, Level};
+use crate::doctor::{Check, Finding, Severity};
 use crate::hosts::Outage;
 
 impl From<Finding> for v1::Finding {
@@ -28,9 +28,9 @@ impl From<Finding> for v1::Finding {
             Check::Status => v1::Check::Status,
         };
         let level = match finding.level {
-            Level::Ok => v1::Level::Ok,
-            Level::Warning => v1::Level::Warning,
-            Level::Failure => v1::Level::Failure,
+            Severity::Ok => v1::Level::Ok,
+            Severity::Warning => v1::Level::Warning,
+            Severity::Failure => v1::Level::Failure,
         };
         Self {
             check: check.into(),

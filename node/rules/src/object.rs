@@ -13,6 +13,7 @@ use super::fast_path::{Accelerator, Shortcut};
 use super::nft::{self, Table};
 pub use super::place::Place;
 use super::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, slot_named};
+pub use crate::compat::{Peer, Tunnel};
 
 /// Purpose of a bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -162,7 +163,7 @@ pub struct Bridge {
 
 /// Properties of a VXLAN device that cannot be changed. A change requires a new device.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tunnel {
+pub struct VxlanSettings {
     /// VTEP of this node.
     pub local: Option<IpAddr>,
     /// UDP port.
@@ -185,7 +186,7 @@ pub struct Vxlan {
     /// Name.
     pub name: String,
     /// Properties that are fixed at creation.
-    pub tunnel: Tunnel,
+    pub tunnel: VxlanSettings,
     /// MAC.
     pub mac: Mac,
     /// MTU.
@@ -246,7 +247,7 @@ pub enum Ipv6 {
 
 /// The container's end of a veth pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub struct VethPeer {
     /// Name.
     pub ifname: String,
     /// MAC.
@@ -271,10 +272,10 @@ pub struct Veth {
     /// The daemon's end.
     pub port: Port,
     /// The container's end. `None`: the end is not in the desired place.
-    pub peer: Option<Peer>,
+    pub peer: Option<VethPeer>,
     /// The container's end before the pair has a sandbox. The interface waits in the host's namespace until an engine
     /// moves the interface into the container. The daemon ignores changes that the engine makes to the interface.
-    pub offer: Option<Peer>,
+    pub offer: Option<VethPeer>,
 }
 
 /// An address of an interface.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
-use pontoon_model::object::{Family, Route, Sandbox};
+use pontoon_model::object::{Family, HostRoute, Sandbox};
 
 use super::object::{Key, Object};
 
@@ -67,8 +67,8 @@ pub enum Support {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostFacts {
     /// Routes of all tables, except default routes and routes of the gateway bridge, and the name servers: see
-    /// [`Route::is_advisory`].
-    pub routes: Vec<Route>,
+    /// [`HostRoute::is_advisory`].
+    pub routes: Vec<HostRoute>,
     /// Addresses of the host's interfaces, except the gateway bridge.
     pub addresses: Vec<IpNet>,
     /// MTU of the interface with the VTEP's address. 0: no interface has the address.

@@ -25,7 +25,7 @@ use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Family, Netw
 use pontoon_model::state::State;
 use proptest::prelude::*;
 
-use super::desired::{Desired, Names, desired};
+use super::desired::{Desired, KernelNames, desired};
 use super::diff::{Step, plan};
 use super::drift::drift;
 use super::object::{BridgeUse, Ipv6, Key, Kind, Object};
@@ -34,7 +34,7 @@ pub(crate) use crate::fixtures::*;
 use crate::memory::Memory;
 
 fn want(state: &State) -> Desired {
-    desired(state, ME, &Names::default(), &facts())
+    desired(state, ME, &KernelNames::default(), &facts())
 }
 
 fn texts(steps: &[Step]) -> Vec<String> {
@@ -79,7 +79,7 @@ fn an_endpoint_is_made_in_order() {
     let net = network(1, false, false);
     let state = state(vec![net.clone()], vec![endpoint(2, &net, 1, 2, Some(2)), endpoint(3, &net, 2, 3, Some(2))]);
     let mut kernel = Memory::default();
-    let desired = desired(&state, ME, &Names::default(), &HostFacts { forwarding4: true, ..facts() });
+    let desired = desired(&state, ME, &KernelNames::default(), &HostFacts { forwarding4: true, ..facts() });
     let mut texts = texts(&settle(&mut kernel, &desired));
     texts.retain(|text| !text.contains("16777215"));
     let expected = [
@@ -114,7 +114,7 @@ fn an_endpoint_is_made_in_order() {
         "create neighbour 10.0.1.5 of VNI 65537 (02:42:0a:00:01:05)",
         "create station 02:42:ac:12:00:02 of port pt0c5e2 (172.18.0.2, fd00:1:2:3::2)",
     ];
-    let prefix = Names::default().port(true, EndpointId(2));
+    let prefix = KernelNames::default().port(true, EndpointId(2));
     let expected: Vec<String> = expected.iter().map(|e| e.replace("pt0c5e2", &prefix)).collect();
     assert_eq!(texts, expected);
 }
@@ -159,7 +159,7 @@ fn objects_in_an_absent_sandbox_are_left_alone() {
 #[test]
 fn forwarding_is_opened_only_where_it_is_off() {
     let state = small_state();
-    let with = |facts: &HostFacts| desired(&state, ME, &Names::default(), facts);
+    let with = |facts: &HostFacts| desired(&state, ME, &KernelNames::default(), facts);
     let opened = |d: &Desired| d.firewall().unwrap().opened.iter().map(|(_, name)| name.clone()).collect::<Vec<_>>();
     let on = HostFacts { forwarding4: true, forwarding6: Forwarding6::On, ..facts() };
     assert_eq!(opened(&with(&on)), Vec::<String>::new());
@@ -214,8 +214,8 @@ fn repairs_are_drift_and_changes_are_not() {
 
 #[test]
 fn names_fit_and_are_told_apart() {
-    let names = Names::default();
-    let other = Names { netns: "pontoon2".into(), ..names.clone() };
+    let names = KernelNames::default();
+    let other = KernelNames { netns: "pontoon2".into(), ..names.clone() };
     assert_ne!(names.port_prefix(), other.port_prefix());
     assert_ne!(names.table(), other.table());
     for id in [1, 0xfff_ffff, 0xf_ffff_ffff] {

@@ -10,7 +10,7 @@ use pontoon_model::id::RaftId;
 use pontoon_model::object::{Node, NodeState};
 use pontoon_model::voters;
 
-use super::doctor::{Check, ClusterPlace, Finding, Level};
+use super::doctor::{Check, ClusterView, Finding, Severity};
 use super::hosts::{Outage, Outages};
 
 /// Maximum number of nodes that a message names.
@@ -23,7 +23,7 @@ const WAIT_CURE: &str = "wait a few seconds; if the failure stays, pontoon docto
 #[derive(Debug, Clone, Copy)]
 pub struct Reach<'a> {
     /// Membership of this node. The leader is `None` unless the leader answers and has a majority.
-    pub place: ClusterPlace<'a>,
+    pub place: ClusterView<'a>,
     /// Nodes with the whole state: voters and learners.
     pub members: &'a BTreeSet<RaftId>,
     /// Voters that did not answer, or took no part, after a request to the leader had failed.
@@ -74,7 +74,7 @@ pub fn without_cluster() -> Finding {
 
 /// Returns the reason why this node reaches no leader, and the cure.
 fn rejection(reach: &Reach<'_>) -> Option<(String, String)> {
-    let ClusterPlace { state, me, leader, stopped, standstill, .. } = reach.place;
+    let ClusterView { state, me, leader, stopped, standstill, .. } = reach.place;
     // The id of a node is the index of its admission.
     let is_removed = !state.nodes.contains_key(&me) && state.applied_index.0 >= me.0;
     if is_removed || stopped.is_some_and(|reason| reason.contains("was removed from the cluster")) {
@@ -97,7 +97,7 @@ fn rejection(reach: &Reach<'_>) -> Option<(String, String)> {
 
 /// Returns the reason why this node does not work although a leader answers, and the cure.
 fn obstacle(reach: &Reach<'_>, condition: &Condition) -> Option<(String, String)> {
-    let ClusterPlace { state, me, .. } = reach.place;
+    let ClusterView { state, me, .. } = reach.place;
     let (summary, cure) = match (state.nodes.get(&me).map(|node| node.state), condition.failed_steps) {
         _ if condition.disk_full => {
             ("the disk of the leader is full, and the cluster rejects changes".into(), "free disk space on the leader")
@@ -120,7 +120,7 @@ fn obstacle(reach: &Reach<'_>, condition: &Condition) -> Option<(String, String)
 impl Reach<'_> {
     /// Returns whether a node is down. Without a leader, the state is outdated, and the tests of this node count.
     pub fn is_down(&self, node: &Node) -> bool {
-        let ClusterPlace { leader, me, older, voters, .. } = self.place;
+        let ClusterView { leader, me, older, voters, .. } = self.place;
         match leader {
             Some(_) => node.state == NodeState::Down,
             None if node.id == me => false,
@@ -135,7 +135,7 @@ impl Reach<'_> {
 
     /// Returns the number of further voters that may fail while the cluster accepts changes.
     pub fn tolerated(&self) -> usize {
-        let ClusterPlace { leader, voters, .. } = self.place;
+        let ClusterView { leader, voters, .. } = self.place;
         leader.map_or(0, |_| voters::tolerated_losses(voters.len(), self.lost_voters().count()))
     }
 
@@ -145,7 +145,7 @@ impl Reach<'_> {
     }
 
     fn lost_voters(&self) -> impl Iterator<Item = &Node> {
-        let ClusterPlace { state, voters, older, .. } = self.place;
+        let ClusterView { state, voters, older, .. } = self.place;
         let voters = state.nodes.values().filter(move |node| voters.contains(&node.raft_id));
         voters.filter(move |node| {
             self.is_down(node) || self.missing.contains(&node.raft_id) || older.contains(&node.raft_id)
@@ -176,7 +176,7 @@ impl Reach<'_> {
 
     /// Returns the command for a lost majority. Only one survivor may recover: two recoveries give two clusters.
     fn recovery(&self) -> String {
-        let ClusterPlace { state, older, .. } = self.place;
+        let ClusterView { state, older, .. } = self.place;
         let survives = |node: &&Node| {
             let id = &node.raft_id;
             self.members.contains(id) && !self.is_down(node) && !self.missing.contains(id) && !older.contains(id)
@@ -231,7 +231,7 @@ impl Reach<'_> {
         let is_off = |node: &Node| self.outages.get(&node.id) == Some(&Outage::HostDown);
         let is_path = |check| matches!(check, Check::Encryption | Check::Vxlan);
         findings.retain(|finding| !is_path(finding.check) || !about(finding).is_some_and(is_off));
-        for finding in findings.iter_mut().filter(|finding| finding.level == Level::Failure) {
+        for finding in findings.iter_mut().filter(|finding| finding.level == Severity::Failure) {
             match (finding.check, about(finding)) {
                 (Check::Quorum, _) if self.place.leader.is_none() => finding.cure = self.leader_cure(),
                 (Check::Peers, Some(node)) => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use pontoon_proto::v1;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
 use pontoon_rules::doctor::{
-    self, Check, ClusterPlace, EngineLook, EngineSettings, FeatureTest, Finding, Greeting, HostLook, PathSizes,
+    self, Check, ClusterView, EngineLook, EngineSettings, FeatureTest, Finding, Greeting, HostLook, PathSizes,
     PluginLook, peer_port, vxlan_port,
 };
 use pontoon_rules::fast_path::data_paths;
@@ -185,7 +185,7 @@ async fn paths(member: Option<&Member>, vtep: Option<IpAddr>) -> (PathSizes, Res
     (tested, answered)
 }
 
-fn findings(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> Vec<Finding> {
+fn findings(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
     let mut found = vec![doctor::cluster(place)];
     found.extend(place.map(|place| doctor::quorum(place, seen.answers.contact.error.as_deref())));
     found.extend(of_engine(daemon, place, seen));
@@ -230,10 +230,10 @@ fn findings(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> V
     found
 }
 
-fn of_encryption(place: Option<&ClusterPlace<'_>>, seen: &Seen) -> Vec<Finding> {
+fn of_encryption(place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
     let needed = place.is_some_and(|place| place.state.uses_tunnels());
     let mut found = vec![doctor::wireguard(seen.wireguard, needed)];
-    let Some(&ClusterPlace { state, me, .. }) = place else { return found };
+    let Some(&ClusterView { state, me, .. }) = place else { return found };
     found.extend(doctor::encryption(state));
     match &seen.tunnels {
         Ok(look) => {
@@ -251,7 +251,7 @@ fn of_encryption(place: Option<&ClusterPlace<'_>>, seen: &Seen) -> Vec<Finding> 
 }
 
 /// Returns problems with this node's addresses on this host.
-pub(crate) fn of_addresses(place: &ClusterPlace<'_>) -> Vec<Finding> {
+pub(crate) fn of_addresses(place: &ClusterView<'_>) -> Vec<Finding> {
     match host::interface_addresses() {
         Ok(known) => doctor::addresses(place, &known),
         Err(error) => vec![Finding::warning(Check::Ports, error.message, LOG_HINT)],
@@ -261,7 +261,7 @@ pub(crate) fn of_addresses(place: &ClusterPlace<'_>) -> Vec<Finding> {
 /// Advice after a failed check.
 const LOG_HINT: &str = "see the log of pontoond";
 
-fn of_engine(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> Vec<Finding> {
+fn of_engine(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
     let (Some(docker), Some((engine, plugin))) = (&daemon.config.docker, &seen.engine) else {
         return vec![doctor::engine("", None, false)];
     };
@@ -277,7 +277,7 @@ fn of_engine(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> 
 }
 
 /// Returns findings about the background tasks. Ignores the engine's task if the engine is unused and absent.
-fn of_tasks(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> Vec<Finding> {
+fn of_tasks(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
     let engine = seen.engine.as_ref().is_some_and(|(engine, _)| engine.is_here(has_engine_networks(place)));
     let mut tasks = daemon.tasks.reports();
     tasks.retain(|task| task.name != "docker" || engine);
@@ -285,11 +285,11 @@ fn of_tasks(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> V
 }
 
 /// Returns whether this host's engine has networks of the cluster.
-fn has_engine_networks(place: Option<&ClusterPlace<'_>>) -> bool {
+fn has_engine_networks(place: Option<&ClusterView<'_>>) -> bool {
     place.is_some_and(|place| place.state.engine_networks.keys().any(|(_, node)| *node == place.me))
 }
 
-fn of_peer_port(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) -> Finding {
+fn of_peer_port(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Finding {
     let greeting = place.and_then(|place| {
         let node = place.state.nodes.get(&place.me)?;
         Some((seen.greetings.get(&place.me)?, host::require_local(node.advertise.ip()).is_ok()))
@@ -297,7 +297,7 @@ fn of_peer_port(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen) 
     peer_port(daemon.config.listen, place, greeting)
 }
 
-fn of_host(daemon: &Daemon, place: Option<&ClusterPlace<'_>>, seen: &Seen, host: &HostLook) -> Vec<Finding> {
+fn of_host(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen, host: &HostLook) -> Vec<Finding> {
     let cluster = place.and_then(|place| place.state.cluster.as_ref());
     let port = cluster.map_or(daemon.config.vxlan_port, |cluster| cluster.vxlan_port);
     let underlay = cluster.map_or(Family::V4, |cluster| cluster.underlay);

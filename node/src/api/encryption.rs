@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::doctor::{self, Finding, Level};
+use pontoon_rules::doctor::{self, Finding, Severity};
 use pontoon_rules::wireguard::{self, TunnelLook};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
@@ -118,5 +118,5 @@ pub(super) fn own_warnings(member: &Member, state: &State, runs: impl Fn(&NodeId
 }
 
 fn texts(findings: impl IntoIterator<Item = Finding>) -> Vec<String> {
-    findings.into_iter().filter(|finding| finding.level != Level::Ok).map(Finding::warning_text).collect()
+    findings.into_iter().filter(|finding| finding.level != Severity::Ok).map(Finding::warning_text).collect()
 }

@@ -26,7 +26,7 @@ use pontoon_store::model::id::RaftId;
 use pontoon_store::model::object::Node;
 use pontoon_store::model::state::State;
 use pontoon_store::model::time::millis;
-use pontoon_store::{Standing, StoreStatus};
+use pontoon_store::{RollbackStatus, StoreStatus};
 
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
@@ -78,9 +78,9 @@ fn standing(node: &Node, status: &StoreStatus) -> v1::Standing {
     match &status.standing {
         _ if status.rewound.contains(&node.raft_id) => v1::Standing::Older,
         _ if node.raft_id != status.raft_id => v1::Standing::Unspecified,
-        Standing::Sound | Standing::Alone { .. } => v1::Standing::Unspecified,
-        Standing::Waiting { .. } | Standing::CatchingUp { .. } => v1::Standing::Waiting,
-        Standing::Rewound { .. } => v1::Standing::Older,
+        RollbackStatus::Sound | RollbackStatus::Alone { .. } => v1::Standing::Unspecified,
+        RollbackStatus::Waiting { .. } | RollbackStatus::CatchingUp { .. } => v1::Standing::Waiting,
+        RollbackStatus::Rewound { .. } => v1::Standing::Older,
     }
 }
 

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::desired::Names;
-use pontoon_rules::doctor::{Check, Finding, Level};
+use pontoon_rules::desired::KernelNames;
+use pontoon_rules::doctor::{Check, Finding, Severity};
 use pontoon_rules::fast_path;
 use pontoon_rules::verdict::{self, Condition};
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::state::State;
 use pontoon_store::model::voters;
 use pontoon_store::tasks::{TaskReport, TaskState};
-use pontoon_store::{Standing, StoreStatus};
+use pontoon_store::{RollbackStatus, StoreStatus};
 use tokio::time::timeout;
 
 use super::{encryption, warnings};
@@ -56,7 +56,7 @@ pub(crate) async fn current(daemon: &Daemon) -> v1::StatusResponse {
 /// Returns whether the verdict is a failure. Omits the tests that can only cause a warning.
 pub(super) async fn fails(daemon: &Daemon) -> bool {
     let Some(member) = daemon.try_member() else { return true };
-    describe(daemon, Some(&member), &ask(daemon, &member).await).1.level == Level::Failure
+    describe(daemon, Some(&member), &ask(daemon, &member).await).1.level == Severity::Failure
 }
 
 pub(super) async fn ask(daemon: &Daemon, member: &Member) -> Answers {
@@ -92,7 +92,7 @@ pub(super) fn describe(daemon: &Daemon, member: Option<&Member>, answers: &Answe
         (None, Ok(())) => verdict::without_cluster(),
     };
     let v1::Finding { level, evidence: summary, cure, .. } = verdict.clone().into();
-    let cure = if verdict.level == Level::Failure { cure } else { String::new() };
+    let cure = if verdict.level == Severity::Failure { cure } else { String::new() };
     response.verdict = Some(v1::Verdict { level, summary, cure });
     (response, verdict)
 }
@@ -109,7 +109,7 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
         response.warnings.extend(warnings::of_others(&answers.others));
         let plane = response.data_plane.insert(data_plane(member, state, daemon.config.names()));
         let condition = Condition {
-            is_apart: !matches!(status.standing, Standing::Sound | Standing::Alone { .. }),
+            is_apart: !matches!(status.standing, RollbackStatus::Sound | RollbackStatus::Alone { .. }),
             disk_full: answers.others.disk_full,
             is_stalled,
             failed_steps: plane.first_pass_done.then_some(plane.failures.len()),
@@ -168,7 +168,7 @@ pub(super) fn data_paths(member: &Member, state: &State) -> Vec<v1::DataPath> {
     paths.collect()
 }
 
-fn data_plane(member: &Member, state: &State, names: Names) -> v1::DataPlane {
+fn data_plane(member: &Member, state: &State, names: KernelNames) -> v1::DataPlane {
     let status = member.reconciler.status().borrow().clone();
     let (repairs, tunnels) = (member.repairs(), member.monitors.tunnels.latest());
     let latest: Vec<&str> =

@@ -11,7 +11,7 @@ use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, NodeState};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{sleep_until, wall_clock};
-use pontoon_store::{Cadence, Level, Outlook, StoreStatus, WARNING_LIFE};
+use pontoon_store::{Cadence, DiskLevel, Outlook, StoreStatus, WARNING_LIFE};
 use tokio::time::Instant;
 
 use super::{doctor, encryption, status, voting};
@@ -186,9 +186,9 @@ fn standing_still(state: &State, status: &StoreStatus) -> Vec<String> {
 /// Returns a warning about a full disk.
 fn disk_space_warning(status: &StoreStatus, observes: bool) -> Option<String> {
     let what = match (status.disk_space.level, observes) {
-        (Level::Ample, _) | (Level::Low, true) => return None,
-        (Level::Low | Level::Full, false) => "this node accepts no writes until more disk space is free",
-        (Level::Full, true) => {
+        (DiskLevel::Ample, _) | (DiskLevel::Low, true) => return None,
+        (DiskLevel::Low | DiskLevel::Full, false) => "this node accepts no writes until more disk space is free",
+        (DiskLevel::Full, true) => {
             "until more disk space is free, a restart of pontoond loses recent changes on this node, and the node \
              fetches them again"
         }

@@ -12,7 +12,7 @@ use pontoon_rules::doctor::EngineSettings;
 use pontoon_rules::egress::{DOCKER_GATEWAY, host_of};
 use pontoon_rules::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
 use pontoon_rules::observed::HostFacts;
-use pontoon_store::model::object::{Labels, LeaseState, Network, Subnet, Written, WrittenSubnet};
+use pontoon_store::model::object::{EngineSpec, Labels, LeaseState, Network, Subnet, WrittenSubnet};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
 use serde_json::{Value, json};
@@ -311,7 +311,7 @@ pub(super) fn request(state: &State, wanted: &Network) -> listed::Network {
     let cluster = state.cluster.as_ref().map(|cluster| (CLUSTER_LABEL.to_owned(), cluster.id.to_string()));
     let network = (NETWORK_LABEL.to_owned(), wanted.id.to_string());
     let labels = wanted.labels.clone().into_iter().chain(cluster).chain([network]).collect();
-    let Written { subnets, attachable, options, ipam_options } = wanted.written.clone().unwrap_or_default();
+    let EngineSpec { subnets, attachable, options, ipam_options } = wanted.written.clone().unwrap_or_default();
     let prefixes: Vec<IpNet> = subnets.iter().filter_map(|subnet| subnet.subnet.parse().ok()).collect();
     let has_all = wanted.subnets.iter().all(|subnet| prefixes.iter().any(|prefix| prefix.trunc() == subnet.cidr));
     let config = if has_all { subnets.into_iter().map(config_of).collect() } else { configs(state, wanted) };
@@ -404,9 +404,9 @@ mod tests {
         assert_eq!((again.labels, again.written), (seen.labels, seen.written));
         assert_eq!(again.made_for, Some(wanted.id));
 
-        // `None`: a network of `pontoon network create`. `Written::default()`: a network without the subnets of its
+        // `None`: a network of `pontoon network create`. `EngineSpec::default()`: a network without the subnets of its
         // creator.
-        for written in [None, Some(Written::default())] {
+        for written in [None, Some(EngineSpec::default())] {
             let made = request(&state, &Network { written, ..wanted.clone() });
             let config = made.ipam.config;
             assert_eq!(config[0].subnet, "10.50.0.0/24");
@@ -420,6 +420,6 @@ mod tests {
         let ipam = Ipam { options: ours.clone(), ..Ipam::default() };
         let found = listed::Network { driver: DRIVER.to_owned(), ipam, options: ours, ..listed::Network::default() };
         let seen = SeenNetwork::from(found);
-        assert_eq!((seen.made_for, seen.written), (Some(NetworkId(7)), Written::default()));
+        assert_eq!((seen.made_for, seen.written), (Some(NetworkId(7)), EngineSpec::default()));
     }
 }

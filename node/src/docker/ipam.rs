@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::engine::{
     AddressRequest, is_cooling, is_kept_elsewhere, is_name, likeliest, may_have_again, name_decides, stands_for,
     waits_for_name,
@@ -117,7 +117,7 @@ pub(crate) async fn report_host(daemon: &Daemon, member: &Member) -> Result<(), 
 }
 
 /// Returns the current facts about the host, also before the first pass of the reconcile loop.
-pub(super) async fn facts_now(member: &Member, names: Names) -> Result<HostFacts, DaemonError> {
+pub(super) async fn facts_now(member: &Member, names: KernelNames) -> Result<HostFacts, DaemonError> {
     let before = member.reconciler.status().borrow().facts.clone();
     let vtep = member.store().state().nodes.get(&member.node()).map(|node| node.data_addr);
     let look = tokio::task::spawn_blocking(move || kernel::facts_now(&names, &before, vtep));

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use pontoon_rules::dns::Inspected;
 use pontoon_rules::engine::{Links, SeenAttachment, SeenContainer, SeenNetwork, is_name};
 use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::object::{Endpoint, Family, Labels, Written, WrittenSubnet};
-use pontoon_store::model::service::{Health, Service};
+use pontoon_store::model::object::{Endpoint, EngineSpec, Family, Labels, WrittenSubnet};
+use pontoon_store::model::service::{Health, HealthAndPorts};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -230,7 +230,7 @@ impl From<Network> for SeenNetwork {
             ours: driver == DRIVER,
             id,
             name,
-            written: Written { subnets: subnets.collect(), attachable, options, ipam_options },
+            written: EngineSpec { subnets: subnets.collect(), attachable, options, ipam_options },
             labels,
         }
     }
@@ -257,7 +257,7 @@ impl Container {
             // A container in an unknown state counts as running, so that its endpoints are kept.
             idle: stopped || matches!(&*self.state, "restarting" | "removing" | "dead"),
             attachments: self.network_settings.networks.into_iter().map(attachment).collect(),
-            service: Service { health: health(&self.status), ports: exposed(&self.ports) },
+            service: HealthAndPorts { health: health(&self.status), ports: exposed(&self.ports) },
             ports: published(self.ports),
             id: self.id,
         }

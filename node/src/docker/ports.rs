@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pontoon_store::model::service::{Protocol, Service};
+use pontoon_store::model::service::{HealthAndPorts, Protocol};
 
 use super::listed::Port;
 
@@ -13,7 +13,7 @@ const MAX_SHOWN_PORTS: usize = 64;
 /// Published port: address, protocol with a leading slash, public port and private port.
 type PublishedPort = (String, String, u16, u16);
 
-/// Returns the first [`Service::MAX_PORTS`] ports inside the container: TCP before UDP, and low numbers first.
+/// Returns the first [`HealthAndPorts::MAX_PORTS`] ports inside the container: TCP before UDP, and low numbers first.
 pub(super) fn exposed(ports: &[Port]) -> BTreeSet<(Protocol, u16)> {
     let inside = |port: &Port| match &*port.protocol {
         "tcp" => Some((Protocol::Tcp, port.private_port)),
@@ -21,7 +21,7 @@ pub(super) fn exposed(ports: &[Port]) -> BTreeSet<(Protocol, u16)> {
         _ => None,
     };
     let sorted: BTreeSet<_> = ports.iter().filter_map(inside).collect();
-    sorted.into_iter().take(Service::MAX_PORTS).collect()
+    sorted.into_iter().take(HealthAndPorts::MAX_PORTS).collect()
 }
 
 /// Returns published ports like `docker ps`, with adjacent ports as a range. Beyond [`MAX_SHOWN_PORTS`] ranges, only

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::egress::DOCKER_GATEWAY;
 use pontoon_rules::engine::{EnginePlan, EngineStep, SeenEngine, gateway_subnet, plan, withheld};
 use pontoon_store::model::command::{Command, PlaceEndpoint};
@@ -50,7 +50,7 @@ pub(crate) struct EngineSync {
     /// Socket of the engine's API.
     pub(crate) socket: PathBuf,
     /// Names of this daemon's objects in the kernel.
-    pub(crate) names: Names,
+    pub(crate) names: KernelNames,
     /// Facts about the engine that the cluster's state does not have.
     pub(crate) facts: Arc<EngineFacts>,
     /// DNS service, which needs the names of the containers.
@@ -77,8 +77,8 @@ enum SyncError {
 
 impl SyncError {
     /// Returns whether a retry alone can succeed, because no leader answered.
-    fn is_passing(&self) -> bool {
-        matches!(self, Self::Cluster(error) if error.is_passing())
+    fn is_transient(&self) -> bool {
+        matches!(self, Self::Cluster(error) if error.is_transient())
     }
 }
 
@@ -255,7 +255,7 @@ impl Passes<'_> {
                 Err(error) => {
                     warn!(%step, %error, "failed");
                     problems.push(format!("cannot {step}: {error}"));
-                    self.failed_steps.failed(input, error.to_string(), error.is_passing(), Instant::now());
+                    self.failed_steps.failed(input, error.to_string(), error.is_transient(), Instant::now());
                 }
             }
         }
@@ -274,7 +274,7 @@ async fn report(sync: &EngineSync, failed_steps: &mut Backoff<String>) -> Result
     match &reported {
         Ok(()) => failed_steps.succeeded(&REPORT_KEY.to_owned()),
         Err(error) => {
-            failed_steps.failed(REPORT_KEY.to_owned(), error.to_string(), error.is_passing(), Instant::now());
+            failed_steps.failed(REPORT_KEY.to_owned(), error.to_string(), error.is_transient(), Instant::now());
         }
     }
     reported

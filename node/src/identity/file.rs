@@ -8,7 +8,7 @@ use std::path::Path;
 
 use pontoon_store::model::id::{NodeId, RaftId};
 use pontoon_store::model::log_index::LogIndex;
-use pontoon_store::{Certificate, ClusterKey, NodeKey, Peer, PublicKey, write_durably};
+use pontoon_store::{Certificate, ClusterKey, NodeKey, PublicKey, RaftPeer, write_durably};
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
 use serde::{Deserialize, Serialize};
@@ -101,7 +101,7 @@ pub(super) fn record_of(file: &IdentityFile, dir: &Path) -> Result<Record, DataD
     let member = |(id, peer): (&u64, &PeerFile)| {
         let mut key = PublicKey::default();
         let decoded = hex::decode_to_slice(&peer.public_key, &mut key);
-        decoded.map(|()| (RaftId(*id), Peer { address: peer.address.clone(), key })).map_err(|error| {
+        decoded.map(|()| (RaftId(*id), RaftPeer { address: peer.address.clone(), key })).map_err(|error| {
             DataDirError::Corrupt { path: dir.join(IDENTITY), why: format!("the key of member {id}: {error}") }
         })
     };

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use pontoon_store::Witness;
+use pontoon_store::LastVoteRecord;
 
 /// File with the boot id of the running kernel.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -32,7 +32,7 @@ impl RuntimeRecord {
     }
 }
 
-impl Witness for RuntimeRecord {
+impl LastVoteRecord for RuntimeRecord {
     fn read(&self) -> io::Result<Option<Vec<u8>>> {
         match fs::read(&self.path) {
             Ok(bytes) => Ok(bytes.strip_prefix(self.boot_id.as_bytes()).map(<[u8]>::to_vec)),

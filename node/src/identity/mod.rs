@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 
 use pontoon_store::model::id::{ClusterId, NodeId, RaftId};
 use pontoon_store::model::log_index::LogIndex;
-use pontoon_store::{Certificate, ClusterKey, HeldKey, NodeKey, Peer, PublicKey, log_owner, write_durably};
+use pontoon_store::{Certificate, ClusterKey, HeldKey, NodeKey, PublicKey, RaftPeer, log_owner, write_durably};
 use zeroize::Zeroizing;
 
 pub use error::DataDirError;
@@ -94,7 +94,7 @@ pub struct DataDir {
 struct Record {
     membership: Option<Membership>,
     /// Members of the cluster when this node was admitted.
-    members: BTreeMap<RaftId, Peer>,
+    members: BTreeMap<RaftId, RaftPeer>,
     attempt: Option<u64>,
     unclean: bool,
     begun: bool,
@@ -180,7 +180,7 @@ impl DataDir {
     }
 
     /// Returns the members at admission, as reported by the admitting member.
-    pub fn members(&self) -> &BTreeMap<RaftId, Peer> {
+    pub fn members(&self) -> &BTreeMap<RaftId, RaftPeer> {
         &self.record.members
     }
 
@@ -253,7 +253,7 @@ impl DataDir {
     pub fn enter(
         &mut self,
         membership: Membership,
-        members: BTreeMap<RaftId, Peer>,
+        members: BTreeMap<RaftId, RaftPeer>,
         credentials: Credentials,
     ) -> Result<(), DataDirError> {
         let Credentials { certificate, cluster_key } = credentials;
@@ -333,7 +333,7 @@ impl DataDir {
     pub fn become_other(
         &mut self,
         membership: Membership,
-        members: BTreeMap<RaftId, Peer>,
+        members: BTreeMap<RaftId, RaftPeer>,
         reached: LogIndex,
     ) -> Result<(), DataDirError> {
         let Record { certificate, journal, .. } = self.record.clone();
@@ -442,7 +442,7 @@ impl DataDir {
 /// Writes the identity file, durably.
 fn write_record(dir: &Path, key: &NodeKey, record: &Record) -> Result<(), DataDirError> {
     let membership = record.membership;
-    let member = |(id, peer): (&RaftId, &Peer)| {
+    let member = |(id, peer): (&RaftId, &RaftPeer)| {
         (id.0, PeerFile { address: peer.address.clone(), public_key: hex::encode(peer.key) })
     };
     let file = IdentityFile {

@@ -7,8 +7,8 @@ use super::*;
 const MEMBERSHIP: Membership =
     Membership { cluster: ClusterId(7), node: NodeId(2), raft_id: RaftId(1), observer: false };
 
-fn members() -> BTreeMap<RaftId, Peer> {
-    let peer = |key| Peer { address: "192.0.2.1:7300".to_owned(), key: [key; 32] };
+fn members() -> BTreeMap<RaftId, RaftPeer> {
+    let peer = |key| RaftPeer { address: "192.0.2.1:7300".to_owned(), key: [key; 32] };
     [(RaftId(1), peer(7)), (RaftId(9), peer(0xfe))].into()
 }
 

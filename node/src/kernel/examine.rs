@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use netlink_packet_route::link::{InfoBridgePort, InfoData, InfoKind, InfoVxlan};
-use pontoon_rules::desired::{Names, bridge_name, vxlan_name};
+use pontoon_rules::desired::{KernelNames, bridge_name, vxlan_name};
 use pontoon_rules::doctor::{Feature, FeatureTest, HostLook, VxlanDevice};
 use pontoon_rules::egress::DOCKER_GATEWAY;
-use pontoon_rules::object::{Bridge, BridgeUse, Firewall, Ipv6, Peer, Port, Tunnel, Vxlan};
+use pontoon_rules::object::{Bridge, BridgeUse, Firewall, Ipv6, Port, VethPeer, Vxlan, VxlanSettings};
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{Mac, Vni};
 
@@ -33,7 +33,7 @@ pub fn release() -> String {
 ///
 /// # Errors
 /// When the kernel cannot be read.
-pub fn look(names: &Names, vtep: Option<IpAddr>, port: u16) -> Result<HostLook, KernelError> {
+pub fn look(names: &KernelNames, vtep: Option<IpAddr>, port: u16) -> Result<HostLook, KernelError> {
     let mut linux = Linux::open(names.clone())?;
     let facts = linux.facts(vtep)?;
     let links = link::list(&mut linux.host).map_err(KernelError::netlink("list the host's links"))?;
@@ -120,7 +120,7 @@ fn try_bridge(overlay: &mut Netlink) -> Result<(), KernelError> {
 }
 
 fn try_vxlan(host: &mut Namespace, overlay: &mut Namespace) -> Result<(), KernelError> {
-    let tunnel = Tunnel {
+    let tunnel = VxlanSettings {
         local: Some(Ipv4Addr::LOCALHOST.into()),
         port: pontoon_proto::DEFAULT_VXLAN_PORT,
         learning: false,
@@ -156,7 +156,7 @@ fn try_veth(host: &Namespace, overlay: &mut Namespace) -> Result<(), KernelError
         silent: true,
         up: true,
     };
-    let peer = Peer { ifname: "eth0".to_owned(), mac: mac(3), mtu: MTU, up: true, ipv6: Ipv6::Static };
+    let peer = VethPeer { ifname: "eth0".to_owned(), mac: mac(3), mtu: MTU, up: true, ipv6: Ipv6::Static };
     let made = link::add_veth(&mut overlay.netlink, &port, &peer, host.file.as_raw_fd());
     made.map_err(KernelError::netlink("create a veth pair"))?;
     join(&mut overlay.netlink, &port.name, InfoBridgePort::Isolated(true))
@@ -179,7 +179,7 @@ fn join(overlay: &mut Netlink, name: &str, setting: InfoBridgePort) -> Result<()
 
 /// Tests the kernel's support for nftables: writes a sample of our table into the test namespace `host`.
 fn try_nftables(host: &Namespace) -> Result<(), KernelError> {
-    let names = Names::default();
+    let names = KernelNames::default();
     // Documentation subnets (RFC 5737, RFC 3849).
     let egress = ["203.0.113.0/24", "2001:db8::/64"].map(|subnet| subnet.parse().expect("it is a subnet"));
     let firewall = Firewall {

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_route::link::InfoKind;
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::observed::{Forwarding6, HostFacts};
-use pontoon_store::model::object::{Family, Route};
+use pontoon_store::model::object::{Family, HostRoute};
 
 use super::error::{KernelError, Refusal};
 use super::link::Link;
@@ -28,7 +28,7 @@ const RESOLVER_FILES: [&str; 4] = [
 ///
 /// # Errors
 /// When the kernel cannot be read.
-pub fn facts_now(names: &Names, before: &HostFacts, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError> {
+pub fn facts_now(names: &KernelNames, before: &HostFacts, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError> {
     let mut host = Netlink::open().map_err(|e| KernelError::netlink("open a netlink socket")(e.into()))?;
     let facts = gather(&mut host, names, before.opened.clone(), before.docker_user, vtep)?;
     let HostFacts { unguarded, guard_gap, forged, .. } = before.clone();
@@ -39,7 +39,7 @@ pub fn facts_now(names: &Names, before: &HostFacts, vtep: Option<IpAddr>) -> Res
 /// address, to find the underlay's interface.
 pub(super) fn gather(
     host: &mut Netlink,
-    names: &Names,
+    names: &KernelNames,
     opened: BTreeSet<(Family, String)>,
     docker_user: bool,
     vtep: Option<IpAddr>,
@@ -87,7 +87,7 @@ pub(super) fn gather(
         }
         match route.destination.filter(|destination| !is_default(*destination)) {
             Some(destination) if is_local(destination) => {}
-            Some(destination) => facts.routes.push(Route { destination, device: name(index).to_owned() }),
+            Some(destination) => facts.routes.push(HostRoute { destination, device: name(index).to_owned() }),
             None => {
                 default_routes.insert(index);
                 let mtus = [facts.uplink_mtu, route.mtu, links.get(&index).map(|link| link.mtu)];
@@ -110,7 +110,11 @@ pub(super) fn gather(
 }
 
 /// Returns the links with these indexes, a link with the gateway's name, all bridges, and the ports of unknown bridges.
-fn links_of_interest(host: &mut Netlink, names: &Names, used: &BTreeSet<u32>) -> Result<BTreeMap<u32, Link>, Refusal> {
+fn links_of_interest(
+    host: &mut Netlink,
+    names: &KernelNames,
+    used: &BTreeSet<u32>,
+) -> Result<BTreeMap<u32, Link>, Refusal> {
     let mut links = link::bridges(host)?;
     let is_unknown = |bridge: &&Link| !is_docker_name(&bridge.name) && !bridge.is_bridge_of(names.group());
     for bridge in links.iter().filter(is_unknown).map(|bridge| bridge.index).collect::<Vec<_>>() {
@@ -138,14 +142,14 @@ fn is_default(destination: IpNet) -> bool {
 
 /// Returns the routes of the other tables, and the addresses of the host's name servers. Omits repetitions of the main
 /// table, and addresses on the gateway bridge.
-fn advisory<'a>(facts: &HostFacts, routes: impl Iterator<Item = &'a address::SeenRoute>) -> Vec<Route> {
+fn advisory<'a>(facts: &HostFacts, routes: impl Iterator<Item = &'a address::SeenRoute>) -> Vec<HostRoute> {
     let main: BTreeSet<IpNet> = facts.routes.iter().map(|route| route.destination).collect();
-    let routes = routes.filter_map(|route| Some((route.destination?, Route::table(route.table?))));
+    let routes = routes.filter_map(|route| Some((route.destination?, HostRoute::table(route.table?))));
     let servers = RESOLVER_FILES.into_iter().flat_map(fs::read_to_string).flat_map(|text| name_servers(&text));
     let servers = servers.filter(|server| !facts.gateway_subnets.iter().any(|subnet| subnet.contains(server)));
-    let all = routes.chain(servers.map(|server| (server.into(), Route::NAME_SERVER.to_owned())));
+    let all = routes.chain(servers.map(|server| (server.into(), HostRoute::NAME_SERVER.to_owned())));
     let kept = all.filter(|(prefix, _)| !is_default(*prefix) && !is_local(*prefix) && !main.contains(prefix));
-    kept.map(|(destination, device)| Route { destination, device }).collect()
+    kept.map(|(destination, device)| HostRoute { destination, device }).collect()
 }
 
 /// Returns the name servers in the text of a resolv.conf.

@@ -8,7 +8,7 @@ use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, BridgePortState, In6AddrGenMode, InfoBridge, InfoBridgePort, InfoData, InfoKind,
     InfoPortData, InfoVeth, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, State,
 };
-use pontoon_rules::object::{Bridge, Ipv6, Peer, Port, Vxlan};
+use pontoon_rules::object::{Bridge, Ipv6, Port, VethPeer, Vxlan};
 use pontoon_store::model::id::Mac;
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, LinkWireguard};
 
@@ -268,7 +268,7 @@ pub(super) fn add_wireguard(host: &mut Netlink, overlay: RawFd, name: &str) -> R
 }
 
 /// `ip link add PORT mtu N type veth peer name NAME netns SANDBOX address MAC mtu N`
-pub(super) fn add_veth(netlink: &mut Netlink, port: &Port, peer: &Peer, sandbox: RawFd) -> Result<(), Refusal> {
+pub(super) fn add_veth(netlink: &mut Netlink, port: &Port, peer: &VethPeer, sandbox: RawFd) -> Result<(), Refusal> {
     let other = LinkUnspec::new_with_name(&peer.ifname).setns_by_fd(sandbox);
     let other = InfoVeth::Peer(other.address(peer.mac.bytes().to_vec()).mtu(peer.mtu).build());
     let link = LinkVeth::new(&port.name, &peer.ifname).mtu(port.mtu);

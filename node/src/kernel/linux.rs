@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
-use pontoon_rules::desired::{Desired, Names};
+use pontoon_rules::desired::{Desired, KernelNames};
 use pontoon_rules::diff::{Step, plan};
 use pontoon_rules::fast_path::Support;
 use pontoon_rules::nft;
@@ -34,7 +34,7 @@ use crate::identity::TunnelFolder;
 /// Kernel of this host. [`Linux::open`] selects the network namespace of the calling thread. Call all other methods
 /// from threads in this namespace.
 pub struct Linux {
-    pub(super) names: Names,
+    pub(super) names: KernelNames,
     pub(super) host: Netlink,
     pub(super) host_tables: Tables,
     /// Tables in our own namespace.
@@ -72,7 +72,7 @@ impl Linux {
     ///
     /// # Errors
     /// When a netlink socket cannot be opened.
-    pub fn open(names: Names) -> Result<Self, KernelError> {
+    pub fn open(names: KernelNames) -> Result<Self, KernelError> {
         let host = Netlink::open().map_err(|e| KernelError::netlink("open a netlink socket")(e.into()))?;
         let host_tables = Tables::open(&netns::current()?, names.table())?;
         Ok(Self {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::fstatfs;
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_store::model::object::Sandbox;
 
 use super::error::KernelError;
@@ -229,7 +229,7 @@ pub fn in_sandbox<T: Send>(sandbox: &Sandbox, work: impl FnOnce() -> io::Result<
 ///
 /// # Errors
 /// When the namespace cannot be entered, or the function fails.
-pub fn in_overlay<T: Send>(names: &Names, work: impl FnOnce() -> io::Result<T> + Send) -> Result<T, KernelError> {
+pub fn in_overlay<T: Send>(names: &KernelNames, work: impl FnOnce() -> io::Result<T> + Send) -> Result<T, KernelError> {
     let path = Path::new(DIRECTORY).join(&names.netns);
     run_in(&open(&path)?, work).and_then(|done| done).map_err(failed("work in network namespace", &path))
 }

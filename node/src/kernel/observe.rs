@@ -7,11 +7,11 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoVxlan};
-use pontoon_rules::desired::{Desired, Names, bridge_named, vxlan_named};
+use pontoon_rules::desired::{Desired, KernelNames, bridge_named, vxlan_named};
 use pontoon_rules::egress::host_of;
 use pontoon_rules::object::{
-    Address, Bridge, BridgeUse, Fdb, Ipv6, Key, Neighbour, Object, Peer, Place, Port, Route, Station, SubnetRoute,
-    Tunnel, Veth, Vxlan,
+    Address, Bridge, BridgeUse, Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Station, SubnetRoute, Veth,
+    VethPeer, Vxlan, VxlanSettings,
 };
 use pontoon_rules::observed::{Observed, SandboxState};
 use pontoon_rules::wireguard::{TunnelRoute, WireGuard, slot_named};
@@ -44,7 +44,7 @@ struct Half {
 
 /// Collects the observed objects, namespace by namespace.
 pub(super) struct Observer<'a> {
-    names: &'a Names,
+    names: &'a KernelNames,
     desired: &'a Desired,
     observed: Observed,
     halves: Vec<Half>,
@@ -53,7 +53,7 @@ pub(super) struct Observer<'a> {
 }
 
 impl<'a> Observer<'a> {
-    pub(super) fn new(names: &'a Names, desired: &'a Desired) -> Self {
+    pub(super) fn new(names: &'a KernelNames, desired: &'a Desired) -> Self {
         Self { names, desired, observed: Observed::default(), halves: Vec::new(), devices: Vec::new() }
     }
 
@@ -282,7 +282,7 @@ impl<'a> Observer<'a> {
             let other = half.link.link.and_then(|index| links.0.get(&index)).filter(|l| l.is_pair(&half.link));
             let Some((other, mac)) = other.and_then(|l| Some((l, l.mac?))) else { continue };
             half.veth.peer =
-                Some(Peer { ifname: other.name.clone(), mac, mtu: other.mtu, up: other.up, ipv6: other.ipv6 });
+                Some(VethPeer { ifname: other.name.clone(), mac, mtu: other.mtu, up: other.up, ipv6: other.ipv6 });
             ours.insert(other.index, (other.name.clone(), Some(half.veth.endpoint)));
         }
         let failed = |what: &str| KernelError::netlink(format!("list the {what} {place}"));
@@ -370,7 +370,7 @@ impl<'a> Observer<'a> {
 }
 
 /// Returns whether the interface name follows our naming scheme for our own namespace.
-pub(super) fn is_our_name(names: &Names, name: &str) -> bool {
+pub(super) fn is_our_name(names: &KernelNames, name: &str) -> bool {
     bridge_named(name).is_some()
         || vxlan_named(name).is_some()
         || slot_named(name).is_some()
@@ -403,7 +403,7 @@ fn bridge(link: &Link, purpose: BridgeUse) -> Bridge {
 fn vxlan(link: &Link, links: &Links) -> Option<Vxlan> {
     let (vni, transport) = vxlan_named(&link.name)?;
     let Some(InfoData::Vxlan(data)) = &link.data else { return None };
-    let mut tunnel = Tunnel { local: None, port: 0, learning: false, proxy: false, misses: false };
+    let mut tunnel = VxlanSettings { local: None, port: 0, learning: false, proxy: false, misses: false };
     let mut id = None;
     for info in data {
         match info {

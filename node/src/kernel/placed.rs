@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Sandbox;
 use tracing::warn;
@@ -16,7 +16,11 @@ use super::{link, sysctl};
 ///
 /// # Errors
 /// When a namespace does not exist or cannot be inspected.
-pub fn placed(names: &Names, endpoint: EndpointId, netns: &str) -> Result<Option<(Sandbox, String)>, KernelError> {
+pub fn placed(
+    names: &KernelNames,
+    endpoint: EndpointId,
+    netns: &str,
+) -> Result<Option<(Sandbox, String)>, KernelError> {
     let mut overlay = Namespace::open(&Path::new(DIRECTORY).join(&names.netns))?;
     let name = names.port(false, endpoint);
     let port = link::find(&mut overlay.netlink, &name);

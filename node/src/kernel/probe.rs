@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::bind;
-use pontoon_rules::desired::{Names, bridge_name};
+use pontoon_rules::desired::{KernelNames, bridge_name};
 use pontoon_store::model::id::{Mac, Vni};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::unix::AsyncFd;
@@ -88,7 +88,7 @@ impl AsRawFd for ProbeSocket {
 }
 
 impl ProbeSocket {
-    fn open(names: &Names, vni: Vni, mac: Mac) -> Result<Self, KernelError> {
+    fn open(names: &KernelNames, vni: Vni, mac: Mac) -> Result<Self, KernelError> {
         let path = PathBuf::from(DIRECTORY).join(&names.netns);
         let namespace = netns::open(&path)?;
         let socket = netns::run_in(&namespace, || bound(&bridge_name(vni))).and_then(|opened| opened);
@@ -142,7 +142,7 @@ pub type ProbeRequest = (Mac, u32);
 /// # Errors
 /// When this node has no probe bridge, or the bridge cannot send.
 pub fn probe(
-    names: &Names,
+    names: &KernelNames,
     vni: Vni,
     me: Mac,
     to: &BTreeSet<ProbeRequest>,
@@ -190,7 +190,7 @@ fn ask(bridge: &ProbeSocket, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap
 ///
 /// # Errors
 /// Always returns an error in the end, with the reason for the stop.
-pub async fn answer_probes(names: &Names, vni: Vni, me: Mac) -> Result<std::convert::Infallible, KernelError> {
+pub async fn answer_probes(names: &KernelNames, vni: Vni, me: Mac) -> Result<std::convert::Infallible, KernelError> {
     let path = PathBuf::from(DIRECTORY).join(&names.netns);
     let bridge = ProbeSocket::open(names, vni, me)?;
     let serve = async move || -> io::Result<std::convert::Infallible> {

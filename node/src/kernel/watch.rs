@@ -15,7 +15,7 @@ use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::scope::Mark;
 use pontoon_store::tasks::Task;
 use rtnetlink::MulticastGroup::{
@@ -58,7 +58,7 @@ enum Origin {
 }
 
 /// Notifies `wake` of every event that [`mark_scopes`] would report.
-pub async fn watch(names: Names, wake: Arc<Notify>, task: Task, stop: CancellationToken) {
+pub async fn watch(names: KernelNames, wake: Arc<Notify>, task: Task, stop: CancellationToken) {
     mark_scopes(names, move |_| wake.notify_one(), task, stop).await;
 }
 
@@ -66,7 +66,7 @@ pub async fn watch(names: Names, wake: Arc<Notify>, task: Task, stop: Cancellati
 /// namespace, our namespace and the sandboxes. Must run on threads in the host's network namespace.
 ///
 /// After a failure, opens all sockets again and counts this as a new run of `task`.
-pub async fn mark_scopes(names: Names, report: impl Fn(Mark) + Sync, task: Task, stop: CancellationToken) {
+pub async fn mark_scopes(names: KernelNames, report: impl Fn(Mark) + Sync, task: Task, stop: CancellationToken) {
     let forever = async {
         loop {
             task.begin();
@@ -85,7 +85,7 @@ pub async fn mark_scopes(names: Names, report: impl Fn(Mark) + Sync, task: Task,
 }
 
 /// Listens until a socket fails, events are lost, or the file of our namespace changes.
-async fn watch_once(names: &Names, report: &(impl Fn(Mark) + Sync)) -> io::Result<()> {
+async fn watch_once(names: &KernelNames, report: &(impl Fn(Mark) + Sync)) -> io::Result<()> {
     let directory = DirectoryWatch::open()?;
     // The namespace does not exist before the first pass of the reconcile loop. `directory` reports the creation of its
     // file.
@@ -152,7 +152,7 @@ async fn named(path: &Path) -> Option<File> {
 }
 
 /// Opens the sockets, and then reads the links to which their events refer.
-fn open_all(names: Names, overlay: Option<&File>) -> io::Result<(Vec<(Origin, OwnedFd)>, Topology)> {
+fn open_all(names: KernelNames, overlay: Option<&File>) -> io::Result<(Vec<(Origin, OwnedFd)>, Topology)> {
     let mut sockets = vec![open(Origin::Host)?, open(Origin::Rules(Mark::Host))?];
     let mut topology = Topology::of_this_host(names)?;
     let inside = || {

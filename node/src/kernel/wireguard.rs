@@ -23,7 +23,7 @@ use netlink_packet_wireguard::{
 };
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_GENERIC;
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::wireguard::{PeerSession, TunnelLook, WireGuardPeer, device_name};
 use pontoon_store::model::encryption::{Slot, TunnelKey};
 use pontoon_store::model::time::Timestamp;
@@ -65,7 +65,7 @@ pub fn has_wireguard() -> bool {
 ///
 /// # Errors
 /// When the daemon's namespace or WireGuard is missing.
-pub fn tunnel_sessions(names: &Names) -> Result<TunnelLook, KernelError> {
+pub fn tunnel_sessions(names: &KernelNames) -> Result<TunnelLook, KernelError> {
     let socket = in_overlay(names, || WireGuardSocket::open().map_err(io::Error::other))?;
     let mut look = TunnelLook::default();
     for slot in [Slot::First, Slot::Second] {

@@ -33,8 +33,8 @@ use crate::identity::last_vote::RuntimeRecord;
 use crate::identity::{DataDir, DataDirError, Membership};
 use crate::kernel::{self, Linux};
 use crate::member::endpoints::journal::Journal;
-use crate::member::endpoints::local::OwnEndpoints;
-use crate::member::{AtWork, Member};
+use crate::member::endpoints::local::LocalEndpoints;
+use crate::member::{CarriedState, Member};
 use crate::{background, host};
 use address::{data_address, first_advertise, parse_address};
 pub use copy::reset;
@@ -142,8 +142,8 @@ fn enter(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Result<Arc<M
         journal.forget_rebound()?;
     }
     daemon.neighbours.raise();
-    let own = Arc::new(OwnEndpoints::new(journal));
-    let at_work = AtWork { own, undone: Arc::default(), reached: data.reached() };
+    let own = Arc::new(LocalEndpoints::new(journal));
+    let at_work = CarriedState { own, undone: Arc::default(), reached: data.reached() };
     let member = background::start(daemon, membership, store, at_work)?;
     daemon.set_member(Some(member.clone()));
     role::follow(daemon, &member);

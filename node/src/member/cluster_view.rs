@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pontoon_rules::doctor::{self, ClusterPlace, Finding};
+use pontoon_rules::doctor::{self, ClusterView, Finding};
 use pontoon_store::StoreStatus;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::state::State;
@@ -11,17 +11,17 @@ use super::{Member, rollback};
 use crate::host;
 
 /// Calls a function with a member's view of the cluster.
-pub(crate) fn with_place<T>(member: &Member, call: impl FnOnce(&ClusterPlace<'_>) -> T) -> T {
+pub(crate) fn with_place<T>(member: &Member, call: impl FnOnce(&ClusterView<'_>) -> T) -> T {
     let status = member.store().status();
     let state = member.store().state();
     let apart = rollback::apart(&state, &status).into_iter().map(|apart| (apart.evidence, apart.cure));
     let apart: Vec<(String, String)> = apart.collect();
-    call(&ClusterPlace { apart: &apart, ..place(member, &state, &status) })
+    call(&ClusterView { apart: &apart, ..place(member, &state, &status) })
 }
 
-/// Returns a member's view of the cluster, without [`ClusterPlace::apart`].
-pub(crate) fn place<'a>(member: &Member, state: &'a State, status: &'a StoreStatus) -> ClusterPlace<'a> {
-    ClusterPlace {
+/// Returns a member's view of the cluster, without [`ClusterView::apart`].
+pub(crate) fn place<'a>(member: &Member, state: &'a State, status: &'a StoreStatus) -> ClusterView<'a> {
+    ClusterView {
         state,
         cluster: member.cluster(),
         me: member.node(),
@@ -35,7 +35,7 @@ pub(crate) fn place<'a>(member: &Member, state: &'a State, status: &'a StoreStat
 }
 
 /// Returns a warning for each node without a reply to VXLAN probes.
-pub(crate) fn unreached(place: &ClusterPlace<'_>, silent: &BTreeSet<NodeId>) -> Vec<String> {
+pub(crate) fn unreached(place: &ClusterView<'_>, silent: &BTreeSet<NodeId>) -> Vec<String> {
     if silent.is_empty() {
         return Vec::new();
     }

@@ -10,16 +10,16 @@ use std::sync::Arc;
 
 use pontoon_store::model::log_index::LogIndex;
 
-use self::local::OwnEndpoints;
-use self::reverted::UndoneChanges;
+use self::local::LocalEndpoints;
+use self::reverted::RevertedChanges;
 
 /// Work on this node's endpoints. The work continues when the role of the node changes.
 #[derive(Debug, Clone)]
-pub(crate) struct AtWork {
+pub(crate) struct CarriedState {
     /// Facts about this node's endpoints that the cluster's state does not have yet.
-    pub(crate) own: Arc<OwnEndpoints>,
+    pub(crate) own: Arc<LocalEndpoints>,
     /// Index of the latest state that was applied to the kernel. An older state must not be applied.
     pub(crate) reached: LogIndex,
     /// Changes that the engine accepted and the cluster refused later.
-    pub(crate) undone: Arc<UndoneChanges>,
+    pub(crate) undone: Arc<RevertedChanges>,
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pontoon_rules::doctor::ClusterPlace;
+use pontoon_rules::doctor::ClusterView;
 use pontoon_rules::verdict::Reach;
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::object::{Node, NodeState};
@@ -67,7 +67,7 @@ impl Member {
         let (members, outages) = (&status.members.keys().copied().collect(), &self.outages());
         let older = &rollback::older(&status);
         let state = self.store.state();
-        let place = ClusterPlace { older, ..cluster_view::place(self, &state, &status) };
+        let place = ClusterView { older, ..cluster_view::place(self, &state, &status) };
         call(&Reach { place, members, missing: &contact.missing, outages }, &status)
     }
 

@@ -25,9 +25,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-pub(crate) use self::endpoints::AtWork;
-use self::endpoints::local::{OwnEndpoints, View};
-use self::endpoints::reverted::UndoneChanges;
+pub(crate) use self::endpoints::CarriedState;
+use self::endpoints::local::{LocalEndpoints, View};
+use self::endpoints::reverted::RevertedChanges;
 pub use self::endpoints::{attach, journal};
 use self::monitors::clock::ClockComparison;
 use crate::error::DaemonError;
@@ -51,11 +51,11 @@ pub struct Member {
     store: Store,
     pub(crate) reconciler: Reconciler,
     /// Facts about this node's endpoints that the cluster's state does not have yet.
-    pub(crate) own: Arc<OwnEndpoints>,
+    pub(crate) own: Arc<LocalEndpoints>,
     reclaimed: AtomicU64,
     repairs: Mutex<Repairs>,
     /// Changes that the engine accepted and the cluster refused later.
-    pub(crate) undone: Arc<UndoneChanges>,
+    pub(crate) undone: Arc<RevertedChanges>,
     pub(crate) monitors: monitors::Monitors,
     stop: CancellationToken,
     background: Mutex<Option<Background>>,
@@ -89,7 +89,7 @@ impl Member {
     pub(crate) fn new(
         membership: Membership,
         store: Store,
-        AtWork { own, undone, .. }: AtWork,
+        CarriedState { own, undone, .. }: CarriedState,
         reconciler: Reconciler,
         stop: CancellationToken,
     ) -> Self {
@@ -156,9 +156,9 @@ impl Member {
     }
 
     /// Returns the work on this node's endpoints.
-    pub(crate) fn at_work(&self) -> AtWork {
+    pub(crate) fn at_work(&self) -> CarriedState {
         let reached = *self.store.applied().borrow();
-        AtWork { own: self.own.clone(), undone: self.undone.clone(), reached }
+        CarriedState { own: self.own.clone(), undone: self.undone.clone(), reached }
     }
 
     /// Returns the cluster's state with the facts about this node's endpoints.

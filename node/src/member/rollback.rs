@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::state::State;
-use pontoon_store::{Standing, StoreStatus};
+use pontoon_store::{RollbackStatus, StoreStatus};
 
 /// Advice for a member with an outdated data folder.
 const OUTDATED_HINT: &str = "the node neither votes nor confirms writes; once a majority of the voters answers without \
@@ -35,30 +35,30 @@ pub(crate) fn apart(state: &State, status: &StoreStatus) -> Vec<Apart> {
 
 /// Returns the members with an outdated data folder, including this node.
 pub(super) fn older(status: &StoreStatus) -> BTreeSet<RaftId> {
-    let own = matches!(status.standing, Standing::Rewound { .. }).then_some(status.raft_id);
+    let own = matches!(status.standing, RollbackStatus::Rewound { .. }).then_some(status.raft_id);
     status.rewound.iter().copied().chain(own).collect()
 }
 
 fn own(state: &State, status: &StoreStatus) -> Option<Apart> {
     let (evidence, cure) = match &status.standing {
-        Standing::Sound => return None,
-        Standing::Alone { reason } => (
+        RollbackStatus::Sound => return None,
+        RollbackStatus::Alone { reason } => (
             format!("{reason}: this node is the only member, so all later changes are lost"),
             "if a later backup exists, restore the backup on a new node (pontoon restore)".to_owned(),
         ),
-        Standing::Waiting { for_members, copied } => {
+        RollbackStatus::Waiting { for_members, copied } => {
             let names: Vec<String> = for_members.iter().map(|id| name(state, *id)).collect();
             let names = if names.is_empty() { "the other members".to_owned() } else { names.join(", ") };
             let what = if *copied { "this data folder is a copy" } else { "this host has just started" };
             let evidence = format!("{what}: this node waits for a report from {names} about its confirmed entries");
             (evidence, format!("start pontoond on {names}, and allow its port"))
         }
-        Standing::CatchingUp { .. } => (
+        RollbackStatus::CatchingUp { .. } => (
             "this data folder is a copy: this node follows the leader, and votes when it has the complete log"
                 .to_owned(),
             "wait until a majority of the other voters has a leader".to_owned(),
         ),
-        Standing::Rewound { reason } => (reason.clone(), cure(state, status)),
+        RollbackStatus::Rewound { reason } => (reason.clone(), cure(state, status)),
     };
     Some(Apart { evidence, cure })
 }

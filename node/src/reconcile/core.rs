@@ -5,7 +5,7 @@ use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pontoon_rules::desired::{Desired, Names};
+use pontoon_rules::desired::{Desired, KernelNames};
 use pontoon_rules::diff::Step;
 use pontoon_rules::drift::drift;
 use pontoon_rules::inputs::{Difference, Inputs, Plan, Sweep};
@@ -27,7 +27,7 @@ use crate::kernel::{Effect, Kernel, KernelError};
 #[derive(Debug)]
 pub(super) struct PassState<K> {
     pub(super) kernel: K,
-    names: Names,
+    names: KernelNames,
     /// Inputs of the latest complete pass, even if some steps failed: failed steps have their own backoff.
     inputs: Inputs,
     /// False before the first pass, and if the latest pass returned an error.
@@ -50,7 +50,7 @@ pub(super) struct PassState<K> {
 }
 
 impl<K: Kernel> PassState<K> {
-    pub(super) fn new(kernel: K, names: Names, task: Task) -> Self {
+    pub(super) fn new(kernel: K, names: KernelNames, task: Task) -> Self {
         Self {
             kernel,
             names,

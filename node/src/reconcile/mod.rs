@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::inputs::Difference;
 use pontoon_rules::object::Scope;
 use pontoon_rules::observed::HostFacts;
@@ -296,7 +296,7 @@ pub struct ReconcileLoop<K, S> {
 /// - `task`: reports each pass for `pontoon status`.
 pub fn new<K: Kernel, S: StateSource>(
     kernel: K,
-    names: Names,
+    names: KernelNames,
     source: Arc<S>,
     changes: watch::Receiver<LogIndex>,
     wake: Arc<Notify>,

@@ -58,7 +58,7 @@ impl Bench {
         let wake = Arc::new(Notify::new());
         let tasks = TaskBoard::new(wall_clock);
         let task = tasks.task("reconcile");
-        let (reconciler, looping) = new(kernel.clone(), Names::default(), source.clone(), seen, wake, task);
+        let (reconciler, looping) = new(kernel.clone(), KernelNames::default(), source.clone(), seen, wake, task);
         let stop = CancellationToken::new();
         let task = tokio::spawn(looping.run(stop.clone()));
         Self { kernel, source, changes, reconciler, tasks, stop, task }

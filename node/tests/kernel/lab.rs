@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use nix::sched::{CloneFlags, setns};
 use pontoon_node::kernel::{self, Effect, Kernel, KernelError, Linux};
-use pontoon_node::plan::desired::{Names, desired};
+use pontoon_node::plan::desired::{KernelNames, desired};
 use pontoon_node::plan::diff::{Step, plan};
 use pontoon_node::plan::observed::Observed;
 use pontoon_store::model::fixtures;
@@ -111,7 +111,7 @@ type Job = Box<dyn FnOnce(&mut Linux) + Send>;
 /// Test host: a namespace, and a thread in the namespace that owns the [`Linux`] value.
 pub(crate) struct Host {
     pub(crate) netns: Netns,
-    pub(crate) names: Names,
+    pub(crate) names: KernelNames,
     pub(crate) id: NodeId,
     pub(crate) address: IpAddr,
     /// Path of the namespace in which the daemon runs.
@@ -131,7 +131,7 @@ impl Host {
         run(&format!("ip -n {host} addr add {address}/24 dev ens33"));
         run(&format!("ip -n {host} addr add fd00:140::{id}/64 dev ens33 nodad"));
         run(&format!("ip -n {host} link set ens33 up"));
-        let names = Names { netns: unique("o"), gateway: "pontoon_gw".into() };
+        let names = KernelNames { netns: unique("o"), gateway: "pontoon_gw".into() };
         let place = netns.path();
         let mut host = Self { netns, names, id: NodeId(id), address: address.into(), place, jobs: None, thread: None };
         host.start();

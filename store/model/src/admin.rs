@@ -16,7 +16,7 @@ use crate::kind::{Interest, Kind};
 use crate::level::{MOVES, PERSONAL_NAMES};
 use crate::name;
 use crate::rejection::{Reason, Rejection};
-use crate::state::Change;
+use crate::state::ObjectKey;
 use crate::time::{Timestamp, millis};
 
 /// Maximum number of admins.
@@ -141,7 +141,7 @@ impl Action for CreateAdmin {
         let gone = change.state.admins.values().filter(gone).map(|admin| admin.id);
         let evicted = if change.state.admins.len() >= MAX_ADMINS { ended.first().copied() } else { None };
         for id in gone.chain(evicted).collect::<Vec<_>>() {
-            change.delete(Change::Admin(id));
+            change.delete(ObjectKey::Admin(id));
         }
         let admin = Admin {
             id: AdminId::at(change.entry_index),
@@ -175,7 +175,7 @@ impl Action for AdminId {
             let message = format!("there is no admin {id}");
             return Err(Rejection::new(Reason::AdminNotFound, message, "see `pontoon admin cert ls`"));
         };
-        change.delete(Change::Admin(id));
+        change.delete(ObjectKey::Admin(id));
         Ok(Outcome::Admin(admin))
     }
 }

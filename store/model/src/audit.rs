@@ -10,7 +10,7 @@ use crate::id::NodeId;
 use crate::kind::{Interest, Kind};
 use crate::level::{AS_WRITTEN, MOVES};
 use crate::log_index::LogIndex;
-use crate::state::Change;
+use crate::state::ObjectKey;
 use crate::time::Timestamp;
 
 /// Maximum length of each text in an [`Origin`], in bytes.
@@ -69,7 +69,7 @@ impl Changing<'_> {
         let origin = Origin { who: cut(who), from: cut(from) };
         self.put(Audited { index: self.entry_index, time: self.now, node: request.node, origin, what });
         let more = self.state.audit.len().saturating_sub(Audited::MAX_ENTRIES);
-        self.delete_all(|state| state.audit.keys().copied().take(more).map(Change::Audited).collect());
+        self.delete_all(|state| state.audit.keys().copied().take(more).map(ObjectKey::Audited).collect());
     }
 }
 

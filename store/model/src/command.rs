@@ -23,10 +23,11 @@ use super::hash::TokenHash;
 use super::id::{AdminId, EndpointId, Epoch, NetworkId, NodeId, TokenId};
 pub use super::level::*;
 use super::object::{
-    Claim, Cluster, Endpoint, EngineNetwork, Labels, Lease, Network, Node, NodeState, Token, Voting, Written,
+    Claim, Cluster, Endpoint, EngineNetwork, EngineSpec, Labels, Lease, Network, Node, NodeState, Token, Voting,
 };
 use super::rejection::Rejection;
 use super::time::Timestamp;
+pub use crate::compat::SERVICES;
 
 /// The behaviour of a command. The arguments of each command implement this trait, in the file of the command's object.
 pub(crate) trait Action {
@@ -172,7 +173,7 @@ commands! {
     /// Releases a claimed subnet.
     ReleaseClaim { node: NodeId, cidr: IpNet },
     /// Sets the name of a network, as reported by the engine that created the network.
-    NameNetwork { network: NetworkId, name: String, labels: Labels, written: Option<Written> },
+    NameNetwork { network: NetworkId, name: String, labels: Labels, written: Option<EngineSpec> },
     /// Releases an address that was held for an engine.
     ReleaseAddress { network: NetworkId, address: IpAddr, epoch: Epoch },
     /// Marks an endpoint as stopped. The endpoint and its leases stay until the node removes the endpoint. Another epoch is rejected.

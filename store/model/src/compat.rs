@@ -12,6 +12,13 @@ use crate::name;
 use crate::object::Labels;
 use crate::rejection::Rejection;
 use crate::state::State;
+pub use crate::{
+    engine_spec::EngineSpec as Written,
+    level::HEALTH as SERVICES,
+    object::HostRoute as Route,
+    service::HealthAndPorts as Service,
+    state::{ObjectKey as Change, WatchedObject as Observed},
+};
 
 impl State {
     /// Returns whether the hash contains texts for people: see [`WORDED_FREELY`].

@@ -5,7 +5,7 @@ use super::object::Labels;
 /// Description of a network, as given to an engine by the creator of the network. Every engine gets the same
 /// description, because Compose and Ansible compare the engine's network with their own file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct EngineSpec {
     /// Options of the network driver.
     pub options: Labels,
     /// Options of the IPAM driver.

@@ -14,7 +14,7 @@ use super::level::FEATURE_LEVEL;
 use super::object::{
     Cluster, Endpoint, EndpointState, Family, Network, Node, NodeState, Pool, Sandbox, Subnet, Voting,
 };
-use super::service::Service;
+use super::service::HealthAndPorts;
 use super::time::Timestamp;
 
 /// Returns the settings of a new cluster.
@@ -142,7 +142,7 @@ pub fn endpoint(id: u64, network: NetworkId, node: NodeId, mac: Mac, addresses: 
         epoch: Epoch(1),
         engine_id: None,
         ports: Vec::new(),
-        service: Service::default(),
+        service: HealthAndPorts::default(),
     }
 }
 

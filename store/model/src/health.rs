@@ -8,7 +8,7 @@ use crate::time::Timestamp;
 
 /// Copy of the state that does not receive the cluster's entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standstill {
+pub struct ReplicationStall {
     /// Index of the last entry in the copy.
     pub applied: LogIndex,
     /// Index of the last entry in the cluster.
@@ -19,14 +19,14 @@ pub struct Standstill {
     pub unheard: bool,
 }
 
-impl Standstill {
+impl ReplicationStall {
     /// Returns the number of entries that the copy lacks.
     pub fn missing(&self) -> u64 {
         self.committed.since(self.applied)
     }
 }
 
-impl fmt::Display for Standstill {
+impl fmt::Display for ReplicationStall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (applied, seconds) = (self.applied, self.since.as_secs());
         if self.unheard {

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use super::id::{NetworkId, NodeId};
 use super::kind::{Interest, Kind};
 use super::object::{Lease, LeaseState};
-use super::state::{Change, State};
+use super::state::{ObjectKey, State};
 
 impl State {
     /// Returns the networks that a node has endpoints on. All objects of these networks concern the node.
@@ -22,9 +22,9 @@ impl State {
 
     /// Returns whether a change may affect the kernel of a node with endpoints on `networks`. Unlike [`Self::concerns`],
     /// ignores the removed leases of other networks.
-    pub fn affects(&self, object: &Change, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
+    pub fn affects(&self, object: &ObjectKey, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
         match object {
-            Change::Lease(network, address) if !self.leases.contains_key(&(*network, *address)) => {
+            ObjectKey::Lease(network, address) if !self.leases.contains_key(&(*network, *address)) => {
                 networks.contains(network)
             }
             _ => self.concerns(object, node, networks),
@@ -32,19 +32,19 @@ impl State {
     }
 
     /// Returns the endpoints, leases and engine reports of a network.
-    pub fn objects_of_network(&self, network: NetworkId) -> impl Iterator<Item = Change> {
-        let endpoints = self.endpoints_of_network(network).map(|endpoint| Change::Endpoint(endpoint.id));
-        let leases = self.leases_of_network(network).map(|lease| Change::Lease(lease.network, lease.address));
-        let engines = self.engines_of_network(network).map(|known| Change::EngineNetwork(known.network, known.node));
+    pub fn objects_of_network(&self, network: NetworkId) -> impl Iterator<Item = ObjectKey> {
+        let endpoints = self.endpoints_of_network(network).map(|endpoint| ObjectKey::Endpoint(endpoint.id));
+        let leases = self.leases_of_network(network).map(|lease| ObjectKey::Lease(lease.network, lease.address));
+        let engines = self.engines_of_network(network).map(|known| ObjectKey::EngineNetwork(known.network, known.node));
         endpoints.chain(leases).chain(engines)
     }
 
     /// Removes all objects of the networks in `left`, except the objects that still concern the node. Returns the keys
     /// of the removed objects.
-    pub fn forget(&mut self, node: NodeId, left: &BTreeSet<NetworkId>) -> BTreeSet<Change> {
+    pub fn forget(&mut self, node: NodeId, left: &BTreeSet<NetworkId>) -> BTreeSet<ObjectKey> {
         let networks = self.networks_of_node(node);
         let gone = left.iter().flat_map(|network| self.objects_of_network(*network));
-        let gone: Vec<Change> = gone.filter(|object| !self.concerns(object, node, &networks)).collect();
+        let gone: Vec<ObjectKey> = gone.filter(|object| !self.concerns(object, node, &networks)).collect();
         self.observe(self.applied_index, self.clock, Vec::new(), gone)
     }
 }

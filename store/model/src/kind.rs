@@ -50,7 +50,7 @@ macro_rules! kinds {
         /// Key of an object of the state.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[allow(missing_docs, reason = "each variant has the key of the type of its name")]
-        pub enum Change {
+        pub enum ObjectKey {
             Cluster,
             $($kind($($type),+),)*
             /// The encrypted key of the authority.
@@ -62,18 +62,18 @@ macro_rules! kinds {
         /// An object of the state that watchers get.
         #[derive(Debug, Clone, PartialEq, Eq)]
         #[allow(missing_docs, reason = "each variant holds the type of its name")]
-        pub enum Observed {
+        pub enum WatchedObject {
             Cluster(Cluster),
             $($kind($kind),)*
         }
 
-        $(impl From<$kind> for Observed {
+        $(impl From<$kind> for WatchedObject {
             fn from(object: $kind) -> Self {
                 Self::$kind(object)
             }
         })*
 
-        impl TryFrom<v1::Object> for Observed {
+        impl TryFrom<v1::Object> for WatchedObject {
             type Error = CodecError;
 
             fn try_from(object: v1::Object) -> Result<Self, CodecError> {
@@ -85,29 +85,29 @@ macro_rules! kinds {
         }
 
         #[allow(unused_parens, reason = "a key of one field is no tuple")]
-        impl Observed {
-            pub(crate) fn key(&self) -> Change {
+        impl WatchedObject {
+            pub(crate) fn key(&self) -> ObjectKey {
                 match self {
-                    Self::Cluster(_) => Change::Cluster,
+                    Self::Cluster(_) => ObjectKey::Cluster,
                     $(Self::$kind(object) => {
                         let ($($part),+) = Kind::key(object);
-                        Change::$kind($($part),+)
+                        ObjectKey::$kind($($part),+)
                     })*
                 }
             }
 
             /// Decodes the stored object with this key. `None`: watchers never get the object.
-            pub(crate) fn of_bytes(key: Change, bytes: &[u8]) -> Result<Option<Self>, CodecError> {
+            pub(crate) fn of_bytes(key: ObjectKey, bytes: &[u8]) -> Result<Option<Self>, CodecError> {
                 Ok(match key {
-                    Change::Cluster => Some(Self::Cluster(of_bytes::<v1::Cluster, _>("cluster", bytes)?)),
-                    $(Change::$kind(..) => Some(Self::$kind(of_bytes::<v1::$kind, _>(stringify!($table), bytes)?)),)*
-                    Change::SealedKey | Change::Answer(..) => None,
+                    ObjectKey::Cluster => Some(Self::Cluster(of_bytes::<v1::Cluster, _>("cluster", bytes)?)),
+                    $(ObjectKey::$kind(..) => Some(Self::$kind(of_bytes::<v1::$kind, _>(stringify!($table), bytes)?)),)*
+                    ObjectKey::SealedKey | ObjectKey::Answer(..) => None,
                 })
             }
         }
 
         #[allow(unused_parens, reason = "a key of one field is no tuple")]
-        impl Change {
+        impl ObjectKey {
             /// Returns the object's key on disk. Keys sort by kind, then by id.
             pub fn key(&self) -> Vec<u8> {
                 match self {
@@ -165,53 +165,53 @@ macro_rules! kinds {
         #[allow(unused_parens, reason = "a key of one field is no tuple")]
         impl State {
             /// Returns the keys of all objects in the state.
-            pub fn objects(&self) -> impl Iterator<Item = Change> {
+            pub fn objects(&self) -> impl Iterator<Item = ObjectKey> {
                 let Self { cluster, $($table,)* sealed_key, sessions, clock: _, applied_index: _, index: _ } = self;
                 let answers = sessions.iter().flat_map(|(node, of)| of.answers.keys().map(|seq| (*node, *seq)));
-                cluster.iter().map(|_| Change::Cluster)
-                    $(.chain($table.keys().map(|&($($part),+)| Change::$kind($($part),+))))*
-                    .chain((!sealed_key.is_empty()).then_some(Change::SealedKey))
-                    .chain(answers.map(|(node, seq)| Change::Answer(node, seq)))
+                cluster.iter().map(|_| ObjectKey::Cluster)
+                    $(.chain($table.keys().map(|&($($part),+)| ObjectKey::$kind($($part),+))))*
+                    .chain((!sealed_key.is_empty()).then_some(ObjectKey::SealedKey))
+                    .chain(answers.map(|(node, seq)| ObjectKey::Answer(node, seq)))
             }
 
             /// Returns an object as sent to watchers. `None`: the object does not exist, or watchers never get it.
-            pub fn watched(&self, key: &Change) -> Option<v1::Object> {
+            pub fn watched(&self, key: &ObjectKey) -> Option<v1::Object> {
                 let object = match *key {
-                    Change::Cluster => v1::object::Object::Cluster(self.cluster.as_ref()?.into()),
-                    $(Change::$kind($($part),+) => v1::object::Object::$kind(self.$table.get(&($($part),+))?.into()),)*
-                    Change::SealedKey | Change::Answer(..) => return None,
+                    ObjectKey::Cluster => v1::object::Object::Cluster(self.cluster.as_ref()?.into()),
+                    $(ObjectKey::$kind($($part),+) => v1::object::Object::$kind(self.$table.get(&($($part),+))?.into()),)*
+                    ObjectKey::SealedKey | ObjectKey::Answer(..) => return None,
                 };
                 Some(v1::Object { object: Some(object) })
             }
 
             /// Encodes an object for the disk. `None`: the object does not exist.
-            pub fn object_bytes(&self, key: &Change) -> Option<Vec<u8>> {
+            pub fn object_bytes(&self, key: &ObjectKey) -> Option<Vec<u8>> {
                 match *key {
-                    Change::Cluster => Some(v1::Cluster::from(self.cluster.as_ref()?).encode_to_vec()),
-                    $(Change::$kind($($part),+) => {
+                    ObjectKey::Cluster => Some(v1::Cluster::from(self.cluster.as_ref()?).encode_to_vec()),
+                    $(ObjectKey::$kind($($part),+) => {
                         Some(v1::$kind::from(self.$table.get(&($($part),+))?).encode_to_vec())
                     })*
-                    Change::SealedKey => (!self.sealed_key.is_empty()).then(|| self.sealed_key.clone()),
-                    Change::Answer(node, seq) => self.answer_bytes(node, seq),
+                    ObjectKey::SealedKey => (!self.sealed_key.is_empty()).then(|| self.sealed_key.clone()),
+                    ObjectKey::Answer(node, seq) => self.answer_bytes(node, seq),
                 }
             }
 
             /// Returns whether an object concerns a node with endpoints on `networks`.
-            pub fn concerns(&self, key: &Change, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
+            pub fn concerns(&self, key: &ObjectKey, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
                 match *key {
-                    Change::Cluster => true,
-                    $(Change::$kind($($part),+) => {
+                    ObjectKey::Cluster => true,
+                    $(ObjectKey::$kind($($part),+) => {
                         Kind::concerns(($($part),+), self.$table.get(&($($part),+)), Interest { node, networks })
                     })*
-                    Change::SealedKey | Change::Answer(..) => false,
+                    ObjectKey::SealedKey | ObjectKey::Answer(..) => false,
                 }
             }
 
             /// Adds or replaces an object.
-            pub(crate) fn insert(&mut self, object: Observed) {
+            pub(crate) fn insert(&mut self, object: WatchedObject) {
                 match object {
-                    Observed::Cluster(cluster) => self.cluster = Some(cluster),
-                    $(Observed::$kind(object) => {
+                    WatchedObject::Cluster(cluster) => self.cluster = Some(cluster),
+                    $(WatchedObject::$kind(object) => {
                         let key = Kind::key(&object);
                         self.$table.get(&key).inspect(|old| old.unindex(&mut self.index));
                         Kind::index(&object, &mut self.index, self.clock);
@@ -221,13 +221,13 @@ macro_rules! kinds {
             }
 
             /// Removes an object that watchers get.
-            pub(crate) fn remove(&mut self, key: Change) {
+            pub(crate) fn remove(&mut self, key: ObjectKey) {
                 match key {
-                    Change::Cluster => self.cluster = None,
-                    $(Change::$kind($($part),+) => {
+                    ObjectKey::Cluster => self.cluster = None,
+                    $(ObjectKey::$kind($($part),+) => {
                         self.$table.remove(&($($part),+)).inspect(|old| old.unindex(&mut self.index));
                     })*
-                    Change::SealedKey | Change::Answer(..) => {}
+                    ObjectKey::SealedKey | ObjectKey::Answer(..) => {}
                 }
             }
 
@@ -247,7 +247,7 @@ macro_rules! kinds {
             /// Moves the objects of all tables from a snapshot into the state.
             pub(crate) fn take_tables(&mut self, snapshot: &mut v1::Snapshot) -> Result<(), CodecError> {
                 $(for message in snapshot.$table.drain(..) {
-                    self.insert(Observed::$kind(decode("snapshot", stringify!($table), message)?));
+                    self.insert(WatchedObject::$kind(decode("snapshot", stringify!($table), message)?));
                 })*
                 Ok(())
             }

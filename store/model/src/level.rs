@@ -38,7 +38,7 @@ pub const PATHS: u32 = 9;
 pub const ENCRYPTION: u32 = 10;
 
 /// Lowest feature level with the health and the exposed ports of containers.
-pub const SERVICES: u32 = 11;
+pub const HEALTH: u32 = 11;
 
 /// Lowest feature level with networks without IPv4.
 pub const IPV6_ONLY: u32 = 11;

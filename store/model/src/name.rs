@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::object::{Labels, Written};
+use super::object::{EngineSpec, Labels};
 use super::rejection::{Reason, Rejection};
 
 /// Maximum length of the name of a node, an admin or, below feature level 7, a network.
@@ -109,7 +109,7 @@ pub(super) fn check_labels_of_engine(what: &str, labels: &Labels) -> Result<(), 
 }
 
 /// Checks the options and addresses of a network that was created with an engine.
-pub(super) fn check_written(what: &str, written: &Written) -> Result<(), Rejection> {
+pub(super) fn check_written(what: &str, written: &EngineSpec) -> Result<(), Rejection> {
     let subnets = || written.subnets.iter();
     let maps = [&written.options, &written.ipam_options];
     let maps = || maps.into_iter().chain(subnets().map(|subnet| &subnet.aux_addresses));

@@ -13,10 +13,11 @@ use super::encryption::{Encryption, Rotations, Tunnel};
 use super::hash::TokenHash;
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
 use super::level::OBSERVERS;
-use super::service::Service;
+use super::service::HealthAndPorts;
 use super::switch::Switch;
 use super::time::Timestamp;
-pub use crate::engine_spec::{Written, WrittenSubnet};
+pub use crate::compat::{Route, Written};
+pub use crate::engine_spec::{EngineSpec, WrittenSubnet};
 
 /// User-defined labels of a node or a network.
 pub type Labels = BTreeMap<String, String>;
@@ -206,7 +207,7 @@ pub struct Node {
     /// Admission time.
     pub joined: Timestamp,
     /// Routes of the host, without the default route.
-    pub routes: Vec<Route>,
+    pub routes: Vec<HostRoute>,
     /// MTU of the interface that carries the VTEP. `None` before the first report, and for a node that only votes.
     pub underlay_mtu: Option<u32>,
     /// Path MTUs to other nodes, in bytes. Has only paths that are smaller than the underlay MTUs of both nodes.
@@ -240,7 +241,7 @@ pub struct NodeCertificate {
 
 /// A route of a host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Route {
+pub struct HostRoute {
     /// Destination.
     pub destination: IpNet,
     /// Outgoing interface.
@@ -288,7 +289,7 @@ pub struct Network {
     pub provisional: bool,
     /// Description that the creator of the network gave to the engine. `None` for `pontoon network create`, and for
     /// networks from earlier versions.
-    pub written: Option<Written>,
+    pub written: Option<EngineSpec>,
     /// True if the traffic between hosts is encrypted. During a switch: the goal of the switch.
     pub encrypted: bool,
     /// Switch of the encryption in progress.
@@ -404,7 +405,7 @@ pub struct Endpoint {
     /// Ports that the engine publishes for the container.
     pub ports: Vec<String>,
     /// Health and exposed ports of the container.
-    pub service: Service,
+    pub service: HealthAndPorts,
 }
 
 impl Endpoint {
@@ -450,7 +451,7 @@ impl Endpoint {
 
     /// Returns the endpoint without namespace, interface, ports and health.
     pub fn unplaced(self) -> Self {
-        Self { placement: None, ports: Vec::new(), service: Service::default(), ..self }
+        Self { placement: None, ports: Vec::new(), service: HealthAndPorts::default(), ..self }
     }
 
     /// Returns whether the interface is in the container's namespace, according to the cluster's state.

@@ -6,7 +6,7 @@ use ipnet::{IpNet, Ipv4Net};
 
 use super::alloc::{free_subnet, last_free_subnet};
 pub use super::apply::cluster::ConfigurePools;
-use super::object::{Pool, Route};
+use super::object::{HostRoute, Pool};
 
 /// Ranges for the pool of a new cluster, best first. Docker's own default pools begin behind the second range. The last
 /// range is reserved for benchmarks (RFC 2544), and is not routed in the Internet.
@@ -21,7 +21,7 @@ const CANDIDATES: [Ipv4Net; 5] = [
 /// Number of free subnets that the pool of a new cluster should have.
 const ROOM: usize = 128;
 
-impl Route {
+impl HostRoute {
     /// Device of the address of a host's name server.
     pub const NAME_SERVER: &str = "name server";
     /// Device of a range from which the host's engine takes the subnets of its own networks.
@@ -65,9 +65,9 @@ pub fn is_size(cidr: IpNet) -> bool {
 /// Returns the lowest prefix of the pools that overlaps neither an obstacle nor an advisory prefix. Without such a
 /// prefix, the engines' pools stop counting, then the other tables, and then the name servers. The result is then the
 /// highest free prefix, because engines and people take their subnets from the bottom.
-pub(super) fn choose(pools: &[(IpNet, u8)], obstacles: &[IpNet], advisory: &[&Route]) -> Option<IpNet> {
+pub(super) fn choose(pools: &[(IpNet, u8)], obstacles: &[IpNet], advisory: &[&HostRoute]) -> Option<IpNet> {
     let counts: [fn(&str) -> bool; 4] =
-        [|_| true, |device| device != Route::ENGINE_POOL, |device| device == Route::NAME_SERVER, |_| false];
+        [|_| true, |device| device != HostRoute::ENGINE_POOL, |device| device == HostRoute::NAME_SERVER, |_| false];
     counts.into_iter().enumerate().find_map(|(round, counts)| {
         let avoided = advisory.iter().filter(|route| counts(&route.device)).map(|route| route.destination);
         let obstacles: Vec<IpNet> = avoided.chain(obstacles.iter().copied()).collect();
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn an_automatic_subnet_gives_way_to_the_site() {
-        let (server, engine, table) = (Route::NAME_SERVER, Route::ENGINE_POOL, "table 52");
+        let (server, engine, table) = (HostRoute::NAME_SERVER, HostRoute::ENGINE_POOL, "table 52");
         for (advisory, expected) in [
             (&[][..], "10.0.0.0/24"),
             (&[("10.0.0.2/32", server), ("10.0.1.0/24", table), ("10.0.2.0/23", engine)], "10.0.4.0/24"),
@@ -94,11 +94,11 @@ mod tests {
             (&[("10.0.0.0/8", table), ("10.255.255.53/32", server)], "10.255.254.0/24"),
         ] {
             let route =
-                |&(cidr, device): &(&str, &str)| Route { destination: prefixes(cidr)[0], device: device.into() };
-            let routes: Vec<Route> = advisory.iter().map(route).collect();
+                |&(cidr, device): &(&str, &str)| HostRoute { destination: prefixes(cidr)[0], device: device.into() };
+            let routes: Vec<HostRoute> = advisory.iter().map(route).collect();
             let chosen = choose(&[(Pool::DEFAULT.cidr.into(), 24)], &[], &routes.iter().collect::<Vec<_>>());
             assert_eq!(chosen, Some(prefixes(expected)[0]), "{advisory:?}");
-            assert!(routes.iter().all(Route::is_advisory));
+            assert!(routes.iter().all(HostRoute::is_advisory));
         }
         assert_eq!(choose(&[(Pool::DEFAULT.cidr.into(), 24)], &prefixes("10.0.0.0/8"), &[]), None);
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+pub use crate::compat::Service;
+
 /// Result of a container's health check. A better result sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
@@ -24,14 +26,14 @@ pub enum Protocol {
 
 /// Health and ports of a running container, as its engine reports them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Service {
+pub struct HealthAndPorts {
     /// Health. `None`: the container has no health check.
     pub health: Option<Health>,
     /// Exposed and published ports, with their numbers inside the container.
     pub ports: BTreeSet<(Protocol, u16)>,
 }
 
-impl Service {
+impl HealthAndPorts {
     /// Maximum number of ports. A container can expose thousands, and every node would store them.
     pub const MAX_PORTS: usize = 64;
 

@@ -247,7 +247,7 @@ pub(super) fn lease_keys(network: NetworkId) -> RangeInclusive<(NetworkId, IpAdd
     (network, first)..=(network, last)
 }
 
-impl From<Cluster> for Observed {
+impl From<Cluster> for WatchedObject {
     fn from(cluster: Cluster) -> Self {
         Self::Cluster(cluster)
     }

@@ -8,17 +8,17 @@ use pontoon_proto::v1;
 
 use super::state::{StateBatch, StateMeta};
 use crate::codec::object_hash;
-use crate::model::apply::Change;
+use crate::model::apply::ObjectKey;
 use crate::model::hash::StateHash;
 use crate::model::state::State;
 
 /// Map with an entry for each object. Every write looks up about five objects. The
 /// fixed seed gives the rows of a batch the same order in each run of the simulation.
-type ByObject<V> = HashMap<Change, V, FixedState>;
+type ByObject<V> = HashMap<ObjectKey, V, FixedState>;
 
 /// Collector of changes. An object that changes many times is written once.
 #[derive(Debug, Default)]
-pub(crate) struct Unwritten {
+pub(crate) struct DirtySet {
     /// Hash of each object of the state.
     hashes: ByObject<StateHash>,
     /// Sum of `hashes`.
@@ -29,7 +29,7 @@ pub(crate) struct Unwritten {
     is_whole: bool,
 }
 
-impl Unwritten {
+impl DirtySet {
     /// Begins with a state that sled has.
     pub(crate) fn none(state: &State) -> Self {
         let mut unwritten = Self::default();
@@ -53,10 +53,10 @@ impl Unwritten {
     }
 
     /// Records the changes that have led to a state.
-    pub(crate) fn record(&mut self, state: &State, changes: impl IntoIterator<Item = Change>) {
+    pub(crate) fn record(&mut self, state: &State, changes: impl IntoIterator<Item = ObjectKey>) {
         let mut has_new_settings = false;
         for change in changes {
-            has_new_settings |= change == Change::Cluster;
+            has_new_settings |= change == ObjectKey::Cluster;
             let existed = self.hash_one(state, change);
             if !*self.changed.entry(change).or_insert(existed) && !self.hashes.contains_key(&change) {
                 self.changed.remove(&change);
@@ -72,7 +72,7 @@ impl Unwritten {
     /// has all objects.
     pub(crate) fn take(&mut self, state: &State, applied: v1::SnapshotHeader, whole: bool) -> StateBatch {
         let (changed, is_whole) = (take(&mut self.changed), take(&mut self.is_whole) || whole);
-        let row = |change: Change| (change.key(), state.object_bytes(&change));
+        let row = |change: ObjectKey| (change.key(), state.object_bytes(&change));
         let rows = if is_whole { state.objects().map(row).collect() } else { changed.into_keys().map(row).collect() };
         StateBatch { rows, is_whole, meta: StateMeta { applied, clock: state.clock, hash: self.hash } }
     }
@@ -84,7 +84,7 @@ impl Unwritten {
     }
 
     /// Updates the hash of an object. Returns whether the object had a hash before.
-    fn hash_one(&mut self, state: &State, object: Change) -> bool {
+    fn hash_one(&mut self, state: &State, object: ObjectKey) -> bool {
         let old = match state.object_bytes(&object) {
             Some(bytes) => {
                 let hash = object_hash(&object.key(), &bytes, state.hashes_texts());
@@ -109,17 +109,17 @@ mod tests {
         #[test]
         fn batches_have_each_change_that_sled_lacks(steps in prop::collection::vec((0..3_usize, any::<bool>()), 1..20)) {
             let (mut state, mut stored) = (State::empty(), None);
-            let mut unwritten = Unwritten::none(&state);
+            let mut unwritten = DirtySet::none(&state);
             for (length, writes) in steps {
                 state.sealed_key = vec![7; length];
-                unwritten.record(&state, [Change::SealedKey]);
+                unwritten.record(&state, [ObjectKey::SealedKey]);
                 prop_assert_eq!(unwritten.hash(), state.hash());
                 if writes {
                     for (_, row) in unwritten.take(&state, Default::default(), false).rows {
                         prop_assert!(row.is_some() || stored.is_some(), "removal of an object that sled never had");
                         stored = row;
                     }
-                    prop_assert_eq!(&stored, &state.object_bytes(&Change::SealedKey));
+                    prop_assert_eq!(&stored, &state.object_bytes(&ObjectKey::SealedKey));
                 }
             }
         }

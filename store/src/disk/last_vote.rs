@@ -16,7 +16,7 @@ use crate::model::log_index::LogIndex;
 const RECORD_BYTES: usize = 68;
 
 /// Storage for the record. The storage must outlive the daemon's process, but not a restart of the host.
-pub trait Witness: fmt::Debug + Send + Sync {
+pub trait LastVoteRecord: fmt::Debug + Send + Sync {
     /// Reads the record. `None`: no record since the host's last start.
     ///
     /// # Errors

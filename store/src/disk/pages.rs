@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
-use crate::model::apply::Change;
+use crate::model::apply::ObjectKey;
 
 /// First byte of a page's key. No key of an object begins with this byte.
 const PAGE: u8 = 0xff;
@@ -25,7 +25,7 @@ pub(super) struct Page {
 /// Returns the key of an object's page, and the object's place. `None`: the object has a row of its own.
 pub(super) fn place_of(key: &[u8]) -> Option<(Vec<u8>, u32)> {
     let (last, start) = key.split_last()?;
-    let is_paged = matches!(Change::from_key(key), Ok(Change::Answer(..) | Change::Audited(_)));
+    let is_paged = matches!(ObjectKey::from_key(key), Ok(ObjectKey::Answer(..) | ObjectKey::Audited(_)));
     is_paged.then(|| ([&[PAGE], start, &[last & !PLACE]].concat(), u32::from(last & PLACE)))
 }
 

@@ -23,7 +23,7 @@ use super::pages::{Page, objects_of, place_of};
 #[cfg(not(feature = "sim"))]
 use super::sled_threads::open_with_slack;
 use crate::codec::{CodecError, object_hash, stored_hash_has_texts};
-use crate::model::apply::Change;
+use crate::model::apply::ObjectKey;
 use crate::model::hash::StateHash;
 use crate::model::log_index::LogIndex;
 use crate::model::state::State;
@@ -251,7 +251,7 @@ impl Sled {
             lacks_pages |= place_of(&key).is_some();
             objects.extend(objects_of(&key, &value).ok_or(UnusableState::Page)?);
         }
-        let cluster = objects.iter().find(|(key, _)| **key == *Change::Cluster.key()).map(|(_, value)| &**value);
+        let cluster = objects.iter().find(|(key, _)| **key == *ObjectKey::Cluster.key()).map(|(_, value)| &**value);
         let texts = stored_hash_has_texts(cluster);
         let hashes = objects.iter().map(|(key, value)| object_hash(key, value, texts));
         let found: StateHash = hashes.sum();
@@ -403,7 +403,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::disk::dirty_set::Unwritten;
+    use crate::disk::dirty_set::DirtySet;
     use crate::model::admin::{Audited, Origin};
     use crate::model::command::WORDED_FREELY;
     use crate::model::fixtures::settings;
@@ -453,15 +453,15 @@ mod tests {
         let dir = TempDir::new().unwrap();
         let path = dir.path().join("state");
         let (db, mut state, _) = StateDb::open(&path).unwrap();
-        let mut unwritten = Unwritten::none(&state);
+        let mut unwritten = DirtySet::none(&state);
         let origin = Origin { who: "alice".into(), from: "192.0.2.7".into() };
         let audited =
             Audited { index: LogIndex(1), time: Timestamp(2), node: NodeId(1), origin, what: "made a network".into() };
         state.audit.insert(LogIndex(1), audited);
-        unwritten.record(&state, [Change::Audited(LogIndex(1))]);
+        unwritten.record(&state, [ObjectKey::Audited(LogIndex(1))]);
         for feature_level in [WORDED_FREELY - 1, WORDED_FREELY] {
             state.cluster = Some(Cluster { feature_level, ..settings() });
-            unwritten.record(&state, [Change::Cluster]);
+            unwritten.record(&state, [ObjectKey::Cluster]);
             assert_eq!(unwritten.hash(), state.hash());
             db.write(unwritten.take(&state, v1::SnapshotHeader::default(), false)).unwrap();
         }
@@ -474,12 +474,12 @@ mod tests {
     fn the_audit_log_needs_few_rows_and_survives_a_restart() {
         let dir = TempDir::new().unwrap();
         let (sled, mut state, _) = Sled::open(&dir.path().join("state")).unwrap();
-        let mut unwritten = Unwritten::none(&state);
+        let mut unwritten = DirtySet::none(&state);
         for index in (100..600).map(LogIndex) {
             let (origin, oldest) = (Origin { who: "bob".into(), from: "here".into() }, LogIndex(index.0 - 100));
             state.audit.insert(index, Audited { index, time: Timestamp(2), node: NodeId(1), origin, what: "x".into() });
             state.audit.remove(&oldest);
-            unwritten.record(&state, [index, oldest].map(Change::Audited));
+            unwritten.record(&state, [index, oldest].map(ObjectKey::Audited));
             if index.0 % 50 == 49 {
                 sled.write(unwritten.take(&state, v1::SnapshotHeader::default(), false)).unwrap();
             }

@@ -27,7 +27,7 @@ use crate::model::time::Timestamp;
 use crate::raft::channel::{CALL_BACK_TIMEOUT, Caller, answers_at, shown};
 use crate::raft::convert;
 use crate::status::{ADVERTISE_UNREACHABLE, NO_QUORUM, UNKNOWN_OUTCOME, rejected, with_reason};
-use crate::store::{CertifyError, Level, ProposeError, Proposed, ReadError, Store, hash_out, was_not_sent};
+use crate::store::{CertifyError, DiskLevel, ProposeError, Proposed, ReadError, Store, hash_out, was_not_sent};
 use crate::tls::{NodeKey, PresentedChain};
 use crate::watch::{EventSource, ObserverEvents, Watcher};
 
@@ -132,7 +132,7 @@ impl v1::raft_server::Raft for Service {
             gate.append(vote, &message.confirmed)?;
             channels.note_leader();
             let disk_space = disk_space.get();
-            if !message.entries.is_empty() && disk_space.level == Level::Full {
+            if !message.entries.is_empty() && disk_space.level == DiskLevel::Full {
                 return Err(Status::unavailable(disk_space.text()));
             }
             Ok(message)

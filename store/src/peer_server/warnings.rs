@@ -16,7 +16,7 @@ use crate::model::id::RaftId;
 use crate::model::object::NodeState;
 use crate::raft::channel::{Caller, Link, Purpose};
 use crate::rt::{Instant, now, timeout};
-use crate::store::{Level, Store};
+use crate::store::{DiskLevel, Store};
 
 /// Time after which the leader forgets the warnings of a node, unless the node posts them again.
 pub const WARNING_LIFE: Duration = Duration::from_secs(30);
@@ -48,7 +48,7 @@ impl Board {
 
     /// Returns the warnings of the ready nodes, except the warnings of `asker`.
     fn list(&self, store: &Store, asker: RaftId) -> v1::ListWarningsResponse {
-        let disk_full = store.disk_space().level != Level::Ample;
+        let disk_full = store.disk_space().level != DiskLevel::Ample;
         let (state, board) = (store.state(), self.0.lock());
         let nodes = state.nodes.values().filter(|node| node.raft_id != asker && node.state == NodeState::Ready);
         let posts = nodes.filter_map(|node| Some((node.name.as_str(), board.get(&node.raft_id)?)));

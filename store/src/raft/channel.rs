@@ -16,7 +16,7 @@ use crate::tls::{NodeKey, PresentedChain, PublicKey, public_key};
 
 #[cfg(not(feature = "sim"))]
 use super::link;
-use super::types::Peer;
+use super::types::RaftPeer;
 #[cfg(feature = "sim")]
 use crate::rt::sim::link;
 
@@ -43,7 +43,7 @@ pub(crate) struct Channels {
     key: NodeKey,
     open: Arc<Mutex<BTreeMap<(u64, Purpose), OpenChannel>>>,
     /// Addresses and keys from the latest membership. The address of a member can change.
-    book: Arc<Mutex<BTreeMap<u64, Peer>>>,
+    book: Arc<Mutex<BTreeMap<u64, RaftPeer>>>,
     standing: Arc<Mutex<PeerStanding>>,
 }
 
@@ -64,7 +64,7 @@ struct PeerStanding {
 pub(crate) use link::{Link, Unusable};
 
 /// Peer, generation of this node's certificate at connect time, and the connection.
-type OpenChannel = (Peer, u64, Link);
+type OpenChannel = (RaftPeer, u64, Link);
 
 impl Channels {
     pub(crate) fn new(cluster: ClusterId, me: RaftId, key: NodeKey) -> Self {
@@ -76,7 +76,7 @@ impl Channels {
     /// # Errors
     ///
     /// The address is invalid.
-    pub(crate) fn to(&self, member: u64, peer: &Peer, purpose: Purpose) -> Result<Link, Unusable> {
+    pub(crate) fn to(&self, member: u64, peer: &RaftPeer, purpose: Purpose) -> Result<Link, Unusable> {
         let shown = self.key.generation();
         let mut open = self.open.lock();
         // A connection made with an earlier certificate would expire with the certificate.
@@ -91,7 +91,7 @@ impl Channels {
     }
 
     /// Returns a Raft client over the connection to a member.
-    pub(crate) fn raft(&self, member: u64, peer: &Peer, purpose: Purpose) -> Result<RaftClient, Unusable> {
+    pub(crate) fn raft(&self, member: u64, peer: &RaftPeer, purpose: Purpose) -> Result<RaftClient, Unusable> {
         // openraft passes the address from the start of the replication, and the member may have a new address since
         // then.
         let now = self.book.lock().get(&member).cloned();
@@ -100,22 +100,22 @@ impl Channels {
     }
 
     /// Returns a client of a member's peer service.
-    pub(crate) fn peer(&self, member: u64, peer: &Peer) -> Result<PeerClient, Unusable> {
+    pub(crate) fn peer(&self, member: u64, peer: &RaftPeer) -> Result<PeerClient, Unusable> {
         Ok(peer_client(self.to(member, peer, Purpose::Control)?))
     }
 
     /// Returns a client of a member's public entrance service.
-    pub(crate) fn join_client(&self, member: u64, peer: &Peer) -> Result<JoinServiceClient, Unusable> {
+    pub(crate) fn join_client(&self, member: u64, peer: &RaftPeer) -> Result<JoinServiceClient, Unusable> {
         Ok(v1::entrance_client::EntranceClient::new(self.to(member, peer, Purpose::Control)?))
     }
 
     /// Returns a client of a member's peer service for following changes.
-    pub(crate) fn follow(&self, member: u64, peer: &Peer) -> Result<PeerClient, Unusable> {
+    pub(crate) fn follow(&self, member: u64, peer: &RaftPeer) -> Result<PeerClient, Unusable> {
         Ok(peer_client(self.to(member, peer, Purpose::Follow)?))
     }
 
     /// Returns a client of a member's peer service for forwarding watch events.
-    pub(crate) fn watch(&self, member: u64, peer: &Peer) -> Result<PeerClient, Unusable> {
+    pub(crate) fn watch(&self, member: u64, peer: &RaftPeer) -> Result<PeerClient, Unusable> {
         Ok(peer_client(self.to(member, peer, Purpose::Watch)?))
     }
 
@@ -183,7 +183,7 @@ impl Channels {
     }
 
     /// Returns whether a new connection to a member fails.
-    pub(super) async fn is_refused_by(&self, peer: &Peer) -> bool {
+    pub(super) async fn is_refused_by(&self, peer: &RaftPeer) -> bool {
         let Ok(address) = peer.address.parse() else { return false };
         greet(&self.key, address).await.is_err()
     }
@@ -194,7 +194,7 @@ impl Channels {
     }
 
     /// Records the members' addresses, and closes the connections to removed members.
-    pub(crate) fn keep(&self, members: BTreeMap<u64, Peer>) {
+    pub(crate) fn keep(&self, members: BTreeMap<u64, RaftPeer>) {
         let mut open = self.open.lock();
         open.retain(|(member, _), _| members.contains_key(member));
         *self.book.lock() = members;

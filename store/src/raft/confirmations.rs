@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::types::{LeaderId, LogId, Vote};
 use crate::disk::last_vote;
-use crate::disk::last_vote::Witness;
+use crate::disk::last_vote::LastVoteRecord;
 use crate::disk::wal::Identity;
 use crate::model::confirmed::{Confirmed, Leader};
 use crate::model::log_index::LogIndex;
@@ -27,7 +27,7 @@ struct ConfirmationState {
 #[derive(Debug)]
 struct Own {
     confirmed: Confirmed,
-    witness: Option<Arc<dyn Witness>>,
+    witness: Option<Arc<dyn LastVoteRecord>>,
     /// True if each change is written to the witness, a record outside the data folder. A member that does not take
     /// part in Raft must not change the record.
     recording: bool,
@@ -40,7 +40,7 @@ struct Seen {
 }
 
 impl Confirmations {
-    pub(crate) fn new(identity: Identity, witness: Option<Arc<dyn Witness>>) -> Self {
+    pub(crate) fn new(identity: Identity, witness: Option<Arc<dyn LastVoteRecord>>) -> Self {
         let own = Own { confirmed: Confirmed::default(), witness, recording: false };
         Self(Arc::new(ConfirmationState { identity, own: Mutex::new(own), seen: Mutex::default() }))
     }

@@ -9,7 +9,7 @@ use pontoon_proto::v1;
 use thiserror::Error;
 
 use super::types::{
-    EntryBytes, LeaderId, LogEntry, LogId, Membership, Payload, Peer, SnapshotMeta, StoredMembership, Types, Vote,
+    EntryBytes, LeaderId, LogEntry, LogId, Membership, Payload, RaftPeer, SnapshotMeta, StoredMembership, Types, Vote,
 };
 use crate::model::confirmed::{Confirmed, Leader};
 use crate::model::log_index::LogIndex;
@@ -89,13 +89,13 @@ pub(crate) fn stored_membership_in(
     Ok(StoredMembership::new(log_id.map(log_id_in).transpose()?, membership_in(membership)?))
 }
 
-pub(crate) fn peer_out(peer: &Peer) -> v1::RaftMember {
+pub(crate) fn peer_out(peer: &RaftPeer) -> v1::RaftMember {
     v1::RaftMember { address: peer.address.clone(), public_key: peer.key.to_vec() }
 }
 
-pub(crate) fn peer_in(member: &v1::RaftMember) -> Result<Peer, Malformed> {
+pub(crate) fn peer_in(member: &v1::RaftMember) -> Result<RaftPeer, Malformed> {
     let key = member.public_key.as_slice().try_into().map_err(|_| Malformed("a member's key"))?;
-    Ok(Peer { address: member.address.clone(), key })
+    Ok(RaftPeer { address: member.address.clone(), key })
 }
 
 pub(crate) fn append_out(

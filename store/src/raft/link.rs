@@ -10,7 +10,7 @@ use tonic::transport::Endpoint;
 use tower::service_fn;
 
 use super::channel::Purpose;
-use super::types::Peer;
+use super::types::RaftPeer;
 use crate::rt::wall_clock;
 use crate::tls::{NodeKey, public_key};
 
@@ -31,7 +31,7 @@ pub(crate) use tonic::transport::Error as Unusable;
 
 /// Returns a connection that opens on first use and reopens after a break. The server must have the member's key and a
 /// valid certificate.
-pub(crate) fn lazy(key: &NodeKey, member: u64, peer: &Peer, purpose: Purpose) -> Result<Link, Unusable> {
+pub(crate) fn lazy(key: &NodeKey, member: u64, peer: &RaftPeer, purpose: Purpose) -> Result<Link, Unusable> {
     let (key, peer) = (key.clone(), peer.clone());
     let endpoint = match (endpoint(&peer.address)?, purpose) {
         (endpoint, Purpose::Watch) => {

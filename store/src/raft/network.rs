@@ -31,7 +31,7 @@ use super::confirmations::{Confirmations, confirmed, leader_of};
 use super::convert;
 use super::idle::Idle;
 use super::read_confirmation::{Round, Rounds};
-use super::types::{Peer, Types, Vote};
+use super::types::{RaftPeer, Types, Vote};
 use crate::cadence::Cadence;
 use crate::disk::snapshot::SnapshotFile;
 use crate::model::confirmed::Confirmed;
@@ -70,7 +70,7 @@ impl ClientFactory {
         Self { channels, confirmations, rounds, idle }
     }
 
-    fn client(&self, target: u64, peer: &Peer, purpose: Purpose) -> Member {
+    fn client(&self, target: u64, peer: &RaftPeer, purpose: Purpose) -> Member {
         let Self { channels, confirmations, rounds, idle } = self.clone();
         Member { channels, confirmations, rounds, idle, target, peer: peer.clone(), purpose, heartbeats: None }
     }
@@ -79,15 +79,15 @@ impl ClientFactory {
 impl RaftNetworkFactory<Types> for ClientFactory {
     type Network = Member;
 
-    async fn new_client(&mut self, target: u64, peer: &Peer) -> Member {
+    async fn new_client(&mut self, target: u64, peer: &RaftPeer) -> Member {
         self.client(target, peer, Purpose::Append)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> Member {
+    async fn new_heartbeat_client(&mut self, target: u64, peer: &RaftPeer) -> Member {
         self.client(target, peer, Purpose::Control)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, peer: &Peer) -> Member {
+    async fn new_snapshot_client(&mut self, target: u64, peer: &RaftPeer) -> Member {
         self.client(target, peer, Purpose::Snapshot)
     }
 }
@@ -100,7 +100,7 @@ pub(crate) struct Member {
     rounds: Rounds,
     idle: Idle,
     target: u64,
-    peer: Peer,
+    peer: RaftPeer,
     /// Purpose of the connection for `stream_append`, which sends entries or heartbeats.
     purpose: Purpose,
     /// Stream on which the member has accepted the latest heartbeat.

@@ -29,7 +29,7 @@ use super::snapshot_receiver::SnapshotArrival;
 use super::state_machine::StateMachine;
 use super::timers::{Signals, Timers};
 use super::types::{
-    EntryBytes, LeaderId, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Types, Vote, index_of,
+    EntryBytes, LeaderId, LogId, Membership, RaftPeer, SnapshotMeta, StoredMembership, Types, Vote, index_of,
 };
 use super::{convert, group_commit};
 use crate::cadence::Cadence;
@@ -159,7 +159,7 @@ impl RaftNode {
     /// # Errors
     ///
     /// Raft has stopped.
-    pub(crate) async fn initialize(&self, peer: Peer) -> Result<(), RaftFailure> {
+    pub(crate) async fn initialize(&self, peer: RaftPeer) -> Result<(), RaftFailure> {
         match self.raft.initialize(BTreeMap::from([(self.id(), peer)])).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(RaftFailure::new(&error)),
@@ -172,7 +172,7 @@ impl RaftNode {
     /// # Errors
     ///
     /// The state cannot be written to disk, or Raft has stopped.
-    pub(crate) async fn begin_with(&self, state: &State, peer: Peer) -> Result<(), BeginError> {
+    pub(crate) async fn begin_with(&self, state: &State, peer: RaftPeer) -> Result<(), BeginError> {
         let failed = |error: &dyn Error| RaftFailure::new(error);
         let me = self.id();
         // The new cluster has no other member, so this member is the leader of term 1.
@@ -238,7 +238,7 @@ impl RaftNode {
     /// # Errors
     ///
     /// Raft has stopped, or refuses the change. Not an error: another member leads, or another change is in progress.
-    pub(crate) async fn add_learner(&self, id: RaftId, peer: Peer) -> Result<(), RaftFailure> {
+    pub(crate) async fn add_learner(&self, id: RaftId, peer: RaftPeer) -> Result<(), RaftFailure> {
         changed(self.raft.add_learner(id.0, peer, false).await)
     }
 
@@ -256,7 +256,7 @@ impl RaftNode {
     /// # Errors
     ///
     /// See [`Self::add_learner`].
-    pub(crate) async fn move_members(&self, members: BTreeMap<u64, Peer>) -> Result<(), RaftFailure> {
+    pub(crate) async fn move_members(&self, members: BTreeMap<u64, RaftPeer>) -> Result<(), RaftFailure> {
         self.change(ChangeMembers::SetNodes(members)).await
     }
 
@@ -269,7 +269,7 @@ impl RaftNode {
         self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id.0]))).await
     }
 
-    async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<(), RaftFailure> {
+    async fn change(&self, change: ChangeMembers<u64, RaftPeer>) -> Result<(), RaftFailure> {
         changed(self.raft.change_membership(change, true).await)
     }
 

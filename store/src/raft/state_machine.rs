@@ -17,11 +17,11 @@ use super::types::{Answer, LogEntry, LogId, Payload, SnapshotMeta, StoredMembers
 use super::write_behind::WriteBehind;
 use crate::change_log::ChangeLog;
 use crate::codec;
-use crate::disk::dirty_set::Unwritten;
+use crate::disk::dirty_set::DirtySet;
 use crate::disk::snapshot::{self, SnapshotDir, SnapshotFile};
 use crate::disk::state::{StateDb, StateMeta};
 use crate::model::agreement::IndexedHash;
-use crate::model::apply::Change;
+use crate::model::apply::ObjectKey;
 use crate::model::hash::StateHash;
 use crate::model::log_index::LogIndex;
 use crate::model::state::State;
@@ -32,7 +32,7 @@ const MAX_EARLIER_HASHES: usize = 512;
 /// Maximum number of entries that are applied under one lock of the state.
 const BATCH_ENTRIES: usize = 512;
 
-type SnapshotOf = Snapshot<super::types::LeaderId, u64, super::types::Peer, SnapshotFile>;
+type SnapshotOf = Snapshot<super::types::LeaderId, u64, super::types::RaftPeer, SnapshotFile>;
 
 /// Part of the state machine that the rest of the store can access.
 #[derive(Debug)]
@@ -125,10 +125,10 @@ impl SharedState {
     }
 
     /// Publishes changes to the watchers.
-    pub(crate) fn publish_changes(&self, state: &State, changes: &BTreeSet<Change>) {
+    pub(crate) fn publish_changes(&self, state: &State, changes: &BTreeSet<ObjectKey>) {
         self.change_log().add(state, changes);
         // A changed node may have a new key. Streams of a caller with the old key must end then.
-        if changes.iter().any(|change| matches!(change, Change::Node(_))) {
+        if changes.iter().any(|change| matches!(change, ObjectKey::Node(_))) {
             self.notify_departures();
         }
     }
@@ -244,7 +244,7 @@ impl StateMachine {
         state: &mut State,
         applied: &mut SnapshotMeta,
         entry: &LogEntry,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<ObjectKey>,
     ) -> Result<Answer, io::Error> {
         let index = LogIndex(entry.log_id.index);
         let answer = match &entry.payload {
@@ -300,7 +300,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let read = move || -> Result<_, io::Error> {
             let (_, _, data) = snapshot::read(&path).map_err(io::Error::other)?;
             let state = codec::decode_snapshot(&data).map_err(io::Error::other)?;
-            Ok((Unwritten::all(&state), state))
+            Ok((DirtySet::all(&state), state))
         };
         let (objects, mut state) = rt::spawn_blocking(read).await.map_err(io::Error::other)??;
         // The state must have the same index as the last entry in Raft's metadata.

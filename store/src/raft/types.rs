@@ -25,7 +25,7 @@ pub(crate) type Answer = Option<Result<Outcome, Rejection>>;
 /// Member in the Raft membership. With the key, every member can verify the identity of another member from the log
 /// alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Peer {
+pub struct RaftPeer {
     /// Address and port of the member's daemon.
     pub address: String,
     /// Public key of the member's node.
@@ -37,7 +37,7 @@ openraft::declare_raft_types!(
     pub(crate) Types:
         D = EntryBytes,
         R = Answer,
-        Node = Peer,
+        Node = RaftPeer,
         AsyncRuntime = crate::rt::Runtime,
 );
 
@@ -46,7 +46,7 @@ pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type Vote = openraft::alias::VoteOf<Types>;
 pub(crate) type LogEntry = openraft::alias::EntryOf<Types>;
 pub(crate) type Payload = openraft::alias::EntryPayloadOf<Types>;
-pub(crate) type Membership = openraft::Membership<u64, Peer>;
+pub(crate) type Membership = openraft::Membership<u64, RaftPeer>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 

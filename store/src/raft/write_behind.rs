@@ -11,7 +11,7 @@ use super::convert;
 use super::log_store::LogStore;
 use super::state_machine::SharedState;
 use super::types::SnapshotMeta;
-use crate::disk::dirty_set::Unwritten;
+use crate::disk::dirty_set::DirtySet;
 use crate::disk::state::{StateBatch, StateDb};
 use crate::model::log_index::LogIndex;
 use crate::{error_chain, rt};
@@ -24,7 +24,7 @@ const MAX_ENTRIES: usize = 4096;
 /// Applied entries, as far as they concern sled.
 #[derive(Debug)]
 pub(super) struct Pending {
-    pub(super) objects: Unwritten,
+    pub(super) objects: DirtySet,
     /// Last applied entry, and the membership at that entry.
     pub(super) applied: SnapshotMeta,
     /// Number of entries since the latest write.
@@ -59,7 +59,7 @@ impl WriteBehind {
     /// Starts the background task. `db` must have the current state.
     pub(super) fn start(db: StateDb, log: LogStore, shared: Arc<SharedState>, applied: SnapshotMeta) -> Arc<Self> {
         let (due, messages) = unbounded_channel();
-        let pending = Mutex::new(Pending { objects: Unwritten::none(&shared.state()), applied, entries: 0, due });
+        let pending = Mutex::new(Pending { objects: DirtySet::none(&shared.state()), applied, entries: 0, due });
         let writer = Arc::new(Self { db, log, shared, pending, writing: tokio::sync::Mutex::default() });
         drop(rt::spawn(write_when_due(Arc::downgrade(&writer), messages)));
         writer

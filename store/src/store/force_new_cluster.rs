@@ -7,7 +7,7 @@ use super::{OpenError, Store};
 use crate::codec::decode_entry;
 use crate::model::state::State;
 use crate::raft::node::BeginError;
-use crate::raft::types::{Payload, Peer};
+use crate::raft::types::{Payload, RaftPeer};
 use crate::rt::timeout;
 use futures::future::BoxFuture;
 
@@ -48,7 +48,7 @@ impl Store {
     pub fn begin_with<'a>(&'a self, state: &'a State, advertise: SocketAddr) -> BoxFuture<'a, Result<(), OpenError>> {
         Box::pin(async move {
             let Some(consensus) = self.consensus() else { return Ok(()) };
-            let peer = Peer { address: advertise.to_string(), key: self.key().public() };
+            let peer = RaftPeer { address: advertise.to_string(), key: self.key().public() };
             consensus.raft.begin_with(state, peer).await.map_err(|error| match error {
                 BeginError::Disk(error) => OpenError::disk("snapshot")(error.into()),
                 BeginError::Raft(error) => OpenError::raft(&error),

@@ -7,12 +7,12 @@ pub(super) mod status;
 
 /// Latest results of the checks.
 pub(super) struct Health {
-    stall: stall::Hearing,
+    stall: stall::StallDetector,
     disk_space: disk_space::DiskSpaceWatch,
 }
 
 impl Health {
     pub(super) fn new() -> Self {
-        Self { stall: stall::Hearing::new(), disk_space: disk_space::DiskSpaceWatch::default() }
+        Self { stall: stall::StallDetector::new(), disk_space: disk_space::DiskSpaceWatch::default() }
     }
 }

@@ -31,7 +31,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
 use crate::change_log::{Changes, Compacted};
-use crate::disk::last_vote::Witness;
+use crate::disk::last_vote::LastVoteRecord;
 use crate::model::id::{ClusterId, NodeId, RaftId};
 use crate::model::log_index::LogIndex;
 use crate::model::object::Cluster;
@@ -47,7 +47,7 @@ use crate::raft::probe::Probe;
 use crate::raft::settings::Timing;
 use crate::raft::state_machine::SharedState;
 use crate::raft::status::RaftStatus;
-use crate::raft::types::{Peer, StoredMembership};
+use crate::raft::types::{RaftPeer, StoredMembership};
 use crate::rt::{JoinHandle, timeout, watch};
 use crate::tasks::TaskBoard;
 use crate::thread_safe::ThreadSafe;
@@ -55,9 +55,9 @@ use crate::tls::{HeldKey, NodeKey};
 
 pub use self::auth::certify::CertifyError;
 pub(crate) use self::health::consistency::hash_out;
+pub use self::health::disk_space::DiskLevel;
 pub use self::health::disk_space::DiskSpace;
-pub use self::health::disk_space::Level;
-pub use self::health::stall::Standstill;
+pub use self::health::stall::ReplicationStall;
 pub use self::health::status::MemberStatus;
 pub use self::health::status::StoreStatus;
 pub use self::membership::handover::HandOverError;
@@ -68,7 +68,7 @@ pub use self::membership::tasks::ExpelError;
 pub(crate) use self::observer::follow::Coming;
 use self::observer::follow::Observing;
 use self::observer::heartbeat::Heartbeats;
-pub use self::rollback::fence::Standing;
+pub use self::rollback::fence::RollbackStatus;
 pub use self::write::propose::MissingVoter;
 pub use self::write::propose::ProposeError;
 pub(crate) use self::write::propose::Proposed;
@@ -99,7 +99,7 @@ pub struct StoreOptions {
     /// Cluster key, which encrypts the authority's key. Empty if this node does not have the cluster key.
     pub cluster_key: HeldKey,
     /// Members at the time of the admission, as sent by the admitting member. Used until the log contains a membership.
-    pub members: BTreeMap<RaftId, Peer>,
+    pub members: BTreeMap<RaftId, RaftPeer>,
     /// True if the store was opened before. Then a missing log is an error: the member may have voted, and without the
     /// log it could vote a second time in the same term.
     pub begun: bool,
@@ -125,7 +125,7 @@ pub struct StoreOptions {
     pub reserve: u64,
     /// Record, outside the data folder, of the votes and entries that the member has confirmed. `None`: the member asks
     /// the peers at each start.
-    pub witness: Option<Arc<dyn Witness>>,
+    pub witness: Option<Arc<dyn LastVoteRecord>>,
     /// Task board for the reports of the background tasks.
     pub tasks: TaskBoard,
 }
@@ -212,7 +212,7 @@ impl Store {
     /// Raft has stopped.
     pub fn initialize(&self, advertise: SocketAddr) -> BoxFuture<'_, Result<(), OpenError>> {
         Box::pin(async move {
-            let peer = Peer { address: advertise.to_string(), key: self.key().public() };
+            let peer = RaftPeer { address: advertise.to_string(), key: self.key().public() };
             let Some(consensus) = self.consensus() else { return Ok(()) };
             consensus.raft.initialize(peer).await.map_err(|error| OpenError::raft(&error))
         })
@@ -434,8 +434,8 @@ impl Store {
     }
 
     /// Returns the members, with addresses and keys.
-    pub fn peers(&self) -> BTreeMap<RaftId, Peer> {
-        let peers: BTreeMap<RaftId, Peer> =
+    pub fn peers(&self) -> BTreeMap<RaftId, RaftPeer> {
+        let peers: BTreeMap<RaftId, RaftPeer> =
             self.membership().nodes().map(|(id, peer)| (RaftId(*id), peer.clone())).collect();
         // A new log contains no membership yet.
         if peers.is_empty() { self.0.options.members.clone() } else { peers }
@@ -481,7 +481,7 @@ impl Store {
         tokio::select! {
             biased;
             () = &mut reached => {}
-            () = Box::pin(self.hasten(index)), if self.observes() => reached.await,
+            () = Box::pin(self.request_progress(index)), if self.observes() => reached.await,
         }
     }
 }

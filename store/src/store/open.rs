@@ -16,7 +16,7 @@ use super::health::{Health, consistency, disk_space, stall};
 use super::membership::{Reconfiguration, tasks};
 use super::observer::heartbeat::Heartbeats;
 use super::periodic::repeat;
-use super::rollback::fence::{Gate, Standing};
+use super::rollback::fence::{Fence, RollbackStatus};
 use super::rollback::{Rollbacks, detection, fence};
 use super::write::Writes;
 use super::{Inner, Part, Store, StoreOptions};
@@ -125,13 +125,13 @@ impl Store {
                 cluster: options.cluster,
                 raft_id: options.raft_id,
                 timing: options.timing,
-                may_lead: standing == Standing::Sound,
+                may_lead: standing == RollbackStatus::Sound,
                 snapshot_every: options.snapshot_every,
                 keep_entries: options.keep_entries,
             };
             let shared = storage.machine.shared();
             let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
-            let gate = Gate::new(options.raft_id, storage.confirmations.clone(), standing);
+            let gate = Fence::new(options.raft_id, storage.confirmations.clone(), standing);
             let raft = RaftNode::start(&settings, channels.clone(), storage).await;
             let consensus = Consensus {
                 raft: raft.map_err(|error| OpenError::raft(&error))?,
@@ -221,11 +221,15 @@ fn open_disk(options: &StoreOptions) -> Result<OpenedFolder, OpenError> {
 }
 
 /// Returns the member's right to take part. With a sound data folder, also starts to record the member's confirmations.
-fn standing_of(options: &StoreOptions, confirmations: &Confirmations, is_new: bool) -> Result<Standing, OpenError> {
+fn standing_of(
+    options: &StoreOptions,
+    confirmations: &Confirmations,
+    is_new: bool,
+) -> Result<RollbackStatus, OpenError> {
     let failed = |error: std::io::Error| OpenError::disk("data folder")(error.into());
     fence::load_seen(&options.dir, confirmations);
     let standing = fence::at_start(options, confirmations, is_new).map_err(failed)?;
-    if standing == Standing::Sound {
+    if standing == RollbackStatus::Sound {
         marker::mark(&options.dir);
         confirmations.begin_recording();
     }
@@ -261,7 +265,7 @@ fn cover(
 struct OpenedFolder {
     wal: Arc<Wal>,
     storage: Storage,
-    standing: Standing,
+    standing: RollbackStatus,
 }
 
 /// Opens a folder. Retries for a few seconds while an ending daemon still uses the folder.

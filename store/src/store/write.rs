@@ -9,5 +9,5 @@ pub(super) mod watermark;
 #[derive(Default)]
 pub(super) struct Writes {
     pub(super) forwarder: forward::Forwarder,
-    pub(super) watermark: watermark::Settled,
+    pub(super) watermark: watermark::Watermark,
 }

@@ -10,7 +10,7 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 
 use super::{EventSource, PART_BYTES, WatchError, WatchPosition, Watching, check, snapshot};
-use crate::model::apply::Change;
+use crate::model::apply::ObjectKey;
 use crate::model::id::{NetworkId, NodeId};
 use crate::model::log_index::LogIndex;
 use crate::model::state::State;
@@ -90,7 +90,7 @@ impl ObserverEvents {
         let networks = state.networks_of_node(self.node);
         let changed = changes.iter().flat_map(|changes| changes.objects.iter().map(|(object, _)| *object));
         let new = networks.difference(&self.networks).flat_map(|network| state.objects_of_network(*network));
-        let objects: BTreeSet<Change> = changed.chain(new).collect();
+        let objects: BTreeSet<ObjectKey> = changed.chain(new).collect();
         self.place.ready.extend(parts(&state, self.node, &networks, objects));
         (self.networks, self.place.index) = (networks, reached);
         Ok(true)
@@ -168,13 +168,13 @@ impl Store {
 
 /// Returns whether a node needs a change at once. The network of a removed endpoint is unknown, but the endpoint's leases
 /// change in the same entry.
-fn is_urgent(state: &State, object: &Change, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
-    let is_removed_endpoint = matches!(object, Change::Endpoint(id) if !state.endpoints.contains_key(id));
+fn is_urgent(state: &State, object: &ObjectKey, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
+    let is_removed_endpoint = matches!(object, ObjectKey::Endpoint(id) if !state.endpoints.contains_key(id));
     !is_removed_endpoint && state.affects(object, node, networks)
 }
 
 /// Returns the relevant objects for a node, in parts of limited size.
-fn parts(state: &State, node: NodeId, networks: &BTreeSet<NetworkId>, objects: BTreeSet<Change>) -> Vec<Event> {
+fn parts(state: &State, node: NodeId, networks: &BTreeSet<NetworkId>, objects: BTreeSet<ObjectKey>) -> Vec<Event> {
     let (index, time_ms) = (state.applied_index, state.clock.0);
     let part = || v1::WatchChanges { index: index.0, time_ms, ..v1::WatchChanges::default() };
     let (mut parts, mut current, mut bytes) = (Vec::new(), part(), 0);
@@ -203,8 +203,8 @@ fn parts(state: &State, node: NodeId, networks: &BTreeSet<NetworkId>, objects: B
 /// Returns whether a node may still have a copy of an object that was deleted or no longer concerns the node. A lease
 /// no longer concerns a node after a change of the lease's owner. A node that leaves a network removes the network's
 /// objects itself.
-fn may_have(state: &State, object: &Change, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
-    matches!(object, Change::Lease(..)) || state.watched(object).is_none() && state.concerns(object, node, networks)
+fn may_have(state: &State, object: &ObjectKey, node: NodeId, networks: &BTreeSet<NetworkId>) -> bool {
+    matches!(object, ObjectKey::Lease(..)) || state.watched(object).is_none() && state.concerns(object, node, networks)
 }
 
 #[cfg(test)]
@@ -238,7 +238,7 @@ mod tests {
             Self { copy: concerning(world), networks: world.state.networks_of_node(node(world)) }
         }
 
-        fn take(&mut self, world: &World, changed: BTreeSet<Change>) -> usize {
+        fn take(&mut self, world: &World, changed: BTreeSet<ObjectKey>) -> usize {
             let networks = world.state.networks_of_node(node(world));
             let new = networks.difference(&self.networks).flat_map(|network| world.state.objects_of_network(*network));
             let objects = changed.into_iter().chain(new).collect();

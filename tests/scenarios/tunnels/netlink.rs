@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use anyhow::{Result, ensure};
 use pontoon_node::identity::TunnelFolder;
 use pontoon_node::kernel::{Kernel, Linux};
-use pontoon_node::plan::desired::{Names, desired};
+use pontoon_node::plan::desired::{KernelNames, desired};
 use pontoon_node::plan::diff::{Step, plan};
 use pontoon_store::model::encryption::{Encryption, Tunnel, TunnelKey};
 use pontoon_store::model::fixtures;
@@ -29,7 +29,7 @@ fn with_passes(
 ) -> Result<()> {
     let lab = Lab::new(1)?;
     let (overlay, folder) = (lab.netns("overlay")?, TunnelFolder::of(lab.dir()));
-    let (names, own) = (Names { netns: overlay.name().to_owned(), ..Names::default() }, folder.create()?);
+    let (names, own) = (KernelNames { netns: overlay.name().to_owned(), ..KernelNames::default() }, folder.create()?);
     lab.hosts()[0].netns.enter(|| {
         let mut linux = Linux::open(names.clone())?.with_tunnel_keys(folder);
         scenario(&overlay, &mut |peers| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_node::kernel::memory::Memory;
-use pontoon_node::plan::desired::{Names, desired};
+use pontoon_node::plan::desired::{KernelNames, desired};
 use pontoon_node::plan::diff::plan;
 use pontoon_node::plan::object::Key;
 use pontoon_node::reconcile::{self, StateSource};
@@ -27,8 +27,8 @@ use pontoon_store::rt::sim::{Host, Run, SimRng, settle};
 use pontoon_store::rt::{fs, sleep, spawn, timeout, wall_clock};
 use pontoon_store::tasks::TaskBoard;
 use pontoon_store::{
-    HandOverError, JoinClient, NextRole, NodeKey, Peer, PeerServer, ProposeError, Requests, Store, StoreOptions,
-    StoreSlot, Timing, Witness,
+    HandOverError, JoinClient, LastVoteRecord, NextRole, NodeKey, PeerServer, ProposeError, RaftPeer, Requests, Store,
+    StoreOptions, StoreSlot, Timing,
 };
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -66,7 +66,7 @@ pub(crate) struct Settings {
 pub(crate) struct Identity {
     raft_id: RaftId,
     pub(crate) node: NodeId,
-    members: BTreeMap<RaftId, Peer>,
+    members: BTreeMap<RaftId, RaftPeer>,
     /// True if the log exists.
     begun: bool,
     /// True if the node is outside the Raft membership.
@@ -473,7 +473,7 @@ impl Daemon {
         let source = Arc::new(Source { store: store.clone(), node, planned: self.planned.clone() });
         let task = TaskBoard::new(clock).task("reconcile");
         let (wake, stop) = (Arc::new(Notify::new()), CancellationToken::new());
-        let (reconciler, run) = reconcile::new(kernel, Names::default(), source, store.applied(), wake, task);
+        let (reconciler, run) = reconcile::new(kernel, KernelNames::default(), source, store.applied(), wake, task);
         let run = run.not_before(*self.confirmed.lock());
         let duties = encryption::take_part(self.clone(), store.clone(), node, reconciler);
         drop(spawn(stop.clone().run_until_cancelled_owned(duties)));
@@ -583,7 +583,7 @@ impl Daemon {
         let (_, store) = self.up()?;
         let kernel = self.kernel.lock().clone();
         let kernel = kernel.lock();
-        let wanted = desired(&store.state(), self.node()?, &Names::default(), &kernel.facts);
+        let wanted = desired(&store.state(), self.node()?, &KernelNames::default(), &kernel.facts);
         Some(plan(&wanted, &kernel.observed(&wanted)).len())
     }
 
@@ -628,7 +628,7 @@ impl Daemon {
             keep_entries: self.settings.keep_entries,
             segment_bytes: 16 << 10,
             reserve: 0,
-            witness: Some(Arc::clone(&self.memory) as Arc<dyn Witness>),
+            witness: Some(Arc::clone(&self.memory) as Arc<dyn LastVoteRecord>),
             tasks: TaskBoard::new(clock),
         }
     }

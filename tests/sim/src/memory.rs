@@ -3,7 +3,7 @@
 use std::io;
 
 use parking_lot::{Mutex, MutexGuard};
-use pontoon_store::Witness;
+use pontoon_store::LastVoteRecord;
 
 /// Memory of a host. Contains the daemon's record of its confirmations: the latest vote and the last log entry.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(crate) struct HostMemory {
 /// Length of the record's first part, in bytes: the cluster id and the Raft id of the record's owner.
 const OWNER: usize = 24;
 
-impl Witness for HostMemory {
+impl LastVoteRecord for HostMemory {
     fn read(&self) -> io::Result<Option<Vec<u8>>> {
         Ok(self.lock().clone())
     }

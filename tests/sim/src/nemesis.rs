@@ -14,7 +14,7 @@ use pontoon_store::rt::sim::SimRng;
 use pontoon_store::rt::sim::fs::Latency;
 use pontoon_store::rt::sim::link::Net;
 use pontoon_store::rt::{Instant, now, sleep, spawn};
-use pontoon_store::{ProposeError, Standing, Store};
+use pontoon_store::{ProposeError, RollbackStatus, Store};
 
 use crate::bug::Bug;
 use crate::clients::Clients;
@@ -356,7 +356,7 @@ impl Nemesis {
     fn is_settled(&self, daemon: &Daemon, before: RaftId) -> bool {
         let knows_not = |store: &Store| !store.status().members.contains_key(&before);
         let others = || self.daemons.iter().filter(|other| other.number != daemon.number);
-        daemon.up().is_some_and(|(_, store)| store.standing() == Standing::Sound)
+        daemon.up().is_some_and(|(_, store)| store.standing() == RollbackStatus::Sound)
             && (daemon.raft_id() == Some(before)
                 || others().all(|other| other.up().is_some_and(|(_, store)| knows_not(&store))))
     }

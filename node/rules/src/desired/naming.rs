@@ -5,20 +5,20 @@ use pontoon_model::id::{EndpointId, Vni};
 
 /// Names that this daemon uses in its host's kernel. Several daemons on one host need distinct names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Names {
+pub struct KernelNames {
     /// The daemon's own namespace, under `/run/netns`.
     pub netns: String,
     /// The gateway bridge, at most 15 bytes.
     pub gateway: String,
 }
 
-impl Default for Names {
+impl Default for KernelNames {
     fn default() -> Self {
         Self { netns: "pontoon".into(), gateway: "pontoon_gw".into() }
     }
 }
 
-impl Names {
+impl KernelNames {
     /// Returns the name of the daemon's nftables table, of the family `inet`: the name of the namespace, with `_` for
     /// characters that table names cannot have.
     pub fn table(&self) -> String {

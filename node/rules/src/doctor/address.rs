@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use pontoon_model::object::{Family, Node};
 use pontoon_proto::DEFAULT_PEER_PORT;
 
-use super::cluster::ClusterPlace;
+use super::cluster::ClusterView;
 use super::{Check, Finding};
 
 /// An address of this host, with its interface.
@@ -30,7 +30,7 @@ impl HostAddress {
 }
 
 /// Returns a failure for every address of this node without an interface that is up.
-pub fn addresses(place: &ClusterPlace<'_>, host: &[HostAddress]) -> Vec<Finding> {
+pub fn addresses(place: &ClusterView<'_>, host: &[HostAddress]) -> Vec<Finding> {
     let Some(me) = place.state.nodes.get(&place.me) else { return Vec::new() };
     let advertise = me.advertise.ip();
     let one = me.data_addr == advertise;
@@ -53,7 +53,7 @@ pub fn addresses(place: &ClusterPlace<'_>, host: &[HostAddress]) -> Vec<Finding>
 
 /// Returns the problem of one of this node's addresses, if any. `cure`: the command that sets another address.
 fn problem(
-    place: &ClusterPlace<'_>,
+    place: &ClusterView<'_>,
     host: &[HostAddress],
     address: IpAddr,
     what: &str,
@@ -83,7 +83,7 @@ fn problem(
 
 /// Returns the addresses of this host that can replace a lost address: the addresses with another node in their subnet.
 /// If there are none, the function returns the addresses that belong to no bridge.
-fn candidates(place: &ClusterPlace<'_>, host: &[HostAddress], lost: IpAddr) -> Vec<IpAddr> {
+fn candidates(place: &ClusterView<'_>, host: &[HostAddress], lost: IpAddr) -> Vec<IpAddr> {
     let usable = |known: &&HostAddress| known.is_reachable() && Family::of(known.address.addr()) == Family::of(lost);
     let usable: Vec<&HostAddress> = host.iter().filter(usable).collect();
     let others = || place.others().flat_map(|node| [node.advertise.ip(), node.data_addr]);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pontoon_model::health::Standstill;
+use pontoon_model::health::ReplicationStall;
 use pontoon_model::id::{ClusterId, NodeId, RaftId};
 use pontoon_model::object::{Node, NodeState};
 use pontoon_model::state::State;
@@ -21,7 +21,7 @@ pub const MAX_SKEW_MS: u64 = 12 * 3_600_000;
 
 /// Membership of this daemon in its cluster.
 #[derive(Debug, Clone, Copy)]
-pub struct ClusterPlace<'a> {
+pub struct ClusterView<'a> {
     /// This node's replica of the state.
     pub state: &'a State,
     /// The cluster.
@@ -35,14 +35,14 @@ pub struct ClusterPlace<'a> {
     /// Reason why this node no longer takes part in the cluster.
     pub stopped: Option<&'a str>,
     /// Details, if this node's replica no longer follows the cluster.
-    pub standstill: Option<&'a Standstill>,
+    pub standstill: Option<&'a ReplicationStall>,
     /// Evidence and cure for each member that takes no part in Raft, for example because of an outdated data folder.
     pub apart: &'a [(String, String)],
     /// Members without a vote, because of an outdated data folder.
     pub older: &'a BTreeSet<RaftId>,
 }
 
-impl<'a> ClusterPlace<'a> {
+impl<'a> ClusterView<'a> {
     /// Returns this node's name.
     pub(super) fn name(&self) -> String {
         self.state.nodes.get(&self.me).map_or_else(|| format!("id {}", self.me), |node| node.name.clone())
@@ -97,7 +97,7 @@ impl Greeting {
 }
 
 /// Checks whether this daemon takes part in a cluster.
-pub fn cluster(place: Option<&ClusterPlace<'_>>) -> Finding {
+pub fn cluster(place: Option<&ClusterView<'_>>) -> Finding {
     let Some(place) = place else {
         let cure = "pontoon init creates a cluster; pontoon join TOKEN joins an existing cluster";
         return Finding::warning(Check::Cluster, "this node is in no cluster", cure);
@@ -118,7 +118,7 @@ pub fn cluster(place: Option<&ClusterPlace<'_>>) -> Finding {
 
 /// Checks whether a majority of the voters answers, and how many voters may fail. `answer`: the error if there is no
 /// majority.
-pub fn quorum(place: &ClusterPlace<'_>, answer: Option<&str>) -> Finding {
+pub fn quorum(place: &ClusterView<'_>, answer: Option<&str>) -> Finding {
     let voters = place.voters.len();
     let (needed, verb) = match voters {
         1 => ("the only voter".to_owned(), "does"),
@@ -151,7 +151,7 @@ pub fn quorum(place: &ClusterPlace<'_>, answer: Option<&str>) -> Finding {
 }
 
 /// Checks whether this node's replica of the state follows the cluster.
-pub fn copy(place: &ClusterPlace<'_>) -> Finding {
+pub fn copy(place: &ClusterView<'_>) -> Finding {
     let Some(standstill) = place.standstill else {
         let evidence =
             format!("this node's replica of the state follows the cluster, up to entry {}", place.state.applied_index);
@@ -173,7 +173,7 @@ pub fn copy(place: &ClusterPlace<'_>) -> Finding {
 }
 
 /// Checks whether each other node answers at its address.
-pub fn peers(place: &ClusterPlace<'_>, greetings: &BTreeMap<NodeId, Result<Greeting, String>>) -> Vec<Finding> {
+pub fn peers(place: &ClusterView<'_>, greetings: &BTreeMap<NodeId, Result<Greeting, String>>) -> Vec<Finding> {
     let of = |node: &'_ Node| Some(peer(place, node, greetings.get(&node.id)?));
     let found: Vec<Finding> = place.others().filter_map(of).collect();
     let alone = if place.others().next().is_some() {
@@ -184,7 +184,7 @@ pub fn peers(place: &ClusterPlace<'_>, greetings: &BTreeMap<NodeId, Result<Greet
     if found.is_empty() { vec![Finding::ok(Check::Peers, alone)] } else { found }
 }
 
-fn peer(place: &ClusterPlace<'_>, node: &Node, greeting: &Result<Greeting, String>) -> Finding {
+fn peer(place: &ClusterView<'_>, node: &Node, greeting: &Result<Greeting, String>) -> Finding {
     let (name, address) = (&node.name, node.advertise);
     let finding = match greeting {
         Err(why) => {
@@ -215,7 +215,7 @@ fn peer(place: &ClusterPlace<'_>, node: &Node, greeting: &Result<Greeting, Strin
 }
 
 /// Checks whether the clocks of the reachable nodes agree with this host's clock.
-pub fn clock(place: &ClusterPlace<'_>, greetings: &BTreeMap<NodeId, Result<Greeting, String>>) -> Vec<Finding> {
+pub fn clock(place: &ClusterView<'_>, greetings: &BTreeMap<NodeId, Result<Greeting, String>>) -> Vec<Finding> {
     let (mut found, mut agree) = (Vec::new(), Vec::new());
     for node in place.others() {
         let Some(Ok(greeting)) = greetings.get(&node.id) else { continue };

@@ -6,8 +6,8 @@ use pontoon_model::id::NodeId;
 use pontoon_model::object::Family;
 use pontoon_model::state::State;
 
-use super::cluster::{ClusterPlace, Greeting};
-use super::{Check, Finding, Level, Offload};
+use super::cluster::{ClusterView, Greeting};
+use super::{Check, Finding, Offload, Severity};
 use crate::egress::{DOCKER_GATEWAY, lacking_ipv6};
 use crate::observed::{Forwarding6, HostFacts};
 
@@ -91,7 +91,7 @@ pub fn kernel(release: &str, trials: &[FeatureTest]) -> Vec<Finding> {
 /// the address belongs to this host.
 pub fn peer_port(
     listen: SocketAddr,
-    place: Option<&ClusterPlace<'_>>,
+    place: Option<&ClusterView<'_>>,
     greeting: Option<(&Result<Greeting, String>, bool)>,
 ) -> Finding {
     let listens = format!("this daemon listens on {listen}");
@@ -227,7 +227,7 @@ pub fn docker_rules(look: &HostLook) -> Option<Finding> {
 
 /// Checks whether containers can connect to the outside. `gateway`: Pontoon's gateway bridge. `docker`: true if this
 /// host has Docker, which uses `docker_gwbridge` instead.
-pub fn forwarding(look: &HostLook, gateway: &str, docker: bool, place: Option<&ClusterPlace<'_>>) -> Vec<Finding> {
+pub fn forwarding(look: &HostLook, gateway: &str, docker: bool, place: Option<&ClusterView<'_>>) -> Vec<Finding> {
     let facts = &look.facts;
     let mut found = Vec::new();
     if docker && !facts.forwarding4 {
@@ -242,7 +242,7 @@ pub fn forwarding(look: &HostLook, gateway: &str, docker: bool, place: Option<&C
         let cure = "remove or rename the interface, or start pontoond with another --gateway-bridge";
         let finding = Finding::failure(Check::Forwarding, evidence, cure).about(gateway);
         // With Docker, this is only a warning: Docker's containers use the gateway bridge only for IPv6.
-        found.push(if docker { Finding { level: Level::Warning, ..finding } } else { finding });
+        found.push(if docker { Finding { level: Severity::Warning, ..finding } } else { finding });
     }
     let bridge = if docker { DOCKER_GATEWAY } else { gateway };
     found.extend(closed_chains(look, bridge, Family::V4));

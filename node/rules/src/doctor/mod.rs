@@ -15,9 +15,10 @@ mod speed;
 #[cfg(test)]
 mod tests;
 mod vxlan;
+pub use crate::compat::{ClusterPlace, Level};
 
 pub use address::{HostAddress, addresses};
-pub use cluster::{CLOCK_TOLERATED_MS, ClusterPlace, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
+pub use cluster::{CLOCK_TOLERATED_MS, ClusterView, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
 pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineLook, PluginLook, docker_gateway, driver, engine};
 pub use firewall::HostFirewall;
@@ -75,7 +76,7 @@ pub enum Check {
 
 /// Severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Level {
+pub enum Severity {
     /// No problem.
     Ok,
     /// A function is impaired, or may fail later.
@@ -90,7 +91,7 @@ pub struct Finding {
     /// The check.
     pub check: Check,
     /// Severity.
-    pub level: Level,
+    pub level: Severity,
     /// Name of the affected object. Empty: this host or its cluster.
     pub subject: String,
     /// Observation on which the finding rests.
@@ -102,17 +103,17 @@ pub struct Finding {
 impl Finding {
     /// Creates a finding without a problem.
     pub fn ok(check: Check, evidence: impl Into<String>) -> Self {
-        Self { check, level: Level::Ok, subject: String::new(), evidence: evidence.into(), cure: String::new() }
+        Self { check, level: Severity::Ok, subject: String::new(), evidence: evidence.into(), cure: String::new() }
     }
 
     /// Creates a warning.
     pub fn warning(check: Check, evidence: impl Into<String>, cure: impl Into<String>) -> Self {
-        Self { level: Level::Warning, cure: cure.into(), ..Self::ok(check, evidence) }
+        Self { level: Severity::Warning, cure: cure.into(), ..Self::ok(check, evidence) }
     }
 
     /// Creates a failure.
     pub fn failure(check: Check, evidence: impl Into<String>, cure: impl Into<String>) -> Self {
-        Self { level: Level::Failure, cure: cure.into(), ..Self::ok(check, evidence) }
+        Self { level: Severity::Failure, cure: cure.into(), ..Self::ok(check, evidence) }
     }
 
     /// Returns evidence and cure as one text.

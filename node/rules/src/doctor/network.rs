@@ -1,16 +1,16 @@
 //! Checks of the networks against the underlay: MTU and routes.
 
 use ipnet::IpNet;
-use pontoon_model::object::{Endpoint, Network, NodeState, Route};
+use pontoon_model::object::{Endpoint, HostRoute, Network, NodeState};
 use pontoon_model::state::State;
 
-use super::cluster::ClusterPlace;
+use super::cluster::ClusterView;
 use super::{Check, Finding, count};
 use crate::egress::{DOCKER_GATEWAY, overlaps};
 use crate::observed::HostFacts;
 
 /// Checks whether the networks' packets fit through the underlay of this node and of all ready nodes.
-pub fn mtu(place: &ClusterPlace<'_>, facts: &HostFacts) -> Vec<Finding> {
+pub fn mtu(place: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
     let (Some(cluster), Some(me)) = (&place.state.cluster, place.state.nodes.get(&place.me)) else { return Vec::new() };
     if facts.underlay_mtu == 0 {
         // No interface has the data address: the check `addresses` reports the problem.
@@ -78,14 +78,14 @@ pub(super) fn lower_mtus(state: &State, networks: &[&Network], path: u32) -> Str
 }
 
 /// Checks whether a route of this host or of a ready node overlaps a network.
-pub fn routes(place: &ClusterPlace<'_>, facts: &HostFacts) -> Vec<Finding> {
+pub fn routes(place: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
     let subnets: Vec<(&Network, IpNet)> =
         place.state.networks.values().flat_map(|n| n.subnets.iter().map(move |subnet| (n, subnet.cidr))).collect();
     let mine = place.name();
     let ready: Vec<_> = place.others().filter(|node| node.state == NodeState::Ready).collect();
     // Only the state has the pools of this host's engine.
     let reported = place.state.nodes.get(&place.me).into_iter().flat_map(|own| &own.routes);
-    let routes = facts.routes.iter().chain(reported.filter(|route| route.device == Route::ENGINE_POOL));
+    let routes = facts.routes.iter().chain(reported.filter(|route| route.device == HostRoute::ENGINE_POOL));
     let routes = routes.map(|route| (mine.as_str(), route));
     let routes = routes.chain(ready.iter().flat_map(|n| n.routes.iter().map(|route| (n.name.as_str(), route))));
     let (mut found, mut looked) = (Vec::new(), 0_usize);
@@ -122,20 +122,20 @@ fn listed(hit: &[NetworkSubnet<'_>]) -> Option<(String, String)> {
     (!texts.is_empty()).then(|| (format!("{what} {}", texts.join(", ")), names.join(", ")))
 }
 
-fn overlap(node: &str, route: &Route, hit: &[NetworkSubnet<'_>]) -> Option<Finding> {
+fn overlap(node: &str, route: &HostRoute, hit: &[NetworkSubnet<'_>]) -> Option<Finding> {
     if route.device == DOCKER_GATEWAY {
         return shared_way_out(node, DOCKER_GATEWAY, route.destination, hit);
     }
     let (networks, names) = listed(hit)?;
     let again = if hit.len() == 1 { "the network" } else { "the networks" };
     let mut cure = format!("create {again} again with a --subnet that is free on every node");
-    let Route { destination, device } = route;
+    let HostRoute { destination, device } = route;
     let evidence = match device.as_str() {
-        Route::NAME_SERVER => format!(
+        HostRoute::NAME_SERVER => format!(
             "node {node} has the name server {}, which is in {networks}: containers there resolve no external name",
             destination.addr()
         ),
-        Route::ENGINE_POOL => {
+        HostRoute::ENGINE_POOL => {
             cure += &format!(", or change \"default-address-pools\" in /etc/docker/daemon.json on {node}");
             format!(
                 "Docker on node {node} takes its subnets from {destination}, which overlaps {networks}: a new bridge may \
@@ -155,7 +155,7 @@ fn overlap(node: &str, route: &Route, hit: &[NetworkSubnet<'_>]) -> Option<Findi
 }
 
 /// Returns the command that removes a route from its node. The route of a Docker network disappears with the network.
-fn without(node: &str, route: &Route) -> String {
+fn without(node: &str, route: &HostRoute) -> String {
     match route.device.strip_prefix("br-") {
         // Docker names a bridge after the first digits of its network's id.
         Some(id) if id.len() == Endpoint::SHORT_ID && id.chars().all(|c| c.is_ascii_hexdigit()) => {

@@ -7,7 +7,7 @@ use pontoon_model::id::NodeId;
 use pontoon_model::object::{Network, Node, NodeState};
 use pontoon_model::state::State;
 
-use super::cluster::{ClusterPlace, Greeting};
+use super::cluster::{ClusterView, Greeting};
 use super::network::lower_mtus;
 use super::{Check, Finding};
 
@@ -20,7 +20,7 @@ const USUAL_SIZES: [u32; 13] = [8950, 1500, 1492, 1480, 1476, 1460, 1450, 1440, 
 
 /// Returns the packet sizes to try for every ready node: the full size of the underlay, the sizes of the networks'
 /// packets, and smaller sizes to find the limit. `mtu`: MTU of this node's underlay, or 0 if there is none.
-pub fn path_sizes(place: &ClusterPlace<'_>, mtu: u32) -> PathSizes {
+pub fn path_sizes(place: &ClusterView<'_>, mtu: u32) -> PathSizes {
     let needs: Vec<u32> = place.state.networks.values().map(|network| needs(place, network)).collect();
     // The smaller MTU is the largest packet size that both ends support.
     let sizes = |(node, underlay): (&Node, u32)| (node.data_addr, sizes_up_to(mtu.min(underlay), &needs));
@@ -34,21 +34,21 @@ pub fn sizes_up_to(full: u32, more: &[u32]) -> BTreeSet<u32> {
 }
 
 /// Returns the other ready nodes with their underlay MTUs. Omits the paths across NAT.
-fn ready<'a>(place: &ClusterPlace<'a>) -> impl Iterator<Item = (&'a Node, u32)> + use<'a> {
+fn ready<'a>(place: &ClusterView<'a>) -> impl Iterator<Item = (&'a Node, u32)> + use<'a> {
     let direct = place.state.nodes.get(&place.me).is_none_or(Node::is_direct);
     let ready = place.others().filter(move |node| node.state == NodeState::Ready && direct && node.is_direct());
     ready.filter_map(|node| Some((node, node.underlay_mtu?)))
 }
 
 /// Returns the size of a network's largest packets in the underlay.
-fn needs(place: &ClusterPlace<'_>, network: &Network) -> u32 {
+fn needs(place: &ClusterView<'_>, network: &Network) -> u32 {
     network.mtu + place.state.overhead_of(network)
 }
 
 /// Checks whether packets of full size reach the other ready nodes. `tested`: sent sizes. `answered`: answered sizes.
 /// `reached`: nodes that answer by VXLAN. [`super::vxlan()`] reports the nodes without any answer.
 pub fn paths(
-    place: &ClusterPlace<'_>,
+    place: &ClusterView<'_>,
     tested: &PathSizes,
     answered: &Result<PathSizes, String>,
     reached: &Result<BTreeSet<NodeId>, String>,
@@ -75,7 +75,7 @@ pub fn paths(
 }
 
 /// Checks the path to one node. `greeted`: true if the node's daemon answers.
-fn path(place: &ClusterPlace<'_>, node: &Node, full: u32, answered: &BTreeSet<u32>, greeted: bool) -> Option<Finding> {
+fn path(place: &ClusterView<'_>, node: &Node, full: u32, answered: &BTreeSet<u32>, greeted: bool) -> Option<Finding> {
     let (name, address) = (&node.name, node.data_addr);
     let Some(largest) = answered.last().copied() else {
         // Report the missing answer only if the node's daemon runs: another check reports a daemon that does not

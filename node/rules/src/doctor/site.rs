@@ -1,7 +1,7 @@
 //! Checks of the settings that a host brings along: address ranges, limits, and the networks of its engine.
 
 use ipnet::IpNet;
-use pontoon_model::object::{Pool, Route};
+use pontoon_model::object::{HostRoute, Pool};
 use pontoon_model::state::State;
 
 use super::{Check, Finding, count};
@@ -21,12 +21,12 @@ pub fn pools(state: &State) -> Option<Finding> {
     let names = ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let covering = routes().find(|(_, route)| ranges.iter().any(|range| route.destination.contains(range)));
     let evidence = match covering {
-        Some((node, Route { destination, device })) if device == Route::ENGINE_POOL => format!(
+        Some((node, HostRoute { destination, device })) if device == HostRoute::ENGINE_POOL => format!(
             "Docker on node {} takes its subnets from {destination}, which overlaps the pools ({names}): new networks \
              get the highest subnets, and a bridge of Docker may get the same subnet later",
             node.name
         ),
-        Some((node, Route { destination, device })) => format!(
+        Some((node, HostRoute { destination, device })) => format!(
             "node {} routes {destination} ({device}): the pools ({names}) have no free subnet for a new network",
             node.name
         ),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use pontoon_model::id::NodeId;
 use pontoon_model::object::Node;
 
-use super::cluster::{ClusterPlace, Greeting};
+use super::cluster::{ClusterView, Greeting};
 use super::firewall::open_port;
 use super::{Check, Finding, HostAddress};
 use crate::probe;
@@ -14,7 +14,7 @@ use crate::probe;
 /// Checks the answers to the VXLAN probes. `answered`: nodes that replied, or the error of the probes. `host`:
 /// addresses of this host. [`super::peers`] reports the nodes whose daemon does not answer by TCP either.
 pub fn vxlan(
-    place: &ClusterPlace<'_>,
+    place: &ClusterView<'_>,
     answered: &Result<BTreeSet<NodeId>, String>,
     greetings: &BTreeMap<NodeId, Result<Greeting, String>>,
     host: &[HostAddress],
@@ -40,7 +40,7 @@ pub fn vxlan(
 }
 
 /// Returns a failure for every ready node without an answer by VXLAN.
-pub fn unreached(place: &ClusterPlace<'_>, silent: &BTreeSet<NodeId>, host: &[HostAddress]) -> Vec<Finding> {
+pub fn unreached(place: &ClusterView<'_>, silent: &BTreeSet<NodeId>, host: &[HostAddress]) -> Vec<Finding> {
     let Some(me) = place.state.nodes.get(&place.me) else { return Vec::new() };
     let interface = host.iter().find(|known| known.address.addr() == me.data_addr);
     // Without its data address, this node reaches no other node: `addresses` reports the loss.

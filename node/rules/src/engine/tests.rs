@@ -146,7 +146,7 @@ impl World {
             sandbox: Sandbox { netns: format!("/run/docker/netns/{name}"), key: format!("{}-{name}", made.node.0) },
             ifname: "eth0".to_owned(),
             ports: Vec::new(),
-            service: Service::default(),
+            service: HealthAndPorts::default(),
         })))
     }
 
@@ -226,7 +226,7 @@ fn container(name: &str, on: &[(&str, &str)]) -> SeenContainer {
         idle: stopped,
         attachments,
         ports: Vec::new(),
-        service: Service::default(),
+        service: HealthAndPorts::default(),
     }
 }
 
@@ -257,7 +257,7 @@ fn a_network_that_the_engine_has_made_is_named() {
     let made = world.made(world.me, "abc").unwrap();
     let labels = Labels::from([("a".to_owned(), "b".to_owned())]);
     let options = Labels::from([("mtu".to_owned(), "1400".to_owned())]);
-    let written = Written { options, ..Written::default() };
+    let written = EngineSpec { options, ..EngineSpec::default() };
     let seen = SeenNetwork { labels: labels.clone(), written: written.clone(), ..own("abc", "web") };
     let (name, written) = ("web".to_owned(), Some(written));
     let named = EngineStep::Name { network: made.id, id: "abc".to_owned(), name, labels, written };
@@ -285,7 +285,7 @@ fn a_name_conflict_is_reported_before_the_winning_network_is_created() {
         id: "abc".to_owned(),
         name: "web".to_owned(),
         labels: Labels::default(),
-        written: Some(Written::default()),
+        written: Some(EngineSpec::default()),
     };
     assert_eq!(plan.steps, [named], "the cluster refuses it, and then it is removed");
     let refused = world.apply(Command::NameNetwork {
@@ -427,7 +427,7 @@ fn health_is_reported_once_all_nodes_support_health() {
     world.runs(world.me, &web, "c1");
     let mut sick = container("c1", &[("w", "c1-ep")]);
     sick.service.health = Some(pontoon_model::service::Health::Unhealthy);
-    for (level, steps) in [(SERVICES - 1, 0), (SERVICES, 1)] {
+    for (level, steps) in [(HEALTH - 1, 0), (HEALTH, 1)] {
         world.state.cluster.as_mut().unwrap().feature_level = level;
         assert_eq!(world.planned(vec![of_cluster("w", &web)], vec![sick.clone()]).steps.len(), steps);
     }
@@ -465,7 +465,7 @@ fn endpoints_are_placed_renamed_and_missed() {
         container_id: "c1-id".to_owned(),
         aliases: aliases.iter().map(|&alias| alias.to_owned()).collect(),
         ports: Vec::new(),
-        service: Service::default(),
+        service: HealthAndPorts::default(),
     };
     assert_eq!(world.planned(seen.clone(), running.clone()).steps, [place(&made, "c1", &[])]);
     world.ends(&made);

@@ -9,11 +9,11 @@ use pontoon_model::id::{EndpointId, Mac, Vni};
 use pontoon_model::object::{Endpoint, Family, Network, Placement, Sandbox};
 
 use super::{MIN_MTU_V6, Part, Site};
-use crate::desired::{Names, bridge_name, vxlan_name};
+use crate::desired::{KernelNames, bridge_name, vxlan_name};
 use crate::egress::{Egress, host_of};
 use crate::fast_path::{Accelerator, MAX_SHORTCUTS, Shortcut};
 use crate::local::with_interface;
-use crate::object::{Fdb, Ipv6, Key, Neighbour, Object, Peer, Place, Port, Route, Station, Veth};
+use crate::object::{Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Station, Veth, VethPeer};
 use crate::{guard, wireguard};
 
 /// Everything that the objects of an endpoint depend on.
@@ -129,7 +129,7 @@ impl EndpointInputs {
             || egress.as_ref().is_some_and(|egress| egress.mtu < MIN_MTU_V6 && egress.addresses.keys().any(has_ipv6))
     }
 
-    pub(super) fn objects(&self, names: &Names) -> Part {
+    pub(super) fn objects(&self, names: &KernelNames) -> Part {
         let (mut part, &Self { vni, mac, .. }) = (Part::default(), self);
         guard::add_leases(part.table(Key::Guard), (vni, mac, &self.addresses));
         let (port, local) = match self.location {
@@ -151,7 +151,7 @@ impl EndpointInputs {
         part
     }
 
-    fn add_interface(&self, part: &mut Part, names: &Names, interface: &Interface) {
+    fn add_interface(&self, part: &mut Part, names: &KernelNames, interface: &Interface) {
         let (&Self { id, vni, mac, .. }, mtu, placement) = (self, interface.mtu, interface.placement.as_ref());
         let name = names.port(false, id);
         guard::add_port(part.table(Key::Guard), &name, (vni, mac, &self.addresses), interface.routers);
@@ -160,7 +160,7 @@ impl EndpointInputs {
             part.insert(Object::Accelerator(Accelerator { vni, port, mac: Some(mac), addresses, attached: true }));
         }
         let ifname = placement.map_or_else(|| names.offer(id), |at| at.ifname.clone());
-        let peer = Some(Peer { ifname, mac, mtu, up: placement.is_some(), ipv6: ipv6(self.addresses.iter(), mtu) });
+        let peer = Some(VethPeer { ifname, mac, mtu, up: placement.is_some(), ipv6: ipv6(self.addresses.iter(), mtu) });
         let (peer, offer) = if placement.is_some() { (peer, None) } else { (None, peer) };
         let (port, sandbox) = (port(name, bridge_name(vni), mtu, false), self.sandbox().cloned());
         part.insert(Object::Veth(Box::new(Veth { endpoint: id, network: Some(vni), sandbox, port, peer, offer })));
@@ -186,7 +186,7 @@ fn port(name: String, bridge: String, mtu: u32, egress: bool) -> Port {
     }
 }
 
-fn add_egress(part: &mut Part, names: &Names, egress: &Egress) {
+fn add_egress(part: &mut Part, names: &KernelNames, egress: &Egress) {
     let Egress { endpoint, mac, mtu, placement: Placement { ref sandbox, ref ifname }, .. } = *egress;
     let is_possible = |address: &IpAddr| address.is_ipv4() || mtu >= MIN_MTU_V6;
     let addresses: BTreeSet<IpAddr> = egress.addresses.values().copied().filter(is_possible).collect();
@@ -195,7 +195,7 @@ fn add_egress(part: &mut Part, names: &Names, egress: &Egress) {
         network: None,
         sandbox: Some(sandbox.clone()),
         port: port(names.port(true, endpoint), names.gateway.clone(), mtu, true),
-        peer: Some(Peer { ifname: ifname.clone(), mac, mtu, up: true, ipv6: ipv6(addresses.iter(), mtu) }),
+        peer: Some(VethPeer { ifname: ifname.clone(), mac, mtu, up: true, ipv6: ipv6(addresses.iter(), mtu) }),
         offer: None,
     })));
     let port = names.port(true, endpoint);

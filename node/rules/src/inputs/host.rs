@@ -9,7 +9,7 @@ use pontoon_model::id::{Mac, Vni};
 use pontoon_model::object::{Family, Network};
 
 use super::{Part, Site};
-use crate::desired::Names;
+use crate::desired::KernelNames;
 use crate::egress::{Egress, gateway_mtu, host_of};
 use crate::guard::{self, CURE};
 use crate::object::{Bridge, BridgeUse, DockerUser, Firewall, Forwarding, Object, Place};
@@ -109,7 +109,12 @@ fn add_firewall(part: &mut Part, site: &Site<'_>, subnets: &BTreeSet<IpNet>) {
 
 /// Returns the interfaces on which the daemon must enable forwarding, because the host as a whole does not forward.
 /// Adds a note if the kernel cannot forward IPv6 on single interfaces.
-fn opened(part: &mut Part, names: &Names, subnets: &BTreeSet<IpNet>, facts: &HostFacts) -> BTreeSet<(Family, String)> {
+fn opened(
+    part: &mut Part,
+    names: &KernelNames,
+    subnets: &BTreeSet<IpNet>,
+    facts: &HostFacts,
+) -> BTreeSet<(Family, String)> {
     let mut opened = BTreeSet::new();
     for family in subnets.iter().map(|s| Family::of(s.addr())) {
         let per_interface = match family {
@@ -131,7 +136,7 @@ fn opened(part: &mut Part, names: &Names, subnets: &BTreeSet<IpNet>, facts: &Hos
     opened
 }
 
-fn add_gateway(part: &mut Part, names: &Names, subnets: &BTreeSet<IpNet>, facts: &HostFacts) {
+fn add_gateway(part: &mut Part, names: &KernelNames, subnets: &BTreeSet<IpNet>, facts: &HostFacts) {
     let mut mac = Mac::of_ipv4(Ipv4Addr::new(172, 18, 0, 1));
     for subnet in subnets {
         let Some(address) = host_of(*subnet, 1) else { continue };

@@ -9,7 +9,7 @@ use pontoon_model::object::Network;
 use super::{Part, Site};
 use crate::desired::{bridge_name, vxlan_name};
 use crate::fast_path::Accelerator;
-use crate::object::{Bridge, BridgeUse, Fdb, Key, Object, Tunnel, Vxlan};
+use crate::object::{Bridge, BridgeUse, Fdb, Key, Object, Vxlan, VxlanSettings};
 use crate::{guard, probe, wireguard};
 
 /// Returns the objects of each network with a container on this node, and of the probe network.
@@ -79,7 +79,7 @@ fn vxlan(Site { node, cluster, .. }: &Site<'_>, vni: Vni, transport: Transport, 
         vni,
         transport,
         name: vxlan_name(vni, transport),
-        tunnel: Tunnel {
+        tunnel: VxlanSettings {
             local: wireguard::vtep(node, transport),
             port: cluster.vxlan_port,
             learning: false,

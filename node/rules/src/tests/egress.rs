@@ -1,6 +1,6 @@
 //! Subnets of the gateway bridge.
 
-use pontoon_model::object::Route as HostRoute;
+use pontoon_model::object::HostRoute;
 
 use super::*;
 use crate::egress;

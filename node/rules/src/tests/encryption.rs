@@ -9,7 +9,7 @@ use pontoon_model::time::Timestamp;
 
 use super::*;
 use crate::desired::vxlan_named;
-use crate::doctor::{self, Finding, Level};
+use crate::doctor::{self, Finding, Severity};
 use crate::ping::{Target, tunnel_to};
 use crate::wireguard::{PeerSession, TunnelLook};
 use crate::{path_mtu, probe};
@@ -127,7 +127,7 @@ fn a_node_without_tunnels_gets_no_plain_device_instead() {
     let wanted = want(&lacking);
     assert!(!wanted.objects.keys().any(|key| matches!(key, Key::Vxlan(vni, _) if vni.get() == 65_537)));
     assert!(wanted.notes[0].contains("this node has no tunnels"));
-    assert!(desired(&lacking, NodeId(3), &Names::default(), &facts()).objects.contains_key(&Key::Guard));
+    assert!(desired(&lacking, NodeId(3), &KernelNames::default(), &facts()).objects.contains_key(&Key::Guard));
     let named = ["vx7", "vxe7", "vxf7", "vx07"].map(|name| vxlan_named(name).map(|(_, transport)| transport));
     assert_eq!(named, [Some(Transport::Plain), Some(Transport::Encrypted), None, None]);
 }
@@ -195,7 +195,7 @@ fn the_doctor_names_the_obstacles_of_encryption() {
     contain(&told(doctor::encryption(&state)), &["NAT of node node2"]);
     let levels =
         [(true, true), (false, true), (false, false)].map(|(present, needed)| doctor::wireguard(present, needed).level);
-    assert_eq!(levels, [Level::Ok, Level::Failure, Level::Ok]);
+    assert_eq!(levels, [Severity::Ok, Severity::Failure, Severity::Ok]);
 }
 
 #[test]
@@ -225,6 +225,6 @@ fn the_doctor_names_a_silent_tunnel_and_a_wrong_key() {
     assert_eq!(doctor::tunnel_keys(&state, ME, &look).len(), 2, "a lost echo request must not excuse node3");
     assert_eq!(
         [look, TunnelLook::default()].map(|look| doctor::clear_packets(&look).level),
-        [Level::Warning, Level::Ok]
+        [Severity::Warning, Severity::Ok]
     );
 }

@@ -7,7 +7,7 @@ use crate::fast_path::{MAX_SHORTCUTS, Support, data_paths};
 /// Returns the desired objects with or without the fast path.
 pub(super) fn want_if(fast: bool, state: &State) -> Desired {
     let fast_path = if fast { Support::Loaded } else { Support::Off };
-    desired(state, ME, &Names::default(), &HostFacts { fast_path, ..facts() })
+    desired(state, ME, &KernelNames::default(), &HostFacts { fast_path, ..facts() })
 }
 
 fn settled(state: &State) -> Memory {

@@ -59,7 +59,7 @@ fn a_guard_knows_ports_of_this_node_and_leases_of_all_nodes() {
     net.labels.insert(ALLOW_ROUTERS.into(), "true".into());
     let endpoints = vec![endpoint(2, &net, 1, 2, None), endpoint(3, &net, 2, 3, None), endpoint(4, &other, 2, 4, None)];
     let state = state(vec![net, other], endpoints);
-    let of = |node| guard(&state, NodeId(node), &Names::default());
+    let of = |node| guard(&state, NodeId(node), &KernelNames::default());
     let elements = of(1).unwrap().elements;
     let of_set = |set| elements.iter().filter(|(s, _)| *s == set).map(|(_, e)| e.join(" ")).collect::<Vec<_>>();
     assert_eq!(of_set(Set::Interfaces), ["v2 guarded", "vx65537 wire"]);

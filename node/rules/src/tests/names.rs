@@ -2,7 +2,7 @@
 
 use pontoon_model::id::{Epoch, NetworkId};
 use pontoon_model::object::{Lease, LeaseState, NodeState};
-use pontoon_model::service::{Health, Protocol, Service};
+use pontoon_model::service::{Health, HealthAndPorts, Protocol};
 
 use super::*;
 use crate::dns::{Directory, addresses, aliases, placed};
@@ -58,7 +58,7 @@ fn a_name_and_an_address_resolve_until_the_container_ends() {
 }
 
 /// Returns a state with containers that share the alias `web`. The ids of their endpoints begin at 1.
-fn replicas(services: impl IntoIterator<Item = Service>) -> State {
+fn replicas(services: impl IntoIterator<Item = HealthAndPorts>) -> State {
     let net = network(1, false, false);
     let replica = |(id, service)| Endpoint { service, aliases: vec!["web".into()], ..endpoint(id, &net, 1, id, None) };
     state(vec![net.clone()], (1..).zip(services).map(replica).collect())
@@ -73,7 +73,8 @@ fn a_name_leads_to_its_healthiest_containers() {
         ([unhealthy, unhealthy, starting], &[3]),
         ([unhealthy; 3], &[1, 2, 3]),
     ] {
-        let (state, ended) = (replicas(health.map(|health| Service { health, ports: [].into() })), BTreeSet::new());
+        let (state, ended) =
+            (replicas(health.map(|health| HealthAndPorts { health, ports: [].into() })), BTreeSet::new());
         let found = Directory::of_container(&state, &[EndpointId(1)].into(), &ended).serving("web");
         assert_eq!(found.iter().map(|endpoint| endpoint.id.0).collect::<Vec<_>>(), expected, "{health:?}");
     }
@@ -84,8 +85,8 @@ fn a_service_query_selects_ports() {
     use Protocol::{Tcp, Udp};
     let ended = BTreeSet::new();
     let state = replicas([
-        Service { health: None, ports: [(Tcp, 53), (Tcp, 80), (Udp, 53)].into() },
-        Service { health: Some(Health::Unhealthy), ports: [(Tcp, 80), (Tcp, 81)].into() },
+        HealthAndPorts { health: None, ports: [(Tcp, 53), (Tcp, 80), (Udp, 53)].into() },
+        HealthAndPorts { health: Some(Health::Unhealthy), ports: [(Tcp, 80), (Tcp, 81)].into() },
     ]);
     for (query, expected) in [
         ("web", &[(1, 53), (1, 80)][..]),
@@ -107,7 +108,7 @@ fn a_service_query_selects_ports() {
 
 #[test]
 fn a_container_on_a_node_that_is_down_hides_no_other() {
-    let mut state = replicas([None, Some(Health::Starting)].map(|health| Service { health, ports: [].into() }));
+    let mut state = replicas([None, Some(Health::Starting)].map(|health| HealthAndPorts { health, ports: [].into() }));
     state.endpoints.get_mut(&EndpointId(1)).unwrap().node = NodeId(2);
     state.nodes.get_mut(&NodeId(2)).unwrap().state = NodeState::Down;
     assert_eq!(Directory::of_container(&state, &[EndpointId(2)].into(), &BTreeSet::new()).serving("web").len(), 2);

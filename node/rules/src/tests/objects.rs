@@ -5,14 +5,14 @@ use crate::guard::{ALLOW_ROUTERS, Set, guard};
 use crate::probe;
 
 fn want_on(facts: &HostFacts) -> Desired {
-    desired(&small_state(), ME, &Names::default(), facts)
+    desired(&small_state(), ME, &KernelNames::default(), facts)
 }
 
 /// After an upgrade, the daemon recognizes its objects by these values.
 #[test]
 fn table_mark_and_group_derive_from_the_namespace() {
     for (netns, table, group) in [("pontoon", "pontoon", 0x2030_13ca), ("lab-1", "pontoon_lab_1", 0x4a49_bc9e)] {
-        let names = Names { netns: netns.into(), ..Names::default() };
+        let names = KernelNames { netns: netns.into(), ..KernelNames::default() };
         assert_eq!((names.table(), names.mark(), names.group()), (table.into(), format!("pontoon:{netns}"), group));
     }
 }
@@ -63,11 +63,11 @@ fn a_note_lists_only_the_forgeries_that_occurred() {
 #[test]
 fn forwarding_concerns_only_the_families_of_the_gateway_bridge() {
     let facts = HostFacts { forwarding4: true, forwarding6: Forwarding6::Off, ..facts() };
-    let forwarding = Key::Forwarding(Family::V4, Names::default().gateway);
+    let forwarding = Key::Forwarding(Family::V4, KernelNames::default().gateway);
     for (subnet, forwards, notes) in [("172.18.0.0/16", true, 0), ("fd00:9::/64", false, 1)] {
         let mut state = small_state();
         state.nodes.insert(ME, node(1, &[subnet]));
-        let desired = desired(&state, ME, &Names::default(), &facts);
+        let desired = desired(&state, ME, &KernelNames::default(), &facts);
         assert_eq!((desired.objects.contains_key(&forwarding), desired.notes.len()), (forwards, notes), "{subnet}");
     }
 }
@@ -78,7 +78,7 @@ fn routers_need_the_label_with_the_value_true() {
         let mut net = network(1, false, false);
         net.labels.extend(value.map(|value| (ALLOW_ROUTERS.to_owned(), value.to_owned())));
         let state = state(vec![net.clone()], vec![endpoint(2, &net, 1, 2, None)]);
-        let guard = guard(&state, ME, &Names::default()).unwrap();
+        let guard = guard(&state, ME, &KernelNames::default()).unwrap();
         assert_eq!(guard.elements.iter().any(|(set, _)| *set == Set::Routers), allowed, "{value:?}");
     }
 }

@@ -103,7 +103,7 @@ fn below_an_mtu_of_1280_no_ipv6_is_asked_for() {
     let mut net = network(1, false, false);
     net.mtu = 1229;
     let state = state(vec![net.clone()], vec![endpoint(2, &net, 1, 2, Some(2))]);
-    let at = |underlay_mtu| desired(&state, ME, &Names::default(), &HostFacts { underlay_mtu, ..facts() });
+    let at = |underlay_mtu| desired(&state, ME, &KernelNames::default(), &HostFacts { underlay_mtu, ..facts() });
     let v6 = |desired: &Desired| {
         let of = |object: &&Object| match object {
             Object::Address(address) => address.address.addr().is_ipv6(),

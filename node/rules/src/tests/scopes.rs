@@ -11,7 +11,7 @@ use crate::scope::{Entry, Mark};
 
 fn inputs(state: &State, fast: bool) -> Inputs {
     let fast_path = if fast { Support::Loaded } else { Support::Off };
-    Inputs::of(state, ME, &Names::default(), &HostFacts { fast_path, ..facts() })
+    Inputs::of(state, ME, &KernelNames::default(), &HostFacts { fast_path, ..facts() })
 }
 
 fn pass(kernel: &mut Memory, old: &Inputs, new: &Inputs, marks: impl IntoIterator<Item = Mark>) -> Plan {
@@ -38,7 +38,7 @@ fn event(object: &Object) -> Option<Mark> {
         (Object::Neighbour(entry), _) => Mark::Entry(entry.vni, Entry::Address(entry.address), false),
         (Object::Accelerator(filter), _) => match vxlan_named(&filter.port) {
             Some((vni, _)) => Mark::Devices(vni),
-            None => Mark::Endpoint(Names::default().endpoint_of_port(false, &filter.port)?),
+            None => Mark::Endpoint(KernelNames::default().endpoint_of_port(false, &filter.port)?),
         },
         (_, Scope::Endpoint(id)) => Mark::Endpoint(id),
         (_, Scope::Network(vni)) => Mark::Devices(vni),

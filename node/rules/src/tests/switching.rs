@@ -36,7 +36,7 @@ impl Hosts {
     }
 
     fn pass(&mut self, node: NodeId) {
-        self.kernels.insert(node, desired(&self.state, node, &Names::default(), &facts()));
+        self.kernels.insert(node, desired(&self.state, node, &KernelNames::default(), &facts()));
     }
 
     fn report(&mut self, node: NodeId) {

@@ -43,7 +43,7 @@ impl Case {
 
     fn reach(&self) -> Reach<'_> {
         static NONE: BTreeSet<RaftId> = BTreeSet::new();
-        let place = ClusterPlace {
+        let place = ClusterView {
             state: &self.state,
             cluster: ClusterId(1),
             me: NodeId(2),

@@ -13,7 +13,7 @@ use tracing::info;
 use super::{EngineSync, SyncError, input, propose};
 use crate::backoff::Backoff;
 use crate::member::endpoints::attach;
-use crate::member::endpoints::local::OwnEndpoints;
+use crate::member::endpoints::local::LocalEndpoints;
 
 /// Time before an orphan is removed: the engine may still be creating or removing the object.
 const ORPHAN_GRACE: Duration = Duration::from_secs(20);
@@ -65,7 +65,7 @@ impl Orphans {
             );
             if let Err(error) = remove(sync, orphan).await {
                 problems.push(format!("cannot remove an object that the engine does not know: {error}"));
-                failed_steps.failed(input(orphan), error.to_string(), error.is_passing(), Instant::now());
+                failed_steps.failed(input(orphan), error.to_string(), error.is_transient(), Instant::now());
             }
         }
         problems
@@ -82,7 +82,7 @@ fn patience(sync: &EngineSync, orphan: &Orphan) -> Duration {
 }
 
 /// Returns the grace period of an orphan, by the facts about endpoints.
-fn grace(own: &OwnEndpoints, orphan: &Orphan) -> Duration {
+fn grace(own: &LocalEndpoints, orphan: &Orphan) -> Duration {
     match orphan {
         Orphan::Endpoint(_, _, engine_id) | Orphan::Unstarted(_, _, engine_id)
             if own.has_ended_in_engine(engine_id) =>
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn a_container_that_starts_slowly_keeps_its_endpoint_until_the_engine_ends_it() {
         let dir = tempfile::tempdir().unwrap();
-        let own = OwnEndpoints::new(Arc::new(Journal::open(&dir.path().join("journal")).unwrap()));
+        let own = LocalEndpoints::new(Arc::new(Journal::open(&dir.path().join("journal")).unwrap()));
         let orphan = Orphan::Endpoint(EndpointId(1), Epoch(1), "e1".to_owned());
         let usual = grace(&own, &orphan);
         own.joins(EndpointId(1), "e1", String::new());

@@ -3,7 +3,7 @@
 use std::os::fd::AsRawFd;
 
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort};
-use pontoon_rules::object::{Bridge, BridgeUse, Ipv6, Object, Peer, Place, Port, Veth, Vxlan};
+use pontoon_rules::object::{Bridge, BridgeUse, Ipv6, Object, Place, Port, Veth, VethPeer, Vxlan};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Sandbox;
 
@@ -171,8 +171,8 @@ impl Run<'_> {
         &mut self,
         endpoint: EndpointId,
         sandbox: &Sandbox,
-        seen: Option<&Peer>,
-        peer: &Peer,
+        seen: Option<&VethPeer>,
+        peer: &VethPeer,
     ) -> Vec<KernelError> {
         let (inside, mut errors) = (Place::Sandbox(sandbox.clone()), Vec::new());
         if seen.map(|seen| seen.ipv6) != Some(peer.ipv6) {
@@ -200,7 +200,7 @@ impl Run<'_> {
         errors
     }
 
-    fn set_ipv6(&mut self, sandbox: &Sandbox, peer: &Peer) -> Result<(), KernelError> {
+    fn set_ipv6(&mut self, sandbox: &Sandbox, peer: &VethPeer) -> Result<(), KernelError> {
         open(&mut self.sandboxes, sandbox)?.enter(|| sysctl::set_ipv6(&peer.ifname, peer.ipv6))
     }
 
@@ -220,7 +220,7 @@ impl Run<'_> {
 
     /// Creates a veth pair for an engine. The engine takes its end from the host's namespace. Deletes an older
     /// interface with the same name, left by a deleted endpoint.
-    fn offer(&mut self, port: &Port, offer: &Peer) -> Result<(), KernelError> {
+    fn offer(&mut self, port: &Port, offer: &VethPeer) -> Result<(), KernelError> {
         self.delete(&Place::Host, &offer.ifname)?;
         let host = netns::current()?;
         let failed = KernelError::netlink(format!("create interface {} for an engine", offer.ifname));

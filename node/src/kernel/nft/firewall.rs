@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-use pontoon_rules::desired::{Extent, Names};
+use pontoon_rules::desired::{Extent, KernelNames};
 use pontoon_rules::firewall::{CLEAR, OPENED, TITLE};
 use pontoon_rules::nft::{Family, Table};
 use pontoon_rules::object::{Firewall, Place};
@@ -59,7 +59,7 @@ pub struct ClearPackets {
 ///
 /// # Errors
 /// When the kernel cannot be read.
-pub fn clear_packets(names: &Names) -> Result<ClearPackets, KernelError> {
+pub fn clear_packets(names: &KernelNames) -> Result<ClearPackets, KernelError> {
     let read = |table: &str| -> io::Result<ClearPackets> {
         let (mut socket, mut clear, (sets, strangers)) = (Netfilter::open()?, ClearPackets::default(), CLEAR);
         // NFTA_TABLE_HANDLE

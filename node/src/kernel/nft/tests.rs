@@ -3,7 +3,7 @@
 use std::net::{IpAddr, UdpSocket};
 use std::process::Command;
 
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::guard::{FORGERY_KINDS, Guard, Set};
 use pontoon_rules::object::Firewall;
 
@@ -94,7 +94,8 @@ fn a_change_of_elements_keeps_the_table_and_its_counters_and_starts_no_program()
     bench.shell("ip link set lo up");
     let counted = |bench: &Bench| {
         let send = |to| UdpSocket::bind("0.0.0.0:0").unwrap().send_to(&[8, 0, 0, 0, 0, 0, 7, 0], to).unwrap_err();
-        let work = || ["127.0.0.1:4789", "127.0.0.2:4789"].map(send).map(|_| clear_packets(&Names::default()).unwrap());
+        let work =
+            || ["127.0.0.1:4789", "127.0.0.2:4789"].map(send).map(|_| clear_packets(&KernelNames::default()).unwrap());
         let [_, clear] = netns::run_in(&bench.namespace.file, work).unwrap();
         (clear.table, clear.counts)
     };

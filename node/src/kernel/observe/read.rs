@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pontoon_rules::desired::{Desired, Names, bridge_name, vxlan_name};
+use pontoon_rules::desired::{Desired, KernelNames, bridge_name, vxlan_name};
 use pontoon_rules::object::{BridgeUse, Key, Object, Place};
 use pontoon_rules::wireguard::device_name;
 use pontoon_store::model::encryption::Slot;
@@ -41,7 +41,7 @@ impl Links {
 }
 
 /// Returns the names of the links in our namespace (false) or in the host's namespace (true) that the keys refer to.
-pub(super) fn link_names(names: &Names, keys: &BTreeSet<Key>, host: bool) -> Vec<String> {
+pub(super) fn link_names(names: &KernelNames, keys: &BTreeSet<Key>, host: bool) -> Vec<String> {
     let name = |key: &Key| match key {
         Key::Veth(egress, id) if *egress == host => Some(names.port(host, *id)),
         Key::Bridge(BridgeUse::Overlay(vni)) if !host => Some(bridge_name(*vni)),

@@ -10,7 +10,7 @@ use netlink_packet_route::RouteNetlinkMessage::{
 };
 use netlink_packet_route::link::InfoKind;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
-use pontoon_rules::desired::{Names, bridge_named, vxlan_named};
+use pontoon_rules::desired::{KernelNames, bridge_named, vxlan_named};
 use pontoon_rules::scope::{Entry, Mark};
 use pontoon_store::model::id::Mac;
 
@@ -42,7 +42,7 @@ fn known(link: Link) -> (u32, Known) {
 
 /// Links of the host and of our namespace, as of the latest event.
 pub(super) struct Topology {
-    names: Names,
+    names: KernelNames,
     host: Links,
     /// Links of the host that have had an address or a route besides the link-local ones.
     routed: BTreeSet<u32>,
@@ -84,7 +84,7 @@ fn follow(links: &mut Links, event: Option<RouteNetlinkMessage>) -> bool {
 
 impl Topology {
     /// Reads the calling thread's namespace as the host.
-    pub(super) fn of_this_host(names: Names) -> io::Result<Self> {
+    pub(super) fn of_this_host(names: KernelNames) -> io::Result<Self> {
         let mut netlink = Netlink::open()?;
         let read = || -> Result<Self, Refusal> {
             let addresses = address::list(&mut netlink)?.into_iter().filter(|seen| !is_on_link(seen.address));

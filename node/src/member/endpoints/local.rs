@@ -26,7 +26,7 @@ const PASS_AGE: Duration = Duration::from_secs(1);
 
 /// Facts about this node's endpoints that the cluster's state does not have yet. Survives a change of the node's role.
 #[derive(Debug)]
-pub(crate) struct OwnEndpoints {
+pub(crate) struct LocalEndpoints {
     /// Facts that survive a restart of the daemon.
     pub(crate) journal: Arc<Journal>,
     facts: Mutex<Facts>,
@@ -63,7 +63,7 @@ struct Ending {
     left: bool,
 }
 
-impl OwnEndpoints {
+impl LocalEndpoints {
     /// Creates the facts from the journal of the previous run.
     pub(crate) fn new(journal: Arc<Journal>) -> Self {
         Self { journal, facts: Mutex::default(), left: Notify::new(), placed: Notify::new() }
@@ -228,7 +228,7 @@ impl OwnEndpoints {
 
 /// Guard for a namespace that is being attached.
 pub(crate) struct Attaching<'a> {
-    own: &'a OwnEndpoints,
+    own: &'a LocalEndpoints,
     key: (NetworkId, String),
 }
 
@@ -241,7 +241,7 @@ impl Drop for Attaching<'_> {
 
 /// Guard for endpoints that are being ended. On drop, unfinished endpoints are left to the collector.
 pub(crate) struct EndingGuard<'a> {
-    own: &'a OwnEndpoints,
+    own: &'a LocalEndpoints,
     endpoints: &'a [(EndpointId, Epoch)],
 }
 
@@ -260,7 +260,7 @@ impl Drop for EndingGuard<'_> {
 /// Guard for an endpoint that is being created for an engine. If the guard is dropped without a call of
 /// [`Self::created`], the endpoint counts as ended in the engine.
 pub(crate) struct Creating<'a> {
-    own: &'a OwnEndpoints,
+    own: &'a LocalEndpoints,
     engine_id: String,
     created: bool,
 }
@@ -375,10 +375,10 @@ mod tests {
 
     use super::*;
 
-    fn own() -> (tempfile::TempDir, OwnEndpoints) {
+    fn own() -> (tempfile::TempDir, LocalEndpoints) {
         let dir = tempfile::tempdir().unwrap();
         let journal = Journal::open(&dir.path().join("journal")).unwrap();
-        (dir, OwnEndpoints::new(Arc::new(journal)))
+        (dir, LocalEndpoints::new(Arc::new(journal)))
     }
 
     /// Returns a view of a state with these endpoints, of which some are rebound.

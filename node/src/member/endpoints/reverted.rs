@@ -12,13 +12,13 @@ const MAX_WARNINGS: usize = 20;
 
 /// Recently undone changes.
 #[derive(Debug, Default)]
-pub(crate) struct UndoneChanges {
+pub(crate) struct RevertedChanges {
     changes: Mutex<VecDeque<(Instant, String)>>,
     /// Warnings about containers that could not start, by container id.
     unstarted: Mutex<BTreeMap<String, String>>,
 }
 
-impl UndoneChanges {
+impl RevertedChanges {
     /// Adds the warning about a container that could not start.
     pub(crate) fn add_unstarted(&self, container: &str, text: String) {
         self.unstarted.lock().insert(container.to_owned(), text);
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn warnings_about_undone_changes_expire_and_are_limited() {
-        let undone = UndoneChanges::default();
+        let undone = RevertedChanges::default();
         (0..MAX_WARNINGS + 5).for_each(|n| undone.add(n.to_string()));
         let shown = undone.warnings();
         assert_eq!((shown.len(), shown[0].as_str()), (MAX_WARNINGS, "5"));

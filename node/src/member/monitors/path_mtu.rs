@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::path_mtu::{self, Path};
 use pontoon_rules::probe;
 use pontoon_store::model::command::{Command, ReportPaths};
@@ -35,7 +35,7 @@ const MAX_PATHS: usize = 4;
 #[derive(Debug)]
 pub(crate) struct PathProbes {
     member: Arc<Member>,
-    names: Names,
+    names: KernelNames,
     /// Status of the reconcile loop, which changes with the state.
     passes: watch::Receiver<DataPlaneStatus>,
     /// Time of the next probe on each path.
@@ -43,7 +43,7 @@ pub(crate) struct PathProbes {
 }
 
 impl PathProbes {
-    pub(crate) fn new(member: Arc<Member>, names: Names) -> Self {
+    pub(crate) fn new(member: Arc<Member>, names: KernelNames) -> Self {
         Self { passes: member.reconciler.status(), member, names, due: BTreeMap::new() }
     }
 

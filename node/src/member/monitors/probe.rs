@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::hosts::Outages;
 use pontoon_rules::probe;
 use pontoon_store::model::id::{Mac, NodeId, Vni};
@@ -98,14 +98,14 @@ impl Round {
 ///
 /// # Errors
 /// When this node has no probe bridge, or the bridge cannot send.
-pub(crate) async fn round(member: &Member, names: &Names) -> Result<Round, KernelError> {
+pub(crate) async fn round(member: &Member, names: &KernelNames) -> Result<Round, KernelError> {
     Ok(timed_round(member, names, &Outages::new()).await?.0)
 }
 
 /// Probes the ready nodes without an outage. Also returns the round-trip times.
 async fn timed_round(
     member: &Member,
-    names: &Names,
+    names: &KernelNames,
     outages: &Outages,
 ) -> Result<(Round, BTreeMap<NodeId, Duration>), KernelError> {
     let (mut targets, vni) = {
@@ -125,7 +125,7 @@ async fn timed_round(
 ///
 /// # Errors
 /// When this node has no probe bridge, or the bridge cannot send.
-pub(crate) async fn test(member: &Member, names: &Names) -> Result<(), KernelError> {
+pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<(), KernelError> {
     let mut ended = member.monitors.probes.ended.lock().await;
     if ended.is_some_and(|ended| ended.elapsed() < MAX_AGE) {
         return Ok(());
@@ -148,7 +148,7 @@ pub(crate) async fn test(member: &Member, names: &Names) -> Result<(), KernelErr
 ///
 /// # Errors
 /// When this node has no probe bridge, or the bridge cannot send.
-pub(crate) async fn one(member: &Member, names: &Names, node: NodeId) -> Result<Option<Duration>, KernelError> {
+pub(crate) async fn one(member: &Member, names: &KernelNames, node: NodeId) -> Result<Option<Duration>, KernelError> {
     let Some(vni) = probe::vni(&member.store().state(), member.node()) else { return Ok(None) };
     let answered = send(names, vni, member.node(), [probe::mac(node)].into()).await?;
     Ok(answered.into_values().next())
@@ -158,12 +158,21 @@ pub(crate) async fn one(member: &Member, names: &Names, node: NodeId) -> Result<
 ///
 /// # Errors
 /// When this node has no probe bridge, or the bridge cannot send.
-pub(crate) async fn all_answer(member: &Member, names: &Names, nodes: &BTreeSet<NodeId>) -> Result<bool, KernelError> {
+pub(crate) async fn all_answer(
+    member: &Member,
+    names: &KernelNames,
+    nodes: &BTreeSet<NodeId>,
+) -> Result<bool, KernelError> {
     let Some(vni) = probe::vni(&member.store().state(), member.node()) else { return Ok(true) };
     Ok(send(names, vni, member.node(), nodes.iter().copied().map(probe::mac).collect()).await?.len() == nodes.len())
 }
 
-async fn send(names: &Names, vni: Vni, me: NodeId, to: BTreeSet<Mac>) -> Result<BTreeMap<Mac, Duration>, KernelError> {
+async fn send(
+    names: &KernelNames,
+    vni: Vni,
+    me: NodeId,
+    to: BTreeSet<Mac>,
+) -> Result<BTreeMap<Mac, Duration>, KernelError> {
     let (names, me) = (names.clone(), probe::mac(me));
     let to = to.into_iter().map(|mac| (mac, 0)).collect();
     let answered = tokio::task::spawn_blocking(move || kernel::probe(&names, vni, me, &to)).await;
@@ -172,13 +181,13 @@ async fn send(names: &Names, vni: Vni, me: NodeId, to: BTreeSet<Mac>) -> Result<
 }
 
 /// Probes the other nodes and answers their probes until the member stops.
-pub(crate) async fn run(member: Arc<Member>, names: Names, task: Task) {
+pub(crate) async fn run(member: Arc<Member>, names: KernelNames, task: Task) {
     member.unless_stopped(async { tokio::join!(ask(&member, &names, task), answer(&member, &names)) }).await;
 }
 
 struct Rounds<'a> {
     member: &'a Member,
-    names: &'a Names,
+    names: &'a KernelNames,
 }
 
 impl Periodic for Rounds<'_> {
@@ -190,14 +199,14 @@ impl Periodic for Rounds<'_> {
     }
 }
 
-async fn ask(member: &Member, names: &Names, task: Task) {
+async fn ask(member: &Member, names: &KernelNames, task: Task) {
     // The probes need a bridge, which the first pass of the reconcile loop creates. Waiting for the pass cannot fail,
     // because the loop's status channel stays open as long as the member exists.
     let _ = member.reconciler.status().wait_for(|status| status.first_pass_done).await;
     repeat(task, Rounds { member, names }).await;
 }
 
-async fn answer(member: &Member, names: &Names) {
+async fn answer(member: &Member, names: &KernelNames) {
     let mut status = member.reconciler.status();
     loop {
         status.borrow_and_update();
@@ -215,7 +224,7 @@ async fn answer(member: &Member, names: &Names) {
 
 /// Waits until the other nodes answer at this node's new data address. Returns a warning for each node without an
 /// answer. `moved` is true if the node had another data address before.
-pub(crate) async fn after_arrival(member: &Member, names: &Names, moved: bool) -> Vec<String> {
+pub(crate) async fn after_arrival(member: &Member, names: &KernelNames, moved: bool) -> Vec<String> {
     let end = Instant::now() + ARRIVAL_TIMEOUT;
     if moved {
         sleep(SETTLING_TIME).await;

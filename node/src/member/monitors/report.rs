@@ -9,7 +9,7 @@ use pontoon_rules::egress;
 use pontoon_rules::observed::HostFacts;
 use pontoon_store::model::command::{Command, FEATURE_LEVEL, ReportNode, SITES};
 use pontoon_store::model::id::NodeId;
-use pontoon_store::model::object::{Node, NodeState, Route};
+use pontoon_store::model::object::{HostRoute, Node, NodeState};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::watch;
 
@@ -45,12 +45,12 @@ pub(crate) fn omission(facts: &HostFacts) -> Option<String> {
 
 /// Returns the routes to report. Above the limit, the widest routes have priority, because they cover the most
 /// addresses.
-fn reported_routes(routes: &[Route]) -> Vec<Route> {
-    let bounded = |route: &Route| Route { device: bounded(&route.device, MAX_DEVICE), ..route.clone() };
-    let mut reported: Vec<Route> = routes.iter().map(bounded).collect();
+fn reported_routes(routes: &[HostRoute]) -> Vec<HostRoute> {
+    let bounded = |route: &HostRoute| HostRoute { device: bounded(&route.device, MAX_DEVICE), ..route.clone() };
+    let mut reported: Vec<HostRoute> = routes.iter().map(bounded).collect();
     if reported.len() > MAX_ROUTES {
-        reported.sort_by_key(|Route { destination, device }| {
-            (device != Route::NAME_SERVER, destination.max_prefix_len() == 128, destination.prefix_len())
+        reported.sort_by_key(|HostRoute { destination, device }| {
+            (device != HostRoute::NAME_SERVER, destination.max_prefix_len() == 128, destination.prefix_len())
         });
         reported.truncate(MAX_ROUTES);
         reported.sort();
@@ -196,12 +196,12 @@ mod tests {
     use super::*;
     use pontoon_rules::fixtures::small_state;
 
-    fn routes(count: u32) -> Vec<Route> {
+    fn routes(count: u32) -> Vec<HostRoute> {
         let host = |n: u32| IpNet::new_assert(std::net::Ipv4Addr::from_bits(0x0b00_0000 + n).into(), 32);
         let wide = "172.20.0.0/16".parse().unwrap();
         let destinations = (1..count).map(host).chain([wide]);
-        let mut routes: Vec<Route> =
-            destinations.map(|destination| Route { destination, device: "eth0".into() }).collect();
+        let mut routes: Vec<HostRoute> =
+            destinations.map(|destination| HostRoute { destination, device: "eth0".into() }).collect();
         routes.sort();
         routes
     }
@@ -223,7 +223,7 @@ mod tests {
         assert!(bounded(&long, MAX_ENGINE).len() <= MAX_ENGINE);
         assert_eq!(bounded("eth\u{1}0", MAX_DEVICE), "eth?0");
         let state = small_state();
-        let route = Route { destination: "10.9.0.0/16".parse().unwrap(), device: "\u{fffd}".repeat(15) };
+        let route = HostRoute { destination: "10.9.0.0/16".parse().unwrap(), device: "\u{fffd}".repeat(15) };
         let facts = HostFacts { routes: vec![route], ..HostFacts::default() };
         let report = describe(&state, &state.nodes[&NodeId(1)], &facts, &long, None).unwrap();
         assert!(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::switching::{KeyChore, Proof, TunnelOptions, key_chore, missing_handshakes, reached_steps};
 use pontoon_store::model::command::{Command, ENCRYPTION};
 use pontoon_store::model::encryption::{ReportTunnel, RotateKeys};
@@ -27,7 +27,7 @@ const PROOF_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Switching {
     member: Arc<Member>,
-    names: Names,
+    names: KernelNames,
     options: TunnelOptions,
     folder: TunnelFolder,
     /// Status of the reconcile loop, which changes with the state.
@@ -61,7 +61,7 @@ pub(crate) async fn first_key(member: &Member) {
 }
 
 impl Switching {
-    pub(crate) fn new(member: Arc<Member>, names: Names, options: TunnelOptions, folder: TunnelFolder) -> Self {
+    pub(crate) fn new(member: Arc<Member>, names: KernelNames, options: TunnelOptions, folder: TunnelFolder) -> Self {
         Self { passes: member.reconciler.status(), member, names, options, folder, next_search: Some(Instant::now()) }
     }
 

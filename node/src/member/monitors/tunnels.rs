@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_rules::desired::Names;
+use pontoon_rules::desired::KernelNames;
 use pontoon_rules::doctor::PathSizes;
 use pontoon_rules::wireguard::{self, TunnelLook};
 use pontoon_store::model::id::NodeId;
@@ -37,7 +37,7 @@ impl TunnelHealth {
 }
 
 /// Sends an echo request through each tunnel, and reads the sessions. Takes at most a second.
-pub(crate) async fn ask(member: &Member, names: &Names) -> Result<TunnelLook, DaemonError> {
+pub(crate) async fn ask(member: &Member, names: &KernelNames) -> Result<TunnelLook, DaemonError> {
     let (from, peers): (IpAddr, BTreeMap<IpAddr, NodeId>) = {
         let state = member.store().state();
         let Some(own) = wireguard::own(&state, member.node()) else { return Ok(TunnelLook::default()) };
@@ -55,7 +55,7 @@ pub(crate) async fn ask(member: &Member, names: &Names) -> Result<TunnelLook, Da
 }
 
 /// Tests the tunnels, counts the clear packets, and keeps the result.
-pub(crate) async fn test(member: &Member, names: &Names) -> Result<TunnelLook, DaemonError> {
+pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<TunnelLook, DaemonError> {
     let mut look = ask(member, names).await?;
     let mut counted = member.monitors.tunnels.counted.lock().await;
     look.clear = member.monitors.tunnels.latest().clear;
@@ -77,7 +77,7 @@ pub(crate) async fn test(member: &Member, names: &Names) -> Result<TunnelLook, D
 #[derive(Debug)]
 pub(crate) struct TunnelTests {
     pub(crate) member: Arc<Member>,
-    pub(crate) names: Names,
+    pub(crate) names: KernelNames,
 }
 
 impl Periodic for TunnelTests {

@@ -47,7 +47,7 @@ struct Passes {
 
 impl Passes {
     fn new(kernel: Memory, state: State) -> Self {
-        let core = PassState::new(kernel, Names::default(), TaskBoard::new(wall_clock).task("reconcile"));
+        let core = PassState::new(kernel, KernelNames::default(), TaskBoard::new(wall_clock).task("reconcile"));
         let source = Source { me: Mutex::new(Some(NodeId(1))), state: Mutex::new(state), ending: Mutex::default() };
         Self { core, source, now: now(), passes: 0, log: Log::default() }
     }
@@ -89,7 +89,7 @@ fn kernel() -> Memory {
 
 /// Returns the objects of a kernel after repeated execution of all steps: the best possible result.
 fn at_best(mut kernel: Memory, state: &State) -> BTreeMap<Key, Object> {
-    let wanted = desired(state, NodeId(1), &Names::default(), &facts());
+    let wanted = desired(state, NodeId(1), &KernelNames::default(), &facts());
     for _ in 0..5 {
         let steps = plan(&wanted, &kernel.observed(&wanted));
         kernel.execute(&steps);
@@ -98,7 +98,7 @@ fn at_best(mut kernel: Memory, state: &State) -> BTreeMap<Key, Object> {
 }
 
 fn refusing(state: &State, at: &Index, what: u8) -> Option<Memory> {
-    let wanted = desired(state, NodeId(1), &Names::default(), &facts());
+    let wanted = desired(state, NodeId(1), &KernelNames::default(), &facts());
     let keys: Vec<&Key> = wanted.objects.keys().collect();
     let attribute = [Attribute::Every, Attribute::Mtu, Attribute::Up, Attribute::Bridge][usize::from(what % 4)];
     let key = (!keys.is_empty()).then(|| (*at.get(&keys)).clone())?;
@@ -149,7 +149,7 @@ proptest! {
         passes.core.kernel.refuse_attribute = Some((stays.clone(), Attribute::Every));
         let mut emptied = State::default();
         (emptied.cluster, emptied.nodes, emptied.applied_index) = (state.cluster, state.nodes, state.applied_index);
-        let wanted = desired(&emptied, NodeId(1), &Names::default(), &facts());
+        let wanted = desired(&emptied, NodeId(1), &KernelNames::default(), &facts());
         *passes.source.state.lock() = emptied;
         let (steps, seen) = (passes.core.kernel.steps, passes.passes);
         passes.watch(WATCHED);

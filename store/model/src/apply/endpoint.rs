@@ -16,8 +16,8 @@ use crate::level::{AS_WRITTEN, ENGINES};
 use crate::object::{Endpoint, EndpointState, Lease, LeaseState, Network, Node, PastHolder, Placement, Sandbox};
 use crate::owner::Owner;
 use crate::rejection::{Reason, Rejection};
-use crate::service::Service;
-use crate::state::Change;
+use crate::service::HealthAndPorts;
+use crate::state::ObjectKey;
 use crate::{audit, name};
 
 /// Maximum length of a container id, in bytes: engines use 64 hexadecimal digits.
@@ -167,7 +167,7 @@ impl Changing<'_> {
             epoch: Epoch::at(self.entry_index),
             engine_id: wanted.engine_id.clone(),
             ports: Vec::new(),
-            service: Service::default(),
+            service: HealthAndPorts::default(),
         })
     }
 
@@ -264,7 +264,7 @@ impl Changing<'_> {
         // Read the endpoint again: the removal of another endpoint may have passed an egress interface to this
         // endpoint.
         let Some(endpoint) = self.state.endpoints.get(&endpoint.id).cloned() else { return };
-        self.delete(Change::Endpoint(endpoint.id));
+        self.delete(ObjectKey::Endpoint(endpoint.id));
         for &address in &endpoint.addresses {
             self.release_lease(&endpoint, address);
         }

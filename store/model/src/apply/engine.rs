@@ -12,13 +12,13 @@ use super::endpoint::check_sandbox;
 use crate::codec::field::message;
 use crate::command::{Action, NameNetwork, Outcome, ReleaseAddress, ReleaseClaim, RemoveNetwork};
 use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
-use crate::level::{AS_WRITTEN, ENGINES, SERVICES, SITES};
+use crate::level::{AS_WRITTEN, ENGINES, HEALTH, SITES};
 use crate::object::{
     Claim, Endpoint, EngineContainer, EngineNetwork, Family, Lease, LeaseState, Network, Placement, Sandbox, Subnet,
 };
 use crate::pools::is_size;
 use crate::rejection::{Reason, Rejection};
-use crate::service::Service;
+use crate::service::HealthAndPorts;
 use crate::{audit, name};
 
 /// Maximum length of an id that an engine gives to an object, in bytes: engines use 64 hexadecimal digits.
@@ -274,7 +274,7 @@ pub struct PlaceEndpoint {
     /// Ports that the engine publishes for the container.
     pub ports: Vec<String>,
     /// Health and exposed ports of the container.
-    pub service: Service,
+    pub service: HealthAndPorts,
 }
 
 message!(PlaceEndpoint = v1::PlaceEndpoint, "place_endpoint" {
@@ -283,7 +283,7 @@ message!(PlaceEndpoint = v1::PlaceEndpoint, "place_endpoint" {
 
 impl Action for PlaceEndpoint {
     fn feature_level(&self) -> u32 {
-        if self.service.is_empty() { ENGINES } else { SERVICES }
+        if self.service.is_empty() { ENGINES } else { HEALTH }
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
@@ -413,7 +413,7 @@ pub(super) fn check_named(network: &Network) -> Result<(), Rejection> {
 
 fn check_ports(placed: &PlaceEndpoint) -> Result<(), Rejection> {
     let published = ("publishes", placed.ports.len(), Endpoint::MAX_PORTS);
-    for (verb, count, most) in [published, ("exposes", placed.service.ports.len(), Service::MAX_PORTS)] {
+    for (verb, count, most) in [published, ("exposes", placed.service.ports.len(), HealthAndPorts::MAX_PORTS)] {
         if count > most {
             let message = format!("container {} {verb} {count} ports", placed.name);
             return Err(Rejection::new(Reason::TooLarge, message, format!("report {most} at most")));

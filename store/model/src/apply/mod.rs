@@ -30,8 +30,9 @@ use super::object::{Claim, Endpoint, EngineNetwork, Labels, Network, Node};
 use super::rejection::{Reason, Rejection};
 use super::state::{Session, State, StoredAnswer};
 use super::time::Timestamp;
+pub use crate::compat::{Change, Observed};
 use crate::log_index::LogIndex;
-pub use crate::state::{Change, Observed};
+pub use crate::state::{ObjectKey, WatchedObject};
 pub use refound::{FirstNode, Refounding};
 
 /// Result of applying a log entry.
@@ -41,7 +42,7 @@ pub struct Applied {
     pub result: Result<Outcome, Rejection>,
     /// Keys of the changed objects, in order and without duplicates. A rejected command changes only the kept answers.
     /// Every entry also changes the clock and the log index, which have no key.
-    pub changes: Vec<Change>,
+    pub changes: Vec<ObjectKey>,
 }
 
 impl State {
@@ -171,7 +172,7 @@ pub(crate) struct Changing<'a> {
     pub(crate) now: Timestamp,
     /// Log index that every ready node had applied some seconds ago: [`Entry::settled`].
     settled: LogIndex,
-    changes: BTreeSet<Change>,
+    changes: BTreeSet<ObjectKey>,
 }
 
 /// The state that a command runs on.
@@ -202,7 +203,7 @@ impl<'a> Changing<'a> {
 
 impl Changing<'_> {
     /// Marks the object `key` as changed, and runs `make` on the state. A dry run of a command skips `make`.
-    fn change<R>(&mut self, key: Change, make: impl FnOnce(&mut State) -> R) {
+    fn change<R>(&mut self, key: ObjectKey, make: impl FnOnce(&mut State) -> R) {
         self.changes.insert(key);
         self.make(make);
     }
@@ -230,13 +231,13 @@ impl Changing<'_> {
             self.drop_session(node);
         }
         let answer = self.state.compact_answer(result);
-        self.change(Change::Answer(node, seq), |state| {
+        self.change(ObjectKey::Answer(node, seq), |state| {
             let new = || Session { run, answers: Default::default() };
             state.sessions.entry(node).or_insert_with(new).answers.insert(seq, answer);
         });
         let oldest = self.state.sessions.get(&node).filter(|session| session.answers.len() > Session::MAX_ANSWERS);
         if let Some(&oldest) = oldest.and_then(|session| session.answers.keys().next()) {
-            self.change(Change::Answer(node, oldest), |state| {
+            self.change(ObjectKey::Answer(node, oldest), |state| {
                 state.sessions.get_mut(&node).map(|session| session.answers.remove(&oldest))
             });
         }
@@ -250,7 +251,7 @@ impl Changing<'_> {
 
     fn drop_session(&mut self, node: NodeId) {
         let answers = self.state.sessions.get(&node).into_iter().flat_map(|session| session.answers.keys());
-        self.changes.extend(answers.map(|seq| Change::Answer(node, *seq)));
+        self.changes.extend(answers.map(|seq| ObjectKey::Answer(node, *seq)));
         self.make(|state| state.sessions.remove(&node));
     }
 
@@ -286,37 +287,37 @@ impl Changing<'_> {
     }
 
     /// Adds or replaces an object.
-    pub(crate) fn put(&mut self, object: impl Into<Observed>) {
+    pub(crate) fn put(&mut self, object: impl Into<WatchedObject>) {
         let object = object.into();
         self.change(object.key(), |state| state.insert(object));
     }
 
     /// Removes an object.
-    pub(crate) fn delete(&mut self, key: Change) {
+    pub(crate) fn delete(&mut self, key: ObjectKey) {
         self.change(key, |state| state.remove(key));
     }
 
     fn put_sealed_key(&mut self, sealed_key: &[u8]) {
-        self.change(Change::SealedKey, |state| state.sealed_key = sealed_key.to_vec());
+        self.change(ObjectKey::SealedKey, |state| state.sealed_key = sealed_key.to_vec());
     }
 
     /// Removes the objects whose keys `select` finds in the state.
-    pub(crate) fn delete_all(&mut self, select: impl FnOnce(&State) -> Vec<Change>) {
+    pub(crate) fn delete_all(&mut self, select: impl FnOnce(&State) -> Vec<ObjectKey>) {
         select(&self.state).into_iter().for_each(|key| self.delete(key));
     }
 
     fn drop_claims(&mut self, ended: impl Fn(&Claim) -> bool) {
-        self.delete_all(|state| state.claims.values().filter(|c| ended(c)).map(|c| Change::Claim(c.cidr)).collect());
+        self.delete_all(|state| state.claims.values().filter(|c| ended(c)).map(|c| ObjectKey::Claim(c.cidr)).collect());
     }
 
     fn drop_engine_networks(&mut self, gone: impl Fn(&EngineNetwork) -> bool) {
-        let key = |known: &EngineNetwork| Change::EngineNetwork(known.network, known.node);
+        let key = |known: &EngineNetwork| ObjectKey::EngineNetwork(known.network, known.node);
         self.delete_all(|state| state.engine_networks.values().filter(|known| gone(known)).map(key).collect());
     }
 
     fn drop_lease(&mut self, network: NetworkId, address: IpAddr) {
         if self.state.leases.contains_key(&(network, address)) {
-            self.delete(Change::Lease(network, address));
+            self.delete(ObjectKey::Lease(network, address));
         }
     }
 }

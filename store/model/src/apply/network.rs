@@ -9,7 +9,7 @@ use pontoon_proto::v1;
 
 use super::engine::check_engine_id;
 use super::spare::named_first;
-use super::{Change, Changing, list};
+use super::{Changing, ObjectKey, list};
 use crate::codec::field::{field, message};
 use crate::command::{Action, Outcome, RemoveNetwork, highest};
 use crate::encryption::Encryption;
@@ -288,7 +288,7 @@ impl Action for RemoveNetwork {
             change.drop_lease(id, address);
         }
         change.drop_engine_networks(|known| known.network == id);
-        change.delete(Change::Network(id));
+        change.delete(ObjectKey::Network(id));
         Ok(Outcome::Network(network))
     }
 }

@@ -9,13 +9,13 @@ use pontoon_proto::v1;
 
 use super::encryption::check_admission;
 use super::spare::named_first;
-use super::{Change, Changing, list, without_lists};
+use super::{Changing, ObjectKey, list, without_lists};
 use crate::codec::field::message;
 use crate::command::{Action, LabelNode, Outcome, RemoveNode, RetireMember, SetNodeState, SetVoting, highest};
 use crate::hash::TokenHash;
 use crate::id::{NodeId, RaftId};
 use crate::level::{ATTEMPT_ENDS, ENCRYPTION, MOVES, OBSERVERS, SHORT_ANSWERS, TOKENS, VOTING};
-use crate::object::{Cluster, Endpoint, Family, Node, NodeState, Route, Token, TokenRole, Voting};
+use crate::object::{Cluster, Endpoint, Family, HostRoute, Node, NodeState, Token, TokenRole, Voting};
 use crate::rejection::{Reason, Rejection};
 use crate::state::State;
 use crate::voters::{self, MAX_NODES};
@@ -183,7 +183,7 @@ pub struct ReportNode {
     /// Highest feature level that the daemon knows.
     pub feature_level: u32,
     /// Routes of the host.
-    pub routes: Vec<Route>,
+    pub routes: Vec<HostRoute>,
     /// MTU of the underlay interface. `None` for a node that only votes.
     pub underlay_mtu: Option<u32>,
     /// Subnets of the gateway bridge.
@@ -281,7 +281,7 @@ impl Action for LabelNode {
         name::check_label_count(&what, old.len() - removed.len() + added)?;
         name::check_labels(&what, set)?;
         if !removed.is_empty() || set.iter().any(|(key, value)| old.get(key) != Some(value)) {
-            change.change(Change::Node(id), |state| {
+            change.change(ObjectKey::Node(id), |state| {
                 let Some(node) = state.nodes.get_mut(&id) else { return };
                 let labels = Arc::make_mut(&mut node.labels);
                 removed.iter().for_each(|key| drop(labels.remove(*key)));
@@ -395,7 +395,7 @@ impl Action for RemoveNode {
             change.end_endpoint(endpoint);
         }
         change.end_engine(id);
-        change.delete(Change::Node(id));
+        change.delete(ObjectKey::Node(id));
         change.drop_session(id);
         change.leave_switches(id);
         change.raise_feature_level();
@@ -660,9 +660,9 @@ fn family_name(family: Family) -> &'static str {
 }
 
 /// Sorts and deduplicates routes, and removes host bits and default routes.
-fn tidy_routes(routes: &[Route]) -> Vec<Route> {
-    let tidy = |route: &Route| Route { destination: route.destination.trunc(), device: route.device.clone() };
-    let mut tidied: Vec<Route> = routes.iter().filter(|r| r.destination.prefix_len() > 0).map(tidy).collect();
+fn tidy_routes(routes: &[HostRoute]) -> Vec<HostRoute> {
+    let tidy = |route: &HostRoute| HostRoute { destination: route.destination.trunc(), device: route.device.clone() };
+    let mut tidied: Vec<HostRoute> = routes.iter().filter(|r| r.destination.prefix_len() > 0).map(tidy).collect();
     tidied.sort();
     tidied.dedup();
     tidied

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Changing;
 use crate::log_index::LogIndex;
-use crate::state::{Change, Observed, State};
+use crate::state::{ObjectKey, State, WatchedObject};
 use crate::time::Timestamp;
 
 impl State {
@@ -14,9 +14,9 @@ impl State {
         &mut self,
         index: LogIndex,
         time: Timestamp,
-        put: Vec<Observed>,
-        deleted: impl IntoIterator<Item = Change>,
-    ) -> BTreeSet<Change> {
+        put: Vec<WatchedObject>,
+        deleted: impl IntoIterator<Item = ObjectKey>,
+    ) -> BTreeSet<ObjectKey> {
         self.pass(index, time);
         let mut change = Changing::of(self, index);
         deleted.into_iter().for_each(|key| change.delete(key));

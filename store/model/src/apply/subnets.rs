@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use super::{Changing, list};
 use crate::command::{ClaimSubnet, CreateNetwork, WantedSubnet};
 use crate::level::SITES;
-use crate::object::{Claim, Family, Node, NodeState, Route, Subnet};
+use crate::object::{Claim, Family, HostRoute, Node, NodeState, Subnet};
 use crate::pools::{self, is_size};
 use crate::rejection::{Reason, Rejection};
 use crate::subnet::{checked, overlap};
@@ -170,7 +170,7 @@ impl Changing<'_> {
         let routed: Vec<IpNet> = self.occupied().map(|occupied| occupied.cidr).chain(taken.clone()).collect();
         // A host that is off keeps its name servers and its engine.
         let routes = self.state.nodes.values().flat_map(|node| &node.routes);
-        let advisory: Vec<&Route> = routes.filter(|route| route.is_advisory()).collect();
+        let advisory: Vec<&HostRoute> = routes.filter(|route| route.is_advisory()).collect();
         let forced = || wanted.force.then(|| pools::choose(pools, &taken, &advisory)).flatten();
         pools::choose(pools, &routed, &advisory).or_else(forced).ok_or_else(|| self.pool_exhausted(wanted, pools))
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pontoon_proto::v1;
 
-use super::{Change, Changing};
+use super::{Changing, ObjectKey};
 use crate::audit;
 use crate::codec::field::message;
 use crate::command::{Action, AdmitNode, Outcome, RevokeToken, RotateToken};
@@ -71,7 +71,7 @@ impl Action for CreateToken {
             return refuse("there is such a token already".to_owned(), "use another secret");
         }
         for id in forgotten {
-            change.delete(Change::Token(id));
+            change.delete(ObjectKey::Token(id));
         }
         let token = Token {
             hash: self.hash,

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use super::error::CodecError;
 use super::field::Field;
-use crate::state::Change;
+use crate::state::ObjectKey;
 
 /// Tags of the objects that are not in the list of kinds.
 pub(crate) const CLUSTER: u8 = 1;
@@ -68,12 +68,12 @@ pub(crate) fn encode(tag: u8, parts: &[&dyn Part]) -> Vec<u8> {
     key
 }
 
-impl Change {
+impl ObjectKey {
     /// Decodes the key under which an object is stored on disk.
     ///
     /// # Errors
     ///
-    /// The key was not made by [`Change::key`].
+    /// The key was not made by [`ObjectKey::key`].
     pub fn from_key(key: &[u8]) -> Result<Self, CodecError> {
         let mut rest = key;
         let decoded = rest.split_off_first().and_then(|tag| Self::of_parts(*tag, &mut rest));

@@ -10,11 +10,11 @@ use super::error::{CodecError, FieldError, Invalid, required};
 use super::field::{Field, decode, enumeration, field, message};
 use crate::encryption::{Encryption, Rotations, Tunnel};
 use crate::object::{
-    Claim, Cluster, EgressInterface, Endpoint, EndpointState, EngineContainer, EngineNetwork, Family, Lease,
-    LeaseState, Network, Node, NodeCertificate, NodeState, PastHolder, Placement, Pool, Route, Sandbox, Subnet, Token,
-    TokenRole, Voting, Written, WrittenSubnet,
+    Claim, Cluster, EgressInterface, Endpoint, EndpointState, EngineContainer, EngineNetwork, EngineSpec, Family,
+    HostRoute, Lease, LeaseState, Network, Node, NodeCertificate, NodeState, PastHolder, Placement, Pool, Sandbox,
+    Subnet, Token, TokenRole, Voting, WrittenSubnet,
 };
-use crate::service::{Health, Protocol, Service};
+use crate::service::{Health, HealthAndPorts, Protocol};
 use crate::switch::{Switch, SwitchStep};
 use crate::time::Timestamp;
 
@@ -51,7 +51,7 @@ message!(
     }
 );
 
-message!(Route = v1::Route, "route" { destination, device });
+message!(HostRoute = v1::Route, "route" { destination, device });
 message!(Tunnel = v1::Tunnel, "tunnel" { number, key, next_key, port, public_addr });
 message!(
     Node = v1::Node, "node" {
@@ -90,7 +90,7 @@ message!(
 
 message!(Subnet = v1::Subnet, "subnet" { cidr, gateway, ip_range });
 message!(WrittenSubnet = v1::WrittenSubnet { subnet, ip_range, gateway, aux_addresses });
-message!(Written = v1::WrittenNetwork { options, ipam_options, subnets, attachable });
+message!(EngineSpec = v1::WrittenNetwork { options, ipam_options, subnets, attachable });
 message!(Network = v1::Network, "network" {
     id, name, vni, subnets, mtu, mtu_auto, description, internal, labels, created: created_ms, engine: engine_node,
     provisional, written, encrypted, switch
@@ -132,7 +132,7 @@ pub(crate) fn decode_sandbox(what: &'static str, sandbox: Option<v1::Sandbox>) -
     Ok((sandbox != v1::Sandbox::default()).then(|| sandbox.into()))
 }
 
-impl Field<Option<v1::Service>> for Service {
+impl Field<Option<v1::Service>> for HealthAndPorts {
     type Error = Invalid;
 
     /// An empty value is absent, so that daemons of earlier versions compute the same hash.

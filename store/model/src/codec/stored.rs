@@ -12,7 +12,7 @@ use super::field::{Field, decode};
 use crate::hash::StateHash;
 use crate::id::{EndpointId, NetworkId, NodeId};
 use crate::log_index::LogIndex;
-use crate::state::{Change, Observed, Session, State, StoredAnswer};
+use crate::state::{ObjectKey, Session, State, StoredAnswer, WatchedObject};
 use crate::time::Timestamp;
 
 /// Format of the snapshots that this version writes, and the latest readable format.
@@ -68,10 +68,10 @@ impl State {
         let mut state = Self::empty();
         (state.applied_index, state.clock) = (applied_index, clock);
         for (key, value) in objects {
-            let (key, value) = (Change::from_key(key.as_ref())?, value.as_ref());
-            match Observed::of_bytes(key, value)? {
+            let (key, value) = (ObjectKey::from_key(key.as_ref())?, value.as_ref());
+            match WatchedObject::of_bytes(key, value)? {
                 Some(object) => state.insert(object),
-                None if key == Change::SealedKey => state.sealed_key = value.to_vec(),
+                None if key == ObjectKey::SealedKey => state.sealed_key = value.to_vec(),
                 None => put_session(&mut state, message("session", value)?)?,
             }
         }
@@ -82,7 +82,7 @@ impl State {
     /// updated: subtract the old hash of an object and add the new hash.
     pub fn hash(&self) -> StateHash {
         let texts = self.hashes_texts();
-        let hash = |object: Change| Some(object_hash(&object.key(), &self.object_bytes(&object)?, texts));
+        let hash = |object: ObjectKey| Some(object_hash(&object.key(), &self.object_bytes(&object)?, texts));
         self.objects().filter_map(hash).sum()
     }
 }
@@ -90,10 +90,10 @@ impl State {
 /// Returns the first 16 bytes of SHA-256 over an object's key and value on disk. Without `texts`, the hash omits the
 /// texts of stored rejections and of the audit log.
 pub fn object_hash(key: &[u8], value: &[u8], texts: bool) -> StateHash {
-    let without_texts = match Change::from_key(key) {
+    let without_texts = match ObjectKey::from_key(key) {
         _ if texts => None,
-        Ok(Change::Answer(..)) => answer_without_texts(value),
-        Ok(Change::Audited(_)) => audited_without_text(value),
+        Ok(ObjectKey::Answer(..)) => answer_without_texts(value),
+        Ok(ObjectKey::Audited(_)) => audited_without_text(value),
         _ => None,
     };
     let value = without_texts.as_deref().unwrap_or(value);

@@ -6,13 +6,13 @@ use pontoon_proto::v1;
 
 use super::error::{CodecError, FieldError, Invalid};
 use crate::log_index::LogIndex;
-use crate::state::{Change, Observed, State};
+use crate::state::{ObjectKey, State, WatchedObject};
 use crate::time::Timestamp;
 
 /// Converts the key of a watched object.
-fn named(key: v1::ObjectKey) -> Result<Change, CodecError> {
+fn named(key: v1::ObjectKey) -> Result<ObjectKey, CodecError> {
     let unknown = Invalid::new(key.kind, "a kind of objects that this version knows");
-    Change::of_watched(key)?.ok_or_else(|| unknown.at("object_key", "kind"))
+    ObjectKey::of_watched(key)?.ok_or_else(|| unknown.at("object_key", "kind"))
 }
 
 impl State {
@@ -23,7 +23,7 @@ impl State {
     /// This version cannot read an object.
     pub fn of_watched(objects: Vec<v1::Object>, index: LogIndex, time: Timestamp) -> Result<Self, CodecError> {
         let mut state = Self::empty();
-        let put = objects.into_iter().map(Observed::try_from).collect::<Result<_, _>>()?;
+        let put = objects.into_iter().map(WatchedObject::try_from).collect::<Result<_, _>>()?;
         state.observe(index, time, put, []);
         Ok(state)
     }
@@ -33,8 +33,8 @@ impl State {
     /// # Errors
     ///
     /// This version cannot read an object.
-    pub fn take_watched(&mut self, changes: v1::WatchChanges) -> Result<BTreeSet<Change>, CodecError> {
-        let put = changes.put.into_iter().map(Observed::try_from).collect::<Result<_, _>>()?;
+    pub fn take_watched(&mut self, changes: v1::WatchChanges) -> Result<BTreeSet<ObjectKey>, CodecError> {
+        let put = changes.put.into_iter().map(WatchedObject::try_from).collect::<Result<_, _>>()?;
         let deleted = changes.deleted.into_iter().map(named).collect::<Result<Vec<_>, _>>()?;
         Ok(self.observe(LogIndex(changes.index), Timestamp(changes.time_ms), put, deleted))
     }
@@ -67,14 +67,14 @@ mod tests {
             &|world| drop(world.ok(Command::RemoveNetwork { network: network.id })),
         ];
         let take = |copy: &mut State, state: &State| {
-            let keys: BTreeSet<Change> = state.objects().chain(copy.objects()).collect();
+            let keys: BTreeSet<ObjectKey> = state.objects().chain(copy.objects()).collect();
             let keys = keys.into_iter().filter(|key| key.watched().is_some());
             let (put, deleted): (Vec<_>, Vec<_>) = keys.partition(|key| state.watched(key).is_some());
             let changes = v1::WatchChanges {
                 index: state.applied_index.0,
                 time_ms: state.clock.0,
                 put: put.iter().filter_map(|key| state.watched(key)).collect(),
-                deleted: deleted.iter().filter_map(Change::watched).collect(),
+                deleted: deleted.iter().filter_map(ObjectKey::watched).collect(),
                 ..v1::WatchChanges::default()
             };
             copy.take_watched(changes).unwrap();

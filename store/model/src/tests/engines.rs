@@ -7,11 +7,11 @@ use crate::command::{
 };
 use crate::id::Epoch;
 use crate::object::{
-    Claim, Endpoint, EndpointState, EngineContainer, EngineNetwork, Family, Labels, Lease, LeaseState, Network,
-    Sandbox, Written, WrittenSubnet,
+    Claim, Endpoint, EndpointState, EngineContainer, EngineNetwork, EngineSpec, Family, Labels, Lease, LeaseState,
+    Network, Sandbox, WrittenSubnet,
 };
 use crate::rejection::Reason;
-use crate::service::Service;
+use crate::service::HealthAndPorts;
 
 use super::{World, ip, named, on, with_subnets};
 
@@ -88,7 +88,7 @@ impl World {
             sandbox: Sandbox { netns: format!("/run/docker/netns/{name}"), key: name.to_owned() },
             ifname: "eth0".to_owned(),
             ports: vec!["0.0.0.0:8080->80/tcp".to_owned()],
-            service: Service::default(),
+            service: HealthAndPorts::default(),
         }
     }
 
@@ -218,7 +218,7 @@ fn containers_that_have_swapped_names_are_known_by_them() {
         sandbox: endpoint.sandbox().unwrap().clone(),
         ifname: "eth0".to_owned(),
         ports: Vec::new(),
-        service: Service::default(),
+        service: HealthAndPorts::default(),
     };
     world.ok(Command::PlaceEndpoint(placing(&first, "c2")));
     let unnamed = &world.state.endpoints[&second.id];
@@ -398,17 +398,17 @@ fn a_network_is_kept_as_its_maker_wrote_it() {
     let network = world.network(world.of_engine(1, "abc", claim.cidr));
     let pair = |key: &str, value: &str| Labels::from([(key.to_owned(), value.to_owned())]);
     let subnet = WrittenSubnet { subnet: "10.51.0.0/24".to_owned(), ..WrittenSubnet::default() };
-    let written = Written { options: pair("mtu", "1400"), subnets: vec![subnet], ..Written::default() };
-    let name = |written: &Written| Command::NameNetwork {
+    let written = EngineSpec { options: pair("mtu", "1400"), subnets: vec![subnet], ..EngineSpec::default() };
+    let name = |written: &EngineSpec| Command::NameNetwork {
         network: network.id,
         name: "shop_back".to_owned(),
         labels: pair("com.docker.compose.project", "shop"),
         written: Some(written.clone()),
     };
     assert_eq!(name(&written).feature_level(), AS_WRITTEN);
-    let large = Written { options: pair("a", &"x".repeat(64 << 10)), ..written.clone() };
+    let large = EngineSpec { options: pair("a", &"x".repeat(64 << 10)), ..written.clone() };
     world.refused(name(&large), Reason::TooLarge, &["shop_back", "65549 bytes"]);
-    let control = Written { ipam_options: pair("a", "\u{1b}"), ..written.clone() };
+    let control = EngineSpec { ipam_options: pair("a", "\u{1b}"), ..written.clone() };
     world.refused(name(&control), Reason::InvalidLabel, &["shop_back", "control character"]);
     world.ok(name(&written));
     assert_eq!(world.state.networks[&network.id].written, Some(written));

@@ -8,7 +8,7 @@ use crate::command::{ConfigureCluster, CreateToken};
 use crate::hash::TokenHash;
 use crate::id::{AdminId, Vni};
 use crate::name;
-use crate::object::{Cluster, Labels, Pool, Token, TokenRole, Written};
+use crate::object::{Cluster, EngineSpec, Labels, Pool, Token, TokenRole};
 
 const DAY: Duration = Duration::from_hours(24);
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -51,7 +51,7 @@ fn texts_have_a_maximum_length() {
     has_maximum(128, |n| name::check_labels("node", &label(n, 1)).is_ok());
     has_maximum(512, |n| name::check_labels("node", &label(1, n)).is_ok());
     has_maximum(65_536, |n| {
-        name::check_written("web", &Written { options: label(n, 0), ..Written::default() }).is_ok()
+        name::check_written("web", &EngineSpec { options: label(n, 0), ..EngineSpec::default() }).is_ok()
     });
 }
 

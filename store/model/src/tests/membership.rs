@@ -27,7 +27,7 @@ fn a_report_changes_the_node_and_not_the_cluster() {
     let mut world = World::founded();
     let (v4, v6) = (on("172.18.0.0/16").cidr, on("fd00:1::/64").cidr);
     let report = ReportNode { version: "9.9".into(), egress_subnets: vec![v6, v4], ..report(world.node(1).id) };
-    assert!(!world.apply(Command::ReportNode(report.clone())).changes.contains(&Change::Cluster));
+    assert!(!world.apply(Command::ReportNode(report.clone())).changes.contains(&ObjectKey::Cluster));
     let node = world.node(1);
     assert_eq!((node.version, node.engine, node.egress_subnets), (report.version, report.engine, vec![v4, v6]));
 }

@@ -20,7 +20,7 @@ mod tokens;
 mod voters;
 mod voting;
 
-use crate::apply::Change;
+use crate::apply::ObjectKey;
 use crate::command::{Command, CreateEndpoint, CreateNetwork, Outcome, ReportNode, WantedSubnet};
 use crate::entry::{Entry, RequestId};
 pub(crate) use crate::fixtures::world::*;

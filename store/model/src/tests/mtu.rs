@@ -35,7 +35,7 @@ fn an_automatic_mtu_follows_the_paths_only_downwards() {
     assert_eq!(mtus(&world), [1450, 1430, 1280]);
     let applied = world.apply(Command::ReportNode(ReportNode { underlay_mtu: Some(1300), ..report(world.node(3).id) }));
     assert_eq!(mtus(&world), [1450, 1250, 1280]);
-    assert!(!applied.changes.contains(&Change::Network(with_ipv6.id)));
+    assert!(!applied.changes.contains(&ObjectKey::Network(with_ipv6.id)));
     world.ok(set_mtu(&automatic, WantedMtu::Fixed(1200)));
     world.ok(path(&world, 1000));
     assert_eq!(mtus(&world), [1450, 1200, 1280]);

@@ -2,7 +2,7 @@ use crate::command::{AS_WRITTEN, Command, CreateEndpoint, CreateNetwork, ReportN
 use crate::entry::{Entry, RequestId};
 use crate::id::{NetworkId, NodeId, Vni};
 use crate::log_index::LogIndex;
-use crate::object::{Labels, LeaseState, NodeState, Route};
+use crate::object::{HostRoute, Labels, LeaseState, NodeState};
 use crate::rejection::Reason;
 use crate::time::Timestamp;
 
@@ -159,7 +159,7 @@ fn chosen_subnets_avoid_routes() {
     let (mut world, _web) = World::with_network();
     let node = world.node(2).id;
     let mut reported = report(node);
-    let route = |cidr: &str| Route { destination: cidr.parse().unwrap(), device: "tun0".to_owned() };
+    let route = |cidr: &str| HostRoute { destination: cidr.parse().unwrap(), device: "tun0".to_owned() };
     reported.routes = vec![route("10.0.1.7/32"), route("10.0.2.0/23"), route("10.0.5.0/30")];
     world.ok(Command::ReportNode(reported.clone()));
     assert_eq!(world.network(named("db")).subnets[0].cidr, "10.0.4.0/24".parse().unwrap());

@@ -192,7 +192,7 @@ fn the_first_report_makes_a_node_ready() {
     let mut reported = report(node);
     reported
         .routes
-        .push(crate::object::Route { destination: "0.0.0.0/0".parse().unwrap(), device: "ens33".to_owned() });
+        .push(crate::object::HostRoute { destination: "0.0.0.0/0".parse().unwrap(), device: "ens33".to_owned() });
     world.ok(Command::ReportNode(reported));
     assert_eq!((world.node(1).state, world.node(1).routes.len()), (NodeState::Ready, 2));
     world.ok(Command::SetNodeState { node, state: NodeState::Joining });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::*;
-use crate::apply::Observed;
+use crate::apply::WatchedObject;
 use crate::command::OBSERVERS;
 
 #[test]
@@ -20,21 +20,21 @@ fn outside_its_networks_a_node_needs_only_its_own_objects_and_reservations() {
     let [own, remote, reserved] =
         [(1, "c1"), (2, "c2"), (2, "vip")].map(|(n, name)| world.endpoint(world.container(&db, n, name)));
     let cases = [
-        (Change::Endpoint(own.id), true),
-        (Change::Endpoint(remote.id), false),
-        (Change::Lease(db.id, own.addresses[0]), true),
-        (Change::Lease(db.id, remote.addresses[0]), false),
-        (Change::Lease(db.id, reserved.addresses[0]), true),
-        (Change::Lease(db.id, db.subnets[0].gateway), true),
-        (Change::EngineNetwork(db.id, own.node), true),
-        (Change::EngineNetwork(db.id, remote.node), false),
+        (ObjectKey::Endpoint(own.id), true),
+        (ObjectKey::Endpoint(remote.id), false),
+        (ObjectKey::Lease(db.id, own.addresses[0]), true),
+        (ObjectKey::Lease(db.id, remote.addresses[0]), false),
+        (ObjectKey::Lease(db.id, reserved.addresses[0]), true),
+        (ObjectKey::Lease(db.id, db.subnets[0].gateway), true),
+        (ObjectKey::EngineNetwork(db.id, own.node), true),
+        (ObjectKey::EngineNetwork(db.id, remote.node), false),
     ];
     for (object, outside) in cases {
         assert!(world.state.concerns(&object, own.node, &[db.id].into()), "{object:?}");
         assert_eq!(world.state.concerns(&object, own.node, &BTreeSet::new()), outside, "{object:?}");
         assert_eq!(world.state.affects(&object, own.node, &BTreeSet::new()), outside, "{object:?}");
     }
-    let removed = Change::Lease(db.id, ip("10.0.1.99"));
+    let removed = ObjectKey::Lease(db.id, ip("10.0.1.99"));
     assert!(world.state.affects(&removed, own.node, &[db.id].into()));
     assert!(!world.state.affects(&removed, own.node, &BTreeSet::new()));
 }
@@ -45,7 +45,7 @@ fn a_node_forgets_remote_endpoints_after_its_last_endpoint_is_removed() {
     let [own, remote] = [1, 2].map(|n| world.endpoint(world.container(&web, n, "c")));
     assert_eq!(world.state.forget(own.node, &[web.id].into()), BTreeSet::new());
     world.remove(&own);
-    let forgotten = [Change::Endpoint(remote.id), Change::Lease(web.id, remote.addresses[0])];
+    let forgotten = [ObjectKey::Endpoint(remote.id), ObjectKey::Lease(web.id, remote.addresses[0])];
     assert_eq!(world.state.forget(own.node, &[web.id].into()), forgotten.into());
     assert_eq!((world.state.endpoints.len(), world.state.check()), (0, vec![]));
 }
@@ -55,7 +55,7 @@ fn an_observed_change_advances_the_index_and_the_clock() {
     let (mut world, web) = World::with_network();
     let (index, time) = (world.state.applied_index + 5, world.now + Duration::from_secs(1));
     let changed = Network { mtu: 1400, ..web };
-    world.state.observe(index, time, vec![Observed::Network(changed.clone())], []);
+    world.state.observe(index, time, vec![WatchedObject::Network(changed.clone())], []);
     assert_eq!(
         (world.state.applied_index, world.state.clock, &world.state.networks[&changed.id]),
         (index, time, &changed)

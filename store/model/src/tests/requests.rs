@@ -1,9 +1,9 @@
-use crate::apply::{Applied, Change};
+use crate::apply::{Applied, ObjectKey};
 use crate::command::{Command, Outcome, ReportNode};
 use crate::entry::{Entry, RequestId};
 use crate::id::NodeId;
 use crate::log_index::LogIndex;
-use crate::object::Route;
+use crate::object::HostRoute;
 use crate::rejection::Reason;
 use crate::state::Session;
 
@@ -34,11 +34,11 @@ fn create(name: &str) -> Command {
 fn a_retry_gets_the_answer_and_changes_nothing() {
     let mut world = World::founded();
     let first = world.ask(2, 5, 1, create("web"));
-    assert!(first.changes.contains(&Change::Answer(NodeId(2), 1)));
+    assert!(first.changes.contains(&ObjectKey::Answer(NodeId(2), 1)));
     let retry = world.ask(2, 5, 1, create("web"));
     assert_eq!((retry.result, retry.changes), (first.result, vec![]));
     let refused = world.ask(2, 5, 2, create("web"));
-    assert_eq!(refused.changes, [Change::Answer(NodeId(2), 2)]);
+    assert_eq!(refused.changes, [ObjectKey::Answer(NodeId(2), 2)]);
     assert_eq!(world.ask(2, 5, 2, create("web")).result, refused.result);
     assert_eq!(world.state.networks.len(), 1);
 }
@@ -50,7 +50,7 @@ fn a_new_run_replaces_the_session() {
     world.ask(2, 5, 2, create("db"));
     let other = world.ask(2, 6, 1, create("web"));
     assert_eq!(other.result.expect_err("asked anew").reason, Reason::NetworkNameTaken);
-    assert_eq!(other.changes, [Change::Answer(NodeId(2), 1), Change::Answer(NodeId(2), 2)]);
+    assert_eq!(other.changes, [ObjectKey::Answer(NodeId(2), 1), ObjectKey::Answer(NodeId(2), 2)]);
     assert_eq!(world.state.sessions[&NodeId(2)].answers.len(), 1);
 }
 
@@ -64,7 +64,7 @@ fn answers_are_bounded_and_old_requests_refused() {
     assert!(world.ask(2, 5, 2, create("db")).result.is_ok());
     (4..=limit + 1).for_each(|seq| drop(world.ask(2, 5, seq, create("web"))));
     let full = world.ask(2, 5, limit + 2, create("web"));
-    assert_eq!(full.changes, [Change::Answer(NodeId(2), 2), Change::Answer(NodeId(2), limit + 2)]);
+    assert_eq!(full.changes, [ObjectKey::Answer(NodeId(2), 2), ObjectKey::Answer(NodeId(2), limit + 2)]);
     let old = world.ask(2, 5, 2, create("dc"));
     let rejection = old.result.expect_err("too old");
     assert_eq!((rejection.reason, old.changes), (Reason::RequestTooOld, vec![]));
@@ -121,7 +121,7 @@ fn a_retry_returns_the_current_object() {
 fn stored_answers_are_small() {
     let mut world = World::founded();
     let node = world.node(1).id;
-    let route = |n: u32| Route {
+    let route = |n: u32| HostRoute {
         destination: ipnet::Ipv4Net::new_assert((0x0b00_0000 + n).into(), 32).into(),
         device: "eth0".into(),
     };
@@ -130,6 +130,6 @@ fn stored_answers_are_small() {
     let label = Command::LabelNode { node, set: [("a".into(), "b".into())].into(), remove: vec![] };
     world.ask(2, 5, 2, label).result.expect("a label");
     let bytes = |change| world.state.object_bytes(&change).expect("it is there").len();
-    assert!(bytes(Change::Node(node)) > 50_000);
-    assert!(bytes(Change::Answer(NodeId(2), 2)) < 40);
+    assert!(bytes(ObjectKey::Node(node)) > 50_000);
+    assert!(bytes(ObjectKey::Answer(NodeId(2), 2)) < 40);
 }

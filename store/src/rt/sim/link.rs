@@ -22,7 +22,7 @@ use tonic::{ConnectError, Status};
 use super::rng::SimRng;
 use super::{Run, now, sleep, spawn};
 use crate::raft::channel::Purpose;
-use crate::raft::types::Peer;
+use crate::raft::types::RaftPeer;
 use crate::tls::{CONNECT_TIMEOUT, NodeKey, PresentedChain, PublicKey};
 
 /// Time after which an undelivered message breaks the connection.
@@ -161,7 +161,7 @@ impl std::fmt::Debug for Link {
 }
 
 /// Returns a connection that opens on first use and reopens after a break. The server must have the member's key.
-pub(crate) fn lazy(key: &NodeKey, _member: u64, peer: &Peer, _purpose: Purpose) -> Result<Link, Unusable> {
+pub(crate) fn lazy(key: &NodeKey, _member: u64, peer: &RaftPeer, _purpose: Purpose) -> Result<Link, Unusable> {
     let address = peer.address.parse()?;
     Ok(Link { key: key.clone(), address, expected: Some(peer.key), open: Arc::default() })
 }

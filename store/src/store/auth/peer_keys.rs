@@ -9,7 +9,7 @@ use pontoon_proto::v1;
 
 use crate::model::id::RaftId;
 use crate::model::state::State;
-use crate::raft::types::{Peer, index_of};
+use crate::raft::types::{RaftPeer, index_of};
 use crate::rt::timeout;
 use crate::store::Store;
 use crate::store::membership::tasks;
@@ -119,7 +119,7 @@ impl Store {
         Some(key)
     }
 
-    async fn ask_key(&self, id: u64, peer: Peer, member: RaftId) -> Result<PublicKey, ()> {
+    async fn ask_key(&self, id: u64, peer: RaftPeer, member: RaftId) -> Result<PublicKey, ()> {
         let mut client = self.0.channels.peer(id, &peer).map_err(drop)?;
         let request = self.0.channels.request(id, v1::KeyOfRequest { raft_id: member.0 });
         let answer = timeout(VOUCH_TIMEOUT, client.key_of(request)).await.map_err(drop)?.map_err(drop)?;

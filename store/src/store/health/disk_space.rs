@@ -26,7 +26,7 @@ const BALLAST_FILE: &str = "ballast";
 
 /// Level of free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Level {
+pub enum DiskLevel {
     /// The whole reserve is free.
     #[default]
     Ample,
@@ -44,7 +44,7 @@ pub struct DiskSpace {
     /// Bytes that must stay free.
     pub reserve: u64,
     /// Level that follows from the free bytes.
-    pub level: Level,
+    pub level: DiskLevel,
 }
 
 /// The disk of the data folder cannot be checked, or the ballast file cannot be written.
@@ -65,14 +65,14 @@ impl DiskSpaceError {
 impl DiskSpace {
     /// Returns the free space with its level. For a return to a better level, an eighth of the reserve must be free in
     /// addition. Without this margin, the level could change at every check.
-    fn of(free: u64, reserve: u64, before: Level) -> Self {
+    fn of(free: u64, reserve: u64, before: DiskLevel) -> Self {
         let more = |level| if before == level { reserve / 8 } else { 0 };
-        let level = if free < reserve / 2 + more(Level::Full) {
-            Level::Full
-        } else if free < reserve + more(Level::Low).max(more(Level::Full)) {
-            Level::Low
+        let level = if free < reserve / 2 + more(DiskLevel::Full) {
+            DiskLevel::Full
+        } else if free < reserve + more(DiskLevel::Low).max(more(DiskLevel::Full)) {
+            DiskLevel::Low
         } else {
-            Level::Ample
+            DiskLevel::Ample
         };
         Self { free, reserve, level }
     }
@@ -125,7 +125,7 @@ fn ballast_bytes(free: u64, reserve: u64) -> u64 {
 }
 
 /// Checks the free space, and creates or enlarges the ballast file if the disk has space.
-fn look(dir: &Path, reserve: u64, before: Level) -> Result<DiskSpace, DiskSpaceError> {
+fn look(dir: &Path, reserve: u64, before: DiskLevel) -> Result<DiskSpace, DiskSpaceError> {
     let free = fs::free(dir).map_err(DiskSpaceError::of("read the free space on the disk of the data folder"))?;
     let ballast = dir.join(BALLAST_FILE);
     let existing = fs::File::open(&ballast).and_then(|file| file.metadata()).map_or(0, |found| found.len());
@@ -184,7 +184,7 @@ impl Store {
         self.0.health.disk_space.set(disk_space);
         match disk_space.level {
             level if level == before => {}
-            Level::Ample => tracing::info!("the disk of the data folder has enough free space again"),
+            DiskLevel::Ample => tracing::info!("the disk of the data folder has enough free space again"),
             level => tracing::warn!(?level, "{}: this node accepts no writes", disk_space.text()),
         }
     }
@@ -192,7 +192,7 @@ impl Store {
     /// Hands leadership over if this leader lacks free space.
     async fn leave_to_others(&self, handed_over: &mut Option<Instant>) {
         let lately = handed_over.is_some_and(|last| now() < last + HAND_OVER_INTERVAL);
-        if self.disk_space().level != Level::Ample && self.leads() && !lately {
+        if self.disk_space().level != DiskLevel::Ample && self.leads() && !lately {
             *handed_over = Some(now());
             self.resign().await;
         }
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_disk_at_its_limit_does_not_change_its_mind_all_the_time() {
-        use Level::{Ample, Full, Low};
+        use DiskLevel::{Ample, Full, Low};
         let cases = [
             (1000, Ample, Ample),
             (800, Ample, Ample),

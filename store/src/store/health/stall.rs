@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_proto::v1;
 
-pub use crate::model::health::Standstill;
+pub use crate::model::health::ReplicationStall;
 use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
 use crate::raft::types::index_of;
@@ -39,16 +39,16 @@ impl Progress {
         *self = Self { applied, committed, since };
     }
 
-    fn standstill(&self, at: Instant) -> Option<Standstill> {
+    fn standstill(&self, at: Instant) -> Option<ReplicationStall> {
         let since = at - self.since;
         let stands = self.committed > self.applied && since >= STANDSTILL_AGE;
-        stands.then_some(Standstill { applied: self.applied, committed: self.committed, since, unheard: false })
+        stands.then_some(ReplicationStall { applied: self.applied, committed: self.committed, since, unheard: false })
     }
 }
 
 /// Results of the checks.
 #[derive(Debug)]
-pub(crate) struct Hearing {
+pub(crate) struct StallDetector {
     opened: Instant,
     found: Mutex<Found>,
 }
@@ -65,7 +65,7 @@ struct Found {
     others: BTreeMap<RaftId, Progress>,
 }
 
-impl Hearing {
+impl StallDetector {
     pub(crate) fn new() -> Self {
         Self { opened: now(), found: Mutex::default() }
     }
@@ -99,14 +99,14 @@ impl Periodic for HearingTask {
 impl Store {
     /// Returns details if this node's copy lacks entries and does not advance, or if no message from a leader arrives.
     /// Returns `None` if the copy follows the cluster.
-    pub fn standstill(&self) -> Option<Standstill> {
+    pub fn standstill(&self) -> Option<ReplicationStall> {
         let (own, unheard) = {
             let found = self.0.health.stall.found();
             (found.own, found.unheard)
         };
         let applied = *self.applied().borrow();
         if let Some(committed) = unheard.filter(|_| self.is_unheard()) {
-            return Some(Standstill { applied, committed, since: self.leader_silence(), unheard: true });
+            return Some(ReplicationStall { applied, committed, since: self.leader_silence(), unheard: true });
         }
         own.filter(|own| own.applied == applied)?.standstill(now())
     }

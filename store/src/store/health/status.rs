@@ -13,8 +13,8 @@ use crate::model::hash::StateHash;
 use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
 use crate::model::state::StoredAnswer;
-use crate::raft::types::{Peer, index_of};
-use crate::store::{DiskSpace, Standing, Standstill, Store};
+use crate::raft::types::{RaftPeer, index_of};
+use crate::store::{DiskSpace, ReplicationStall, RollbackStatus, Store};
 
 /// Status of a node, with the node's knowledge of the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,11 +48,11 @@ pub struct StoreStatus {
     /// on observers. Only the leader knows all observers.
     pub observers: BTreeMap<RaftId, (Duration, LogIndex)>,
     /// Details, if this node's copy of the state does not follow the cluster.
-    pub standstill: Option<Standstill>,
+    pub standstill: Option<ReplicationStall>,
     /// Number of entries that each other node lacks and does not receive. Empty unless this node leads.
     pub standing_still: BTreeMap<RaftId, u64>,
     /// Right of this member to take part, which depends on the age of the data folder.
-    pub standing: Standing,
+    pub standing: RollbackStatus,
     /// Members with an outdated data folder that have recently asked this member for their confirmations.
     pub rewound: BTreeSet<RaftId>,
     /// Free space on the disk of the data folder.
@@ -130,7 +130,7 @@ impl Store {
         let counts = self.consensus().map(|consensus| consensus.wal.counts()).unwrap_or_default();
         let replaced = self.consensus().map_or(0, |consensus| consensus.membership.replaced.load(Ordering::Relaxed));
         let voters = lasting_voters(status.membership.get_joint_config());
-        let member = |(id, node): (&u64, &Peer)| {
+        let member = |(id, node): (&u64, &RaftPeer)| {
             let member = MemberStatus {
                 address: node.address.clone(),
                 voter: voters.contains(&RaftId(*id)),

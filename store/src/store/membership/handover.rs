@@ -18,7 +18,7 @@ use crate::model::voters;
 use crate::raft::channel::Purpose;
 use crate::raft::convert;
 use crate::raft::status::RaftStatus;
-use crate::raft::types::{LeaderId, Peer, Vote};
+use crate::raft::types::{LeaderId, RaftPeer, Vote};
 use crate::rt::{now, sleep, timeout, timeout_at};
 use crate::store::{Consensus, HAND_OVER_TIMEOUT, Store};
 
@@ -118,7 +118,7 @@ impl Store {
     }
 
     /// Waits for a learner that may vote, and that has synced and applied the entry at `index`.
-    async fn ready_successor(&self, index: LogIndex) -> (RaftId, Peer) {
+    async fn ready_successor(&self, index: LogIndex) -> (RaftId, RaftPeer) {
         loop {
             let status = self.raft_status();
             for id in voters::stand_ins(&self.known(&status)) {
@@ -136,7 +136,7 @@ impl Store {
 
     /// Returns whether a learner has applied the entry at `index`, and takes part in elections. Returns `None` if a
     /// call fails. Uses only calls that earlier versions know.
-    async fn can_lead(&self, id: RaftId, peer: &Peer, index: LogIndex) -> Option<bool> {
+    async fn can_lead(&self, id: RaftId, peer: &RaftPeer, index: LogIndex) -> Option<bool> {
         let channels = &self.0.channels;
         // A member that must not lead fails each pre-vote. Any other member denies a pre-vote for term 0.
         let vote = Vote { leader_id: LeaderId { term: 0, node_id: self.id().0 }, committed: false };
@@ -148,7 +148,7 @@ impl Store {
 
     /// Hands over the leadership, and waits until the successor answers as the leader. Behind its closed gate, this
     /// member's Raft does not learn of the new leader.
-    async fn transfer_to(&self, consensus: &Consensus, successor: RaftId, peer: &Peer) {
+    async fn transfer_to(&self, consensus: &Consensus, successor: RaftId, peer: &RaftPeer) {
         consensus.raft.begin_transfer(successor).await;
         let Ok(mut client) = self.0.channels.peer(successor.0, peer) else { return };
         while client.read_index(self.0.channels.request(successor.0, v1::ReadIndexRequest {})).await.is_err() {

@@ -12,7 +12,7 @@ use crate::model::command::{Outcome, Proposal};
 use crate::model::id::RaftId;
 use crate::model::rejection::Rejection;
 use crate::raft::channel::answers_at;
-use crate::raft::types::Peer;
+use crate::raft::types::RaftPeer;
 use crate::rt::timeout;
 use crate::store::Store;
 
@@ -59,7 +59,7 @@ impl Store {
     /// The call fails, or no peer answers.
     pub fn answers_at(&self, address: SocketAddr) -> BoxFuture<'_, Result<(), ReachError>> {
         Box::pin(async move {
-            let others: Vec<(u64, Peer)> =
+            let others: Vec<(u64, RaftPeer)> =
                 self.peers().into_iter().filter(|(id, _)| *id != self.id()).map(|(id, peer)| (id.0, peer)).collect();
             if others.is_empty() {
                 let key = self.key();
@@ -124,7 +124,7 @@ impl Store {
         })
     }
 
-    async fn ask_to_call_back(&self, id: u64, peer: &Peer, address: SocketAddr) -> Result<(), tonic::Status> {
+    async fn ask_to_call_back(&self, id: u64, peer: &RaftPeer, address: SocketAddr) -> Result<(), tonic::Status> {
         let unusable = |error: &dyn std::error::Error| tonic::Status::unavailable(crate::error_chain(error));
         let mut client = self.0.channels.peer(id, peer).map_err(|error| unusable(&error))?;
         let request = v1::CallBackRequest { address: address.to_string() };

@@ -18,7 +18,7 @@ use crate::model::time::Timestamp;
 use crate::model::voters::{self, MembershipStep};
 use crate::raft::channel::PeerClient;
 use crate::raft::node::RaftFailure;
-use crate::raft::types::{Peer, StoredMembership};
+use crate::raft::types::{RaftPeer, StoredMembership};
 use crate::rt::{Instant, JoinHandle, now, sleep, timeout, timeout_at};
 use crate::store::observer::heartbeat::Forwarded;
 use crate::store::periodic::{Periodic, repeat};
@@ -347,7 +347,7 @@ impl Store {
                 let peer = self
                     .state()
                     .node_with_raft_id(id)
-                    .map(|node| Peer { address: node.advertise.to_string(), key: node.public_key });
+                    .map(|node| RaftPeer { address: node.advertise.to_string(), key: node.public_key });
                 let Some(peer) = peer else { return Ok(()) };
                 in_time(consensus.raft.add_learner(id, peer)).await
             }
@@ -386,12 +386,12 @@ impl Store {
     }
 
     /// Returns the members whose nodes have new addresses in the state. A node with another key is not the member.
-    fn moved(&self, membership: &StoredMembership) -> BTreeMap<u64, Peer> {
+    fn moved(&self, membership: &StoredMembership) -> BTreeMap<u64, RaftPeer> {
         let state = self.state();
         let nodes = membership.nodes().filter_map(|(id, peer)| {
             let node = state.node_with_raft_id(RaftId(*id)).filter(|node| node.public_key == peer.key)?;
             let address = node.advertise.to_string();
-            if address == peer.address { None } else { Some((*id, Peer { address, key: peer.key })) }
+            if address == peer.address { None } else { Some((*id, RaftPeer { address, key: peer.key })) }
         });
         nodes.collect()
     }

@@ -26,13 +26,13 @@ use crate::model::state::State;
 use crate::raft::channel::Channels;
 use crate::raft::convert;
 use crate::raft::status::RaftStatus;
-use crate::raft::types::{Membership, Peer, StoredMembership};
+use crate::raft::types::{Membership, RaftPeer, StoredMembership};
 use crate::rt::{self, Instant, sleep, timeout, watch};
 use crate::status::{COMPACTED, reason_of};
 use crate::store::health::{disk_space, stall};
 use crate::store::open::when_free;
 use crate::store::periodic::{Periodic, repeat};
-use crate::store::{Level, OpenError, Part, Store, StoreOptions};
+use crate::store::{DiskLevel, OpenError, Part, Store, StoreOptions};
 use crate::tasks::Task;
 
 /// Interval between two heartbeats.
@@ -64,7 +64,7 @@ pub(crate) struct Observing {
     /// Raft id of the member that answered the latest heartbeat, and the time of the answer.
     answered: Mutex<Option<(u64, Instant)>>,
     /// Raft id and address of the member with the latest stream.
-    followed: Mutex<Option<(u64, Peer)>>,
+    followed: Mutex<Option<(u64, RaftPeer)>>,
 }
 
 impl Observing {
@@ -203,7 +203,7 @@ impl Store {
     }
 
     /// Asks the followed member to report an index at once. Does nothing on a member.
-    pub(crate) async fn hasten(&self, index: LogIndex) {
+    pub(crate) async fn request_progress(&self, index: LogIndex) {
         let Some(observing) = self.observing() else { return };
         sleep(HASTEN_DELAY).await;
         let Some((member, peer)) = observing.followed.lock().clone() else { return };
@@ -214,13 +214,13 @@ impl Store {
 
     /// Returns the members in the order in which this observer tries them. The order differs between observers, but the
     /// leader is always last. Some other nodes follow, because the known membership may be outdated.
-    pub(crate) fn candidates(&self) -> Vec<(u64, Peer)> {
+    pub(crate) fn candidates(&self) -> Vec<(u64, RaftPeer)> {
         let (leader, membership) = (self.leader(), self.membership());
         let me = self.id().0;
         // Exclude this node, also under an earlier Raft id.
         let own = self.key().public();
         let nodes = membership.nodes().filter(|(id, peer)| **id != me && peer.key != own);
-        let mut members: Vec<(u64, Peer)> = nodes.map(|(id, peer)| (*id, peer.clone())).collect();
+        let mut members: Vec<(u64, RaftPeer)> = nodes.map(|(id, peer)| (*id, peer.clone())).collect();
         let place = |id: u64| (leader == Some(id), scattered(me, id));
         members.sort_by_key(|(id, _)| place(*id));
         // All known members may have got new Raft ids while this node was away.
@@ -229,14 +229,21 @@ impl Store {
         let others = state.nodes.values().filter(|node| !known(node) && node.state != NodeState::Down);
         let mut others: Vec<&Node> = others.collect();
         others.sort_by_cached_key(|node| place(node.raft_id.0));
-        let peer = |node: &Node| (node.raft_id.0, Peer { address: node.advertise.to_string(), key: node.public_key });
+        let peer =
+            |node: &Node| (node.raft_id.0, RaftPeer { address: node.advertise.to_string(), key: node.public_key });
         members.extend(others.into_iter().take(MAX_OTHERS).map(peer));
         members
     }
 
     /// Follows a member until the connection ends or fails, or until the member retires. A retired member keeps the
     /// connection for some seconds, but gets no more entries.
-    async fn follow_at(&self, observing: &Observing, member: u64, peer: &Peer, anew: bool) -> Result<(), FollowError> {
+    async fn follow_at(
+        &self,
+        observing: &Observing,
+        member: u64,
+        peer: &RaftPeer,
+        anew: bool,
+    ) -> Result<(), FollowError> {
         let request = self.follow_request(anew);
         let mut client =
             self.0.channels.follow(member, peer).map_err(|error| FollowError::Address(error.to_string()))?;
@@ -287,7 +294,7 @@ impl Store {
             membership_log_id: membership.log_id().as_ref().map(convert::log_id_out),
             ..v1::SnapshotHeader::default()
         };
-        let (copy, full, node) = (Arc::clone(&observing.copy), self.disk_space().level == Level::Full, self.node());
+        let (copy, full, node) = (Arc::clone(&observing.copy), self.disk_space().level == DiskLevel::Full, self.node());
         let taken = rt::spawn_blocking(move || copy.take(batch, node, header, full)).await;
         taken.map_err(|error| FollowError::Cut(error.to_string()))??;
         observing.in_step.send_replace(true);
@@ -339,7 +346,7 @@ fn concerning(mut seed: State, options: &StoreOptions) -> State {
 
 /// Returns the membership at the time of this node's admission, with every member as a voter.
 pub(crate) fn guess(options: &StoreOptions) -> StoredMembership {
-    let peers: BTreeMap<u64, Peer> = options.members.iter().map(|(id, peer)| (id.0, peer.clone())).collect();
+    let peers: BTreeMap<u64, RaftPeer> = options.members.iter().map(|(id, peer)| (id.0, peer.clone())).collect();
     let voters = peers.keys().copied().collect();
     StoredMembership::new(None, Membership::new(vec![voters], peers).unwrap_or_default())
 }
@@ -394,7 +401,7 @@ struct FollowTask {
     /// Number of members that the observer has tried.
     attempt: u64,
     /// Members to try next.
-    candidates: std::vec::IntoIter<(u64, Peer)>,
+    candidates: std::vec::IntoIter<(u64, RaftPeer)>,
     /// True if the observer must get the whole state, because a member no longer has the changes that the observer
     /// lacks.
     anew: bool,
@@ -501,7 +508,7 @@ impl Store {
     }
 
     /// Sends a heartbeat to a member. A member that knows no leader cannot help, and counts as silent.
-    async fn send_own_heartbeat(&self, observing: &Observing, id: u64, peer: &Peer) -> Option<()> {
+    async fn send_own_heartbeat(&self, observing: &Observing, id: u64, peer: &RaftPeer) -> Option<()> {
         let here = v1::Attendance { raft_id: self.id().0, index: self.applied().borrow().0, age_ms: 0 };
         let request = v1::AttendRequest { observers: vec![here], applied: None };
         let answer = self.send_heartbeats(id, peer, request).await.filter(|answer| answer.leader != 0)?;

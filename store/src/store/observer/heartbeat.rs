@@ -14,7 +14,7 @@ use crate::model::voters::quorum;
 use crate::raft::channel::PeerClient;
 use crate::raft::convert;
 use crate::raft::status::RaftStatus;
-use crate::raft::types::{Peer, StoredMembership};
+use crate::raft::types::{RaftPeer, StoredMembership};
 use crate::rt::{Instant, now, timeout};
 use crate::store::Store;
 
@@ -167,7 +167,11 @@ impl Store {
     }
 
     /// Asks a peer for the leader. Returns the leader's Raft id, a client for the leader, and the membership.
-    pub(crate) async fn leader_known_by(&self, member: u64, peer: &Peer) -> Option<(u64, PeerClient, v1::Membership)> {
+    pub(crate) async fn leader_known_by(
+        &self,
+        member: u64,
+        peer: &RaftPeer,
+    ) -> Option<(u64, PeerClient, v1::Membership)> {
         let answer = self.send_heartbeats(member, peer, v1::AttendRequest::default()).await?;
         let membership = answer.membership?;
         let leader = convert::peer_in(membership.members.get(&answer.leader)?).ok()?;
@@ -178,7 +182,7 @@ impl Store {
     pub(crate) async fn send_heartbeats(
         &self,
         member: u64,
-        peer: &Peer,
+        peer: &RaftPeer,
         request: v1::AttendRequest,
     ) -> Option<v1::AttendResponse> {
         let mut client = self.0.channels.peer(member, peer).ok()?;

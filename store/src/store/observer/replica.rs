@@ -10,7 +10,7 @@ use pontoon_proto::v1::watch_response::Event;
 use thiserror::Error;
 
 use crate::codec::CodecError;
-use crate::disk::dirty_set::Unwritten;
+use crate::disk::dirty_set::DirtySet;
 use crate::disk::state::{StateDb, StateError, StateMeta};
 use crate::model::hash::StateHash;
 use crate::model::id::NodeId;
@@ -30,7 +30,7 @@ pub(crate) struct Replica {
 #[derive(Debug)]
 struct ReplicaOnDisk {
     db: StateDb,
-    unwritten: Unwritten,
+    unwritten: DirtySet,
     /// True if the disk lacks changes, because the disk was full or a write failed.
     is_behind: bool,
 }
@@ -69,12 +69,12 @@ impl Replica {
                 seed.sessions.clear();
                 seed.sealed_key.clear();
                 seed.audit.clear();
-                db.write(Unwritten::all(&seed).take(&seed, at_index_of(&seed, meta.applied), true))?;
+                db.write(DirtySet::all(&seed).take(&seed, at_index_of(&seed, meta.applied), true))?;
                 seed
             }
             None => state,
         };
-        let unwritten = Unwritten::none(&state);
+        let unwritten = DirtySet::none(&state);
         let shared = Arc::new(SharedState::new(state, StateHash::default(), None, db.in_memory()));
         let disk = Mutex::new(ReplicaOnDisk { db, unwritten, is_behind: false });
         Ok((Arc::new(Self { shared: Arc::clone(&shared), disk }), shared, known))
@@ -104,7 +104,7 @@ impl Replica {
         taken
     }
 
-    fn take_one(&self, unwritten: &mut Unwritten, event: Event, node: NodeId) -> Result<(), ReplicaError> {
+    fn take_one(&self, unwritten: &mut DirtySet, event: Event, node: NodeId) -> Result<(), ReplicaError> {
         match event {
             Event::Snapshot(whole) => {
                 let known = self.shared.state().applied_index;
@@ -116,7 +116,7 @@ impl Replica {
                 let mut state = self.shared.write();
                 *state = new;
                 self.shared.restart_watchers(sent);
-                *unwritten = Unwritten::all(&RwLockWriteGuard::downgrade(state));
+                *unwritten = DirtySet::all(&RwLockWriteGuard::downgrade(state));
             }
             Event::Changes(changes) => {
                 let mut state = self.shared.write();

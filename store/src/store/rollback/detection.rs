@@ -15,12 +15,12 @@ use thiserror::Error;
 use tonic::Code;
 
 use super::fence;
-use super::fence::{Standing, text};
+use super::fence::{RollbackStatus, text};
 use crate::disk::marker;
 use crate::model::confirmed::{Inquiry, Testimony, Verdict};
 use crate::model::id::RaftId;
 use crate::raft::convert;
-use crate::raft::types::{Peer, StoredMembership};
+use crate::raft::types::{RaftPeer, StoredMembership};
 use crate::rt::{self, Instant, JoinHandle, now, sleep, timeout};
 use crate::store::membership::quorum;
 use crate::store::observer::follow::{Observing, guess};
@@ -45,7 +45,7 @@ const OUTDATED_AGE: Duration = Duration::from_secs(5);
 
 /// Reason why a member does not take part.
 #[derive(Debug, Error)]
-enum NoPart {
+enum Fenced {
     #[error("this node waits for a report from {0} about its confirmed entries")]
     Waiting(String),
     #[error("the data folder is a copy: this node follows the leader, and votes when it has the complete log")]
@@ -84,7 +84,7 @@ impl Periodic for StandingTask {
         self.task.begin();
         let step = store.take_part(consensus, self.begun, &mut self.answers);
         let step = store.ending().run_until_cancelled(step).await?;
-        let pause = if matches!(step, Err(NoPart::Waiting(_))) { ROUND_DELAY } else { CONFIRMATIONS_INTERVAL };
+        let pause = if matches!(step, Err(Fenced::Waiting(_))) { ROUND_DELAY } else { CONFIRMATIONS_INTERVAL };
         self.task.end(step);
         Some(pause)
     }
@@ -93,15 +93,17 @@ impl Periodic for StandingTask {
 impl Store {
     /// Returns this member's right to take part. An observer always has a sound data folder, because an observer
     /// confirms nothing.
-    pub fn standing(&self) -> Standing {
-        self.consensus().map_or(Standing::Sound, |consensus| consensus.gate.standing().clone())
+    pub fn standing(&self) -> RollbackStatus {
+        self.consensus().map_or(RollbackStatus::Sound, |consensus| consensus.gate.standing().clone())
     }
 
     /// Returns whether the data folder is, or may be, older than the state that the daemon used before.
     pub fn may_be_older(&self) -> bool {
         match self.standing() {
-            Standing::Rewound { .. } | Standing::CatchingUp { .. } | Standing::Waiting { copied: true, .. } => true,
-            Standing::Sound | Standing::Alone { .. } | Standing::Waiting { copied: false, .. } => {
+            RollbackStatus::Rewound { .. }
+            | RollbackStatus::CatchingUp { .. }
+            | RollbackStatus::Waiting { copied: true, .. } => true,
+            RollbackStatus::Sound | RollbackStatus::Alone { .. } | RollbackStatus::Waiting { copied: false, .. } => {
                 self.observing().is_some_and(Observing::may_be_older)
             }
         }
@@ -124,44 +126,44 @@ impl Store {
     /// Returns the reason why this member does not take part in Raft, or `None` if the member takes part.
     pub(crate) fn no_part(&self) -> Option<String> {
         let error = match self.standing() {
-            Standing::Sound | Standing::Alone { .. } => return None,
-            Standing::Rewound { reason } => NoPart::Rewound(reason),
-            Standing::CatchingUp { .. } => NoPart::CatchingUp,
-            Standing::Waiting { for_members, .. } => self.waiting(&for_members),
+            RollbackStatus::Sound | RollbackStatus::Alone { .. } => return None,
+            RollbackStatus::Rewound { reason } => Fenced::Rewound(reason),
+            RollbackStatus::CatchingUp { .. } => Fenced::CatchingUp,
+            RollbackStatus::Waiting { for_members, .. } => self.waiting(&for_members),
         };
         Some(error.to_string())
     }
 
-    fn waiting(&self, for_members: &BTreeSet<RaftId>) -> NoPart {
+    fn waiting(&self, for_members: &BTreeSet<RaftId>) -> Fenced {
         let state = self.state();
         let names: Vec<String> = for_members.iter().map(|id| quorum::name(&state, *id)).collect();
-        NoPart::Waiting(if names.is_empty() { "other members".to_owned() } else { names.join(", ") })
+        Fenced::Waiting(if names.is_empty() { "other members".to_owned() } else { names.join(", ") })
     }
 
     /// Takes the next step towards taking part in Raft.
-    async fn take_part(&self, consensus: &Consensus, begun: Instant, answers: &mut Answers) -> Result<(), NoPart> {
+    async fn take_part(&self, consensus: &Consensus, begun: Instant, answers: &mut Answers) -> Result<(), Fenced> {
         match self.standing() {
-            Standing::Sound | Standing::Alone { .. } => Ok(self.write_seen(consensus).await?),
-            Standing::Waiting { copied, .. } => {
+            RollbackStatus::Sound | RollbackStatus::Alone { .. } => Ok(self.write_seen(consensus).await?),
+            RollbackStatus::Waiting { copied, .. } => {
                 self.ask_all(consensus, answers).await;
                 self.judge(consensus, begun, copied, answers).await
             }
-            Standing::CatchingUp { .. } => {
+            RollbackStatus::CatchingUp { .. } => {
                 if self.read_barrier(CATCH_UP_TIMEOUT).await.is_ok() && !self.leads() {
-                    return self.begin_part(consensus, Standing::Sound).await;
+                    return self.begin_part(consensus, RollbackStatus::Sound).await;
                 }
-                Err(NoPart::CatchingUp)
+                Err(Fenced::CatchingUp)
             }
-            Standing::Rewound { reason } => {
+            RollbackStatus::Rewound { reason } => {
                 if self.is_alone() {
                     if now() - begun < COPY_OBJECTION_TIME {
-                        return Err(NoPart::Waiting("members that are missing in the data folder".to_owned()));
+                        return Err(Fenced::Waiting("members that are missing in the data folder".to_owned()));
                     }
-                    return self.begin_part(consensus, Standing::Alone { reason }).await;
+                    return self.begin_part(consensus, RollbackStatus::Alone { reason }).await;
                 }
                 consensus.raft.let_lead(false);
                 self.enter_again(consensus, answers, &reason).await;
-                Err(NoPart::Rewound(reason))
+                Err(Fenced::Rewound(reason))
             }
         }
     }
@@ -189,7 +191,7 @@ impl Store {
         begun: Instant,
         copied: bool,
         answers: &Answers,
-    ) -> Result<(), NoPart> {
+    ) -> Result<(), Fenced> {
         let membership = self.newest_membership(answers);
         let set = |set: &BTreeSet<u64>| set.iter().copied().map(RaftId).collect();
         let inquiry = Inquiry {
@@ -202,23 +204,23 @@ impl Store {
             waited: now() - begun >= if copied { COPY_OBJECTION_TIME } else { OBJECTION_TIME },
         };
         match inquiry.verdict() {
-            Verdict::TakePart => self.begin_part(consensus, Standing::Sound).await,
+            Verdict::TakePart => self.begin_part(consensus, RollbackStatus::Sound).await,
             Verdict::Follow { least } => {
-                tracing::warn!("{}", NoPart::CatchingUp);
-                *consensus.gate.standing() = Standing::CatchingUp { least };
-                Err(NoPart::CatchingUp)
+                tracing::warn!("{}", Fenced::CatchingUp);
+                *consensus.gate.standing() = RollbackStatus::CatchingUp { least };
+                Err(Fenced::CatchingUp)
             }
             Verdict::Rewound { by, seen } => {
                 let by = quorum::name(&self.state(), by);
                 consensus.gate.rewind(format!("{by} has recorded {}", text(seen)));
-                Err(NoPart::Rewound(self.no_part().unwrap_or_default()))
+                Err(Fenced::Rewound(self.no_part().unwrap_or_default()))
             }
             Verdict::Wait { for_members } => {
                 let error = self.waiting(&for_members);
-                let waiting = Standing::Waiting { for_members, copied };
+                let waiting = RollbackStatus::Waiting { for_members, copied };
                 let mut standing = consensus.gate.standing();
                 // A leader may have shown meanwhile that the data folder is outdated.
-                if matches!(&*standing, Standing::Waiting { .. }) && *standing != waiting {
+                if matches!(&*standing, RollbackStatus::Waiting { .. }) && *standing != waiting {
                     if inquiry.waited {
                         tracing::warn!("{error}");
                     }
@@ -230,12 +232,12 @@ impl Store {
     }
 
     /// Makes this member take part in Raft from now on.
-    async fn begin_part(&self, consensus: &Consensus, part: Standing) -> Result<(), NoPart> {
+    async fn begin_part(&self, consensus: &Consensus, part: RollbackStatus) -> Result<(), Fenced> {
         let dir = self.0.options.dir.clone();
         rt::spawn_blocking(move || marker::mark(&dir)).await.map_err(io::Error::other)?;
         {
             let mut standing = consensus.gate.standing();
-            if matches!(&*standing, Standing::Rewound { .. }) && !matches!(part, Standing::Alone { .. }) {
+            if matches!(&*standing, RollbackStatus::Rewound { .. }) && !matches!(part, RollbackStatus::Alone { .. }) {
                 return Ok(());
             }
             *standing = part;
@@ -320,7 +322,12 @@ impl Store {
         }
     }
 
-    async fn ask(&self, id: u64, peer: &Peer, request: v1::ConfirmedRequest) -> Option<(u64, v1::ConfirmedResponse)> {
+    async fn ask(
+        &self,
+        id: u64,
+        peer: &RaftPeer,
+        request: v1::ConfirmedRequest,
+    ) -> Option<(u64, v1::ConfirmedResponse)> {
         let mut client = self.0.channels.peer(id, peer).ok()?;
         let answer = timeout(ANSWER_TIMEOUT, client.confirmed(self.0.channels.request(id, request))).await.ok()?;
         self.0.channels.note(&answer);
@@ -351,7 +358,7 @@ impl Store {
             self.0.rollbacks.callers.lock().insert(caller.0, now());
         }
         let sure = match &*gate.standing() {
-            Standing::Waiting { copied, .. } => !copied,
+            RollbackStatus::Waiting { copied, .. } => !copied,
             standing => standing.takes_part(),
         };
         let vote = Some(convert::elected_out(gate.confirmations().own().vote));

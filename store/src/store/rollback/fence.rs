@@ -28,7 +28,7 @@ const CONFIRMATIONS_FILE: &str = "seen";
 
 /// Right of a member to take part in Raft.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum RollbackStatus {
     /// The data folder contains everything that the member has confirmed.
     Sound,
     /// The data folder is outdated, but the cluster has no peer that could have the lost entries.
@@ -57,7 +57,7 @@ pub enum Standing {
     },
 }
 
-impl Standing {
+impl RollbackStatus {
     pub(crate) fn takes_part(&self) -> bool {
         matches!(self, Self::Sound | Self::Alone { .. })
     }
@@ -65,16 +65,16 @@ impl Standing {
 
 /// Gate for Raft calls by peers. Clones share the same state.
 #[derive(Debug, Clone)]
-pub(crate) struct Gate {
-    standing: Arc<Mutex<Standing>>,
+pub(crate) struct Fence {
+    standing: Arc<Mutex<RollbackStatus>>,
     /// True after the handover of the only vote.
     closed: Arc<AtomicBool>,
     me: RaftId,
     confirmations: Confirmations,
 }
 
-impl Gate {
-    pub(crate) fn new(me: RaftId, confirmations: Confirmations, standing: Standing) -> Self {
+impl Fence {
+    pub(crate) fn new(me: RaftId, confirmations: Confirmations, standing: RollbackStatus) -> Self {
         Self { standing: Arc::new(Mutex::new(standing)), closed: Arc::default(), me, confirmations }
     }
 
@@ -87,7 +87,7 @@ impl Gate {
         self.closed.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn standing(&self) -> MutexGuard<'_, Standing> {
+    pub(crate) fn standing(&self) -> MutexGuard<'_, RollbackStatus> {
         self.standing.lock()
     }
 
@@ -124,9 +124,9 @@ impl Gate {
         }
         let standing = self.standing();
         match &*standing {
-            Standing::Sound | Standing::Alone { .. } => Ok(()),
-            Standing::CatchingUp { least } if vote >= *least => Ok(()),
-            Standing::CatchingUp { .. } | Standing::Waiting { .. } | Standing::Rewound { .. } => {
+            RollbackStatus::Sound | RollbackStatus::Alone { .. } => Ok(()),
+            RollbackStatus::CatchingUp { least } if vote >= *least => Ok(()),
+            RollbackStatus::CatchingUp { .. } | RollbackStatus::Waiting { .. } | RollbackStatus::Rewound { .. } => {
                 Err(refusal(&standing))
             }
         }
@@ -136,16 +136,16 @@ impl Gate {
     pub(crate) fn rewind(&self, seen: String) {
         let reason = older(self.confirmations.own(), &seen);
         let mut standing = self.standing();
-        if !matches!(&*standing, Standing::Rewound { .. }) {
+        if !matches!(&*standing, RollbackStatus::Rewound { .. }) {
             tracing::error!("{reason}");
-            *standing = Standing::Rewound { reason };
+            *standing = RollbackStatus::Rewound { reason };
         }
     }
 }
 
-fn refusal(standing: &Standing) -> Status {
+fn refusal(standing: &RollbackStatus) -> Status {
     let text = match standing {
-        Standing::Rewound { reason } => reason.clone(),
+        RollbackStatus::Rewound { reason } => reason.clone(),
         _ => "this member does not take part yet: the other members have not reported its confirmed entries".to_owned(),
     };
     Status::unavailable(text)
@@ -167,21 +167,25 @@ fn older(own: Confirmed, seen: &str) -> String {
 /// # Errors
 ///
 /// The folder cannot be read.
-pub(crate) fn at_start(options: &StoreOptions, confirmations: &Confirmations, is_new: bool) -> io::Result<Standing> {
+pub(crate) fn at_start(
+    options: &StoreOptions,
+    confirmations: &Confirmations,
+    is_new: bool,
+) -> io::Result<RollbackStatus> {
     if let Some(reason) = mark_of(&options.dir)? {
-        return Ok(Standing::Rewound { reason });
+        return Ok(RollbackStatus::Rewound { reason });
     }
     let own = confirmations.own();
     Ok(match confirmations.witnessed() {
-        Some(witnessed) if own >= witnessed => Standing::Sound,
+        Some(witnessed) if own >= witnessed => RollbackStatus::Sound,
         Some(witnessed) => {
             let reason = older(own, &format!("this host has recorded {}", text(witnessed)));
             tracing::error!("{reason}");
-            Standing::Rewound { reason }
+            RollbackStatus::Rewound { reason }
         }
         // A new member without peers has confirmed nothing.
-        None if is_new && options.members.is_empty() => Standing::Sound,
-        None => Standing::Waiting { for_members: BTreeSet::new(), copied: marker::is_copy(&options.dir)? },
+        None if is_new && options.members.is_empty() => RollbackStatus::Sound,
+        None => RollbackStatus::Waiting { for_members: BTreeSet::new(), copied: marker::is_copy(&options.dir)? },
     })
 }
 

@@ -15,7 +15,7 @@ fn channels(me: RaftId, key: &NodeKey) -> Channels {
     Channels::new(CLUSTER, me, key.clone())
 }
 
-async fn read_index(channels: &Channels, to: &Daemon, peer: &Peer) -> Result<(), tonic::Status> {
+async fn read_index(channels: &Channels, to: &Daemon, peer: &RaftPeer) -> Result<(), tonic::Status> {
     let id = to.store().id().0;
     let mut client = channels.peer(id, peer).unwrap();
     client.read_index(channels.request(id, v1::ReadIndexRequest {})).await.map(drop)
@@ -176,7 +176,7 @@ async fn a_member_is_not_given_what_is_meant_for_the_owner_of_a_key() {
     let other = daemons.iter().find(|daemon| daemon.address != leader.address).unwrap();
     let channels = channels(other.store().id(), &other.key);
     read_index(&channels, leader, &leader.peer()).await.unwrap();
-    let mistaken = Peer { key: other.key.public(), ..leader.peer() };
+    let mistaken = RaftPeer { key: other.key.public(), ..leader.peer() };
     let status = read_index(&channels, leader, &mistaken).await.unwrap_err();
     assert!(was_not_sent(&status), "{status:?}");
     let text = crate::error_chain(&status);

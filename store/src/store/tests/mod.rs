@@ -102,7 +102,7 @@ async fn admit(
 #[derive(Debug, Default)]
 struct HostMemory(Mutex<Option<Vec<u8>>>);
 
-impl Witness for HostMemory {
+impl LastVoteRecord for HostMemory {
     fn read(&self) -> std::io::Result<Option<Vec<u8>>> {
         Ok(self.0.lock().clone())
     }
@@ -192,7 +192,7 @@ impl Daemon {
             keep_entries: 10,
             segment_bytes: 64 << 10,
             reserve: 0,
-            witness: Some(Arc::clone(&self.witness) as Arc<dyn Witness>),
+            witness: Some(Arc::clone(&self.witness) as Arc<dyn LastVoteRecord>),
             tasks: TaskBoard::new(wall_clock),
         }
     }
@@ -242,8 +242,8 @@ impl Daemon {
         self.slot.set(Some(Store::open(options).await.unwrap()));
     }
 
-    fn peer(&self) -> Peer {
-        Peer { address: self.address.to_string(), key: self.key.public() }
+    fn peer(&self) -> RaftPeer {
+        RaftPeer { address: self.address.to_string(), key: self.key.public() }
     }
 
     /// Reports the node's version and features, once the node knows its own id.

@@ -40,7 +40,7 @@ impl Daemon {
         }
     }
 
-    pub(super) async fn observe_again(&mut self, id: RaftId, members: BTreeMap<RaftId, Peer>) {
+    pub(super) async fn observe_again(&mut self, id: RaftId, members: BTreeMap<RaftId, RaftPeer>) {
         let listener = TcpListener::bind(self.address).await.unwrap();
         self.serve(listener);
         self.run += 100;

@@ -44,8 +44,8 @@ async fn a_voter_whose_folder_was_put_back_says_so_and_does_not_vote() {
         }
         daemons[2].restart(id).await;
         let store = daemons[2].store();
-        until("it says that its folder is older", || matches!(store.standing(), Standing::Rewound { .. })).await;
-        let Standing::Rewound { reason } = store.standing() else { panic!("{:?}", store.standing()) };
+        until("it says that its folder is older", || matches!(store.standing(), RollbackStatus::Rewound { .. })).await;
+        let RollbackStatus::Rewound { reason } = store.standing() else { panic!("{:?}", store.standing()) };
         assert!(reason.contains("this data folder is older than the entries that this node has confirmed"), "{reason}");
         until("another member knows it", || {
             daemons[..2].iter().any(|daemon| daemon.store().status().rewound.contains(&id))
@@ -64,7 +64,7 @@ async fn a_voter_whose_folder_was_put_back_says_so_and_does_not_vote() {
         daemons[2].kill().await;
         daemons[2].witness.clear().unwrap();
         daemons[2].restart(id).await;
-        assert!(matches!(daemons[2].store().standing(), Standing::Rewound { .. }));
+        assert!(matches!(daemons[2].store().standing(), RollbackStatus::Rewound { .. }));
     }
 }
 
@@ -106,5 +106,9 @@ async fn a_log_that_has_lost_its_end_is_older_and_not_voted_from() {
     bytes[end * 4 / 5 / 8 * 8..].fill(0);
     fs::write(path, bytes).unwrap();
     daemons[2].restart(id).await;
-    assert!(matches!(daemons[2].store().standing(), Standing::Rewound { .. }), "{:?}", daemons[2].store().standing());
+    assert!(
+        matches!(daemons[2].store().standing(), RollbackStatus::Rewound { .. }),
+        "{:?}",
+        daemons[2].store().standing()
+    );
 }

@@ -25,7 +25,7 @@ use crate::model::rejection::Rejection;
 use crate::model::time::Timestamp;
 use crate::raft::node::WriteError;
 use crate::rt::{now, sleep, timeout, timeout_at};
-use crate::store::{Level, Part, Standstill, Store};
+use crate::store::{DiskLevel, Part, ReplicationStall, Store};
 
 /// Time reserved before the deadline for finding the missing voters.
 const PROBE_TIME: Duration = Duration::from_millis(500);
@@ -105,7 +105,7 @@ pub enum ProposeError {
     },
     /// This node does not receive the cluster's entries. Nothing was written.
     #[error("{0}; nothing was written")]
-    Deaf(Standstill),
+    Deaf(ReplicationStall),
     /// The command is done, but the entry did not reach this node's copy of the state by the deadline.
     #[error(
         "the cluster has carried out the command (entry {index}), but this node has not received the entry: the other \
@@ -289,7 +289,7 @@ impl Store {
     /// attempt from being applied later.
     pub(crate) async fn propose_here(&self, entry: Entry, open: &AtomicBool) -> Proposed {
         let disk_space = self.disk_space();
-        if disk_space.level != Level::Ample {
+        if disk_space.level != DiskLevel::Ample {
             let name = self.state().node_with_raft_id(self.id()).map_or_else(String::new, |node| node.name.clone());
             return Proposed::DiskFull(format!("node {name}: {}", disk_space.text()));
         }

@@ -12,7 +12,7 @@ use crate::store::Store;
 
 /// Index that each peer has applied, and the recent history of the lowest index.
 #[derive(Debug, Default)]
-pub(crate) struct Settled(Mutex<Known>);
+pub(crate) struct Watermark(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -24,7 +24,7 @@ struct Known {
     reported: (u64, LogIndex),
 }
 
-impl Settled {
+impl Watermark {
     /// Records the index that a peer has applied.
     pub(crate) fn note(&self, raft_id: u64, index: LogIndex) {
         let mut known = self.lock();
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn an_index_settles_once_every_node_has_had_it_for_a_while() {
-        let settled = Settled::default();
+        let settled = Watermark::default();
         assert_eq!(settled.index(), LogIndex::ZERO);
         settled.look(LogIndex(10));
         assert_eq!(settled.index(), LogIndex::ZERO, "only just");

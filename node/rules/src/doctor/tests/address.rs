@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pontoon_model::health::Standstill;
+use pontoon_model::health::ReplicationStall;
 use pontoon_model::log_index::LogIndex;
 
 use super::*;
@@ -26,7 +26,7 @@ fn a_lost_address_is_named_with_the_command_that_cures_it() {
     let docker = ("172.17.0.1/16", "docker0", true, true);
     assert_eq!(ask(&[("192.168.140.201/24", "eth0", true, false), docker]), []);
     let down = ask(&[("192.168.140.201/24", "eth0", false, false)]);
-    reports_only(&down, Level::Failure, "", &["192.168.140.201", "eth0", "down"]);
+    reports_only(&down, Severity::Failure, "", &["192.168.140.201", "eth0", "down"]);
     assert_eq!(down[0].cure, "ip link set eth0 up");
     let lost = "address 192.168.140.201 is on no interface of this host";
     let cases: [(&[_], &str); 6] = [
@@ -45,7 +45,7 @@ fn a_lost_address_is_named_with_the_command_that_cures_it() {
     ];
     for (known, cure) in cases {
         let found = ask(known);
-        reports_only(&found, Level::Failure, "", &[lost]);
+        reports_only(&found, Severity::Failure, "", &[lost]);
         assert!(found[0].cure.contains("pontoon node move") && found[0].cure.contains(cure), "{known:?}: {found:?}");
     }
 }
@@ -58,12 +58,12 @@ fn each_of_two_addresses_has_its_own_command() {
     me.data_addr = "192.168.150.201".parse().unwrap();
     me.advertise = "203.0.113.9:17300".parse().unwrap();
     let deaf =
-        Standstill { applied: LogIndex(5), committed: LogIndex(9), since: Duration::from_secs(7), unheard: true };
+        ReplicationStall { applied: LogIndex(5), committed: LogIndex(9), since: Duration::from_secs(7), unheard: true };
     let known = host(&[("192.168.140.77/24", "eth0", true, false)]);
     let translated = at(&state, &[1], |place| addresses(place, &known));
-    reports_only(&translated, Level::Failure, "", &["data address 192.168.150.201"]);
+    reports_only(&translated, Severity::Failure, "", &["data address 192.168.150.201"]);
     assert_eq!(translated[0].cure, "pontoon node move --data-addr 192.168.140.77");
-    let both = at(&state, &[1], |place| addresses(&ClusterPlace { standstill: Some(&deaf), ..*place }, &known));
+    let both = at(&state, &[1], |place| addresses(&ClusterView { standstill: Some(&deaf), ..*place }, &known));
     assert_eq!(both[0].cure, "pontoon node move --advertise 192.168.140.77:17300", "{both:?}");
     state.nodes.get_mut(&ME).unwrap().voter_only = true;
     assert_eq!(at(&state, &[1], |place| addresses(place, &known)), []);
@@ -72,13 +72,18 @@ fn each_of_two_addresses_has_its_own_command() {
 #[test]
 fn a_copy_that_stands_still_is_a_failure() {
     let state = state();
-    let ask = |standstill: Option<&Standstill>| at(&state, &[1], |place| copy(&ClusterPlace { standstill, ..*place }));
-    reports(&ask(None), Level::Ok, "", &["follows the cluster"]);
-    let stands =
-        Standstill { applied: LogIndex(5), committed: LogIndex(102), since: Duration::from_secs(7), unheard: false };
-    reports(&ask(Some(&stands)), Level::Failure, "", &["has not advanced for 7 s", "entry 5", "lacks 97"]);
-    let deaf = ask(Some(&Standstill { unheard: true, ..stands }));
-    reports(&deaf, Level::Failure, "", &["received nothing", "lacks 97"]);
+    let ask =
+        |standstill: Option<&ReplicationStall>| at(&state, &[1], |place| copy(&ClusterView { standstill, ..*place }));
+    reports(&ask(None), Severity::Ok, "", &["follows the cluster"]);
+    let stands = ReplicationStall {
+        applied: LogIndex(5),
+        committed: LogIndex(102),
+        since: Duration::from_secs(7),
+        unheard: false,
+    };
+    reports(&ask(Some(&stands)), Severity::Failure, "", &["has not advanced for 7 s", "entry 5", "lacks 97"]);
+    let deaf = ask(Some(&ReplicationStall { unheard: true, ..stands }));
+    reports(&deaf, Severity::Failure, "", &["received nothing", "lacks 97"]);
     assert!(deaf.cure.contains("TCP port 7300") && deaf.cure.contains("pontoon node move"), "{deaf:?}");
 }
 
@@ -88,9 +93,9 @@ fn a_finding_for_several_networks_is_reported_once() {
     state.networks.insert(NetworkId(8), tests::network(8, false, false));
     let small = HostFacts { underlay_mtu: 1400, ..facts() };
     let found = at(&state, &[1], |place| mtu(place, &small));
-    reports(&found[0], Level::Failure, "net7, net8", &["networks net7, net8", "node node1", "MTU 1450"]);
-    assert_eq!(found.iter().filter(|finding| finding.level == Level::Failure).count(), 1, "{found:#?}");
-    let route = Route { destination: "10.0.0.0/8".parse().unwrap(), device: "tun0".into() };
+    reports(&found[0], Severity::Failure, "net7, net8", &["networks net7, net8", "node node1", "MTU 1450"]);
+    assert_eq!(found.iter().filter(|finding| finding.level == Severity::Failure).count(), 1, "{found:#?}");
+    let route = HostRoute { destination: "10.0.0.0/8".parse().unwrap(), device: "tun0".into() };
     let found = at(&state, &[1], |place| routes(place, &HostFacts { routes: vec![route], ..facts() }));
-    reports_only(&found, Level::Warning, "net7, net8", &["net7 (10.0.7.0/24), net8 (10.0.8.0/24)"]);
+    reports_only(&found, Severity::Warning, "net7, net8", &["net7 (10.0.7.0/24), net8 (10.0.8.0/24)"]);
 }

@@ -11,7 +11,7 @@ fn a_link_local_address_replaces_no_lost_address() {
 
 #[test]
 fn a_clock_fails_from_a_skew_of_twelve_hours() {
-    for (ahead_ms, level) in [(43_199_999, Level::Warning), (43_200_000, Level::Failure)] {
+    for (ahead_ms, level) in [(43_199_999, Severity::Warning), (43_200_000, Severity::Failure)] {
         let greetings = [(OTHER, Ok(Greeting { ahead_ms, ..greeting() }))].into();
         reports_only(&at(&state(), &[1], |place| clock(place, &greetings)), level, "node2", &["ahead of"]);
     }
@@ -41,7 +41,7 @@ fn the_cure_of_an_overlap_depends_on_the_device() {
         (DOCKER_GATEWAY, "docker network rm docker_gwbridge"),
     ];
     for (device, cure) in cases {
-        let route = Route { destination: "10.0.0.0/16".parse().unwrap(), device: device.into() };
+        let route = HostRoute { destination: "10.0.0.0/16".parse().unwrap(), device: device.into() };
         let found = at(&state(), &[1], |place| routes(place, &HostFacts { routes: vec![route], ..facts() }));
         assert!(found[0].evidence.contains("overlaps network net7"), "{found:?}");
         assert!(found[0].cure.starts_with("create the network again") && found[0].cure.contains(cure), "{found:?}");

@@ -18,11 +18,16 @@ fn a_silent_data_address_is_named_with_the_command_that_cures_it() {
         at(state, &[1], |place| vxlan(place, &answered, &greetings(state), &known))
     };
     let fine = ask(&state, &[2, 3]);
-    assert!(fine.len() == 2 && fine.iter().all(|finding| finding.level == Level::Ok), "{fine:?}");
+    assert!(fine.len() == 2 && fine.iter().all(|finding| finding.level == Severity::Ok), "{fine:?}");
 
     let opens = "iptables -I INPUT -p udp --dport 4789 -j ACCEPT";
     let one = ask(&state, &[3]);
-    reports(&one[0], Level::Failure, "node2", &["node2's data address 192.168.140.202 through eth0", "UDP port 4789"]);
+    reports(
+        &one[0],
+        Severity::Failure,
+        "node2",
+        &["node2's data address 192.168.140.202 through eth0", "UDP port 4789"],
+    );
     assert!(one[0].cure.contains(opens) && one[0].cure.contains("on node2 or on this host"), "{one:?}");
     let all = ask(&state, &[]);
     assert!(all.len() == 2 && all.iter().all(|finding| finding.cure.contains("on this host:")), "{all:?}");
@@ -34,7 +39,7 @@ fn a_silent_data_address_is_named_with_the_command_that_cures_it() {
     state.nodes.get_mut(&ME).unwrap().data_addr = "10.9.0.1".parse().unwrap();
     assert!(ask(&state, &[3])[0].cure.contains(opens), "both have one");
     let third = ask(&state, &[2]);
-    reports(&third[0], Level::Failure, "node3", &["through eth1"]);
+    reports(&third[0], Severity::Failure, "node3", &["through eth1"]);
     assert_eq!(third[0].cure, "pontoon node move --data-addr 192.168.140.201");
 }
 

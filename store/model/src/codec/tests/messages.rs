@@ -4,7 +4,7 @@ use pontoon_proto::v1;
 use prost::Message;
 
 use crate::admin::{Audited, CreateAdmin, Origin, Role};
-use crate::apply::Change;
+use crate::apply::ObjectKey;
 use crate::codec::{
     CodecError, SNAPSHOT_FORMAT, decode_entry, decode_snapshot, encode_entry, encode_snapshot, lease_view, object_hash,
     response, result,
@@ -266,24 +266,24 @@ fn a_newer_snapshot_is_refused() {
 #[test]
 fn keys_come_back_and_sort_by_kind_and_id() {
     let keys = [
-        Change::Cluster,
-        Change::Node(NodeId(1)),
-        Change::Node(NodeId(256)),
-        Change::Network(NetworkId(u64::MAX)),
-        Change::Endpoint(EndpointId(7)),
-        Change::Lease(NetworkId(3), ip("10.0.0.2")),
-        Change::Lease(NetworkId(3), ip("fd00::2")),
-        Change::Answer(NodeId(0), 9),
+        ObjectKey::Cluster,
+        ObjectKey::Node(NodeId(1)),
+        ObjectKey::Node(NodeId(256)),
+        ObjectKey::Network(NetworkId(u64::MAX)),
+        ObjectKey::Endpoint(EndpointId(7)),
+        ObjectKey::Lease(NetworkId(3), ip("10.0.0.2")),
+        ObjectKey::Lease(NetworkId(3), ip("fd00::2")),
+        ObjectKey::Answer(NodeId(0), 9),
     ];
-    let bytes: Vec<Vec<u8>> = keys.iter().map(Change::key).collect();
+    let bytes: Vec<Vec<u8>> = keys.iter().map(ObjectKey::key).collect();
     assert!(bytes.is_sorted());
     for (key, bytes) in keys.iter().zip(bytes) {
-        assert_eq!(Change::from_key(&bytes), Ok(*key));
+        assert_eq!(ObjectKey::from_key(&bytes), Ok(*key));
         let longer = [bytes.as_slice(), &[0]].concat();
-        assert!(Change::from_key(&longer).is_err());
+        assert!(ObjectKey::from_key(&longer).is_err());
     }
     for wrong in [&[][..], &[9], &[2], &[1, 0, 0, 0, 0, 0, 0, 0, 0]] {
-        assert!(Change::from_key(wrong).is_err(), "{wrong:?}");
+        assert!(ObjectKey::from_key(wrong).is_err(), "{wrong:?}");
     }
 }
 

@@ -10,7 +10,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
 use crate::admin::{CreateAdmin, Origin, Role};
-use crate::apply::Change;
+use crate::apply::ObjectKey;
 use crate::codec::{decode_entry, decode_snapshot, encode_entry, encode_snapshot, object_hash, stored_hash_has_texts};
 use crate::command::{
     AdmitNode, ClaimSubnet, Command, ConfigureCluster, ConfigureNetwork, CreateEndpoint, CreateNetwork, CreateToken,
@@ -25,10 +25,10 @@ use crate::hash::{StateHash, TokenHash};
 use crate::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, TokenId, Vni};
 use crate::log_index::LogIndex;
 use crate::object::{
-    Cluster, EngineContainer, EngineNetwork, Family, LeaseState, NodeState, Pool, Route, Sandbox, TokenRole, Voting,
+    Cluster, EngineContainer, EngineNetwork, Family, HostRoute, LeaseState, NodeState, Pool, Sandbox, TokenRole, Voting,
 };
 use crate::pools::ConfigurePools;
-use crate::service::{Health, Protocol, Service};
+use crate::service::{Health, HealthAndPorts, Protocol};
 use crate::state::State;
 use crate::tests::{ip, named, on, report};
 use crate::time::Timestamp;
@@ -47,10 +47,10 @@ struct Dice {
     again: u64,
 }
 
-fn service(choice: u8) -> Service {
+fn service(choice: u8) -> HealthAndPorts {
     let choice = usize::from(choice);
     let health = [Health::Healthy, Health::Starting, Health::Unhealthy].get(choice % 4).copied();
-    Service { health, ports: [(Protocol::Tcp, 80), (Protocol::Udp, 53)].into_iter().take(choice % 3).collect() }
+    HealthAndPorts { health, ports: [(Protocol::Tcp, 80), (Protocol::Udp, 53)].into_iter().take(choice % 3).collect() }
 }
 
 fn dice() -> impl Strategy<Value = Dice> {
@@ -249,7 +249,8 @@ fn endpoint(state: &State, dice: &Dice) -> CreateEndpoint {
 
 fn reported(node: NodeId, dice: &Dice) -> ReportNode {
     let third = dice.b % 4;
-    let route = Route { destination: format!("10.0.{third}.0/25").parse().expect("a prefix"), device: "x".to_owned() };
+    let route =
+        HostRoute { destination: format!("10.0.{third}.0/25").parse().expect("a prefix"), device: "x".to_owned() };
     ReportNode {
         underlay_mtu: Some(1300 + u32::from(dice.c)),
         routes: vec![route],
@@ -411,7 +412,7 @@ impl Disk {
     }
 
     fn hash(&self) -> StateHash {
-        let texts = stored_hash_has_texts(self.objects.get(&Change::Cluster.key()).map(Vec::as_slice));
+        let texts = stored_hash_has_texts(self.objects.get(&ObjectKey::Cluster.key()).map(Vec::as_slice));
         self.objects.iter().map(|(key, value)| object_hash(key, value, texts)).sum()
     }
 

@@ -68,16 +68,16 @@ fn containers_and_ports_have_a_maximum_number() {
 
 #[test]
 fn exposed_ports_need_a_feature_level_and_have_a_maximum_number() {
-    use crate::service::{Protocol, Service};
+    use crate::service::{HealthAndPorts, Protocol};
     let (mut world, web) = World::with_network();
     let endpoint = world.endpoint(world.engine_endpoint(1, &web, "10.0.0.2", "e1"));
     let placed = world.placing(&endpoint, "c1");
     let exposing = |n| {
         let ports = (1..).map(|port| (Protocol::Udp, port)).take(n).collect();
-        Command::PlaceEndpoint(PlaceEndpoint { service: Service { health: None, ports }, ..placed.clone() })
+        Command::PlaceEndpoint(PlaceEndpoint { service: HealthAndPorts { health: None, ports }, ..placed.clone() })
     };
     assert_eq!([0, 1].map(|n| exposing(n).feature_level()), [2, 11]);
-    has_maximum(Service::MAX_PORTS, |n| world.accepts(exposing(n)));
+    has_maximum(HealthAndPorts::MAX_PORTS, |n| world.accepts(exposing(n)));
     world.ok(exposing(1));
     let running = world.state.endpoints[&endpoint.id].clone();
     assert!(!running.service.is_empty() && running.unplaced().service.is_empty());

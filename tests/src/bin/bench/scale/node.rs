@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use pontoon_node::kernel::memory::Memory;
-use pontoon_node::plan::desired::Names;
+use pontoon_node::plan::desired::KernelNames;
 use pontoon_node::reconcile::{self, Reconciler, StateSource};
 use pontoon_proto::{JoinToken, Secret};
 use pontoon_store::model::command::{AdmitNode, Command, CreateToken, FEATURE_LEVEL, Outcome, ReportNode};
@@ -22,7 +22,7 @@ use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::TaskBoard;
 use pontoon_store::{
-    Authority, ClusterKey, JoinClient, NodeKey, Peer, PeerServer, Requests, Store, StoreOptions, StoreSlot, Timing,
+    Authority, ClusterKey, JoinClient, NodeKey, PeerServer, RaftPeer, Requests, Store, StoreOptions, StoreSlot, Timing,
 };
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
@@ -136,7 +136,7 @@ impl Host {
         Ok(Self { number, runtime, slot, key, admission, dir: tempfile::tempdir()? })
     }
 
-    fn options(&self, raft_id: RaftId, node: NodeId, members: BTreeMap<RaftId, Peer>) -> StoreOptions {
+    fn options(&self, raft_id: RaftId, node: NodeId, members: BTreeMap<RaftId, RaftPeer>) -> StoreOptions {
         StoreOptions {
             dir: self.dir.path().to_owned(),
             cluster: CLUSTER,
@@ -170,7 +170,7 @@ impl Host {
         let kernel: Arc<Mutex<Memory>> = Arc::default();
         let task = TaskBoard::new(wall_clock).task("reconcile");
         let (reconciler, run) =
-            reconcile::new(kernel, Names::default(), source, store.applied(), Arc::new(Notify::new()), task);
+            reconcile::new(kernel, KernelNames::default(), source, store.applied(), Arc::new(Notify::new()), task);
         self.runtime.spawn(run.run(CancellationToken::new()));
         Node { number: self.number, runtime: self.runtime, slot: self.slot, store, id, reconciler, _dir: self.dir }
     }
