@@ -2,7 +2,7 @@
 //! daemon. The daemon answers from the replicated state and from the report of its own engine, and forwards other queries
 //! to Docker's resolver.
 //!
-//! - `answer`: parses queries and builds responses; `plan::dns` finds the endpoints
+//! - `answer`: parses queries and builds responses; `pontoon_rules::dns` finds the endpoints
 //! - `serve`: sockets of one container
 //! - `forwarder`: forwards queries to Docker's resolver
 //! - `counts`: counters of queries and responses
@@ -15,6 +15,7 @@ mod serve;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -39,6 +40,8 @@ use serve::Container;
 /// Interval between checks of the served containers. A check finds containers that are gone, and changed ports of
 /// Docker's resolver.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of containers in a check. The first check after a start of the engine covers all containers.
+const CHECKED: usize = 16;
 /// Interval between checks for the resolver of a starting container.
 const START_INTERVAL: Duration = Duration::from_millis(10);
 /// Delay after a failure. For example, the daemon's previous sockets in a namespace may still be open for a moment.
@@ -65,9 +68,16 @@ pub(crate) struct Resolver {
     local: watch::Sender<Arc<LocalNames>>,
     /// Time until which queries are answered without a look at the age of the local replica; `None` during that look.
     recent_until: watch::Sender<Option<Instant>>,
+    /// True if the engine has started since the latest check. Docker's resolvers then have new ports.
+    has_new_ports: AtomicBool,
 }
 
 impl Resolver {
+    /// Makes the next check cover all containers.
+    pub(crate) fn engine_has_started(&self) {
+        self.has_new_ports.store(true, Ordering::Relaxed);
+    }
+
     /// Stores a look at the engine.
     pub(crate) fn observed(&self, observation: Arc<Observation>) {
         self.observed.send_if_modified(|known| known.replace(observation.clone()).is_none_or(|old| old != observation));
@@ -153,6 +163,7 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
         missing: BTreeMap::new(),
         fences: Fences::default(),
         begun: Instant::now(),
+        checks: 0,
     };
     member.unless_stopped(async { tokio::join!(names.keep_recent(&member), served.keep_up(task)) }).await;
     // Queries wait for the next member, which may be in another process.
@@ -200,6 +211,8 @@ struct ServedContainers {
     fences: Fences,
     /// Start of the times in `fences`.
     begun: Instant,
+    /// Number of checks so far.
+    checks: usize,
 }
 
 /// Namespace that should be served but is not.
@@ -277,8 +290,17 @@ impl ServedContainers {
         due.unwrap_or(CHECK_INTERVAL)
     }
 
-    fn resolvers(&self) -> Vec<(String, Weak<ResolverAccess>)> {
-        self.containers.iter().map(|(netns, served)| (netns.clone(), served.resolver())).collect()
+    /// Returns the containers for the next check.
+    fn resolvers(&mut self) -> Vec<(String, Weak<ResolverAccess>)> {
+        let all = self.names.has_new_ports.swap(false, Ordering::Relaxed);
+        let slices = if all { 1 } else { self.containers.len().div_ceil(CHECKED).max(1) };
+        self.checks += 1;
+        self.containers
+            .iter()
+            .skip(self.checks % slices)
+            .step_by(slices)
+            .map(|(netns, served)| (netns.clone(), served.resolver()))
+            .collect()
     }
 
     fn let_go(&mut self, gone: Vec<String>) {

@@ -41,7 +41,7 @@ fn failed(operation: impl Into<String>) -> impl FnOnce(ApiError) -> EngineError 
 }
 
 /// Objects that a check of the engine lists.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CheckScope {
     /// Networks and containers.
     Everything,
@@ -49,6 +49,33 @@ pub(super) enum CheckScope {
     /// network file for each list. A container that starts meanwhile waits 50 ms before the next attempt to open the
     /// file (bbolt: flock in `bolt_unix.go`).
     Containers,
+    /// Only the containers with these ids.
+    Only(BTreeSet<String>),
+}
+
+impl Default for CheckScope {
+    fn default() -> Self {
+        Self::Only(BTreeSet::new())
+    }
+}
+
+impl CheckScope {
+    /// Maximum number of ids in a request.
+    const MAX_IDS: usize = 32;
+
+    /// Returns the scope of one container.
+    pub(super) fn of(container: &str) -> Self {
+        if container.is_empty() { Self::Containers } else { Self::Only([container.to_owned()].into()) }
+    }
+
+    /// Returns the scope that covers both scopes.
+    pub(super) fn and(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Everything, _) | (_, Self::Everything) => Self::Everything,
+            (Self::Only(ids), Self::Only(more)) if ids.len() + more.len() <= Self::MAX_IDS => Self::Only(&ids | &more),
+            _ => Self::Containers,
+        }
+    }
 }
 
 /// Connection to an engine.
@@ -151,25 +178,47 @@ impl Engine {
         Ok(SeenEngine { networks, containers, needs_ipv4: !self.has_api(48), ..SeenEngine::default() })
     }
 
+    /// Returns `before` with the present facts of some containers.
+    async fn updated(&self, before: &SeenEngine, ids: &BTreeSet<String>) -> Result<SeenEngine, EngineError> {
+        let path = format!("/containers/json?all=true&filters={}", encoded(&json!({ "id": ids }).to_string()));
+        let listed: Vec<listed::Container> = match ids.is_empty() {
+            true => Vec::new(),
+            false => self.api.get(&path).await.map_err(failed("list containers"))?,
+        };
+        let changed = listed.into_iter().map(|found| found.seen(&before.networks)).filter(|new| ids.contains(&new.id));
+        let containers =
+            changed.chain(before.containers.iter().filter(|old| !ids.contains(&old.id)).cloned()).collect();
+        Ok(SeenEngine {
+            networks: before.networks.clone(),
+            containers,
+            needs_ipv4: before.needs_ipv4,
+            ..SeenEngine::default()
+        })
+    }
+
     /// Lists networks and containers, with the names on all networks of Pontoon's containers. The engine's container list
     /// lacks these names, so each new or renamed container needs one more request.
     pub(super) async fn observe_after(
         &self,
         before: &Observation,
-        look: CheckScope,
+        look: &CheckScope,
     ) -> Result<Observation, EngineError> {
         let (networks, kinds) = match look {
             CheckScope::Everything => self.networks().await?,
-            CheckScope::Containers => (before.seen.networks.clone(), before.kinds.clone()),
+            _ => (before.seen.networks.clone(), before.kinds.clone()),
         };
-        let mut seen = self.containers(networks).await?;
+        let mut seen = match look {
+            CheckScope::Only(ids) => self.updated(&before.seen, ids).await?,
+            _ => self.containers(networks).await?,
+        };
         let (wanted, known, mut inspected) = (with_names(&seen), attachments(before), BTreeMap::new());
         for container in &mut seen.containers {
             let mut inspection = None;
             for on in container.attachments.iter_mut().filter(|on| !on.endpoint.is_empty()) {
                 let known = known.get(&(&*container.name, &*on.endpoint));
                 let facts = if let Some((known, facts)) = known.zip(before.inspected.get(&on.endpoint)) {
-                    (on.aliases, on.links) = (known.aliases.clone(), known.links.clone());
+                    on.aliases.clone_from(&known.aliases);
+                    on.links.clone_from(&known.links);
                     Some(facts.clone())
                 } else if wanted.contains(&on.network) {
                     if inspection.is_none() {

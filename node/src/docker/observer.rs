@@ -2,8 +2,8 @@
 //! local containers are current also without a majority.
 
 use std::convert::Infallible;
+use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
@@ -65,7 +65,7 @@ impl<'a> Observer<'a> {
             let here = state.engine_networks.values().filter(|known| known.node == member.node());
             here.map(|known| known.id.clone()).collect()
         };
-        let observed = self.engine.observe_after(&before.observed, scope).await?;
+        let observed = self.engine.observe_after(&before.observed, &scope).await?;
         let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, known), ..observed });
         self.sync.resolver.observed(observed.clone());
         member.undone.keep_unstarted(|id| observed.seen.containers.iter().any(|c| c.id == id && c.stopped));
@@ -102,11 +102,14 @@ impl<'a> Observer<'a> {
                     let Some(scope) = look_for(&event, |container| starts.is_fresh(container)) else { continue };
                     match still_changing(&event).map(str::to_owned) {
                         // The engine answers when the change is complete. After a failure, a look fails too.
-                        Some(container) => unfinished.push(async move { drop(self.engine.inspect(&container).await) }),
+                        Some(container) => unfinished.push(async move {
+                            drop(self.engine.inspect(&container).await);
+                            (scope, event)
+                        }),
                         None => self.happened.note(scope, &event),
                     }
                 }
-                Some(()) = unfinished.next() => self.happened.something.notify_one(),
+                Some((scope, event)) = unfinished.next() => self.happened.note(scope, &event),
             }
         }
     }
@@ -116,8 +119,8 @@ impl<'a> Observer<'a> {
 #[derive(Debug, Default)]
 struct EngineEvents {
     something: Notify,
-    /// True if networks have been created or removed.
-    networks: AtomicBool,
+    /// Objects of the events.
+    changed: parking_lot::Mutex<CheckScope>,
     /// True if a network has been created.
     created: watch::Sender<bool>,
 }
@@ -125,16 +128,17 @@ struct EngineEvents {
 impl EngineEvents {
     fn note(&self, scope: CheckScope, event: &Event) {
         if scope == CheckScope::Everything {
-            self.networks.store(true, Ordering::Release);
             self.created.send_modify(|created| *created |= event.action == "create");
         }
+        let mut changed = self.changed.lock();
+        *changed = mem::take(&mut *changed).and(scope);
         self.something.notify_one();
     }
 
     /// Returns the scope of the next check, and resets it.
     fn scope(&self) -> CheckScope {
         self.created.send_replace(false);
-        if self.networks.swap(false, Ordering::AcqRel) { CheckScope::Everything } else { CheckScope::Containers }
+        mem::take(&mut self.changed.lock())
     }
 }
 
@@ -145,13 +149,13 @@ fn look_for(event: &Event, is_fresh: impl Fn(&str) -> bool) -> Option<CheckScope
     if event.kind == "container" {
         let changes_health = action.starts_with("health_status") || matches!(action, "pause" | "unpause");
         let matters = changes_health || matches!(action, "create" | "start" | "die" | "destroy" | "rename");
-        return matters.then_some(CheckScope::Containers);
+        return matters.then(|| CheckScope::of(&event.actor.id));
     }
     if !matches!(action, "connect" | "disconnect") {
         return Some(CheckScope::Everything);
     }
-    let starts = action == "connect" && event.actor.attributes.get("container").is_some_and(|id| is_fresh(id));
-    (!starts).then_some(CheckScope::Containers)
+    let container = event.actor.attributes.get("container").map_or("", String::as_str);
+    (action != "connect" || !is_fresh(container)).then(|| CheckScope::of(container))
 }
 
 /// Returns the container of an event that the engine sends before its container list has the change (moby:
@@ -183,23 +187,24 @@ mod tests {
 
     #[test]
     fn irrelevant_events_trigger_no_check() {
-        let (containers, everything) = (Some(CheckScope::Containers), Some(CheckScope::Everything));
+        let (containers, everything) = (&Some(CheckScope::Containers), &Some(CheckScope::Everything));
+        let only = |id| Some(CheckScope::of(id));
         for (kind, action, container, look) in [
             ("container", "create", "", containers),
             ("container", "start", "", containers),
             ("container", "die", "", containers),
             ("container", "destroy", "", containers),
             ("container", "rename", "", containers),
-            ("container", "exec_create: /bin/true", "", None),
-            ("container", "exec_start: /bin/true", "", None),
-            ("container", "exec_die", "", None),
+            ("container", "exec_create: /bin/true", "", &None),
+            ("container", "exec_start: /bin/true", "", &None),
+            ("container", "exec_die", "", &None),
             ("container", "health_status: healthy", "", containers),
             ("container", "pause", "", containers),
-            ("container", "attach", "", None),
-            ("network", "connect", "fresh", None),
-            ("network", "connect", "running", containers),
-            ("network", "disconnect", "fresh", containers),
-            ("network", "disconnect", "running", containers),
+            ("container", "attach", "", &None),
+            ("network", "connect", "fresh", &None),
+            ("network", "connect", "running", &only("running")),
+            ("network", "disconnect", "fresh", &only("fresh")),
+            ("network", "disconnect", "running", &only("running")),
             // The engine does not name the container.
             ("network", "connect", "", containers),
             ("network", "create", "", everything),
@@ -211,7 +216,7 @@ mod tests {
             let attributes = (!container.is_empty()).then(|| ("container".to_owned(), container.to_owned()));
             let actor = Actor { id: String::new(), attributes: attributes.into_iter().collect() };
             let event = Event { kind: kind.to_owned(), action: action.to_owned(), actor };
-            assert_eq!(look_for(&event, |id| id == "fresh"), look, "{kind} {action} {container}");
+            assert_eq!(look_for(&event, |id| id == "fresh"), *look, "{kind} {action} {container}");
         }
     }
 }

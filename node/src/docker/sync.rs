@@ -13,6 +13,7 @@ use std::time::Duration;
 use pontoon_rules::desired::KernelNames;
 use pontoon_rules::egress::DOCKER_GATEWAY;
 use pontoon_rules::engine::{EnginePlan, EngineStep, SeenEngine, gateway_subnet, plan, withheld};
+use pontoon_rules::scope::Mark;
 use pontoon_store::model::command::{Command, PlaceEndpoint};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Placement, Sandbox};
@@ -94,7 +95,7 @@ pub(crate) async fn run(sync: EngineSync) {
             sync.task.begin();
             let Err(error) = session(&sync).await;
             sync.facts.set_version("");
-            sync.member.reconciler.wake();
+            sync.member.reconciler.mark(Mark::Host);
             sync.task.end(Err(error));
             sleep(RETRY_DELAY).await;
         }
@@ -124,11 +125,12 @@ async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
     sync.member.own.forget_starting();
     kernel::set_engine_process(engine.process().await.unwrap_or_default());
     let observer = Observer::new(sync, &engine).await?;
+    sync.resolver.engine_has_started();
     let version = format!("Docker {}", engine.version);
     info!(socket = %sync.socket.display(), version, "connected to Docker");
     sync.facts.set_version(&version);
     // The next pass of the reconcile loop reports the version.
-    sync.member.reconciler.wake();
+    sync.member.reconciler.mark(Mark::Host);
     let mut passes = Passes {
         sync,
         engine: &engine,
@@ -142,7 +144,7 @@ async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
     let pools = async {
         let pools = engine.pools().await.inspect_err(|error| warn!(%error, "automatic subnets may overlap Docker's"));
         pools.into_iter().for_each(|pools| *sync.facts.pools.lock() = pools);
-        sync.member.reconciler.wake();
+        sync.member.reconciler.mark(Mark::Host);
         std::future::pending().await
     };
     tokio::select! {
@@ -214,11 +216,13 @@ impl Passes<'_> {
                 problems.push(format!("cannot report the running containers to the cluster: {error}"));
                 break;
             }
-            let changes_networks = planned.steps.iter().any(EngineStep::changes_networks);
+            let changed = planned.steps.iter().map(changed_by).fold(CheckScope::default(), CheckScope::and);
             if !self.execute_all(planned.steps, &mut problems).await {
                 break;
             }
-            self.observer.look(if changes_networks { CheckScope::Everything } else { CheckScope::Containers }).await?;
+            if changed != CheckScope::default() {
+                self.observer.look(changed).await?;
+            }
         }
         Ok(problems)
     }
@@ -260,6 +264,15 @@ impl Passes<'_> {
             }
         }
         done
+    }
+}
+
+/// Returns the objects of the engine that need a new look after a step.
+fn changed_by(step: &EngineStep) -> CheckScope {
+    match step {
+        _ if step.changes_networks() => CheckScope::Everything,
+        EngineStep::Reconnect { container_id, .. } => CheckScope::of(container_id),
+        _ => CheckScope::default(),
     }
 }
 

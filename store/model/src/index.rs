@@ -20,6 +20,7 @@ pub(crate) struct Index {
     nodes: BTreeSet<(NodeId, EndpointId)>,
     sandboxes: BTreeSet<(NodeId, String, EndpointId)>,
     macs: BTreeMap<(NetworkId, Mac), EndpointId>,
+    engine_ids: BTreeSet<(NodeId, String, EndpointId)>,
     egress_hosts: Runs<NodeId>,
     /// Released addresses by last holder, with the time of the release.
     released: BTreeSet<(NetworkId, NodeId, String, Timestamp, IpAddr)>,
@@ -50,6 +51,7 @@ impl Index {
             self.sandboxes.insert((node, sandbox.key.clone(), id));
         }
         self.macs.insert((network, endpoint.mac), id);
+        self.engine_ids.extend(endpoint.engine_id.clone().map(|of_engine| (node, of_engine, id)));
         if let Some(egress) = &endpoint.egress {
             self.egress_hosts.insert(node, egress.host.into());
         }
@@ -68,6 +70,9 @@ impl Index {
             self.sandboxes.remove(&(node, sandbox.key.clone(), id));
         }
         remove_own(&mut self.macs, &(network, endpoint.mac), id);
+        if let Some(of_engine) = &endpoint.engine_id {
+            self.engine_ids.remove(&(node, of_engine.clone(), id));
+        }
         if let Some(egress) = &endpoint.egress {
             self.egress_hosts.remove(node, egress.host.into());
         }
@@ -145,6 +150,11 @@ impl Index {
         let from = (node, key.to_owned(), EndpointId(0));
         let to = (node, key.to_owned(), EndpointId(u64::MAX));
         self.sandboxes.range(from..=to).map(|&(_, _, id)| id)
+    }
+
+    pub(super) fn of_engine(&self, node: NodeId, engine_id: &str) -> Option<EndpointId> {
+        let of = |id| (node, engine_id.to_owned(), EndpointId(id));
+        self.engine_ids.range(of(0)..=of(u64::MAX)).map(|&(.., id)| id).next()
     }
 
     pub(super) fn with_mac(&self, network: NetworkId, mac: Mac) -> Option<EndpointId> {

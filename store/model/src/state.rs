@@ -176,7 +176,7 @@ impl State {
 
     /// Returns the endpoint with this id on a node's engine.
     pub fn endpoint_of_engine(&self, node: NodeId, id: &str) -> Option<&Endpoint> {
-        self.endpoints_of_node(node).find(|endpoint| endpoint.engine_id.as_deref() == Some(id))
+        self.endpoints.get(&self.index.of_engine(node, id)?)
     }
 
     /// Returns the endpoint of the container with this name on a network and a node.

@@ -30,6 +30,8 @@ pub(crate) struct LocalEndpoints {
     /// Facts that survive a restart of the daemon.
     pub(crate) journal: Arc<Journal>,
     facts: Mutex<Facts>,
+    /// Latest copy of the state with rebound endpoints. Many views follow each change, and a copy is costly.
+    copy: Mutex<Option<StateCopy>>,
     /// Wakes the collector when an attach or an ending is over.
     left: Notify,
     /// Wakes the name service when the engine places an endpoint, or removes an endpoint from its namespace.
@@ -66,14 +68,14 @@ struct Ending {
 impl LocalEndpoints {
     /// Creates the facts from the journal of the previous run.
     pub(crate) fn new(journal: Arc<Journal>) -> Self {
-        Self { journal, facts: Mutex::default(), left: Notify::new(), placed: Notify::new() }
+        Self { journal, facts: Mutex::default(), copy: Mutex::default(), left: Notify::new(), placed: Notify::new() }
     }
 
     /// Returns the cluster's state with the facts about this node's endpoints.
     pub(crate) fn view<'a>(&self, store: &'a Store) -> View<'a> {
         // Read the endings before the state. Otherwise an endpoint that ends in between would appear as running.
         let (ending, given_up) = (self.ending(), self.journal.given_up());
-        let (state, rebound) = with_rebound(store.state(), self.journal.rebound());
+        let (state, rebound) = with_rebound(store.state(), self.journal.rebound(), &mut self.copy.lock());
         View { state, rebound, ending, given_up, vanished: BTreeMap::new() }
     }
 
@@ -295,7 +297,15 @@ enum ViewState<'a> {
     /// The cluster's state, without changes.
     Shared(StateGuard<'a>),
     /// A copy with rebound endpoints.
-    Own(Box<State>),
+    Own(Arc<State>),
+}
+
+/// A state with rebound endpoints.
+#[derive(Debug)]
+struct StateCopy {
+    /// Engine ids of the rebound endpoints.
+    rebound: BTreeMap<EndpointId, String>,
+    state: Arc<State>,
 }
 
 impl Deref for View<'_> {
@@ -348,20 +358,27 @@ impl View<'_> {
 }
 
 /// Adds rebound endpoints to a state. Returns the ids of those that the cluster does not know yet.
-fn with_rebound(state: StateGuard<'_>, rebound: BTreeMap<EndpointId, String>) -> (ViewState<'_>, BTreeSet<EndpointId>) {
-    let mut unknown = BTreeSet::new();
-    if rebound.is_empty() {
+fn with_rebound<'a>(
+    state: StateGuard<'a>,
+    mut rebound: BTreeMap<EndpointId, String>,
+    copy: &mut Option<StateCopy>,
+) -> (ViewState<'a>, BTreeSet<EndpointId>) {
+    rebound.retain(|id, engine_id| state.endpoints.get(id).is_some_and(|endpoint| !has_id(endpoint, engine_id)));
+    // An observer can get or forget the objects of a network without a new index.
+    let version = |state: &State| (state.applied_index, state.endpoints.len(), state.leases.len());
+    copy.take_if(|copy| copy.rebound != rebound || version(&copy.state) != version(&state));
+    let unknown: BTreeSet<EndpointId> = rebound.keys().copied().collect();
+    if unknown.is_empty() {
         return (ViewState::Shared(state), unknown);
     }
-    let mut own = state.clone();
-    for (id, engine_id) in rebound {
-        if let Some(endpoint) = own.endpoints.get_mut(&id).filter(|endpoint| !has_id(endpoint, &engine_id)) {
-            *endpoint = endpoint.clone().rebound(engine_id);
-            unknown.insert(id);
-        }
-    }
-    own.reindex();
-    (ViewState::Own(Box::new(own)), unknown)
+    let copy = copy.get_or_insert_with(|| {
+        let changed =
+            rebound.iter().map(|(id, engine_id)| state.endpoints[id].clone().rebound(engine_id.clone()).into());
+        let mut own = state.clone();
+        own.observe(state.applied_index, state.clock, changed.collect(), Vec::new());
+        StateCopy { rebound, state: Arc::new(own) }
+    });
+    (ViewState::Own(copy.state.clone()), unknown)
 }
 
 /// Returns whether the cluster knows this engine id for the endpoint.
@@ -386,7 +403,7 @@ mod tests {
         let mut state = State::default();
         state.endpoints.extend(endpoints.iter().map(|endpoint| (endpoint.id, endpoint.clone())));
         View {
-            state: ViewState::Own(Box::new(state)),
+            state: ViewState::Own(Arc::new(state)),
             rebound: rebound.iter().copied().collect(),
             ending: BTreeMap::new(),
             given_up: Arc::default(),
