@@ -56,7 +56,6 @@ pub(super) fn gather(
     let gateway = links.values().find(|l| l.name == names.gateway);
     let gateway_taken = gateway.is_some_and(|l| !l.is_bridge_of(names.group()));
     let gateway = gateway.filter(|_| !gateway_taken).map(|l| l.index);
-
     let mut facts = HostFacts {
         forwarding4: sysctl::forwarding4()?,
         forwarding6: sysctl::forwarding6()?,
