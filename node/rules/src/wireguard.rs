@@ -13,8 +13,6 @@ use pontoon_model::object::{Cluster, Node};
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
-/// Interval of keepalive packets, in seconds, as recommended by wg(8). The packets keep NAT mappings open. A new peer
-
 /// Lifetime of a session: `REJECT_AFTER_TIME` (WireGuard paper, section 6.1).
 const SESSION_LIFE: Duration = Duration::from_secs(180);
 

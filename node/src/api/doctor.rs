@@ -1,4 +1,4 @@
-//! Checks for `pontoon doctor`: examines the host, the engine and the other nodes in parallel. `plan::doctor`
+//! Checks for `pontoon doctor`: examines the host, the engine and the other nodes in parallel. `pontoon_rules::doctor`
 //! interprets the results.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,7 +9,7 @@
 //! - `revive`: containers that could not start without a majority
 //! - `leave`: cleanup in the engine when the node leaves its cluster
 //! - `look`: checks of the engine and of the plugin socket for `pontoon doctor`
-//! - `sync`: loop that keeps the engine in sync with the cluster; `plan::engine` decides
+//! - `sync`: loop that keeps the engine in sync with the cluster; `pontoon_rules::engine` decides
 //!
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
 //! responds.

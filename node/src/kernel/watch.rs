@@ -120,7 +120,10 @@ async fn listen(
             (Err(_), Origin::Rules(mark)) => report(mark),
             (Err(_), Origin::Sandboxes) => report(Mark::Everything),
             // The topology is outdated.
-            (Err(_), Origin::Host | Origin::Overlay) => return Ok(tokio::time::sleep(BURST_DELAY).await),
+            (Err(_), Origin::Host | Origin::Overlay) => {
+                tokio::time::sleep(BURST_DELAY).await;
+                return Ok(());
+            }
         }
         // A container can send events without end.
         tokio::task::coop::consume_budget().await;

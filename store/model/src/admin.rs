@@ -83,7 +83,7 @@ impl Kind for Admin {
     }
 }
 
-/// Arguments of [`Command::CreateAdmin`].
+/// Arguments of [`crate::command::Command::CreateAdmin`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateAdmin {
     /// Name.
@@ -158,7 +158,7 @@ impl Action for CreateAdmin {
 
 field!(AdminId as v1::RemoveAdmin, Infallible, |id| v1::RemoveAdmin { id: id.0 }, |wire| Ok(Self(wire.id)));
 
-/// [`Command::RemoveAdmin`].
+/// [`crate::command::Command::RemoveAdmin`].
 impl Action for AdminId {
     fn feature_level(&self) -> u32 {
         MOVES

@@ -176,7 +176,8 @@ commands! {
     NameNetwork { network: NetworkId, name: String, labels: Labels, written: Option<EngineSpec> },
     /// Releases an address that was held for an engine.
     ReleaseAddress { network: NetworkId, address: IpAddr, epoch: Epoch },
-    /// Marks an endpoint as stopped. The endpoint and its leases stay until the node removes the endpoint. Another epoch is rejected.
+    /// Marks an endpoint as stopped. The endpoint and its leases stay until the node removes the endpoint. Another
+    /// epoch is rejected.
     StopEndpoint { endpoint: EndpointId, epoch: Epoch },
     /// Creates a spare: an endpoint for one of the next containers of a node's engine.
     CreateSpare { network: NetworkId, node: NodeId },

@@ -1,4 +1,4 @@
-//! Kinds of replicated objects. [`State`] has a table for each kind, and `state.rs` has the list of the kinds. The keys,
+//! Kinds of replicated objects. `State` has a table for each kind, and `state.rs` has the list of the kinds. The keys,
 //! the snapshot, the hash and the watch all follow from that list.
 
 use std::collections::BTreeSet;
@@ -41,10 +41,10 @@ pub(crate) struct Interest<'a> {
 /// - `Admin` is the model's type, which implements [`Kind`]. The message, its `ObjectKind` and its case of `Object`
 ///   have the same name.
 /// - `id` is a field of the key, named as in the message `ObjectKey`.
-/// - `admins` is the table, in [`State`] and in the message `Snapshot`.
+/// - `admins` is the table, in `State` and in the message `Snapshot`.
 /// - The tag is the first byte of the key on disk, and never changes.
 ///
-/// A table of [`State`], a field of `Snapshot` or a case of the watch without an entry is a compile error.
+/// A table of `State`, a field of `Snapshot` or a case of the watch without an entry is a compile error.
 macro_rules! kinds {
     ($($kind:ident($($part:ident: $type:ty),+) in $table:ident, tag $tag:literal;)*) => {
         /// Key of an object of the state.

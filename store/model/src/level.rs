@@ -19,7 +19,7 @@ pub const TOKENS: u32 = 5;
 /// Lowest feature level with node replacement, address changes, admins and the audit log.
 pub const MOVES: u32 = 6;
 
-/// Lowest feature level that allows the names and labels of engines, and that stores [`Written`] for a network. From
+/// Lowest feature level that allows the names and labels of engines, and that stores their specs. From
 /// this level on, a released address can be reused some seconds after every ready node has applied the release.
 pub const AS_WRITTEN: u32 = 7;
 
@@ -47,10 +47,10 @@ pub const IPV6_ONLY: u32 = 11;
 pub const SPARES: u32 = 12;
 
 /// Lowest feature level at which two answers lack the labels and lists of their object: the kept answer to a removal,
-/// and the answer to [`Command::LabelNode`].
+/// and the answer to [`crate::command::Command::LabelNode`].
 pub const SHORT_ANSWERS: u32 = 12;
 
-/// Lowest feature level with changes of the pools, with subnets by size, and with [`Route::is_advisory`].
+/// Lowest feature level with changes of the pools, with subnets by size, and with [`crate::object::HostRoute::is_advisory`].
 pub const SITES: u32 = 13;
 
 /// Lowest feature level at which the name of an admin may be a mail address, or have letters outside ASCII.

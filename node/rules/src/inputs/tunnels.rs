@@ -10,6 +10,7 @@ use crate::desired::Desired;
 use crate::object::{Address, Object, Place};
 use crate::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name, own, peers};
 
+/// Interval of keepalive packets, in seconds, as recommended by wg(8). The packets keep NAT mappings open. A new peer
 /// with a keepalive also begins its handshake at once, before a container needs the tunnel.
 const KEEPALIVE: u16 = 25;
 /// MTU of a device without networks: the kernel's default.

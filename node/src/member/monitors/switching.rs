@@ -1,4 +1,4 @@
-//! Reports this node's tunnel keys, and confirms the steps of switches. `plan::switching` makes the decisions.
+//! Reports this node's tunnel keys, and confirms the steps of switches. `pontoon_rules::switching` makes the decisions.
 
 use std::sync::Arc;
 use std::time::Duration;

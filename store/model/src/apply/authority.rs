@@ -9,7 +9,7 @@ use crate::level::{MOVES, TOKENS};
 use crate::object::{Cluster, Node, NodeCertificate, NodeState};
 use crate::rejection::{Reason, Rejection};
 
-/// Arguments of [`Command::RotateAuthority`].
+/// Arguments of [`crate::command::Command::RotateAuthority`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RotateAuthority {
     /// Certificate of the new authority (X.509, DER).

@@ -68,7 +68,7 @@ impl Action for FoundCluster {
     }
 }
 
-/// Arguments of [`Command::ConfigureCluster`]. `None` keeps a setting.
+/// Arguments of [`crate::command::Command::ConfigureCluster`]. `None` keeps a setting.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct ConfigureCluster {
     /// Maximum number of voters: 1, 3 or 5. 0: depends on the number of nodes.
@@ -135,7 +135,7 @@ impl Action for ConfigureCluster {
     }
 }
 
-/// Arguments of [`Command::ConfigurePools`].
+/// Arguments of [`crate::command::Command::ConfigurePools`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConfigurePools {
     /// Pools to add. A pool replaces the pool with the same range.

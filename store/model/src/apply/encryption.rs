@@ -42,7 +42,7 @@ pub(super) fn check_admission(admit: &AdmitNode, cluster: &Cluster) -> Result<()
     Err(Rejection::new(Reason::NoTunnel, message, NO_TUNNEL_HINT))
 }
 
-/// Arguments of [`Command::ReportTunnel`].
+/// Arguments of [`crate::command::Command::ReportTunnel`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReportTunnel {
     /// Node.
@@ -84,7 +84,7 @@ impl Action for ReportTunnel {
     }
 }
 
-/// Arguments of [`Command::ConfirmStep`].
+/// Arguments of [`crate::command::Command::ConfirmStep`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConfirmStep {
     /// Node.
@@ -115,7 +115,7 @@ impl Action for ConfirmStep {
     }
 }
 
-/// Arguments of [`Command::RotateKeys`].
+/// Arguments of [`crate::command::Command::RotateKeys`].
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct RotateKeys {
     /// Nodes that need a new key.

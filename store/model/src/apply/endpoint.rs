@@ -27,7 +27,7 @@ const MAX_NETNS: usize = 4096;
 /// Maximum length of a sandbox key, in bytes.
 const MAX_SANDBOX_KEY: usize = 256;
 
-/// Arguments of [`Command::CreateEndpoint`].
+/// Arguments of [`crate::command::Command::CreateEndpoint`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateEndpoint {
     /// Network.
@@ -49,7 +49,7 @@ pub struct CreateEndpoint {
     /// Name of the interface. `None`: the first ethN that is free in the sandbox.
     pub ifname: Option<String>,
     /// The engine's id of the endpoint. `None` for `pontoon attach`. An engine's endpoint may use the addresses that
-    /// [`Command::HoldAddress`] holds for the node.
+    /// [`crate::command::Command::HoldAddress`] holds for the node.
     pub engine_id: Option<String>,
 }
 

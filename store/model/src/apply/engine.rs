@@ -37,7 +37,7 @@ impl Endpoint {
 /// Maximum length of a published port, in bytes: two addresses and ports, and a protocol.
 const MAX_PORT: usize = 128;
 
-/// Arguments of [`Command::ClaimSubnet`].
+/// Arguments of [`crate::command::Command::ClaimSubnet`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClaimSubnet {
     /// Node.
@@ -126,7 +126,7 @@ impl Action for NameNetwork {
     }
 }
 
-/// [`Command::ReportEngineNetwork`].
+/// [`crate::command::Command::ReportEngineNetwork`].
 impl Action for EngineNetwork {
     fn feature_level(&self) -> u32 {
         ENGINES
@@ -168,7 +168,7 @@ impl Action for EngineNetwork {
     }
 }
 
-/// Arguments of [`Command::HoldAddress`].
+/// Arguments of [`crate::command::Command::HoldAddress`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoldAddress {
     /// Network.
@@ -254,7 +254,7 @@ impl Action for ReleaseAddress {
     }
 }
 
-/// Arguments of [`Command::PlaceEndpoint`]. Also updates the names of a container.
+/// Arguments of [`crate::command::Command::PlaceEndpoint`]. Also updates the names of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlaceEndpoint {
     /// Endpoint.

@@ -63,7 +63,7 @@ fn overlay_mtu(underlay: u32, overhead: u32) -> u32 {
     underlay.min(MAX_UNDERLAY_MTU).saturating_sub(overhead)
 }
 
-/// Arguments of [`Command::ReportPaths`].
+/// Arguments of [`crate::command::Command::ReportPaths`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportPaths {
     /// Node that has probed the paths.

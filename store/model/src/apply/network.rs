@@ -37,7 +37,7 @@ impl Network {
     }
 }
 
-/// Arguments of [`Command::CreateNetwork`]. Unset or empty fields are chosen automatically.
+/// Arguments of [`crate::command::Command::CreateNetwork`]. Unset or empty fields are chosen automatically.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CreateNetwork {
     /// Name.
@@ -61,7 +61,7 @@ pub struct CreateNetwork {
     /// True to allow a subnet that overlaps a route of a ready node.
     pub force: bool,
     /// Engine that creates the network, and the engine's id of the network. The real name follows with
-    /// [`Command::NameNetwork`]. The network may use subnets that the node has claimed.
+    /// [`crate::command::Command::NameNetwork`]. The network may use subnets that the node has claimed.
     pub engine: Option<EngineRef>,
     /// True for an encrypted network. `None`: the cluster's rule decides.
     pub encrypted: Option<bool>,
@@ -179,7 +179,7 @@ impl Action for CreateNetwork {
     }
 }
 
-/// Arguments of [`Command::ConfigureNetwork`]. `None` keeps a setting.
+/// Arguments of [`crate::command::Command::ConfigureNetwork`]. `None` keeps a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigureNetwork {
     /// Network.

@@ -80,7 +80,7 @@ impl State {
     }
 }
 
-/// Arguments of [`Command::AdmitNode`].
+/// Arguments of [`crate::command::Command::AdmitNode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmitNode {
     /// Name.
@@ -173,7 +173,7 @@ impl Action for AdmitNode {
     }
 }
 
-/// Arguments of [`Command::ReportNode`].
+/// Arguments of [`crate::command::Command::ReportNode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportNode {
     /// Node.
@@ -403,7 +403,7 @@ impl Action for RemoveNode {
     }
 }
 
-/// Arguments of [`Command::MoveNode`].
+/// Arguments of [`crate::command::Command::MoveNode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MoveNode {
     /// Node.

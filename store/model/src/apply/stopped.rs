@@ -41,7 +41,7 @@ impl Action for StopEndpoint {
     }
 }
 
-/// Arguments of [`Command::RebindEndpoint`].
+/// Arguments of [`crate::command::Command::RebindEndpoint`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RebindEndpoint {
     /// Endpoint.

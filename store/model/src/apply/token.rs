@@ -24,7 +24,7 @@ const KEEP: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Hint for a rejected token.
 const NEW_TOKEN_HINT: &str = "make a new one with `pontoon token create` on a node of the cluster";
 
-/// Arguments of [`Command::CreateToken`].
+/// Arguments of [`crate::command::Command::CreateToken`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateToken {
     /// SHA-256 of the secret.

@@ -1,6 +1,6 @@
 //! Random logs over a few names and addresses, so that the commands conflict with each other.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -501,7 +501,7 @@ fn random_logs_reach_every_kind_of_object() {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let mut reasons = std::collections::BTreeSet::new();
-    let (mut accepted, mut refused, mut replaced) = (HashMap::new(), 0, 0);
+    let (mut accepted, mut refused, mut replaced) = (BTreeMap::new(), 0, 0);
     for _ in 0..40 {
         let dice = vec(dice(), 119).new_tree(&mut runner).expect("dice").current();
         let (log, _) = run(&dice, &mut Disk::default()).expect("invariants hold");
@@ -511,7 +511,7 @@ fn random_logs_reach_every_kind_of_object() {
                 Ok(_) if matches!(&entry.command, Command::AdmitNode(admit) if !admit.replaces.is_empty()) => {
                     replaced += 1
                 }
-                Ok(_) => *accepted.entry(std::mem::discriminant(&entry.command)).or_insert(0) += 1,
+                Ok(_) => *accepted.entry(format!("{:?}", std::mem::discriminant(&entry.command))).or_insert(0) += 1,
                 Err(rejection) => {
                     refused += 1;
                     reasons.insert(rejection.reason);
