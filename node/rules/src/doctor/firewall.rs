@@ -3,9 +3,9 @@
 
 use pontoon_model::object::Family;
 
-/// Start of the command in [`open_port`].
+/// Start of the command in `open_port`.
 const IPTABLES: &str = "iptables -I INPUT -p ";
-/// End of the command in [`open_port`].
+/// End of the command in `open_port`.
 const ACCEPT: &str = " -j ACCEPT";
 
 /// Returns the command of iptables that opens a port. [`HostFirewall::translate`] adapts the command.
@@ -28,7 +28,7 @@ pub enum HostFirewall {
 }
 
 impl HostFirewall {
-    /// Returns whether a text has a command from [`open_port`].
+    /// Returns whether a text has a command from `open_port`.
     pub fn is_needed_for(text: &str) -> bool {
         text.contains(IPTABLES)
     }
@@ -51,7 +51,7 @@ impl HostFirewall {
         }
     }
 
-    /// Replaces the command from [`open_port`] in a text. `family`: the family of the packets between the hosts.
+    /// Replaces the command from `open_port` in a text. `family`: the family of the packets between the hosts.
     pub fn translate(&self, text: &str, family: Family) -> String {
         let Some((before, rest)) = text.split_once(IPTABLES) else { return text.to_owned() };
         let Some((rule, after)) = rest.split_once(ACCEPT) else { return text.to_owned() };
