@@ -8,7 +8,7 @@ use pontoon_rules::engine::SeenContainer;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::engine::{Engine, EngineError};
+use super::engine::{CheckScope, Engine, EngineError};
 use super::listed::Inspection;
 use super::observer::Observer;
 use super::plugin::UNANSWERED;
@@ -46,6 +46,8 @@ pub(super) async fn run(
     loop {
         seen_ends = sync.facts.silence.ended_after(seen_ends).await;
         sleep(RECORDING_TIME).await;
+        // The engine sends no event when a stopped container gets a network.
+        observer.look(CheckScope::Containers).await?;
         let observed = observer.looks().borrow().observed.clone();
         let is_ours = |name: &str| observed.seen.networks.iter().any(|net| net.ours && net.name == name);
         let stopped = observed.seen.containers.iter().filter(|container| container.stopped);
