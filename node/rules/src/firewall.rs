@@ -77,7 +77,7 @@ impl Firewall {
         format!(
             "
     counter {strangers} {{ }}{clear}
-    chain vxlan {{
+    chain vxlan_in {{
         ip saddr . iif @verified4 {USUAL_VNI} @vnis notrack accept
         ip6 saddr . iif @verified6 {USUAL_VNI} @vnis notrack accept
         iifname @inside drop
@@ -92,7 +92,7 @@ impl Firewall {
     }}
     chain vtep {{
         type filter hook prerouting priority -300; policy accept;
-        udp dport {vxlan_port} goto vxlan
+        udp dport {vxlan_port} goto vxlan_in
         iifname @inside tcp dport {peer_port} fib daddr type local drop
         iifname @inside ip daddr . tcp dport @peers4 drop
         iifname @inside ip6 daddr . tcp dport @peers6 drop

@@ -147,7 +147,9 @@ async fn a_failed_step_is_reported_for_its_endpoint_and_retried() {
     bench.kernel.lock().refuse = None;
     bench.wait(|s| s.failures.is_empty() && s.passes > 1).await;
     assert_eq!(bench.status().drift.values().sum::<u64>(), 0, "a late success is no repair");
-    let shown = bench.tasks.reports().remove(0);
+    // A further pass may be running.
+    let mut reports = std::iter::repeat_with(|| bench.tasks.reports().remove(0));
+    let shown = reports.find(|shown| shown.state != TaskState::Running).unwrap();
     assert_eq!((shown.state, shown.last_error), (TaskState::Idle, None));
 }
 
