@@ -5,7 +5,7 @@ use std::error::Error;
 use prost::Message;
 
 /// Fields with enumerations, and their types. `-o json` prints names instead of numbers.
-const ENUM_FIELDS: [(&str, &str); 25] = [
+const ENUM_FIELDS: [(&str, &str); 26] = [
     ("pontoon.v1.Cluster.underlay", "AddressFamily"),
     ("pontoon.v1.Cluster.encryption", "Encryption"),
     ("pontoon.v1.Switch.step", "SwitchStep"),
@@ -29,6 +29,7 @@ const ENUM_FIELDS: [(&str, &str); 25] = [
     ("pontoon.v1.CreateToken.role", "TokenRole"),
     ("pontoon.v1.CreateTokenRequest.role", "TokenRole"),
     ("pontoon.v1.Admin.role", "Role"),
+    ("pontoon.v1.BackendView.state", "BackendState"),
     ("pontoon.v1.CreateAdmin.role", "Role"),
     ("pontoon.v1.CreateAdminRequest.role", "Role"),
 ];

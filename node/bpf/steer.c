@@ -33,7 +33,7 @@ struct address {
 };
 
 enum { UDP, TCP, SINK };
-enum { FENCED, ADMITTED };
+enum { FENCED, ADMITTED, REFUSED };
 
 // The daemon's sockets in this namespace, and a socket that nobody reads. The kernel removes a closed socket.
 struct map SOCKETS SEC("maps") = {BPF_MAP_TYPE_SOCKMAP, sizeof(__u32), sizeof(__u32), 3, 0};
@@ -44,7 +44,8 @@ struct map PORTS SEC("maps") = {BPF_MAP_TYPE_ARRAY, sizeof(__u32), sizeof(__u32)
 // Time of CLOCK_MONOTONIC, in nanoseconds, from which the program does nothing. A working daemon postpones the time.
 struct map DEADLINE SEC("maps") = {BPF_MAP_TYPE_ARRAY, sizeof(__u32), sizeof(__u64), 1, 0};
 
-// The container's fenced addresses, and the addresses that may connect to them. An empty trie takes no memory.
+// The container's fenced addresses, their subnets, and the addresses in these subnets that may connect.
+// An empty trie takes no memory.
 struct map FENCE SEC("maps") = {BPF_MAP_TYPE_LPM_TRIE, sizeof(struct address), sizeof(__u32), 65536, BPF_F_NO_PREALLOC};
 
 INLINE int is_late(void) {
@@ -75,7 +76,10 @@ INLINE int is_fenced(struct bpf_sk_lookup *ctx) {
         }
     }
     __u32 *kind = map_lookup(&FENCE, &local);
-    return kind && *kind == FENCED && !map_lookup(&FENCE, &remote);
+    if (!kind || *kind != FENCED)
+        return 0;
+    kind = map_lookup(&FENCE, &remote);
+    return kind && *kind == REFUSED;
 }
 
 SEC("sk_lookup") int steer(struct bpf_sk_lookup *ctx) {

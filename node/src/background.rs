@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_rules::observed::HostFacts;
+use pontoon_rules::services::ServiceFacts;
 use pontoon_rules::switching::may_have_missed_a_switch;
 use pontoon_store::Store;
 use pontoon_store::model::id::{EndpointId, NodeId};
@@ -25,7 +26,7 @@ use crate::member::monitors::{clock, hosts, path_mtu, probe, report};
 use crate::member::{Background, CarriedState, Member};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
-use crate::{dns, docker};
+use crate::{dns, docker, services};
 
 /// Maximum time that the reconcile loop waits before the first pass, until the whole log is applied. An election takes
 /// up to a second.
@@ -49,6 +50,10 @@ impl StateSource for Source {
 
     fn unaffected_until(&self, index: LogIndex) -> Option<LogIndex> {
         self.store.unaffected_until(self.node, index)
+    }
+
+    fn service_facts(&self) -> Arc<ServiceFacts> {
+        self.own.services.facts()
     }
 
     fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
@@ -116,6 +121,7 @@ pub(crate) fn start(
         ),
         tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
         tokio::spawn(hosts::run(member.clone())),
+        tokio::spawn(services::run(member.clone(), daemon.names.clone(), in_kernel.clone(), tasks.task("services"))),
     ];
     if let Some(docker) = &daemon.config.docker {
         others.push(tokio::spawn(dns::run(member.clone(), daemon.names.clone(), tasks.task("names"))));

@@ -35,6 +35,7 @@ pub mod member;
 mod periodic;
 pub mod reconcile;
 pub mod serve;
+mod services;
 mod systemd;
 
 use std::path::Path;

@@ -18,9 +18,11 @@ use nix::sys::socket::{SockType, getsockopt, setsockopt};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
 use pontoon_proto::v1::admin_service_server::AdminServiceServer;
+use pontoon_proto::v1::balancer_service_server::BalancerServiceServer;
 use pontoon_proto::v1::cluster_service_server::ClusterServiceServer;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisServiceServer;
 use pontoon_proto::v1::endpoint_service_server::EndpointServiceServer;
+use pontoon_proto::v1::exposure_service_server::ExposureServiceServer;
 use pontoon_proto::v1::name_service_server::NameServiceServer;
 use pontoon_proto::v1::network_service_server::NetworkServiceServer;
 use pontoon_proto::v1::node_service_server::NodeServiceServer;
@@ -42,10 +44,12 @@ use crate::api::admin::Admins;
 use crate::api::cluster::Cluster;
 use crate::api::doctor::Diagnosis;
 use crate::api::endpoint::Endpoints;
+use crate::api::exposure::Exposures;
 use crate::api::health::HealthChecks;
 use crate::api::name::NameQueries;
 use crate::api::network::Networks;
 use crate::api::node::Nodes;
+use crate::api::service::Services;
 use crate::api::token::Tokens;
 use crate::api::warnings;
 use crate::api::watch::Watch;
@@ -339,6 +343,8 @@ pub async fn serve_admin(
         .add_service(NodeServiceServer::new(Nodes(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(NetworkServiceServer::new(Networks(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(EndpointServiceServer::new(Endpoints(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
+        .add_service(BalancerServiceServer::new(Services(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
+        .add_service(ExposureServiceServer::new(Exposures(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(NameServiceServer::new(NameQueries(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(WatchServiceServer::new(Watch(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(DiagnosisServiceServer::new(Diagnosis(daemon)).max_decoding_message_size(MAX_ADMIN_REQUEST));

@@ -37,6 +37,7 @@ short_names! {
     Role "ROLE_",
     EndpointState "ENDPOINT_STATE_",
     LeaseState "LEASE_STATE_",
+    BackendState "BACKEND_STATE_",
     TaskState "TASK_STATE_",
     Standing "STANDING_",
     Outage "OUTAGE_",

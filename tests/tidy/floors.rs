@@ -21,6 +21,7 @@ const HOUSES: [(&str, &[&str]); 2] = [
             "docker",
             "daemon",
             "engine",
+            "services",
             "dns",
             "member",
             "reconcile",

@@ -22,6 +22,7 @@ impl fmt::Display for Place {
         match self {
             Self::Host => f.write_str("on the host"),
             Self::Overlay => f.write_str("in our namespace"),
+            Self::Sandbox(sandbox) if sandbox.is_host() => Self::Host.fmt(f),
             Self::Sandbox(sandbox) => write!(f, "in {}", sandbox.netns),
         }
     }
@@ -33,6 +34,13 @@ impl fmt::Display for Object {
             Self::Namespace(object) => object.fmt(f),
             Self::Firewall(object) => object.fmt(f),
             Self::DockerUser(object) => object.fmt(f),
+            Self::DockerForward(DockerUser { gateway, complete }) => {
+                write!(f, "rules for {gateway} in FORWARD{}", if *complete { "" } else { " (incomplete)" })
+            }
+            Self::ReturnPath(object) => object.fmt(f),
+            Self::Table(table) if table.place != Place::Overlay => {
+                write!(f, "{} {table} {}", table.family, table.place)
+            }
             Self::Guard(object) => object.fmt(f),
             Self::Table(object) => object.fmt(f),
             Self::Bridge(object) => object.fmt(f),

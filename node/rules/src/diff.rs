@@ -261,6 +261,8 @@ impl Gone {
             }
             Object::Firewall(_)
             | Object::DockerUser(_)
+            | Object::DockerForward(_)
+            | Object::ReturnPath(_)
             | Object::Guard(_)
             | Object::Table(_)
             | Object::Forwarding(_)
@@ -326,6 +328,8 @@ impl Gone {
             Object::Namespace(_)
             | Object::WireGuard(_)
             | Object::Firewall(_)
+            | Object::DockerForward(_)
+            | Object::ReturnPath(_)
             | Object::DockerUser(_)
             | Object::Accelerator(_)
             | Object::Shortcut(_) => false,

@@ -13,11 +13,23 @@ use pontoon_model::object::{Endpoint, Family, Network, NodeState};
 use pontoon_model::owner::Owner;
 use pontoon_model::service::{Health, Protocol};
 use pontoon_model::state::State;
+use pontoon_model::virtual_service::VirtualService;
 
 use super::engine::Links;
+use super::services::{Candidates, ServiceFacts};
 pub use fence::{Fence, Fences};
 use local::Rank;
 pub use local::{Inspected, LocalNames, NetworkKind, Observation};
+
+/// Port at which an exposed host answers its own queries. A rule leads port 53 there, so that another server can still
+/// bind port 53 on all addresses.
+pub const HOST_PORT: u16 = 7353;
+
+/// Returns the domain in which an exposed host finds the names of a network.
+pub fn domain(network: &Network) -> String {
+    let plain = |c: char| if c.is_ascii_alphanumeric() || "._".contains(c) { c.to_ascii_lowercase() } else { '-' };
+    format!("{}.pontoon.internal", network.name.chars().map(plain).collect::<String>())
+}
 
 /// Minimum length of a container id that serves as a name, in digits. Engines show ids with this length.
 const SHORTEST_ID: usize = 12;
@@ -80,6 +92,8 @@ static NO_LINKS: Links = Links::new();
 enum Source<'a> {
     /// The cluster has the network.
     Cluster(NetworkId),
+    /// The name belongs to a service. True: the name is `tasks.NAME`.
+    Service(&'a VirtualService, bool),
     /// Only the engine has the network, with these names and address families.
     Engine(&'a BTreeSet<String>, &'a [Family]),
 }
@@ -103,6 +117,8 @@ pub struct Directory<'a> {
     /// Endpoints of this node that have ended, although the state may not say so yet.
     ended: &'a BTreeSet<EndpointId>,
     own: Option<OwnFacts<'a>>,
+    /// `None`: the directory has no services.
+    services: Option<&'a ServiceFacts>,
 }
 
 impl<'a> Directory<'a> {
@@ -125,12 +141,38 @@ impl<'a> Directory<'a> {
             source: Source::Cluster(network.id),
             links: &NO_LINKS,
         };
-        Self { state, scopes: networks.iter().map(scope).collect(), networks, ended, own: None }
+        Self { state, scopes: networks.iter().map(scope).collect(), networks, ended, own: None, services: None }
     }
 
     /// Takes this node's containers from its engine, and leaves out the replicas on dead hosts.
     pub fn with(self, own: OwnFacts<'a>) -> Self {
         Self { own: Some(own), ..self }
+    }
+
+    /// Adds the names of services, which hide equal names of containers.
+    pub fn with_services(self, facts: &'a ServiceFacts) -> Self {
+        Self { services: Some(facts).filter(|_| !self.state.services.is_empty()), ..self }
+    }
+
+    /// Returns the service with a name, and true if the name is `tasks.NAME`. [`Self::called`] has its ready backends.
+    pub fn service(&self, name: &str) -> Option<(&'a VirtualService, bool)> {
+        match self.services.and_then(|_| self.search(name))? {
+            (Source::Service(service, tasks), _) => Some((service, tasks)),
+            _ => None,
+        }
+    }
+
+    /// Returns the service at an address.
+    pub fn service_at(&self, address: IpAddr) -> Option<&'a VirtualService> {
+        let mut all = self.networks.iter().flat_map(|network| self.state.services_of(network.id));
+        all.find(|service| service.addresses.contains(&address))
+    }
+
+    fn service_on(&self, scope: &Scope<'a>, name: &str) -> Option<(Source<'a>, Vec<&'a Endpoint>)> {
+        let (Source::Cluster(network), Some(_)) = (scope.source, self.services) else { return None };
+        let of_tasks = name.strip_prefix("tasks.");
+        let service = self.state.service_named(network, of_tasks.unwrap_or(name))?;
+        Some((Source::Service(service, of_tasks.is_some()), Vec::new()))
     }
 
     /// Adds the order, the links and the other networks of the container in the namespace at `netns`. Call
@@ -140,7 +182,7 @@ impl<'a> Directory<'a> {
         // The container may have left a network since the engine was observed.
         let is_on = |scope: &Scope<'_>| match scope.source {
             Source::Cluster(id) => self.networks.iter().any(|network| network.id == id),
-            Source::Engine(..) => true,
+            Source::Engine(..) | Source::Service(..) => true,
         };
         self.scopes = scopes.filter(is_on).collect();
         self
@@ -172,7 +214,13 @@ impl<'a> Directory<'a> {
     /// network belongs to another driver: Docker's resolver then has the answer. For the names, see
     /// [`Directory::ever_called`].
     pub fn called(&self, name: &str) -> Vec<&'a Endpoint> {
-        self.search(name).map(|(_, found)| found).unwrap_or_default()
+        match (self.search(name), self.services) {
+            (Some((Source::Service(service, _), _)), Some(facts)) => {
+                let backends = Candidates::of(self.state, service.network, facts, self.ended).backends(service);
+                backends.iter().filter(|backend| backend.is_ready()).map(|backend| backend.endpoint).collect()
+            }
+            (found, _) => found.map(|(_, found)| found).unwrap_or_default(),
+        }
     }
 
     /// Returns whether the first network with this name belongs to another driver, and lacks an address family. Docker's
@@ -195,7 +243,8 @@ impl<'a> Directory<'a> {
             let target = scope.links.get(name)?;
             Some((scope.source, self.linked(self.on(scope, target)?, target)))
         };
-        let named = |scope: &Scope<'a>| Some((scope.source, self.on(scope, name)?));
+        let named =
+            |scope: &Scope<'a>| self.service_on(scope, name).or_else(|| Some((scope.source, self.on(scope, name)?)));
         scopes().find_map(linked).or_else(|| scopes().filter(|scope| !scope.links.contains_key(name)).find_map(named))
     }
 
@@ -203,6 +252,7 @@ impl<'a> Directory<'a> {
     fn on(&self, scope: &Scope<'a>, name: &str) -> Option<Vec<&'a Endpoint>> {
         let network = match scope.source {
             Source::Cluster(network) => network,
+            Source::Service(service, _) => service.network,
             Source::Engine(names, _) => return names.contains(name).then(Vec::new),
         };
         let known = named(self.state, network, name).filter(|endpoint| self.runs(endpoint));
@@ -279,8 +329,11 @@ impl<'a> Directory<'a> {
         })
     }
 
-    /// Returns the name of the running container at an address, as `NAME.NETWORK`.
+    /// Returns the name of the running container or the service at an address, as `NAME.NETWORK`.
     pub fn name_at(&self, address: IpAddr) -> Option<String> {
+        if let Some(service) = self.service_at(address) {
+            return Some(self.state.full_name(service));
+        }
         let (endpoint, network) = self.holder(address).filter(|(endpoint, _)| endpoint.is_named())?;
         Some(format!("{}.{}", endpoint.name, network.name))
     }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use pontoon_model::id::{EndpointId, Mac, NodeId};
 use pontoon_model::object::{Endpoint, Node, Placement};
+use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 
 use super::observed::{Forwarding6, HostFacts};
@@ -89,7 +90,7 @@ pub(super) fn lacking_ipv6<'a>(state: &'a State, me: NodeId, facts: &HostFacts) 
     let attached = state.endpoints_of_node(me).filter(|endpoint| endpoint.egress.is_some());
     let mut served: BTreeSet<&String> = attached.filter_map(|endpoint| Some(&endpoint.sandbox()?.key)).collect();
     let lacks = |endpoint: &&'a Endpoint| {
-        endpoint.owner().gives_egress()
+        endpoint.owner() == Owner::Engine
             && endpoint.addresses.iter().any(IpAddr::is_ipv6)
             && state.networks.get(&endpoint.network).is_some_and(|network| !network.internal)
             && endpoint.sandbox().is_some_and(|sandbox| served.insert(&sandbox.key))

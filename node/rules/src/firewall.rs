@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use pontoon_model::object::Family;
 
+use crate::guard::HOST_PRIORITY;
 use crate::nft::{self, Set, Table, Type, Value};
 use crate::object::{DockerUser, Firewall, Place};
 
@@ -105,11 +106,13 @@ impl Firewall {
     /// to a broadcast address. Packets from our VXLAN devices have no socket of this namespace.
     fn outgoing(&self) -> String {
         let (port, clear) = (self.vxlan_port, clear("clear_out", "daddr"));
+        let of_link = format!("\n        meta priority {HOST_PRIORITY} meta priority set none notrack accept");
+        let of_link = if self.links.is_some() { &of_link } else { "" };
         format!(
             "{clear}
     chain from_process {{
         {VNI} @encrypted_vnis goto clear_out
-        {VNI} != @cluster_vnis return
+        {VNI} != @cluster_vnis return{of_link}
         drop
     }}
     chain vxlan_out {{
@@ -126,7 +129,7 @@ impl Firewall {
 
     /// Returns the chain for forwarded packets. NAT on this host would give a stranger's VXLAN packets the address of a
     /// member. Our rules in Docker's chain skip Docker's isolation of its bridges, so only published ports stay open.
-    /// Without egress, no rule makes the kernel track connections.
+    /// Without egress and host links, no rule makes the kernel track connections.
     fn forwarded(&self) -> String {
         let (port, gateway) = (self.vxlan_port, &self.gateway);
         let egress = format!(
@@ -136,17 +139,21 @@ impl Firewall {
         iifname "{gateway}" oifname @inside meta nfproto ipv6 drop
         iifname "{gateway}" accept
         oifname "{gateway}" ct state established,related accept
-        oifname "{gateway}" drop
-        meta nfproto ipv4 iifname @opened4 ct state invalid,new,untracked drop
-        meta nfproto ipv6 iifname @opened6 ct state invalid,new,untracked drop"#
+        oifname "{gateway}" drop"#
         );
         let egress = if self.egress.is_empty() { "" } else { &egress };
+        let accept = |links| format!("\n        iifname \"{links}\" accept\n        oifname \"{links}\" accept");
+        let links = self.links.as_ref().map(accept).unwrap_or_default();
+        let opened = "
+        meta nfproto ipv4 iifname @opened4 ct state invalid,new,untracked drop
+        meta nfproto ipv6 iifname @opened6 ct state invalid,new,untracked drop";
+        let opened = if egress.is_empty() && links.is_empty() { "" } else { opened };
         format!(
             "
     chain forward {{
         type filter hook forward priority 0; policy accept;
         udp dport {port} ip daddr @members4 ip saddr != @members4 {VNI} @cluster_vnis drop
-        udp dport {port} ip6 daddr @members6 ip6 saddr != @members6 {VNI} @cluster_vnis drop{egress}
+        udp dport {port} ip6 daddr @members6 ip6 saddr != @members6 {VNI} @cluster_vnis drop{egress}{links}{opened}
     }}"
         )
     }

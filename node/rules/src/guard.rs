@@ -19,6 +19,10 @@ pub(super) const CURE: &str = "install nftables 0.9.8 or later, use a kernel wit
 /// Kinds of forged frames, which the guard drops and counts.
 pub const FORGERY_KINDS: [&str; 6] = ["mac", "arp", "source", "neighbour", "router", "dhcp"];
 
+/// Priority of the frames from a host link. Their VXLAN packets still belong to the socket of a host's process, and the
+/// firewall would take the packets for forged. Only a privileged process can set such a priority.
+pub(crate) const HOST_PRIORITY: &str = "5054:1";
+
 /// Chain for the frames from each port.
 const DISPATCH: nft::Set = nft::Set::map("doors", &[Type::Ifname], Type::Verdict);
 /// VNI of each container's port.
@@ -77,6 +81,9 @@ pub fn table(with_targets: bool) -> Table {
         meta mark . arp saddr ip @leased4 counter name forged_arp drop
         meta mark . ip saddr @leased4 counter name forged_source drop
         iifname . ether saddr . ip6 saddr != @own6 meta mark . ip6 saddr @leased6 counter name forged_source drop{target_rules}
+    }}
+    chain from_host {{
+        meta priority set {HOST_PRIORITY} goto guarded
     }}
     chain wire {{
         udp dport {{ 68, 546 }} iifname != @routers counter name forged_dhcp drop
@@ -141,6 +148,11 @@ pub(crate) fn add_port(
         elements.insert(own.element([port(), Value::Mac(mac), Value::Address(address)]), None);
         elements.extend(address.is_ipv6().then(|| (OWN_TARGETS.element([port(), Value::Address(address)]), None)));
     }
+}
+
+/// Turns a port that [`add_port`] has added into the port of a host link.
+pub(crate) fn mark_host_port(elements: &mut Elements, port: &str) {
+    add_interface(elements, port, "from_host", false);
 }
 
 /// Adds the leased addresses of an endpoint on any host.

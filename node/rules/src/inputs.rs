@@ -1,12 +1,14 @@
 //! Derives the desired objects from the cluster's state.
 //!
-//! Each object belongs to one scope: the host, a network, or an endpoint. [`Inputs`] holds what the objects of each scope
-//! depend on. The inputs are cheap to derive and to compare, so a pass derives only the objects of changed scopes.
+//! Each object belongs to one scope: the host, a network, an endpoint, or a service. [`Inputs`] holds what the objects
+//! of each scope depend on. The inputs are cheap to derive and to compare, so a pass derives only the objects of changed
+//! scopes.
 
 mod endpoint;
 mod host;
 mod network;
 mod select;
+mod services;
 mod sweep;
 mod tunnels;
 
@@ -16,18 +18,20 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use pontoon_model::id::{EndpointId, Mac, NodeId, Vni};
 use pontoon_model::log_index::LogIndex;
-use pontoon_model::object::Network;
+use pontoon_model::object::{Network, Sandbox};
 use pontoon_model::state::State;
 
 use self::endpoint::EndpointInputs;
 use self::select::Selection;
 pub use self::select::{Difference, Plan};
+use self::services::ServiceInputs;
 pub use self::sweep::Sweep;
 use crate::desired::{Desired, KernelNames};
 use crate::local::local_networks;
 use crate::nft::Elements;
 use crate::object::{Address, Key, Object, OurNamespace, Place, SubnetRoute};
 use crate::observed::HostFacts;
+use crate::services::ServiceFacts;
 use crate::{egress, fast_path};
 
 /// Minimum MTU of an interface with IPv6 (IPV6_MIN_MTU).
@@ -82,14 +86,27 @@ pub struct Inputs {
     endpoints: BTreeMap<EndpointId, EndpointInputs>,
     /// Endpoints that lose their interfaces although the state still contains them.
     ending: BTreeSet<EndpointId>,
+    services: ServiceInputs,
 }
 
 impl Inputs {
     /// Derives the inputs of node `me`. A node that is missing in the state keeps only its empty namespace. A node that
     /// only votes has no objects.
     pub fn of(state: &State, me: NodeId, names: &KernelNames, facts: &HostFacts) -> Self {
+        Self::with_own_facts(state, me, names, (facts, &ServiceFacts::default()), &BTreeSet::new())
+    }
+
+    /// Derives the inputs like [`Self::of`], with facts that the state lacks. `ending`: endpoints that lose their
+    /// interfaces.
+    pub fn with_own_facts(
+        state: &State,
+        me: NodeId,
+        names: &KernelNames,
+        (facts, own): (&HostFacts, &ServiceFacts),
+        ending: &BTreeSet<EndpointId>,
+    ) -> Self {
         let host = Desired { index: state.applied_index, ..Desired::default() };
-        let mut inputs = Self { names: names.clone(), host, ..Self::default() };
+        let mut inputs = Self { names: names.clone(), host, ending: ending.clone(), ..Self::default() };
         if state.nodes.get(&me).is_some_and(|node| node.voter_only) {
             return inputs;
         }
@@ -102,6 +119,7 @@ impl Inputs {
         let mut part = host::objects(&site, &egress);
         inputs.networks = network::objects(&site);
         inputs.endpoints = endpoint::inputs(&site, egress, &mut part.notes);
+        inputs.services = ServiceInputs::of(&site, own, ending, &mut part);
         inputs.host.notes = inputs.networks.values().flat_map(|part| &part.notes).chain(&part.notes).cloned().collect();
         inputs.host.add(part);
         inputs
@@ -124,12 +142,17 @@ impl Inputs {
         offered.map(|endpoint| (endpoint.id, endpoint.mac))
     }
 
+    /// Returns the endpoints whose namespaces need service tables.
+    pub fn clients(&self) -> impl Iterator<Item = (EndpointId, &Sandbox)> {
+        self.services.clients.iter().flat_map(|(sandbox, client)| client.0.iter().map(move |of| (of.endpoint, sandbox)))
+    }
+
     /// Returns the endpoints that have a sandbox on this host.
     fn placed(&self) -> Vec<EndpointId> {
         self.endpoints.values().filter(|endpoint| endpoint.sandbox().is_some()).map(|endpoint| endpoint.id).collect()
     }
 
-    /// Derives the objects of the host and of the selected scopes. The result has no extent.
+    /// Derives the objects of the host and of the selected scopes. The extent has only the clients.
     fn objects(&self, selection: &Selection) -> Desired {
         let mut desired = self.host.clone();
         selection.networks.iter().filter_map(|vni| self.networks.get(vni)).for_each(|part| desired.add(part.clone()));
@@ -141,6 +164,7 @@ impl Inputs {
                 desired.sandboxes.entry(sandbox.clone()).or_default().push(endpoint.id);
             }
         }
+        self.services.add_objects(&mut desired, &selection.clients, &selection.services);
         desired.without_interfaces_of(&self.ending)
     }
 }

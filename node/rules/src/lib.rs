@@ -14,6 +14,7 @@
 //! - [`wireguard`]: tunnels of the encrypted networks
 //! - [`switching`]: tunnel keys of this node, and its confirmations in switches
 //! - [`guard`]: source addresses that each container may use
+//! - [`services`]: backends, published ports, and hosts on networks
 //! - [`engine`]: agreement between a container engine and the cluster
 //! - [`probe`]: network for probes between nodes
 //! - [`hosts`]: outages of other hosts, and the hosts to test
@@ -52,6 +53,7 @@ mod place;
 pub mod probe;
 pub mod refusals;
 pub mod scope;
+pub mod services;
 pub mod switching;
 #[cfg(test)]
 mod tests;

@@ -76,7 +76,8 @@ impl Memory {
     /// Returns the observation of the whole state, as for the reconcile loop.
     pub fn observed(&self, desired: &Desired) -> Observed {
         let state = |s: &Sandbox| self.absent.get(s).cloned().unwrap_or(SandboxState::Present);
-        let sandboxes = desired.sandboxes.keys().map(|s| (s.clone(), state(s))).collect();
+        let sandboxes =
+            desired.sandboxes.keys().chain(desired.extent.clients.keys()).map(|s| (s.clone(), state(s))).collect();
         Observed { objects: self.objects.clone(), sandboxes, disturbed: false }
     }
 
@@ -196,6 +197,7 @@ impl Memory {
             Object::Neighbour(n) => self.objects.contains_key(&Key::Vxlan(n.vni, n.transport)),
             Object::Station(s) => self.objects.contains_key(&Key::Veth(true, s.endpoint)),
             Object::Namespace(_) | Object::Firewall(_) | Object::DockerUser(_) | Object::Forwarding(_) => true,
+            Object::DockerForward(_) | Object::ReturnPath(_) => true,
         }
     }
 
@@ -229,7 +231,9 @@ impl Memory {
                 }
                 self.put(step, None, object)?;
             }
-            Step::Change { from: Object::Table(from), to: Object::Table(to) } if from.altered.is_none() => {
+            Step::Change { from: Object::Table(from), to: Object::Table(to) }
+                if from.altered.is_none() && from.rules == to.rules =>
+            {
                 let Some(Object::Table(table)) = self.objects.get_mut(&key) else {
                     return Err(format!("{step}: no table"));
                 };

@@ -12,7 +12,7 @@ use pontoon_model::id::Mac;
 use crate::place::Place;
 
 /// Family of a table: the packets that its chains see.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
     /// IPv4.
     Ip,
@@ -25,7 +25,7 @@ pub enum Family {
 }
 
 /// Type of a part of a key, or of a value in a map.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Type {
     /// [`Value::Ifname`].
     Ifname,
@@ -41,6 +41,8 @@ pub enum Type {
     Port,
     /// [`Value::Mark`].
     Mark,
+    /// [`Value::Slot`].
+    Slot,
     /// [`Value::Goto`].
     Verdict,
     /// [`Value::Word`].
@@ -60,6 +62,7 @@ impl Type {
             Self::Ipv6 => (Some("ipv6_addr"), "ip6 saddr"),
             Self::Port => (Some("inet_service"), "tcp dport"),
             Self::Mark => (Some("mark"), "meta mark"),
+            Self::Slot => (Some("classid"), "meta priority"),
             Self::Verdict => (Some("verdict"), "verdict"),
             // nft 0.9.8 cannot list a set that is declared with a raw payload. Any field of four bytes will do.
             Self::Word => (None, "tcp sequence"),
@@ -81,6 +84,8 @@ pub enum Value {
     Port(u16),
     /// Mark of a packet.
     Mark(u32),
+    /// Number of a backend, as a packet's priority.
+    Slot(u16),
     /// Verdict: continue in this chain.
     Goto(String),
     /// Four bytes of a packet.
@@ -90,7 +95,7 @@ pub enum Value {
 }
 
 /// A set, or a map.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Set {
     /// Name.
     pub name: &'static str,
@@ -227,6 +232,7 @@ impl fmt::Display for Value {
             Self::Address(address) => address.fmt(f),
             Self::Port(port) => port.fmt(f),
             Self::Mark(number) | Self::Word(number) => number.fmt(f),
+            Self::Slot(slot) => write!(f, "0:{slot:x}"),
             Self::Foreign(bytes) => write!(f, "{bytes:02x?}"),
         }
     }

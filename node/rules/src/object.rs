@@ -12,6 +12,7 @@ use super::compat::Guard;
 use super::fast_path::{Accelerator, Shortcut};
 use super::nft::{self, Table};
 pub use super::place::Place;
+use super::services::ReturnPath;
 use super::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, slot_named};
 pub use crate::compat::{Peer, Tunnel};
 
@@ -34,6 +35,8 @@ pub enum Key {
     Firewall,
     /// The daemon's rules in Docker's chain.
     DockerUser,
+    /// The daemon's rules for host links in the chain in which Docker drops forwarded packets.
+    DockerForward,
     /// The guard table, in the daemon's own namespace.
     Guard,
     /// Another table.
@@ -44,16 +47,18 @@ pub enum Key {
     Bridge(BridgeUse),
     /// A VXLAN device.
     Vxlan(Vni, Transport),
-    /// Forwarding of packets that arrive on an interface.
-    Forwarding(Family, String),
     /// The overlay interface of an endpoint (false), or the egress interface (true).
     Veth(bool, EndpointId),
+    /// Forwarding of packets that arrive on an interface.
+    Forwarding(Family, String),
     /// An address of an interface.
     Address(Place, String, IpNet),
     /// The route to the subnet of an address.
     SubnetRoute(Place, String, IpNet),
     /// A default route of a sandbox. Metric, interface and next hop distinguish routes of one family.
     Route(Sandbox, Family, u32, String, Option<IpAddr>),
+    /// The routing of replies with this mark.
+    ReturnPath(Sandbox, Family, u32),
     /// The route to another node inside the tunnels.
     TunnelRoute(IpAddr),
     /// A peer of a WireGuard device.
@@ -116,6 +121,8 @@ pub struct Firewall {
     /// The host does not become a router: a packet from these interfaces is forwarded only within a connection that
     /// another rule has accepted.
     pub opened: BTreeSet<(Family, String)>,
+    /// Pattern for the names of the host links, if the host has any. The service tables filter these interfaces.
+    pub links: Option<String>,
     /// Difference between the rules in the kernel and the desired rules. `None`: no difference.
     pub altered: Option<String>,
 }
@@ -398,6 +405,8 @@ pub enum Object {
     Namespace(OurNamespace),
     Firewall(Box<Firewall>),
     DockerUser(DockerUser),
+    /// The same rules for the host links, at the end of the chain `FORWARD`.
+    DockerForward(DockerUser),
     /// The form of the guard table in earlier releases. Can be created, but is neither desired nor observed.
     Guard(Box<Guard>),
     Table(Box<Table>),
@@ -416,6 +425,7 @@ pub enum Object {
     WireGuard(WireGuard),
     WireGuardPeer(Box<WireGuardPeer>),
     TunnelRoute(TunnelRoute),
+    ReturnPath(ReturnPath),
 }
 
 /// Endpoints that a failure affects.
@@ -433,6 +443,8 @@ pub enum Scope {
     Endpoint(EndpointId),
     /// No endpoint: the bridge of this network takes over from the fast path.
     FastPath(Vni),
+    /// No endpoint: only services and host links fail.
+    Services,
 }
 
 /// Kind of an object. Drift is counted per kind.
@@ -500,6 +512,8 @@ impl Object {
             Self::Namespace(_) => Key::Namespace,
             Self::Firewall(_) => Key::Firewall,
             Self::DockerUser(_) => Key::DockerUser,
+            Self::DockerForward(_) => Key::DockerForward,
+            Self::ReturnPath(r) => Key::ReturnPath(r.sandbox.clone(), r.family, r.mark),
             Self::Guard(_) => Key::Guard,
             Self::Table(table) => table.key(),
             Self::Bridge(b) => Key::Bridge(b.purpose),
@@ -524,12 +538,14 @@ impl Object {
     pub fn kind(&self) -> Kind {
         match self {
             Self::Namespace(_) => Kind::Namespace,
-            Self::Firewall(_) | Self::DockerUser(_) | Self::Guard(_) | Self::Table(_) => Kind::Rule,
+            Self::Firewall(_) | Self::DockerUser(_) | Self::DockerForward(_) | Self::Guard(_) | Self::Table(_) => {
+                Kind::Rule
+            }
             Self::Bridge(_) | Self::Vxlan(_) | Self::Veth(_) | Self::WireGuard(_) => Kind::Link,
             Self::WireGuardPeer(_) => Kind::Peer,
             Self::Forwarding(_) => Kind::Forwarding,
             Self::Address(_) => Kind::Address,
-            Self::SubnetRoute(_) | Self::Route(_) | Self::TunnelRoute(_) => Kind::Route,
+            Self::SubnetRoute(_) | Self::Route(_) | Self::ReturnPath(_) | Self::TunnelRoute(_) => Kind::Route,
             Self::Fdb(_) => Kind::Fdb,
             Self::Neighbour(_) | Self::Station(_) => Kind::Neighbour,
             Self::Accelerator(_) | Self::Shortcut(_) => Kind::FastPath,
@@ -540,6 +556,8 @@ impl Object {
     pub fn scope(&self) -> Scope {
         let of = |endpoint: Option<EndpointId>| endpoint.map_or(Scope::Egress, Scope::Endpoint);
         match self {
+            Self::Table(table) if matches!(table.family, nft::Family::Ip | nft::Family::Ip6) => Scope::Services,
+            Self::DockerForward(_) | Self::ReturnPath(_) => Scope::Services,
             Self::Namespace(_) | Self::Firewall(_) | Self::Guard(_) | Self::Table(_) => Scope::Node,
             Self::DockerUser(_) | Self::Forwarding(_) => Scope::Egress,
             Self::Bridge(Bridge { purpose: BridgeUse::Gateway, .. }) => Scope::Egress,
@@ -579,6 +597,7 @@ impl Object {
             | Self::SubnetRoute(SubnetRoute { place: Place::Sandbox(sandbox), .. }) => Some(sandbox),
             Self::Table(table) if let Place::Sandbox(sandbox) = &table.place => Some(sandbox),
             Self::Route(r) => Some(&r.sandbox),
+            Self::ReturnPath(r) => Some(&r.sandbox),
             Self::Station(s) => s.sandbox.as_ref(),
             _ => None,
         }

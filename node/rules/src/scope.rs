@@ -19,6 +19,8 @@ pub enum Mark {
     Host,
     /// Tables and tunnels in the daemon's own namespace, which every pass reads.
     Overlay,
+    /// The service tables and return paths of all containers.
+    Clients,
     /// Bridge and VXLAN devices of a network.
     Devices(Vni),
     /// A network with all its endpoints.
@@ -43,6 +45,7 @@ impl Mark {
     pub fn affected_by(step: &Step) -> Option<Self> {
         match (step, step.object()) {
             (Step::Change { from: Object::Table(from), .. }, _) if from.altered.is_none() => None,
+            _ if step.scope() == Scope::Services => None,
             (_, Object::Namespace(_) | Object::Table(_) | Object::Guard(_)) => Some(Self::Everything),
             (_, Object::Bridge(bridge)) => match bridge.purpose {
                 BridgeUse::Gateway => Some(Self::Everything),
@@ -58,7 +61,8 @@ impl Mark {
     /// Returns the scopes in which a later pass finds the object of a step again.
     pub fn containing(step: &Step) -> Vec<Self> {
         match (step.scope(), step.object()) {
-            (_, Object::Table(_) | Object::Guard(_)) => vec![Self::Everything],
+            (Scope::Services, _) if step.target().is_some() => vec![Self::Clients],
+            (Scope::Services, _) | (_, Object::Table(_) | Object::Guard(_)) => vec![Self::Everything],
             (Scope::Endpoint(id), _) => vec![Self::Endpoint(id)],
             (Scope::Network(vni) | Scope::FastPath(vni), _) => vec![Self::Listing, Self::Network(vni)],
             (Scope::Node | Scope::Egress | Scope::Tunnel(_), _) => Vec::new(),

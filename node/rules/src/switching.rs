@@ -110,7 +110,7 @@ pub fn reached_steps(
             Scope::Node => true,
             Scope::Tunnel(slot) => network.is_none_or(|network| network.encrypted && Some(*slot) == sending),
             Scope::Network(vni) => network.is_some_and(|network| network.vni == *vni),
-            Scope::Egress | Scope::Endpoint(_) | Scope::FastPath(_) => false,
+            Scope::Egress | Scope::Endpoint(_) | Scope::FastPath(_) | Scope::Services => false,
         };
         match (network, switch.step) {
             (None, SwitchStep::Preparing) => has_next_key,

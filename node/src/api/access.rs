@@ -40,6 +40,8 @@ fn needs(path: &str) -> Needs {
         ("ClusterService", "Status")
         | ("NodeService", "ListNodes" | "InspectNode")
         | ("NetworkService", "ListNetworks" | "InspectNetwork" | "ListLeases" | "InspectLease")
+        | ("BalancerService", "ListServices" | "InspectService")
+        | ("ExposureService", "ListExposures")
         | ("NameService", "QueryName")
         | ("DiagnosisService", "Examine" | "Ping")
         | ("WatchService", "Watch")
@@ -48,6 +50,7 @@ fn needs(path: &str) -> Needs {
             Needs::Role(Role::Viewer)
         }
         ("NodeService", "LabelNode" | "SetVoting")
+        | ("BalancerService", "CreateService" | "DrainBackend" | "RemoveService" | "PublishPorts" | "UnpublishPorts")
         | ("NetworkService", "CreateNetwork" | "ConfigureNetwork" | "RemoveNetwork") => Needs::Role(Role::Operator),
         ("ClusterService", "Configure" | "ConfigurePools" | "RotateAuthority" | "Lock" | "Backup")
         | ("NodeService", "RemoveNode" | "RotateKeys")
@@ -265,23 +268,29 @@ mod tests {
     #[test]
     fn local_only_methods_match_the_expected_list() {
         let files = prost_types::FileDescriptorSet::decode(pontoon_proto::DESCRIPTORS).unwrap();
-        let file = files.file.iter().find(|file| file.name().ends_with("admin.proto")).unwrap();
-        let methods = file.service.iter().flat_map(|service| {
+        let is_public =
+            |name: &str| pontoon_proto::ADMIN_SERVICES.split(' ').any(|of| of == format!("pontoon.v1.{name}"));
+        let services = files.file.iter().flat_map(|file| &file.service).filter(|service| is_public(service.name()));
+        let methods = services.flat_map(|service| {
             service.method.iter().map(|method| format!("/pontoon.v1.{}/{}", service.name(), method.name()))
         });
         let of_host: Vec<String> = methods.filter(|path| needs(path) == Needs::Host).collect();
         let expected = ["Init", "Join", "Move", "Leave", "Reset", "Unlock", "Restore", "Recover"]
             .map(|name| format!("ClusterService/{name}"));
-        let expected = expected.into_iter().chain(["EndpointService/Attach".into(), "EndpointService/Detach".into()]);
+        let expected = expected.into_iter().chain([
+            "EndpointService/Attach".into(),
+            "EndpointService/Detach".into(),
+            "ExposureService/Expose".into(),
+        ]);
         assert_eq!(of_host, expected.map(|path| format!("/pontoon.v1.{path}")).collect::<Vec<_>>());
     }
 
     #[test]
     fn only_admins_watch_admin_objects() {
-        let all: Vec<i32> = (1..=10).collect();
-        assert_eq!(kinds(Vec::new(), Role::Admin).unwrap(), all[..9], "but for what was done");
+        let all: Vec<i32> = (1..=13).collect();
+        assert_eq!(kinds(Vec::new(), Role::Admin).unwrap(), [&all[..9], &all[10..]].concat(), "but for what was done");
         let seen = kinds(Vec::new(), Role::Viewer).unwrap();
-        assert_eq!(seen, all[..7]);
+        assert_eq!(seen, [&all[..7], &all[10..]].concat());
         assert_eq!(kinds(vec![2, 3], Role::Viewer).unwrap(), [2, 3]);
         for kind in ADMIN_KINDS.map(i32::from) {
             assert_eq!(kinds(vec![2, kind], Role::Operator).unwrap_err().kind, ErrorKind::RoleTooLow);

@@ -124,9 +124,13 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         let Some(member) = member else { return Ok(TunnelLook::default()) };
         tunnels::test(member, &daemon.config.names()).await.map_err(|error| error.to_string())
     };
+    let balances = member.as_ref().is_some_and(|member| !member.store().state().services.is_empty());
     let (host, trials, engine, settings, greetings, paths, probes, wireguard, tunnels, answers) = tokio::join!(
         blocking(move || kernel::look(&names, vtep, port).map_err(|error| error.to_string())),
-        blocking(|| Ok(kernel::trials())),
+        blocking(move || Ok(kernel::trials()
+            .into_iter()
+            .chain(balances.then(kernel::service_trial))
+            .collect::<Vec<_>>())),
         engine,
         settings,
         greetings(member),

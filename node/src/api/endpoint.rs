@@ -23,9 +23,10 @@ pub struct Endpoints(pub Arc<Daemon>);
 impl EndpointService for Endpoints {
     async fn attach(&self, request: Request<v1::AttachRequest>) -> Result<Response<v1::AttachResponse>, Status> {
         let origin = origin(&request);
+        let labels = request.get_ref().labels.clone();
         let attachment = parse_attach(request.into_inner())?;
         let member = self.0.member()?;
-        let work = async move { attach::attach(&member, attachment, origin.as_ref()).await };
+        let work = async move { attach::attach_with_labels(&member, attachment, labels, origin.as_ref()).await };
         let answer = super::to_the_end(work).await?;
         Ok(Response::new(answer))
     }

@@ -30,23 +30,32 @@ impl NameService for NameQueries {
         let member = self.0.member()?;
         let own = member.read_own(Some(v1::ReadOptions { stale: true })).await;
         let query = name.trim_end_matches('.').to_ascii_lowercase();
+        let services = member.own.services.facts();
         self.0.names.with_facts(&member, |facts, ended| {
             let state = own.look(&member);
             let network = objects::find_network(&state, &network)?;
-            let directory = Directory::of_network(&state, network, ended).with(facts);
+            let directory = Directory::of_network(&state, network, ended).with(facts).with_services(&services);
+            let query = query
+                .parse()
+                .ok()
+                .and_then(|address| directory.service_at(address))
+                .map_or(&query, |service| &service.name);
+            let service = directory.service(query);
             let meant = match query.parse::<IpAddr>() {
                 Ok(address) => directory.holder(address).map(|(endpoint, _)| endpoint).into_iter().collect(),
-                Err(_) => directory.serving(&query),
+                Err(_) if service.is_some() => directory.called(query),
+                Err(_) => directory.serving(query),
             };
-            if meant.is_empty() {
+            if meant.is_empty() && service.is_none() {
                 let is_in_part = member.store().observes() && state.endpoints_of_network(network.id).next().is_none();
-                let stopped = directory.ever_called(&query).first().copied();
+                let stopped = directory.ever_called(query).first().copied();
                 return Err(unknown(&state, network, &name, stopped, is_in_part).into());
             }
             Ok(Response::new(v1::QueryNameResponse {
                 network_name: network.name.clone(),
                 matches: meant.into_iter().map(|endpoint| name_match(&state, endpoint)).collect(),
                 ttl_s: TTL,
+                service: service.filter(|(_, tasks)| !tasks).map(|(service, _)| service.into()),
                 freshness: Some(own.of(&state)),
             }))
         })

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use pontoon_proto::v1;
 use pontoon_rules::doctor::{Finding, HostFirewall, narrow_paths, overflow};
-use pontoon_rules::refusals;
 use pontoon_rules::verdict::Reach;
+use pontoon_rules::{refusals, services};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, NodeState};
 use pontoon_store::model::state::State;
@@ -50,6 +50,8 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
     }
     warnings.extend(encryption::warnings(state));
     warnings.extend(limited(refusals::idle_labels(state), "labels"));
+    let of_services = services::warnings(state, &member.own.services.facts(), member.store().observes());
+    warnings.extend(limited(of_services.into_iter().map(|warning| warning.text), "services"));
     warnings
 }
 
@@ -95,6 +97,7 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     let other_clusters = compared.other_clusters.into_iter();
     warnings.extend(other_clusters.filter_map(|(id, cluster)| Some(clock::rejoin_advice(named(&id)?, cluster))));
     warnings.extend(member.undone.warnings());
+    warnings.extend(limited(member.own.services.notes().into_iter(), "services"));
     warnings.extend(daemon.neighbours.tables().iter().filter_map(overflow).map(Finding::warning_text));
     warnings.extend(of_this_host(state, &member.reconciler.status().borrow()));
     warnings

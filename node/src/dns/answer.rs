@@ -53,6 +53,11 @@ pub(super) struct Query {
 }
 
 impl Query {
+    /// Makes the response have the records of another name.
+    pub(super) fn redirect(&mut self, name: String) {
+        self.subject = Some(Subject::Name(name));
+    }
+
     /// Returns the queried name, in lower case; `None` for an address, or for a name that no container can have.
     pub(super) fn name(&self) -> Option<&str> {
         match self.subject.as_ref()? {
@@ -107,8 +112,15 @@ pub(super) fn find(query: &Query, directory: &Directory<'_>, round_robin: &Round
                 |(endpoint, port): (&Endpoint, u16)| Some((Endpoint::short_id(endpoint.container_id.as_ref()?), port));
             let targets: BTreeSet<_> = directory.services(name).into_iter().filter_map(target).collect();
             let found: Vec<RData> = targets.into_iter().filter_map(service).collect();
-            (!found.is_empty() || !directory.called(name).is_empty()).then_some(found)
+            (!found.is_empty() || directory.service(name).is_some() || !directory.called(name).is_empty())
+                .then_some(found)
         }
+        Subject::Name(name) if let Some((service, tasks)) = directory.service(name) => Some(if tasks {
+            records(&directory.called(name), wanted, round_robin)
+        } else {
+            let is_wanted = |address: &IpAddr| families(wanted).contains(&Family::of(*address));
+            service.addresses.iter().copied().filter(is_wanted).map(record).collect()
+        }),
         Subject::Name(name) => match directory.serving(name).as_slice() {
             [] => matches!(families(wanted), [family] if directory.is_without(name, *family)).then(Vec::new),
             endpoints => Some(records(endpoints, wanted, round_robin)),
@@ -149,6 +161,13 @@ pub(super) fn answer(query: &Query, by: Transport, found: Vec<RData>) -> Reactio
     let name = query.message.queries[0].name();
     reply.add_answers(found.into_iter().map(|data| Record::from_rdata(name.clone(), TTL, data)));
     response(&reply, limit, kind)
+}
+
+/// Builds a response with an error code.
+pub(super) fn refusal(query: &Query, code: ResponseCode) -> Reaction {
+    let mut reply = reply_to(&query.message);
+    reply.metadata.response_code = code;
+    response(&reply, PLAIN_UDP_BYTES, AnswerKind::Refused)
 }
 
 /// Builds a SERVFAIL response to a query that Docker's resolver did not answer. Returns `None` for a message without a
@@ -261,12 +280,15 @@ fn families(wanted: RecordType) -> &'static [Family] {
     }
 }
 
-fn records(endpoints: &[&Endpoint], wanted: RecordType, round_robin: &RoundRobin) -> Vec<RData> {
-    let data = |address| match address {
+fn record(address: IpAddr) -> RData {
+    match address {
         IpAddr::V4(address) => RData::A(A(address)),
         IpAddr::V6(address) => RData::AAAA(AAAA(address)),
-    };
-    families(wanted).iter().flat_map(|family| round_robin.next(addresses(endpoints, *family))).map(data).collect()
+    }
+}
+
+fn records(endpoints: &[&Endpoint], wanted: RecordType, round_robin: &RoundRobin) -> Vec<RData> {
+    families(wanted).iter().flat_map(|family| round_robin.next(addresses(endpoints, *family))).map(record).collect()
 }
 
 /// Round-robin counters for responses with several addresses. Each address family has a separate counter, because

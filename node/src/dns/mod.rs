@@ -4,12 +4,14 @@
 //!
 //! - `answer`: parses queries and builds responses; `pontoon_rules::dns` finds the endpoints
 //! - `serve`: sockets of one container
+//! - `host`: sockets of an exposed host
 //! - `forwarder`: forwards queries to Docker's resolver
 //! - `counts`: counters of queries and responses
 
 mod answer;
 mod counts;
 mod forwarder;
+pub(crate) mod host;
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +83,11 @@ impl Resolver {
     /// Stores a look at the engine.
     pub(crate) fn observed(&self, observation: Arc<Observation>) {
         self.observed.send_if_modified(|known| known.replace(observation.clone()).is_none_or(|old| old != observation));
+    }
+
+    /// Returns the looks at the engine.
+    pub(crate) fn observations(&self) -> watch::Receiver<Option<Arc<Observation>>> {
+        self.observed.subscribe()
     }
 
     /// Calls `look` with the facts that take precedence over the cluster's state, and with the endpoints that have ended.

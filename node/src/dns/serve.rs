@@ -9,7 +9,8 @@ use std::time::Duration;
 use hickory_proto::rr::RData;
 use parking_lot::RwLock;
 use pontoon_rules::dns::{Directory, aliases};
-use pontoon_store::model::id::EndpointId;
+use pontoon_rules::object::Scope;
+use pontoon_store::model::id::{EndpointId, ServiceId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -23,6 +24,7 @@ use super::counts::AnswerKind;
 use super::forwarder::{Forwarder, NotForwarded, PendingQuery, QUERY_TIMEOUT};
 use crate::kernel::{Program, Redirection, ResolverAccess, answer_from_docker};
 use crate::member::Member;
+use crate::reconcile::DataPlaneStatus;
 
 /// Maximum length of a message, in bytes (RFC 1035, section 4.2.2). A datagram has the same limit.
 const MAX_MESSAGE_BYTES: usize = u16::MAX as usize;
@@ -36,6 +38,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum time for Docker's resolver to answer from its own names. The answer takes less than a millisecond.
 const OWN_NAME_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum time to wait for the service tables of a container. Some clients keep their first answer for ever.
+const TABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay after a failed accept, for example because of too many open files.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -111,35 +115,60 @@ impl ContainerDns {
     /// Returns the reaction to a message; `None` if the query must be forwarded.
     async fn respond(&self, message: &[u8], by: Transport) -> Option<Reaction> {
         let _permit = self.looking.acquire().await.ok()?;
-        let query = match read(message) {
+        let mut query = match read(message) {
             Ok(query) => query,
             Err(reaction) => return Some(reaction),
         };
         self.names.wait_recent().await;
         let (endpoints, since) = self.endpoints.read().clone();
-        let (mut found, mut is_known) = self.find(&query, &endpoints);
+        let (mut found, mut service, mut is_known) = self.find(&query, &endpoints);
         if !is_known && let Some(name) = query.name() {
             // An unknown name with a dot is external, unless the name ends with `.NETWORK`.
             let has_network = || aliases(&self.member.store().state(), &endpoints, name).len() > endpoints.len();
             if found.is_some() || !name.contains('.') || has_network() {
                 self.names.wait_known(&self.netns, &endpoints, since + REPORT_TIMEOUT).await;
-                (found, is_known) = self.find(&query, &endpoints);
+                (found, service, is_known) = self.find(&query, &endpoints);
             }
             // The container may have links, or a network of its own with the name.
-            if !is_known && found.is_some() && self.engine_has(&query).await {
+            if !is_known && found.is_some() && service.is_none() && self.engine_has(&query).await {
                 return None;
             }
+        }
+        if let Some(service) = service
+            && !self.has_table(service).await
+        {
+            query.redirect(format!("tasks.{}", query.name().unwrap_or_default()));
+            found = self.find(&query, &endpoints).0;
         }
         found.map(|found| answer(&query, by, found))
     }
 
-    /// Returns the records for a query, and whether the engine has reported the container with these endpoints.
-    fn find(&self, query: &Query, endpoints: &BTreeSet<EndpointId>) -> (Option<Vec<RData>>, bool) {
+    /// Waits until the container's kernel translates the address of a service on the network of an endpoint.
+    async fn has_table(&self, (service, endpoint): (ServiceId, EndpointId)) -> bool {
+        let has =
+            |status: &DataPlaneStatus| status.reconciled_index >= service.index() && status.clients.contains(&endpoint);
+        let mut passes = self.member.reconciler.status();
+        let decided = passes.wait_for(|status| has(status) || status.failed_scopes.contains(&Scope::Services));
+        matches!(timeout(TABLE_TIMEOUT, decided).await, Ok(Ok(status)) if has(&status))
+    }
+
+    /// Returns the records for a query, the service that the query names, and whether the engine has reported the
+    /// container with these endpoints.
+    fn find(
+        &self,
+        query: &Query,
+        endpoints: &BTreeSet<EndpointId>,
+    ) -> (Option<Vec<RData>>, Option<(ServiceId, EndpointId)>, bool) {
+        let services = self.member.own.services.facts();
         self.names.with_facts(&self.member, |own, ended| {
             let (state, is_known) = (self.member.store().state(), own.local.knows(&self.netns, endpoints));
-            let directory = Directory::of_container(&state, endpoints, ended).with(own);
+            let directory = Directory::of_container(&state, endpoints, ended).with(own).with_services(&services);
             let directory = if is_known { directory.asked_in(&self.netns) } else { directory };
-            (find(query, &directory, &self.round_robin), is_known)
+            let service = query.name().and_then(|name| directory.service(name)).and_then(|(service, tasks)| {
+                let mut own = endpoints.iter().filter_map(|id| state.endpoints.get(id));
+                own.find(|own| !tasks && own.network == service.network).map(|own| (service.id, own.id))
+            });
+            (find(query, &directory, &self.round_robin), service, is_known)
         })
     }
 
@@ -273,7 +302,7 @@ async fn exchange(stream: &mut TcpStream, message: &[u8]) -> io::Result<Vec<u8>>
 }
 
 /// Reads a message with a length prefix (RFC 1035, section 4.2.2).
-async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+pub(super) async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     timeout(IDLE_TIMEOUT, async {
         let mut message = vec![0; stream.read_u16().await?.into()];
         stream.read_exact(&mut message).await?;
@@ -282,7 +311,7 @@ async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     .await?
 }
 
-async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+pub(super) async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     let bytes = [&length.to_be_bytes()[..], message].concat();
     timeout(IDLE_TIMEOUT, stream.write_all(&bytes)).await?

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use futures::{Stream, stream};
 use hyper::Method;
@@ -12,6 +13,7 @@ use pontoon_rules::doctor::EngineSettings;
 use pontoon_rules::egress::{DOCKER_GATEWAY, host_of};
 use pontoon_rules::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
 use pontoon_rules::observed::HostFacts;
+use pontoon_rules::services::ContainerLabels;
 use pontoon_store::model::object::{EngineSpec, Labels, LeaseState, Network, Subnet, WrittenSubnet};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
@@ -202,6 +204,7 @@ impl Engine {
         &self,
         before: &Observation,
         look: &CheckScope,
+        reported: &impl Fn(&str) -> Labels,
     ) -> Result<Observation, EngineError> {
         let (networks, kinds) = match look {
             CheckScope::Everything => self.networks().await?,
@@ -222,7 +225,7 @@ impl Engine {
                     Some(facts.clone())
                 } else if wanted.contains(&on.network) {
                     if inspection.is_none() {
-                        inspection = Some(self.inspect_for_names(&container.id).await);
+                        inspection = Some(self.inspect_for_names(&container.id, reported).await);
                     }
                     inspection.iter().flatten().find_map(|found| found.complete(on))
                 } else {
@@ -238,9 +241,28 @@ impl Engine {
     }
 
     /// Inspects a container. A failure does not end the check, because the container's network matters more than its names.
-    async fn inspect_for_names(&self, container: &str) -> Option<Inspection> {
+    /// `reported` returns the labels that the cluster has for a container. Only those count if the image is gone.
+    async fn inspect_for_names(&self, container: &str, reported: &impl Fn(&str) -> Labels) -> Option<Inspection> {
         let failed = |error: &EngineError| warn!(container, %error, "cannot read the other names of a container");
-        self.inspect(container).await.inspect_err(failed).ok().flatten()
+        let mut found = self.inspect(container).await.inspect_err(failed).ok().flatten()?;
+        let labels = std::mem::take(&mut found.config.labels);
+        let image = match ContainerLabels::concern_pontoon(&labels) {
+            true => self.image_labels(&found.image).await.inspect_err(failed).ok()?,
+            false => None,
+        };
+        found.labels = Arc::new(ContainerLabels::new(labels, |key, value| match &image {
+            Some(image) => image.get(key).is_some_and(|of_image| of_image == value),
+            None => !reported(container).contains_key(key),
+        }));
+        Some(found)
+    }
+
+    /// Returns the labels of an image; `None` if the image is gone.
+    async fn image_labels(&self, image: &str) -> Result<Option<Labels>, EngineError> {
+        match self.api.get::<listed::Image>(&format!("/images/{}/json", encoded(image))).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => found.map(|found| Some(found.config.labels)).map_err(failed(format!("inspect image {image}"))),
+        }
     }
 
     /// Inspects a container; `None` if the container is gone. The engine answers when a running change of the container

@@ -2,9 +2,12 @@
 //! of one container must not make the whole list unreadable.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use nix::sys::signal::Signal;
 use pontoon_rules::dns::Inspected;
 use pontoon_rules::engine::{Links, SeenAttachment, SeenContainer, SeenNetwork, is_name};
+use pontoon_rules::services::ContainerLabels;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, EngineSpec, Family, Labels, WrittenSubnet};
 use pontoon_store::model::service::{Health, HealthAndPorts};
@@ -157,6 +160,40 @@ pub(super) struct Inspection {
     pub(super) host_config: HostConfig,
     #[serde(deserialize_with = "none_is_empty")]
     pub(super) network_settings: NetworkSettings,
+    /// Id of the image.
+    pub(super) image: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) config: Config,
+    /// Labels that count. `Engine::inspect_for_names` sets them.
+    #[serde(skip)]
+    pub(super) labels: Arc<ContainerLabels>,
+}
+
+/// `GET /images/ID/json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Image {
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) config: Config,
+}
+
+/// Settings that a container inherits from its image.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Config {
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) labels: Labels,
+    #[serde(deserialize_with = "none_is_empty")]
+    stop_signal: String,
+}
+
+/// Returns the number of a stop signal such as `SIGQUIT`, `quit`, `3` or `SIGRTMIN+3` (moby: sys/signal).
+fn signal_number(text: &str) -> i32 {
+    let name = text.to_ascii_uppercase();
+    let name = name.trim_start_matches("SIG");
+    let offset = |base, from: i32| name.strip_prefix(base).map(|rest| from + i32::from(rest.parse().unwrap_or(0_i8)));
+    let named = format!("SIG{name}").parse::<Signal>().ok().map(|signal| signal as i32);
+    name.parse().ok().or(named).or(offset("RTMIN", 34)).or(offset("RTMAX", 64)).unwrap_or(libc::SIGTERM)
 }
 
 /// State of a container.
@@ -281,7 +318,14 @@ impl Inspection {
         on.links = links_of(&settings.links);
         let addresses = [(Family::V4, &settings.address), (Family::V6, &settings.address_ipv6)];
         let families = addresses.iter().filter(|(_, text)| !text.is_empty()).map(|(family, _)| *family).collect();
-        Some(Inspected { netns: self.network_settings.sandbox_key.clone(), priority: settings.gw_priority, families })
+        Some(Inspected {
+            netns: self.network_settings.sandbox_key.clone(),
+            priority: settings.gw_priority,
+            families,
+            labels: self.labels.clone(),
+            stop_signal: signal_number(&self.config.stop_signal),
+            stopping: false,
+        })
     }
 }
 
@@ -334,6 +378,11 @@ mod tests {
         listed.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         let web = SeenNetwork { id: "w".to_owned(), name: "web".to_owned(), ..SeenNetwork::default() };
         serde_json::from_value::<Container>(listed).unwrap().seen(&[web])
+    }
+
+    #[test]
+    fn a_stop_signal_has_the_number_of_its_kill_event() {
+        assert_eq!(["", "SIGQUIT", "winch", "2", "SIGRTMIN+3", "RTMAX-1"].map(signal_number), [15, 3, 28, 2, 37, 63]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Looks at the engine after its events, and at regular intervals. A look never waits for the cluster, so the names of
 //! local containers are current also without a majority.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
@@ -65,7 +66,13 @@ impl<'a> Observer<'a> {
             let here = state.engine_networks.values().filter(|known| known.node == member.node());
             here.map(|known| known.id.clone()).collect()
         };
-        let observed = self.engine.observe_after(&before.observed, &scope).await?;
+        let reported = |id: &str| {
+            let state = member.store().state();
+            let found = state.workloads.values().find(|workload| workload.container_id.as_deref() == Some(id));
+            found.map(|workload| workload.labels.clone()).unwrap_or_default()
+        };
+        let mut observed = self.engine.observe_after(&before.observed, &scope, &reported).await?;
+        self.happened.mark_stopping(&mut observed);
         let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, known), ..observed });
         self.sync.resolver.observed(observed.clone());
         member.undone.keep_unstarted(|id| observed.seen.containers.iter().any(|c| c.id == id && c.stopped));
@@ -99,6 +106,9 @@ impl<'a> Observer<'a> {
                 event = events.next() => {
                     let Some(event) = event else { return };
                     note(starts, &event);
+                    if self.happened.note_signal(&event) && !self.sync.member.store().state().services.is_empty() {
+                        self.happened.note(CheckScope::default(), &event);
+                    }
                     let Some(scope) = look_for(&event, |container| starts.is_fresh(container)) else { continue };
                     match still_changing(&event).map(str::to_owned) {
                         // The engine answers when the change is complete. After a failure, a look fails too.
@@ -123,6 +133,8 @@ struct EngineEvents {
     changed: parking_lot::Mutex<CheckScope>,
     /// True if a network has been created.
     created: watch::Sender<bool>,
+    /// Signals that the engine has sent to containers since their start.
+    signals: parking_lot::Mutex<BTreeSet<(String, i32)>>,
 }
 
 impl EngineEvents {
@@ -133,6 +145,28 @@ impl EngineEvents {
         let mut changed = self.changed.lock();
         *changed = mem::take(&mut *changed).and(scope);
         self.something.notify_one();
+    }
+
+    /// Follows the signals of containers. Returns true for a new signal.
+    fn note_signal(&self, Event { action, actor, .. }: &Event) -> bool {
+        if matches!(&**action, "start" | "destroy") {
+            self.signals.lock().retain(|(id, _)| *id != actor.id);
+        }
+        let signal = actor.attributes.get("signal").filter(|_| action == "kill").and_then(|number| number.parse().ok());
+        signal.is_some_and(|signal| self.signals.lock().insert((actor.id.clone(), signal)))
+    }
+
+    /// Marks the containers that have got their stop signal or SIGKILL. Other signals, such as SIGHUP, stop nothing.
+    fn mark_stopping(&self, Observation { seen, inspected, .. }: &mut Observation) {
+        let signals = self.signals.lock();
+        for container in &seen.containers {
+            let has_got = |signal| !signals.is_empty() && signals.contains(&(container.id.clone(), signal));
+            for on in &container.attachments {
+                if let Some(facts) = inspected.get_mut(&on.endpoint) {
+                    facts.stopping = has_got(facts.stop_signal) || has_got(libc::SIGKILL);
+                }
+            }
+        }
     }
 
     /// Returns the scope of the next check, and resets it.

@@ -11,6 +11,7 @@ use pontoon_rules::desired::{KernelNames, bridge_name, vxlan_name};
 use pontoon_rules::doctor::{Feature, FeatureTest, HostLook, VxlanDevice};
 use pontoon_rules::egress::DOCKER_GATEWAY;
 use pontoon_rules::object::{Bridge, BridgeUse, Firewall, Ipv6, Port, VethPeer, Vxlan, VxlanSettings};
+use pontoon_rules::services::sample_table;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{Mac, Vni};
 
@@ -93,6 +94,15 @@ pub fn trials() -> Vec<FeatureTest> {
         trial(Feature::Nftables, try_nftables(&host)),
         trial(Feature::DnsRedirect, dns_redirect::try_in(&host.file)),
     ]
+}
+
+/// Loads the rules of services in a temporary namespace.
+pub(crate) fn service_trial() -> FeatureTest {
+    let namespace =
+        Namespace::unnamed().map_err(|error| KernelError::netlink("create a network namespace")(error.into()));
+    let tables = namespace.and_then(|namespace| Tables::open(&namespace.file, KernelNames::default().table()));
+    let written = tables.and_then(|mut tables| tables.write(None, &sample_table(), &mut Shapes::default()));
+    FeatureTest { feature: Feature::Services, error: written.err().map(|error| error.to_string()) }
 }
 
 /// Returns the VNI of the trial's network. The network exists only in the temporary namespaces.

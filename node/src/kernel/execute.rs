@@ -19,9 +19,10 @@ use super::error::{KernelError, Refusal};
 use super::link::{self, Link};
 use super::linux::Linux;
 use super::netns::{self, Namespace};
+use super::nft::{DOCKER_USER, FORWARD};
 use super::socket::Netlink;
 use super::wireguard::WireGuardSocket;
-use super::{Effect, address, neighbour, sysctl};
+use super::{Effect, address, neighbour, return_path, sysctl};
 
 mod links;
 mod tunnels;
@@ -94,9 +95,9 @@ impl<'a> Run<'a> {
         let result = match to {
             Object::Namespace(_) => self.linux.put_namespace(),
             Object::Firewall(firewall) => self.linux.write_firewall(firewall),
-            Object::DockerUser(rules) => {
-                self.linux.host_tables.write_docker_user(Some(rules), &self.linux.names.mark())
-            }
+            Object::DockerUser(rules) => self.linux.write_accepts(DOCKER_USER, Some(rules)),
+            Object::DockerForward(rules) => self.linux.write_accepts(FORWARD, Some(rules)),
+            Object::ReturnPath(path) => return_path::put(open(&mut self.sandboxes, &path.sandbox)?, path),
             Object::Guard(guard) => self.linux.write_guard(guard),
             Object::Table(table) => self.linux.write_table(from, table),
             Object::Bridge(bridge) => self.put_bridge(from, bridge),
@@ -127,7 +128,13 @@ impl<'a> Run<'a> {
         let result = match object {
             Object::Namespace(_) => self.linux.remove_namespace(),
             Object::Firewall(_) => self.linux.remove_firewall(),
-            Object::DockerUser(_) => self.linux.host_tables.write_docker_user(None, &self.linux.names.mark()),
+            Object::DockerUser(_) => self.linux.write_accepts(DOCKER_USER, None),
+            Object::DockerForward(_) => self.linux.write_accepts(FORWARD, None),
+            Object::ReturnPath(path) => match open(&mut self.sandboxes, &path.sandbox) {
+                Ok(namespace) => return_path::remove(&mut namespace.netlink, path),
+                // The container has ended during the pass.
+                Err(_) => return Ok(Effect::Unchanged),
+            },
             Object::Guard(_) => self.linux.remove_table(&Place::Overlay, Family::Bridge),
             Object::Table(table) => self.linux.remove_table(&table.place, table.family),
             Object::Bridge(Bridge { purpose: BridgeUse::Gateway, name, .. }) => {

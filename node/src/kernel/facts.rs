@@ -69,7 +69,7 @@ pub(super) fn gather(
         if Some(seen.address.addr()) == vtep {
             facts.underlay_mtu = link.map_or(0, |l| l.mtu);
         }
-        if is_local(seen.address) {
+        if is_local(seen.address) || names.is_host_link(name(seen.index)) {
             continue;
         }
         if Some(seen.index) == gateway {
@@ -80,7 +80,9 @@ pub(super) fn gather(
     }
     let (mut uplinks, mut default_routes) = (BTreeSet::new(), BTreeSet::new());
     for route in routes {
-        let Some(index) = route.index.filter(|i| Some(*i) != gateway) else { continue };
+        let Some(index) = route.index.filter(|i| Some(*i) != gateway && !names.is_host_link(name(*i))) else {
+            continue;
+        };
         if !links.get(&index).is_some_and(|l| l.loopback) {
             uplinks.insert((route.family, name(index).to_owned()));
         }

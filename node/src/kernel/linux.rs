@@ -14,6 +14,7 @@ use pontoon_rules::fast_path::Support;
 use pontoon_rules::nft;
 use pontoon_rules::object::{Forwarding, Key, Object, OurNamespace, Vxlan};
 use pontoon_rules::observed::{HostFacts, Observed};
+use pontoon_rules::services::Translations;
 use pontoon_rules::wireguard::device_name;
 
 use super::error::KernelError;
@@ -25,7 +26,7 @@ use pontoon_store::model::object::Family;
 use super::fast_path::FastPath;
 use super::link;
 use super::netns::{self, DIRECTORY, Namespace};
-use super::nft::{Shapes, Tables};
+use super::nft::{FlowCleaner, SandboxTables, Shapes, Tables};
 use super::observe::{self, Observer, PeerEndpoints};
 use super::socket::Netlink;
 use super::{Effect, Kernel, sysctl, wireguard};
@@ -39,6 +40,8 @@ pub struct Linux {
     pub(super) host_tables: Tables,
     /// Tables in our own namespace.
     overlay_tables: Option<Tables>,
+    sandbox_tables: SandboxTables,
+    flows: FlowCleaner,
     shapes: Shapes,
     /// Reason why the host cannot have the guard table, and why the table has a gap. The first pass tests the table.
     guard_support: Option<(Option<String>, Option<String>)>,
@@ -80,6 +83,8 @@ impl Linux {
             host,
             host_tables,
             overlay_tables: None,
+            sandbox_tables: SandboxTables::default(),
+            flows: FlowCleaner::default(),
             shapes: Shapes::default(),
             guard_support: None,
             fast_path_allowed: false,
@@ -231,6 +236,7 @@ impl Linux {
         // gone, and the containers' interfaces would stay until then.
         let mut empty = Desired::default();
         empty.insert(Object::Namespace(OurNamespace::DESIRED));
+        empty.extent.clients.extend(self.sandbox_tables.known().map(|sandbox| (sandbox.clone(), true)));
         let mut outcomes = Vec::new();
         for nothing in [empty, Desired::default()] {
             let observed = self.observe(&nothing)?;
@@ -285,10 +291,18 @@ impl Kernel for Linux {
                 observer.insert(Object::Forwarding(Forwarding { family, ifname }));
             }
         }
-        Ok(Observed { disturbed, ..observer.finish() })
+        let mut observed = Observed { disturbed, ..observer.finish() };
+        self.observe_clients(desired, &mut observed);
+        Ok(observed)
     }
 
     fn execute(&mut self, steps: &[Step]) -> Vec<Result<Effect, KernelError>> {
-        Run::new(self).all(steps)
+        let outcomes = Run::new(self).all(steps);
+        self.sandbox_tables.close();
+        outcomes
+    }
+
+    fn move_flows(&mut self, work: Translations) {
+        self.flows.add(work);
     }
 }

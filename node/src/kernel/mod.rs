@@ -27,6 +27,7 @@ mod placed;
 mod ports;
 mod privileges;
 mod probe;
+mod return_path;
 mod socket;
 mod sysctl;
 pub mod watch;
@@ -37,6 +38,7 @@ use std::net::IpAddr;
 pub use dns_redirect::{Program, Redirection, ResolverAccess, answer_from_docker};
 pub use echo::{answered, round_trips};
 pub use error::{KernelError, Refusal};
+pub(crate) use examine::service_trial;
 pub use examine::{look, release, trials};
 pub use facts::facts_now;
 pub use linux::Linux;
@@ -54,6 +56,7 @@ use pontoon_rules::desired::Desired;
 pub use pontoon_rules::diff::Effect;
 use pontoon_rules::diff::Step;
 use pontoon_rules::observed::{HostFacts, Observed};
+use pontoon_rules::services::Translations;
 
 /// Kernel that carries out the steps of a plan.
 pub trait Kernel: Send + 'static {
@@ -72,4 +75,7 @@ pub trait Kernel: Send + 'static {
 
     /// Carries out the steps in order and returns the result of each step. Continues after a failed step.
     fn execute(&mut self, steps: &[Step]) -> Vec<Result<Effect, KernelError>>;
+
+    /// Begins to delete the tracked flows that lead to former backends.
+    fn move_flows(&mut self, _work: Translations) {}
 }

@@ -85,6 +85,20 @@ pub(super) fn run_in<T: Send>(file: &File, work: impl FnOnce() -> T + Send) -> i
         .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")))
 }
 
+/// Opens a socket in a namespace. The calling thread enters the namespace for this one call, which costs a tenth of
+/// [`run_in`].
+pub(super) fn socket_in<T>(file: &File, open: fn() -> io::Result<T>) -> io::Result<T> {
+    let home = File::open("/proc/thread-self/ns/net")?;
+    setns(file.as_fd(), CloneFlags::CLONE_NEWNET)?;
+    let socket = open();
+    if let Err(error) = setns(home.as_fd(), CloneFlags::CLONE_NEWNET) {
+        // The thread would take a container for the host.
+        tracing::error!(%error, "cannot return to the host's network namespace");
+        std::process::abort();
+    }
+    socket
+}
+
 impl Namespace {
     /// Opens the namespace at `path`. An error of kind `NotFound` means that the file does not exist.
     pub(super) fn open(path: &Path) -> Result<Self, KernelError> {
@@ -92,7 +106,7 @@ impl Namespace {
     }
 
     fn of_file(file: File) -> io::Result<Self> {
-        let netlink = run_in(&file, Netlink::open)??;
+        let netlink = socket_in(&file, Netlink::open)?;
         Ok(Self { file, netlink })
     }
 
@@ -137,20 +151,22 @@ impl Namespace {
             .map_err(|errno| failed("mount network namespace on", path)(errno.into()))
     }
 
-    /// Returns the namespace's key: the host's boot id and the kernel's cookie. The kernel reuses no cookie before a
-    /// reboot. Kernels before 5.14 have no cookie: the key then has the inode, which a later namespace can get again.
     pub(super) fn key(&mut self) -> Result<String, KernelError> {
-        let path = Path::new("/proc/sys/kernel/random/boot_id");
-        let boot = fs::read_to_string(path).map_err(failed("read", path))?;
-        let cookie = match cookie(self.netlink.socket()) {
-            Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => {
-                self.file.metadata().map(|file| file.ino())
-            }
-            cookie => cookie,
-        };
-        let cookie = cookie.map_err(failed("read the cookie of", Path::new("a network namespace")))?;
-        Ok(format!("{}:{cookie}", boot.trim()))
+        key(&self.file, self.netlink.socket())
     }
+}
+
+/// Returns a namespace's key: the host's boot id and the kernel's cookie. The kernel reuses no cookie before a
+/// reboot. Kernels before 5.14 have no cookie: the key then has the inode, which a later namespace can get again.
+fn key(file: &File, socket: &impl AsRawFd) -> Result<String, KernelError> {
+    let path = Path::new("/proc/sys/kernel/random/boot_id");
+    let boot = fs::read_to_string(path).map_err(failed("read", path))?;
+    let cookie = match cookie(socket) {
+        Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => file.metadata().map(|file| file.ino()),
+        cookie => cookie,
+    };
+    let cookie = cookie.map_err(failed("read the cookie of", Path::new("a network namespace")))?;
+    Ok(format!("{}:{cookie}", boot.trim()))
 }
 
 /// Removes the name of a namespace: `ip netns del NAME`.
@@ -239,9 +255,15 @@ pub(super) fn open_sandbox(sandbox: &Sandbox) -> Result<Namespace, KernelError> 
     let path = Path::new(&sandbox.netns);
     let mut namespace = Namespace::open(path)?;
     namespace.netlink.limit(SANDBOX_ENTRIES);
-    let found = namespace.key()?;
-    if found == sandbox.key {
-        return Ok(namespace);
+    check_key(sandbox, &namespace.file, namespace.netlink.socket())?;
+    Ok(namespace)
+}
+
+/// Checks that an open namespace, with a socket in it, is the namespace of a sandbox.
+pub(super) fn check_key(sandbox: &Sandbox, file: &File, socket: &impl AsRawFd) -> Result<(), KernelError> {
+    let found = key(file, socket)?;
+    if found == sandbox.key || sandbox.is_host() {
+        return Ok(());
     }
-    Err(KernelError::OtherNamespace { path: path.to_owned(), expected: sandbox.key.clone(), found })
+    Err(KernelError::OtherNamespace { path: PathBuf::from(&sandbox.netns), expected: sandbox.key.clone(), found })
 }

@@ -4,8 +4,10 @@
 mod docker_user;
 mod elements;
 mod firewall;
+mod flows;
 mod listing;
 mod program;
+mod sandboxes;
 mod socket;
 
 use std::collections::BTreeMap;
@@ -16,10 +18,13 @@ use pontoon_rules::desired::Extent;
 use pontoon_rules::guard;
 use pontoon_rules::nft::{Elements, Family, Table};
 
+pub(super) use self::docker_user::{DOCKER_USER, FORWARD};
 pub use self::firewall::{ClearPackets, clear_packets};
-use self::listing::{Listing, Shape};
+pub(super) use self::flows::FlowCleaner;
+use self::listing::{Listing, Shape, digest};
 pub(super) use self::program::chains;
 pub(crate) use self::program::host_firewall;
+pub(super) use self::sandboxes::SandboxTables;
 use self::socket::Netfilter;
 use super::error::KernelError;
 use super::netns::{self, Namespace};
@@ -31,27 +36,43 @@ fn failed(operation: &str) -> impl FnOnce(io::Error) -> KernelError {
     move |error| KernelError::netlink(operation)(error.into())
 }
 
-/// Shapes that nft and the kernel give to rules: the latest rules for each title of a table.
+/// Shapes that nft and the kernel give to rules, by a digest of the rules.
 #[derive(Default)]
-pub(super) struct Shapes(BTreeMap<&'static str, (String, Shape)>);
+pub(super) struct Shapes(BTreeMap<u64, Shape>);
 
 impl Shapes {
+    /// Maximum number of known shapes. Each backend of a published UDP port has rules of its own.
+    const MAX_KNOWN: usize = 1024;
+
+    fn key(table: &Table) -> u64 {
+        digest((table.family, &table.sets, &table.rules))
+    }
+
+    fn learn(&mut self, table: &Table, shape: Shape) {
+        if self.0.len() >= Self::MAX_KNOWN {
+            self.0.clear();
+        }
+        self.0.insert(Self::key(table), shape);
+    }
+
     /// Returns the shape of a table's rules. Loads unknown rules in a temporary namespace.
     fn of(&mut self, table: &Table) -> Result<&Shape, KernelError> {
-        if self.0.get(table.title).is_none_or(|(rules, _)| *rules != table.declaration("")) {
+        let key = Self::key(table);
+        if !self.0.contains_key(&key) {
             let namespace = Namespace::unnamed().map_err(failed("create a network namespace"))?;
             let bare = Table { elements: Elements::new(), ..table.clone() };
             Tables::open(&namespace.file, "pontoon".to_owned())?.replace(&bare, self)?;
         }
         let unknown = || KernelError::Impossible(format!("the kernel does not list our {} table", table.title));
-        self.0.get(table.title).map(|(_, shape)| shape).ok_or_else(unknown)
+        self.0.get(&key).ok_or_else(unknown)
     }
 
     /// Returns whether a table in the kernel has the desired rules.
     fn fits(&mut self, wanted: &Table, found: &Shape) -> Result<bool, KernelError> {
-        match self.0.get(wanted.title) {
-            Some((rules, shape)) if shape == found => Ok(*rules == wanted.declaration("")),
-            _ => Ok(self.of(wanted)? == found),
+        match self.0.get(&Self::key(wanted)) {
+            Some(shape) => Ok(shape == found),
+            None if self.0.values().any(|of_other_rules| of_other_rules == found) => Ok(false),
+            None => Ok(self.of(wanted)? == found),
         }
     }
 
@@ -80,7 +101,7 @@ pub(super) struct Tables {
 impl Tables {
     pub(super) fn open(namespace: &File, name: String) -> Result<Self, KernelError> {
         let open = || {
-            let mut socket = netns::run_in(namespace, Netfilter::open)??;
+            let mut socket = netns::socket_in(namespace, Netfilter::open)?;
             let (generation, namespace) = (socket.generation()?, namespace.try_clone()?);
             Ok(Self { name, namespace, socket, generation, listings: BTreeMap::new(), disturbed: false })
         };
@@ -119,7 +140,7 @@ impl Tables {
         let Some(listing) = self.listing(wanted.family)? else { return Ok(None) };
         let (elements, altered) = if !wanted.rules.is_empty() && shapes.fits(wanted, &listing.shape)? {
             let candidates = wanted.elements.iter().chain(extent.elements.get(&wanted.key()).into_iter().flatten());
-            (listing.elements(wanted, candidates, !extent.only), None)
+            (listing.elements(wanted, candidates, extent.has_all_elements(&wanted.key())), None)
         } else {
             (Elements::new(), Some(format!("{} rules and sets", listing.shape.len())))
         };
@@ -156,12 +177,20 @@ impl Tables {
         let generation = self.generation;
         let shape = self.listing(table.family)?.map(|listing| listing.shape.clone());
         let shape = shape.filter(|_| alone && self.generation == generation);
-        shapes.0.extend(shape.map(|shape| (table.title, (table.declaration(""), shape))));
+        shape.into_iter().for_each(|shape| shapes.learn(table, shape));
         Ok(())
     }
 
     pub(super) fn remove(&mut self, family: Family) -> Result<(), KernelError> {
-        self.run("delete our table", &self.deletion(family)).map(drop)
+        self.listings.remove(&family);
+        match self.socket.delete_table(family, &self.name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result.map_err(failed("delete our table")).and_then(|()| self.is_undisturbed(1).map(drop)),
+        }
+    }
+
+    pub(super) fn has(&mut self, family: Family) -> Result<bool, KernelError> {
+        Ok(self.listing(family)?.is_some())
     }
 
     /// Returns the script that deletes a table, if the table exists.

@@ -276,7 +276,12 @@ impl<'a> Observer<'a> {
 
     fn inside(&mut self, sandbox: &Sandbox, namespace: &mut Namespace) -> Result<(), KernelError> {
         let place = Place::Sandbox(sandbox.clone());
-        let links = Links::read(&mut namespace.netlink, &place, None)?;
+        // The host has an interface, an address and a route for each container of Docker.
+        let inside = self.halves.iter().filter(|half| half.veth.sandbox.as_ref() == Some(sandbox));
+        let only = sandbox
+            .is_host()
+            .then(|| inside.filter_map(|half| Some(self.names.host_link(half.veth.network?))).collect());
+        let links = Links::read(&mut namespace.netlink, &place, only)?;
         let mut ours = BTreeMap::new();
         for half in self.halves.iter_mut().filter(|h| h.veth.sandbox.as_ref() == Some(sandbox)) {
             let other = half.link.link.and_then(|index| links.0.get(&index)).filter(|l| l.is_pair(&half.link));
@@ -286,10 +291,13 @@ impl<'a> Observer<'a> {
             ours.insert(other.index, (other.name.clone(), Some(half.veth.endpoint)));
         }
         let failed = |what: &str| KernelError::netlink(format!("list the {what} {place}"));
-        let addresses = address::list(&mut namespace.netlink).map_err(failed("addresses"))?;
-        self.addresses(&place, &ours, addresses);
-        let routes = address::list_routes(&mut namespace.netlink, None).map_err(failed("routes"))?;
-        self.routes(sandbox, &links, &ours, &routes);
+        for index in if sandbox.is_host() { ours.keys().copied().map(Some).collect() } else { vec![None] } {
+            let addresses =
+                address::list_on(&mut namespace.netlink, index.unwrap_or_default()).map_err(failed("addresses"))?;
+            self.addresses(&place, &ours, addresses);
+            let routes = address::list_routes(&mut namespace.netlink, index).map_err(failed("routes"))?;
+            self.routes(sandbox, &links, &ours, &routes);
+        }
         Ok(())
     }
 

@@ -143,6 +143,20 @@ pub(super) fn loosen_reverse_path(ifname: &str) -> Result<(), KernelError> {
     fs::write(&path, "2").map_err(|source| KernelError::Sysctl { operation: "write", path, source })
 }
 
+/// Makes connection tracking in the calling thread's namespace keep the translation of a TCP connection: after a segment
+/// beyond the window, for an hour after one side has closed, and for 23 idle days. Keeps values other than the defaults.
+pub(super) fn keep_tracked_connections() -> Result<(), KernelError> {
+    for (name, default, value) in
+        [("be_liberal", "0", "1"), ("timeout_close_wait", "60", "3600"), ("timeout_established", "432000", "2000000")]
+    {
+        let path = Path::new(ROOT).join(format!("netfilter/nf_conntrack_tcp_{name}"));
+        if fs::read_to_string(&path).is_ok_and(|now| now.trim() == default) {
+            fs::write(&path, value).map_err(|source| KernelError::Sysctl { operation: "write", path, source })?;
+        }
+    }
+    Ok(())
+}
+
 /// Writes 1 to a sysctl that exists and is 0.
 fn switch_on(name: &str) -> Result<(), KernelError> {
     let path = Path::new(ROOT).join(name);

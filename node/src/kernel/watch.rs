@@ -19,7 +19,7 @@ use pontoon_rules::desired::KernelNames;
 use pontoon_rules::scope::Mark;
 use pontoon_store::tasks::Task;
 use rtnetlink::MulticastGroup::{
-    self, Ipv4Ifaddr, Ipv4Netconf, Ipv4Route, Ipv6Ifaddr, Ipv6Netconf, Ipv6Route, Link, Neigh, Tc,
+    self, Ipv4Ifaddr, Ipv4Netconf, Ipv4Route, Ipv4Rule, Ipv6Ifaddr, Ipv6Netconf, Ipv6Route, Ipv6Rule, Link, Neigh, Tc,
 };
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
@@ -53,6 +53,8 @@ enum Origin {
     Overlay,
     /// Each namespace that has a veth pair with our namespace.
     Sandboxes,
+    /// Rules of the same namespaces.
+    SandboxRules,
     /// Rules of a namespace, with the mark for every event.
     Rules(Mark),
 }
@@ -116,8 +118,10 @@ async fn listen(
             (Ok((length, _)), Origin::Host) => topology.of_host(&buffer[..length], report),
             (Ok((length, _)), Origin::Overlay) => topology.of_overlay(&buffer[..length], report),
             (Ok((_, namespace)), Origin::Sandboxes) => topology.endpoints_in(namespace).for_each(report),
+            (Ok((length, namespace)), Origin::SandboxRules) => topology.of_rules(&buffer[..length], namespace, report),
             (Err(error), _) if error.raw_os_error() != Some(Errno::ENOBUFS as i32) => return Err(error),
             (Err(_), Origin::Rules(mark)) => report(mark),
+            (Err(_), Origin::SandboxRules) => report(Mark::Clients),
             (Err(_), Origin::Sandboxes) => report(Mark::Everything),
             // The topology is outdated.
             (Err(_), Origin::Host | Origin::Overlay) => {
@@ -159,7 +163,7 @@ fn open_all(names: KernelNames, overlay: Option<&File>) -> io::Result<(Vec<(Orig
     let mut sockets = vec![open(Origin::Host)?, open(Origin::Rules(Mark::Host))?];
     let mut topology = Topology::of_this_host(names)?;
     let inside = || {
-        for origin in [Origin::Overlay, Origin::Rules(Mark::Overlay), Origin::Sandboxes] {
+        for origin in [Origin::Overlay, Origin::Rules(Mark::Overlay), Origin::Sandboxes, Origin::SandboxRules] {
             sockets.push(open(origin)?);
         }
         topology.add_this_overlay()
@@ -173,13 +177,13 @@ fn open(origin: Origin) -> io::Result<(Origin, OwnedFd)> {
     let (protocol, groups): (_, Vec<u32>) = match origin {
         Origin::Host => (NETLINK_ROUTE, with(&[Ipv4Netconf, Ipv6Netconf])),
         Origin::Overlay => (NETLINK_ROUTE, with(&[Neigh, Tc])),
-        Origin::Sandboxes => (NETLINK_ROUTE, with(&[])),
-        Origin::Rules(_) => (NETLINK_NETFILTER, vec![NFTABLES]),
+        Origin::Sandboxes => (NETLINK_ROUTE, with(&[Ipv4Rule, Ipv6Rule])),
+        Origin::Rules(_) | Origin::SandboxRules => (NETLINK_NETFILTER, vec![NFTABLES]),
     };
     let mut socket = Socket::new(protocol)?;
     socket.bind(&SocketAddr::new(0, 0))?;
     groups.into_iter().try_for_each(|group| socket.add_membership(group))?;
-    if origin == Origin::Sandboxes {
+    if matches!(origin, Origin::Sandboxes | Origin::SandboxRules) {
         socket.set_listen_all_namespaces(true)?;
     }
     // A user namespace may refuse the size. Lost events then cost more passes.

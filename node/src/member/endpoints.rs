@@ -4,6 +4,7 @@ pub mod attach;
 pub mod journal;
 pub(crate) mod local;
 pub(crate) mod reverted;
+pub(crate) mod services;
 mod spare;
 
 use std::sync::Arc;

@@ -7,6 +7,7 @@ use std::ops::Deref;
 use pontoon_proto::v1;
 use pontoon_store::StateGuard;
 use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::level::BALANCING;
 use pontoon_store::model::state::State;
 
 use crate::member::{Member, READ_DEADLINE};
@@ -25,15 +26,20 @@ pub enum ReadExtent<'a> {
     Endpoints,
     /// The audit log.
     Audit,
+    /// Services and host links, with the objects of [`Self::Endpoints`].
+    Services,
 }
 
 impl ReadExtent<'_> {
     fn filter(self) -> v1::WatchRequest {
-        use v1::ObjectKind::{Audited, Cluster, Endpoint, EngineNetwork, Lease, Network, Node};
+        use v1::ObjectKind::{
+            Audited, Cluster, Endpoint, EngineNetwork, HostLink, Lease, Network, Node, VirtualService, Workload,
+        };
         let (kinds, network): (&[_], _) = match self {
             Self::Everything => (&[], ""),
             Self::Network(network) => (&[Cluster, Node, Network, Endpoint, Lease, EngineNetwork], network),
             Self::Endpoints => (&[Cluster, Node, Network, Endpoint], ""),
+            Self::Services => (&[Cluster, Node, Network, Endpoint, VirtualService, Workload, HostLink], ""),
             Self::Audit => (&[Audited], ""),
         };
         v1::WatchRequest {
@@ -107,6 +113,12 @@ impl Member {
             return (basis, counts);
         }
         (self.complete(basis, ReadExtent::Endpoints).await, BTreeMap::new())
+    }
+
+    /// Prepares a read of services or host links. A member of an earlier release does not know these kinds.
+    pub(crate) async fn read_services(&self, options: Option<v1::ReadOptions>) -> ReadBasis {
+        let basis = self.read_own(options).await;
+        if self.store().state().has_level(BALANCING) { self.complete(basis, ReadExtent::Services).await } else { basis }
     }
 
     /// Adds the objects that an observer lacks.

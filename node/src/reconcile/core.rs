@@ -9,7 +9,7 @@ use pontoon_rules::desired::{Desired, KernelNames};
 use pontoon_rules::diff::Step;
 use pontoon_rules::drift::drift;
 use pontoon_rules::inputs::{Difference, Inputs, Plan, Sweep};
-use pontoon_rules::object::{Key, Kind, Object, Scope};
+use pontoon_rules::object::{Key, Kind, Object, Place, Scope};
 use pontoon_rules::observed::{HostFacts, Observed, SandboxState};
 use pontoon_rules::scope::Mark;
 use pontoon_store::model::id::NodeId;
@@ -87,10 +87,11 @@ impl<K: Kernel> PassState<K> {
 
     /// Returns the inputs of the current state; `None` while this node is not a member.
     fn inputs(&self, source: &impl StateSource, me: NodeId, facts: &HostFacts) -> Option<Inputs> {
+        let own = source.service_facts();
         source.with_state(|state, ending| {
             // Ignore a state that is older than the reconciled state.
             let usable = state.nodes.contains_key(&me) && source.is_known(state) && state.applied_index >= self.index;
-            usable.then(|| Inputs::of(state, me, &self.names, facts).without_interfaces_of(ending))
+            usable.then(|| Inputs::with_own_facts(state, me, &self.names, (facts, &own), ending))
         })
     }
 
@@ -144,12 +145,17 @@ impl<K: Kernel> PassState<K> {
         if report.failures.is_empty() {
             *self.offers.lock() = inputs.offers().collect();
         }
+        let lacks_table = |sandbox| {
+            self.unsettled.iter().any(|key| matches!(key, Key::Table(Place::Sandbox(of), _) if of == sandbox))
+        };
+        let clients = inputs.clients().filter(|(_, sandbox)| !lacks_table(*sandbox));
+        self.status.clients = clients.map(|(id, _)| id).collect();
         (self.status.facts, self.inputs, self.is_current) = (facts, inputs, true);
         Ok(Arc::new(report))
     }
 
     fn carry_out(&mut self, plan: Plan, requested: bool, now: Instant) -> PassReport {
-        let Plan { before: mut established, ref desired, ref observed, steps } = plan;
+        let Plan { before: mut established, ref desired, ref observed, steps, flows } = plan;
         established.retain(|key, _| !self.unsettled.contains(key));
         let mut report = PassReport { index: desired.index, steps: steps.len(), ..PassReport::default() };
         if !self.status.first_pass_done {
@@ -177,6 +183,7 @@ impl<K: Kernel> PassState<K> {
             }
         }
         let outcomes = self.kernel.execute(&due);
+        flows.into_iter().for_each(|work| self.kernel.move_flows(work));
         failed.extend(self.take((&established, observed), &due, outcomes, now));
         self.marks.extend(self.retries.open().flat_map(Mark::containing));
         let mut keys = BTreeSet::new();

@@ -19,6 +19,7 @@ use pontoon_rules::inputs::Difference;
 use pontoon_rules::object::Scope;
 use pontoon_rules::observed::HostFacts;
 use pontoon_rules::scope::Mark;
+use pontoon_rules::services::ServiceFacts;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, Mac, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
@@ -62,6 +63,11 @@ pub trait StateSource: Send + Sync + 'static {
         None
     }
 
+    /// Returns the facts about services that the state lacks. A change of these facts needs a requested pass.
+    fn service_facts(&self) -> Arc<ServiceFacts> {
+        Arc::default()
+    }
+
     /// Calls `look` with a consistent state and the ending endpoints. Ending endpoints lose their interfaces although
     /// the state still contains the endpoints.
     fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R;
@@ -99,6 +105,8 @@ pub struct DataPlaneStatus {
     pub hidden: BTreeMap<EndpointId, String>,
     /// Facts about the host from the latest pass.
     pub facts: HostFacts,
+    /// Endpoints whose containers have their service tables.
+    pub clients: BTreeSet<EndpointId>,
 }
 
 /// Failed step.
@@ -149,7 +157,7 @@ impl PassReport {
             Scope::Egress => has_egress,
             Scope::Network(vni) => vni == network,
             Scope::Endpoint(id) => id == endpoint,
-            Scope::FastPath(_) | Scope::Tunnel(_) => false,
+            Scope::FastPath(_) | Scope::Tunnel(_) | Scope::Services => false,
         };
         sandbox.or_else(|| self.failures.iter().find(concerns).map(|failure| failure.error.to_string()))
     }

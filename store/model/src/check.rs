@@ -29,6 +29,7 @@ impl State {
         self.check_sandboxes(&mut found);
         self.check_leases(&mut found);
         self.check_engines(&mut found);
+        self.check_services(&mut found);
         for (id, token) in &self.tokens {
             found.unless(*id == token.id(), || format!("token {} is kept as {id}", token.id()));
             found.unless(token.used <= token.uses, || format!("token {id} was used {} times", token.used));
@@ -169,6 +170,24 @@ impl State {
 }
 
 impl State {
+    fn check_services(&self, found: &mut Violations) {
+        found.unique("service name", self.services.values().map(|service| (service.network, &service.name)));
+        found.unique("service address", self.services.values().flat_map(|service| &service.addresses));
+        found.unique("published port", self.published().map(|(_, published)| published.port));
+        found.unique("number of a host link", self.host_links.values().map(|link| link.number));
+        for service in self.services.values() {
+            let lease = |address| self.leases.get(&(service.network, address)).map(|lease| lease.state);
+            let reserved = service.addresses.iter().all(|address| lease(*address) == Some(LeaseState::Reserved));
+            found.unless(reserved, || format!("service {} lacks a lease", service.name));
+        }
+        for (_, id) in self.workloads.keys() {
+            found.unless(self.endpoints.contains_key(id), || format!("workload {id} has no endpoint"));
+        }
+        let linked: BTreeSet<_> = self.host_links.values().map(|link| link.endpoint).collect();
+        let hosts = self.endpoints.values().filter(|endpoint| endpoint.is_host()).map(|endpoint| endpoint.id);
+        found.unless(hosts.eq(linked), || "the host links differ from the endpoints of hosts".to_owned());
+    }
+
     fn check_engines(&self, found: &mut Violations) {
         for endpoint in self.endpoints.values().filter(|endpoint| !endpoint.is_up()) {
             let nowhere = !endpoint.is_placed() && endpoint.owner().moves_interface();

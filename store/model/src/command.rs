@@ -20,6 +20,7 @@ pub use super::apply::token::CreateToken;
 use super::codec::error::CodecError;
 use super::codec::field::{Field, decode, field};
 use super::hash::TokenHash;
+use super::host_link::{ExposeHost, ReportPorts};
 use super::id::{AdminId, EndpointId, Epoch, NetworkId, NodeId, TokenId};
 pub use super::level::*;
 use super::object::{
@@ -27,6 +28,10 @@ use super::object::{
 };
 use super::rejection::Rejection;
 use super::time::Timestamp;
+use super::virtual_service::{
+    CreateService, DrainBackend, PublishPorts, RemoveService, UnpublishPorts, VirtualService,
+};
+use super::workload::Workload;
 pub use crate::compat::SERVICES;
 
 /// The behaviour of a command. The arguments of each command implement this trait, in the file of the command's object.
@@ -151,6 +156,22 @@ commands! {
     ConfirmStep(ConfirmStep),
     /// Begins a rotation of tunnel keys, or lets the current rotation skip nodes.
     RotateKeys(RotateKeys),
+    /// Creates a service.
+    CreateService(CreateService),
+    /// Removes a service with its published ports.
+    RemoveService(RemoveService),
+    /// Stops or resumes new connections to a backend.
+    DrainBackend(DrainBackend),
+    /// Publishes ports of a service.
+    PublishPorts(PublishPorts),
+    /// Ends the publication of ports.
+    UnpublishPorts(UnpublishPorts),
+    /// Records the labels of a container, and whether the container is stopping.
+    ReportWorkload(Workload),
+    /// Sets the exposure of a host on a network.
+    ExposeHost(ExposeHost),
+    /// Records the published ports that a host serves for a network.
+    ReportPorts(ReportPorts),
     ;
     /// Creates the cluster and its first node.
     FoundCluster { cluster: Box<Cluster>, node: AdmitNode, sealed_key: Vec<u8> },
@@ -231,7 +252,7 @@ macro_rules! outcomes {
     };
 }
 
-outcomes!(Node, Network, Endpoint, Claim, Lease, Cluster, Token, Admin);
+outcomes!(Node, Network, Endpoint, Claim, Lease, Cluster, Token, Admin, VirtualService);
 
 /// Command, with the user who asked for the command.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -62,6 +62,10 @@ index_id! {
 }
 
 index_id! {
+    /// Id of a service: the log index of the creation.
+    ServiceId
+}
+index_id! {
     /// Epoch of an endpoint or a lease: the log index at which the current use began. A later use has a greater epoch.
     Epoch
 }

@@ -31,12 +31,16 @@ impl State {
         }
     }
 
-    /// Returns the endpoints, leases and engine reports of a network.
+    /// Returns the endpoints, leases, workloads and engine reports of a network.
     pub fn objects_of_network(&self, network: NetworkId) -> impl Iterator<Item = ObjectKey> {
         let endpoints = self.endpoints_of_network(network).map(|endpoint| ObjectKey::Endpoint(endpoint.id));
         let leases = self.leases_of_network(network).map(|lease| ObjectKey::Lease(lease.network, lease.address));
         let engines = self.engines_of_network(network).map(|known| ObjectKey::EngineNetwork(known.network, known.node));
-        endpoints.chain(leases).chain(engines)
+        let workloads = self.workloads.range((network, EndpointId(0))..=(network, EndpointId(u64::MAX)));
+        endpoints
+            .chain(leases)
+            .chain(engines)
+            .chain(workloads.map(|(&(network, id), _)| ObjectKey::Workload(network, id)))
     }
 
     /// Removes all objects of the networks in `left`, except the objects that still concern the node. Returns the keys

@@ -21,6 +21,7 @@ pub mod entry;
 pub mod fixtures;
 pub mod hash;
 pub mod health;
+pub mod host_link;
 pub mod id;
 mod index;
 pub mod interest;
@@ -31,14 +32,18 @@ mod name;
 pub mod object;
 pub mod owner;
 pub mod pools;
+pub mod port;
 pub mod rejection;
+pub mod selector;
 pub mod service;
 pub mod spare;
 pub mod state;
 mod subnet;
 pub mod switch;
 pub mod time;
+pub mod virtual_service;
 pub mod voters;
+pub mod workload;
 
 #[cfg(test)]
 mod tests;

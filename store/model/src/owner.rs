@@ -1,7 +1,10 @@
 //! Owner of an endpoint: the program that has asked for the endpoint, and that decides when the endpoint ends.
 
 use crate::command::CreateEndpoint;
-use crate::object::Endpoint;
+use crate::object::{Endpoint, Sandbox};
+
+/// Key of the host's own namespace. Unlike other keys, this key outlasts a reboot.
+const HOST_KEY: &str = "host";
 
 /// Owner of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -10,11 +13,17 @@ pub enum Owner {
     Attach,
     /// The container engine of the endpoint's node.
     Engine,
+    /// The daemon, for a [`crate::host_link::HostLink`].
+    Host,
 }
 
 impl Owner {
-    fn of(engine_id: Option<&String>) -> Self {
-        if engine_id.is_some() { Self::Engine } else { Self::Attach }
+    fn of(engine_id: Option<&String>, sandbox: Option<&Sandbox>) -> Self {
+        match engine_id {
+            Some(_) => Self::Engine,
+            None if sandbox.is_some_and(Sandbox::is_host) => Self::Host,
+            None => Self::Attach,
+        }
     }
 
     /// Returns whether the owner moves the interface into the sandbox. Otherwise the endpoint is placed from its creation.
@@ -24,7 +33,7 @@ impl Owner {
 
     /// Returns whether the owner connects the sandbox to the outside over IPv4. Otherwise the gateway bridge does.
     pub fn gives_egress(self) -> bool {
-        self == Self::Engine
+        self != Self::Attach
     }
 
     /// Returns whether the sandbox has a resolver of the owner, whose queries the daemon answers.
@@ -33,16 +42,33 @@ impl Owner {
     }
 }
 
+impl Sandbox {
+    /// Returns the namespace in which the daemon runs.
+    pub fn host() -> Self {
+        Self { netns: "/proc/thread-self/ns/net".to_owned(), key: HOST_KEY.to_owned() }
+    }
+
+    /// Returns whether this is [`Self::host`].
+    pub fn is_host(&self) -> bool {
+        self.key == HOST_KEY
+    }
+}
+
 impl Endpoint {
     /// Returns the owner.
     pub fn owner(&self) -> Owner {
-        Owner::of(self.engine_id.as_ref())
+        Owner::of(self.engine_id.as_ref(), self.sandbox())
+    }
+
+    /// Returns whether the endpoint belongs to a host link.
+    pub fn is_host(&self) -> bool {
+        self.owner() == Owner::Host
     }
 }
 
 impl CreateEndpoint {
     /// Returns the owner of the new endpoint.
     pub fn owner(&self) -> Owner {
-        Owner::of(self.engine_id.as_ref())
+        Owner::of(self.engine_id.as_ref(), self.sandbox.as_ref())
     }
 }

@@ -149,6 +149,22 @@ reasons! {
     RequestTooOld "REQUEST_TOO_OLD" Unknown,
     /// The object is too large.
     TooLarge "TOO_LARGE" InvalidArgument,
+    /// No such service.
+    ServiceNotFound "SERVICE_NOT_FOUND" NotFound,
+    /// Another service of the network, or a container outside the service, has this name.
+    ServiceNameTaken "SERVICE_NAME_TAKEN" AlreadyExists,
+    /// A term of a selector is malformed.
+    InvalidSelector "INVALID_SELECTOR" InvalidArgument,
+    /// A port is malformed.
+    InvalidPort "INVALID_PORT" InvalidArgument,
+    /// A service publishes the port already, or the daemons need the port.
+    PortTaken "PORT_TAKEN" AlreadyExists,
+    /// The service does not publish the port.
+    PortNotFound "PORT_NOT_FOUND" NotFound,
+    /// The label of a container would create the object again.
+    DeclaredByLabel "DECLARED_BY_LABEL" FailedPrecondition,
+    /// The host is not exposed on the network.
+    NotExposed "NOT_EXPOSED" NotFound,
 }
 
 impl fmt::Display for Reason {

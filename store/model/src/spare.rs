@@ -42,7 +42,7 @@ impl State {
     }
 
     /// Returns the lowest free address in the upper half of a subnet's range, or behind its first [`AVOIDED`] addresses.
-    fn spare_address(&self, network: NetworkId, subnet: &Subnet, now: Timestamp) -> Option<IpAddr> {
+    pub(crate) fn spare_address(&self, network: NetworkId, subnet: &Subnet, now: Timestamp) -> Option<IpAddr> {
         let (first, last) = handed_out(subnet);
         let from = first + last.saturating_sub(first).div_ceil(2).min(AVOIDED);
         self.index.free_address(network, Family::of(subnet.cidr.addr()), from, last, now)

@@ -15,13 +15,16 @@ use super::codec::field::{Field, decode};
 use super::codec::key;
 use super::codec::stored::{SNAPSHOT_FORMAT, of_bytes};
 use super::command::Outcome;
-use super::id::{AdminId, EndpointId, Mac, NetworkId, NodeId, RaftId, TokenId};
+use super::host_link::HostLink;
+use super::id::{AdminId, EndpointId, Mac, NetworkId, NodeId, RaftId, ServiceId, TokenId};
 use super::index::Index;
 use super::kind::{Interest, Kind, kinds};
 use super::log_index::LogIndex;
 use super::object::{Claim, Cluster, Endpoint, EngineNetwork, Lease, Network, Node, Token};
 use super::rejection::Rejection;
 use super::time::Timestamp;
+use super::virtual_service::VirtualService;
+use super::workload::Workload;
 
 /// The replicated state at one log index. Raft members change the state with [`State::apply`], observers with
 /// [`State::observe`].
@@ -47,6 +50,12 @@ pub struct State {
     pub admins: BTreeMap<AdminId, Admin>,
     /// Audit log, by log index: the latest [`Audited::MAX_ENTRIES`] changes.
     pub audit: BTreeMap<LogIndex, Audited>,
+    /// Services.
+    pub services: BTreeMap<(NetworkId, ServiceId), VirtualService>,
+    /// Labels of containers.
+    pub workloads: BTreeMap<(NetworkId, EndpointId), Workload>,
+    /// Hosts on networks.
+    pub host_links: BTreeMap<(NetworkId, NodeId), HostLink>,
     /// Encrypted key of the authority that issues the nodes' certificates; empty without an authority.
     pub sealed_key: Vec<u8>,
     /// Answers to recent requests, by requesting node (node 0 while a cluster is founded). A retried request gets the
@@ -70,6 +79,9 @@ kinds! {
     Token(id: TokenId) in tokens, tag 9;
     Admin(id: AdminId) in admins, tag 11;
     Audited(id: LogIndex) in audit, tag 12;
+    VirtualService(network: NetworkId, id: ServiceId) in services, tag 13;
+    Workload(network: NetworkId, id: EndpointId) in workloads, tag 14;
+    HostLink(network: NetworkId, node: NodeId) in host_links, tag 15;
 }
 
 /// Latest answers to a node, from one run of the node's daemon.
@@ -214,14 +226,14 @@ impl State {
         self.index.of_network(network).filter_map(|id| self.endpoints.get(&id))
     }
 
-    /// Returns the endpoints of a network that belong to containers: all endpoints except spares.
+    /// Returns the endpoints of a network that belong to containers: all endpoints except spares and hosts.
     pub fn containers_of_network(&self, network: NetworkId) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints_of_network(network).filter(|endpoint| !endpoint.is_spare())
+        self.endpoints_of_network(network).filter(|endpoint| !endpoint.is_spare() && !endpoint.is_host())
     }
 
-    /// Returns the endpoints of a node that belong to containers: all endpoints except spares.
+    /// Returns the endpoints of a node that belong to containers: all endpoints except spares and hosts.
     pub fn containers_of_node(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints_of_node(node).filter(|endpoint| !endpoint.is_spare())
+        self.endpoints_of_node(node).filter(|endpoint| !endpoint.is_spare() && !endpoint.is_host())
     }
 
     /// Returns a node's endpoints, sorted by id.

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pontoon_model::object::Sandbox;
+
 use super::Desired;
-use crate::nft::{Element, Elements};
+use crate::nft::{Element, Elements, Family};
 use crate::object::{BridgeUse, Key, Object, Place, Station};
 use crate::observed::Observed;
 
@@ -19,6 +21,9 @@ pub struct Extent {
     pub elements: BTreeMap<Key, Elements>,
     /// Present and former entries on the gateway bridge, whose keys do not tell what to look up.
     pub stations: Vec<Station>,
+    /// Containers whose objects of services are in the extent, whatever `only` is. True: all these objects. False: only
+    /// the tables, with `elements`.
+    pub clients: BTreeMap<Sandbox, bool>,
 }
 
 impl Extent {
@@ -30,7 +35,14 @@ impl Extent {
     /// Returns whether the extent has an object outside of the desired sandboxes.
     fn has(&self, key: &Key) -> bool {
         let is_of_host = match key {
-            Key::Namespace | Key::Firewall | Key::DockerUser | Key::Guard | Key::Forwarding(..) => true,
+            Key::Table(Place::Sandbox(sandbox), _) => return self.clients.contains_key(sandbox),
+            Key::ReturnPath(sandbox, ..) => return self.clients.get(sandbox) == Some(&true),
+            Key::Namespace
+            | Key::Firewall
+            | Key::DockerUser
+            | Key::DockerForward
+            | Key::Guard
+            | Key::Forwarding(..) => true,
             Key::WireGuard(_) | Key::WireGuardPeer(..) | Key::TunnelRoute(_) => true,
             Key::Bridge(purpose) => *purpose == BridgeUse::Gateway,
             Key::Table(place, _) | Key::Address(place, ..) | Key::SubnetRoute(place, ..) => {
@@ -42,8 +54,17 @@ impl Extent {
         is_of_host || self.keys.contains(key) == self.only
     }
 
+    /// Returns whether the extent has all elements of a table, except those in `elements`.
+    pub fn has_all_elements(&self, table: &Key) -> bool {
+        match table {
+            Key::Table(Place::Sandbox(sandbox), _) => self.clients.get(sandbox).is_none_or(|whole| *whole),
+            Key::Table(Place::Host, Family::Ip | Family::Ip6) => true,
+            _ => !self.only,
+        }
+    }
+
     fn has_element(&self, table: &Key, element: &Element) -> bool {
-        self.elements.get(table).is_some_and(|elements| elements.contains_key(element)) == self.only
+        self.elements.get(table).is_some_and(|elements| elements.contains_key(element)) != self.has_all_elements(table)
     }
 }
 

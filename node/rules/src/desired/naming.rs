@@ -27,6 +27,12 @@ impl KernelNames {
         if name == "pontoon" { name } else { format!("pontoon_{name}") }
     }
 
+    /// Returns the name of the daemon's tables in a container. `pontoon attach` also accepts the host's own namespace, so the
+    /// name differs from [`Self::table`].
+    pub fn client_table(&self) -> String {
+        format!("{}_services", self.table())
+    }
+
     /// Returns the comment that marks the daemon's rules in Docker's `DOCKER-USER` chain.
     pub fn mark(&self) -> String {
         format!("pontoon:{}", self.netns)
@@ -61,6 +67,21 @@ impl KernelNames {
     /// namespace, until the engine moves the interface into the container.
     pub fn offer(&self, endpoint: EndpointId) -> String {
         format!("{}{:x}o", self.port_prefix(), endpoint.0)
+    }
+
+    /// Returns the name of the host's own interface on a network.
+    pub fn host_link(&self, vni: Vni) -> String {
+        format!("{}h{:x}", self.port_prefix(), vni.get())
+    }
+
+    /// Returns the pattern of nft that matches each [`Self::host_link`].
+    pub fn host_links(&self) -> String {
+        format!("{}h*", self.port_prefix())
+    }
+
+    /// Returns whether an interface name is a [`Self::host_link`].
+    pub fn is_host_link(&self, name: &str) -> bool {
+        name.strip_prefix(&self.port_prefix()).is_some_and(|rest| rest.starts_with('h'))
     }
 
     /// Returns the endpoint to which an interface name belongs.

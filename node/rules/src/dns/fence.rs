@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::{Endpoint, NodeState};
 use pontoon_model::state::State;
@@ -24,6 +25,8 @@ pub struct Fence {
     pub fenced: BTreeSet<IpAddr>,
     /// Addresses that may connect.
     pub admitted: BTreeSet<IpAddr>,
+    /// Subnets of the fenced addresses. Clients outside these subnets come through a published port, and use no name.
+    pub subnets: BTreeSet<IpNet>,
 }
 
 /// Endpoint that may have another container than before.
@@ -107,6 +110,8 @@ impl Fences {
             let is_needed = reuse.is_unreported || !self.away.is_empty() && !others().all(|other| knows(&other));
             if is_needed && local.is_none_or(|local| Some(&local.name) != reuse.former.as_ref()) {
                 fence.fenced.extend(&known.addresses);
+                let subnets = state.networks.get(&known.network).into_iter().flat_map(|network| &network.subnets);
+                fence.subnets.extend(subnets.map(|subnet| subnet.cidr));
                 fence.admitted.extend(others().filter(knows).flat_map(|other| &other.addresses));
             }
         }

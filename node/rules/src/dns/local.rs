@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, EndpointState, Family, Network};
@@ -10,6 +11,7 @@ use pontoon_model::state::State;
 
 use super::{Scope, Source};
 use crate::engine::{Links, SeenAttachment, SeenContainer, SeenEngine};
+use crate::services::ContainerLabels;
 
 /// Docker's default network. Docker's resolver has no names there.
 const DEFAULT_BRIDGE: &str = "bridge";
@@ -23,6 +25,12 @@ pub struct Inspected {
     pub priority: i64,
     /// Address families of the endpoint.
     pub families: Vec<Family>,
+    /// Labels of the container.
+    pub labels: Arc<ContainerLabels>,
+    /// Number of the signal with which the engine stops the container.
+    pub stop_signal: i32,
+    /// True if the engine has sent that signal.
+    pub stopping: bool,
 }
 
 /// Properties of an engine's network that decide its rank.

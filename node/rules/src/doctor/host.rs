@@ -31,6 +31,8 @@ pub enum Feature {
     /// BPF programs that choose the socket of a packet. Without these programs, containers cannot resolve the names of
     /// containers on other hosts.
     DnsRedirect,
+    /// The rules of services and published ports.
+    Services,
 }
 
 impl Feature {
@@ -42,6 +44,7 @@ impl Feature {
             Self::Veth => "veth",
             Self::Nftables => "nftables",
             Self::DnsRedirect => "DNS redirect",
+            Self::Services => "service rules",
         }
     }
 
@@ -54,6 +57,10 @@ impl Feature {
             Self::Nftables => {
                 "install the package nftables; modprobe nf_tables nft_ct nft_masq, or use a kernel with \
                  CONFIG_NF_TABLES_INET, CONFIG_NFT_CT, CONFIG_NFT_NAT and CONFIG_NFT_MASQ"
+            }
+            Self::Services => {
+                "modprobe -a nft_nat nft_numgen nft_hash nft_reject_ipv4 nf_conntrack_netlink, or use a kernel with \
+                 CONFIG_NFT_NAT, CONFIG_NFT_NUMGEN, CONFIG_NFT_HASH, CONFIG_NFT_REJECT and CONFIG_NF_CT_NETLINK"
             }
             Self::DnsRedirect => {
                 "use Linux 5.10 or later, with CONFIG_BPF_SYSCALL, and allow pontoond to call bpf(2); otherwise \

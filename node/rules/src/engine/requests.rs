@@ -102,18 +102,18 @@ pub fn is_kept_elsewhere(state: &State, me: NodeId, network: NetworkId, address:
 
 /// Returns whether only stopped containers of the engine of node `me` are on a network.
 pub fn is_left_over(state: &State, me: NodeId, network: NetworkId) -> bool {
-    state.endpoints_of_network(network).all(|endpoint| endpoint.node == me && !endpoint.is_up())
+    state.endpoints_of_network(network).all(|endpoint| endpoint.is_host() || endpoint.node == me && !endpoint.is_up())
         && state.engines_of_network(network).all(|known| known.node == me || known.containers.is_empty())
 }
 
 /// Returns whether no container runs on a network.
 pub fn is_idle(state: &State, network: NetworkId) -> bool {
-    state.endpoints_of_network(network).all(|endpoint| !endpoint.is_up())
+    state.containers_of_network(network).all(|endpoint| !endpoint.is_up())
 }
 
 /// Returns whether no container is on a network.
 pub fn is_unused(state: &State, network: NetworkId) -> bool {
-    state.endpoints_of_network(network).next().is_none()
+    state.endpoints_of_network(network).all(Endpoint::is_host)
         && state.engines_of_network(network).all(|known| known.containers.is_empty())
 }
 

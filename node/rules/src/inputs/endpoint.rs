@@ -98,8 +98,9 @@ fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Op
         let subnet = network.subnets.iter().find(|subnet| subnet.cidr.contains(address))?;
         IpNet::new(*address, subnet.cidr.prefix_len()).ok()
     };
+    let of_host = || Some(Placement { sandbox: Sandbox::host(), ifname: site.names.host_link(network.vni) });
     Interface {
-        placement: endpoint.placement.clone(),
+        placement: if endpoint.is_host() { of_host() } else { endpoint.placement.clone() },
         prefixes: endpoint.addresses.iter().filter_map(prefix).collect(),
         mtu: network.mtu,
         routers: guard::allows_routers(network),
@@ -155,7 +156,9 @@ impl EndpointInputs {
         let (&Self { id, vni, mac, .. }, mtu, placement) = (self, interface.mtu, interface.placement.as_ref());
         let name = names.port(false, id);
         guard::add_port(part.table(Key::Guard), &name, (vni, mac, &self.addresses), interface.routers);
-        if interface.fast {
+        if self.sandbox().is_some_and(Sandbox::is_host) {
+            guard::mark_host_port(part.table(Key::Guard), &name);
+        } else if interface.fast {
             let (port, addresses) = (name.clone(), self.addresses.iter().copied().collect());
             part.insert(Object::Accelerator(Accelerator { vni, port, mac: Some(mac), addresses, attached: true }));
         }

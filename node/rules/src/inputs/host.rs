@@ -8,6 +8,7 @@ use pontoon_model::encryption::Transport;
 use pontoon_model::id::{Mac, Vni};
 use pontoon_model::object::{Family, Network};
 
+use super::services::routes;
 use super::{Part, Site};
 use crate::desired::KernelNames;
 use crate::egress::{Egress, gateway_mtu, host_of};
@@ -15,6 +16,10 @@ use crate::guard::{self, CURE};
 use crate::object::{Bridge, BridgeUse, DockerUser, Firewall, Forwarding, Object, Place};
 use crate::observed::{Forwarding6, HostFacts};
 use crate::{probe, refusals, wireguard};
+
+/// Cause and cure on a host that does not forward IPv6.
+const NO_FORWARDING6: &str = "this kernel can forward IPv6 only for the whole host; set \
+                              net.ipv6.conf.all.forwarding=1, or use Linux 6.17 or later";
 
 pub(super) fn objects(site: &Site<'_>, egress: &[Egress]) -> Part {
     let mut part = Part::default();
@@ -78,6 +83,7 @@ fn add_firewall(part: &mut Part, site: &Site<'_>, subnets: &BTreeSet<IpNet>) {
         gateway: names.gateway.clone(),
         egress: BTreeSet::new(),
         opened: BTreeSet::new(),
+        links: None,
         altered: None,
     };
     if !subnets.is_empty() {
@@ -100,10 +106,46 @@ fn add_firewall(part: &mut Part, site: &Site<'_>, subnets: &BTreeSet<IpNet>) {
             part.insert(Object::DockerUser(DockerUser { gateway: names.gateway.clone(), complete: true }));
         }
     }
+    add_links(part, site, &mut firewall);
     // The firewall is needed even on a node without endpoints. Without the firewall, a user or a container of this host
     // could send forged VXLAN packets, and the other members would accept the packets as packets from this node.
     if !firewall.cluster_vnis.is_empty() {
         part.insert(Object::Firewall(Box::new(firewall)));
+    }
+}
+
+/// Adds the forwarding for published ports and routed clients, and tells the firewall about the host links.
+fn add_links(part: &mut Part, &Site { state, node, names, facts, .. }: &Site<'_>, firewall: &mut Firewall) {
+    for link in state.links_on(node.id) {
+        let Some(network) = state.networks.get(&link.network) else { continue };
+        let ifname = names.host_link(network.vni);
+        firewall.links = Some(names.host_links());
+        firewall.inside.insert(ifname.clone());
+        if link.open.is_empty() && !routes(link) {
+            continue;
+        }
+        if facts.docker_user {
+            part.insert(Object::DockerForward(DockerUser { gateway: names.host_links(), complete: true }));
+        }
+        for family in network.subnets.iter().map(|subnet| Family::of(subnet.cidr.addr())) {
+            let uplinks = facts.openable.iter().filter(|(of, _)| *of == family).cloned();
+            for (family, ifname) in uplinks.chain([(family, ifname.clone())]).filter(|_| opens(family, facts)) {
+                firewall.opened.insert((family, ifname.clone()));
+                part.insert(Object::Forwarding(Forwarding { family, ifname }));
+            }
+            if family == Family::V6 && facts.forwarding6 == Forwarding6::Off {
+                part.notes
+                    .push(format!("outside clients cannot reach network {} over IPv6: {NO_FORWARDING6}", network.name));
+            }
+        }
+    }
+}
+
+/// Returns whether the daemon must enable forwarding on single interfaces.
+fn opens(family: Family, facts: &HostFacts) -> bool {
+    match family {
+        Family::V4 => !facts.forwarding4,
+        Family::V6 => facts.forwarding6 == Forwarding6::PerInterface,
     }
 }
 
@@ -117,20 +159,12 @@ fn opened(
 ) -> BTreeSet<(Family, String)> {
     let mut opened = BTreeSet::new();
     for family in subnets.iter().map(|s| Family::of(s.addr())) {
-        let per_interface = match family {
-            Family::V4 => !facts.forwarding4,
-            Family::V6 => facts.forwarding6 == Forwarding6::PerInterface,
-        };
-        if per_interface {
+        if opens(family, facts) {
             opened.insert((family, names.gateway.clone()));
             opened.extend(facts.openable.iter().filter(|(f, _)| *f == family).cloned());
         }
         if family == Family::V6 && facts.forwarding6 == Forwarding6::Off {
-            part.notes.push(
-                "containers cannot connect to the outside over IPv6: this kernel can forward IPv6 only for the whole \
-                 host; set net.ipv6.conf.all.forwarding=1, or use Linux 6.17 or later"
-                    .into(),
-            );
+            part.notes.push(format!("containers cannot connect to the outside over IPv6: {NO_FORWARDING6}"));
         }
     }
     opened

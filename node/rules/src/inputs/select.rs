@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_model::encryption::Transport;
-use pontoon_model::id::{EndpointId, Vni};
+use pontoon_model::id::{EndpointId, NetworkId, ServiceId, Vni};
 use pontoon_model::object::Sandbox;
 
 use super::Inputs;
 use super::endpoint::EndpointInputs;
 use crate::desired::{Desired, Extent, vxlan_name};
 use crate::diff::{Step, plan};
-use crate::object::{BridgeUse, Key, Object};
+use crate::object::{BridgeUse, Key, Object, Scope};
 use crate::observed::Observed;
 use crate::scope::{Entry, Mark};
+use crate::services::Translations;
 
 /// Scopes of a pass, besides the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,6 +22,9 @@ pub(super) struct Selection {
     lists: bool,
     pub(super) networks: BTreeSet<Vni>,
     pub(super) endpoints: BTreeSet<EndpointId>,
+    /// Containers with all their objects of services.
+    pub(super) clients: BTreeSet<Sandbox>,
+    pub(super) services: BTreeSet<(NetworkId, ServiceId)>,
 }
 
 /// Steps of a pass, with the objects from which the steps follow.
@@ -34,6 +38,8 @@ pub struct Plan {
     pub observed: Observed,
     /// Steps.
     pub steps: Vec<Step>,
+    /// Work on tracked flows, after the steps.
+    pub flows: Option<Translations>,
 }
 
 /// Difference between the inputs of two states.
@@ -48,26 +54,28 @@ pub enum Difference {
 }
 
 /// Returns the keys whose values differ between two maps.
-fn changed<'a, K: Ord + Copy, V: PartialEq>(
+fn changed<'a, K: Ord + Clone, V: PartialEq>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = K> {
     let removed = old.keys().filter(|key| !new.contains_key(key));
-    new.iter().filter(|(key, value)| old.get(key) != Some(value)).map(|(key, _)| key).chain(removed).copied()
+    new.iter().filter(|(key, value)| old.get(key) != Some(value)).map(|(key, _)| key).chain(removed).cloned()
 }
 
 impl Inputs {
     /// Returns the selection of all scopes.
     pub(super) fn everything(&self) -> Selection {
         let (networks, endpoints) = (self.networks.keys().copied().collect(), self.endpoints.keys().copied().collect());
-        Selection { lists: true, networks, endpoints }
+        let clients = self.services.clients.keys().cloned().collect();
+        Selection { lists: true, networks, endpoints, clients, services: BTreeSet::new() }
     }
 
     /// Compares with the inputs of an earlier state.
     pub fn change_since(&self, old: &Self) -> Difference {
         let (before, now) = (&old.host.objects, &self.host.objects);
         let others = |(key, _): &(&Key, &Object)| **key != Key::Firewall;
-        let same = (&old.endpoints, &old.networks, &old.ending) == (&self.endpoints, &self.networks, &self.ending);
+        let same = (&old.endpoints, &old.networks, &old.ending) == (&self.endpoints, &self.networks, &self.ending)
+            && old.services == self.services;
         match (old.host.firewall(), self.host.firewall()) {
             _ if !same || before.iter().filter(others).ne(now.iter().filter(others)) => Difference::Objects,
             (before, now) if before == now => Difference::None,
@@ -97,10 +105,36 @@ impl Inputs {
             marks.extend(
                 steps.iter().filter_map(Mark::affected_by).chain(observed.disturbed.then_some(Mark::Everything)),
             );
+            marks.extend(steps.iter().filter_map(|step| self.incomplete_client(step, &selection)));
             match (marks.len() > count).then(|| self.select(old, &marks)) {
                 Some(wider) if wider != selection => selection = wider,
-                _ => return Ok(Plan { before: before.objects, desired, observed, steps }),
+                _ => {
+                    let flows = self.services.stale_flows(&old.services, &steps);
+                    return Ok(Plan { before: before.objects, desired, observed, steps, flows });
+                }
             }
+        }
+    }
+
+    /// Returns the mark of a container in which a step would write a new table with only the selected services.
+    fn incomplete_client(&self, step: &Step, selection: &Selection) -> Option<Mark> {
+        let is_edit = matches!(step, Step::Change { from: Object::Table(from), .. } if from.altered.is_none());
+        let sandbox = step.object().sandbox().filter(|sandbox| !is_edit && !selection.clients.contains(sandbox))?;
+        Some(Mark::Endpoint(self.services.clients.get(sandbox)?.0.first()?.endpoint))
+    }
+
+    /// Selects the changed services, and the clients that have changed or have a selected endpoint. A pass over
+    /// everything also finds the tables that an earlier daemon has left in other containers.
+    fn select_services(&self, old: &Self, marks: &BTreeSet<Mark>, selection: &mut Selection) {
+        selection.services.extend(changed(&old.services.pools, &self.services.pools));
+        selection.clients.extend(changed(&old.services.clients, &self.services.clients));
+        let marked =
+            self.clients().filter(|(id, _)| marks.contains(&Mark::Clients) || selection.endpoints.contains(id));
+        selection.clients.extend(marked.map(|(_, sandbox)| sandbox.clone()));
+        if marks.contains(&Mark::Everything) {
+            let known: BTreeSet<&str> = self.clients().map(|(_, sandbox)| sandbox.key.as_str()).collect();
+            let all = self.endpoints.values().filter_map(EndpointInputs::sandbox);
+            selection.clients.extend(all.filter(|of| !of.is_host() && !known.contains(of.key.as_str())).cloned());
         }
     }
 
@@ -113,7 +147,7 @@ impl Inputs {
         let mut entries = BTreeMap::new();
         for mark in marks {
             match *mark {
-                Mark::Host | Mark::Overlay => {}
+                Mark::Host | Mark::Overlay | Mark::Clients => {}
                 Mark::Everything | Mark::Listing => selection.lists = true,
                 Mark::Devices(vni) | Mark::Network(vni) => selection.networks.extend([vni]),
                 Mark::Endpoint(id) => selection.endpoints.extend([id]),
@@ -143,6 +177,7 @@ impl Inputs {
             }
         }
         selection.networks.extend(old.networks.keys().chain(self.networks.keys()).filter(|_| selection.lists));
+        self.select_services(old, marks, &mut selection);
         selection
     }
 
@@ -156,6 +191,16 @@ impl Inputs {
         } else {
             [before, &desired].into_iter().for_each(|objects| extent.add(objects));
             extent.keys.extend(self.possible_keys(selection));
+        }
+        extent.clients = std::mem::take(&mut desired.extent.clients);
+        extent.clients.extend(selection.clients.iter().map(|sandbox| (sandbox.clone(), true)));
+        for (key, object) in before.objects.iter().chain(&desired.objects) {
+            if let Object::Table(table) = object
+                && object.sandbox().is_some()
+                && !extent.has_all_elements(key)
+            {
+                extent.elements.entry(key.clone()).or_default().extend(table.elements.clone());
+            }
         }
         desired.extent = extent;
         desired
@@ -209,6 +254,7 @@ impl Extent {
     fn add(&mut self, desired: &Desired) {
         for (key, object) in &desired.objects {
             match object {
+                _ if object.scope() == Scope::Services => continue,
                 Object::Table(table) => self.elements.entry(key.clone()).or_default().extend(table.elements.clone()),
                 Object::Station(station) if !self.stations.contains(station) && self.only => {
                     self.stations.push(station.clone())

@@ -53,6 +53,8 @@ pub(super) struct MemberData {
     pub(super) refused: BTreeMap<Reason, u64>,
     /// Number of objects in the cluster's state.
     pub(super) usage: Usage,
+    /// Services, with the backends as this node sees them.
+    pub(super) services: Vec<v1::ServiceView>,
     /// True if Docker's engine is connected; `None` without Docker.
     pub(super) engine: Option<bool>,
 }
@@ -73,6 +75,7 @@ pub(super) fn text(known: &MetricsData) -> String {
         board.log(member);
         board.reconcile(&member.data_plane);
         board.encryption(member);
+        board.services(&member.services);
         board.objects(&known.status, member);
     }
     let mut text = String::new();
@@ -268,6 +271,22 @@ impl Board {
         self.gauges("pontoon_tunnel_handshake_seconds", help, each(|t| t.handshake_ms / 1000));
         self.counters("pontoon_tunnel_received_bytes", "Bytes from the node's tunnel", each(|t| t.received_bytes));
         self.counters("pontoon_tunnel_sent_bytes", "Bytes into the node's tunnel", each(|t| t.sent_bytes));
+    }
+
+    fn services(&mut self, services: &[v1::ServiceView]) {
+        let ports = || services.iter().flat_map(|view| &view.ports);
+        self.gauge("pontoon_services", "Services of the cluster", services.len() as u64);
+        self.gauge("pontoon_published_ports", "Published ports of the cluster", ports().count() as u64);
+        let taken = ports().filter(|port| !port.taken_on.is_empty()).count() as u64;
+        self.gauge("pontoon_published_ports_taken", "Published ports that another program uses on some host", taken);
+        let backends = services.iter().flat_map(|view| {
+            let name = view.service.as_ref().map(|service| service.name.clone()).unwrap_or_default();
+            let labels =
+                move |state| vec![("network", view.network_name.clone()), ("service", name.clone()), ("state", state)];
+            let counts = by_state::<v1::BackendState>(view.backends.iter().map(|backend| backend.state));
+            counts.into_iter().map(move |(state, count)| (labels(state), count))
+        });
+        self.gauges("pontoon_service_backends", "Backends, by service and state", backends);
     }
 
     fn objects(&mut self, status: &v1::StatusResponse, member: &MemberData) {

@@ -23,6 +23,7 @@ use pontoon_proto::v1;
 use tokio::net::TcpListener;
 use tracing::info;
 
+use crate::api::service::view::with_own_viewer;
 use crate::api::status;
 use crate::daemon::Daemon;
 use crate::http::listener::{LimitedListener, only_for_this_host};
@@ -132,6 +133,7 @@ fn in_cluster(member: &Member, status: &v1::StatusResponse, engine: Option<bool>
         replaced_voters: store.replaced_voters,
         log_sync_seconds: member.store().log_sync_seconds(),
         refused: member.store().refused(),
+        services: with_own_viewer(member, |viewer| viewer.all(None)),
         usage: Usage::of(&member.store().state()),
         engine,
     }

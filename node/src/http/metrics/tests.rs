@@ -108,6 +108,7 @@ fn three_nodes() -> MetricsData {
             log_sync_seconds: Some(log_sync_seconds),
             refused: [(Reason::NetworkNameTaken, 3)].into(),
             usage: Usage::of(&leased()),
+            services: vec![v1::ServiceView::default()],
             engine: Some(true),
         }),
         ..MetricsData::default()

@@ -125,7 +125,7 @@ async fn collect(daemon: &Daemon) -> PageView {
     view.status = status;
     let state = basis.look(&member);
     view.networks = state.networks.values().map(|network| objects::network(&state, network)).collect();
-    let containers = state.endpoints.values().filter(|endpoint| !endpoint.is_spare());
+    let containers = state.endpoints.values().filter(|endpoint| !endpoint.is_spare() && !endpoint.is_host());
     view.endpoints = objects::with_dead_hosts(&member, containers.map(|endpoint| objects::endpoint(&state, endpoint)));
     // An empty request has no filter, so the selection cannot fail.
     let leases = api::select_leases(&state, &v1::ListLeasesRequest::default()).unwrap_or_default();

@@ -16,6 +16,7 @@ use aya::maps::{Array, Map, MapError, SockMap};
 use aya::programs::SkLookup;
 use aya::programs::links::FdLink;
 use aya::{Ebpf, EbpfError};
+use ipnet::IpNet;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
 use nix::time::{ClockId, clock_gettime};
@@ -36,6 +37,7 @@ const SINK: u32 = 2;
 /// Values of the map `FENCE`.
 const FENCED: u32 = 0;
 const ADMITTED: u32 = 1;
+const REFUSED: u32 = 2;
 
 /// Mount point of the file system with the pins.
 const PINS: &str = "/run/pontoon-bpf";
@@ -118,12 +120,18 @@ impl Program {
         for address in fence.admitted.difference(&fence.fenced) {
             trie.insert(&key(*address), ADMITTED, 0)?;
         }
+        for subnet in &fence.subnets {
+            trie.insert(&key(*subnet), REFUSED, 0)?;
+        }
         for address in &fence.fenced {
             trie.insert(&key(*address), FENCED, 0)?;
         }
         let stays = |address: &&IpAddr| fence.fenced.contains(address) || fence.admitted.contains(address);
         for address in self.fence.fenced.union(&self.fence.admitted).filter(|address| !stays(address)) {
             trie.remove(&key(*address))?;
+        }
+        for subnet in self.fence.subnets.difference(&fence.subnets) {
+            trie.remove(&key(*subnet))?;
         }
         self.fence = fence;
         Ok(())
@@ -158,12 +166,13 @@ fn set_deadline(loaded: &mut Ebpf) -> Result<(), MapError> {
     Array::try_from(map(loaded, "DEADLINE"))?.set(0, deadline, 0)
 }
 
-fn key(address: IpAddr) -> Key<[u8; 16]> {
-    let address = match address {
+fn key(prefix: impl Into<IpNet>) -> Key<[u8; 16]> {
+    let prefix = prefix.into();
+    let address = match prefix.addr() {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,
     };
-    Key::new(128, address.octets())
+    Key::new(128 - u32::from(prefix.max_prefix_len() - prefix.prefix_len()), address.octets())
 }
 
 /// Returns the pin for the namespace at `netns`. The file system allows no dot in a name.

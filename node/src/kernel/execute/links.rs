@@ -138,6 +138,9 @@ impl Run<'_> {
         let (Some(sandbox), Some(peer)) = (&veth.sandbox, &veth.peer) else {
             return Err(KernelError::Impossible(format!("endpoint {} has no sandbox", veth.endpoint)));
         };
+        if sandbox.is_host() {
+            self.linux.require_link_filter(peer.ipv6 != Ipv6::Off)?;
+        }
         let inside = Place::Sandbox(sandbox.clone());
         if old.is_none() {
             match self.find(&inside, &peer.ifname)? {

@@ -6,16 +6,17 @@ use std::mem;
 use pontoon_rules::desired::{Desired, Extent};
 use pontoon_rules::guard::{self, Guard};
 use pontoon_rules::nft::{Family, Table};
-use pontoon_rules::object::{Firewall, Key, Object, Place};
+use pontoon_rules::object::{DockerUser, Firewall, Object, Place};
+use pontoon_rules::observed::{Observed, SandboxState};
 
 use super::Linux;
 use crate::kernel::error::KernelError;
-use crate::kernel::netns;
-use crate::kernel::nft::{Shapes, Tables};
+use crate::kernel::nft::{DOCKER_USER, FORWARD, Shapes, Tables};
 use crate::kernel::socket::Netlink;
+use crate::kernel::{netns, return_path, sysctl};
 
 impl Linux {
-    /// Calls `work` with the tables of a namespace. The socket for a sandbox closes at once, so that the namespace can end.
+    /// Calls `work` with the tables of a namespace.
     fn with_tables<T>(
         &mut self,
         place: &Place,
@@ -30,38 +31,92 @@ impl Linux {
                 work(self.overlay_tables.insert(tables), &mut self.shapes)
             }
             Place::Sandbox(sandbox) => {
-                work(&mut Tables::open(&netns::open_sandbox(sandbox)?.file, name)?, &mut self.shapes)
+                work(self.sandbox_tables.of(sandbox, self.names.client_table())?, &mut self.shapes)
             }
         }
     }
 
     /// Returns the tables and the rules in Docker's chain, and whether another program has changed rules in our namespace.
-    /// Looks for a table in a sandbox only if the table is desired, or was desired in the extent.
     pub(super) fn observe_tables(&mut self, desired: &Desired) -> Result<(Vec<Object>, bool), KernelError> {
         let (gateway, mark) = (&self.names.gateway, self.names.mark());
-        let rules = self.host_tables.observe_docker_user((gateway, &mark), &mut self.shapes)?;
+        let rules = self.host_tables.observe_docker_user(DOCKER_USER, (gateway, &mark), &mut self.shapes)?;
         let firewall = self.host_tables.observe_firewall(desired.firewall(), &mut self.shapes)?;
         self.opened.extend(self.host_tables.opened()?);
         let mut found = Vec::from_iter(rules.map(Object::DockerUser));
         found.extend(firewall.map(Box::new).map(Object::Firewall));
-        let own = [Family::Bridge, Family::Inet].map(|family| (Place::Overlay, family));
-        let keys = desired.objects.keys().chain(desired.extent.lookups().into_iter().flatten());
-        let others = keys.filter_map(|key| match key {
-            Key::Table(place @ Place::Sandbox(_), family) => Some((place.clone(), *family)),
-            _ => None,
-        });
-        let own = own.into_iter().filter(|_| self.overlay.is_some());
-        for (place, family) in own.chain(others).collect::<std::collections::BTreeSet<_>>() {
-            let unwanted = Table::without_rules(place.clone(), family, "former");
-            let wanted =
-                if let Some(Object::Table(table)) = desired.objects.get(&unwanted.key()) { table } else { &unwanted };
-            match self.with_tables(&place, |tables, shapes| tables.observe(wanted, &desired.extent, shapes)) {
-                // The observation of the sandbox reports the reason.
-                Err(_) if place != Place::Overlay => {}
-                table => found.extend(table?.map(Box::new).map(Object::Table)),
-            }
+        let rules =
+            self.host_tables.observe_docker_user(FORWARD, (&self.names.host_links(), &mark), &mut self.shapes)?;
+        found.extend(rules.map(Object::DockerForward));
+        found.extend(self.observe_in(&Place::Host, [Family::Ip, Family::Ip6], desired)?);
+        if self.overlay.is_some() {
+            found.extend(self.observe_in(&Place::Overlay, [Family::Inet, Family::Bridge], desired)?);
         }
         Ok((found, self.overlay_tables.as_mut().is_some_and(|tables| mem::take(&mut tables.disturbed))))
+    }
+
+    fn observe_in(
+        &mut self,
+        place: &Place,
+        families: [Family; 2],
+        desired: &Desired,
+    ) -> Result<Vec<Object>, KernelError> {
+        self.with_tables(place, |tables, shapes| {
+            let mut found = Vec::new();
+            for unwanted in families.map(|family| Table::without_rules(place.clone(), family, "former")) {
+                let wanted = if let Some(Object::Table(table)) = desired.objects.get(&unwanted.key()) {
+                    table
+                } else {
+                    &unwanted
+                };
+                found.extend(tables.observe(wanted, &desired.extent, shapes)?.map(Box::new).map(Object::Table));
+            }
+            Ok(found)
+        })
+    }
+
+    /// Adds the service tables and the return paths in containers. An error becomes the state of its container.
+    pub(super) fn observe_clients(&mut self, desired: &Desired, observed: &mut Observed) {
+        for (sandbox, whole) in &desired.extent.clients {
+            let mut observe = || -> Result<_, KernelError> {
+                let mut found =
+                    self.observe_in(&Place::Sandbox(sandbox.clone()), [Family::Ip, Family::Ip6], desired)?;
+                if *whole {
+                    let paths = return_path::list(&mut netns::open_sandbox(sandbox)?.netlink, sandbox);
+                    found.extend(
+                        paths
+                            .map_err(KernelError::netlink("list the routing rules"))?
+                            .into_iter()
+                            .map(Object::ReturnPath),
+                    );
+                }
+                Ok(found)
+            };
+            match observe() {
+                Ok(found) => found.into_iter().for_each(|object| observed.insert(object)),
+                Err(error) => {
+                    _ = observed
+                        .sandboxes
+                        .entry(sandbox.clone())
+                        .or_insert(SandboxState::Unreachable(error.to_string()))
+                }
+            }
+        }
+    }
+
+    /// Returns an error unless the host has the tables that keep a host link from opening its network.
+    pub(in crate::kernel) fn require_link_filter(&mut self, ipv6: bool) -> Result<(), KernelError> {
+        if self.host_tables.has(Family::Ip)? && (!ipv6 || self.host_tables.has(Family::Ip6)?) {
+            return Ok(());
+        }
+        Err(KernelError::Impossible("a host link needs the host's service table, which is missing".to_owned()))
+    }
+
+    pub(in crate::kernel) fn write_accepts(
+        &mut self,
+        chain: &str,
+        rules: Option<&DockerUser>,
+    ) -> Result<(), KernelError> {
+        self.host_tables.write_docker_user(chain, rules, &self.names.mark())
     }
 
     pub(super) fn guard_support(&mut self) -> &(Option<String>, Option<String>) {
@@ -104,7 +159,16 @@ impl Linux {
 
     pub(in crate::kernel) fn write_table(&mut self, from: Option<&Object>, to: &Table) -> Result<(), KernelError> {
         let from = if let Some(Object::Table(from)) = from { Some(from.as_ref()) } else { None };
-        self.with_tables(&to.place, |tables, shapes| tables.write(from, to, shapes))
+        self.with_tables(&to.place, |tables, shapes| tables.write(from, to, shapes))?;
+        match &to.place {
+            Place::Sandbox(sandbox)
+                if from.is_none()
+                    && let Ok(namespace) = netns::open_sandbox(sandbox) =>
+            {
+                namespace.enter(sysctl::keep_tracked_connections)
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(in crate::kernel) fn remove_table(&mut self, place: &Place, family: Family) -> Result<(), KernelError> {

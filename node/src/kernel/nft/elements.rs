@@ -8,21 +8,29 @@ use netlink_packet_netfilter::nftables::{
 };
 use pontoon_rules::nft::{Element, Elements, Value};
 
-/// Maximum number of elements in a transaction. An element has up to 100 bytes, and a datagram up to 200 kB.
+/// Maximum number of keys in a transaction. A removal or an addition has up to 100 bytes, and a datagram up to 200 kB.
 const MAX_ELEMENTS: usize = 500;
 
 /// Addition of an element with its value, or removal (`None`).
 pub(super) type Edit<'a> = (&'a Element, Option<&'a Option<Value>>);
 
-/// Returns the edits that turn `from` into `to`, in transactions. Removals come first, because the kernel does not
-/// replace the value of a key.
+/// Returns the edits that turn `from` into `to`, in transactions. Between two transactions, a verdict never leads to a
+/// missing element. Within a transaction, removals come first, because the kernel does not replace the value of a key.
 pub(super) fn edits<'a>(from: &'a Elements, to: &'a Elements) -> Vec<Vec<Edit<'a>>> {
-    let lacking =
-        |of: &'a Elements, others: &'a Elements| of.iter().filter(|(key, value)| others.get(key) != Some(value));
-    let removals = lacking(from, to).map(|(element, _)| (element, None));
-    let edits: Vec<Edit<'a>> =
-        removals.chain(lacking(to, from).map(|(element, value)| (element, Some(value)))).collect();
-    edits.chunks(MAX_ELEMENTS).map(<[_]>::to_vec).collect()
+    let written = to.iter().filter(|(key, value)| from.get(key) != Some(value)).map(|(key, _)| key);
+    let mut keys: Vec<&Element> = written.chain(from.keys().filter(|key| !to.contains_key(key))).collect();
+    keys.sort_by_cached_key(|key| match (to.get(key), key.key.first()) {
+        // Strays can fill a set with a size.
+        (None, Some(Value::Foreign(_))) if from[*key].is_none() => 0,
+        (Some(Some(Value::Goto(_))), _) => 2,
+        (Some(_), _) => 1,
+        (None, _) => 3,
+    });
+    let transaction = |keys: &[&'a Element]| {
+        let removals = keys.iter().filter(|key| from.contains_key(key)).map(|key| (*key, None));
+        removals.chain(keys.iter().filter_map(|key| Some((*key, Some(to.get(key)?))))).collect()
+    };
+    keys.chunks(MAX_ELEMENTS).map(transaction).collect()
 }
 
 /// Returns the messages of a transaction.
@@ -66,6 +74,7 @@ pub(super) fn bytes(value: &Value) -> Vec<u8> {
         Value::Address(IpAddr::V6(address)) => address.octets().into(),
         Value::Port(port) => port.to_be_bytes().into(),
         Value::Mark(mark) => mark.to_ne_bytes().into(),
+        Value::Slot(slot) => u32::from(*slot).to_ne_bytes().into(),
         Value::Word(word) => word.to_be_bytes().into(),
         Value::Goto(chain) => [&libc::NFT_GOTO.to_be_bytes(), chain.as_bytes(), &[0]].concat(),
         Value::Foreign(bytes) => bytes.clone(),

@@ -1,7 +1,9 @@
 //! A table as the kernel lists it. The numbers are attributes in linux/netfilter/nf_tables.h.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, Hash};
 use std::io;
+use std::sync::LazyLock;
 
 use pontoon_rules::nft::{Element, Elements, Family, Table, Value};
 
@@ -29,8 +31,14 @@ const ESSENTIAL: [(Get, &[u16]); 5] = [
 ];
 
 /// Everything of a table except the elements of named sets. One nft and one kernel always give the same shape to the
-/// same rules.
-pub(super) type Shape = Vec<Vec<Vec<u8>>>;
+/// same rules. Each object is a [`digest`] of its attributes.
+pub(super) type Shape = Vec<u64>;
+
+/// Returns a hash that is valid within this process.
+pub(super) fn digest(value: impl Hash) -> u64 {
+    static KEYS: LazyLock<std::hash::RandomState> = LazyLock::new(Default::default);
+    KEYS.hash_one(value)
+}
 
 /// Keys of a set, with the values of a map.
 type RawElements = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -54,7 +62,9 @@ impl Listing {
                 Get::Table | Get::Rule | Get::Set | Get::Object => answers.sort_by_key(|answer| answer.text(2)),
                 _ => answers.sort_by_key(|answer| answer.text(3)),
             }
-            listing.shape.extend(answers.iter().map(|of| kinds.iter().map(|kind| of.bytes(*kind).to_vec()).collect()));
+            listing
+                .shape
+                .extend(answers.iter().map(|of| digest(kinds.iter().map(|kind| of.bytes(*kind)).collect::<Vec<_>>())));
             for set in answers.iter().filter(|set| matches!(get, Get::Set) && set.number(3) & DYNAMIC == 0) {
                 let answers = socket.list(Get::Element, family, table, Some(&set.text(2)))?;
                 let elements: RawElements =
@@ -62,7 +72,7 @@ impl Listing {
                 if set.number(3) & ANONYMOUS == 0 {
                     listing.sets.insert(set.text(2), elements);
                 } else {
-                    listing.shape.push(elements.into_keys().collect());
+                    listing.shape.push(digest(elements));
                 }
             }
         }
@@ -114,7 +124,7 @@ pub(super) fn elements(answers: &[Answer]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Returns the attribute at the end of a path of nested attributes.
-fn nested<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
+pub(super) fn nested<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     path.iter().try_fold(attributes, |outer, kind| attribute(outer, *kind))
 }
 

@@ -7,7 +7,7 @@ use std::io;
 use netlink_packet_core::{
     DefaultNla, ErrorBuffer, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_ERROR, NetlinkBuffer, NetlinkMessage,
 };
-use netlink_packet_netfilter::nftables::NfTablesMessage;
+use netlink_packet_netfilter::nftables::{NfTablesMessage, TableAttribute, TableMessage};
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
 use netlink_sys::Socket;
@@ -18,6 +18,8 @@ use crate::kernel::socket::{attribute, connect};
 
 /// NFNL_SUBSYS_NFTABLES (linux/netfilter/nfnetlink.h).
 const NFTABLES: u16 = 10;
+/// NFNL_SUBSYS_CTNETLINK.
+const CONNTRACK: u16 = 1;
 /// Size of `struct nfgenmsg`, which precedes the attributes of a message.
 const HEADER_BYTES: usize = 4;
 /// Maximum size of an answer, in bytes (`netlink_recvmsg` in net/netlink/af_netlink.c).
@@ -63,7 +65,7 @@ pub(super) fn number(bytes: &[u8]) -> u64 {
 }
 
 /// Netfilter socket in one namespace.
-pub(super) struct Netfilter(Socket);
+pub(super) struct Netfilter(pub(super) Socket);
 
 impl Netfilter {
     /// Opens a socket in the calling thread's namespace.
@@ -105,16 +107,31 @@ impl Netfilter {
         self.exchange(&bytes).map(drop)
     }
 
+    /// `nft delete table FAMILY TABLE`
+    pub(super) fn delete_table(&mut self, family: Family, table: &str) -> io::Result<()> {
+        let attributes = vec![TableAttribute::Name(table.to_owned())];
+        self.commit(family, vec![NfTablesMessage::DeleteTable(TableMessage { attributes })])
+    }
+
     /// Sends requests, and returns their answers or the last refusal. Never waits: the kernel answers within `send`, and
     /// continues a long answer within `recv`. Reads all answers, so that the next request finds an empty socket.
-    fn exchange(&mut self, requests: &[u8]) -> io::Result<Vec<Answer>> {
+    pub(super) fn exchange(&mut self, requests: &[u8]) -> io::Result<Vec<Answer>> {
+        self.exchange_with(requests, Some)
+    }
+
+    /// Like [`Self::exchange`], but keeps only what `keep` returns.
+    pub(super) fn exchange_with<T>(
+        &mut self,
+        requests: &[u8],
+        keep: impl Fn(Answer) -> Option<T>,
+    ) -> io::Result<Vec<T>> {
         self.0.send(requests, 0)?;
         let (mut answers, mut result) = (Vec::new(), Ok(()));
         let mut datagram = Vec::with_capacity(MAX_ANSWER_BYTES);
         loop {
             datagram.clear();
             match self.0.recv(&mut datagram, libc::MSG_DONTWAIT) {
-                Ok(_) => result = decode(&datagram, &mut answers).and(result),
+                Ok(_) => result = decode(&datagram, |answer| answers.extend(keep(answer))).and(result),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return result.map(|()| answers),
                 // The socket had no room for all refusals.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => result = Err(error),
@@ -124,7 +141,7 @@ impl Netfilter {
     }
 }
 
-fn encode(family: NetfilterProtoFamily, flags: u16, message: NetfilterMessageInner) -> Vec<u8> {
+pub(super) fn encode(family: NetfilterProtoFamily, flags: u16, message: NetfilterMessageInner) -> Vec<u8> {
     let subsystem = if matches!(message, NetfilterMessageInner::None(_)) { NFTABLES } else { 0 };
     let mut packet = NetlinkMessage::from(NetfilterMessage::new(NetfilterHeader::new(family, 0, subsystem), message));
     packet.header.flags = NLM_F_REQUEST | flags;
@@ -149,13 +166,13 @@ fn request(get: Get, family: NetfilterProtoFamily, flags: u16, names: &[&str]) -
     encode(family, flags, NfTablesMessage::Other { message_type: get as u8, attributes: attributes.collect() }.into())
 }
 
-/// Adds the messages of a datagram to `answers`. Returns an error for a refusal.
-fn decode(mut datagram: &[u8], answers: &mut Vec<Answer>) -> io::Result<()> {
+/// Passes the messages of a datagram to `take`. Returns an error for a refusal.
+fn decode(mut datagram: &[u8], mut take: impl FnMut(Answer)) -> io::Result<()> {
     while !datagram.is_empty() {
         let message = NetlinkBuffer::new_checked(datagram).map_err(io::Error::other)?;
         datagram = datagram.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
-        if message.message_type() >> 8 == NFTABLES {
-            answers.push(Answer(message.payload().get(HEADER_BYTES..).unwrap_or_default().to_vec()));
+        if matches!(message.message_type() >> 8, NFTABLES | CONNTRACK) {
+            take(Answer(message.payload().get(HEADER_BYTES..).unwrap_or_default().to_vec()));
         } else if message.message_type() == NLMSG_ERROR
             && let Some(code) = ErrorBuffer::new_checked(message.payload()).map_err(io::Error::other)?.code()
         {

@@ -109,6 +109,20 @@ impl Topology {
         ports.filter_map(|port| self.names.endpoint_of_port(false, &port.name)).map(Mark::Endpoint)
     }
 
+    /// Reports a container in which rules of our tables are deleted. Our own changes of elements reach all containers at
+    /// once, and cause no pass; the periodic check finds such changes by other programs.
+    pub(super) fn of_rules(&self, mut datagram: &[u8], namespace: Option<i32>, report: &impl Fn(Mark)) {
+        while let Ok(event) = NetlinkBuffer::new_checked(datagram) {
+            datagram = datagram.get((event.length() as usize).next_multiple_of(4)..).unwrap_or_default();
+            let table = || attribute(event.payload().get(4..)?, 1)?.strip_suffix(&[0]);
+            if i32::from(event.message_type() & 0xff) == libc::NFT_MSG_DELRULE
+                && table() == Some(self.names.client_table().as_bytes())
+            {
+                return self.endpoints_in(namespace).for_each(report);
+            }
+        }
+    }
+
     /// Reports the marks for events in the host's namespace. The kernel forgets the neighbours of the gateway bridge,
     /// without an event that we hear, when the bridge goes down or loses its address.
     pub(super) fn of_host(&mut self, datagram: &[u8], report: &impl Fn(Mark)) {

@@ -10,13 +10,15 @@ use ipnet::IpNet;
 use pontoon_proto::v1;
 use pontoon_rules::egress::host_of;
 use pontoon_rules::refusals::check_port;
+use pontoon_rules::services::{ContainerLabels, check_labels};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateEndpoint, Outcome};
 use pontoon_store::model::id::{EndpointId, Epoch, Mac, NetworkId};
-use pontoon_store::model::object::{Endpoint, EndpointState, Sandbox};
+use pontoon_store::model::object::{Endpoint, EndpointState, Labels, Sandbox};
 use pontoon_store::model::owner::Owner;
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
+use pontoon_store::model::workload::Workload;
 use pontoon_store::rt::watch;
 use tokio::time::Instant;
 use tracing::warn;
@@ -63,6 +65,18 @@ pub async fn attach(
     wanted: Attachment,
     origin: Option<&Origin>,
 ) -> Result<v1::AttachResponse, DaemonError> {
+    attach_with_labels(member, wanted, Labels::new(), origin).await
+}
+
+/// Attaches a namespace like [`attach`], as a container with labels.
+pub(crate) async fn attach_with_labels(
+    member: &Member,
+    wanted: Attachment,
+    labels: Labels,
+    origin: Option<&Origin>,
+) -> Result<v1::AttachResponse, DaemonError> {
+    let labels = ContainerLabels::new(labels, |_, _| false).effective;
+    check_labels(&member.store().state(), &wanted.name, &labels)?;
     let sandbox = kernel::sandbox(&wanted.netns).map_err(|error| netns_error(&wanted.netns, &error))?;
     let create = async |by| {
         let network = objects::find_network(&member.store().state(), &wanted.network)?.id;
@@ -92,7 +106,7 @@ pub async fn attach(
         Ok((expect_endpoint(created?)?, guard))
     };
     let (endpoint, _guard) = member.write_named(&wanted.network, create).await?;
-    match carry_out(member, &endpoint, origin).await {
+    match carry_out(member, &endpoint, labels, origin).await {
         Ok(endpoint) => {
             kernel::enable_mtu_probing(&sandbox);
             Ok(response(&member.store().state(), &endpoint))
@@ -128,7 +142,15 @@ fn unfinished(member: &Member, network: NetworkId, sandbox: &Sandbox) -> Vec<(En
     unfinished.map(|endpoint| (endpoint.id, endpoint.epoch)).collect()
 }
 
-async fn carry_out(member: &Member, endpoint: &Endpoint, origin: Option<&Origin>) -> Result<Endpoint, DaemonError> {
+async fn carry_out(
+    member: &Member,
+    endpoint: &Endpoint,
+    labels: Labels,
+    origin: Option<&Origin>,
+) -> Result<Endpoint, DaemonError> {
+    if !labels.is_empty() {
+        member.propose(Command::ReportWorkload(Workload::of(endpoint, labels, false)), origin).await?;
+    }
     made(member, endpoint, &*member.reconciler.pass_for([endpoint.id]).await?)?;
     let active = Command::ActivateEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch };
     expect_endpoint(member.propose(active, origin).await?)
@@ -197,7 +219,7 @@ fn select(member: &Member, selection: &Selection) -> Result<Vec<Endpoint>, Daemo
         Some((_, Some(sandbox))) => endpoint.is_in(&sandbox.key),
         Some((path, None)) => endpoint.sandbox().is_some_and(|sandbox| sandbox.netns == *path),
     };
-    let endpoints = state.endpoints_of_node(member.node());
+    let endpoints = state.endpoints_of_node(member.node()).filter(|endpoint| !endpoint.is_host());
     let endpoints = endpoints.filter(|endpoint| network.is_none_or(|id| endpoint.network == id));
     let endpoints = endpoints.filter(|endpoint| selection.name.as_deref().is_none_or(|name| endpoint.name == name));
     let selected: Vec<Endpoint> = endpoints.filter(|endpoint| in_sandbox(endpoint)).cloned().collect();

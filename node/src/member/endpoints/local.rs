@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::journal::Journal;
+use super::services::OwnServices;
 use crate::error::{DaemonError, ErrorKind};
 use crate::reconcile::PendingPass;
 
@@ -29,6 +30,7 @@ const PASS_AGE: Duration = Duration::from_secs(1);
 pub(crate) struct LocalEndpoints {
     /// Facts that survive a restart of the daemon.
     pub(crate) journal: Arc<Journal>,
+    pub(crate) services: OwnServices,
     facts: Mutex<Facts>,
     /// Latest copy of the state with rebound endpoints. Many views follow each change, and a copy is costly.
     copy: Mutex<Option<StateCopy>>,
@@ -68,7 +70,14 @@ struct Ending {
 impl LocalEndpoints {
     /// Creates the facts from the journal of the previous run.
     pub(crate) fn new(journal: Arc<Journal>) -> Self {
-        Self { journal, facts: Mutex::default(), copy: Mutex::default(), left: Notify::new(), placed: Notify::new() }
+        Self {
+            journal,
+            services: OwnServices::default(),
+            facts: Mutex::default(),
+            copy: Mutex::default(),
+            left: Notify::new(),
+            placed: Notify::new(),
+        }
     }
 
     /// Returns the cluster's state with the facts about this node's endpoints.
@@ -171,6 +180,7 @@ impl LocalEndpoints {
         facts.starting.insert(engine_id.to_owned());
         if !netns.is_empty() {
             facts.joined.insert(endpoint, netns);
+            self.services.changed.notify_one();
             self.placed.notify_one();
         }
     }

@@ -149,6 +149,7 @@ async fn test(member: &Member, id: NodeId) -> Option<TcpStream> {
         }
     };
     if member.monitors.hosts.note(id, outage) {
+        member.own.services.changed.notify_one();
         info!(node = name, ?outage, "the test of a host has a new result");
     }
     waiting

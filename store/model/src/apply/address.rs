@@ -15,18 +15,32 @@ use crate::time::{Timestamp, millis};
 
 /// Container that needs an address.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Requester<'a> {
+pub(crate) struct Requester<'a> {
     /// Node of the container.
-    pub(super) node: NodeId,
+    pub(crate) node: NodeId,
     /// Name of the container.
-    pub(super) name: &'a str,
+    pub(crate) name: &'a str,
     /// True if an engine asks for a specific address. The name of the container may then be unknown.
-    pub(super) engine: bool,
+    pub(crate) engine: bool,
+}
+
+impl<'a> Requester<'a> {
+    /// Node of a service, which belongs to no node.
+    pub(crate) const NO_NODE: NodeId = NodeId(0);
+
+    /// Returns the requester for a service. `holder`: the name in its leases.
+    pub(crate) fn service(holder: &'a str) -> Self {
+        Self { node: Self::NO_NODE, name: holder, engine: false }
+    }
 }
 
 impl fmt::Display for Requester<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.name.is_empty() { f.write_str("a container") } else { write!(f, "container {}", self.name) }
+        match self.name {
+            "" => f.write_str("a container"),
+            holder if self.node == Self::NO_NODE => f.write_str(holder),
+            name => write!(f, "container {name}"),
+        }
     }
 }
 
@@ -56,6 +70,28 @@ impl Changing<'_> {
             requested.map_or_else(|| self.choose_address(requester, network, subnet), Ok)
         };
         network.subnets.iter().map(choose).collect()
+    }
+
+    /// Chooses addresses like [`Self::choose_addresses`], but avoids the low addresses that users give to containers.
+    /// `had`: present addresses of the requester, which stay unless another address of the family is requested.
+    pub(crate) fn choose_high_addresses(
+        &self,
+        requester: Requester<'_>,
+        requested: &[IpAddr],
+        network: &Network,
+        had: &[IpAddr],
+    ) -> Result<Vec<IpAddr>, Rejection> {
+        let mut wanted = requested.to_vec();
+        for subnet in &network.subnets {
+            let within = |address: &IpAddr| subnet.cidr.contains(address);
+            if !requested.iter().any(within) {
+                let is_free = |address: &IpAddr| self.check_requested(requester, network, *address).is_ok();
+                let released = self.state.index.released(network.id, requester.node, requester.name).filter(is_free);
+                let known = had.iter().copied().chain(released).find(within);
+                wanted.extend(known.or_else(|| self.state.spare_address(network.id, subnet, self.now)));
+            }
+        }
+        self.choose_addresses(requester, &wanted, network)
     }
 
     pub(super) fn check_requested(
@@ -104,7 +140,8 @@ impl Changing<'_> {
             }
             LeaseState::Cooling { until } => {
                 let left = seconds(until.since(self.now));
-                let why = format!("{} on {node} released it, and it is free in {left} s", lease.name);
+                let place = lease.node.map(|_| format!(" on {node}")).unwrap_or_default();
+                let why = format!("{}{place} released it, and it is free in {left} s", lease.name);
                 refuse(Reason::AddressTaken, why, hint)
             }
         }
@@ -113,6 +150,11 @@ impl Changing<'_> {
     /// Returns whether the container may have an address with an existing lease.
     fn may_have(&self, requester: Requester<'_>, lease: &Lease) -> bool {
         match lease.state {
+            LeaseState::Reserved | LeaseState::Cooling { .. }
+                if requester.node == Requester::NO_NODE && lease.node.is_none() && lease.name == requester.name =>
+            {
+                true
+            }
             LeaseState::Reserved => lease.reserved_for.as_deref() == Some(requester.name),
             LeaseState::Pending => requester.engine && lease.held_for() == Some(requester.node),
             LeaseState::Active | LeaseState::Kept | LeaseState::Spare => false,

@@ -121,7 +121,7 @@ impl Action for RemoveEndpoint {
 
 impl Changing<'_> {
     /// Returns the endpoint for a command, after all checks.
-    pub(super) fn new_endpoint(&self, wanted: &CreateEndpoint) -> Result<Endpoint, Rejection> {
+    pub(crate) fn new_endpoint(&self, wanted: &CreateEndpoint) -> Result<Endpoint, Rejection> {
         let network = self.network(wanted.network)?;
         let node = self.working_node(wanted.node)?;
         self.check_texts(&wanted.name, wanted.container_id.as_deref(), &wanted.aliases)?;
@@ -218,13 +218,13 @@ impl Changing<'_> {
         Err(Rejection::new(Reason::EndpointNameTaken, message, "use another --name, or detach that one"))
     }
 
-    pub(super) fn take_lease(&mut self, endpoint: &Endpoint, address: IpAddr) {
+    pub(crate) fn take_lease(&mut self, endpoint: &Endpoint, address: IpAddr) {
         let lease = self.pending_lease(endpoint.network, address, endpoint.node, &endpoint.name);
         self.put(Lease { endpoint: Some(endpoint.id), state: endpoint.state.of_leases(), ..lease });
     }
 
     /// Returns a new lease that starts with this entry. The record of past holders and the reservation are kept.
-    pub(super) fn pending_lease(&self, network: NetworkId, address: IpAddr, node: NodeId, name: &str) -> Lease {
+    pub(crate) fn pending_lease(&self, network: NetworkId, address: IpAddr, node: NodeId, name: &str) -> Lease {
         let old = self.state.leases.get(&(network, address));
         Lease {
             network,
@@ -265,6 +265,10 @@ impl Changing<'_> {
         // endpoint.
         let Some(endpoint) = self.state.endpoints.get(&endpoint.id).cloned() else { return };
         self.delete(ObjectKey::Endpoint(endpoint.id));
+        self.drop_workload(endpoint.network, endpoint.id);
+        if endpoint.is_host() {
+            self.delete(ObjectKey::HostLink(endpoint.network, endpoint.node));
+        }
         for &address in &endpoint.addresses {
             self.release_lease(&endpoint, address);
         }

@@ -400,7 +400,7 @@ fn subnet_of(network: &Network, family: Family) -> Result<&Subnet, Rejection> {
 
 /// Checks that a network has its final name. Until then, the network cannot be used, because the final name may already
 /// be taken.
-pub(super) fn check_named(network: &Network) -> Result<(), Rejection> {
+pub(crate) fn check_named(network: &Network) -> Result<(), Rejection> {
     if !network.provisional {
         return Ok(());
     }

@@ -115,7 +115,7 @@ impl Changing<'_> {
         Placement { sandbox, ifname }: &Placement,
     ) -> Result<Option<EgressInterface>, Rejection> {
         let endpoints: Vec<&Endpoint> = self.state.endpoints_of_sandbox(node.id, &sandbox.key).collect();
-        if network.internal || endpoints.iter().any(|endpoint| endpoint.egress.is_some()) {
+        if network.internal || sandbox.is_host() || endpoints.iter().any(|endpoint| endpoint.egress.is_some()) {
             return Ok(None);
         }
         let mut used = Self::names_in_use(&endpoints);

@@ -1,6 +1,6 @@
 //! Application of commands to the state: atomic, and deterministic on every node.
 
-mod address;
+pub(crate) mod address;
 pub(crate) mod authority;
 pub(crate) mod cluster;
 pub(crate) mod encryption;
@@ -262,7 +262,7 @@ impl Changing<'_> {
     }
 
     /// Returns a node that can run containers.
-    fn working_node(&self, id: NodeId) -> Result<&Node, Rejection> {
+    pub(crate) fn working_node(&self, id: NodeId) -> Result<&Node, Rejection> {
         let node = self.node(id)?;
         if !node.voter_only {
             return Ok(node);
@@ -274,13 +274,13 @@ impl Changing<'_> {
         ))
     }
 
-    fn network(&self, id: NetworkId) -> Result<&Network, Rejection> {
+    pub(crate) fn network(&self, id: NetworkId) -> Result<&Network, Rejection> {
         let hint = "see `pontoon network ls`";
         let missing = || Rejection::new(Reason::NetworkNotFound, format!("there is no network {id}"), hint);
         self.state.networks.get(&id).ok_or_else(missing)
     }
 
-    fn endpoint(&self, id: EndpointId) -> Result<&Endpoint, Rejection> {
+    pub(crate) fn endpoint(&self, id: EndpointId) -> Result<&Endpoint, Rejection> {
         let hint = "see `pontoon network inspect`";
         let missing = || Rejection::new(Reason::EndpointNotFound, format!("there is no endpoint {id}"), hint);
         self.state.endpoints.get(&id).ok_or_else(missing)
@@ -323,7 +323,7 @@ impl Changing<'_> {
 }
 
 /// Returns the first items of a list, and the number of remaining items.
-fn list(items: impl Iterator<Item = String>) -> String {
+pub(crate) fn list(items: impl Iterator<Item = String>) -> String {
     const MAX_LISTED: usize = 10;
     let mut items: Vec<String> = items.collect();
     let more = items.len().saturating_sub(MAX_LISTED);

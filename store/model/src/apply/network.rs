@@ -283,6 +283,7 @@ impl Action for RemoveNetwork {
                  (pontoon leave --force)",
             ));
         }
+        change.end_services(&network)?;
         let addresses: Vec<IpAddr> = change.state.leases_of_network(id).map(|lease| lease.address).collect();
         for address in addresses {
             change.drop_lease(id, address);
@@ -294,6 +295,31 @@ impl Action for RemoveNetwork {
 }
 
 impl Changing<'_> {
+    /// Removes the services and host links of a network. Refuses to remove the result of a user's command.
+    fn end_services(&mut self, network: &Network) -> Result<(), Rejection> {
+        let (id, name) = (network.id, &network.name);
+        let refuse = |why: String, hint: String| {
+            Err(Rejection::new(Reason::NetworkInUse, format!("network {name} cannot be removed: {why}"), hint))
+        };
+        if let Some(service) = self.state.services_of(id).find(|service| !service.is_only_declared()) {
+            let hint = format!("run pontoon service rm {} first", self.state.full_name(service));
+            return refuse(format!("service {} is on it", service.name), hint);
+        }
+        if let Some(link) = self.state.links_of(id).find(|link| link.exposure.is_some()) {
+            let node = &self.node(link.node)?.name;
+            return refuse(
+                format!("node {node} is exposed on it"),
+                format!("run pontoon expose {name} --undo on {node} first"),
+            );
+        }
+        let hosts: Vec<_> = self.state.endpoints_of_network(id).cloned().collect();
+        hosts.iter().for_each(|host| self.end_endpoint(host));
+        self.delete_all(|state| {
+            state.services_of(id).map(|service| ObjectKey::VirtualService(id, service.id)).collect()
+        });
+        Ok(())
+    }
+
     /// Returns the network that the engine has already created under this id.
     fn made_already(&self, wanted: &CreateNetwork) -> Result<Option<Network>, Rejection> {
         let Some(EngineRef { node, id }) = &wanted.engine else { return Ok(None) };
@@ -339,11 +365,13 @@ impl Changing<'_> {
     /// Describes the users of a network: endpoints, containers that are starting, and stopped containers of engines.
     fn users(&self, network: NetworkId) -> Vec<String> {
         let node = |id: NodeId| self.state.nodes.get(&id).map_or("?", |node| &node.name);
-        let endpoints = named_first(self.state.endpoints_of_network(network)).into_iter().map(|endpoint| {
-            let addresses: Vec<String> = endpoint.addresses.iter().map(IpAddr::to_string).collect();
-            let how = if endpoint.is_up() { addresses.join(", ") } else { "not running".to_owned() };
-            format!("{} on node {} ({how})", endpoint.name, node(endpoint.node))
-        });
+        let endpoints = named_first(self.state.endpoints_of_network(network).filter(|e| !e.is_host())).into_iter().map(
+            |endpoint| {
+                let addresses: Vec<String> = endpoint.addresses.iter().map(IpAddr::to_string).collect();
+                let how = if endpoint.is_up() { addresses.join(", ") } else { "not running".to_owned() };
+                format!("{} on node {} ({how})", endpoint.name, node(endpoint.node))
+            },
+        );
         let held = self.state.leases_of_network(network).filter_map(|lease| Some((lease.address, lease.held_for()?)));
         let starting = held.map(|(address, id)| format!("one that starts on node {} ({address})", node(id)));
         let has_endpoint = |id: &str| {

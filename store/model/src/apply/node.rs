@@ -374,8 +374,8 @@ impl Action for RemoveNode {
         let Self { node: id, force } = *self;
         let node = change.node(id)?.clone();
         let endpoints: Vec<Endpoint> = change.state.endpoints_of_node(id).cloned().collect();
-        if !force && !endpoints.is_empty() {
-            let endpoints = named_first(endpoints.iter());
+        if !force && !endpoints.iter().all(Endpoint::is_host) {
+            let endpoints = named_first(endpoints.iter().filter(|endpoint| !endpoint.is_host()));
             let users = list(endpoints.iter().map(|endpoint| change.describe_on_network(endpoint)));
             return Err(Rejection::new(
                 Reason::NodeInUse,

@@ -14,7 +14,9 @@ use crate::hash::TokenHash;
 use crate::id::{ClusterId, Mac, NodeId, TokenId, Vni};
 use crate::log_index::LogIndex;
 use crate::object::Labels;
+use crate::port::Port;
 use crate::rejection::Reason;
+use crate::selector::Term;
 use crate::time::{Timestamp, millis};
 
 /// A value of the model that a message holds as a `W`.
@@ -166,8 +168,10 @@ as_text! {
     Ipv4Net: "an IPv4 prefix such as 10.0.0.0/8",
     Ipv6Net: "an IPv6 prefix",
     Mac: "a MAC address",
+    Port: "a port such as 443/tcp",
     Reason: "a reason",
     SocketAddr: "an address and port such as 192.168.140.200:7300",
+    Term: "a selector such as name=web",
     TokenId: "16 hexadecimal digits",
 }
 field!(Vec<u8> as Vec<u8>, Infallible, |bytes| bytes.clone(), |bytes| Ok(bytes));

@@ -1,0 +1,191 @@
+//! Inputs of the services. A service is a scope of its own: its objects are its elements in the tables of all clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use pontoon_model::host_link::HostLink;
+use pontoon_model::id::{EndpointId, NetworkId, ServiceId};
+use pontoon_model::object::{Family, Network, Sandbox};
+use pontoon_model::port::Port;
+use pontoon_model::service::Protocol;
+use pontoon_proto::v1::BackendState;
+
+use super::{Part, Site};
+use crate::desired::Desired;
+use crate::diff::Step;
+use crate::object::{Object, Place};
+use crate::observed::Forwarding6;
+use crate::services::client::{Client, Inbound, Ingress, Interface, Pools};
+use crate::services::host::{Host, Link};
+use crate::services::table::{MAX_BACKENDS, Pool, TITLE, slots_for};
+use crate::services::{Candidates, ReturnPath, ServiceFacts, Translations};
+
+/// Everything that the objects of the services depend on. Empty on a node without services.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct ServiceInputs {
+    pub(super) pools: Pools,
+    pub(super) clients: BTreeMap<Sandbox, Client>,
+    /// Ready backends of the ports that the host serves.
+    ports: BTreeMap<Port, Vec<IpAddr>>,
+    /// Addresses of a host that serves ports.
+    local: Vec<IpAddr>,
+}
+
+pub(super) fn routes(link: &HostLink) -> bool {
+    link.exposure.as_ref().is_some_and(|exposure| !exposure.route_for.is_empty())
+}
+
+impl ServiceInputs {
+    /// Derives the inputs, and adds the tables of the host to `host`.
+    pub(super) fn of(site: &Site<'_>, own: &ServiceFacts, ended: &BTreeSet<EndpointId>, host: &mut Part) -> Self {
+        let (mut inputs, state, mut most) = (Self::default(), site.state, 0);
+        // Two paths can lead to one namespace.
+        let mut clients = BTreeMap::<&str, (Sandbox, Client)>::new();
+        for network in &site.local {
+            let is_routed = state.links_of(network.id).any(routes);
+            if !is_routed && state.services_of(network.id).next().is_none() {
+                continue;
+            }
+            let (largest, published) = inputs.add_pools(site, network, &Candidates::of(state, network.id, own, ended));
+            let hosts = ingresses(site, network);
+            most = most.max(largest);
+            let here = state.containers_of_network(network.id).filter(|of| of.node == site.node.id && of.is_up());
+            for endpoint in here.filter(|endpoint| !ended.contains(&endpoint.id)) {
+                let Some(sandbox) = endpoint.sandbox().or(own.sandboxes.get(&endpoint.id)) else { continue };
+                // A return path needs the interface, which the engine may not have moved yet.
+                let is_reported = own.containers.iter().zip(&endpoint.engine_id).any(|(all, id)| all.contains_key(id));
+                let is_open = is_routed && (endpoint.is_placed() || is_reported);
+                let udp = if is_open { Some(true) } else { published.get(&endpoint.id).copied() };
+                let (_, client) = clients.entry(&sandbox.key).or_insert_with(|| (sandbox.clone(), Client::default()));
+                client.0.push(Interface {
+                    endpoint: endpoint.id,
+                    network: network.id,
+                    addresses: endpoint.addresses.clone(),
+                    slots: slots_for(largest),
+                    inbound: udp.map(|udp| Inbound { hosts: hosts.clone(), mtu: network.mtu, udp }),
+                });
+            }
+        }
+        inputs.clients = clients.into_values().collect();
+        inputs.add_host(site, own, slots_for(most), host);
+        inputs
+    }
+
+    /// Returns the size of the largest service, and for each backend of a published port whether a port has UDP.
+    fn add_pools(
+        &mut self,
+        site: &Site<'_>,
+        network: &Network,
+        candidates: &Candidates<'_>,
+    ) -> (usize, BTreeMap<EndpointId, bool>) {
+        let (mut largest, mut published) = (0, BTreeMap::new());
+        for service in site.state.services_of(network.id) {
+            let selected = candidates.backends(service);
+            let ready = selected.iter().filter(|backend| backend.is_ready()).take(MAX_BACKENDS);
+            let backends = ready.flat_map(|backend| &backend.endpoint.addresses).copied().collect();
+            let pool = Pool { addresses: service.addresses.clone(), sticky: service.sticky, backends };
+            self.pools.insert((network.id, service.id), pool);
+            largest = largest.max(selected.len());
+            let udp = service.published.iter().any(|published| published.port.protocol == Protocol::Udp);
+            let running = selected.iter().filter(|backend| backend.state != BackendState::Stopped);
+            for backend in running.filter(|_| !service.published.is_empty()) {
+                *published.entry(backend.endpoint.id).or_default() |= udp;
+            }
+        }
+        (largest, published)
+    }
+
+    fn add_host(
+        &mut self,
+        Site { state, node, names, facts, .. }: &Site<'_>,
+        own: &ServiceFacts,
+        slots: usize,
+        part: &mut Part,
+    ) {
+        let mut host =
+            Host { pattern: names.host_links(), links: Vec::new(), pools: &self.pools, ports: Vec::new(), slots };
+        for link in state.links_on(node.id) {
+            let Some((network, endpoint)) = state.networks.get(&link.network).zip(state.endpoints.get(&link.endpoint))
+            else {
+                continue;
+            };
+            let (ifname, exposure) = (names.host_link(network.vni), link.exposure.as_ref());
+            host.links.push(Link { network, ifname, addresses: &endpoint.addresses, exposure });
+            for service in state.services_of(network.id) {
+                let open =
+                    service.published.iter().filter(|of| link.open.contains(&of.port) && !own.taken.contains(&of.port));
+                host.ports
+                    .extend(open.filter_map(|published| Some((published, self.pools.get(&(network.id, service.id))?))));
+            }
+        }
+        if host.links.is_empty() {
+            return;
+        }
+        // An interface accepts IPv4 packets also without an IPv4 address.
+        part.insert(Object::Table(Box::new(host.table(Family::V4, true))));
+        if host.links.iter().any(|link| link.addresses.iter().any(IpAddr::is_ipv6)) {
+            part.insert(Object::Table(Box::new(host.table(Family::V6, facts.forwarding6 != Forwarding6::Off))));
+        }
+        self.ports = host.ports.iter().map(|(published, pool)| (published.port, pool.backends.clone())).collect();
+        self.local = facts.addresses.iter().map(|address| address.addr()).collect();
+    }
+
+    /// Adds all objects of the `whole` clients, and the elements of `services` in the other clients.
+    pub(super) fn add_objects(
+        &self,
+        desired: &mut Desired,
+        whole: &BTreeSet<Sandbox>,
+        services: &BTreeSet<(NetworkId, ServiceId)>,
+    ) {
+        let some: Pools = services.iter().filter_map(|key| Some((*key, self.pools.get(key)?.clone()))).collect();
+        let networks: BTreeSet<NetworkId> = services.iter().map(|(network, _)| *network).collect();
+        for (sandbox, client) in &self.clients {
+            let is_whole = whole.contains(sandbox);
+            if is_whole || client.0.iter().any(|interface| networks.contains(&interface.network)) {
+                let objects = client.objects(sandbox, if is_whole { &self.pools } else { &some }, is_whole);
+                objects.into_iter().for_each(|object| desired.insert(object));
+                desired.extent.clients.insert(sandbox.clone(), is_whole);
+            }
+        }
+    }
+
+    /// Returns the work on tracked flows that follows a pass with these steps. A new daemon examines all flows.
+    pub(super) fn stale_flows(&self, old: &Self, steps: &[Step]) -> Option<Translations> {
+        let only_gains = |(key, pool): (_, &Pool)| {
+            self.pools.get(key).is_some_and(|new| pool.backends.iter().all(|backend| new.backends.contains(backend)))
+        };
+        let only_gains = old.pools.len() == self.pools.len() && old.pools.iter().all(only_gains);
+        let place = |step: &Step| match (step, step.target()?) {
+            (Step::Change { from: Object::Table(from), .. }, _)
+                if only_gains && from.altered.is_none() && from.place != Place::Host =>
+            {
+                None
+            }
+            (_, Object::Table(table)) if table.title == TITLE => Some(table.place.clone()),
+            _ => None,
+        };
+        let mut places: BTreeSet<Place> = steps.iter().filter_map(place).collect();
+        places.extend((self.ports != old.ports).then_some(Place::Host));
+        if old.pools.is_empty() && !self.pools.is_empty() {
+            places.extend(self.clients.keys().cloned().map(Place::Sandbox));
+        }
+        (!places.is_empty()).then(|| Translations { places, ..self.translations() }.after(old.translations()))
+    }
+
+    fn translations(&self) -> Translations {
+        let services =
+            self.pools.values().flat_map(|pool| pool.addresses.iter().map(|own| (*own, pool.backends.clone())));
+        let (ports, local) = (self.ports.clone(), self.local.clone());
+        Translations { places: BTreeSet::new(), services: services.collect(), ports, local }
+    }
+}
+
+fn ingresses(Site { state, .. }: &Site<'_>, network: &Network) -> Arc<[Ingress]> {
+    let ingress = |link: &HostLink| {
+        let endpoint = state.endpoints.get(&link.endpoint).filter(|_| !link.open.is_empty() || routes(link))?;
+        let mark = ReturnPath::MARKS | u32::from(link.number);
+        Some(Ingress { mark, mac: endpoint.mac, addresses: endpoint.addresses.clone() })
+    };
+    state.links_of(network.id).filter_map(ingress).collect()
+}

@@ -1,0 +1,150 @@
+//! The containers that a service selects, and why each is in or out.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use pontoon_model::id::{EndpointId, NetworkId};
+use pontoon_model::object::{Endpoint, EndpointState, Labels, NodeState};
+use pontoon_model::selector::{Selector, Term};
+use pontoon_model::service::Health;
+use pontoon_model::state::State;
+use pontoon_model::virtual_service::VirtualService;
+use pontoon_proto::v1::BackendState;
+
+use super::{NO_LABELS, ServiceFacts};
+
+/// A container that a service may select.
+#[derive(Debug, Clone, Copy)]
+pub struct Backend<'a> {
+    /// Endpoint.
+    pub endpoint: &'a Endpoint,
+    /// Name of the container.
+    pub name: &'a str,
+    /// State.
+    pub state: BackendState,
+    container_id: Option<&'a String>,
+    aliases: &'a [String],
+    labels: &'a Labels,
+    health: Option<Health>,
+}
+
+impl<'a> Backend<'a> {
+    /// Returns the container of an endpoint. `None`: the endpoint may have passed to a container that is not known yet.
+    fn of(state: &'a State, endpoint: &'a Endpoint, facts: &'a ServiceFacts, has_ended: bool) -> Option<Self> {
+        let (is_own, workload) = (facts.node == Some(endpoint.node), state.workload(endpoint));
+        let engine = facts.containers.as_ref().filter(|_| is_own).zip(endpoint.engine_id.as_ref());
+        let local = engine.and_then(|(running, id)| running.get(id));
+        if local.is_none() && endpoint.is_up() && !endpoint.is_placed() {
+            return None;
+        }
+        let health = local.map_or(endpoint.service.health, |local| local.health);
+        let is_down = !is_own && state.nodes.get(&endpoint.node).is_some_and(|node| node.state == NodeState::Down);
+        let state = match health {
+            _ if !endpoint.is_up() || has_ended || engine.is_some() && local.is_none() => BackendState::Stopped,
+            _ if facts.dead.contains(&endpoint.node) => BackendState::HostDown,
+            _ if local.map_or(workload.is_some_and(|of| of.stopping), |of| of.stopping) => BackendState::Stopping,
+            _ if local.is_none() && endpoint.state == EndpointState::Pending => BackendState::Starting,
+            Some(Health::Starting) => BackendState::Starting,
+            Some(Health::Unhealthy) => BackendState::Unhealthy,
+            _ if is_down => BackendState::Standby,
+            _ => BackendState::Ready,
+        };
+        let labels = workload.map_or(&NO_LABELS, |workload| &workload.labels);
+        let (name, container_id, aliases, labels) = match local {
+            Some(local) => (&local.name, Some(&local.id), &local.aliases, &local.labels.effective),
+            None => (&endpoint.name, endpoint.container_id.as_ref(), &endpoint.aliases, labels),
+        };
+        Some(Self { endpoint, name, state, container_id, aliases, labels, health })
+    }
+
+    /// Returns whether the backend gets new connections.
+    pub fn is_ready(&self) -> bool {
+        self.state == BackendState::Ready
+    }
+
+    /// Returns the container's key in [`VirtualService::drained`].
+    pub fn key(&self) -> String {
+        self.container_id.cloned().unwrap_or_else(|| self.endpoint.container_key())
+    }
+
+    /// Returns the reason for the state, for people.
+    pub fn reason(&self) -> &'static str {
+        match self.state {
+            BackendState::Ready | BackendState::Unspecified if self.health.is_some() => "the health check passes",
+            BackendState::Ready | BackendState::Unspecified => "the container runs, and has no health check",
+            BackendState::Starting => "the container starts, and has not passed a health check yet",
+            BackendState::Unhealthy => "the health check fails, or the container is paused",
+            BackendState::Drained => "pontoon service drain has taken the container out; --undo ends that",
+            BackendState::Stopping => "the engine has sent the stop signal",
+            BackendState::Stopped => "the container does not run",
+            BackendState::Standby => "pontoond is down on the host, and other backends are ready",
+            BackendState::HostDown => "the host does not answer",
+        }
+    }
+
+    pub(super) fn is_in(&self, selector: &Selector) -> bool {
+        selector.matches(self.name, self.aliases, self.labels)
+    }
+}
+
+/// The containers of a network, with lookup tables, so that the cost of a service depends on its own backends only.
+#[derive(Debug, Default)]
+pub struct Candidates<'a> {
+    all: Vec<Backend<'a>>,
+    /// Positions in `all`, by name or alias in lower case.
+    names: BTreeMap<Cow<'a, str>, Vec<usize>>,
+    /// Positions in `all`, by the key and the value of a label.
+    labels: BTreeMap<&'a str, BTreeMap<&'a str, Vec<usize>>>,
+}
+
+impl<'a> Candidates<'a> {
+    /// Collects the containers. `ended`: endpoints of this node that have ended, although the state may not say so yet.
+    pub fn of(state: &'a State, network: NetworkId, facts: &'a ServiceFacts, ended: &BTreeSet<EndpointId>) -> Self {
+        let mut found = Self::default();
+        let known = |endpoint: &'a Endpoint| Backend::of(state, endpoint, facts, ended.contains(&endpoint.id));
+        for (at, backend) in state.containers_of_network(network).filter_map(known).enumerate() {
+            for name in backend.aliases.iter().map(String::as_str).chain([backend.name]) {
+                let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
+                let name = if is_lower { Cow::Borrowed(name) } else { Cow::Owned(name.to_ascii_lowercase()) };
+                found.names.entry(name).or_default().push(at);
+            }
+            for (key, value) in backend.labels {
+                found.labels.entry(key).or_default().entry(value).or_default().push(at);
+            }
+            found.all.push(backend);
+        }
+        found
+    }
+
+    /// Returns the containers that a selector finds, sorted by endpoint.
+    pub(super) fn matching(&self, selector: &Selector) -> Vec<Backend<'a>> {
+        let mut positions = BTreeSet::<usize>::new();
+        for term in &selector.0 {
+            match term {
+                Term::Name(name) | Term::Alias(name) => positions.extend(self.names.get(&**name).into_iter().flatten()),
+                Term::Label(key, value) => match (self.labels.get(&**key), value) {
+                    (Some(values), Some(value)) => positions.extend(values.get(&**value).into_iter().flatten()),
+                    (Some(values), None) => positions.extend(values.values().flatten()),
+                    (None, _) => {}
+                },
+            }
+        }
+        positions.into_iter().map(|at| self.all[at]).filter(|backend| backend.is_in(selector)).collect()
+    }
+
+    /// Returns the backends of a service, sorted by endpoint. A host without its daemon cannot report a failed
+    /// container, so its backends serve only as the last ones.
+    pub fn backends(&self, service: &VirtualService) -> Vec<Backend<'a>> {
+        let mut backends = self.matching(&service.selector);
+        for backend in backends.iter_mut().filter(|backend| backend.state != BackendState::Stopped) {
+            if !service.drained.is_empty() && service.drained.contains(&backend.key()) {
+                backend.state = BackendState::Drained;
+            }
+        }
+        if !backends.iter().any(Backend::is_ready) {
+            let standing_by = backends.iter_mut().filter(|backend| backend.state == BackendState::Standby);
+            standing_by.for_each(|backend| backend.state = BackendState::Ready);
+        }
+        backends
+    }
+}

@@ -1,0 +1,50 @@
+//! Tracked flows that outlast their backend. The kernel consults the rules only for the first packet of a flow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use pontoon_model::port::Port;
+
+use crate::object::Place;
+
+/// A flow of UDP, or an unanswered attempt of TCP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Flow {
+    /// Address to which the client sends.
+    pub address: IpAddr,
+    /// Port to which the client sends.
+    pub port: Port,
+    /// Address that gets the packets.
+    pub backend: IpAddr,
+}
+
+/// Ready backends of everything that this node translates, and the namespaces whose flows may be stale.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Translations {
+    /// Namespaces to examine.
+    pub places: BTreeSet<Place>,
+    pub(crate) services: BTreeMap<IpAddr, Vec<IpAddr>>,
+    pub(crate) ports: BTreeMap<Port, Vec<IpAddr>>,
+    /// Addresses of the host.
+    pub(crate) local: Vec<IpAddr>,
+}
+
+impl Translations {
+    /// Adds the work of an earlier value. A service or port that has gone since then has no backends.
+    #[must_use]
+    pub fn after(mut self, earlier: Self) -> Self {
+        earlier.services.into_keys().for_each(|address| _ = self.services.entry(address).or_default());
+        earlier.ports.into_keys().for_each(|port| _ = self.ports.entry(port).or_default());
+        self.local
+            .extend(earlier.local.into_iter().filter(|address| !self.local.contains(address)).collect::<Vec<_>>());
+        self.places.extend(earlier.places);
+        self
+    }
+
+    /// Returns whether a flow in a namespace must get another backend.
+    pub fn is_stale(&self, place: &Place, flow: Flow) -> bool {
+        let published =
+            || self.ports.get(&flow.port).filter(|_| *place == Place::Host && self.local.contains(&flow.address));
+        self.services.get(&flow.address).or_else(published).is_some_and(|ready| !ready.contains(&flow.backend))
+    }
+}

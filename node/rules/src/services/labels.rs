@@ -1,0 +1,276 @@
+//! Labels of containers: each node reports the labels, and the leader turns the labels into services and ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pontoon_model::command::{BALANCING, Command};
+use pontoon_model::id::{NetworkId, NodeId};
+use pontoon_model::object::{Endpoint, Labels};
+use pontoon_model::port::Port;
+use pontoon_model::rejection::{Reason, Rejection};
+use pontoon_model::selector::{Selector, Term};
+use pontoon_model::state::State;
+use pontoon_model::virtual_service::{
+    CreateService, PublishPorts, PublishedPort, RemoveService, UnpublishPorts, VirtualService,
+};
+use pontoon_model::workload::Workload;
+use pontoon_proto::value::{keyword, trimmed};
+
+use super::warnings::describe;
+use super::{RunningContainer, Warning};
+
+/// Label that declares a service, and makes the container a backend.
+pub const SERVICE_LABEL: &str = "pontoon.service";
+/// Label that publishes ports of the container's service.
+pub const PUBLISH_LABEL: &str = "pontoon.publish";
+/// Start of the keys of Pontoon's labels.
+const PREFIX: &str = "pontoon.";
+
+/// Time for which a service keeps its address after its last container, so that a deployment keeps the address.
+const SERVICE_GRACE: Duration = Duration::from_secs(600);
+/// Time for which a port stays published after its last container.
+const PORT_GRACE: Duration = Duration::from_secs(5);
+
+/// Labels of a container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ContainerLabels {
+    /// Labels that count.
+    pub effective: Labels,
+    /// Keys of Pontoon's labels that may come from the image. An image must not publish a port on every host.
+    pub inherited: Vec<String>,
+}
+
+impl ContainerLabels {
+    /// Sorts out Pontoon's labels that are empty, or that `is_inherited` reports.
+    pub fn new(mut effective: Labels, is_inherited: impl Fn(&str, &str) -> bool) -> Self {
+        effective.retain(|key, value| !key.starts_with(PREFIX) || !trimmed(value).is_empty());
+        let inherited = effective.extract_if(.., |key, value| key.starts_with(PREFIX) && is_inherited(key, value));
+        let inherited = inherited.map(|(key, _)| key).collect();
+        for key in [SERVICE_LABEL, PUBLISH_LABEL] {
+            effective
+                .entry(key.to_owned())
+                .and_modify(|value| *value = keyword(value).replace(['\r', '\n', '\t'], " "));
+        }
+        Self { effective, inherited }
+    }
+
+    /// Returns whether any of these labels is Pontoon's.
+    pub fn concern_pontoon(labels: &Labels) -> bool {
+        labels.keys().any(|key| key.starts_with(PREFIX))
+    }
+}
+
+/// Returns the workloads that node `me` must report, and notes about labels without effect.
+pub fn reports(
+    state: &State,
+    me: NodeId,
+    running: &BTreeMap<String, RunningContainer>,
+) -> (Vec<Workload>, BTreeSet<String>) {
+    let keys = state.services.values().flat_map(|service| service.selector.keys().map(|key| (service.network, key)));
+    let (used, mut reports, mut notes) = (keys.collect::<BTreeSet<_>>(), Vec::new(), BTreeSet::new());
+    for (engine_id, RunningContainer { id, name, aliases, labels, stopping, .. }) in running {
+        let is_known = |endpoint: &&Endpoint| endpoint.container_id.as_ref() == Some(id);
+        let Some(endpoint) = state.endpoint_of_engine(me, engine_id).filter(is_known) else { continue };
+        notes.extend(labels.inherited.iter().map(|key| {
+            format!(
+                "label {key:?} of container {name} declares nothing, because it may come from the image: remove the \
+                 label from the image, or give the container another or an empty value"
+            )
+        }));
+        let is_needed = |key: &str| key.starts_with(PREFIX) || used.contains(&(endpoint.network, key));
+        let needed = labels.effective.iter().filter(|(key, _)| is_needed(key));
+        let mut needed: Labels = needed.map(|(key, value)| (key.clone(), value.clone())).collect();
+        if let Err(refused) = Workload::check_labels(name, &needed).and_then(|()| check_level(state, name, &needed)) {
+            notes.insert(format!("{refused}; {}", refused.hint));
+            needed.clear();
+        }
+        let selects = |service: &VirtualService| service.selector.matches(name, aliases, &needed);
+        let stopping = *stopping && state.services_of(endpoint.network).any(selects);
+        let workload = Workload::of(endpoint, needed, stopping);
+        if state.workloads.get(&(endpoint.network, endpoint.id)).map_or(!workload.is_empty(), |old| *old != workload) {
+            reports.push(workload);
+        }
+    }
+    (reports, notes)
+}
+
+fn check_level(state: &State, container: &str, labels: &Labels) -> Result<(), Rejection> {
+    if labels.is_empty() || state.has_level(BALANCING) {
+        return Ok(());
+    }
+    let older = state.nodes.values().filter(|node| node.feature_level < BALANCING).map(|node| node.name.as_str());
+    let message = format!("the labels of container {container} have no effect while a node lacks services");
+    let hint = format!("upgrade pontoond on {}", older.collect::<Vec<_>>().join(", "));
+    Err(Rejection::new(Reason::FeatureLevelTooLow, message, hint))
+}
+
+/// Checks the labels of a new container.
+///
+/// # Errors
+/// When the cluster cannot store the labels, or one of Pontoon's labels is malformed.
+pub fn check_labels(state: &State, container: &str, labels: &Labels) -> Result<(), Rejection> {
+    Workload::check_labels(container, labels)?;
+    check_level(state, container, labels)?;
+    parse(labels).problems.into_iter().next().map_or(Ok(()), Err)
+}
+
+/// Meaning of the labels of one container.
+#[derive(Default)]
+struct Parsed<'a> {
+    service: Option<&'a str>,
+    ports: Vec<PublishedPort>,
+    problems: Vec<Rejection>,
+}
+
+fn parse(labels: &Labels) -> Parsed<'_> {
+    let mut parsed = Parsed::default();
+    for (key, value) in labels.iter().filter(|(key, _)| key.starts_with(PREFIX)) {
+        let mut refuse = |why: &str, hint: &str| {
+            parsed.problems.push(Rejection::new(Reason::InvalidLabel, format!("label {key}: {why}"), hint));
+        };
+        match key.as_str() {
+            SERVICE_LABEL => match VirtualService::check_name(value) {
+                Ok(()) => parsed.service = Some(value),
+                Err(wrong) => refuse(&wrong.message, &wrong.hint),
+            },
+            PUBLISH_LABEL if !labels.contains_key(SERVICE_LABEL) => {
+                refuse("only a service has published ports", "add the label pontoon.service=NAME");
+            }
+            PUBLISH_LABEL => {
+                for port in value.split([',', ';', ' ']).filter(|text| !text.is_empty()).map(Port::with_target) {
+                    let nodes = Selector::default();
+                    match port {
+                        Ok((port, target)) => parsed.ports.push(PublishedPort { port, target, nodes, declared: true }),
+                        Err(wrong) => refuse(&wrong.message, &wrong.hint),
+                    }
+                }
+            }
+            _ => refuse("the key is unknown", "use pontoon.service or pontoon.publish"),
+        }
+    }
+    parsed
+}
+
+/// Returns the containers with labels: running containers first, then the oldest first.
+fn labelled(state: &State) -> Vec<(&Endpoint, &Labels)> {
+    let endpoints = state.workloads.keys().filter_map(|(_, id)| state.endpoints.get(id));
+    let mut all: Vec<_> =
+        endpoints.filter_map(|endpoint| Some((endpoint, &state.workload(endpoint)?.labels))).collect();
+    all.sort_by_key(|(endpoint, _)| (!endpoint.is_up(), endpoint.created, endpoint.id));
+    all
+}
+
+/// Describes a container whose label declares a service of this name.
+pub fn declarer(state: &State, service: &VirtualService) -> Option<String> {
+    let declares = |(endpoint, labels): &(&Endpoint, &Labels)| {
+        endpoint.network == service.network && labels.get(SERVICE_LABEL) == Some(&service.name)
+    };
+    labelled(state).into_iter().find(declares).map(|(endpoint, _)| describe(state, endpoint))
+}
+
+/// Difference between the labels and the cluster's services.
+#[derive(Debug, Default)]
+pub struct Declarations {
+    /// Commands, each with the time for which the command must be due before the leader proposes it.
+    pub commands: Vec<(Command, Duration)>,
+    /// Labels without effect.
+    pub warnings: Vec<Warning>,
+}
+
+/// A port that the label of a container asks for.
+struct Wish<'a> {
+    endpoint: &'a Endpoint,
+    service: &'a VirtualService,
+    port: PublishedPort,
+}
+
+/// Compares the labels of all containers, running or stopped, with the services.
+pub fn declarations(state: &State) -> Declarations {
+    let services: BTreeMap<_, _> = state.services.values().map(|of| ((of.network, of.name.as_str()), of)).collect();
+    let (mut found, mut declared) = (Declarations::default(), BTreeSet::new());
+    let mut wishes = BTreeMap::<Port, Vec<Wish<'_>>>::new();
+    for (endpoint, labels) in labelled(state) {
+        let Parsed { service: name, ports, problems } = parse(labels);
+        let service = name.and_then(|name| services.get(&(endpoint.network, name)).copied());
+        problems.iter().for_each(|wrong| found.warn(state, endpoint, service, &format!("{wrong}; {}", wrong.hint)));
+        let Some(name) = name else { continue };
+        let is_first = declared.insert((endpoint.network, name));
+        match service {
+            None => found.commands.extend(is_first.then(|| (creation(endpoint.network, name), Duration::ZERO))),
+            Some(service) if service.selector.matches(&endpoint.name, &endpoint.aliases, labels) => {
+                ports
+                    .into_iter()
+                    .for_each(|port| wishes.entry(port.port).or_default().push(Wish { endpoint, service, port }));
+            }
+            Some(other) => {
+                let (name, selector) = (state.full_name(other), &other.selector);
+                let text = format!(
+                    "label {SERVICE_LABEL} has no effect: service {name} selects {selector}; change the label, or run \
+                     pontoon service rm {name}"
+                );
+                found.warn(state, endpoint, service, &text);
+            }
+        }
+    }
+    for (_, unused) in services.iter().filter(|(key, service)| service.is_only_declared() && !declared.contains(key)) {
+        let removal = RemoveService { network: unused.network, service: unused.id, declared: true };
+        found.commands.push((Command::RemoveService(removal), SERVICE_GRACE));
+    }
+    found.add_ports(state, wishes);
+    found
+}
+
+fn creation(network: NetworkId, name: &str) -> Command {
+    let selector = Selector(vec![Term::Label(SERVICE_LABEL.to_owned(), Some(name.to_owned()))]);
+    let name = name.to_owned();
+    Command::CreateService(CreateService {
+        network,
+        name,
+        selector,
+        addresses: Vec::new(),
+        sticky: false,
+        declared: true,
+    })
+}
+
+impl Declarations {
+    fn warn(&mut self, state: &State, endpoint: &Endpoint, service: Option<&VirtualService>, text: &str) {
+        let text = format!("{}: {text}", describe(state, endpoint));
+        self.warnings.extend(endpoint.is_up().then(|| Warning { service: service.map(|service| service.id), text }));
+    }
+
+    /// A published port stays while any container asks for the port. A free port goes to the first wish.
+    fn add_ports(&mut self, state: &State, mut wishes: BTreeMap<Port, Vec<Wish<'_>>>) {
+        for (service, published) in state.published() {
+            let is_met = |wish: &Wish<'_>| wish.service.id == service.id && wish.port.target == published.target;
+            let (met, unmet): (Vec<_>, Vec<_>) = wishes.remove(&published.port).into_iter().flatten().partition(is_met);
+            if published.declared && met.is_empty() {
+                let ports = [published.port].into();
+                let removal = UnpublishPorts { network: service.network, service: service.id, ports, declared: true };
+                let grace =
+                    if unmet.iter().any(|wish| wish.service.id == service.id) { Duration::ZERO } else { PORT_GRACE };
+                self.commands.push((Command::UnpublishPorts(removal), grace));
+                continue;
+            }
+            // A container on several networks needs its port on one network only.
+            let identity = |wish: &Wish<'_>| (wish.endpoint.node, wish.endpoint.name.clone(), wish.port.target);
+            let served: BTreeSet<_> = met.iter().map(identity).collect();
+            for wish in unmet.iter().filter(|wish| !served.contains(&identity(wish))) {
+                let name = state.full_name(service);
+                let cure = match met.first().filter(|_| published.declared) {
+                    Some(older) => format!("change the label of {}", describe(state, older.endpoint)),
+                    None => format!("run pontoon publish rm {name} {}", published.port),
+                };
+                let text = format!(
+                    "label {PUBLISH_LABEL}={} has no effect: service {name} publishes {published}; use another port, or {cure}",
+                    wish.port
+                );
+                self.warn(state, wish.endpoint, Some(wish.service), &text);
+            }
+        }
+        for Wish { service, port, .. } in wishes.into_values().filter_map(|wishes| wishes.into_iter().next()) {
+            let publication = PublishPorts { network: service.network, service: service.id, ports: vec![port] };
+            self.commands.push((Command::PublishPorts(publication), Duration::ZERO));
+        }
+    }
+}

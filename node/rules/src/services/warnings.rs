@@ -1,0 +1,104 @@
+//! Problems of services and of their ports.
+
+use std::collections::BTreeSet;
+
+use pontoon_model::id::{NetworkId, ServiceId};
+use pontoon_model::object::Endpoint;
+use pontoon_model::rejection::{Reason, Rejection};
+use pontoon_model::selector::{Selector, Term};
+use pontoon_model::state::State;
+use pontoon_model::virtual_service::{PublishedPort, VirtualService};
+
+use super::table::MAX_BACKENDS;
+use super::{Backend, Candidates, ServiceFacts, declarations};
+
+/// A problem with its cure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Warning {
+    /// Affected service, if the service exists.
+    pub service: Option<ServiceId>,
+    /// Text for people.
+    pub text: String,
+}
+
+pub(super) fn describe(state: &State, endpoint: &Endpoint) -> String {
+    format!("container {} on node {}", endpoint.name, state.nodes.get(&endpoint.node).map_or("?", |node| &node.name))
+}
+
+/// Returns the problems of all services. `is_partial`: the state has the containers of some networks only.
+pub fn warnings(state: &State, facts: &ServiceFacts, is_partial: bool) -> Vec<Warning> {
+    let mut found = declarations(state).warnings;
+    for network in state.services.keys().map(|(network, _)| *network).collect::<BTreeSet<_>>() {
+        let is_known = !is_partial || state.endpoints_of_network(network).next().is_some();
+        let candidates = Candidates::of(state, network, facts, &BTreeSet::new());
+        for service in state.services_of(network) {
+            let mut texts = if is_known { of_backends(state, &candidates, service) } else { Vec::new() };
+            texts.extend(service.published.iter().flat_map(|published| of_port(state, service, published)));
+            let name = state.full_name(service);
+            found.extend(
+                texts.iter().map(|text| Warning { service: Some(service.id), text: format!("service {name} {text}") }),
+            );
+        }
+    }
+    found
+}
+
+fn of_backends(state: &State, candidates: &Candidates<'_>, service: &VirtualService) -> Vec<String> {
+    let (backends, selector, mut texts) = (candidates.backends(service), &service.selector, Vec::new());
+    if backends.is_empty() && !service.declared {
+        texts.push(format!(
+            "refuses connections: the selector {selector} matches no container; start such a container on the \
+             network, or create the service with another --select"
+        ));
+    }
+    if backends.iter().filter(|backend| backend.is_ready()).count() > MAX_BACKENDS {
+        texts.push(format!("uses only its first {MAX_BACKENDS} backends: split the service"));
+    }
+    texts.extend(hidden(candidates, &service.name, selector).map(|other| {
+        let other = describe(state, other.endpoint);
+        format!("hides the name of {other}, which {selector} does not select: rename one of the two, or make the container match")
+    }));
+    texts
+}
+
+fn of_port(state: &State, service: &VirtualService, published: &PublishedPort) -> Vec<String> {
+    let (port, nodes, most) = (published.port, &published.nodes, PublishedPort::MAX_HOSTS);
+    let taken = state.links_of(service.network).filter(|link| link.taken.contains(&port));
+    let taken = taken.filter_map(|link| state.nodes.get(&link.node)).map(|node| {
+        format!(
+            "does not get port {port} on node {}: another program uses the port; end that program (ss -lnp --{} sport \
+             = :{} shows it), or publish another port",
+            node.name, port.protocol, port.number
+        )
+    });
+    let count = match published.selected(state).count() {
+        0 => Some(format!("publishes port {port} nowhere: {nodes} matches no node; see pontoon node ls")),
+        count if count > most => Some(format!(
+            "publishes port {port} on the first {most} of {count} nodes only: use pontoon publish add --nodes"
+        )),
+        _ => None,
+    };
+    taken.chain(count).collect()
+}
+
+/// Returns a running container that has a service's name, but is outside the service.
+fn hidden<'a>(candidates: &Candidates<'a>, name: &str, selector: &Selector) -> Option<Backend<'a>> {
+    let named = candidates.matching(&Selector(vec![Term::Name(name.to_ascii_lowercase())]));
+    named.into_iter().find(|other| other.endpoint.is_up() && !other.is_in(selector))
+}
+
+/// Checks that a new service takes its name from no container outside the service. The cluster learns an engine's
+/// labels only after a selector uses their keys, so such terms cannot exclude a container yet.
+///
+/// # Errors
+/// When the service would hide a container.
+pub fn check_name(state: &State, network: NetworkId, name: &str, selector: &Selector) -> Result<(), Rejection> {
+    let known: BTreeSet<&str> = state.services_of(network).flat_map(|service| service.selector.keys()).collect();
+    let is_certain = |term: &&Term| !matches!(term, Term::Label(key, _) if !known.contains(key.as_str()));
+    let (certain, facts) = (Selector(selector.0.iter().filter(is_certain).cloned().collect()), ServiceFacts::default());
+    let candidates = Candidates::of(state, network, &facts, &BTreeSet::new());
+    let attached = hidden(&candidates, name, selector).filter(|other| other.endpoint.container_id.is_none());
+    let Some(other) = attached.or_else(|| hidden(&candidates, name, &certain)) else { return Ok(()) };
+    let message = format!("{} has the name {name}, and {selector} does not select it", describe(state, other.endpoint));
+    Err(Rejection::new(Reason::ServiceNameTaken, message, format!("use another name, or --select name={name}")))
+}

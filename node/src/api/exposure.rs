@@ -1,0 +1,102 @@
+//! Hosts on networks in the admin API.
+
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use pontoon_proto::v1::exposure_service_server::ExposureService;
+use pontoon_proto::{v1, value};
+use pontoon_rules::dns::domain;
+use pontoon_store::model::admin::Origin;
+use pontoon_store::model::host_link::{Exposure, HostLink};
+use pontoon_store::model::object::Network;
+use pontoon_store::model::rejection::Reason;
+use pontoon_store::model::state::State;
+use tonic::{Request, Response, Status};
+
+use super::access::origin;
+use crate::daemon::Daemon;
+use crate::dns::host::zones;
+use crate::error::DaemonError;
+use crate::member::objects::find_network;
+use crate::services::expose;
+
+/// Exposure service of the admin API.
+#[derive(Debug)]
+pub(crate) struct Exposures(pub(crate) Arc<Daemon>);
+
+#[tonic::async_trait]
+impl ExposureService for Exposures {
+    async fn expose(&self, request: Request<v1::ExposeRequest>) -> Result<Response<v1::ExposeResponse>, Status> {
+        let (daemon, origin) = (self.0.clone(), origin(&request));
+        let work = async move { set(&daemon, request.into_inner(), origin.as_ref()).await };
+        Ok(Response::new(super::to_the_end(work).await?))
+    }
+
+    async fn list_exposures(
+        &self,
+        request: Request<v1::ListExposuresRequest>,
+    ) -> Result<Response<v1::ListExposuresResponse>, Status> {
+        let member = self.0.member()?;
+        let basis = member.read_services(request.into_inner().read).await;
+        let state = basis.look(&member);
+        let exposures = state.host_links.values().filter_map(|link| view(&state, link)).collect();
+        Ok(Response::new(v1::ListExposuresResponse { exposures, freshness: Some(basis.of(&state)) }))
+    }
+}
+
+async fn set(
+    daemon: &Daemon,
+    request: v1::ExposeRequest,
+    origin: Option<&Origin>,
+) -> Result<v1::ExposeResponse, DaemonError> {
+    let (member, names) = (daemon.member()?, daemon.config.names());
+    member.refresh().await?;
+    let network = find_network(&member.store().state(), &request.network)?.clone();
+    let exposure = Exposure {
+        allow_in: request.allow_in.iter().map(|port| port.parse()).collect::<Result<_, _>>()?,
+        route_for: request.route_for.iter().map(|text| clients(text, &network)).collect::<Result<_, _>>()?,
+    };
+    let own = || {
+        let state = member.store().state();
+        view(&state, state.host_links.get(&(network.id, member.node()))?)
+    };
+    let before = own();
+    expose::set(&member, &names, &network, (!request.undo).then_some(exposure), origin).await?;
+    let resolved = match zones(&member, &names).iter().find(|zone| zone.network == network.id) {
+        Some(zone) => zone.register().await,
+        None => false,
+    };
+    Ok(v1::ExposeResponse { exposure: own().or(before), resolved })
+}
+
+/// Parses the prefix or the address of routed clients.
+fn clients(text: &str, network: &Network) -> Result<IpNet, DaemonError> {
+    let refuse = |why: &str| {
+        let hint = "use the prefix of the clients outside the network, such as 192.168.1.0/24";
+        Err(DaemonError::new(Reason::InvalidSubnet, format!("this host cannot route for {text:?}: {why}"), hint))
+    };
+    let Some(prefix) = value::trimmed(text).parse().ok().or_else(|| value::address(text).map(IpNet::from)) else {
+        return refuse("the text is no prefix");
+    };
+    match network.subnets.iter().find(|subnet| subnet.cidr.addr().is_ipv4() == prefix.addr().is_ipv4()) {
+        None => refuse("the network lacks this address family"),
+        Some(subnet) if subnet.cidr.contains(&prefix) => refuse("the prefix is a part of the network"),
+        Some(_) if prefix != prefix.trunc() => refuse(&format!("the prefix has host bits, unlike {}", prefix.trunc())),
+        Some(_) => Ok(prefix),
+    }
+}
+
+/// Converts the link of an exposed host.
+fn view(state: &State, link: &HostLink) -> Option<v1::ExposureView> {
+    let (network, endpoint) = (state.networks.get(&link.network)?, state.endpoints.get(&link.endpoint)?);
+    Some(v1::ExposureView {
+        network_name: network.name.clone(),
+        node_name: state.nodes.get(&link.node)?.name.clone(),
+        ifname: endpoint.placement.as_ref()?.ifname.clone(),
+        addresses: endpoint.addresses.iter().map(ToString::to_string).collect(),
+        exposure: Some(link.exposure.as_ref()?.into()),
+        domain: domain(network),
+        name: endpoint.name.clone(),
+        subnets: network.subnets.iter().map(|subnet| subnet.cidr.to_string()).collect(),
+    })
+}

@@ -1,0 +1,268 @@
+//! Services and published ports in the admin API.
+
+pub(crate) mod view;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_proto::v1::balancer_service_server::BalancerService;
+use pontoon_proto::{v1, value};
+use pontoon_rules::services::{Backend, check_name, declarer};
+use pontoon_store::model::command::{Command, Outcome};
+use pontoon_store::model::object::{Endpoint, NodeState};
+use pontoon_store::model::port::Port;
+use pontoon_store::model::rejection::Reason;
+use pontoon_store::model::selector::{Selector, Term};
+use pontoon_store::model::state::State;
+use pontoon_store::model::virtual_service::{
+    CreateService, DrainBackend, PublishPorts, PublishedPort, RemoveService, UnpublishPorts, VirtualService,
+};
+use tokio::time::{Instant, timeout};
+use tonic::{Request, Response, Status};
+
+use self::view::{Viewer, with_viewer};
+use super::access::origin;
+use crate::daemon::Daemon;
+use crate::error::DaemonError;
+use crate::member::objects::{find_network, find_node};
+use crate::member::{Member, WRITE_DEADLINE};
+
+/// Maximum time for the nodes to report the labels of a new selector.
+const LABEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time for the nodes to report a new port.
+const PORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+type Answer = Result<Response<v1::ServiceResponse>, Status>;
+
+/// Balancer service of the admin API.
+#[derive(Debug)]
+pub(crate) struct Services(pub(crate) Arc<Daemon>);
+
+#[tonic::async_trait]
+impl BalancerService for Services {
+    async fn create_service(&self, request: Request<v1::CreateServiceRequest>) -> Answer {
+        let member = self.0.member()?;
+        let service = write(&member, &request, creation).await?;
+        let has_labels = |state: &State| {
+            let mut known = state.workloads.values().filter(|workload| workload.network == service.network);
+            service.selector.keys().next().is_none_or(|key| known.any(|workload| workload.labels.contains_key(key)))
+        };
+        wait(&member, LABEL_TIMEOUT, has_labels).await;
+        answer(&member, &service).await
+    }
+
+    async fn list_services(
+        &self,
+        request: Request<v1::ListServicesRequest>,
+    ) -> Result<Response<v1::ListServicesResponse>, Status> {
+        let (member, v1::ListServicesRequest { network, read }) = (self.0.member()?, request.into_inner());
+        let basis = member.read_services(read).await;
+        with_viewer(&member, &basis, |viewer| {
+            let only = (!network.is_empty()).then(|| find_network(viewer.state, &network)).transpose()?;
+            let mut services = viewer.all(only.map(|network| network.id));
+            services.iter_mut().for_each(|view| view.backends.clear());
+            let is_listed = |id| services.iter().flat_map(|view| &view.service).any(|service| service.id == id);
+            let mut warnings = viewer.warnings(|service| service.is_none_or(|id| is_listed(id.0)));
+            warnings.extend(member.own.services.notes());
+            Ok(Response::new(v1::ListServicesResponse { services, freshness: Some(basis.of(viewer.state)), warnings }))
+        })
+    }
+
+    async fn inspect_service(&self, request: Request<v1::InspectServiceRequest>) -> Answer {
+        let (member, request) = (self.0.member()?, request.into_inner());
+        let basis = member.read_services(request.read).await;
+        with_viewer(&member, &basis, |viewer| {
+            let response = viewer.response(find(viewer.state, &request.service)?);
+            Ok(Response::new(v1::ServiceResponse { freshness: Some(basis.of(viewer.state)), ..response }))
+        })
+    }
+
+    async fn drain_backend(&self, request: Request<v1::DrainBackendRequest>) -> Answer {
+        let member = self.0.member()?;
+        answer(&member, &write(&member, &request, drain).await?).await
+    }
+
+    async fn remove_service(&self, request: Request<v1::RemoveServiceRequest>) -> Answer {
+        let member = self.0.member()?;
+        answer(&member, &write(&member, &request, removal).await?).await
+    }
+
+    async fn publish_ports(&self, request: Request<v1::PublishPortsRequest>) -> Answer {
+        let member = self.0.member()?;
+        let service = write(&member, &request, publication).await?;
+        let is_reported = |state: &State, published: &PublishedPort| {
+            let hosts = published.selected(state).take(PublishedPort::MAX_HOSTS);
+            let mut links = hosts
+                .filter(|node| node.state != NodeState::Down)
+                .map(|node| state.host_links.get(&(service.network, node.id)));
+            links.all(|link| link.is_some_and(|link| link.open.union(&link.taken).any(|port| *port == published.port)))
+        };
+        wait(&member, PORT_TIMEOUT, |state| service.published.iter().all(|published| is_reported(state, published)))
+            .await;
+        answer(&member, &service).await
+    }
+
+    async fn unpublish_ports(&self, request: Request<v1::UnpublishPortsRequest>) -> Answer {
+        let member = self.0.member()?;
+        answer(&member, &write(&member, &request, withdrawal).await?).await
+    }
+}
+
+/// Proposes the command for a request, and returns the service.
+async fn write<R: Sync>(
+    member: &Member,
+    request: &Request<R>,
+    command: fn(&Viewer<'_>, &R) -> Result<Command, DaemonError>,
+) -> Result<VirtualService, DaemonError> {
+    let end = Instant::now() + WRITE_DEADLINE;
+    member.refresh().await?;
+    let command = with_viewer(member, &member.read_services(None).await, |viewer| command(viewer, request.get_ref()))?;
+    let origin = origin(request);
+    let outcome = match &command {
+        Command::CreateService(new) => {
+            member.propose_with_addresses(end, (new.network, &new.addresses), command.clone(), origin.as_ref()).await?
+        }
+        _ => member.propose_until(end, command, origin.as_ref()).await?,
+    };
+    if let Outcome::VirtualService(service) = outcome { Ok(service) } else { Err(DaemonError::unexpected(&outcome)) }
+}
+
+/// Waits for reports of the nodes. The answer shows the reports that are missing.
+async fn wait(member: &Member, limit: Duration, is_done: impl Fn(&State) -> bool + Send + Sync) {
+    let _ = timeout(limit, member.store().applied().wait_for(|_| is_done(&member.store().state()))).await;
+}
+
+/// Returns the answer to a write, after this host's kernel has the change.
+async fn answer(member: &Member, service: &VirtualService) -> Answer {
+    // The write has succeeded, and `status` shows a failed pass.
+    let _ = member.reconciler.pass_for([]).await;
+    Ok(Response::new(with_viewer(member, &member.read_services(None).await, |viewer| viewer.response(service))))
+}
+
+/// Returns the service for `NAME`, `NAME.NETWORK` or an id.
+fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a VirtualService, DaemonError> {
+    let (name, network) = match wanted.split_once('.') {
+        Some((name, network)) => (name, Some(find_network(state, network)?.id)),
+        None => (wanted, None),
+    };
+    let all = || state.services.values().filter(|service| network.is_none_or(|network| service.network == network));
+    match all().filter(|service| service.name.eq_ignore_ascii_case(name)).collect::<Vec<_>>()[..] {
+        [only] => Ok(only),
+        [] => all().find(|service| name.parse() == Ok(service.id.0)).ok_or_else(|| {
+            DaemonError::new(
+                Reason::ServiceNotFound,
+                format!("there is no service {wanted:?}"),
+                "pontoon service ls lists the services",
+            )
+        }),
+        ref several => {
+            let names: Vec<String> = several.iter().map(|service| state.full_name(service)).collect();
+            let message = format!("{} networks have a service {name}", names.len());
+            Err(DaemonError::new(Reason::InvalidName, message, format!("use {}", names.join(" or "))))
+        }
+    }
+}
+
+fn creation(Viewer { state, .. }: &Viewer<'_>, request: &v1::CreateServiceRequest) -> Result<Command, DaemonError> {
+    let (network, name) = (find_network(state, &request.network)?.id, request.name.to_ascii_lowercase());
+    VirtualService::check_name(&name)?;
+    let selector = if request.selector.is_empty() {
+        Selector(vec![Term::Name(name.clone())])
+    } else {
+        Selector::parse(&request.selector)?
+    };
+    check_name(state, network, &name, &selector)?;
+    let address = |text: &String| {
+        let hint = "use an address such as 10.0.0.200";
+        value::address(text)
+            .ok_or_else(|| DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint))
+    };
+    let addresses = request.addresses.iter().map(address).collect::<Result<_, _>>()?;
+    Ok(Command::CreateService(CreateService {
+        network,
+        name,
+        selector,
+        addresses,
+        sticky: request.sticky,
+        declared: false,
+    }))
+}
+
+fn removal(Viewer { state, .. }: &Viewer<'_>, request: &v1::RemoveServiceRequest) -> Result<Command, DaemonError> {
+    let service = find(state, &request.service)?;
+    if let Some(container) = declarer(state, service).filter(|_| service.declared) {
+        let message = format!("the label pontoon.service of {container} declares service {}", service.name);
+        let hint = format!(
+            "remove the containers with this label first: see pontoon service inspect {}",
+            state.full_name(service)
+        );
+        return Err(DaemonError::new(Reason::DeclaredByLabel, message, hint));
+    }
+    Ok(Command::RemoveService(RemoveService { network: service.network, service: service.id, declared: false }))
+}
+
+fn drain(viewer: &Viewer<'_>, request: &v1::DrainBackendRequest) -> Result<Command, DaemonError> {
+    let (state, wanted) = (viewer.state, &request.container);
+    let service = find(state, &request.service)?;
+    let node = (!request.node.is_empty()).then(|| find_node(state, &request.node)).transpose()?;
+    let is_meant = |backend: &Backend<'_>| {
+        backend.name == wanted
+            || wanted.len() >= Endpoint::SHORT_ID && backend.key().starts_with(wanted)
+            || value::address(wanted).is_some_and(|address| backend.endpoint.addresses.contains(&address))
+    };
+    let mut meant = viewer.candidates(service.network).backends(service);
+    meant.retain(|backend| is_meant(backend) && node.is_none_or(|node| node.id == backend.endpoint.node));
+    match meant[..] {
+        [only] => {
+            let (network, undo) = (service.network, request.undo);
+            Ok(Command::DrainBackend(DrainBackend { network, service: service.id, container: only.key(), undo }))
+        }
+        [] => {
+            let place = node.map(|node| format!(" on node {}", node.name)).unwrap_or_default();
+            let hint = format!("pontoon service inspect {} lists the backends", state.full_name(service));
+            Err(DaemonError::new(
+                Reason::EndpointNotFound,
+                format!("service {} has no backend {wanted:?}{place}", service.name),
+                hint,
+            ))
+        }
+        _ => {
+            let nodes: Vec<String> = meant.iter().map(|backend| viewer.node_name(backend.endpoint.node)).collect();
+            let message = format!("service {} has a backend {wanted} on {} nodes", service.name, nodes.len());
+            Err(DaemonError::new(Reason::InvalidName, message, format!("add --node {}", nodes.join(" or --node "))))
+        }
+    }
+}
+
+fn publication(Viewer { state, .. }: &Viewer<'_>, request: &v1::PublishPortsRequest) -> Result<Command, DaemonError> {
+    let (service, nodes) = (find(state, &request.service)?, Selector::parse(&request.nodes)?);
+    for term in &nodes.0 {
+        if let Term::Name(name) = term
+            && !state.nodes.values().any(|node| node.name.eq_ignore_ascii_case(name))
+        {
+            let hint = "use a name of pontoon node ls, or label=KEY[=VALUE]";
+            return Err(DaemonError::new(Reason::NodeNotFound, format!("there is no node {name:?}"), hint));
+        }
+    }
+    let published = |(port, target)| PublishedPort { port, target, nodes: nodes.clone(), declared: false };
+    let ports = ports(&request.ports)?.into_iter().map(published).collect();
+    Ok(Command::PublishPorts(PublishPorts { network: service.network, service: service.id, ports }))
+}
+
+fn withdrawal(Viewer { state, .. }: &Viewer<'_>, request: &v1::UnpublishPortsRequest) -> Result<Command, DaemonError> {
+    let service = find(state, &request.service)?;
+    let ports = ports(&request.ports)?.into_iter().map(|(port, _)| port).collect();
+    Ok(Command::UnpublishPorts(UnpublishPorts {
+        network: service.network,
+        service: service.id,
+        ports,
+        declared: false,
+    }))
+}
+
+fn ports(texts: &[String]) -> Result<Vec<(Port, u16)>, DaemonError> {
+    if texts.is_empty() {
+        return Err(DaemonError::new(Reason::InvalidPort, "no port was given", "give a port such as 443:8443/tcp"));
+    }
+    Ok(texts.iter().map(|text| Port::with_target(text)).collect::<Result<_, _>>()?)
+}

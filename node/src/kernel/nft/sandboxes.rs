@@ -1,0 +1,58 @@
+//! The daemon's tables in containers. An open socket keeps a namespace alive, so the sockets last for one pass. The
+//! listings stay, and the generation of the rules tells the next pass whether the listings still hold.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::mem;
+use std::path::Path;
+
+use pontoon_rules::nft::Family;
+use pontoon_store::model::object::Sandbox;
+
+use super::Tables;
+use super::listing::Listing;
+use crate::kernel::error::KernelError;
+use crate::kernel::netns;
+
+/// Tables of all containers.
+#[derive(Default)]
+pub(in crate::kernel) struct SandboxTables {
+    open: BTreeMap<Sandbox, Tables>,
+    /// Generation and listings of the containers that have a table.
+    known: BTreeMap<Sandbox, (u64, BTreeMap<Family, Option<Listing>>)>,
+}
+
+impl SandboxTables {
+    /// Returns the tables of a container. Fails if the file no longer names its namespace.
+    pub(in crate::kernel) fn of(&mut self, sandbox: &Sandbox, name: String) -> Result<&mut Tables, KernelError> {
+        let vacant = match self.open.entry(sandbox.clone()) {
+            Entry::Occupied(open) => return Ok(open.into_mut()),
+            Entry::Vacant(vacant) => vacant,
+        };
+        let known = self.known.remove(sandbox);
+        let mut tables = Tables::open(&netns::open(Path::new(&sandbox.netns))?, name)?;
+        netns::check_key(sandbox, &tables.namespace, &tables.socket.0)?;
+        if let Some(known) = known {
+            (tables.generation, tables.listings) = known;
+        }
+        Ok(vacant.insert(tables))
+    }
+
+    /// Returns the containers that had a table at the end of a pass.
+    pub(in crate::kernel) fn known(&self) -> impl Iterator<Item = &Sandbox> {
+        self.known.keys()
+    }
+
+    /// Closes the sockets, on another thread: after a removal of elements, each close waits for a grace period of RCU.
+    pub(in crate::kernel) fn close(&mut self) {
+        let mut open = mem::take(&mut self.open);
+        open.retain(|_, tables| tables.listings.values().any(Option::is_some));
+        for (sandbox, tables) in &mut open {
+            self.known.insert(sandbox.clone(), (tables.generation, mem::take(&mut tables.listings)));
+        }
+        if !open.is_empty() {
+            // Without a thread, the sockets close here.
+            let _ = std::thread::Builder::new().spawn(move || drop(open));
+        }
+    }
+}

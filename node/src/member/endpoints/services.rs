@@ -1,0 +1,41 @@
+//! Knowledge of this node about services that the cluster's state does not have.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use pontoon_rules::services::ServiceFacts;
+use tokio::sync::Notify;
+
+/// Data that the tasks for services share with the reconcile loop, DNS and the API.
+#[derive(Debug, Default)]
+pub(crate) struct OwnServices {
+    facts: Mutex<Arc<ServiceFacts>>,
+    /// Wakes the task that gathers the facts.
+    pub(crate) changed: Notify,
+    /// Problems for `status`, by their source.
+    notes: Mutex<BTreeMap<&'static str, Vec<String>>>,
+    /// Locked during a change of a host link, so that an unused link does not end together with a new exposure.
+    pub(crate) linking: tokio::sync::Mutex<()>,
+}
+
+impl OwnServices {
+    pub(crate) fn facts(&self) -> Arc<ServiceFacts> {
+        self.facts.lock().clone()
+    }
+
+    /// Replaces the facts. Returns whether they have changed.
+    pub(crate) fn set_facts(&self, facts: ServiceFacts) -> bool {
+        let facts = Arc::new(facts);
+        let old = std::mem::replace(&mut *self.facts.lock(), facts.clone());
+        old != facts
+    }
+
+    pub(crate) fn notes(&self) -> Vec<String> {
+        self.notes.lock().values().flatten().cloned().collect()
+    }
+
+    pub(crate) fn set_notes(&self, source: &'static str, notes: impl IntoIterator<Item = String>) {
+        self.notes.lock().insert(source, notes.into_iter().collect());
+    }
+}

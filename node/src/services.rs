@@ -1,0 +1,31 @@
+//! Background work for services. On a node without services and labels, only the first loop wakes.
+//!
+//! - `facts`: gathers what this node knows ahead of the cluster, and holds the published ports; never waits for a majority
+//! - `report`: writes the labels and the ports of this node
+//! - `declare`: on the leader, creates and removes what labels declare
+//! - `expose`: puts this host on a network
+
+mod declare;
+pub(crate) mod expose;
+mod facts;
+mod ports;
+mod report;
+
+use std::sync::Arc;
+
+use pontoon_rules::desired::KernelNames;
+use pontoon_store::tasks::Task;
+use tokio::sync::watch;
+
+use crate::dns::{self, Resolver};
+use crate::member::Member;
+use crate::periodic::repeat;
+
+/// Runs until the member stops.
+pub(crate) async fn run(member: Arc<Member>, resolver: Arc<Resolver>, names: KernelNames, task: Task) {
+    let (gathered, rounds) = watch::channel(None);
+    let reports = report::Reports::new(member.clone(), names.clone(), rounds.clone());
+    let listeners = dns::host::run(&member, &resolver, &names, rounds);
+    let all = async { tokio::join!(facts::run(&member, &resolver, gathered), repeat(task, reports), listeners) };
+    member.unless_stopped(Box::pin(all)).await;
+}

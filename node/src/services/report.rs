@@ -1,0 +1,105 @@
+//! Writes the labels of this node's containers, and the ports that its host serves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_rules::desired::KernelNames;
+use pontoon_rules::services::{check_routes, reports, wanted_ports};
+use pontoon_store::model::command::Command;
+use pontoon_store::model::host_link::ReportPorts;
+use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::port::Port;
+use tokio::sync::watch;
+
+use super::declare::Declarer;
+use super::expose::end_unused_link;
+use super::facts::Round;
+use crate::error::DaemonError;
+use crate::member::Member;
+use crate::periodic::{PERIOD, Periodic};
+
+/// The writes for services. A refusal becomes a note, and delays no other write.
+pub(super) struct Reports {
+    member: Arc<Member>,
+    names: KernelNames,
+    rounds: watch::Receiver<Round>,
+    declarer: Declarer,
+}
+
+impl Periodic for Reports {
+    const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+    async fn run(&mut self) -> Result<Duration, DaemonError> {
+        let Some(held) = self.rounds.borrow_and_update().clone() else { return Ok(PERIOD) };
+        self.workloads().await?;
+        self.declarer.run(&self.member).await?;
+        self.links(&held).await?;
+        Ok(PERIOD)
+    }
+
+    async fn wake(&mut self) {
+        // The sender ends only together with this task.
+        let _ = self.rounds.changed().await;
+    }
+}
+
+impl Reports {
+    pub(super) fn new(member: Arc<Member>, names: KernelNames, rounds: watch::Receiver<Round>) -> Self {
+        Self { member, names, rounds, declarer: Declarer::default() }
+    }
+
+    async fn workloads(&self) -> Result<(), DaemonError> {
+        let (member, facts) = (&self.member, self.member.own.services.facts());
+        let due = facts.containers.as_ref().map(|running| reports(&member.store().state(), member.node(), running));
+        let (workloads, notes) = due.unwrap_or_default();
+        member.own.services.set_notes("labels", notes);
+        for workload in workloads {
+            match member.propose(Command::ReportWorkload(workload), None).await {
+                Err(error) if !error.is_over() => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn links(&self, held: &BTreeMap<Port, bool>) -> Result<(), DaemonError> {
+        let (member, mut notes) = (&self.member, Vec::new());
+        let mut wanted = wanted_ports(&member.store().state(), member.node());
+        member.store().state().links_on(member.node()).for_each(|link| _ = wanted.entry(link.network).or_default());
+        // The next round tries the ports that are newer than `held`.
+        for (network, ports) in wanted.iter().filter(|(_, ports)| ports.iter().all(|port| held.contains_key(port))) {
+            match self.link(*network, ports.iter().partition(|port| held[port])).await {
+                Err(error) if error.is_unanswered() => return Err(error),
+                Err(error) if !error.is_not_found() => {
+                    let ports: Vec<String> = ports.iter().map(Port::to_string).collect();
+                    notes.push(format!("cannot publish {}: {}; {}", ports.join(", "), error.message, error.hint));
+                }
+                _ => {}
+            }
+        }
+        member.own.services.set_notes("links", notes);
+        Ok(())
+    }
+
+    async fn link(
+        &self,
+        network: NetworkId,
+        (open, taken): (BTreeSet<Port>, BTreeSet<Port>),
+    ) -> Result<(), DaemonError> {
+        let (member, node) = (&self.member, self.member.node());
+        let _linking = member.own.services.linking.lock().await;
+        let Some(known) = member.store().state().networks.get(&network).cloned() else { return Ok(()) };
+        let old = member.store().state().host_links.get(&(network, node)).cloned();
+        if old.is_none() {
+            // The first pass reads the routes.
+            member.reconciler.pass_for([]).await?;
+            check_routes(&known, &member.reconciler.status().borrow().facts)?;
+        }
+        if old.map(|old| (old.open, old.taken)).unwrap_or_default() != (open.clone(), taken.clone()) {
+            let ifname = self.names.host_link(known.vni);
+            member.propose(Command::ReportPorts(ReportPorts { network, node, ifname, open, taken }), None).await?;
+        }
+        end_unused_link(member, network).await
+    }
+}

@@ -1,0 +1,75 @@
+//! Ports of TCP and UDP, as users write them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use pontoon_proto::value::keyword;
+
+use crate::codec::error::Invalid;
+use crate::codec::field::field;
+use crate::name::shown;
+use crate::rejection::{Reason, Rejection};
+use crate::service::Protocol;
+
+/// A port with its protocol, such as `443/tcp`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Port {
+    /// Number, from 1.
+    pub number: u16,
+    /// Protocol.
+    pub protocol: Protocol,
+}
+
+field!(BTreeSet<Port> as Vec<String>, Invalid, |ports| ports.iter().map(Port::encode).collect(), |ports| {
+    ports.into_iter().map(Port::decode).collect()
+});
+
+impl Port {
+    /// Parses `PORT[:TARGET][/tcp|/udp]`. Returns the port and the target.
+    ///
+    /// # Errors
+    /// When the text has another form.
+    pub fn with_target(text: &str) -> Result<(Self, u16), Rejection> {
+        let hint = "use PORT[:TARGET][/tcp|/udp] with numbers from 1 to 65535, such as 443:8443/tcp, without an \
+                    address or a range";
+        parse(text).ok_or_else(|| refusal(text, hint))
+    }
+}
+
+fn parse(text: &str) -> Option<(Port, u16)> {
+    let text = keyword(text);
+    let (numbers, protocol) = match text.split_once('/').unwrap_or((&text, "tcp")) {
+        (numbers, "tcp") => (numbers, Protocol::Tcp),
+        (numbers, "udp") => (numbers, Protocol::Udp),
+        _ => return None,
+    };
+    let (port, target) = numbers.split_once(':').unwrap_or((numbers, numbers));
+    let number = |digits: &str| digits.parse().ok().filter(|number| *number != 0);
+    Some((Port { number: number(port)?, protocol }, number(target)?))
+}
+
+fn refusal(text: &str, hint: &str) -> Rejection {
+    Rejection::new(Reason::InvalidPort, format!("{} is no port", shown(text)), hint)
+}
+
+impl FromStr for Port {
+    type Err = Rejection;
+
+    fn from_str(text: &str) -> Result<Self, Rejection> {
+        let port = parse(text).filter(|_| !text.contains(':')).map(|(port, _)| port);
+        port.ok_or_else(|| refusal(text, "use PORT[/tcp|/udp] with a number from 1 to 65535, such as 9100/tcp"))
+    }
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Tcp { "tcp" } else { "udp" })
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, self.protocol)
+    }
+}

@@ -1,0 +1,294 @@
+//! Services: the object, its messages and its commands.
+
+mod published;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use pontoon_proto::v1;
+
+pub use self::published::{PublishPorts, PublishedPort, UnpublishPorts};
+use crate::apply::Changing;
+use crate::apply::address::Requester;
+use crate::apply::engine::check_named;
+use crate::codec::field::message;
+use crate::command::{Action, Outcome};
+use crate::id::{Epoch, NetworkId, ServiceId};
+use crate::kind::{Interest, Kind};
+use crate::level::BALANCING;
+use crate::name;
+use crate::object::{Endpoint, Lease, LeaseState, Network};
+use crate::rejection::{Reason, Rejection};
+use crate::selector::Selector;
+use crate::state::{ObjectKey, State};
+use crate::time::Timestamp;
+
+/// Maximum number of services on a network. Each container of the network has all services in its kernel.
+const MAX_SERVICES: usize = 1_000;
+
+/// One stable address for the containers that a selector finds on a network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VirtualService {
+    /// Log index of the creation.
+    pub id: ServiceId,
+    /// Network.
+    pub network: NetworkId,
+    /// Name in lower case, unique on the network.
+    pub name: String,
+    /// Selector of the backends.
+    pub selector: Selector,
+    /// Addresses, one from each subnet. Each address has a reserved lease.
+    pub addresses: Vec<IpAddr>,
+    /// True if all connections from one address go to the same backend.
+    pub sticky: bool,
+    /// True if a label has created the service.
+    pub declared: bool,
+    /// Ports of hosts that lead to the service, sorted.
+    pub published: Vec<PublishedPort>,
+    /// Containers that get no new connections, by [`Endpoint::container_key`].
+    pub drained: Vec<String>,
+    /// Creation time.
+    pub created: Timestamp,
+}
+
+message!(VirtualService = v1::VirtualService, "service" {
+    id, network, name, selector, addresses, sticky, declared, published, drained, created: created_ms
+});
+
+impl VirtualService {
+    /// Returns whether the service and all its ports come from labels.
+    pub fn is_only_declared(&self) -> bool {
+        self.declared && self.published.iter().all(|port| port.declared)
+    }
+
+    /// Checks the name of a service: one label of DNS, so that `NAME.NETWORK` and `tasks.NAME` have one meaning.
+    ///
+    /// # Errors
+    /// When the name has another form.
+    pub fn check_name(name: &str) -> Result<(), Rejection> {
+        let hint = "use 1 to 63 of a-z 0-9 _ -, beginning with a letter or digit";
+        name::check("service", name, name::MAX_NAME).map_err(|refused| Rejection { hint: hint.into(), ..refused })?;
+        if name.contains('.') {
+            let message = format!("{name:?} cannot be a service's name: '.' is not allowed");
+            return Err(Rejection::new(Reason::InvalidName, message, hint));
+        }
+        Ok(())
+    }
+}
+
+impl Kind for VirtualService {
+    type Key = (NetworkId, ServiceId);
+
+    fn key(&self) -> Self::Key {
+        (self.network, self.id)
+    }
+
+    /// Every node may have to publish the service's ports.
+    fn concerns(_: Self::Key, _: Option<&Self>, _: Interest<'_>) -> bool {
+        true
+    }
+
+    fn network((network, _): Self::Key) -> Option<NetworkId> {
+        Some(network)
+    }
+}
+
+impl State {
+    /// Returns the services of a network, sorted by id.
+    pub fn services_of(&self, network: NetworkId) -> impl Iterator<Item = &VirtualService> {
+        self.services.range((network, ServiceId(0))..=(network, ServiceId(u64::MAX))).map(|(_, service)| service)
+    }
+
+    /// Returns the service with this name on a network.
+    pub fn service_named(&self, network: NetworkId, name: &str) -> Option<&VirtualService> {
+        self.services_of(network).find(|service| service.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns the name of a service as `NAME.NETWORK`.
+    pub fn full_name(&self, service: &VirtualService) -> String {
+        format!("{}.{}", service.name, self.networks.get(&service.network).map_or("?", |network| &network.name))
+    }
+}
+
+impl Endpoint {
+    /// Returns a key that a container keeps across restarts, and that its replacement does not get.
+    pub fn container_key(&self) -> String {
+        self.container_id.clone().unwrap_or_else(|| self.id.to_string())
+    }
+}
+
+/// Arguments of [`crate::command::Command::CreateService`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateService {
+    /// Network.
+    pub network: NetworkId,
+    /// Name.
+    pub name: String,
+    /// Selector of the backends.
+    pub selector: Selector,
+    /// Requested addresses, at most one per family.
+    pub addresses: Vec<IpAddr>,
+    /// True sends all connections from one address to the same backend.
+    pub sticky: bool,
+    /// True if a label declares the service. Otherwise the command takes over a declared service of this name.
+    pub declared: bool,
+}
+
+message!(CreateService = v1::CreateService, "create_service" { network, name, selector, addresses, sticky, declared });
+
+impl Action for CreateService {
+    fn feature_level(&self) -> u32 {
+        BALANCING
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        did("created", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let network = change.network(self.network)?;
+        let old = change.state.service_named(network.id, &self.name).cloned();
+        self.check(&change.state, network, old.as_ref())?;
+        let Self { selector, sticky, declared, .. } = self.clone();
+        let name = self.name.to_ascii_lowercase();
+        let holder = format!("service {name}");
+        let had = old.as_ref().map(|old| old.addresses.clone()).unwrap_or_default();
+        let addresses = change.choose_high_addresses(Requester::service(&holder), &self.addresses, network, &had)?;
+        had.iter().filter(|had| !addresses.contains(had)).for_each(|had| change.cool(self.network, *had));
+        for &address in addresses.iter().filter(|address| !had.contains(address)) {
+            let lease = change.pending_lease(self.network, address, Requester::NO_NODE, &holder);
+            change.put(Lease { state: LeaseState::Reserved, node: None, ..lease });
+        }
+        let (id, created, published, drained) = match old {
+            Some(old) => (old.id, old.created, old.published, old.drained),
+            None => (ServiceId::at(change.entry_index), change.now, Vec::new(), Vec::new()),
+        };
+        let network = self.network;
+        let new =
+            VirtualService { id, network, name, selector, addresses, sticky, declared, published, drained, created };
+        Ok(change.put_service(new))
+    }
+}
+
+impl CreateService {
+    fn check(&self, state: &State, network: &Network, old: Option<&VirtualService>) -> Result<(), Rejection> {
+        check_named(network)?;
+        VirtualService::check_name(&self.name)?;
+        if self.selector.0.is_empty() {
+            let message = format!("service {} has no selector", self.name);
+            return Err(Rejection::new(Reason::InvalidSelector, message, "use --select name=NAME"));
+        }
+        match old {
+            Some(old) if self.declared || !old.declared => Err(Rejection::new(
+                Reason::ServiceNameTaken,
+                format!("network {} has a service {} already", network.name, old.name),
+                format!("use another name, or run pontoon service rm {}", state.full_name(old)),
+            )),
+            None if state.services_of(network.id).count() >= MAX_SERVICES => Err(Rejection::new(
+                Reason::TooLarge,
+                format!("network {} has {MAX_SERVICES} services already", network.name),
+                "remove a service, or use another network",
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Arguments of [`crate::command::Command::RemoveService`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RemoveService {
+    /// Network.
+    pub network: NetworkId,
+    /// Service.
+    pub service: ServiceId,
+    /// True removes the service only if no user's command has changed the service meanwhile.
+    pub declared: bool,
+}
+
+message!(RemoveService = v1::RemoveService { network, service, declared });
+
+impl Action for RemoveService {
+    fn feature_level(&self) -> u32 {
+        BALANCING
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        did("removed", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let service = change.service(self.network, self.service)?;
+        if !self.declared || service.is_only_declared() {
+            service.addresses.iter().for_each(|address| change.cool(self.network, *address));
+            change.delete(ObjectKey::VirtualService(self.network, self.service));
+        }
+        Ok(Outcome::VirtualService(service))
+    }
+}
+
+/// Arguments of [`crate::command::Command::DrainBackend`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DrainBackend {
+    /// Network.
+    pub network: NetworkId,
+    /// Service.
+    pub service: ServiceId,
+    /// The container's [`Endpoint::container_key`].
+    pub container: String,
+    /// True resumes new connections.
+    pub undo: bool,
+}
+
+message!(DrainBackend = v1::DrainBackend { network, service, container, undo });
+
+impl Action for DrainBackend {
+    fn feature_level(&self) -> u32 {
+        BALANCING
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        let verb = if self.undo { "resumed" } else { "drained" };
+        did(&format!("{verb} backend {} of", Endpoint::short_id(&self.container)), outcome)
+    }
+
+    /// Also forgets the drained containers that no longer exist.
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let mut service = change.service(self.network, self.service)?;
+        let known: BTreeSet<_> =
+            change.state.containers_of_network(self.network).map(Endpoint::container_key).collect();
+        if !known.contains(&self.container) {
+            let message = format!("there is no container {}", name::shown(&self.container));
+            return Err(Rejection::new(Reason::EndpointNotFound, message, "see pontoon service inspect"));
+        }
+        service.drained.retain(|other| *other != self.container && known.contains(other));
+        service.drained.extend((!self.undo).then(|| self.container.clone()));
+        Ok(change.put_service(service))
+    }
+}
+
+fn did(verb: &str, outcome: &Outcome) -> Option<String> {
+    let Outcome::VirtualService(service) = outcome else { return None };
+    Some(format!("{verb} service {} (network {})", service.name, service.network))
+}
+
+impl Changing<'_> {
+    fn service(&self, network: NetworkId, id: ServiceId) -> Result<VirtualService, Rejection> {
+        let hint = "see pontoon service ls";
+        let missing = || Rejection::new(Reason::ServiceNotFound, format!("there is no service {id}"), hint);
+        self.state.services.get(&(network, id)).cloned().ok_or_else(missing)
+    }
+
+    fn put_service(&mut self, service: VirtualService) -> Outcome {
+        if self.state.services.get(&service.key()) != Some(&service) {
+            self.put(service.clone());
+        }
+        Outcome::VirtualService(service)
+    }
+
+    /// Releases an address of a service.
+    fn cool(&mut self, network: NetworkId, address: IpAddr) {
+        let Some(lease) = self.state.leases.get(&(network, address)).cloned() else { return };
+        let state = LeaseState::Cooling { until: self.now + Lease::COOLING };
+        self.put(Lease { state, since: self.now, epoch: Epoch::at(self.entry_index), ..lease });
+    }
+}

@@ -1,0 +1,178 @@
+//! Published ports of services.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use pontoon_proto::v1;
+
+use super::{VirtualService, did};
+use crate::apply::{Changing, list};
+use crate::codec::field::message;
+use crate::command::{Action, Outcome};
+use crate::encryption::Slot;
+use crate::id::{NetworkId, ServiceId};
+use crate::level::BALANCING;
+use crate::object::Node;
+use crate::port::Port;
+use crate::rejection::{Reason, Rejection};
+use crate::selector::Selector;
+use crate::service::Protocol;
+use crate::state::State;
+
+/// A port of hosts that leads to a service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PublishedPort {
+    /// Port of the hosts, unique in the cluster.
+    pub port: Port,
+    /// Port of the backends.
+    pub target: u16,
+    /// Selector of the hosts.
+    pub nodes: Selector,
+    /// True if a label has published the port.
+    pub declared: bool,
+}
+
+message!(PublishedPort = v1::PublishedPort, "published_port" { port, target, nodes, declared });
+
+impl PublishedPort {
+    /// Maximum number of hosts that serve a port. Each host costs an address, and routing rules in each backend.
+    pub const MAX_HOSTS: usize = 64;
+    /// Maximum number of ports of a service.
+    const MAX_PORTS: usize = 64;
+
+    /// Returns the selected nodes, oldest first. Only the first [`Self::MAX_HOSTS`] serve the port.
+    pub fn selected<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Node> {
+        state.nodes.values().filter(|node| !node.voter_only && self.nodes.matches(&node.name, &[], &node.labels))
+    }
+}
+
+impl fmt::Display for PublishedPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}/{}", self.port.number, self.target, self.port.protocol)
+    }
+}
+
+impl State {
+    /// Returns all published ports with their services.
+    pub fn published(&self) -> impl Iterator<Item = (&VirtualService, &PublishedPort)> {
+        self.services.values().flat_map(|service| service.published.iter().map(move |port| (service, port)))
+    }
+
+    /// Returns whether the daemons need a port for the traffic between hosts.
+    fn needs_port(&self, Port { number, protocol }: Port) -> bool {
+        let mut tunnels =
+            self.tunnels().flat_map(|(_, tunnel)| [Slot::First, Slot::Second].map(|of| tunnel.port_of(of)));
+        match protocol {
+            Protocol::Tcp => self.nodes.values().any(|node| node.advertise.port() == number),
+            Protocol::Udp => {
+                self.cluster.iter().any(|of| of.vxlan_port == number) || tunnels.any(|port| port == number)
+            }
+        }
+    }
+}
+
+/// Arguments of [`crate::command::Command::PublishPorts`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PublishPorts {
+    /// Network.
+    pub network: NetworkId,
+    /// Service.
+    pub service: ServiceId,
+    /// Ports. A port of a user's command replaces a port of a label, also of another service.
+    pub ports: Vec<PublishedPort>,
+}
+
+message!(PublishPorts = v1::PublishPorts, "publish_ports" { network, service, ports });
+
+impl Action for PublishPorts {
+    fn feature_level(&self) -> u32 {
+        BALANCING
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        did(&format!("published {} of", list(self.ports.iter().map(ToString::to_string))), outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let stays = |old: &PublishedPort| self.ports.iter().all(|new| new.port != old.port);
+        let mut service = change.service(self.network, self.service)?;
+        service.published.retain(stays);
+        service.published.extend(self.ports.iter().cloned());
+        service.published.sort_by_key(|published| published.port);
+        if service.published.len() > PublishedPort::MAX_PORTS {
+            let message = format!("service {} would have {} ports", service.name, service.published.len());
+            return Err(Rejection::new(Reason::TooLarge, message, format!("use {} at most", PublishedPort::MAX_PORTS)));
+        }
+        self.ports.iter().try_for_each(|new| self.check(&change.state, new))?;
+        let loses = |other: &&VirtualService| other.id != self.service && !other.published.iter().all(stays);
+        for mut other in change.state.services.values().filter(loses).cloned().collect::<Vec<_>>() {
+            other.published.retain(stays);
+            change.put(other);
+        }
+        Ok(change.put_service(service))
+    }
+}
+
+impl PublishPorts {
+    fn check(&self, state: &State, new: &PublishedPort) -> Result<(), Rejection> {
+        let port = new.port;
+        let refuse = |reason, why: &str, hint: &str| {
+            Err(Rejection::new(reason, format!("port {port} cannot be published: {why}"), hint))
+        };
+        if self.ports.iter().filter(|other| other.port == port).count() > 1 {
+            return refuse(Reason::InvalidPort, "the request has the port twice", "give each port once");
+        }
+        if state.needs_port(port) {
+            return refuse(Reason::PortTaken, "pontoond needs the port between the hosts", "use another port");
+        }
+        let holder = state.published().find(|(_, old)| old.port == port && (new.declared || !old.declared));
+        let Some((name, old)) = holder.map(|(service, old)| (state.full_name(service), old)) else { return Ok(()) };
+        let hint = format!("use another port, or run pontoon publish rm {name} {port}");
+        refuse(Reason::PortTaken, &format!("service {name} publishes {old} already"), &hint)
+    }
+}
+
+/// Arguments of [`crate::command::Command::UnpublishPorts`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnpublishPorts {
+    /// Network.
+    pub network: NetworkId,
+    /// Service.
+    pub service: ServiceId,
+    /// Ports.
+    pub ports: BTreeSet<Port>,
+    /// True removes ports of labels, false removes ports of users' commands.
+    pub declared: bool,
+}
+
+message!(UnpublishPorts = v1::UnpublishPorts, "unpublish_ports" { network, service, ports, declared });
+
+impl Action for UnpublishPorts {
+    fn feature_level(&self) -> u32 {
+        BALANCING
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        did(&format!("unpublished {} of", list(self.ports.iter().map(ToString::to_string))), outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let mut service = change.service(self.network, self.service)?;
+        for port in &self.ports {
+            match service.published.iter().find(|old| old.port == *port).map(|old| old.declared) {
+                Some(declared) if declared == self.declared => {}
+                Some(true) => {
+                    let message = format!("the label pontoon.publish declares port {port} of service {}", service.name);
+                    let hint = "remove the port from the label, and create the containers again";
+                    return Err(Rejection::new(Reason::DeclaredByLabel, message, hint));
+                }
+                _ => {
+                    let message = format!("service {} does not publish port {port}", service.name);
+                    return Err(Rejection::new(Reason::PortNotFound, message, "see pontoon publish ls"));
+                }
+            }
+        }
+        service.published.retain(|old| !self.ports.contains(&old.port));
+        Ok(change.put_service(service))
+    }
+}
