@@ -23,6 +23,7 @@ mod program;
 mod replace;
 mod report;
 mod scale;
+mod services;
 mod stats;
 mod tls;
 mod usage;
@@ -75,6 +76,8 @@ enum Part {
     Tls,
     /// Processor time and throughput of packets, compared with a veth pair, a manual VXLAN and Swarm
     Path,
+    /// Services and published ports, compared with direct connections, Docker's `-p` and Swarm; changes of backends
+    Services,
     /// Kernel setup for 10,000 remote endpoints, compared with `bridge -batch`, `ip -batch` and rtnetlink
     Program,
     /// Memory and idle processor time, compared with etcd
@@ -117,6 +120,7 @@ fn main() -> Result<()> {
             Part::CatchUp => vec![catch_up::measure(&runtime)?],
             Part::Tls => vec![tls::measure(&runtime)?],
             Part::Path => path::measure()?,
+            Part::Services => services::measure(&runtime)?,
             Part::Program => vec![program::measure(&runtime)?],
             Part::Memory => vec![memory::measure(&runtime)?],
             Part::Names => names::measure()?,

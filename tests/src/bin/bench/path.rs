@@ -1,8 +1,9 @@
 //! Cost of the path between two containers, compared with a veth pair, a VXLAN made by hand, and Swarm's overlay.
 
-mod processor;
+pub(crate) mod processor;
 mod wall_clock;
 
+use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ const LATENCY_ROUNDS: usize = 3;
 const READY: Duration = Duration::from_secs(20);
 
 /// A path from one namespace to another.
-struct Path {
+pub(crate) struct Path {
     name: String,
     client: Netns,
     server: Netns,
@@ -39,8 +40,14 @@ impl Path {
     }
 }
 
+impl fmt::Display for Path {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
 /// Name of a setting, and its paths. The first path is the reference for the others.
-type Group = (&'static str, Vec<Path>);
+pub(crate) type Group<P = Path> = (&'static str, Vec<P>);
 
 /// Runs the benchmark and returns the results.
 pub(crate) fn measure() -> Result<Vec<Section>> {
@@ -65,7 +72,7 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
 }
 
 /// Keeps the frames of a lab's LAN away from iptables. The LAN stands for a switch, which costs the hosts nothing.
-fn only_switch(lan: &Netns) -> Result<()> {
+pub(crate) fn only_switch(lan: &Netns) -> Result<()> {
     lan.run("sysctl", &["--ignore", "--quiet", "net.bridge.bridge-nf-call-iptables=0"]).map(drop)
 }
 
@@ -157,16 +164,16 @@ fn with_addresses(name: &str, ends: [Netns; 2]) -> Result<Path> {
 }
 
 /// Number of rounds, and a function that measures some figures of a path.
-type Measurement = (usize, fn(&Path) -> Result<Vec<f64>>);
+type Measurement<P> = (usize, fn(&P) -> Result<Vec<f64>>);
 
 /// Returns a row for each path: the medians, each with its ratio. The paths of a group take turns in each measurement,
 /// so that a change of the machine's speed affects all paths.
-fn rows(groups: &[Group], measurements: &[Measurement]) -> Result<Vec<Vec<String>>> {
+pub(crate) fn rows<P: fmt::Display>(groups: &[Group<P>], measurements: &[Measurement<P>]) -> Result<Vec<Vec<String>>> {
     let mut all = Vec::new();
     for (group, paths) in groups {
-        let mut rows: Vec<_> = paths.iter().map(|path| vec![(*group).to_owned(), path.name.clone()]).collect();
+        let mut rows: Vec<_> = paths.iter().map(|path| vec![(*group).to_owned(), path.to_string()]).collect();
         for (rounds, measure) in measurements {
-            let named = |path: &Path| measure(path).with_context(|| format!("{group}: {}", path.name));
+            let named = |path: &P| measure(path).with_context(|| format!("{group}: {path}"));
             let round = |_| paths.iter().map(named).collect::<Result<Vec<_>>>();
             let rounds = (0..*rounds).map(round).collect::<Result<Vec<_>>>()?;
             for figure in 0..rounds[0][0].len() {

@@ -56,8 +56,13 @@ fn tcp(path: &Path) -> Result<f64> {
 }
 
 /// Returns the median processor time of an operation.
-fn nanoseconds(mut operation: impl FnMut() -> std::io::Result<()>) -> Result<f64> {
-    let clock = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from);
+pub(crate) fn nanoseconds(operation: impl FnMut() -> std::io::Result<()>) -> Result<f64> {
+    nanoseconds_on(ClockId::CLOCK_THREAD_CPUTIME_ID, operation)
+}
+
+/// Returns the median time of an operation on a clock.
+pub(crate) fn nanoseconds_on(clock: ClockId, mut operation: impl FnMut() -> std::io::Result<()>) -> Result<f64> {
+    let clock = || clock.now().map(Duration::from);
     let batch = |_| {
         let start = clock()?;
         (0..BATCH).try_for_each(|_| operation())?;
