@@ -1,5 +1,7 @@
 //! The Compose application. Each container is a web server that answers with its own names.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use pontoon_tests::lab::{ComposeVersion, Docker, IMAGE, Project};
 
@@ -9,9 +11,34 @@ const PROJECT: &str = "shop";
 pub(crate) const NETWORK: &str = "shop_default";
 /// Path of the answer in a container.
 pub(crate) const PAGE: &str = "/tmp/index.html";
+/// URL path of a script that answers with the page and the client's address.
+pub(crate) const ECHO: &str = "/cgi-bin/echo";
+/// Port of the servers.
+pub(crate) const PORT: u16 = 80;
 
 /// Services of each host. `web` has a replica on every host.
 pub(crate) const SERVICES: [&[&str]; 3] = [&["web", "api", "queue"], &["web", "db", "cache"], &["web", "mail"]];
+
+/// A service of Pontoon and its published port, as labels declare them.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Declaration {
+    pub(crate) name: &'static str,
+    /// Compose service with the labels.
+    pub(crate) backends: &'static str,
+    /// Port of the hosts.
+    pub(crate) port: u16,
+}
+
+/// `front` has a backend on every host. `store` has a single backend, so a deployment removes all its labels.
+pub(crate) const DECLARATIONS: [Declaration; 2] = [
+    Declaration { name: "front", backends: "web", port: 8080 },
+    Declaration { name: "store", backends: "db", port: 8081 },
+];
+
+/// Returns the names of a service's containers on this number of hosts.
+pub(crate) fn replicas(service: &str, hosts: usize) -> BTreeSet<String> {
+    (0..hosts).filter(|&host| SERVICES[host].contains(&service)).map(|host| container(service, host)).collect()
+}
 
 /// Returns the name of a service's container on a host.
 pub(crate) fn container(service: &str, host: usize) -> String {
@@ -26,13 +53,22 @@ pub(crate) fn names(hosts: usize) -> Vec<&'static str> {
     names
 }
 
-/// Returns the project of a host. A server answers with the names of its service and of its container.
+/// Returns the project of a host. A server answers with the names of its services and of its container.
 pub(crate) fn project(docker: &Docker, host: usize) -> Result<Project> {
     let service = |service: &&str| {
         let container = container(service, host);
-        let command = format!("[sh, -c, 'echo {service} {container} >{PAGE}; exec httpd -f -h /tmp']");
+        let (mut names, mut labels) = ((*service).to_owned(), String::new());
+        if let Some(Declaration { name, port, .. }) = DECLARATIONS.iter().find(|found| found.backends == *service) {
+            names = format!("{service} {name}");
+            labels = format!("pontoon.service: {name}, pontoon.publish: '{port}:{PORT}/tcp'");
+        }
+        // Compose turns `$$` into `$`.
+        let answer = format!(r"Content-Type: text/plain\r\n\r\n{names} {container} \$$REMOTE_ADDR");
+        let script = format!(r#"#!/bin/sh\necho \"{answer}\""#);
+        let install = format!(r#"mkdir -p /tmp/cgi-bin; printf "{script}" >/tmp{ECHO}; chmod +x /tmp{ECHO}"#);
+        let command = format!("[sh, -c, '{install}; echo {names} {container} >{PAGE}; exec httpd -f -h /tmp']");
         let settings = format!("image: {IMAGE}, container_name: {container}, restart: always, command: {command}");
-        format!("  {service}: {{{settings}}}\n")
+        format!("  {service}: {{{settings}, labels: {{{labels}}}}}\n")
     };
     Project::new(ComposeVersion::Two, docker, PROJECT, &SERVICES[host].iter().map(service).collect::<String>())
 }

@@ -5,6 +5,7 @@
 //! violations. The run continues after a violation, so that no kind hides another kind.
 
 mod app;
+mod balancers;
 mod record;
 mod schedule;
 mod servers;
@@ -94,6 +95,9 @@ fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record)
             // Each name has a thread, because a name of a host that is off makes its client wait.
             for name in app::names(count) {
                 scope.spawn(move || repeat(stop, quick, || servers::check_name(hosts, host, name, record)));
+            }
+            for balancer in stage.balancers().iter().cloned() {
+                scope.spawn(move || repeat(stop, quick, || balancer.check(hosts, host, record)));
             }
         }
         let end = Instant::now() + Duration::from_secs(60) * options.minutes;

@@ -26,10 +26,25 @@ pub(crate) enum Kind {
     LostWrite,
     /// A deployment or a write fails, although all faults have ended.
     Refusal,
+    /// A service's address or a published port leads to a container outside the service.
+    WrongBackend,
+    /// A backend sees another address than the client's address.
+    HiddenClient,
+    /// After the end of all faults, a service or a published port fails on a host, or leaves out a backend.
+    NoService,
 }
 
-const KINDS: [Kind; 6] =
-    [Kind::WrongName, Kind::DoubleAddress, Kind::NoComeback, Kind::WrongStatus, Kind::LostWrite, Kind::Refusal];
+const KINDS: [Kind; 9] = [
+    Kind::WrongName,
+    Kind::DoubleAddress,
+    Kind::NoComeback,
+    Kind::WrongStatus,
+    Kind::LostWrite,
+    Kind::Refusal,
+    Kind::WrongBackend,
+    Kind::HiddenClient,
+    Kind::NoService,
+];
 
 #[derive(Debug, Default)]
 struct Results {

@@ -14,7 +14,7 @@ use pontoon_tests::lab::dns::DnsClient;
 use pontoon_tests::lab::{Cluster, Namespaces, Netns};
 use rand::seq::IndexedRandom;
 
-use crate::app::{self, PAGE, SERVICES};
+use crate::app::{self, PAGE, PORT, SERVICES};
 use crate::record::{Kind, Record};
 
 /// Timeout for a DNS answer, a connection and the answer of a server.
@@ -43,7 +43,7 @@ impl Hosts {
     }
 
     /// Returns the running servers of a host.
-    fn servers(&self, host: usize) -> Vec<Server> {
+    pub(crate) fn servers(&self, host: usize) -> Vec<Server> {
         let namespaces = self.0.lock()[host];
         let groups = namespaces.and_then(|namespaces| fs::read_dir(namespaces.path("/sys/fs/cgroup/docker")).ok());
         groups.into_iter().flatten().filter_map(|group| Server::in_cgroup(&group.ok()?.path())).collect()
@@ -52,8 +52,8 @@ impl Hosts {
 
 /// A running container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Server {
-    container: String,
+pub(crate) struct Server {
+    pub(crate) container: String,
     pid: u32,
 }
 
@@ -67,29 +67,37 @@ impl Server {
         Some(Self { container: page.split_whitespace().last()?.to_owned(), pid })
     }
 
+    pub(crate) fn netns(&self) -> Netns {
+        Netns::of_process(self.pid)
+    }
+
     /// Returns the container's addresses on the shared network.
-    fn addresses(&self) -> Result<Vec<Ipv4Addr>> {
-        Netns::of_process(self.pid).enter(|| {
+    pub(crate) fn addresses(&self) -> Result<Vec<Ipv4Addr>> {
+        self.netns().enter(|| {
             let addresses = getifaddrs()?.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
             Ok(addresses.filter(|address| address.octets()[0] == POOL).collect())
         })
     }
 
-    fn resolve(&self, name: &str) -> Result<Vec<IpAddr>> {
-        DnsClient::in_netns(Netns::of_process(self.pid), TIMEOUT)?.addresses(name)
+    pub(crate) fn resolve(&self, name: &str) -> Result<Vec<IpAddr>> {
+        DnsClient::in_netns(self.netns(), TIMEOUT)?.addresses(name)
     }
 
     /// Sends a request from this container, and returns the names of the server at an address.
     fn fetch(&self, address: IpAddr) -> Result<Vec<String>> {
-        let connect = || Ok(TcpStream::connect_timeout(&SocketAddr::new(address, 80), TIMEOUT)?);
-        let mut stream = Netns::of_process(self.pid).enter(connect)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        let page = answer.split_once("\r\n\r\n").and_then(|(_, page)| page.strip_suffix('\n')).context("no page")?;
-        Ok(page.split(' ').map(str::to_owned).collect())
+        get(&self.netns(), SocketAddr::new(address, PORT), "/")
     }
+}
+
+/// Requests a path from a namespace, and returns the words of the answer.
+pub(crate) fn get(client: &Netns, server: SocketAddr, path: &str) -> Result<Vec<String>> {
+    let mut stream = client.enter(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    let page = answer.split_once("\r\n\r\n").and_then(|(_, page)| page.strip_suffix('\n')).context("no page")?;
+    Ok(page.split(' ').map(str::to_owned).collect())
 }
 
 /// Resolves a name in a container of a host. The name may lead nowhere, but each server that answers must have the name.
@@ -147,9 +155,7 @@ pub(crate) fn all_answer(hosts: &Hosts) -> Result<()> {
             let fetch = |&address: &IpAddr| client.fetch(address).with_context(|| format!("{} at {address}", from()));
             let pages = addresses.iter().map(fetch).collect::<Result<Vec<_>>>()?;
             let found: BTreeSet<String> = pages.into_iter().filter_map(|mut names| names.pop()).collect();
-            let replicas = (0..count).filter(|&host| SERVICES[host].contains(&name));
-            let wanted: BTreeSet<String> = replicas.map(|host| app::container(name, host)).collect();
-            ensure!(found == wanted, "{} leads to {found:?} at {addresses:?}", from());
+            ensure!(found == app::replicas(name, count), "{} leads to {found:?} at {addresses:?}", from());
         }
     }
     Ok(())

@@ -8,7 +8,8 @@ use pontoon_tests::lab::Cluster;
 use pontoon_tests::{elapse, wait_for};
 use serde_json::Value;
 
-use crate::app::{self, NETWORK, SERVICES};
+use crate::app::{self, DECLARATIONS, NETWORK, SERVICES};
+use crate::balancers::Balancer;
 use crate::record::{Kind, Record};
 use crate::schedule::{Deployment, Event, Fault, Harm};
 use crate::servers::{self, Hosts};
@@ -23,6 +24,7 @@ pub(crate) struct Stage<'a> {
     hosts: &'a Hosts,
     writes: &'a [Writes],
     record: &'a Record,
+    balancers: Vec<Balancer>,
     faults: Vec<Fault>,
     /// Hosts whose last deployment has failed. Their user repeats `compose up` after the faults.
     unfinished: BTreeSet<usize>,
@@ -36,7 +38,8 @@ impl<'a> Stage<'a> {
         writes: &'a [Writes],
         record: &'a Record,
     ) -> Result<Self> {
-        let stage = Self { cluster, hosts, writes, record, faults: Vec::new(), unfinished: BTreeSet::new() };
+        let (balancers, faults, unfinished) = Default::default();
+        let mut stage = Self { cluster, hosts, writes, record, balancers, faults, unfinished };
         for host in 0..writes.len() {
             let engine = stage.cluster.engine(host);
             record.note(format!("h{} has Docker {}", host + 1, engine.version()?));
@@ -46,7 +49,21 @@ impl<'a> Stage<'a> {
             stage.compose(host, "up -d")?;
         }
         wait_for("the application", RECOVERY, || stage.all_run().and_then(|()| servers::all_answer(hosts)))?;
+        for declaration in DECLARATIONS {
+            stage.balancers.push(wait_for("a service", RECOVERY, || Balancer::find(stage.cluster, declaration))?);
+        }
+        stage.wait_for_balancers()?;
         Ok(stage)
+    }
+
+    pub(crate) fn balancers(&self) -> &[Balancer] {
+        &self.balancers
+    }
+
+    fn wait_for_balancers(&self) -> Result<()> {
+        wait_for("the services and their ports", RECOVERY, || {
+            self.balancers.iter().try_for_each(|balancer| balancer.answers_everywhere(self.hosts, self.record))
+        })
     }
 
     /// Plays an episode. Fails only if the run cannot continue.
@@ -161,6 +178,7 @@ impl<'a> Stage<'a> {
             self.repair()?;
             wait_for("the application after a new deployment", RECOVERY, works)?;
         }
+        record.judge(Kind::NoService, self.wait_for_balancers());
         record.note(format!("  recovered after {:.1?}", healed.elapsed()));
         Ok(())
     }
