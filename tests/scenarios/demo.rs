@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
-use pontoon_tests::lab::program;
+use pontoon_tests::lab::{OUTSIDE, program};
 use pontoon_tests::wait_for;
 
 use crate::engine::{leftovers, wait_removed};
 
 /// Time limit for a demo.
-const DEADLINE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_secs(90);
 
 /// Running demo. `drop` stops the demo, also after a failed test, and the demo cleans up.
 struct Demo {
@@ -134,6 +134,11 @@ fn with_docker_it_loses_nothing() -> Result<()> {
     let (_dir, path) = output("demo")?;
     let mut demo = Demo::start_docker(&path, "")?;
     demo.ends_clean(0)?;
+    let printed = demo.printed()?;
+    let count = |line: &str| line.trim().split_once(" web")?.0.parse::<u32>().ok();
+    ensure!(printed.lines().filter_map(count).sum::<u32>() == 60, "a request has failed: {printed}");
+    ensure!(printed.contains(" 20 web2\n"), "the drained backend has answered: {printed}");
+    ensure!(printed.contains(&format!("{OUTSIDE}]:")), "the backend has not logged the client: {printed}");
     demo.lost_nothing(10)
 }
 

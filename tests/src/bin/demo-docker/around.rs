@@ -25,6 +25,7 @@ Some commands to try on h1:
   docker run -it --rm --net my-overlay {IMAGE} sh
   pontoon status
   pontoon lease ls
+  pontoon service drain web web1 --undo
   nsenter --net=/run/netns/{overlay} ip -d link    # the overlay's own namespace
 What they log: {dir}/h1/log (pontoond), {dir}/engine-h1/log (dockerd)",
         first = first.display(),

@@ -2,10 +2,10 @@
 
 use std::env;
 use std::io::{self, BufRead, BufReader, IsTerminal, Write};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::Cluster;
+use pontoon_tests::lab::{Cluster, setup_path};
 
 use super::Interrupted;
 
@@ -59,12 +59,19 @@ impl Screen {
     }
 
     fn run_with_remark(&self, cluster: &Cluster, host: usize, line: &str, remark: &str) -> Result<String> {
+        self.run_in(cluster.shell(host)?, &cluster.hosts()[host].name, line, remark)
+    }
+
+    /// Prints and runs a command on the outside host, which has only busybox.
+    pub(super) fn run_outside(&self, cluster: &Cluster, line: &str) -> Result<String> {
+        self.run_in(outside_shell(cluster), "outside", line, "")
+    }
+
+    fn run_in(&self, mut shell: Command, name: &str, line: &str, remark: &str) -> Result<String> {
         ensure!(self.interrupted.borrow().is_none(), "interrupted");
-        let name = &cluster.hosts()[host].name;
         self.print(&self.coloured("36", &format!("\n[{name}] $ {line}{remark}")))?;
-        let mut command = cluster.shell(host)?;
-        command.args(["-c", &format!("exec 2>&1; {line}")]).stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut process = command.spawn().with_context(|| format!("cannot run {line:?} on {name}"))?;
+        shell.args(["-c", &format!("exec 2>&1; {line}")]).stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut process = shell.spawn().with_context(|| format!("cannot run {line:?} on {name}"))?;
         let mut printed = String::new();
         for text in BufReader::new(process.stdout.take().context("no output")?).lines() {
             let text = text.with_context(|| format!("cannot read what {line:?} prints"))?;
@@ -116,6 +123,13 @@ impl Screen {
         }
         Ok(())
     }
+}
+
+/// Returns a shell on the outside host. The shell has `wget` built in.
+pub(super) fn outside_shell(cluster: &Cluster) -> Command {
+    let mut shell = cluster.outside().command(&setup_path("bookworm/usr/bin/busybox").to_string_lossy());
+    shell.arg("sh").env_remove("http_proxy");
+    shell
 }
 
 /// Returns the number before a word in the summary of `ping`.

@@ -1,12 +1,13 @@
 //! Steps of the demo.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, IMAGE, OUTSIDE, ROUTER};
 use pontoon_tests::wait_for;
 
-use super::screen::Screen;
+use super::screen::{Screen, outside_shell};
 
 /// Timeout until both hosts know a new network or container.
 const SOON: Duration = Duration::from_secs(10);
@@ -14,6 +15,10 @@ const SOON: Duration = Duration::from_secs(10);
 const NETWORK: &str = "my-overlay";
 /// Names of the containers, one on each host.
 const CONTAINERS: [&str; 2] = ["centos1", "centos2"];
+/// Names of the backends of the service, one on each host.
+const BACKENDS: [&str; 2] = ["web1", "web2"];
+/// Published port of the service.
+const PORT: u16 = 8080;
 
 /// Prints the introduction.
 pub(super) fn introduce(screen: &Screen) -> Result<()> {
@@ -33,6 +38,8 @@ pub(super) fn show(screen: &mut Screen, cluster: &Cluster) -> Result<()> {
     containers(screen, cluster)?;
     inspect(screen, cluster)?;
     pings(screen, cluster)?;
+    service(screen, cluster)?;
+    published_port(screen, cluster)?;
     screen.print(&format!("\n({} s since the hosts were up)", start.elapsed().as_secs()))
 }
 
@@ -123,6 +130,47 @@ fn pings(screen: &mut Screen, cluster: &Cluster) -> Result<()> {
             screen.ping(cluster, (host, container), &to, &what)?;
         }
     }
+    Ok(())
+}
+
+fn service(screen: &Screen, cluster: &Cluster) -> Result<()> {
+    screen.step("A service: two labels give web servers one address, and a port on every host")?;
+    let labels = format!("--label pontoon.service=web --label pontoon.publish={PORT}:80");
+    for (host, name) in BACKENDS.iter().enumerate() {
+        let server = format!("{IMAGE} sh -c 'echo {name} >/tmp/index.html; exec httpd -f -v -h /tmp'");
+        screen.run(cluster, host, &format!("docker run -d --net {NETWORK} --name {name} {labels} \\\n    {server}"))?;
+    }
+    let line = format!("docker exec {} sh -c '{}'", CONTAINERS[0], requests("web"));
+    wait_for("the service", SOON, || reaches(cluster.shell(0)?, &line, &BACKENDS))?;
+    screen.run(cluster, 0, &line).map(drop)
+}
+
+fn published_port(screen: &Screen, cluster: &Cluster) -> Result<()> {
+    let line = requests(&format!("{}:{PORT}", cluster.hosts()[0].address));
+    let call = |backends: &[&str]| {
+        wait_for("the published port", SOON, || reaches(outside_shell(cluster), &line, backends))?;
+        screen.run_outside(cluster, &line)
+    };
+    screen.step("The published port of h1, before and after a drain of the backend on h1")?;
+    call(&BACKENDS)?;
+    screen.run(cluster, 0, &format!("pontoon service drain web {}", BACKENDS[0]))?;
+    call(&BACKENDS[1..])?;
+    screen.run(cluster, 1, "pontoon service inspect web")?;
+    screen.step(&format!("The backend on h2 sees the real client, {OUTSIDE}"))?;
+    screen.run(cluster, 1, &format!("docker logs --tail 1 {}", BACKENDS[1])).map(drop)
+}
+
+/// Returns a command that sends 20 requests, and counts the answers of each backend.
+fn requests(server: &str) -> String {
+    format!("for i in $(seq 20); do timeout 3 wget -qO- {server} || break; done | sort | uniq -c")
+}
+
+/// Runs a command from [`requests`] without output, and checks that exactly these backends answer.
+fn reaches(mut shell: Command, line: &str, backends: &[&str]) -> Result<()> {
+    let output = shell.args(["-c", line]).output()?;
+    let counts = String::from_utf8_lossy(&output.stdout);
+    let names: Vec<&str> = counts.lines().filter_map(|line| line.split_whitespace().last()).collect();
+    ensure!(names == backends && output.stderr.is_empty(), "{output:?}");
     Ok(())
 }
 
