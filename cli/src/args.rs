@@ -7,6 +7,7 @@ mod examples;
 mod filter;
 mod habits;
 mod node;
+mod service;
 mod token;
 mod value;
 
@@ -31,6 +32,7 @@ pub(crate) use cluster::{
 };
 pub(crate) use filter::accepts;
 pub(crate) use node::{LabelChange, NodeCommand};
+pub(crate) use service::{CreateServiceArgs, DrainArgs, ExposeArgs, PublishCommand, ServiceCommand};
 pub(crate) use token::TokenCommand;
 pub(crate) use value::{Pair, map};
 
@@ -69,10 +71,12 @@ impl Cli {
     /// Checks the command line for a key that is given twice, and for an invalid join token. clap does not check the
     /// token, because clap would print the text, and the text may contain a secret.
     fn check(&self) -> Result<(), clap::Error> {
+        let set_twice = |labels: &[Pair]| {
+            twice(labels.iter().map(|pair| &pair.key)).map(|key| format!("--label sets {key:?} twice"))
+        };
         let wrong = match &self.command {
-            Command::Network(NetworkCommand::Create(create)) => {
-                twice(create.labels.iter().map(|pair| &pair.key)).map(|key| format!("--label sets {key:?} twice"))
-            }
+            Command::Network(NetworkCommand::Create(create)) => set_twice(&create.labels),
+            Command::Attach(attach) => set_twice(&attach.labels),
             Command::Network(NetworkCommand::Set(set)) => {
                 twice(set.labels.iter().map(LabelChange::key)).map(|key| format!("label {key:?} is changed twice"))
             }
@@ -182,6 +186,14 @@ pub(crate) enum Command {
     /// Create, list and remove networks
     #[command(subcommand)]
     Network(NetworkCommand),
+    /// Give many containers one address, and balance the connections
+    #[command(subcommand)]
+    Service(ServiceCommand),
+    /// Open ports of the hosts for a service
+    #[command(subcommand)]
+    Publish(PublishCommand),
+    /// Put this host on a network, or list the exposed hosts
+    Expose(ExposeArgs),
     /// Show leases of addresses
     #[command(subcommand)]
     Lease(LeaseCommand),
@@ -366,7 +378,7 @@ pub(crate) enum LeaseCommand {
 pub(crate) enum DnsCommand {
     /// Resolve a name as containers of this host do, and show the matching containers
     Query {
-        /// Name, alias, id or address of a container
+        /// Name, alias, id or address of a container, or name or address of a service
         #[arg(value_parser = not_empty)]
         name: String,
         /// Name or id of the network to search [default: all networks]
@@ -452,7 +464,7 @@ pub(crate) struct WatchArgs {
     pub(crate) from: u64,
 }
 
-/// Kind of an object, on the command line. Each variant has the name of its `ObjectKind`.
+/// Kind of an object, on the command line. Each variant except `Service` has the name of its `ObjectKind`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum KindArg {
     /// Settings of the cluster
@@ -475,10 +487,20 @@ pub(crate) enum KindArg {
     Admin,
     /// Entries of the audit log
     Audited,
+    /// Services and their published ports
+    #[value(alias = "virtual-service")]
+    Service,
+    /// Labels of containers
+    Workload,
+    /// Hosts on networks
+    HostLink,
 }
 
 impl From<KindArg> for ObjectKind {
     fn from(kind: KindArg) -> Self {
+        if kind == KindArg::Service {
+            return Self::VirtualService;
+        }
         let name = kind.to_possible_value().map(|value| value.get_name().replace('-', "_").to_uppercase());
         name.and_then(|name| Self::from_str_name(&format!("OBJECT_KIND_{name}"))).unwrap_or_default()
     }
@@ -511,6 +533,9 @@ pub(crate) struct AttachArgs {
     /// Alias of the container; may be repeated
     #[arg(long = "alias", value_name = "NAME")]
     pub(crate) aliases: Vec<String>,
+    /// Label of the container, such as pontoon.service=web; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    pub(crate) labels: Vec<Pair>,
 }
 
 #[derive(Debug, Args)]

@@ -19,7 +19,7 @@ const PREFIXES: [(&str, AnsiColor); 5] = [
 const HEADINGS: [&str; 2] = ["STATE", "RESULT"];
 
 /// Cells of these columns, with their colours. The first match counts, and other cells have no colour.
-const CELLS: [(&str, AnsiColor); 15] = [
+const CELLS: [(&str, AnsiColor); 21] = [
     ("ok", AnsiColor::Green),
     ("ready", AnsiColor::Green),
     ("active (unhealthy)", AnsiColor::Red),
@@ -30,6 +30,12 @@ const CELLS: [(&str, AnsiColor); 15] = [
     ("cooling", AnsiColor::Yellow),
     ("waiting", AnsiColor::Yellow),
     ("warning", AnsiColor::Yellow),
+    ("starting", AnsiColor::Yellow),
+    ("stopping", AnsiColor::Yellow),
+    ("drained", AnsiColor::Yellow),
+    ("standby", AnsiColor::Yellow),
+    ("unhealthy", AnsiColor::Red),
+    ("host down", AnsiColor::Red),
     ("down", AnsiColor::Red),
     ("node down", AnsiColor::Red),
     ("older disk", AnsiColor::Red),

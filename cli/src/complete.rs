@@ -8,14 +8,14 @@ use clap::{Command, CommandFactory};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCandidates, CompletionCandidate, Shell};
 use pontoon_proto::v1::{
-    LeaseState, ListAdminsRequest, ListLeasesRequest, ListNetworksRequest, ListNodesRequest, ListTokensRequest,
-    ReadOptions,
+    LeaseState, ListAdminsRequest, ListLeasesRequest, ListNetworksRequest, ListNodesRequest, ListServicesRequest,
+    ListTokensRequest, ReadOptions,
 };
 
 use crate::args::{Cli, Format, Global};
-use crate::context;
 use crate::failure::Failure;
 use crate::session::{Kind, Session};
+use crate::{context, render};
 
 /// Variable with the name of the shell that wants a completion.
 pub(crate) const VARIABLE: &str = "PONTOON_COMPLETE";
@@ -28,8 +28,8 @@ const STALE: Option<ReadOptions> = Some(ReadOptions { stale: true });
 
 type Names = Result<Vec<String>, Failure>;
 
-/// Returns the command line, with a source of names for each argument whose value is a network, node, token, admin or
-/// context.
+/// Returns the command line, with a source of names for each argument whose value is a network, service, node,
+/// container, token, admin or context.
 pub(crate) fn command() -> Command {
     let mut command = Cli::command();
     // clap adds `--help` to each command only now.
@@ -61,6 +61,8 @@ fn with_names(command: Command) -> Command {
         let value = argument.get_value_names().and_then(|names| names.first()).map(|name| name.to_string());
         match value.as_deref() {
             Some("NETWORK") => argument.add(ArgValueCandidates::new(|| from_daemon(networks))),
+            Some("SERVICE") => argument.add(ArgValueCandidates::new(|| from_daemon(services))),
+            Some("CONTAINER") if !is_option => argument.add(ArgValueCandidates::new(|| from_daemon(containers))),
             Some("NODE") => argument.add(ArgValueCandidates::new(|| from_daemon(nodes))),
             Some("TARGET") => argument.add(ArgValueCandidates::new(|| from_daemon(targets))),
             Some("TOKEN") if !joins => argument.add(ArgValueCandidates::new(|| from_daemon(tokens))),
@@ -117,10 +119,21 @@ async fn nodes(session: &Session) -> Names {
 
 /// Returns the names of nodes and containers.
 async fn targets(session: &Session) -> Names {
+    Ok([nodes(session).await?, containers(session).await?].concat())
+}
+
+async fn containers(session: &Session) -> Names {
     let request = ListLeasesRequest { read: STALE, state: LeaseState::Active.into(), ..ListLeasesRequest::default() };
     let answer = session.call(Kind::READ, "", session.networks().list_leases(request)).await?;
-    let containers: BTreeSet<String> = answer.leases.into_iter().filter_map(|view| Some(view.lease?.name)).collect();
-    Ok(nodes(session).await?.into_iter().chain(containers).collect())
+    let leases = answer.leases.into_iter().filter(|view| !view.host);
+    let containers: BTreeSet<String> = leases.filter_map(|view| Some(view.lease?.name)).collect();
+    Ok(containers.into_iter().collect())
+}
+
+async fn services(session: &Session) -> Names {
+    let request = ListServicesRequest { read: STALE, network: String::new() };
+    let answer = session.call(Kind::READ, "", session.balancer().list_services(request)).await?;
+    Ok(render::service::names(&answer.services))
 }
 
 async fn tokens(session: &Session) -> Names {

@@ -11,9 +11,11 @@ use hyper_util::rt::TokioIo;
 use indicatif::{ProgressBar, ProgressStyle};
 use pontoon_proto::ContextFile;
 use pontoon_proto::v1::StatusRequest;
+use pontoon_proto::v1::balancer_service_client::BalancerServiceClient;
 use pontoon_proto::v1::cluster_service_client::ClusterServiceClient;
 use pontoon_proto::v1::diagnosis_service_client::DiagnosisServiceClient;
 use pontoon_proto::v1::endpoint_service_client::EndpointServiceClient;
+use pontoon_proto::v1::exposure_service_client::ExposureServiceClient;
 use pontoon_proto::v1::name_service_client::NameServiceClient;
 use pontoon_proto::v1::network_service_client::NetworkServiceClient;
 use pontoon_proto::v1::node_service_client::NodeServiceClient;
@@ -178,6 +180,16 @@ impl Session {
     /// Returns a client for networks and leases.
     pub(crate) fn networks(&self) -> NetworkServiceClient<Channel> {
         NetworkServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
+    }
+
+    /// Returns a client for services and published ports.
+    pub(crate) fn balancer(&self) -> BalancerServiceClient<Channel> {
+        BalancerServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
+    }
+
+    /// Returns a client for hosts on networks.
+    pub(crate) fn exposures(&self) -> ExposureServiceClient<Channel> {
+        ExposureServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
     }
 
     /// Returns a client for the DNS names of containers.

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot start its parts fails")]
 
 mod fake;
+mod services;
 mod shell;
 
 use std::io::Write;
@@ -137,7 +138,7 @@ fn labels_and_namespaces_reach_the_daemon() {
     assert_eq!(*daemon.seen.label.lock().unwrap(), Some(expected));
 
     // The program sends an absolute path, because the daemon has another working directory.
-    let mut attach = command(daemon.socket(), "attach --network n --netns c1 --ip 10.0.0.7 --alias db");
+    let mut attach = command(daemon.socket(), "attach --network n --netns c1 --ip 10.0.0.7 --alias db --label a=b");
     let done: Done = attach.current_dir("/run").output().unwrap().into();
     assert_eq!(done.code, Some(0), "{done:?}");
     let expected = AttachRequest {
@@ -145,6 +146,7 @@ fn labels_and_namespaces_reach_the_daemon() {
         netns: "/run/c1".into(),
         addresses: vec!["10.0.0.7".into()],
         aliases: vec!["db".into()],
+        labels: [("a".into(), "b".into())].into(),
         ..Default::default()
     };
     assert_eq!(*daemon.seen.attach.lock().unwrap(), Some(expected));

@@ -1,18 +1,25 @@
 //! Required contents of docs/api.md.
 
+use std::fs;
+
 const DOCS: &str = include_str!("../../docs/api.md");
-const ADMIN: &str = include_str!("../../proto/pontoon/v1/admin.proto");
+
+/// Files with the services that nodes call on each other.
+const PEER_FILES: [&str; 2] = ["peer.proto", "warnings.proto"];
 
 /// Returns the word after `keyword` in each line that begins with `keyword`.
-fn declared(keyword: &str) -> Vec<&'static str> {
-    let lines = ADMIN.lines().filter_map(|line| line.trim_start().strip_prefix(keyword));
+fn declared<'a>(api: &'a str, keyword: &str) -> Vec<&'a str> {
+    let lines = api.lines().filter_map(|line| line.trim_start().strip_prefix(keyword));
     lines.filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric()).next()).collect()
 }
 
 #[test]
 fn every_service_and_method_is_listed() {
-    let (services, methods) = (declared("service "), declared("rpc "));
-    assert!(services.len() >= 4 && methods.len() >= 16, "{services:?} {methods:?}");
+    let files = fs::read_dir("../proto/pontoon/v1").unwrap().map(|file| file.unwrap().path());
+    let files = files.filter(|file| !PEER_FILES.iter().any(|name| file.ends_with(name)));
+    let api: String = files.map(|file| fs::read_to_string(file).unwrap()).collect();
+    let (services, methods) = (declared(&api, "service "), declared(&api, "rpc "));
+    assert!(services.len() >= 11 && methods.len() >= 16, "{services:?} {methods:?}");
     for name in services.into_iter().chain(methods) {
         assert!(DOCS.contains(&format!("| `{name}` |")), "docs/api.md does not list {name}");
     }

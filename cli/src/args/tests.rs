@@ -172,6 +172,14 @@ const INVALID: &[(&str, ErrorKind)] = {
         ("pontoon attach --network n --pid 0", ValueValidation),
         ("pontoon detach --network n", MissingRequiredArgument),
         ("pontoon detach --netns /x --name c", ArgumentConflict),
+        ("pontoon attach --network n --pid 1 --label a=1 --label a", ValueValidation),
+        ("pontoon service create web", MissingRequiredArgument),
+        ("pontoon service drain web", MissingRequiredArgument),
+        ("pontoon publish add web", MissingRequiredArgument),
+        ("pontoon expose --undo", MissingRequiredArgument),
+        ("pontoon expose --allow-in 80", MissingRequiredArgument),
+        ("pontoon expose --stale --undo", ArgumentConflict),
+        ("pontoon expose n --undo --allow-in 80", ArgumentConflict),
         ("pontoon completion csh", InvalidValue),
     ]
 };
@@ -229,6 +237,8 @@ const TYPED: &[(&str, &str)] = &[
     ("network create n --encrypted No --label foo", "network create n --encrypted=off --label foo="),
     ("network create n --ipv4=off --ipv6=true --internal=false", "network create n --ipv4=false --ipv6"),
     ("network create n --internal no --ipv6 yes", "network create n --ipv6"),
+    ("service create s --network n --sticky no", "service create s --network n"),
+    ("publish add s 80,53/udp --nodes a,b", "publish add s 80 53/udp --nodes a --nodes b"),
     ("-H /run/x status", "-H unix:///run/x status"),
     ("init --pool base=10.0.0.0/8,size=26", "init --pool 10.0.0.0/8,size=26"),
     ("network create --encrypted 1", "network create 1 --encrypted=on"),
@@ -246,6 +256,13 @@ fn a_typed_line_equals_its_clean_form() {
         |line: &str| format!("{:?}", parse(&format!("pontoon {line}")).unwrap_or_else(|error| panic!("{error}")));
     for (typed, clean) in TYPED {
         assert_eq!(parsed(typed), parsed(clean), "{typed}");
+    }
+}
+
+#[test]
+fn each_kind_has_an_object_kind() {
+    for kind in KindArg::value_variants() {
+        assert_ne!(ObjectKind::from(*kind), ObjectKind::Unspecified, "{kind:?}");
     }
 }
 
@@ -279,6 +296,7 @@ const DOCS: &str = concat!(
     include_str!("../../../docs/monitoring.md"),
     include_str!("../../../docs/troubleshooting.md"),
     include_str!("../../../docs/encryption.md"),
+    include_str!("../../../docs/services.md"),
 );
 
 #[test]

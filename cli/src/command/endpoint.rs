@@ -4,13 +4,14 @@ use std::path::{self, Path};
 
 use pontoon_proto::v1::{AttachRequest, DetachRequest};
 
-use crate::args::{AttachArgs, DetachArgs};
+use crate::args::{AttachArgs, DetachArgs, map};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
-use crate::session::{Kind, Session};
+use crate::session::{Kind, Session, V0_3};
 
 pub(super) async fn attach(args: &AttachArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    session.require(&[(!args.labels.is_empty(), "--label", V0_3)]).await?;
     let request = AttachRequest {
         network: args.network.clone(),
         netns: absolute(args.netns.as_deref())?,
@@ -20,6 +21,7 @@ pub(super) async fn attach(args: &AttachArgs, session: &Session, output: &Output
         mac: args.mac.clone().unwrap_or_default(),
         ifname: args.ifname.clone().unwrap_or_default(),
         aliases: args.aliases.clone(),
+        labels: map(&args.labels),
     };
     let waiting = format!("attaching to network {}", args.network);
     let answer = session.call(Kind::WORK, &waiting, session.endpoints().attach(request)).await?;

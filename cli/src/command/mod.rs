@@ -6,11 +6,13 @@ mod cluster;
 mod dns;
 mod doctor;
 mod endpoint;
+mod expose;
 mod lease;
 mod network;
 mod node;
 mod ping;
 mod ps;
+mod service;
 mod status;
 mod support;
 mod token;
@@ -52,6 +54,9 @@ pub(crate) async fn run(command: &Command, session: &Session, output: &Output) -
         Command::Token(command) => token::run(command, session, output).await,
         Command::Node(command) => node::run(command, session, output).await,
         Command::Network(command) => network::run(command, session, output).await,
+        Command::Service(command) => service::run(command, session, output).await,
+        Command::Publish(command) => service::publish(command, session, output).await,
+        Command::Expose(args) => expose::run(args, session, output).await,
         Command::Lease(command) => lease::run(command, session, output).await,
         Command::Dns(command) => dns::run(command, session, output).await,
         Command::Attach(args) => endpoint::attach(args, session, output).await,

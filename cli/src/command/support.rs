@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::{Output, without_secrets};
-use crate::session::{Kind, Session, with_spinner};
+use crate::session::{Kind, Session, V0_3, with_spinner};
 use crate::{file, render};
 
 /// Maximum time for a program.
@@ -66,6 +66,9 @@ const KINDS: [ObjectKind; 7] = [
     ObjectKind::Claim,
     ObjectKind::EngineNetwork,
 ];
+
+/// Further kinds in the file, which a daemon before 0.3 refuses.
+const SERVICE_KINDS: [ObjectKind; 3] = [ObjectKind::VirtualService, ObjectKind::Workload, ObjectKind::HostLink];
 
 /// Result of `pontoon support bundle`.
 #[derive(Debug, Serialize)]
@@ -157,7 +160,10 @@ async fn from_daemon(session: &Session, text: &mut String) -> Option<String> {
 
 /// Returns the objects of the cluster's state, one line of JSON for each.
 async fn objects(session: &Session) -> Result<String, Failure> {
-    let kinds = KINDS.map(i32::from).into();
+    let mut kinds = Vec::from(KINDS.map(i32::from));
+    if session.require(&[(true, "a service", V0_3)]).await.is_ok() {
+        kinds.extend(SERVICE_KINDS.map(i32::from));
+    }
     let request = WatchRequest { kinds, ..WatchRequest::default() };
     let mut events = session.call(Kind::READ, "", session.watch().watch(request)).await?;
     let mut text = String::new();

@@ -5,13 +5,15 @@ use std::mem;
 use pontoon_proto::v1::object::Object;
 use pontoon_proto::v1::{ListNetworksRequest, ListNodesRequest, ObjectKind, ReadOptions, WatchRequest};
 
-use crate::args::WatchArgs;
+use crate::args::{KindArg, WatchArgs};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render::watch::{self, Names};
-use crate::session::{Kind, Session};
+use crate::session::{Kind, Session, V0_3};
 
 pub(super) async fn run(args: &WatchArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let is_new = |kind: &KindArg| matches!(kind, KindArg::Service | KindArg::Workload | KindArg::HostLink);
+    session.require(&[(args.kinds.iter().any(is_new), "this --kind", V0_3)]).await?;
     let request = WatchRequest {
         cluster_id: String::new(),
         from_index: args.from,

@@ -5,7 +5,8 @@ use pontoon_proto::v1::QueryNameResponse;
 
 use super::{ago, block, list, table};
 
-/// Formats the result of a name query: one row for each address, and the index of the state.
+/// Formats the result of a name query: one row for each address, and the index of the state. For a service, the
+/// rows are the backends.
 pub(crate) fn query(answer: &QueryNameResponse, now: Timestamp) -> String {
     let rows = answer.matches.iter().flat_map(|found| {
         let view = found.endpoint.clone().unwrap_or_default();
@@ -23,5 +24,8 @@ pub(crate) fn query(answer: &QueryNameResponse, now: Timestamp) -> String {
         ("As of index", index.to_string()),
         ("TTL", format!("{} s", answer.ttl_s)),
     ];
-    format!("{found}\n{}", block(&as_of))
+    let service = answer.service.as_ref().map_or_else(String::new, |service| {
+        block(&[("Service", service.name.clone()), ("Address", list(&service.addresses))]) + "\nBackends:\n"
+    });
+    format!("{service}{found}\n{}", block(&as_of))
 }

@@ -31,6 +31,7 @@ impl Listed {
         let mut containers = BTreeMap::new();
         for (view, lease) in leases.iter().filter_map(|view| Some((view, view.lease.as_ref()?))) {
             let state = match lease.state() {
+                _ if view.host => continue,
                 LeaseState::Active | LeaseState::Pending => view.condition(),
                 LeaseState::Kept if all => "stopped".to_owned(),
                 _ => continue,
@@ -66,12 +67,14 @@ mod tests {
             ("web", "edge", "10.0.0.2", LeaseState::Active),
             ("old", "edge", "10.0.0.3", LeaseState::Kept),
             ("", "edge", "10.0.0.4", LeaseState::Spare),
+            ("h1.pontoon", "edge", "10.0.0.200", LeaseState::Active),
             ("web", "edge ", "10.0.1.2", LeaseState::Active),
         ]
         .map(|(name, network, address, state)| LeaseView {
             lease: Some(Lease { name: name.into(), address: address.into(), state: state.into(), ..Lease::default() }),
             network_name: network.into(),
             node_name: "h1".into(),
+            host: name == "h1.pontoon",
             ..LeaseView::default()
         });
         let expected = "\

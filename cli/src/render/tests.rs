@@ -2,7 +2,7 @@ use pontoon_proto::v1::{
     AttachResponse, Cluster, DataPlane, DetachResponse, EgressInterface, Endpoint, EndpointState, EndpointView,
     InspectLeaseResponse, InspectNetworkResponse, InspectNodeResponse, Lease, LeaseState, LeaseView, Member, NameMatch,
     Network, NetworkView, Node, NodeState, PastHolder, Pool, QueryNameResponse, Route, Sandbox, StatusResponse, Subnet,
-    Switch, SwitchStep, TaskState, TaskStatus, Tunnel, TunnelStatus, Voting,
+    Switch, SwitchStep, TaskState, TaskStatus, Tunnel, TunnelStatus, VirtualService, Voting,
 };
 
 use super::*;
@@ -526,7 +526,12 @@ fn a_name_lookup_is_rendered() {
         matches: vec![found(1, &["web"]), found(2, &["db", "web"])],
         ttl_s: 5,
         freshness: Some(Freshness { applied_index: 31, ..Default::default() }),
+        service: None,
     };
+    let service =
+        Some(VirtualService { name: "web".into(), addresses: vec!["10.0.0.200".into()], ..Default::default() });
+    let text = dns::query(&QueryNameResponse { service, ..answer.clone() }, now());
+    assert!(text.starts_with("Service: web\nAddress: 10.0.0.200\n\nBackends:\nADDRESS "), "{text}");
     golden(
         &dns::query(&answer, now()),
         "

@@ -6,9 +6,9 @@ use pontoon_proto::v1::object::Object as Kind;
 use pontoon_proto::v1::watch_response::Event;
 use pontoon_proto::v1::{EndpointState, LeaseState, NodeState, Object, ObjectKey, ObjectKind, Role, WatchResponse};
 
-use super::{list, name, or_none, quoted};
+use super::{labels, list, name, or_none, quoted, service};
 
-/// Names of networks, nodes and endpoints, by their ids.
+/// Names of networks, nodes, services and endpoints, by their ids.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     known: BTreeMap<(ObjectKind, u64), String>,
@@ -23,6 +23,7 @@ impl Names {
             Kind::Network(network) => Some(((ObjectKind::Network, network.id), quoted(&network.name))),
             Kind::Node(node) => Some(((ObjectKind::Node, node.id), node.name.clone())),
             Kind::Endpoint(endpoint) => Some(((ObjectKind::Endpoint, endpoint.id), endpoint.name.clone())),
+            Kind::VirtualService(service) => Some(((ObjectKind::VirtualService, service.id), service.name.clone())),
             _ => None,
         });
     }
@@ -36,10 +37,16 @@ impl Names {
         self.known.entry((kind, id)).or_insert_with(unknown).clone()
     }
 
-    /// Returns the last name of a removed object. Forgets endpoints, which come and go without end.
-    fn last(&mut self, key: &ObjectKey) -> Option<String> {
-        let key = (key.kind(), key.id);
-        if key.0 == ObjectKind::Endpoint { self.known.remove(&key) } else { self.known.get(&key).cloned() }
+    /// Returns the last name that the watch has shown for an object, or else its id.
+    fn last(&self, kind: ObjectKind, id: u64) -> String {
+        self.known.get(&(kind, id)).cloned().unwrap_or_else(|| id.to_string())
+    }
+
+    /// Forgets a removed endpoint or service, because these objects come and go without end.
+    fn forget(&mut self, key: &ObjectKey) {
+        if matches!(key.kind(), ObjectKind::Endpoint | ObjectKind::VirtualService) {
+            self.known.remove(&(key.kind(), key.id));
+        }
     }
 }
 
@@ -53,7 +60,11 @@ pub(crate) fn event(response: &WatchResponse, names: &mut Names) -> String {
     };
     objects.iter().flat_map(|object| &object.object).for_each(|object| names.learn(object));
     let made: String = objects.iter().map(|object| put(index, what, object, names)).collect();
-    made + &gone.iter().map(|key| deleted(index, key, names)).collect::<String>()
+    let removed: String = gone.iter().map(|key| deleted(index, key, names)).collect();
+    for key in gone {
+        names.forget(key);
+    }
+    made + &removed
 }
 
 fn line(index: u64, what: &str, kind: &str, about: &str, details: &str) -> String {
@@ -97,6 +108,26 @@ fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
             let who = audited.origin.as_ref().map_or("-", |origin| &origin.who);
             line("audited", who, audited.what.clone())
         }
+        Some(Kind::VirtualService(found)) => {
+            let (network, ports) = (names.of(ObjectKind::Network, found.network), service::mappings(&found.published));
+            let (addresses, drained) = (list(&found.addresses), found.drained.len());
+            line(
+                "service",
+                &found.name,
+                format!("{addresses} of network {network}, ports: {ports}, drained: {drained}"),
+            )
+        }
+        Some(Kind::Workload(workload)) => {
+            let network = names.of(ObjectKind::Network, workload.network);
+            let stopping = if workload.stopping { "stopping " } else { "" };
+            let details = format!("{stopping}on network {network}, labels: {}", labels(&workload.labels));
+            line("workload", &names.last(ObjectKind::Endpoint, workload.endpoint), details)
+        }
+        Some(Kind::HostLink(link)) => {
+            let exposed = if link.exposure.is_some() { ", exposed" } else { "" };
+            let ports = format!("open: {}, taken: {}", list(&link.open), list(&link.taken));
+            line("host-link", "-", format!("{}{exposed}, {ports}", place(link.network, link.node, names)))
+        }
         // Only a later version of Pontoon knows this kind of object.
         None => line("?", "-", String::new()),
     }
@@ -107,23 +138,54 @@ fn place(network: u64, node: u64, names: &mut Names) -> String {
 }
 
 fn deleted(index: u64, key: &ObjectKey, names: &mut Names) -> String {
-    let line = |about: &str, details: String| {
-        line(index, "gone", &name::<ObjectKind>(key.kind).replace('_', "-"), about, &details)
-    };
+    let kind = name::<ObjectKind>(key.kind).trim_start_matches("virtual_").replace('_', "-");
+    let line = |about: &str, details: String| line(index, "gone", &kind, about, &details);
     match key.kind() {
         ObjectKind::Lease => line(&key.address, format!("of network {}", names.of(ObjectKind::Network, key.network))),
         ObjectKind::Claim => line(&key.cidr, String::new()),
         ObjectKind::Token => line(&format!("{:016x}", key.id), String::new()),
-        ObjectKind::EngineNetwork => line("-", place(key.network, key.node, names)),
-        _ => line(&names.last(key).unwrap_or_else(|| key.id.to_string()), String::new()),
+        ObjectKind::EngineNetwork | ObjectKind::HostLink => line("-", place(key.network, key.node, names)),
+        ObjectKind::Workload => line(&names.last(ObjectKind::Endpoint, key.id), String::new()),
+        kind => line(&names.last(kind, key.id), String::new()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use pontoon_proto::v1::{Endpoint, Lease, Network, Subnet, WatchChanges, WatchProgress, WatchSnapshot};
+    use pontoon_proto::v1::{
+        Endpoint, HostLink, Lease, Network, Subnet, VirtualService, WatchChanges, WatchProgress, WatchSnapshot,
+        Workload,
+    };
 
     use super::*;
+
+    #[test]
+    fn the_objects_of_services_have_lines() {
+        let mut names = Names::default();
+        names.learn(&Kind::Endpoint(Endpoint { id: 7, name: "c1".into(), ..Default::default() }));
+        let labels = [("a".into(), "b".into())].into();
+        let put = [
+            Kind::VirtualService(VirtualService { id: 7, network: 3, name: "web".into(), ..Default::default() }),
+            Kind::Workload(Workload { network: 3, endpoint: 7, labels, stopping: true, ..Default::default() }),
+            Kind::HostLink(HostLink { network: 3, node: 2, open: vec!["80/tcp".into()], ..Default::default() }),
+        ];
+        let kinds = [ObjectKind::Endpoint, ObjectKind::VirtualService, ObjectKind::Workload, ObjectKind::HostLink];
+        let key = |kind: ObjectKind| ObjectKey { kind: kind.into(), id: 7, network: 3, node: 2, ..Default::default() };
+        let (put, deleted) = (put.map(|object| Object { object: Some(object) }).into(), kinds.map(key).into());
+        let changes = Event::Changes(WatchChanges { index: 9, put, deleted, ..Default::default() });
+        let lines = [
+            "9  put   service         web  - of network 3, ports: -, drained: 0",
+            "9  put   workload        c1  stopping on network 3, labels: a=b",
+            "9  put   host-link       -  of network 3 on node 2, open: 80/tcp, taken: -",
+            "9  gone  endpoint        c1",
+            "9  gone  service         web",
+            "9  gone  workload        c1",
+            "9  gone  host-link       -  of network 3 on node 2",
+        ];
+        let text = event(&WatchResponse { event: Some(changes) }, &mut names);
+        assert_eq!(text.lines().map(str::trim_start).collect::<Vec<_>>(), lines);
+        assert_eq!(names.known.into_keys().collect::<Vec<_>>(), [(ObjectKind::Node, 2), (ObjectKind::Network, 3)]);
+    }
 
     #[test]
     fn each_object_has_a_line_with_names() {

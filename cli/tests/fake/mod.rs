@@ -1,6 +1,8 @@
 //! Daemon with fixed answers. The daemon records the requests, refuses the name `missing`, and never answers a request
 //! for the name `slow`.
 
+mod balancer;
+
 use std::collections::HashMap;
 use std::future;
 use std::path::{Path, PathBuf};
@@ -9,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use pontoon_proto::v1::balancer_service_server::BalancerServiceServer;
 use pontoon_proto::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use pontoon_proto::v1::diagnosis_service_server::{DiagnosisService, DiagnosisServiceServer};
 use pontoon_proto::v1::endpoint_service_server::{EndpointService, EndpointServiceServer};
@@ -46,6 +49,8 @@ pub(crate) struct Seen {
     pub(crate) attach: Mutex<Option<AttachRequest>>,
     pub(crate) detach: Mutex<Option<DetachRequest>>,
     pub(crate) leases: Mutex<Option<ListLeasesRequest>>,
+    /// Latest request about services, as JSON.
+    pub(crate) balancer: Mutex<serde_json::Value>,
     /// Findings of a diagnosis.
     pub(crate) findings: Mutex<Vec<Finding>>,
     /// Answers to status requests, latest answer first. The first answer stays for all further requests.
@@ -75,6 +80,7 @@ impl Daemon {
         let server = Server::builder()
             .add_service(ClusterServiceServer::new(canned.clone()))
             .add_service(NetworkServiceServer::new(canned.clone()))
+            .add_service(BalancerServiceServer::new(canned.clone()))
             .add_service(NameServiceServer::new(canned.clone()))
             .add_service(EndpointServiceServer::new(canned.clone()))
             .add_service(DiagnosisServiceServer::new(canned.clone()))
@@ -317,7 +323,12 @@ impl NameService for Canned {
         self.meet(&name).await?;
         let lease = Lease { address: "10.0.0.3".into(), epoch: 24, ..Default::default() };
         let found = NameMatch { endpoint: Some(endpoint(&name, &network)), leases: vec![lease] };
-        Ok(Response::new(QueryNameResponse { network_name: network, matches: vec![found], ttl_s: 5, freshness: None }))
+        Ok(Response::new(QueryNameResponse {
+            network_name: network,
+            matches: vec![found],
+            ttl_s: 5,
+            ..Default::default()
+        }))
     }
 }
 

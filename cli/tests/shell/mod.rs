@@ -110,6 +110,8 @@ fn names_are_completed() {
     assert_eq!(complete(&daemon, "pontoon node inspect h"), ["host1", "host2"]);
     assert_eq!(complete(&daemon, "pontoon node inspect '$'"), Vec::<String>::new());
     assert_eq!(complete(&daemon, "pontoon token rm ''"), ["0011", "0022"]);
+    assert_eq!(complete(&daemon, "pontoon publish add ''"), ["db", "web.a", "web.b"]);
+    assert_eq!(complete(&daemon, "pontoon expose ''"), ["a", "b"]);
     assert_eq!(complete(&daemon, "pontoon netw"), ["network"]);
     assert_eq!(complete(&daemon, "pontoon token r"), ["rm", "rotate"]);
     assert_eq!(complete(&daemon, "pontoon network remove a"), ["a"]);

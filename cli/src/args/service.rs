@@ -1,0 +1,174 @@
+//! Arguments of `pontoon service`, `publish` and `expose`. The daemon checks selectors and ports.
+
+use clap::{Args, Subcommand};
+
+use super::ReadArgs;
+use super::value::not_empty;
+
+/// Commands for services.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ServiceCommand {
+    /// Create a service: one address for the matching containers of all hosts
+    Create(CreateServiceArgs),
+    /// List services
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Name or id of a network, to list only its services
+        #[arg(long)]
+        network: Option<String>,
+        /// Print only names; NAME.NETWORK if several services have the name
+        #[arg(short, long)]
+        quiet: bool,
+        #[command(flatten)]
+        read: ReadArgs,
+    },
+    /// Show services, their ports, and the state of each backend
+    Inspect {
+        #[command(flatten)]
+        services: ManyServices,
+        #[command(flatten)]
+        read: ReadArgs,
+    },
+    /// Send no new connections to a backend; open connections continue
+    Drain(DrainArgs),
+    /// Remove services and their published ports; the containers keep running
+    #[command(visible_alias = "remove")]
+    Rm(ManyServices),
+}
+
+/// Arguments of `pontoon service create`.
+#[derive(Debug, Args)]
+pub(crate) struct CreateServiceArgs {
+    /// Name of the service, also in DNS
+    pub(crate) name: String,
+    /// Name or id of the network
+    #[arg(long)]
+    pub(crate) network: String,
+    /// Backends: name=NAME, alias=ALIAS, label=KEY or label=KEY=VALUE; may be repeated: a container needs one of the
+    /// names and all labels [default: containers with the service's name as name or alias]
+    #[arg(long = "select", value_name = "TERM")]
+    pub(crate) selector: Vec<String>,
+    /// IP address; once for IPv4 and once for IPv6 [default: a free address]
+    #[arg(long = "ip", value_name = "IP")]
+    pub(crate) addresses: Vec<String>,
+    /// Send all connections from one address to the same backend
+    #[arg(long)]
+    pub(crate) sticky: bool,
+}
+
+/// Arguments of `pontoon service drain`.
+#[derive(Debug, Args)]
+pub(crate) struct DrainArgs {
+    #[command(flatten)]
+    pub(crate) service: OneService,
+    /// Name, id or address of the container
+    #[arg(value_parser = not_empty)]
+    pub(crate) container: String,
+    /// Name or id of the container's node, if several backends have the name
+    #[arg(long)]
+    pub(crate) node: Option<String>,
+    /// Send new connections to the backend again
+    #[arg(long)]
+    pub(crate) undo: bool,
+}
+
+/// Commands for published ports.
+#[derive(Debug, Subcommand)]
+pub(crate) enum PublishCommand {
+    /// Publish ports of a service on all hosts, or on selected hosts
+    Add {
+        #[command(flatten)]
+        service: OneService,
+        /// Ports as `PORT[:TARGET][/tcp|/udp]`, such as 443:8443 or 53/udp; TARGET is the port of the backends
+        #[arg(required = true, value_name = "PORT", value_delimiter = ',')]
+        ports: Vec<String>,
+        /// Hosts: the name of a node, label=KEY or label=KEY=VALUE; may be repeated [default: all hosts]
+        #[arg(long, value_name = "NODE", value_delimiter = ',')]
+        nodes: Vec<String>,
+    },
+    /// List published ports and their hosts
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Name or id of a network, to list only its ports
+        #[arg(long)]
+        network: Option<String>,
+        /// Print only ports
+        #[arg(short, long)]
+        quiet: bool,
+        #[command(flatten)]
+        read: ReadArgs,
+    },
+    /// Close published ports on all hosts
+    #[command(visible_alias = "remove")]
+    Rm {
+        #[command(flatten)]
+        service: OneService,
+        /// Ports of the hosts, such as 443 or 53/udp
+        #[arg(required = true, value_name = "PORT", value_delimiter = ',')]
+        ports: Vec<String>,
+    },
+}
+
+/// Arguments of `pontoon expose`.
+#[derive(Debug, Args)]
+pub(crate) struct ExposeArgs {
+    /// Name or id of the network; a repeated command replaces the options [default: list the exposed hosts]
+    #[arg(value_parser = not_empty, conflicts_with = "stale")]
+    pub(crate) network: Option<String>,
+    /// Port of this host that containers may connect to, such as 9100 or 514/udp; may be repeated
+    #[arg(long, value_name = "PORT", value_delimiter = ',', requires = "network", conflicts_with = "stale")]
+    pub(crate) allow_in: Vec<String>,
+    /// Outside clients that may use this host as their router to the network; may be repeated
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', requires = "network", conflicts_with = "stale")]
+    pub(crate) route_for: Vec<String>,
+    /// Take this host off the network
+    #[arg(long, requires = "network", conflicts_with_all = ["allow_in", "route_for", "stale"])]
+    pub(crate) undo: bool,
+    /// Print only addresses
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) read: ReadArgs,
+}
+
+/// Service of a command.
+#[derive(Debug, Args)]
+pub(crate) struct OneService {
+    /// NAME, NAME.NETWORK or id of the service
+    #[arg(value_parser = not_empty)]
+    service: String,
+    /// Network of the service, if several services have the name
+    #[arg(long)]
+    network: Option<String>,
+}
+
+impl OneService {
+    /// Returns the name of the service for a request.
+    pub(crate) fn name(&self) -> String {
+        qualified(&self.service, self.network.as_deref())
+    }
+}
+
+/// Services of a command.
+#[derive(Debug, Args)]
+pub(crate) struct ManyServices {
+    /// NAME, NAME.NETWORK or id of each service
+    #[arg(required = true, value_name = "SERVICE", value_parser = not_empty)]
+    services: Vec<String>,
+    /// Network of the services, if several services have a name
+    #[arg(long)]
+    network: Option<String>,
+}
+
+impl ManyServices {
+    /// Returns the names of the services for requests.
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.services.iter().map(|service| qualified(service, self.network.as_deref())).collect()
+    }
+}
+
+/// Appends the network to the name of a service, unless the name has the network already.
+fn qualified(service: &str, network: Option<&str>) -> String {
+    let suffix = network.map(|network| format!(".{network}")).filter(|suffix| !service.ends_with(suffix));
+    format!("{service}{}", suffix.unwrap_or_default())
+}

@@ -1,0 +1,41 @@
+//! `pontoon expose`.
+
+use pontoon_proto::v1::{ExposeRequest, ExposureView, ListExposuresRequest};
+
+use super::line;
+use crate::args::ExposeArgs;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::render;
+use crate::session::{Kind, Session};
+
+pub(super) async fn run(args: &ExposeArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let Some(network) = &args.network else { return list(args, session, output).await };
+    let request = ExposeRequest {
+        network: network.clone(),
+        allow_in: args.allow_in.clone(),
+        route_for: args.route_for.clone(),
+        undo: args.undo,
+    };
+    let waiting = format!("{} network {network}", if args.undo { "leaving" } else { "joining" });
+    let answer = session.call(Kind::WORK, &waiting, session.exposures().expose(request)).await?;
+    output.message(&answer, || match (args.quiet, args.undo) {
+        (true, _) => addresses(answer.exposure.as_slice()),
+        (false, true) => line(answer.exposure.as_ref().map_or(network, |view| &view.network_name)),
+        (false, false) => render::expose::exposed(&answer),
+    })
+}
+
+async fn list(args: &ExposeArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let request = ListExposuresRequest { read: Some(args.read.into()) };
+    let answer = session.call(Kind::READ, "listing exposed hosts", session.exposures().list_exposures(request)).await?;
+    output.freshness(answer.freshness.as_ref());
+    output.message(&answer, || match args.quiet {
+        true => addresses(&answer.exposures),
+        false => render::expose::list(&answer.exposures),
+    })
+}
+
+fn addresses(hosts: &[ExposureView]) -> String {
+    hosts.iter().flat_map(|view| &view.addresses).map(|address| line(address)).collect()
+}

@@ -1,0 +1,125 @@
+//! `pontoon service` and `publish`.
+
+use jiff::Timestamp;
+use pontoon_proto::v1::{
+    CreateServiceRequest, DrainBackendRequest, InspectServiceRequest, ListServicesRequest, ListServicesResponse,
+    PublishPortsRequest, RemoveServiceRequest, ServiceResponse, ServiceView, UnpublishPortsRequest,
+};
+
+use super::{each, line};
+use crate::args::{CreateServiceArgs, DrainArgs, PublishCommand, ReadArgs, ServiceCommand};
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::render;
+use crate::session::{Kind, Session};
+
+pub(super) async fn run(command: &ServiceCommand, session: &Session, output: &Output) -> Result<(), Failure> {
+    match command {
+        ServiceCommand::Create(args) => create(args, session, output).await,
+        ServiceCommand::Ls { network, quiet, read } => {
+            let answer = list(network.as_deref(), *read, session, output).await?;
+            output.message(&answer, || match quiet {
+                true => render::service::names(&answer.services).iter().map(|name| line(name)).collect(),
+                false => render::service::list(&answer.services, Timestamp::now()),
+            })
+        }
+        ServiceCommand::Inspect { services, read } => {
+            each(&services.names(), output, async |service| inspect(service, *read, session, output).await).await;
+            Ok(())
+        }
+        ServiceCommand::Drain(args) => drain(args, session, output).await,
+        ServiceCommand::Rm(services) => {
+            each(&services.names(), output, async |service| remove(service, session, output).await).await;
+            Ok(())
+        }
+    }
+}
+
+pub(super) async fn publish(command: &PublishCommand, session: &Session, output: &Output) -> Result<(), Failure> {
+    match command {
+        PublishCommand::Add { service, ports, nodes } => {
+            let request = PublishPortsRequest { service: service.name(), ports: ports.clone(), nodes: nodes.clone() };
+            let answer = session.call(Kind::WORK, "opening ports", session.balancer().publish_ports(request)).await?;
+            print(&answer, output, |_| render::service::ports(answer.service.as_slice()))
+        }
+        PublishCommand::Ls { network, quiet, read } => {
+            let mut answer = list(network.as_deref(), *read, session, output).await?;
+            answer.services.retain(|view| !view.ports.is_empty());
+            let ports = answer.services.iter().flat_map(|view| &view.ports).flat_map(|view| &view.port);
+            output.message(&answer, || match quiet {
+                true => ports.map(|published| line(&published.port)).collect(),
+                false => render::service::ports(&answer.services),
+            })
+        }
+        PublishCommand::Rm { service, ports } => {
+            let request = UnpublishPortsRequest { service: service.name(), ports: ports.clone() };
+            let answer =
+                session.call(Kind::WRITE, "closing ports", session.balancer().unpublish_ports(request)).await?;
+            print(&answer, output, |_| ports.iter().map(|port| line(port)).collect())
+        }
+    }
+}
+
+async fn create(args: &CreateServiceArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let request = CreateServiceRequest {
+        name: args.name.clone(),
+        network: args.network.clone(),
+        selector: args.selector.clone(),
+        addresses: args.addresses.clone(),
+        sticky: args.sticky,
+    };
+    let waiting = format!("creating service {}", args.name);
+    let answer = session.call(Kind::WRITE, &waiting, session.balancer().create_service(request)).await?;
+    print(&answer, output, name_line)
+}
+
+/// Reads the services, and prints the warnings of the answer.
+async fn list(
+    network: Option<&str>,
+    read: ReadArgs,
+    session: &Session,
+    output: &Output,
+) -> Result<ListServicesResponse, Failure> {
+    let request = ListServicesRequest { network: network.unwrap_or_default().to_owned(), read: Some(read.into()) };
+    let answer = session.call(Kind::READ, "listing services", session.balancer().list_services(request)).await?;
+    output.freshness(answer.freshness.as_ref());
+    output.warnings(&answer.warnings);
+    Ok(answer)
+}
+
+async fn inspect(service: &str, read: ReadArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let request = InspectServiceRequest { service: service.to_owned(), read: Some(read.into()) };
+    let waiting = format!("reading service {service}");
+    let answer = session.call(Kind::READ, &waiting, session.balancer().inspect_service(request)).await?;
+    output.freshness(answer.freshness.as_ref());
+    print(&answer, output, |view| render::service::inspect(view, Timestamp::now()))
+}
+
+async fn drain(args: &DrainArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let request = DrainBackendRequest {
+        service: args.service.name(),
+        container: args.container.clone(),
+        node: args.node.clone().unwrap_or_default(),
+        undo: args.undo,
+    };
+    let waiting = format!("changing backend {}", args.container);
+    let answer = session.call(Kind::WRITE, &waiting, session.balancer().drain_backend(request)).await?;
+    print(&answer, output, |_| line(&args.container))
+}
+
+async fn remove(service: &str, session: &Session, output: &Output) -> Result<(), Failure> {
+    let request = RemoveServiceRequest { service: service.to_owned() };
+    let waiting = format!("removing service {service}");
+    let answer = session.call(Kind::WRITE, &waiting, session.balancer().remove_service(request)).await?;
+    print(&answer, output, name_line)
+}
+
+/// Prints an answer and its warnings.
+fn print(answer: &ServiceResponse, output: &Output, text: impl FnOnce(&ServiceView) -> String) -> Result<(), Failure> {
+    output.warnings(&answer.warnings);
+    output.message(answer, || answer.service.as_ref().map(text).unwrap_or_default())
+}
+
+fn name_line(view: &ServiceView) -> String {
+    line(render::service::name(view))
+}
