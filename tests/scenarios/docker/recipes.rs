@@ -172,7 +172,7 @@ fn platform(name: &str) -> Result<String> {
 }
 
 /// Follows a page on as many hosts as the page names. The page or the function creates the cluster.
-fn follow(page: &str, then: impl FnOnce(&Reader<'_>) -> Result<()>) -> Result<()> {
+fn follow(page: &str, then: impl FnOnce(&mut Reader<'_>) -> Result<()>) -> Result<()> {
     let text = read(page)?;
     let steps = steps(&text)?;
     let hosts = if text.contains("host3# ") { 3 } else { 2 };
@@ -190,7 +190,7 @@ fn follow(page: &str, then: impl FnOnce(&Reader<'_>) -> Result<()>) -> Result<()
             fs::create_dir(reader.folder(host))?;
         }
         steps.iter().try_for_each(|step| reader.carry_out(step))?;
-        then(&reader)
+        then(&mut reader)
     })
 }
 
@@ -199,9 +199,11 @@ fn the_tutorial() -> Result<()> {
     follow("tutorial.md", |_| Ok(()))
 }
 
+/// The recipes share a cluster, because the engines and their images cost most of the time.
 #[test]
-fn compose_on_several_hosts() -> Result<()> {
-    follow("recipes/compose.md", |_| Ok(()))
+fn compose_on_several_hosts_and_a_rolling_deployment() -> Result<()> {
+    let rolling = steps(&read("recipes/rolling.md")?)?;
+    follow("recipes/compose.md", |reader| rolling.iter().try_for_each(|step| reader.carry_out(step)))
 }
 
 #[test]
