@@ -121,7 +121,8 @@ async fn leave_cluster(member: &Member, force: bool, origin: Option<&Origin>) ->
             _ => {}
         }
     }
-    if last || has_ended(member) {
+    // An observer is outside the Raft membership, and no member talks to a removed observer.
+    if last || has_ended(member) || member.store().observes() {
         return Ok(None);
     }
     match member.expel(member.raft_id()).await {
