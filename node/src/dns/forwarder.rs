@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::UdpSocket;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::answer::{HEADER_BYTES, question};
@@ -48,11 +49,12 @@ pub(super) struct Forwarder {
     /// Socket, connected to Docker's resolver.
     socket: UdpSocket,
     waiting: Mutex<HashMap<u16, PendingQuery>>,
+    forwarded: Notify,
 }
 
 impl Forwarder {
     pub(super) fn new(socket: UdpSocket) -> Self {
-        Self { socket, waiting: Mutex::default() }
+        Self { socket, waiting: Mutex::default(), forwarded: Notify::new() }
     }
 
     fn waiting(&self) -> MutexGuard<'_, HashMap<u16, PendingQuery>> {
@@ -64,6 +66,13 @@ impl Forwarder {
         self.socket.writable().await
     }
 
+    /// Waits until a query is pending. An idle container then needs no timer.
+    pub(super) async fn wait_pending(&self) {
+        while self.waiting().is_empty() {
+            self.forwarded.notified().await;
+        }
+    }
+
     /// Forwards a query. Returns the query in the error if forwarding fails.
     pub(super) fn forward(&self, message: &[u8], from: SocketAddrV4) -> Result<(), NotForwarded> {
         let length = HEADER_BYTES + question(message).map_or(0, <[u8]>::len);
@@ -73,6 +82,7 @@ impl Forwarder {
         let mut numbered = message.to_owned();
         numbered[..2].copy_from_slice(&number.to_be_bytes());
         self.waiting().insert(number, waiting);
+        self.forwarded.notify_one();
         // The first call can return the error of an earlier query instead of sending. The second call then sends the
         // query.
         let sent = self.socket.try_send(&numbered).or_else(|_| self.socket.try_send(&numbered));

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hickory_proto::rr::RData;
-use parking_lot::RwLock;
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use pontoon_rules::dns::{Directory, aliases};
 use pontoon_rules::object::Scope;
 use pontoon_store::model::id::{EndpointId, ServiceId};
@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Resolver;
@@ -103,6 +103,10 @@ impl Container {
         if self.dns.endpoints.read().0 != *endpoints {
             *self.dns.endpoints.write() = (endpoints.clone(), Instant::now());
         }
+    }
+
+    pub(super) fn endpoints(&self) -> MappedRwLockReadGuard<'_, BTreeSet<EndpointId>> {
+        RwLockReadGuard::map(self.dns.endpoints.read(), |(endpoints, _)| endpoints)
     }
 
     /// Returns a weak handle for checking that the container still exists.
@@ -244,13 +248,14 @@ async fn datagrams(dns: Arc<ContainerDns>) {
 async fn answers(dns: Arc<ContainerDns>) {
     let mut buffer = vec![0; MAX_MESSAGE_BYTES];
     let mut expiry = interval(QUERY_TIMEOUT / 15);
+    expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             answered = dns.forwarder.answer(&mut buffer) => match answered {
                 Ok((length, waiting)) => dns.send(&buffer[..length], waiting.from, AnswerKind::PassedOn, waiting.since),
                 Err(unanswered) => unanswered.iter().for_each(|waiting| dns.fail(waiting, AnswerKind::Failed)),
             },
-            _ = expiry.tick() => dns.forwarder.expire(QUERY_TIMEOUT).iter().for_each(|waiting| dns.fail(waiting, AnswerKind::Failed)),
+            _ = async { dns.forwarder.wait_pending().await; expiry.tick().await } => dns.forwarder.expire(QUERY_TIMEOUT).iter().for_each(|waiting| dns.fail(waiting, AnswerKind::Failed)),
         }
     }
 }

@@ -80,11 +80,14 @@ impl Redirection {
 }
 
 impl ResolverAccess {
-    /// Returns whether the file still names this namespace and Docker's resolver still has its port. Checks only the
-    /// UDP socket, because the kernel lists TCP sockets slowly: the kernel scans the TCP sockets of all namespaces.
+    /// Returns whether the file still names this namespace and Docker's resolver still has its port. Tries to bind the
+    /// UDP port, because a listing scans the sockets of all namespaces.
     pub fn is_there(&self) -> bool {
-        let listens = || listening("udp", STATE_CLOSE).is_ok_and(|found| found.contains(&self.ports.udp));
-        netns::is_at(&self.namespace, &self.path) && run_in(&self.namespace, listens).unwrap_or(false)
+        let open = || Ok(socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?);
+        let address = SockaddrIn::from(SocketAddrV4::new(DOCKER_RESOLVER, self.ports.udp));
+        let is_taken =
+            |probe: std::os::fd::OwnedFd| bind(probe.as_raw_fd(), &address) == Err(nix::errno::Errno::EADDRINUSE);
+        netns::is_at(&self.namespace, &self.path) && netns::socket_in(&self.namespace, open).is_ok_and(is_taken)
     }
 
     /// Opens an unconnected TCP socket for queries to Docker's resolver. Returns the socket and the resolver's address.

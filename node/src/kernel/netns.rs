@@ -6,6 +6,7 @@ use std::mem;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -160,7 +161,11 @@ impl Namespace {
 /// reboot. Kernels before 5.14 have no cookie: the key then has the inode, which a later namespace can get again.
 fn key(file: &File, socket: &impl AsRawFd) -> Result<String, KernelError> {
     let path = Path::new("/proc/sys/kernel/random/boot_id");
-    let boot = fs::read_to_string(path).map_err(failed("read", path))?;
+    static BOOT: OnceLock<String> = OnceLock::new();
+    let boot = match BOOT.get() {
+        Some(boot) => boot,
+        None => fs::read_to_string(path).map(|boot| BOOT.get_or_init(|| boot)).map_err(failed("read", path))?,
+    };
     let cookie = match cookie(socket) {
         Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => file.metadata().map(|file| file.ino()),
         cookie => cookie,

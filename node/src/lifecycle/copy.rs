@@ -26,6 +26,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn check(store: &Store, node: NodeId) -> Result<(), DaemonError> {
     let own = store.state().nodes.get(&node).map(|own| (own.name.clone(), own.advertise, own.data_addr));
     let Some((name, advertise, data_addr)) = own else { return Ok(()) };
+    // A lookup of the route is much cheaper than a list of the interfaces, and finds each primary address.
+    if host::source_address((data_addr, advertise.port()).into()).is_ok_and(|source| source == data_addr) {
+        return Ok(());
+    }
     let is_here = [advertise.ip(), data_addr].into_iter().any(|address| host::require_local(address).is_ok());
     if is_here || !has_same_key(store.key(), advertise, ANSWER_TIMEOUT).await {
         return Ok(());

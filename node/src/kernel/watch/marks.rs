@@ -25,6 +25,7 @@ use crate::kernel::{address, address::parse_route};
 const NETCONF: [u16; 2] = [80, 81];
 
 /// What an event does not repeat about its link.
+#[derive(Clone, PartialEq)]
 struct Known {
     name: String,
     master: Option<u32>,
@@ -145,7 +146,12 @@ impl Topology {
                     before.into_iter().chain(is_routed.then_some(mark)).for_each(report);
                 }
                 event => {
-                    let is_down = follow(&mut self.host, event);
+                    let (known, is_down) = (self.host.get(&index).cloned(), follow(&mut self.host, event));
+                    // Of a foreign link without addresses and routes, the facts have only the name and the bridge.
+                    let is_foreign = before == Some(Mark::Host) && !is_gateway && !self.routed.contains(&index);
+                    if is_foreign && known.as_ref() == self.host.get(&index) {
+                        continue;
+                    }
                     self.routed.retain(|routed| *routed != index || self.host.contains_key(routed));
                     // A negative index stands for the settings of all interfaces.
                     let whole = (is_gateway && is_down)
