@@ -107,8 +107,17 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
             }
         }
     }
-    steps.sort_by_cached_key(|step| only_lowers_device_mtu(step) || removes_moved_entry(step, desired));
+    steps.sort_by_cached_key(|step| {
+        only_lowers_device_mtu(step) || removes_moved_entry(step, desired) || opens_host_link(step, desired)
+    });
     steps
+}
+
+/// Returns whether a step enables forwarding on a host link. Such a step comes last, when the interface exists.
+fn opens_host_link(step: &Step, desired: &Desired) -> bool {
+    let Step::Create(Object::Forwarding(forwarding)) = step else { return false };
+    let pattern = desired.firewall().and_then(|firewall| firewall.links.as_ref());
+    pattern.is_some_and(|pattern| forwarding.ifname.starts_with(pattern.trim_end_matches('*')))
 }
 
 /// Returns whether a step removes an entry that moves to the other VXLAN device of its network. Such a step comes last,

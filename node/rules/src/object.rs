@@ -47,10 +47,10 @@ pub enum Key {
     Bridge(BridgeUse),
     /// A VXLAN device.
     Vxlan(Vni, Transport),
-    /// The overlay interface of an endpoint (false), or the egress interface (true).
-    Veth(bool, EndpointId),
     /// Forwarding of packets that arrive on an interface.
     Forwarding(Family, String),
+    /// The overlay interface of an endpoint (false), or the egress interface (true).
+    Veth(bool, EndpointId),
     /// An address of an interface.
     Address(Place, String, IpNet),
     /// The route to the subnet of an address.

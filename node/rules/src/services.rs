@@ -12,8 +12,6 @@ mod flows;
 pub(crate) mod host;
 mod labels;
 pub(crate) mod table;
-#[cfg(test)]
-mod tests;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +30,7 @@ pub use self::labels::{
     ContainerLabels, Declarations, PUBLISH_LABEL, SERVICE_LABEL, check_labels, declarations, declarer, reports,
 };
 pub use self::warnings::{Warning, check_name, warnings};
-use crate::dns::Observation;
+use crate::dns::{Fence, Observation};
 
 /// Facts of this node that take precedence over the cluster's state. The facts need no majority.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,6 +45,8 @@ pub struct ServiceFacts {
     pub containers: Option<BTreeMap<String, RunningContainer>>,
     /// Namespaces of the endpoints whose placement the cluster does not know yet.
     pub sandboxes: BTreeMap<EndpointId, Sandbox>,
+    /// Fences of this node's containers. A host outside a fence may still take the container for another backend.
+    pub fences: Vec<Fence>,
 }
 
 /// A container on one network, as this node's engine reports the container.

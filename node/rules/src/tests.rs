@@ -4,6 +4,7 @@ mod egress;
 mod encryption;
 mod fast_path;
 mod firewall;
+mod labels;
 mod mtu;
 mod names;
 mod objects;
@@ -11,6 +12,7 @@ mod ping;
 mod repairs;
 mod routes;
 mod scopes;
+mod services;
 mod switching;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -233,6 +235,8 @@ fn names_fit_and_are_told_apart() {
 /// Changes an object as a user with `ip` could.
 fn damage(object: &mut Object, how: u8) {
     match object {
+        Object::DockerForward(rules) => rules.complete = false,
+        Object::ReturnPath(path) => path.gateway = None,
         Object::Namespace(n) => n.mounted = false,
         Object::Firewall(f) => f.altered = Some("3 rules".into()),
         Object::DockerUser(d) => d.complete = false,

@@ -24,6 +24,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pontoon_rules::dns::{Fences, LocalNames, Observation, OwnFacts, placed};
 use pontoon_store::model::id::EndpointId;
+use pontoon_store::model::object::Endpoint;
 use pontoon_store::rt::sleep_until;
 use pontoon_store::tasks::Task;
 use pontoon_store::{Cadence, Store};
@@ -139,26 +140,25 @@ impl Resolver {
     }
 }
 
-/// Returns the endpoints whose DNS queries this daemon must answer, grouped by the path of their network namespace.
-fn wanted(member: &Member, local: &LocalNames) -> BTreeMap<String, BTreeSet<EndpointId>> {
+/// Endpoints whose DNS queries this daemon must answer, grouped by the path of their network namespace.
+type Wanted = BTreeMap<String, BTreeSet<EndpointId>>;
+
+fn wanted(member: &Member, local: &LocalNames) -> Wanted {
     let view = member.view();
-    let ended = view.ended();
-    let mut wanted: BTreeMap<String, BTreeSet<EndpointId>> = BTreeMap::new();
-    for (netns, endpoints) in placed(&view, member.node()) {
-        let here: BTreeSet<EndpointId> = endpoints.difference(&ended).copied().collect();
-        if !here.is_empty() {
-            wanted.insert(netns.to_owned(), here);
-        }
-    }
+    let (ended, joined, mut wanted) = (view.ended(), member.own.joined(&view), placed(&view, member.node()));
+    wanted.values_mut().for_each(|endpoints| endpoints.retain(|id| !ended.contains(id)));
     // Add the endpoints whose placement is not in the replicated state yet, for example because the cluster has no
     // majority.
-    for (id, netns) in member.own.joined(&view) {
+    let is_known = |id, netns| view.endpoints.get(&id).and_then(Endpoint::sandbox).is_some_and(|of| of.netns == netns);
+    let reported = local.placed(&view).filter(|&(id, netns)| !ended.contains(&id) && !is_known(id, netns));
+    for (id, netns) in joined.iter().map(|(id, netns)| (*id, netns.as_str())).chain(reported) {
         wanted.entry(netns).or_default().insert(id);
     }
-    for (id, netns) in local.placed(&view).filter(|(id, _)| !ended.contains(id)) {
-        wanted.entry(netns.to_owned()).or_default().insert(id);
-    }
     wanted
+        .into_iter()
+        .filter(|(_, endpoints)| !endpoints.is_empty())
+        .map(|(netns, of)| (netns.to_owned(), of))
+        .collect()
 }
 
 /// Answers the DNS queries of the containers of this node, until the member is stopped.
@@ -168,6 +168,7 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
         names: names.clone(),
         containers: BTreeMap::new(),
         missing: BTreeMap::new(),
+        wanted: Wanted::new(),
         fences: Fences::default(),
         begun: Instant::now(),
         checks: 0,
@@ -215,6 +216,7 @@ struct ServedContainers {
     names: Arc<Resolver>,
     containers: BTreeMap<String, Container>,
     missing: BTreeMap<String, UnservedNamespace>,
+    wanted: Wanted,
     fences: Fences,
     /// Start of the times in `fences`.
     begun: Instant,
@@ -238,23 +240,33 @@ impl ServedContainers {
         let (member, names) = (self.member.clone(), self.names.clone());
         let (mut applied, mut observed) = (member.store().applied(), names.observed.subscribe());
         let (mut look, mut sweep) = (look_after(Vec::new()), Some(Instant::now() + Program::HOLD));
-        let mut is_news = true;
+        let (mut is_news, mut only_retries) = (true, false);
         loop {
-            applied.borrow_and_update();
+            if !only_retries {
+                applied.borrow_and_update();
+            }
             if is_news || names.local.borrow().is_partial() {
                 let observation = observed.borrow_and_update().clone();
                 let local = observation.map(|seen| LocalNames::new(&member.view(), member.node(), &seen));
                 names.local.send_replace(Arc::new(local.unwrap_or_default()));
             }
-            let local = names.local.borrow().clone();
             task.begin();
-            task.end(self.follow(wanted(&member, &local)).await);
-            is_news = false;
+            if !only_retries {
+                let local = names.local.borrow().clone();
+                self.follow(wanted(&member, &local));
+            }
+            if self.serve_missing().await || !only_retries {
+                self.fence();
+            }
+            task.end(self.problem());
+            (is_news, only_retries) = (false, false);
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
                 _ = observed.changed() => is_news = true,
                 () = member.own.placed() => {}
-                () = sleep_until(Cadence::default().after(self.pause())) => {}
+                () = sleep_until(Cadence::default().after(self.pause())), if !self.missing.is_empty() => {
+                    only_retries = true;
+                }
                 gone = &mut look => {
                     self.let_go(gone.unwrap_or_default());
                     self.renew();
@@ -278,17 +290,21 @@ impl ServedContainers {
     }
 
     /// Sets the fence of each container.
-    fn fence(&mut self, wanted: &BTreeMap<String, BTreeSet<EndpointId>>) {
+    fn fence(&mut self) {
+        // The service tables of a host outlive its daemon, so each outage counts.
+        let (mut fences, away) = (Vec::new(), self.member.outages().into_keys().collect());
         self.names.with_facts(&self.member, |own, _| {
             let state = self.member.store().state();
-            self.fences.note(&state, self.member.node(), own, self.begun.elapsed());
+            self.fences.note(&state, self.member.node(), OwnFacts { dead: &away, ..own }, self.begun.elapsed());
             for (netns, container) in &mut self.containers {
-                let fence = wanted.get(netns).map(|endpoints| self.fences.around(&state, own, endpoints));
-                if let Err(error) = container.program.set_fence(fence.unwrap_or_default()) {
+                let fence = self.fences.around(&state, own, &container.endpoints());
+                fences.extend((!fence.fenced.is_empty()).then(|| fence.clone()));
+                if let Err(error) = container.program.set_fence(fence) {
                     warn!(netns, %error, "cannot change the addresses that may connect to a container");
                 }
             }
         });
+        self.member.own.services.set_fences(fences);
     }
 
     /// Returns the time until the next attempt to find a resolver.
@@ -317,9 +333,11 @@ impl ServedContainers {
         }
     }
 
-    /// Starts and ends DNS services, so that exactly the `wanted` namespaces have a service. Returns the error of a
-    /// container that cannot be served.
-    async fn follow(&mut self, wanted: BTreeMap<String, BTreeSet<EndpointId>>) -> Result<(), Unserved> {
+    /// Ends the DNS services of other namespaces than `wanted`, and notes the namespaces that lack a service.
+    fn follow(&mut self, wanted: Wanted) {
+        if wanted == self.wanted && wanted.len() == self.containers.len() + self.missing.len() {
+            return;
+        }
         self.containers
             .extract_if(.., |netns, _| !wanted.contains_key(netns))
             .for_each(|(_, left)| left.program.unpin());
@@ -334,12 +352,22 @@ impl ServedContainers {
                 }
             }
         }
+        self.wanted = wanted;
+    }
+
+    /// Tries to serve the namespaces whose attempt is due. Returns whether a service has started.
+    async fn serve_missing(&mut self) -> bool {
+        let (now, served) = (Instant::now(), self.containers.len());
         let due = self.missing.iter().filter(|(_, missing)| missing.due <= now).map(|(netns, _)| netns.clone());
         for (netns, begun) in join_all(due.map(async |netns| (netns.clone(), begin(netns).await))).await {
-            let endpoints = wanted.get(&netns).cloned().unwrap_or_default();
+            let endpoints = self.wanted.get(&netns).cloned().unwrap_or_default();
             self.begun(netns, endpoints, begun);
         }
-        self.fence(&wanted);
+        self.containers.len() > served
+    }
+
+    /// Returns the error of a container that cannot be served.
+    fn problem(&self) -> Result<(), Unserved> {
         let problem = self.missing.iter().find_map(|(netns, missing)| Some((netns, missing.error.as_ref()?)));
         problem.map_or(Ok(()), |(netns, error)| Err(Unserved { netns: netns.clone(), why: error.to_string() }))
     }

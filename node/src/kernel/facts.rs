@@ -78,11 +78,10 @@ pub(super) fn gather(
             facts.addresses.push(seen.address);
         }
     }
+    let is_foreign = |index: &u32| Some(*index) != gateway && !names.is_host_link(name(*index));
     let (mut uplinks, mut default_routes) = (BTreeSet::new(), BTreeSet::new());
     for route in routes {
-        let Some(index) = route.index.filter(|i| Some(*i) != gateway && !names.is_host_link(name(*i))) else {
-            continue;
-        };
+        let Some(index) = route.index.filter(is_foreign) else { continue };
         if !links.get(&index).is_some_and(|l| l.loopback) {
             uplinks.insert((route.family, name(index).to_owned()));
         }
@@ -100,10 +99,8 @@ pub(super) fn gather(
     facts.routes.sort();
     facts.routes.dedup();
     facts.gateway_subnets.sort();
-    let underlay = |index: u32| {
-        let has_vtep = |seen: &address::SeenAddress| seen.index == index && Some(seen.address.addr()) == vtep;
-        addresses.iter().any(has_vtep) || default_routes.contains(&index)
-    };
+    let has_vtep = |index| addresses.iter().any(|seen| seen.index == index && Some(seen.address.addr()) == vtep);
+    let underlay = |index: u32| has_vtep(index) || default_routes.contains(&index);
     let inside = links.values().filter(|l| Some(l.index) != gateway && !underlay(l.index) && is_inside(l, &links));
     facts.inside = inside.map(|l| l.name.clone()).collect();
     facts.openable = openable(&facts, uplinks)?;

@@ -59,6 +59,7 @@ pub(crate) fn lease(state: &State, lease: &Lease) -> v1::LeaseView {
         mac: endpoint.map(|endpoint| endpoint.mac.to_string()).unwrap_or_default(),
         previous_nodes: lease.previous.iter().filter_map(|past| Some((past.node.0, name_of(past.node)?))).collect(),
         node_down: false,
+        host: endpoint.is_some_and(Endpoint::is_host),
         health: endpoint.and_then(|endpoint| v1::Endpoint::from(endpoint).service).map_or(0, |service| service.health),
     }
 }

@@ -45,8 +45,8 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
             let held = ports.hold(&member.store().state(), member.node());
             let taken: BTreeSet<Port> = held.iter().filter(|(_, is_held)| !**is_held).map(|(port, _)| *port).collect();
             let containers = observed.borrow().as_deref().map(running_containers);
-            let (node, dead) = (Some(member.node()), member.dead_hosts());
-            let mut facts = ServiceFacts { node, dead, taken, containers, sandboxes: BTreeMap::new() };
+            let (node, dead, fences) = (Some(member.node()), member.dead_hosts(), member.own.services.fences());
+            let mut facts = ServiceFacts { node, dead, taken, containers, sandboxes: BTreeMap::new(), fences };
             facts.sandboxes = starting.sandboxes(member, &facts).await;
             if member.own.services.set_facts(if is_needed { facts } else { ServiceFacts::default() }) && has_objects {
                 // The loop ends only with the member.

@@ -25,7 +25,8 @@ pub struct Fence {
     pub fenced: BTreeSet<IpAddr>,
     /// Addresses that may connect.
     pub admitted: BTreeSet<IpAddr>,
-    /// Subnets of the fenced addresses. Clients outside these subnets come through a published port, and use no name.
+    /// Subnets of the fenced addresses. Clients outside these subnets come through a host link, and get replies only if
+    /// the link is admitted.
     pub subnets: BTreeSet<IpNet>,
 }
 
@@ -41,7 +42,7 @@ struct Reuse {
 }
 
 /// Latest container with an address of this node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Holder {
     id: String,
     name: String,
@@ -68,8 +69,13 @@ impl Fences {
                 let is_same = self.reuses.get(&known.id).is_none_or(|reuse| reuse.former.as_ref() == Some(&name));
                 self.reuses.insert(known.id, Reuse { former: is_same.then_some(name), unknown_at: now, is_unreported });
             }
-            let holder = || Some(Holder { id: known.container_id.clone()?, name: known.name.clone(), until: now });
-            self.holders.extend(known.addresses.iter().filter_map(|address| Some((*address, holder()?))));
+            let Some(id) = &known.container_id else { continue };
+            for address in &known.addresses {
+                let holder = self.holders.entry(*address).or_default();
+                holder.id.clone_from(id);
+                holder.name.clone_from(&known.name);
+                holder.until = now;
+            }
         }
         self.holders.retain(|_, holder| now < holder.until + NOTICING);
         if self.reuses.is_empty() {

@@ -35,7 +35,8 @@ impl World {
 
     /// Adds an endpoint to the engine's report.
     fn connect(&mut self, name: &str, network: &str, endpoint: &str) -> &mut SeenAttachment {
-        let facts = Inspected { netns: name.to_owned(), priority: 0, families: vec![Family::V4] };
+        let facts =
+            Inspected { netns: name.to_owned(), priority: 0, families: vec![Family::V4], ..Inspected::default() };
         self.observed.inspected.insert(endpoint.to_owned(), facts);
         let containers = &mut self.observed.seen.containers;
         if containers.iter().all(|container| container.name != name) {

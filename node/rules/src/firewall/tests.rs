@@ -127,6 +127,7 @@ fn address(v6: bool, number: u8) -> IpAddr {
 prop_compose! {
     fn any_firewall()([v6, inside, egress, opened, encrypted] in any::<[bool; 5]>(), local in 0..3_u32, remote in 0..2_u32, many in 0..5_u32) -> Firewall {
         Firewall {
+            links: None,
             vxlan_port: PORT,
             vnis: (1..=local).chain(10..10 + many).collect(),
             cluster_vnis: (1..=(local + remote).max(1)).chain(10..10 + many).chain(encrypted.then_some(3)).collect(),

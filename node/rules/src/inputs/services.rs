@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use pontoon_model::host_link::HostLink;
 use pontoon_model::id::{EndpointId, NetworkId, ServiceId};
-use pontoon_model::object::{Family, Network, Sandbox};
+use pontoon_model::object::{Endpoint, Family, Network, Sandbox};
 use pontoon_model::port::Port;
 use pontoon_model::service::Protocol;
 use pontoon_proto::v1::BackendState;
@@ -63,7 +63,7 @@ impl ServiceInputs {
                     network: network.id,
                     addresses: endpoint.addresses.clone(),
                     slots: slots_for(largest),
-                    inbound: udp.map(|udp| Inbound { hosts: hosts.clone(), mtu: network.mtu, udp }),
+                    inbound: udp.map(|udp| Inbound { hosts: admitted(&hosts, endpoint, own), mtu: network.mtu, udp }),
                 });
             }
         }
@@ -178,6 +178,15 @@ impl ServiceInputs {
             self.pools.values().flat_map(|pool| pool.addresses.iter().map(|own| (*own, pool.backends.clone())));
         let (ports, local) = (self.ports.clone(), self.local.clone());
         Translations { places: BTreeSet::new(), services: services.collect(), ports, local }
+    }
+}
+
+/// Returns the hosts whose clients get replies from a container.
+fn admitted(hosts: &Arc<[Ingress]>, endpoint: &Endpoint, own: &ServiceFacts) -> Arc<[Ingress]> {
+    let is_among = |addresses: &[IpAddr], all: &BTreeSet<IpAddr>| addresses.iter().any(|address| all.contains(address));
+    match own.fences.iter().find(|fence| is_among(&endpoint.addresses, &fence.fenced)) {
+        Some(fence) => hosts.iter().filter(|host| is_among(&host.addresses, &fence.admitted)).cloned().collect(),
+        None => hosts.clone(),
     }
 }
 

@@ -9,12 +9,12 @@ use crate::inputs::{Difference, Inputs, Plan, Sweep};
 use crate::object::{Neighbour, Scope};
 use crate::scope::{Entry, Mark};
 
-fn inputs(state: &State, fast: bool) -> Inputs {
+pub(super) fn inputs(state: &State, fast: bool) -> Inputs {
     let fast_path = if fast { Support::Loaded } else { Support::Off };
     Inputs::of(state, ME, &KernelNames::default(), &HostFacts { fast_path, ..facts() })
 }
 
-fn pass(kernel: &mut Memory, old: &Inputs, new: &Inputs, marks: impl IntoIterator<Item = Mark>) -> Plan {
+pub(super) fn pass(kernel: &mut Memory, old: &Inputs, new: &Inputs, marks: impl IntoIterator<Item = Mark>) -> Plan {
     let observe = |desired: &Desired| Ok::<_, Infallible>(kernel.observed(desired));
     let Ok(plan) = new.plan(old, marks.into_iter().collect(), observe);
     for step in &plan.steps {
@@ -23,7 +23,7 @@ fn pass(kernel: &mut Memory, old: &Inputs, new: &Inputs, marks: impl IntoIterato
     plan
 }
 
-fn settled(inputs: &Inputs) -> Memory {
+pub(super) fn settled(inputs: &Inputs) -> Memory {
     let mut kernel = Memory::default();
     pass(&mut kernel, &Inputs::default(), inputs, [Mark::Everything]);
     kernel
@@ -71,7 +71,7 @@ fn hit(kernel: &mut Memory, hits: Hits, silent: bool) -> Vec<Mark> {
 }
 
 /// Returns a state with one network, and with this number of containers on this node.
-fn crowd(containers: u64) -> State {
+pub(super) fn crowd(containers: u64) -> State {
     let net = network(1, true, false);
     let local = (0..containers).map(|id| endpoint(id + 1, &net, 1, id, Some(u32::try_from(id).unwrap() + 2)));
     state(vec![net.clone()], local.chain([endpoint(240, &net, 2, 240, None)]).collect())

@@ -3,16 +3,16 @@
 //!
 //! Each listing walks the table of the whole kernel for milliseconds, so the work has its own thread.
 
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_DUMP};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::conntrack::{ConntrackMessage, ConntrackMessageType};
-use parking_lot::Mutex;
 use pontoon_rules::object::Place;
 use pontoon_rules::services::{Flow, Translations};
 use pontoon_store::model::object::Sandbox;
@@ -30,42 +30,54 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// IPS_SEEN_REPLY.
 const SEEN_REPLY: u64 = 0x2;
 
-/// Handle of the thread, which runs only while there is work.
+/// Handle of the thread, which starts with the first work and ends with this value.
 #[derive(Default)]
-pub(in crate::kernel) struct FlowCleaner(Arc<Mutex<Queue>>);
-
-#[derive(Default)]
-struct Queue {
-    work: Option<Translations>,
-    is_running: bool,
-}
+pub(in crate::kernel) struct FlowCleaner(Option<Sender<Translations>>);
 
 impl FlowCleaner {
-    pub(in crate::kernel) fn add(&self, work: Translations) {
-        let (mut queue, shared) = (self.0.lock(), self.0.clone());
-        queue.work = Some(work.after(queue.work.take().unwrap_or_default()));
-        let next = move || {
-            let mut queue = shared.lock();
-            queue.is_running = queue.work.is_some();
-            queue.work.take()
+    pub(in crate::kernel) fn add(&mut self, work: Translations) {
+        let start = || {
+            let (sender, queue) = channel();
+            // Without the thread, the queue is closed.
+            let _ = thread::Builder::new().name("flows".into()).spawn(move || run(&queue));
+            sender
         };
-        let run = move || std::iter::from_fn(next).for_each(|work| clean_all(&work));
-        queue.is_running = queue.is_running || thread::Builder::new().name("flows".into()).spawn(run).is_ok();
+        if self.0.get_or_insert_with(start).send(work).is_err() {
+            warn!("cannot start the thread that moves the flows of former backends");
+            self.0 = None;
+        }
     }
 }
 
 /// Deletes the entries of UDP at once. An entry of TCP goes only if it stays unanswered: a backend that has just left
 /// may still accept the connection.
-fn clean_all(work: &Translations) {
-    let clean = |place: &Place, with_tcp| {
-        let failed = |error: &io::Error| warn!(%place, %error, "cannot move the flows of former backends");
-        clean(work, place, with_tcp).inspect_err(failed).unwrap_or_default()
-    };
-    let waiting: Vec<&Place> = work.places.iter().filter(|place| clean(place, false)).collect();
-    if !waiting.is_empty() {
-        thread::sleep(ANSWER_TIMEOUT);
-        waiting.into_iter().for_each(|place| _ = clean(place, true));
+fn run(queue: &Receiver<Translations>) {
+    let mut waiting = VecDeque::<(Instant, Translations)>::new();
+    loop {
+        while let Some((_, work)) = waiting.pop_front_if(|(due, _)| *due <= Instant::now()) {
+            clean_all(work, true);
+        }
+        let pause = waiting.front().map_or(Duration::MAX, |(due, _)| due.saturating_duration_since(Instant::now()));
+        match queue.recv_timeout(pause) {
+            Ok(first) => {
+                let work = queue.try_iter().fold(first, |earlier, next| next.after(earlier));
+                waiting.push_back((Instant::now() + ANSWER_TIMEOUT, clean_all(work, false)));
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
     }
+}
+
+/// Returns the work that remains.
+fn clean_all(mut work: Translations, with_tcp: bool) -> Translations {
+    for place in std::mem::take(&mut work.places) {
+        match clean(&work, &place, with_tcp) {
+            Ok(remains) => work.places.extend(remains.then_some(place)),
+            Err(error) => warn!(%place, %error, "cannot move the flows of former backends"),
+        }
+    }
+    work
 }
 
 /// `conntrack -L`, then `conntrack -D` for each stale entry. Returns whether stale entries of TCP remain.

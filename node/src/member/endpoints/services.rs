@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pontoon_rules::dns::Fence;
 use pontoon_rules::services::ServiceFacts;
 use tokio::sync::Notify;
 
@@ -11,6 +12,7 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub(crate) struct OwnServices {
     facts: Mutex<Arc<ServiceFacts>>,
+    fences: Mutex<Vec<Fence>>,
     /// Wakes the task that gathers the facts.
     pub(crate) changed: Notify,
     /// Problems for `status`, by their source.
@@ -29,6 +31,18 @@ impl OwnServices {
         let facts = Arc::new(facts);
         let old = std::mem::replace(&mut *self.facts.lock(), facts.clone());
         old != facts
+    }
+
+    pub(crate) fn fences(&self) -> Vec<Fence> {
+        self.fences.lock().clone()
+    }
+
+    pub(crate) fn set_fences(&self, fences: Vec<Fence>) {
+        let mut known = self.fences.lock();
+        if *known != fences {
+            *known = fences;
+            self.changed.notify_one();
+        }
     }
 
     pub(crate) fn notes(&self) -> Vec<String> {

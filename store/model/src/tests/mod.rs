@@ -16,6 +16,7 @@ mod networks;
 mod nodes;
 mod observers;
 mod requests;
+mod services;
 mod tokens;
 mod voters;
 mod voting;

@@ -12,12 +12,13 @@ use crate::command::{Action, Outcome};
 use crate::encryption::Slot;
 use crate::id::{NetworkId, ServiceId};
 use crate::level::BALANCING;
-use crate::object::Node;
+use crate::object::{LeaseState, Network, Node, Subnet};
 use crate::port::Port;
 use crate::rejection::{Reason, Rejection};
 use crate::selector::Selector;
 use crate::service::Protocol;
 use crate::state::State;
+use crate::subnet::{handed_out, number};
 
 /// A port of hosts that leads to a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,6 +105,7 @@ impl Action for PublishPorts {
             return Err(Rejection::new(Reason::TooLarge, message, format!("use {} at most", PublishedPort::MAX_PORTS)));
         }
         self.ports.iter().try_for_each(|new| self.check(&change.state, new))?;
+        self.check_room(&change.state, change.network(self.network)?)?;
         let loses = |other: &&VirtualService| other.id != self.service && !other.published.iter().all(stays);
         for mut other in change.state.services.values().filter(loses).cloned().collect::<Vec<_>>() {
             other.published.retain(stays);
@@ -114,6 +116,29 @@ impl Action for PublishPorts {
 }
 
 impl PublishPorts {
+    /// Checks that each selected host can get its address on the network.
+    fn check_room(&self, state: &State, network: &Network) -> Result<(), Rejection> {
+        let hosts =
+            self.ports.iter().flat_map(|new| new.selected(state).take(PublishedPort::MAX_HOSTS)).map(|node| node.id);
+        let needed =
+            hosts.filter(|node| !state.host_links.contains_key(&(network.id, *node))).collect::<BTreeSet<_>>().len();
+        let free = |subnet: &Subnet| {
+            let (first, last) = handed_out(subnet);
+            let held =
+                state.leases_of_network(network.id).filter(|lease| !matches!(lease.state, LeaseState::Cooling { .. }));
+            let held = held.filter(|lease| {
+                subnet.cidr.contains(&lease.address) && (first..=last).contains(&number(lease.address))
+            });
+            last.saturating_add(1).saturating_sub(first).saturating_sub(held.count() as u128)
+        };
+        let Some(free) = network.subnets.iter().map(free).find(|free| *free < needed as u128) else { return Ok(()) };
+        let message = format!(
+            "a published port needs an address of network {} for each host: {needed} needed, {free} free",
+            network.name
+        );
+        Err(Rejection::new(Reason::NetworkFull, message, "select fewer hosts with --nodes, or use a larger network"))
+    }
+
     fn check(&self, state: &State, new: &PublishedPort) -> Result<(), Rejection> {
         let port = new.port;
         let refuse = |reason, why: &str, hint: &str| {
@@ -163,7 +188,10 @@ impl Action for UnpublishPorts {
                 Some(declared) if declared == self.declared => {}
                 Some(true) => {
                     let message = format!("the label pontoon.publish declares port {port} of service {}", service.name);
-                    let hint = "remove the port from the label, and create the containers again";
+                    let hint = format!(
+                        "change the label of the containers that pontoon service inspect {} lists",
+                        change.state.full_name(&service)
+                    );
                     return Err(Rejection::new(Reason::DeclaredByLabel, message, hint));
                 }
                 _ => {

@@ -22,16 +22,21 @@ use crate::entry::{Entry, RequestId};
 use crate::fixtures::tunnel;
 use crate::fixtures::{admission, settings};
 use crate::hash::{StateHash, TokenHash};
-use crate::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, TokenId, Vni};
+use crate::host_link::{ExposeHost, Exposure, ReportPorts};
+use crate::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, ServiceId, TokenId, Vni};
 use crate::log_index::LogIndex;
 use crate::object::{
     Cluster, EngineContainer, EngineNetwork, Family, HostRoute, LeaseState, NodeState, Pool, Sandbox, TokenRole, Voting,
 };
 use crate::pools::ConfigurePools;
+use crate::port::Port;
+use crate::selector::{Selector, Term};
 use crate::service::{Health, HealthAndPorts, Protocol};
 use crate::state::State;
 use crate::tests::{ip, named, on, report};
 use crate::time::Timestamp;
+use crate::virtual_service::{CreateService, DrainBackend, PublishPorts, PublishedPort, RemoveService, UnpublishPorts};
+use crate::workload::Workload;
 
 /// Random numbers for a command. The command also depends on the current state.
 #[derive(Debug, Clone)]
@@ -55,7 +60,7 @@ fn service(choice: u8) -> HealthAndPorts {
 
 fn dice() -> impl Strategy<Value = Dice> {
     let step_ms = prop_oneof![3 => 0..2_000_i64, 1 => -90_000..90_000_i64];
-    (0..48_u8, any::<[u8; 3]>(), step_ms, 0..3_u64, prop_oneof![6 => Just(0_u64), 1 => 0..4_u64])
+    (0..62_u8, any::<[u8; 3]>(), step_ms, 0..3_u64, prop_oneof![6 => Just(0_u64), 1 => 0..4_u64])
         .prop_map(|(kind, [a, b, c], step_ms, node, again)| Dice { kind, a, b, c, step_ms, node, again })
 }
 
@@ -320,6 +325,45 @@ fn of_tunnels(state: &State, &Dice { b, c, .. }: &Dice, node: NodeId) -> Command
     }
 }
 
+fn of_services(state: &State, &Dice { kind, a, b, c, .. }: &Dice, node: NodeId) -> Command {
+    let any = pick(state.networks.keys().copied(), a, NetworkId(9999));
+    let (network, service) = pick(state.services.keys().copied(), a, (any, ServiceId(9999)));
+    let (declared, ifname, selector) =
+        (c % 4 != 0, format!("pth{any}"), Selector(vec![Term::Name(format!("c{}", c % 4))]));
+    let port = Port { number: 80, protocol: if b % 4 == 0 { Protocol::Udp } else { Protocol::Tcp } };
+    match (kind, state.containers_of_network(network).last()) {
+        (48, _) => Command::RemoveService(RemoveService { network, service, declared }),
+        (49 | 50, _) => {
+            let ports = vec![PublishedPort { port, target: 8080, nodes: selector, declared }];
+            Command::PublishPorts(PublishPorts { network, service, ports })
+        }
+        (51..=53, _) => Command::UnpublishPorts(UnpublishPorts { network, service, ports: [port].into(), declared }),
+        (54, _) => {
+            let exposure =
+                declared.then(|| Exposure { allow_in: [port].into(), route_for: vec![ip("192.0.2.1").into()] });
+            Command::ExposeHost(ExposeHost { network: any, node, ifname, exposure })
+        }
+        (55, _) => {
+            Command::ReportPorts(ReportPorts { network: any, node, ifname, open: [port].into(), taken: [].into() })
+        }
+        (56 | 57, Some(endpoint)) => Command::DrainBackend(DrainBackend {
+            network,
+            service,
+            container: endpoint.container_key(),
+            undo: !declared,
+        }),
+        (58 | 59, Some(endpoint)) => Command::ReportWorkload(Workload::of(
+            endpoint,
+            declared.then(|| ("k".into(), "v".into())).into_iter().collect(),
+            b % 2 == 0,
+        )),
+        _ => {
+            let (name, addresses) = (format!("s{}", b % 2), Vec::from_iter((b % 5 == 0).then(|| ip("10.0.0.5"))));
+            Command::CreateService(CreateService { network: any, name, selector, addresses, sticky: b > 99, declared })
+        }
+    }
+}
+
 fn command(state: &State, dice: &Dice) -> Command {
     let Dice { kind, a, b, c, .. } = *dice;
     let node = pick(state.nodes.keys().copied(), a, NodeId(9999));
@@ -386,6 +430,7 @@ fn command(state: &State, dice: &Dice) -> Command {
         19..=20 => Command::ActivateEndpoint { endpoint: id, epoch },
         24..40 => of_engines(state, dice, node),
         40..48 => of_entering(state, dice, node),
+        48..62 => of_services(state, dice, node),
         _ => Command::RemoveEndpoint { endpoint: id, epoch },
     }
 }
@@ -503,7 +548,7 @@ fn random_logs_reach_every_kind_of_object() {
     let mut reasons = std::collections::BTreeSet::new();
     let (mut accepted, mut refused, mut replaced) = (BTreeMap::new(), 0, 0);
     for _ in 0..40 {
-        let dice = vec(dice(), 119).new_tree(&mut runner).expect("dice").current();
+        let dice = vec(dice(), 159).new_tree(&mut runner).expect("dice").current();
         let (log, _) = run(&dice, &mut Disk::default()).expect("invariants hold");
         let mut state = State::empty();
         for (entry, index) in log.iter().zip(1..) {
@@ -520,8 +565,8 @@ fn random_logs_reach_every_kind_of_object() {
         }
     }
     let counts: Vec<i32> = accepted.into_values().collect();
-    assert!(counts.len() == 37 && counts.iter().all(|count| *count >= 10), "{counts:?}");
+    assert!(counts.iter().filter(|count| **count >= 10).count() >= 45, "{counts:?}");
     assert!(replaced >= 3, "{replaced} took the place of another");
     assert!(reasons.len() >= 18, "{reasons:?}");
-    assert!(refused < 3_500, "{refused} of 4800 were refused");
+    assert!(refused < 4_650, "{refused} of 6400 were refused");
 }

@@ -1,0 +1,225 @@
+//! Backends, and the objects of services in the kernel.
+
+use pontoon_model::host_link::{Exposure, HostLink};
+use pontoon_model::id::{NetworkId, ServiceId};
+use pontoon_model::object::{NodeState, Placement, Sandbox};
+use pontoon_model::selector::{Selector, Term};
+use pontoon_model::service::Health;
+use pontoon_model::time::Timestamp;
+use pontoon_model::virtual_service::{PublishedPort, VirtualService};
+use pontoon_proto::v1::BackendState::{self, *};
+
+use super::scopes::{crowd, inputs, pass, settled};
+use super::*;
+use crate::inputs::Plan;
+use crate::nft::{self, Value};
+use crate::object::{Place, Scope};
+use crate::scope::Mark;
+use crate::services::{Candidates, Flow, RunningContainer, ServiceFacts};
+
+const NET: NetworkId = NetworkId(1);
+
+/// Adds a service for some endpoints, with the UDP port `id` if `id` is even.
+fn add_service<'a>(state: &'a mut State, id: u16, backends: &[u64]) -> &'a mut VirtualService {
+    let names = backends.iter().filter_map(|id| Some(Term::Name(state.endpoints.get(&EndpointId(*id))?.name.clone())));
+    let port = PublishedPort {
+        port: format!("{id}/udp").parse().unwrap(),
+        target: 80,
+        nodes: Selector::default(),
+        declared: false,
+    };
+    let service = VirtualService {
+        id: ServiceId(id.into()),
+        network: NET,
+        name: format!("s{id}"),
+        selector: Selector(names.chain([Term::Name("nobody".into())]).collect()),
+        addresses: endpoint(100 + u64::from(id), &state.networks[&NET], 1, 0, None).addresses,
+        sticky: false,
+        declared: false,
+        published: Vec::from_iter(id.is_multiple_of(2).then_some(port)),
+        drained: Vec::new(),
+        created: Timestamp(0),
+    };
+    state.services.entry((NET, service.id)).insert_entry(service).into_mut()
+}
+
+fn add_link(state: &mut State, number: u16, exposure: Option<Exposure>) {
+    let (node, placement) = (u64::from(number), Some(Placement { sandbox: Sandbox::host(), ifname: "link".into() }));
+    let host = Endpoint { placement, ..endpoint(230 + node * 2, &state.networks[&NET], node, 0, None) };
+    let open = state.published().map(|(_, published)| published.port).collect();
+    let link = HostLink { network: NET, node: host.node, endpoint: host.id, number, exposure, open, taken: [].into() };
+    state.host_links.insert((NET, host.node), link);
+    state.endpoints.insert(host.id, host);
+    state.reindex();
+}
+
+fn states(state: &State, facts: &ServiceFacts) -> Vec<BackendState> {
+    let backends =
+        Candidates::of(state, NET, facts, &BTreeSet::new()).backends(state.services.values().next().unwrap());
+    backends.iter().map(|backend| backend.state).collect()
+}
+
+#[test]
+fn a_host_without_its_daemon_serves_last_and_a_dead_host_never() {
+    let (mut state, mut facts) = (crowd(2), ServiceFacts::default());
+    add_service(&mut state, 1, &[2, 240]);
+    assert_eq!(states(&state, &facts), [Ready, Ready]);
+    state.nodes.get_mut(&NodeId(2)).unwrap().state = NodeState::Down;
+    assert_eq!(states(&state, &facts), [Ready, Standby]);
+    state.endpoints.get_mut(&EndpointId(2)).unwrap().service.health = Some(Health::Unhealthy);
+    assert_eq!(states(&state, &facts), [Unhealthy, Ready]);
+    facts.dead = BTreeSet::from([NodeId(2)]).into();
+    assert_eq!(states(&state, &facts), [Unhealthy, HostDown]);
+}
+
+#[test]
+fn the_own_engine_decides_about_a_reused_endpoint() {
+    let mut state = crowd(2);
+    add_service(&mut state, 1, &[2]);
+    let reused = state.endpoints[&EndpointId(2)].clone().rebound("e".into());
+    let running = |name: &str, stopping| {
+        let container = RunningContainer { name: name.into(), stopping, ..RunningContainer::default() };
+        ServiceFacts { node: Some(ME), containers: Some([("e".into(), container)].into()), ..ServiceFacts::default() }
+    };
+    state.endpoints.insert(reused.id, reused.clone());
+    assert_eq!(states(&state, &ServiceFacts::default()), []);
+    assert_eq!(states(&state, &running("another", false)), []);
+    assert_eq!(states(&state, &running(&reused.name, false)), [Ready]);
+    assert_eq!(states(&state, &running(&reused.name, true)), [Stopping]);
+}
+
+#[test]
+fn a_network_without_services_has_no_object_of_services() {
+    let (old, new) = (inputs(&crowd(2), true), inputs(&crowd(3), true));
+    let mut kernel = settled(&old);
+    let Plan { desired, flows, .. } = pass(&mut kernel, &old, &new, [Mark::Listing]);
+    assert!(desired.extent.clients.is_empty() && flows.is_none());
+    assert!(kernel.objects.values().all(|object| object.scope() != Scope::Services));
+}
+
+#[test]
+fn a_change_of_backends_costs_the_same_beside_any_number_of_services() {
+    let work = [1, 100].map(|services| {
+        let mut state = crowd(4);
+        (1..=services).for_each(|id| add_service(&mut state, id, &[2, 4]).published.clear());
+        let old = inputs(&state, true);
+        add_service(&mut state, 1, &[2, 4]).drained.push("2".into());
+        let Plan { desired, steps, .. } = pass(&mut settled(&old), &old, &inputs(&state, true), []);
+        let size = |step: &Step| match step {
+            Step::Change { from: Object::Table(from), to: Object::Table(to) } if from.rules == to.rules => {
+                from.elements.len()
+            }
+            other => panic!("{other}"),
+        };
+        (desired.sandboxes.len(), steps.iter().map(size).collect::<Vec<_>>())
+    });
+    assert_eq!(work, [(0, vec![4; 8]), (0, vec![4; 8])]);
+}
+
+#[test]
+fn a_lost_backend_of_a_sticky_service_moves_only_its_own_clients() {
+    let buckets = |backends: &[u64]| {
+        let mut state = crowd(6);
+        add_service(&mut state, 2, backends).sticky = true;
+        add_link(&mut state, 1, None);
+        let Object::Table(table) = &want(&state).objects[&Key::Table(Place::Host, nft::Family::Ip)] else {
+            panic!("no table")
+        };
+        table
+            .elements
+            .iter()
+            .filter(|(of, _)| of.set == "udp_backends")
+            .map(|(_, to)| to.clone().unwrap())
+            .collect::<Vec<_>>()
+    };
+    let (before, after) = (buckets(&[2, 4, 6]), buckets(&[2, 6]));
+    let moved: Vec<_> = before.iter().zip(&after).filter(|(old, new)| old != new).map(|(old, _)| old).collect();
+    assert!((60..110).contains(&moved.len()), "{}", moved.len());
+    assert!(moved.iter().all(|old| **old == Value::Address([10, 0, 1, 6].into())));
+}
+
+#[test]
+fn only_the_flows_of_former_backends_are_stale() {
+    let (mut state, own) = (crowd(4), HostFacts { addresses: vec!["10.0.1.250/32".parse().unwrap()], ..facts() });
+    let inputs = |state: &State| crate::inputs::Inputs::of(state, ME, &KernelNames::default(), &own);
+    add_service(&mut state, 2, &[2, 4]);
+    add_link(&mut state, 1, None);
+    let old = inputs(&state);
+    add_service(&mut state, 2, &[4]);
+    let work = pass(&mut settled(&old), &old, &inputs(&state), []).flows.unwrap();
+    assert_eq!(work.places.len(), 5);
+    let client = &Place::Sandbox(sandbox(0));
+    for (place, to, backend, is_stale) in [
+        (client, 104, 4, true),
+        (client, 104, 6, false),
+        (client, 4, 4, false),
+        (client, 250, 250, false),
+        (&Place::Host, 250, 4, true),
+        (&Place::Host, 251, 251, false),
+    ] {
+        let flow = Flow {
+            address: [10, 0, 1, to].into(),
+            port: "2/udp".parse().unwrap(),
+            backend: [10, 0, 1, backend].into(),
+        };
+        assert_eq!(work.is_stale(place, flow), is_stale, "{flow:?} {place}");
+    }
+}
+
+fn any_services() -> impl Strategy<Value = State> {
+    let services = prop::collection::vec((1..4_u16, prop::sample::subsequence(vec![2, 4, 240], 0..3)), 0..4);
+    (3..5_u64, services, 0..3_u16, 0..4_usize).prop_map(|(containers, services, links, exposure)| {
+        let mut state = crowd(containers);
+        services.iter().for_each(|(id, backends)| add_service(&mut state, *id, backends).sticky = *id == 3);
+        let route_for = Vec::from_iter((exposure == 3).then(|| "192.0.2.0/24".parse().unwrap()));
+        let exposure = (exposure > 1).then_some(Exposure { route_for, ..Exposure::default() });
+        (1..=links).for_each(|node| add_link(&mut state, node, exposure.clone()));
+        state
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn scoped_passes_over_services_end_in_the_kernel_of_a_new_host(rounds in prop::collection::vec((any_services(), any::<bool>()), 2..5)) {
+        let mut old = inputs(&crowd(3), false);
+        let mut kernel = settled(&old);
+        for (state, lists) in rounds {
+            let new = inputs(&state, false);
+            pass(&mut kernel, &old, &new, lists.then_some(Mark::Listing));
+            prop_assert_eq!(&kernel.objects, &settled(&new).objects);
+            old = new;
+        }
+    }
+}
+
+#[test]
+fn a_pass_over_one_service_restores_a_lost_table_with_all_services() {
+    let mut state = crowd(4);
+    add_service(&mut state, 1, &[2]);
+    add_service(&mut state, 3, &[2]);
+    let old = inputs(&state, false);
+    add_service(&mut state, 3, &[4]);
+    let (mut kernel, new) = (settled(&old), inputs(&state, false));
+    kernel.remove(&Key::Table(Place::Sandbox(sandbox(0)), nft::Family::Ip));
+    pass(&mut kernel, &old, &new, []);
+    assert_eq!(kernel.objects, settled(&new).objects);
+}
+
+#[test]
+fn a_fenced_backend_replies_only_through_the_hosts_that_know_its_container() {
+    let mut state = crowd(2);
+    add_service(&mut state, 2, &[2]);
+    (1..=2).for_each(|node| add_link(&mut state, node, None));
+    let addresses = |id| state.endpoints[&EndpointId(id)].addresses.iter().copied().collect();
+    let fence = crate::dns::Fence { fenced: addresses(2), admitted: addresses(232), subnets: [].into() };
+    let links = [Vec::new(), vec![fence]].map(|fences| {
+        let own = (&facts(), &ServiceFacts { fences, ..ServiceFacts::default() });
+        let kernel =
+            settled(&crate::inputs::Inputs::with_own_facts(&state, ME, &KernelNames::default(), own, &[].into()));
+        let link = |key| if let Key::ReturnPath(_, Family::V4, mark) = key { Some(mark & 0xffff) } else { None };
+        kernel.objects.into_keys().filter_map(link).collect::<Vec<_>>()
+    });
+    assert_eq!(links, [vec![1, 2], vec![1]]);
+}
