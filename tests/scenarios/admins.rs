@@ -16,7 +16,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// Creates an admin certificate, and installs the certificate on the last host. Returns a client that runs `pontoon`
 /// there with this certificate.
-fn let_in(cluster: &Cluster, name: &str, role: &str) -> Result<Cli> {
+pub(crate) fn let_in(cluster: &Cluster, name: &str, role: &str) -> Result<Cli> {
     let file = cluster.file(&format!("{name}.context"));
     cluster.cli(0).run(&format!("admin cert create {name} --role {role} --out {}", file.display()))?;
     let mode = fs::metadata(&file)?.permissions().mode() & 0o777;

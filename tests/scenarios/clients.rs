@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, DaemonOptions, OUTSIDE, Options, program, run_with, setup_path};
 
 use crate::doctor::{finds, is_well};
+use crate::services::every_rule_works;
 
 const API: &str = include_str!("../../docs/api.md");
 
@@ -65,6 +66,7 @@ fn the_examples_work_on_the_socket_and_on_the_tls_port() -> Result<()> {
 fn promtool_accepts_the_metrics() -> Result<()> {
     on_one_host(|cluster| {
         cluster.attached(0, "c1", "my-overlay")?;
+        cluster.cli(0).run("service create c1 --network my-overlay")?;
         for accept in ["*/*", "text/plain;version=0.0.4"] {
             let request = format!("GET /metrics HTTP/1.1\r\nHost: h1\r\nAccept: {accept}");
             let answer = crate::page::send_request(&cluster.hosts()[0].netns, "127.0.0.1:7302", &request)?;
@@ -98,6 +100,7 @@ fn all_tables_load_with_the_oldest_nft() -> Result<()> {
         // Only the rules for neighbour advertisements are missing.
         cluster.cli(0).run("network create six --ipv6 --internal")?;
         cluster.attached(1, "c3", "six")?;
-        finds(cluster, 1, "kernel", "warning", "guard", &["IPv6 neighbour advertisements"])
+        finds(cluster, 1, "kernel", "warning", "guard", &["IPv6 neighbour advertisements"])?;
+        every_rule_works(cluster, "")
     })
 }

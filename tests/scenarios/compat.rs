@@ -126,16 +126,18 @@ fn metrics(cluster: &Cluster) -> Result<Facts> {
 
 /// Returns the facts of the descriptors from the daemon's reflection service.
 fn reflected(path: &Path) -> Result<Facts> {
-    let requests = proto::PUBLIC.map(|file| {
-        let message_request = Some(MessageRequest::FileByFilename(file.to_owned()));
-        ServerReflectionRequest { host: String::new(), message_request }
-    });
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut client = ServerReflectionClient::new(socket::connect(path).await?);
-        let mut answers = client.server_reflection_info(futures::stream::iter(requests)).await?.into_inner();
         let mut files = Vec::new();
-        for _ in proto::PUBLIC {
-            let answer = answers.message().await?.context("no answer")?.message_response;
+        for file in proto::PUBLIC {
+            let message_request = Some(MessageRequest::FileByFilename(file.to_owned()));
+            let requests = futures::stream::iter([ServerReflectionRequest { host: String::new(), message_request }]);
+            let call = async { client.server_reflection_info(requests).await?.into_inner().message().await };
+            let answer = match call.await {
+                // An old release lacks the later files.
+                Err(status) if status.code() == tonic::Code::NotFound => continue,
+                answer => answer?.context("no answer")?.message_response,
+            };
             let Some(MessageResponse::FileDescriptorResponse(found)) = answer else { bail!("{answer:?}") };
             for encoded in found.file_descriptor_proto {
                 files.push(FileDescriptorProto::decode(encoded.as_slice())?);

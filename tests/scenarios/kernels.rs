@@ -11,8 +11,9 @@ use pontoon_tests::wait_for;
 
 use crate::doctor::is_well;
 use crate::fast_path::takes;
+use crate::services::every_rule_works;
 use crate::tunnels::forgery::forged_frame_arrives;
-use crate::tunnels::{OFF, ON, SOON, VNI, on_the_lan, on_three_hosts, reaches};
+use crate::tunnels::{OFF, ON, SOON, VNI, count_vxlan, on_the_lan, on_three_hosts, reaches};
 
 #[test]
 fn containers_on_two_hosts_reach_each_other() -> Result<()> {
@@ -40,6 +41,20 @@ fn containers_on_two_hosts_reach_each_other() -> Result<()> {
         ensure!(plane["fast_frames"].as_u64() >= Some(80), "{plane}");
         pings.into_iter().try_for_each(|ping| ping.lost_nothing(100).map(drop))?;
         (0..2).try_for_each(|host| is_well(cluster, host).map(drop))
+    })
+}
+
+#[test]
+fn services_work_on_an_encrypted_network() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        for host in cluster.hosts() {
+            host.netns.run("sysctl", &["-qw", "net.ipv6.conf.all.forwarding=1"])?;
+        }
+        count_vxlan(cluster)?;
+        cluster.form()?;
+        every_rule_works(cluster, &format!("--encrypted --vni {VNI}"))?;
+        ensure!(on_the_lan(cluster, VNI)? == 0, "the LAN has carried packets in clear");
+        Ok(())
     })
 }
 

@@ -43,6 +43,7 @@ mod rewound;
 mod rolling;
 mod room;
 mod service;
+mod services;
 mod setup;
 mod site;
 mod strangers;

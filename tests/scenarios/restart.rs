@@ -62,7 +62,7 @@ fn lost_nothing(ways: Vec<Pinger>) -> Result<()> {
 }
 
 /// Waits for the first pass of the reconcile loop, and checks that the pass planned no steps.
-fn nothing_to_mend(cluster: &Cluster, host: usize) -> Result<()> {
+pub(crate) fn nothing_to_mend(cluster: &Cluster, host: usize) -> Result<()> {
     let data_plane: Value = wait_for("the first pass", Duration::from_secs(20), || {
         let status = cluster.status(host)?;
         let data_plane = status["data_plane"].clone();

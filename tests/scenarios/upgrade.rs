@@ -22,13 +22,13 @@ const SOON: Duration = Duration::from_secs(20);
 pub(crate) const OLD: &str = "pontoond-old";
 
 /// Daemon with format 1 of the data folder, and with a feature level before encryption.
-const OLDEST: &str = "pontoond-089c671";
+pub(crate) const OLDEST: &str = "pontoond-089c671";
 
 /// Folder with archives from [`write_files`]. `make test-upgrade FROM=COMMIT RECORD=NAME` adds an archive. The keys in
 /// the archives belong to no other cluster.
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/upgrade");
 
-fn daemons(hosts: usize, program: &'static str) -> Options {
+pub(crate) fn daemons(hosts: usize, program: &'static str) -> Options {
     Options {
         hosts,
         daemon: DaemonOptions { program: Some(program), ..DaemonOptions::default() },
@@ -261,6 +261,14 @@ fn fill(cluster: &Cluster) -> Result<()> {
         run(&["cluster set add-pool=192.0.2.0/24,size=26", "network create sized --subnet 0.0.0.0/28"])?;
         cli.run("admin cert create josé@example.com --role operator --out -")?;
     }
+    if level >= Some(14) {
+        cluster.attach(&cluster.container(2, "c5")?, "n", "--label tier=front")?;
+        run(&[
+            "service create front --network n --select label=tier=front --ip 10.9.0.80 --sticky",
+            "publish add front 443:8443/tcp 53/udp --nodes label=rack=9",
+        ])?;
+        cluster.cli(2).run("expose n --allow-in 9100 --route-for 203.0.113.0/24")?;
+    }
     Ok(())
 }
 
@@ -290,7 +298,7 @@ fn read_files(archive: &Path) -> Result<()> {
         leave_nothing(cluster, 0)?;
         restore(cluster, &files.join("backup"))?;
         // A restored cluster has a new identity, and no admins. The old nodes and tokens are gone.
-        remove(&mut recorded, &["identity", "nodes", "endpoints", "leases", "tokens"]);
+        remove(&mut recorded, &["identity", "nodes", "endpoints", "leases", "tokens", "exposures"]);
         recorded["admins"] = json!([]);
         has_all(&objects(cluster)?, &recorded).context("the backup")?;
         cluster.cli(0).run("network create more").map(drop)
@@ -305,7 +313,7 @@ fn leave_nothing(cluster: &mut Cluster, host: usize) -> Result<()> {
 }
 
 /// Restores a backup on the first host.
-fn restore(cluster: &Cluster, backup: &Path) -> Result<()> {
+pub(crate) fn restore(cluster: &Cluster, backup: &Path) -> Result<()> {
     let line = format!("restore {} --advertise {} --name h1", backup.display(), cluster.advertise(0));
     cluster.cli(0).run(&line).map(drop)
 }
@@ -323,6 +331,7 @@ fn objects(cluster: &Cluster) -> Result<Value> {
     let answer = |line: &str, name: &str| anyhow::Ok(cluster.cli(0).run(line)?[name].take());
     let list = |line: &str, name: &str| anyhow::Ok(serde_json::from_value::<Vec<Value>>(answer(line, name)?)?);
     let mut settings = answer("status", "cluster")?;
+    let has_services = settings["feature_level"].as_u64() >= Some(14);
     let identity = json!([settings["id"], settings["authority"]]);
     remove(&mut settings, &["id", "authority", "feature_level"]);
     let mut nodes: Vec<Value> = list("node ls", "nodes")?.iter_mut().map(|view| view["node"].take()).collect();
@@ -343,7 +352,7 @@ fn objects(cluster: &Cluster) -> Result<Value> {
     // A map, because a restore adds an entry.
     let audit = list("audit --limit 1000", "audit")?;
     let audit: Map<String, Value> = audit.into_iter().map(|entry| (entry["index"].to_string(), entry)).collect();
-    Ok(json!({
+    let mut objects = json!({
         "identity": identity,
         "settings": settings,
         "nodes": nodes,
@@ -355,7 +364,12 @@ fn objects(cluster: &Cluster) -> Result<Value> {
         "tokens": answer("token ls", "tokens")?,
         "admins": answer("admin cert ls", "admins")?,
         "audit": audit,
-    }))
+    });
+    if has_services {
+        objects["services"] = list("service ls", "services")?.iter_mut().map(|view| view["service"].take()).collect();
+        objects["exposures"] = answer("expose", "exposures")?;
+    }
+    Ok(objects)
 }
 
 /// Removes fields from an object.

@@ -46,6 +46,16 @@ pub(super) const USING: &str = "
     h1 dns query web --network n
     h1 ps --all
     h1 ping h2
+    h1 service create front --network n --select alias=web --ip 10.9.0.80 --sticky
+    h1 !service create front --network n
+    h1 publish add front 443:8443/tcp --nodes name=h1
+    h1 service drain front c --node h1
+    h1 service drain front c --undo
+    h1 service ls --network n
+    h1 service inspect front
+    h1 publish ls
+    h1 expose n --allow-in 9100 --route-for 203.0.113.0/24
+    h1 expose
     h1 token create
     h1 token rotate $TOKEN_ID
     h1 token ls
@@ -67,6 +77,9 @@ pub(super) const USING: &str = "
 /// Script that removes the objects and the nodes, and restores the backup.
 pub(super) const ENDING: &str = "
     h1 admin cert rm anna
+    h1 expose n --undo
+    h1 publish rm front 443
+    h1 service rm front
     h1 detach --network n --netns $NETNS
     h1 network rm n
     h1 node promote h1

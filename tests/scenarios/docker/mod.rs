@@ -36,10 +36,10 @@ use super::environment::Environment;
 const SOON: Duration = Duration::from_secs(10);
 
 /// The newest engine of the distribution. `make test-engines` prepares the engine and runs its tests.
-const NEWEST: EngineKind = EngineKind::Suite("sid");
+pub(crate) const NEWEST: EngineKind = EngineKind::Suite("sid");
 
 /// Runs a scenario on hosts with an engine each.
-fn on_engines(engines: &[EngineKind], scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+pub(crate) fn on_engines(engines: &[EngineKind], scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     on_site(engines, |_, _| Ok(()), scenario)
 }
 
@@ -100,7 +100,7 @@ fn disappears(cluster: &Cluster, host: usize, network: &str) -> Result<()> {
 }
 
 /// Starts a container on a network.
-fn run_on(cluster: &Cluster, host: usize, network: &str, name: &str, more: &str) -> Result<()> {
+pub(crate) fn run_on(cluster: &Cluster, host: usize, network: &str, name: &str, more: &str) -> Result<()> {
     cluster.engine(host).docker(&format!("run -d --net {network} --name {name} {more} {IMAGE}")).map(drop)
 }
 

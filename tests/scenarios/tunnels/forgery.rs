@@ -17,7 +17,7 @@ use super::{VNI, on_two_hosts, shell};
 const PORT: u16 = 9;
 
 /// Returns a VXLAN header and a frame with an empty UDP packet for a container.
-fn forged_frame(to: &Attached) -> Result<Vec<u8>> {
+pub(crate) fn forged_frame(to: &Attached) -> Result<Vec<u8>> {
     let IpAddr::V4(address) = to.addresses[0] else { bail!("no IPv4 address") };
     let [a, b, c, d] = address.octets();
     let mut ip = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0, a, b, c, 99, a, b, c, d];
@@ -30,7 +30,7 @@ fn forged_frame(to: &Attached) -> Result<Vec<u8>> {
 }
 
 /// Returns whether a container receives a packet during an action.
-fn arrives(victim: &Container, action: impl FnOnce() -> Result<()>) -> Result<bool> {
+pub(crate) fn arrives(victim: &Container, action: impl FnOnce() -> Result<()>) -> Result<bool> {
     let socket = victim.netns.enter(|| Ok(UdpSocket::bind(("0.0.0.0", PORT))?))?;
     socket.set_read_timeout(Some(time_limit(Duration::from_millis(100))))?;
     action()?;
