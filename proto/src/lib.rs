@@ -104,6 +104,10 @@ pub const DEFAULT_VXLAN_PORT: u16 = 4789;
 /// Default first UDP port of the WireGuard tunnels. WireGuard's usual port, 51820, stays free for a VPN of the host.
 pub const DEFAULT_TUNNEL_PORT: u16 = 51871;
 
+/// Port at which an exposed host answers its own DNS queries. A rule leads port 53 there, so that another server
+/// can still bind port 53 on all addresses.
+pub const HOST_DNS_PORT: u16 = 7353;
+
 impl v1::Network {
     /// Returns whether the network is encrypted, for tables: `yes`, `no`, `switching on` or `switching off`.
     pub fn encryption(&self) -> &'static str {

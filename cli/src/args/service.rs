@@ -45,7 +45,7 @@ pub(crate) struct CreateServiceArgs {
     #[arg(long)]
     pub(crate) network: String,
     /// Backends: name=NAME, alias=ALIAS, label=KEY or label=KEY=VALUE; may be repeated: a container needs one of the
-    /// names and all labels [default: containers with the service's name as name or alias]
+    /// names and all labels [default: name=NAME; a service from a label keeps its selector]
     #[arg(long = "select", value_name = "TERM")]
     pub(crate) selector: Vec<String>,
     /// IP address; once for IPv4 and once for IPv6 [default: a free address]
@@ -124,7 +124,7 @@ pub(crate) struct ExposeArgs {
     /// Take this host off the network
     #[arg(long, requires = "network", conflicts_with_all = ["allow_in", "route_for", "stale"])]
     pub(crate) undo: bool,
-    /// Print only addresses
+    /// Print only the first address of a host
     #[arg(short, long)]
     pub(crate) quiet: bool,
     #[command(flatten)]

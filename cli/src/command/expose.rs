@@ -19,6 +19,10 @@ pub(super) async fn run(args: &ExposeArgs, session: &Session, output: &Output) -
     };
     let waiting = format!("{} network {network}", if args.undo { "leaving" } else { "joining" });
     let answer = session.call(Kind::WORK, &waiting, session.exposures().expose(request)).await?;
+    if !answer.closed.is_empty() {
+        let closed = answer.closed.join(", ");
+        output.warnings(&[format!("no longer allowed: {closed}; repeat --allow-in and --route-for to keep them")]);
+    }
     output.message(&answer, || match (args.quiet, args.undo) {
         (true, _) => addresses(answer.exposure.as_slice()),
         (false, true) => line(answer.exposure.as_ref().map_or(network, |view| &view.network_name)),
@@ -37,5 +41,5 @@ async fn list(args: &ExposeArgs, session: &Session, output: &Output) -> Result<(
 }
 
 fn addresses(hosts: &[ExposureView]) -> String {
-    hosts.iter().flat_map(|view| &view.addresses).map(|address| line(address)).collect()
+    hosts.iter().flat_map(|view| view.addresses.first()).map(|address| line(address)).collect()
 }

@@ -1,5 +1,6 @@
 //! `pontoon expose`.
 
+use pontoon_proto::HOST_DNS_PORT;
 use pontoon_proto::v1::{ExposeResponse, ExposureView};
 
 use super::{block, list as join, quoted, section, table};
@@ -43,7 +44,8 @@ pub(crate) fn exposed(answer: &ExposeResponse) -> String {
 fn resolvers(domain: &str, server: &str) -> String {
     let zone = format!("forward-zone: name: {domain} forward-addr: {server}");
     block(&[
-        ("  dnsmasq", format!("server=/{domain}/{server}")),
+        // dnsmasq ignores port 53 of a local address.
+        ("  dnsmasq", format!("server=/{domain}/{server}#{HOST_DNS_PORT}")),
         ("  unbound", format!("server: domain-insecure: {domain} {zone}")),
         ("  nginx", if is_ipv6(server) { format!("resolver [{server}];") } else { format!("resolver {server};") }),
     ])
@@ -83,7 +85,7 @@ mod tests {
     #[test]
     fn resolvers_and_clients_get_their_lines() {
         golden(
-            &exposed(&ExposeResponse { exposure: Some(host("10.0.0.200", Some("192.0.2.0/24"))), resolved: false }),
+            &exposed(&ExposeResponse { exposure: Some(host("10.0.0.200", Some("192.0.2.0/24"))), resolved: false, closed: Vec::new() }),
             "
 Network:   app
 Address:   10.0.0.200
@@ -93,7 +95,7 @@ Allow in:  9100/tcp
 Route for: 192.0.2.0/24
 
 To resolve NAME.app.pontoon.internal on this host, add one of these lines:
-  dnsmasq: server=/app.pontoon.internal/10.0.0.200
+  dnsmasq: server=/app.pontoon.internal/10.0.0.200#7353
   unbound: server: domain-insecure: app.pontoon.internal forward-zone: name: app.pontoon.internal forward-addr: 10.0.0.200
   nginx:   resolver 10.0.0.200;
 
@@ -101,7 +103,8 @@ Each client needs a route; HOST is this host's address on the client's network:
   ip route add 10.0.0.0/24 via HOST
 ",
         );
-        let text = |resolved| exposed(&ExposeResponse { exposure: Some(host("fd00::9", None)), resolved });
+        let text =
+            |resolved| exposed(&ExposeResponse { exposure: Some(host("fd00::9", None)), resolved, closed: Vec::new() });
         assert!(text(false).ends_with(" resolver [fd00::9];\n"));
         assert!(text(true).ends_with(" -\n\nsystemd-resolved now resolves NAME.app.pontoon.internal on this host.\n"));
     }

@@ -14,16 +14,13 @@ use pontoon_model::owner::Owner;
 use pontoon_model::service::{Health, Protocol};
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::VirtualService;
+use pontoon_model::workload::Workload;
 
 use super::engine::Links;
-use super::services::{Candidates, ServiceFacts};
+use super::services::{Candidates, SERVICE_LABEL, ServiceFacts};
 pub use fence::{Fence, Fences};
 use local::Rank;
 pub use local::{Inspected, LocalNames, NetworkKind, Observation};
-
-/// Port at which an exposed host answers its own queries. A rule leads port 53 there, so that another server can still
-/// bind port 53 on all addresses.
-pub const HOST_PORT: u16 = 7353;
 
 /// Returns the domain in which an exposed host finds the names of a network.
 pub fn domain(network: &Network) -> String {
@@ -172,6 +169,13 @@ impl<'a> Directory<'a> {
         let (Source::Cluster(network), Some(_)) = (scope.source, self.services) else { return None };
         let of_tasks = name.strip_prefix("tasks.");
         let service = self.state.service_named(network, of_tasks.unwrap_or(name))?;
+        // A declared service outlasts its label, and must not keep the name from the containers that have lost the label.
+        let is_label = |workload: &&Workload| workload.labels.get(SERVICE_LABEL) == Some(&service.name);
+        let mut declarers = self.state.workloads.values().filter(|of| of.network == network).filter(is_label);
+        let runs = |workload: &Workload| self.state.endpoints.get(&workload.endpoint).is_some_and(Endpoint::is_up);
+        if service.declared && self.on(scope, name).is_some() && !declarers.any(runs) {
+            return None;
+        }
         Some((Source::Service(service, of_tasks.is_some()), Vec::new()))
     }
 

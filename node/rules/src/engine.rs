@@ -117,6 +117,8 @@ pub struct SeenEngine {
     pub unanswered: BTreeSet<String>,
     /// True if each network of the engine needs an IPv4 subnet: before version 28 (API 1.48).
     pub needs_ipv4: bool,
+    /// Ids of the containers with the label `pontoon.service`.
+    pub labelled: BTreeSet<String>,
 }
 
 impl SeenEngine {

@@ -28,6 +28,7 @@ pub use self::flows::{Flow, Translations};
 pub use self::host::{check_routes, wanted_ports};
 pub use self::labels::{
     ContainerLabels, Declarations, PUBLISH_LABEL, SERVICE_LABEL, check_labels, declarations, declarer, reports,
+    without_network,
 };
 pub use self::warnings::{Warning, check_name, warnings};
 use crate::dns::{Fence, Observation};

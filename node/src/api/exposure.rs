@@ -66,7 +66,12 @@ async fn set(
         Some(zone) => zone.register().await,
         None => false,
     };
-    Ok(v1::ExposeResponse { exposure: own().or(before), resolved })
+    let settings = |view: &Option<v1::ExposureView>| -> Vec<String> {
+        view.iter().flat_map(|view| view.exposure.clone()).flat_map(|of| [of.allow_in, of.route_for].concat()).collect()
+    };
+    let (mut closed, exposure) = (settings(&before), own().or(before));
+    closed.retain(|old| !settings(&exposure).contains(old));
+    Ok(v1::ExposeResponse { exposure, resolved, closed })
 }
 
 /// Parses the prefix or the address of routed clients.

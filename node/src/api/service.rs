@@ -167,7 +167,9 @@ fn creation(Viewer { state, .. }: &Viewer<'_>, request: &v1::CreateServiceReques
     let (network, name) = (find_network(state, &request.network)?.id, request.name.to_ascii_lowercase());
     VirtualService::check_name(&name)?;
     let selector = if request.selector.is_empty() {
-        Selector(vec![Term::Name(name.clone())])
+        state
+            .service_named(network, &name)
+            .map_or_else(|| Selector(vec![Term::Name(name.clone())]), |old| old.selector.clone())
     } else {
         Selector::parse(&request.selector)?
     };

@@ -10,8 +10,9 @@ use std::{fs, io};
 use hickory_proto::op::ResponseCode;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{setsockopt, sockopt};
+use pontoon_proto::HOST_DNS_PORT;
 use pontoon_rules::desired::KernelNames;
-use pontoon_rules::dns::{Directory, HOST_PORT, domain};
+use pontoon_rules::dns::{Directory, domain};
 use pontoon_store::model::id::NetworkId;
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -58,6 +59,7 @@ impl Zone {
     /// Makes systemd-resolved send the queries of the domain to the listener. Returns false without systemd-resolved.
     pub(crate) async fn register(&self) -> bool {
         self.resolvectl("default-route", &["no"]).await
+            && self.resolvectl("llmnr", &["no"]).await
             && self.resolvectl("domain", &[&format!("~{}", self.domain)]).await
             && self.resolvectl("dns", &[&self.address.to_string()]).await
     }
@@ -103,8 +105,10 @@ pub(crate) async fn run<T>(
                 let (member, resolver) = (member.clone(), resolver.clone());
                 match (Listener { member, resolver, zone: zone.clone(), round_robin: RoundRobin::default() }).start() {
                     Ok(listener) => served.listener = Some(listener),
-                    Err(error) => notes
-                        .push(format!("cannot answer the names in {}: {error}; free port {HOST_PORT}", zone.domain)),
+                    Err(error) => notes.push(format!(
+                        "cannot answer the names in {}: {error}; free port {HOST_DNS_PORT}",
+                        zone.domain
+                    )),
                 }
             }
             if served.index != index || served.failed.is_some_and(|failed| failed.elapsed() > PERIOD) {
@@ -124,7 +128,7 @@ struct Listener {
 
 impl Listener {
     fn start(self) -> io::Result<AbortOnDropHandle<()>> {
-        let address = SocketAddr::new(self.zone.address, HOST_PORT);
+        let address = SocketAddr::new(self.zone.address, HOST_DNS_PORT);
         let bind = |kind| -> io::Result<Socket> {
             let socket = Socket::new(Domain::for_address(address), kind, None)?;
             // The interface may come later.

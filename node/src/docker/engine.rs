@@ -13,7 +13,7 @@ use pontoon_rules::doctor::EngineSettings;
 use pontoon_rules::egress::{DOCKER_GATEWAY, host_of};
 use pontoon_rules::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
 use pontoon_rules::observed::HostFacts;
-use pontoon_rules::services::ContainerLabels;
+use pontoon_rules::services::{ContainerLabels, SERVICE_LABEL};
 use pontoon_store::model::object::{EngineSpec, Labels, LeaseState, Network, Subnet, WrittenSubnet};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
@@ -176,8 +176,15 @@ impl Engine {
     async fn containers(&self, networks: Vec<SeenNetwork>) -> Result<SeenEngine, EngineError> {
         let listed: Vec<listed::Container> =
             self.api.get("/containers/json?all=true").await.map_err(failed("list containers"))?;
+        Ok(self.seen(networks, listed))
+    }
+
+    fn seen(&self, networks: Vec<SeenNetwork>, listed: Vec<listed::Container>) -> SeenEngine {
+        let declares =
+            |found: &&listed::Container| found.labels.get(SERVICE_LABEL).is_some_and(|name| !name.is_empty());
+        let labelled = listed.iter().filter(declares).map(|found| found.id.clone()).collect();
         let containers = listed.into_iter().map(|found| found.seen(&networks)).collect();
-        Ok(SeenEngine { networks, containers, needs_ipv4: !self.has_api(48), ..SeenEngine::default() })
+        SeenEngine { networks, containers, labelled, needs_ipv4: !self.has_api(48), ..SeenEngine::default() }
     }
 
     /// Returns `before` with the present facts of some containers.
@@ -187,15 +194,11 @@ impl Engine {
             true => Vec::new(),
             false => self.api.get(&path).await.map_err(failed("list containers"))?,
         };
-        let changed = listed.into_iter().map(|found| found.seen(&before.networks)).filter(|new| ids.contains(&new.id));
-        let containers =
-            changed.chain(before.containers.iter().filter(|old| !ids.contains(&old.id)).cloned()).collect();
-        Ok(SeenEngine {
-            networks: before.networks.clone(),
-            containers,
-            needs_ipv4: before.needs_ipv4,
-            ..SeenEngine::default()
-        })
+        let mut seen =
+            self.seen(before.networks.clone(), listed.into_iter().filter(|new| ids.contains(&new.id)).collect());
+        seen.containers.extend(before.containers.iter().filter(|old| !ids.contains(&old.id)).cloned());
+        seen.labelled.extend(&before.labelled - ids);
+        Ok(seen)
     }
 
     /// Lists networks and containers, with the names on all networks of Pontoon's containers. The engine's container list

@@ -89,7 +89,9 @@ pub(super) struct IpamConfig {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Container {
-    id: String,
+    pub(super) id: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) labels: Labels,
     #[serde(deserialize_with = "none_is_empty")]
     names: Vec<String>,
     state: String,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::{Duration, Instant};
 
 use pontoon_rules::services::wanted_ports;
 use pontoon_store::model::id::NodeId;
@@ -12,19 +13,44 @@ use pontoon_store::model::service::Protocol;
 use pontoon_store::model::state::State;
 use socket2::{Domain, Socket, Type};
 
-/// Sockets of the ports that this daemon holds. The sockets never get a connection.
+/// Time for which a taken port must be free, so that its program can restart.
+const RESTART_TIME: Duration = Duration::from_secs(8);
+/// The same time after a start of the daemon, which may precede that program at a boot.
+const BOOT_TIME: Duration = Duration::from_secs(60);
+
+enum Hold {
+    /// The socket never gets a connection.
+    Held { _socket: Socket },
+    /// The port belongs to another program, at least until this time.
+    Taken(Instant),
+}
+
+impl Hold {
+    fn renewed(self, port: Port, now: Instant) -> Self {
+        let Self::Taken(until) = self else { return self };
+        match reserve(port) {
+            Ok(socket) if now >= until => Self::Held { _socket: socket },
+            Ok(_) => self,
+            Err(_) => Self::Taken(now + RESTART_TIME),
+        }
+    }
+}
+
+/// The ports that select this node.
 #[derive(Default)]
-pub(super) struct Ports(BTreeMap<Port, Socket>);
+pub(super) struct Ports(BTreeMap<Port, Hold>);
 
 impl Ports {
     /// Holds exactly the ports that select node `me`, as far as they are free. Returns true for each port that is held.
     pub(super) fn hold(&mut self, state: &State, me: NodeId) -> BTreeMap<Port, bool> {
-        let (mut before, mut held) = (std::mem::take(&mut self.0), BTreeMap::new());
+        let (mut before, now) = (std::mem::take(&mut self.0), Instant::now());
         for port in wanted_ports(state, me).into_values().flatten() {
-            self.0.extend(before.remove(&port).or_else(|| reserve(port).ok()).map(|socket| (port, socket)));
-            held.insert(port, self.0.contains_key(&port));
+            let was_taken = || state.links_on(me).any(|link| link.taken.contains(&port));
+            let hold =
+                before.remove(&port).unwrap_or_else(|| Hold::Taken(if was_taken() { now + BOOT_TIME } else { now }));
+            self.0.insert(port, hold.renewed(port, now));
         }
-        held
+        self.0.iter().map(|(port, hold)| (*port, matches!(hold, Hold::Held { .. }))).collect()
     }
 }
 
@@ -64,6 +90,18 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
+
+    #[test]
+    fn a_server_that_restarts_keeps_its_port() {
+        let (server, now) = (TcpListener::bind("127.0.0.1:0").unwrap(), Instant::now());
+        let address = server.local_addr().unwrap();
+        let port = Port { number: address.port(), protocol: Protocol::Tcp };
+        let hold = Hold::Taken(now).renewed(port, now);
+        drop(server);
+        let hold = hold.renewed(port, now + RESTART_TIME / 2);
+        drop(TcpListener::bind(address).unwrap());
+        assert!(matches!(hold.renewed(port, now + RESTART_TIME), Hold::Held { .. }));
+    }
 
     #[test]
     fn a_port_is_free_at_once_after_its_server_and_then_refuses_other_servers() {

@@ -12,10 +12,10 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::service::Protocol;
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::PublishedPort;
+use pontoon_proto::HOST_DNS_PORT;
 
 use super::client::{Pools, pools_of};
 use super::table::{BUCKETS, Dialect, Pool};
-use crate::dns::HOST_PORT;
 use crate::egress::overlaps;
 use crate::nft::{Set, Table, Type, Value};
 use crate::object::Place;
@@ -191,7 +191,7 @@ impl LinkRules {
         self.input += &line(format!("{ip} daddr {address} iifname != \"lo\" drop"));
         let Some(Exposure { allow_in, route_for }) = exposure else { return };
         self.to_link += &line(format!("oifname \"{ifname}\" accept"));
-        let resolver = std::net::SocketAddr::new(address, HOST_PORT);
+        let resolver = std::net::SocketAddr::new(address, HOST_DNS_PORT);
         for protocol in [Protocol::Tcp, Protocol::Udp] {
             self.own += &line(format!("{ip} daddr {address} {protocol} dport 53 dnat to {resolver}"));
         }

@@ -18,6 +18,7 @@ use pontoon_proto::value::{keyword, trimmed};
 
 use super::warnings::describe;
 use super::{RunningContainer, Warning};
+use crate::engine::{SeenAttachment, SeenEngine};
 
 /// Label that declares a service, and makes the container a backend.
 pub const SERVICE_LABEL: &str = "pontoon.service";
@@ -28,7 +29,7 @@ const PREFIX: &str = "pontoon.";
 
 /// Time for which a service keeps its address after its last container, so that a deployment keeps the address.
 const SERVICE_GRACE: Duration = Duration::from_secs(600);
-/// Time for which a port stays published after its last container.
+/// Time for which a port stays published after its last container, unless a running container waits for it.
 const PORT_GRACE: Duration = Duration::from_secs(5);
 
 /// Labels of a container.
@@ -92,6 +93,15 @@ pub fn reports(
         }
     }
     (reports, notes)
+}
+
+/// Returns a note for each running container whose labels have no effect, because it has no network of Pontoon.
+pub fn without_network(seen: &SeenEngine) -> impl Iterator<Item = String> {
+    let is_ours = |on: &SeenAttachment| seen.networks.iter().any(|network| network.ours && network.name == on.name);
+    let labelled = seen.containers.iter().filter(|container| !container.idle && seen.labelled.contains(&container.id));
+    labelled.filter(move |container| !container.attachments.iter().any(is_ours)).map(|container| {
+format!("label {SERVICE_LABEL} of container {} has no effect: connect the container to a network with the driver pontoon", container.name)
+})
 }
 
 fn check_level(state: &State, container: &str, labels: &Labels) -> Result<(), Rejection> {
@@ -247,8 +257,7 @@ impl Declarations {
             if published.declared && met.is_empty() {
                 let ports = [published.port].into();
                 let removal = UnpublishPorts { network: service.network, service: service.id, ports, declared: true };
-                let grace =
-                    if unmet.iter().any(|wish| wish.service.id == service.id) { Duration::ZERO } else { PORT_GRACE };
+                let grace = if unmet.iter().any(|wish| wish.endpoint.is_up()) { Duration::ZERO } else { PORT_GRACE };
                 self.commands.push((Command::UnpublishPorts(removal), grace));
                 continue;
             }
@@ -258,6 +267,9 @@ impl Declarations {
             for wish in unmet.iter().filter(|wish| !served.contains(&identity(wish))) {
                 let name = state.full_name(service);
                 let cure = match met.first().filter(|_| published.declared) {
+                    Some(_) if wish.service.name == service.name && wish.service.id != service.id => {
+                        format!("connect the container to the network of {name}")
+                    }
                     Some(older) => format!("change the label of {}", describe(state, older.endpoint)),
                     None => format!("run pontoon publish rm {name} {}", published.port),
                 };
@@ -268,7 +280,13 @@ impl Declarations {
                 self.warn(state, wish.endpoint, Some(wish.service), &text);
             }
         }
-        for Wish { service, port, .. } in wishes.into_values().filter_map(|wishes| wishes.into_iter().next()) {
+        for Wish { service, port, endpoint } in wishes.into_values().filter_map(|wishes| wishes.into_iter().next()) {
+            if state.needs_port(port.port) {
+                let text =
+                    format!("label {PUBLISH_LABEL}={port} has no effect: pontoond needs the port; use another one");
+                self.warn(state, endpoint, Some(service), &text);
+                continue;
+            }
             let publication = PublishPorts { network: service.network, service: service.id, ports: vec![port] };
             self.commands.push((Command::PublishPorts(publication), Duration::ZERO));
         }

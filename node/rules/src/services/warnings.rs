@@ -45,10 +45,13 @@ pub fn warnings(state: &State, facts: &ServiceFacts, is_partial: bool) -> Vec<Wa
 
 fn of_backends(state: &State, candidates: &Candidates<'_>, service: &VirtualService) -> Vec<String> {
     let (backends, selector, mut texts) = (candidates.backends(service), &service.selector, Vec::new());
-    if backends.is_empty() && !service.declared {
+    if service.declared && !backends.iter().any(|backend| backend.endpoint.is_up()) {
+        return texts;
+    }
+    if backends.is_empty() {
         texts.push(format!(
             "refuses connections: the selector {selector} matches no container; start such a container on the \
-             network, or create the service with another --select"
+             network, or remove the service and create it with another --select"
         ));
     }
     if backends.iter().filter(|backend| backend.is_ready()).count() > MAX_BACKENDS {

@@ -55,6 +55,7 @@ fn a_malformed_label_is_named_and_the_rest_counts() {
     for (given, services, warning) in [
         (labels("web", "http 80"), &["web 80:80/tcp"][..], "label pontoon.publish: \"http\" is no port"),
         (labels("a.b", "80"), &[], "label pontoon.service: \"a.b\" cannot be"),
+        (labels("web", "7300"), &["web"], "pontoond needs the port"),
         (labels("", "80"), &[], "add the label pontoon.service"),
         ([("pontoon.servcie".into(), "web".into())].into(), &[], "the key is unknown"),
     ] {
@@ -70,4 +71,38 @@ fn an_image_declares_nothing_and_can_still_be_selected() {
     let other: Labels = [("com.docker.compose.service".into(), "web".into())].into();
     let found = ContainerLabels::new(labels("web", "").into_iter().chain(other.clone()).collect(), |_, _| true);
     assert_eq!(found, ContainerLabels { effective: other, inherited: vec![SERVICE_LABEL.into()] });
+}
+
+#[test]
+fn a_renamed_service_gets_its_port_at_once_and_the_old_name_returns_to_the_container() {
+    let (mut world, network) = World::with_network();
+    let is_service = |state: &State| {
+        let (ended, facts) = (BTreeSet::new(), crate::services::ServiceFacts::default());
+        crate::dns::Directory::of_network(state, &network, &ended).with_services(&facts).service("web").is_some()
+    };
+    let old = run(&mut world, &network, "web", labels("web", "80"));
+    lead(&mut world, 0);
+    assert!(is_service(&world.state));
+    world.remove(&old);
+    assert!(is_service(&world.state));
+    run(&mut world, &network, "web", labels("www", "80"));
+    assert_eq!(lead(&mut world, 0).0, ["web", "www 80:80/tcp"]);
+    assert!(!is_service(&world.state));
+}
+
+#[test]
+fn a_label_outside_our_networks_is_named() {
+    use crate::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
+    let on = |name: &str| {
+        let attachments = vec![SeenAttachment { name: name.into(), ..Default::default() }];
+        SeenContainer { id: name.into(), name: format!("on-{name}"), attachments, ..Default::default() }
+    };
+    let seen = SeenEngine {
+        networks: vec![SeenNetwork { name: "app".into(), ours: true, ..Default::default() }],
+        containers: ["app", "bridge", "other"].map(on).into(),
+        labelled: ["app".into(), "bridge".into()].into(),
+        ..Default::default()
+    };
+    let notes: Vec<_> = crate::services::without_network(&seen).collect();
+    assert!(notes.len() == 1 && notes[0].contains("on-bridge"), "{notes:?}");
 }

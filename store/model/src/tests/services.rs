@@ -67,9 +67,11 @@ fn a_command_takes_over_what_a_label_has_declared() {
     let [web, db] = ["web", "db"].map(|name| create(&mut world, wanted(&network, name, true)));
     world.ok(publish(&web, &["80", "81"], true));
     world.refused(publish(&db, &["80"], true), Reason::PortTaken, &["web.app publishes 80:80/tcp"]);
-    world.ok(publish(&db, &["80:8080"], false));
+    world.refused(publish(&db, &["80"], false), Reason::PortTaken, &["web.app publishes"]);
+    world.ok(publish(&web, &["80:8080"], false));
+    world.ok(publish(&db, &["82"], false));
     let moved = create(&mut world, CreateService { addresses: vec![ip("10.9.0.9")], ..wanted(&network, "web", false) });
-    assert_eq!((moved.id, moved.published.len(), moved.declared), (web.id, 1, false));
+    assert_eq!((moved.id, moved.published.len(), moved.declared), (web.id, 2, false));
     assert!(matches!(world.state.leases[&(network.id, web.addresses[0])].state, LeaseState::Cooling { .. }));
     world.refused(Command::CreateService(wanted(&network, "WEB", false)), Reason::ServiceNameTaken, &[]);
     // The leader's removals come too late.

@@ -60,7 +60,7 @@ impl State {
     }
 
     /// Returns whether the daemons need a port for the traffic between hosts.
-    fn needs_port(&self, Port { number, protocol }: Port) -> bool {
+    pub fn needs_port(&self, Port { number, protocol }: Port) -> bool {
         let mut tunnels =
             self.tunnels().flat_map(|(_, tunnel)| [Slot::First, Slot::Second].map(|of| tunnel.port_of(of)));
         match protocol {
@@ -79,7 +79,7 @@ pub struct PublishPorts {
     pub network: NetworkId,
     /// Service.
     pub service: ServiceId,
-    /// Ports. A port of a user's command replaces a port of a label, also of another service.
+    /// Ports. A user's command can replace the service's port of a label, and can change the hosts of a port.
     pub ports: Vec<PublishedPort>,
 }
 
@@ -106,11 +106,6 @@ impl Action for PublishPorts {
         }
         self.ports.iter().try_for_each(|new| self.check(&change.state, new))?;
         self.check_room(&change.state, change.network(self.network)?)?;
-        let loses = |other: &&VirtualService| other.id != self.service && !other.published.iter().all(stays);
-        for mut other in change.state.services.values().filter(loses).cloned().collect::<Vec<_>>() {
-            other.published.retain(stays);
-            change.put(other);
-        }
         Ok(change.put_service(service))
     }
 }
@@ -150,9 +145,15 @@ impl PublishPorts {
         if state.needs_port(port) {
             return refuse(Reason::PortTaken, "pontoond needs the port between the hosts", "use another port");
         }
-        let holder = state.published().find(|(_, old)| old.port == port && (new.declared || !old.declared));
-        let Some((name, old)) = holder.map(|(service, old)| (state.full_name(service), old)) else { return Ok(()) };
-        let hint = format!("use another port, or run pontoon publish rm {name} {port}");
+        let Some((holder, old)) = state.published().find(|(_, old)| old.port == port) else { return Ok(()) };
+        if holder.id == self.service && !new.declared && (old.declared || old.target == new.target && old != new) {
+            return Ok(());
+        }
+        let name = state.full_name(holder);
+        let hint = match old.declared {
+            true => format!("use another port, or change the label pontoon.publish of the backends of {name}"),
+            false => format!("use another port, or run pontoon publish rm {name} {port}"),
+        };
         refuse(Reason::PortTaken, &format!("service {name} publishes {old} already"), &hint)
     }
 }
