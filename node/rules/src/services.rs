@@ -30,6 +30,7 @@ pub use self::labels::{
     ContainerLabels, Declarations, PUBLISH_LABEL, SERVICE_LABEL, check_labels, declarations, declarer, reports,
     without_network,
 };
+pub use self::table::CALLED;
 pub use self::warnings::{Warning, check_name, warnings};
 use crate::dns::{Fence, Observation};
 

@@ -303,6 +303,6 @@ impl Kernel for Linux {
     }
 
     fn move_flows(&mut self, work: Translations) {
-        self.flows.add(work);
+        self.flows.add(work, self.names.client_table());
     }
 }

@@ -86,8 +86,8 @@ pub(super) fn run_in<T: Send>(file: &File, work: impl FnOnce() -> T + Send) -> i
         .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")))
 }
 
-/// Opens a socket in a namespace. The calling thread enters the namespace for this one call, which costs a tenth of
-/// [`run_in`].
+/// Opens a socket or reads a file in a namespace. The calling thread enters the namespace for this one call, which is
+/// cheaper than the thread of [`run_in`].
 pub(super) fn socket_in<T>(file: &File, open: fn() -> io::Result<T>) -> io::Result<T> {
     let home = File::open("/proc/thread-self/ns/net")?;
     setns(file.as_fd(), CloneFlags::CLONE_NEWNET)?;

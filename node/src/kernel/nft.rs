@@ -85,6 +85,9 @@ impl Shapes {
     }
 }
 
+/// A generation of the rules, with its listings.
+type Known = (u64, BTreeMap<Family, Option<Listing>>);
+
 /// The daemon's tables in one namespace. Keeps the namespace alive.
 pub(super) struct Tables {
     name: String,
@@ -100,10 +103,18 @@ pub(super) struct Tables {
 
 impl Tables {
     pub(super) fn open(namespace: &File, name: String) -> Result<Self, KernelError> {
+        Self::reopen(namespace, name, None)
+    }
+
+    /// Opens the tables with the generation and the listings of an earlier socket.
+    fn reopen(namespace: &File, name: String, known: Option<Known>) -> Result<Self, KernelError> {
         let open = || {
             let mut socket = netns::socket_in(namespace, Netfilter::open)?;
-            let (generation, namespace) = (socket.generation()?, namespace.try_clone()?);
-            Ok(Self { name, namespace, socket, generation, listings: BTreeMap::new(), disturbed: false })
+            let (generation, listings) = match known {
+                Some(known) => known,
+                None => (socket.generation()?, BTreeMap::new()),
+            };
+            Ok(Self { name, namespace: namespace.try_clone()?, socket, generation, listings, disturbed: false })
         };
         open().map_err(failed("open a netfilter socket"))
     }

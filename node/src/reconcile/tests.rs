@@ -149,7 +149,8 @@ async fn a_failed_step_is_reported_for_its_endpoint_and_retried() {
     assert_eq!(bench.status().drift.values().sum::<u64>(), 0, "a late success is no repair");
     // A further pass may be running.
     let mut reports = std::iter::repeat_with(|| bench.tasks.reports().remove(0));
-    let shown = reports.find(|shown| shown.state != TaskState::Running).unwrap();
+    let start = std::time::Instant::now();
+    let shown = reports.find(|shown| shown.state != TaskState::Running || start.elapsed().as_secs() > 10).unwrap();
     assert_eq!((shown.state, shown.last_error), (TaskState::Idle, None));
 }
 

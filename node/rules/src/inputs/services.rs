@@ -14,11 +14,11 @@ use pontoon_proto::v1::BackendState;
 use super::{Part, Site};
 use crate::desired::Desired;
 use crate::diff::Step;
-use crate::object::{Object, Place};
+use crate::object::{Object, Place, Scope};
 use crate::observed::Forwarding6;
 use crate::services::client::{Client, Inbound, Ingress, Interface, Pools};
 use crate::services::host::{Host, Link};
-use crate::services::table::{MAX_BACKENDS, Pool, TITLE, slots_for};
+use crate::services::table::{MAX_BACKENDS, Pool, slots_for};
 use crate::services::{Candidates, ReturnPath, ServiceFacts, Translations};
 
 /// Everything that the objects of the services depend on. Empty on a node without services.
@@ -152,32 +152,40 @@ impl ServiceInputs {
 
     /// Returns the work on tracked flows that follows a pass with these steps. A new daemon examines all flows.
     pub(super) fn stale_flows(&self, old: &Self, steps: &[Step]) -> Option<Translations> {
-        let only_gains = |(key, pool): (_, &Pool)| {
-            self.pools.get(key).is_some_and(|new| pool.backends.iter().all(|backend| new.backends.contains(backend)))
+        let has_shrunk = |(key, pool): &(_, &Pool)| {
+            self.pools
+                .get(*key)
+                .is_none_or(|new| new != *pool && !pool.backends.iter().all(|of| new.backends.contains(of)))
         };
-        let only_gains = old.pools.len() == self.pools.len() && old.pools.iter().all(only_gains);
-        let place = |step: &Step| match (step, step.target()?) {
-            (Step::Change { from: Object::Table(from), .. }, _)
-                if only_gains && from.altered.is_none() && from.place != Place::Host =>
-            {
-                None
+        let shrunk: BTreeSet<IpAddr> =
+            old.pools.iter().filter(has_shrunk).flat_map(|(_, of)| &of.addresses).copied().collect();
+        // A flow that is older than its service or its table has no translation.
+        let has_new = self.pools.keys().any(|key| !old.pools.contains_key(key));
+        let (mut places, mut callers) = (BTreeSet::new(), BTreeSet::new());
+        for step in steps {
+            let Some(Object::Table(table)) = step.target().filter(|_| step.scope() == Scope::Services) else {
+                continue;
+            };
+            let is_edit = matches!(step, Step::Change { from: Object::Table(from), .. } if from.altered.is_none());
+            if has_new || !is_edit || table.place == Place::Host {
+                places.insert(table.place.clone());
+            } else if !shrunk.is_empty() {
+                callers.insert(table.place.clone());
             }
-            (_, Object::Table(table)) if table.title == TITLE => Some(table.place.clone()),
-            _ => None,
-        };
-        let mut places: BTreeSet<Place> = steps.iter().filter_map(place).collect();
+        }
         places.extend((self.ports != old.ports).then_some(Place::Host));
         if old.pools.is_empty() && !self.pools.is_empty() {
             places.extend(self.clients.keys().cloned().map(Place::Sandbox));
         }
-        (!places.is_empty()).then(|| Translations { places, ..self.translations() }.after(old.translations()))
+        let has_work = !places.is_empty() || !callers.is_empty();
+        has_work.then(|| Translations { places, callers, shrunk, ..self.translations() }.after(old.translations()))
     }
 
     fn translations(&self) -> Translations {
         let services =
             self.pools.values().flat_map(|pool| pool.addresses.iter().map(|own| (*own, pool.backends.clone())));
         let (ports, local) = (self.ports.clone(), self.local.clone());
-        Translations { places: BTreeSet::new(), services: services.collect(), ports, local }
+        Translations { services: services.collect(), ports, local, ..Translations::default() }
     }
 }
 

@@ -23,6 +23,10 @@ pub struct Flow {
 pub struct Translations {
     /// Namespaces to examine.
     pub places: BTreeSet<Place>,
+    /// Further namespaces, which need no look unless they have called an address in `shrunk`.
+    pub callers: BTreeSet<Place>,
+    /// Addresses of the services that have lost a backend.
+    pub shrunk: BTreeSet<IpAddr>,
     pub(crate) services: BTreeMap<IpAddr, Vec<IpAddr>>,
     pub(crate) ports: BTreeMap<Port, Vec<IpAddr>>,
     /// Addresses of the host.
@@ -38,7 +42,14 @@ impl Translations {
         self.local
             .extend(earlier.local.into_iter().filter(|address| !self.local.contains(address)).collect::<Vec<_>>());
         self.places.extend(earlier.places);
+        self.callers.extend(earlier.callers);
+        self.shrunk.extend(earlier.shrunk);
         self
+    }
+
+    /// Returns whether an address belongs to a service.
+    pub fn is_service(&self, address: IpAddr) -> bool {
+        self.services.contains_key(&address)
     }
 
     /// Returns whether a flow in a namespace must get another backend.

@@ -5,6 +5,7 @@
 //! kernel clears the priority at the next veth.
 
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
 use pontoon_model::object::Family;
 
@@ -12,11 +13,19 @@ use crate::nft::{self, Set, Table, Type, Value};
 use crate::object::Place;
 
 /// Word for the tables in messages.
-pub(crate) const TITLE: &str = "service";
+const TITLE: &str = "service";
+/// Set of the addresses to which the table has translated a connection.
+pub const CALLED: &str = "called";
 /// Maximum number of backends that get connections.
 pub(crate) const MAX_BACKENDS: usize = 512;
 /// Number of slots over which a host spreads the clients of a sticky service.
 pub(super) const BUCKETS: u32 = 256;
+
+/// Chain for each number of backends, from 1. A pass needs the text twice for each client.
+static PICKS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let pick = |n| format!("\n    chain pick{n} {{ meta priority set numgen random mod {n} goto translate; }}");
+    (1..=MAX_BACKENDS).map(pick).collect()
+});
 
 /// Words and sets of one address family.
 pub(super) struct Dialect {
@@ -64,10 +73,10 @@ impl Dialect {
     /// another slot.
     pub(super) fn table(&self, place: Place, slots: usize, more: &str, ours: &str) -> Table {
         let ip = self.ip;
-        let pick = |n| format!("\n    chain pick{n} {{ meta priority set numgen random mod {n} goto translate; }}");
-        let picks: String = (1..=slots).map(pick).collect();
+        let picks = PICKS[..slots].concat();
         let rules = format!(
             "    chain translate {{
+        meta l4proto {{ tcp, udp }} add @{CALLED} {{ {ip} daddr }}
         dnat to {ip} daddr . meta priority map @backends{more}
     }}
     chain pick0 {{
@@ -83,7 +92,9 @@ impl Dialect {
         tcp sequence 0 tcp flags & rst == rst ct direction reply ct status dnat {ours} goto refused
     }}"
         );
-        let sets = vec![self.services, self.backends, self.flows("retried", "flags dynamic, timeout; timeout 4s")];
+        let called = Set { key: self.address, ..self.flows(CALLED, "flags dynamic") };
+        let sets =
+            vec![self.services, self.backends, called, self.flows("retried", "flags dynamic, timeout; timeout 4s")];
         let family = if self.family == Family::V4 { nft::Family::Ip } else { nft::Family::Ip6 };
         Table::new(place, family, TITLE, sets, rules)
     }

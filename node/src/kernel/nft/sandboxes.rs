@@ -6,11 +6,9 @@ use std::collections::btree_map::Entry;
 use std::mem;
 use std::path::Path;
 
-use pontoon_rules::nft::Family;
 use pontoon_store::model::object::Sandbox;
 
-use super::Tables;
-use super::listing::Listing;
+use super::{Known, Tables};
 use crate::kernel::error::KernelError;
 use crate::kernel::netns;
 
@@ -19,7 +17,7 @@ use crate::kernel::netns;
 pub(in crate::kernel) struct SandboxTables {
     open: BTreeMap<Sandbox, Tables>,
     /// Generation and listings of the containers that have a table.
-    known: BTreeMap<Sandbox, (u64, BTreeMap<Family, Option<Listing>>)>,
+    known: BTreeMap<Sandbox, Known>,
 }
 
 impl SandboxTables {
@@ -30,11 +28,8 @@ impl SandboxTables {
             Entry::Vacant(vacant) => vacant,
         };
         let known = self.known.remove(sandbox);
-        let mut tables = Tables::open(&netns::open(Path::new(&sandbox.netns))?, name)?;
+        let tables = Tables::reopen(&netns::open(Path::new(&sandbox.netns))?, name, known)?;
         netns::check_key(sandbox, &tables.namespace, &tables.socket.0)?;
-        if let Some(known) = known {
-            (tables.generation, tables.listings) = known;
-        }
         Ok(vacant.insert(tables))
     }
 

@@ -76,7 +76,10 @@ pub(crate) async fn attach_with_labels(
     origin: Option<&Origin>,
 ) -> Result<v1::AttachResponse, DaemonError> {
     let labels = ContainerLabels::new(labels, |_, _| false).effective;
-    check_labels(&member.store().state(), &wanted.name, &labels)?;
+    check_labels(&member.store().state(), &wanted.name, &labels).map_err(|refused| match refused.reason {
+        Reason::FeatureLevelTooLow => DaemonError::new(ErrorKind::FeatureLevel, refused.message, refused.hint),
+        _ => refused.into(),
+    })?;
     let sandbox = kernel::sandbox(&wanted.netns).map_err(|error| netns_error(&wanted.netns, &error))?;
     let create = async |by| {
         let network = objects::find_network(&member.store().state(), &wanted.network)?.id;

@@ -96,7 +96,7 @@ fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record)
             for name in app::names(count) {
                 scope.spawn(move || repeat(stop, quick, || servers::check_name(hosts, host, name, record)));
             }
-            for balancer in stage.balancers().iter().cloned() {
+            for balancer in stage.balancers() {
                 scope.spawn(move || repeat(stop, quick, || balancer.check(hosts, host, record)));
             }
         }
