@@ -97,6 +97,7 @@ fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record)
                 scope.spawn(move || repeat(stop, quick, || servers::check_name(hosts, host, name, record)));
             }
             for balancer in stage.balancers() {
+                let balancer = balancer.clone();
                 scope.spawn(move || repeat(stop, quick, || balancer.check(hosts, host, record)));
             }
         }
