@@ -57,8 +57,8 @@ case ${1:-} in
     nfpm
     nextest
     ;;
-  # 089c671 is the last commit with the first format of the data folder.
-  old) old "${2:?needs a commit}" old; old 089c671 089c671 ;;
+  # 089c671 is the last commit with the first format of the data folder. c5b1424 is the last release without services.
+  old) old "${2:?needs a commit}" old; old 089c671 089c671; old c5b1424 c5b1424 ;;
   engines)
     packages "${scenarios[@]}"
     engines

@@ -98,18 +98,28 @@ fn a_failed_cleanup_is_finished_at_the_next_start() -> Result<()> {
         cluster.form()?;
         cluster.cli(0).run("network create n")?;
         let (container, _) = cluster.attached(0, "c1", "n")?;
-        // From now on the daemon finds no nft, and cannot delete its table.
+        let has_rules = |cluster: &Cluster| -> Result<bool> {
+            Ok(cluster.hosts()[0].netns.run("nft", &["list table ip filter"])?.contains("pontoon"))
+        };
+        cluster.hosts()[0].netns.run("nft", &["add table ip filter; add chain ip filter DOCKER-USER"])?;
+        wait_for("our rules in Docker's chain", Duration::from_secs(10), || {
+            ensure!(has_rules(cluster)?, "the chain is empty");
+            Ok(())
+        })?;
+        // From now on the daemon finds no nft, and cannot delete these rules.
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().env = vec![("PATH".to_owned(), "/nowhere".to_owned())];
         cluster.daemon(0).up()?;
         let answer = cluster.cli(0).run("leave --force")?;
         ensure!(answer["warnings"].to_string().contains("next start"), "{answer}");
-        ensure!(is_clean(cluster, 0).is_err(), "there is nothing to remove any more");
+        ensure!(has_rules(cluster)?, "there is nothing to remove any more");
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().env.clear();
         cluster.daemon(0).up()?;
         // The daemon answers only after the clean-up, so the host must be clean now.
         ensure!(cluster.status(0)?["cluster_id"] == "", "it is still in its cluster");
+        ensure!(!has_rules(cluster)?, "rules are left in Docker's chain");
+        cluster.hosts()[0].netns.run("nft", &["delete table ip filter"])?;
         is_clean(cluster, 0)?;
         ensure!(container.interface("eth0")?.is_none(), "eth0 is left");
         Ok(())

@@ -9,7 +9,7 @@ use super::traffic::Protocol;
 use super::{BOTH_PORTS, Member, PUBLISHED, SOON, create, declared, from_outside, has_no_link, items, mentions, shows};
 use crate::admins::let_in;
 use crate::metrics::{LISTEN, scrape, serving};
-use crate::upgrade::{OLDEST, daemons, restore};
+use crate::upgrade::{daemons, restore};
 use crate::watch::Watcher;
 
 /// Commands that must fail, each with the reason and with a word of the message.
@@ -167,14 +167,19 @@ fn the_older_label_wins_and_a_command_wins_over_labels() -> Result<()> {
         entry.leads_to(&["s1"])?;
         namesake.to(&web).is_refused()?;
         ensure!(create(cluster, "web --network app --select name=shop")? == web);
-        cli.run("publish add web 443:8080")?;
-        entry.leads_to(&["shop"])
+        namesake.to(&web).leads_to(&["shop"])?;
+        cli.refuses("publish add web 443:8080", "PORT_TAKEN", &["shop"])?;
+        // Without --select, the service keeps the containers of its label.
+        cli.run("detach --name shop")?;
+        create(cluster, "shop --network app --sticky")?;
+        cli.run("publish add shop 443:8080")?;
+        entry.leads_to(&["s1"])
     })
 }
 
 #[test]
 fn an_old_daemon_prevents_services_until_its_upgrade() -> Result<()> {
-    run_with(daemons(2, OLDEST), |cluster| {
+    run_with(daemons(2, "pontoond-c5b1424"), |cluster| {
         cluster.daemon(1).term()?;
         cluster.daemon(1).options_mut().program = None;
         cluster.daemon(1).up()?;

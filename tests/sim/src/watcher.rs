@@ -188,5 +188,8 @@ fn key_of(object: &v1::Object) -> Key {
             key(ObjectKind::Token, u64::from_str_radix(&token.id, 16).unwrap_or_default(), 0, 0)
         }
         Some(Object::EngineNetwork(known)) => key(ObjectKind::EngineNetwork, 0, known.network, known.node),
+        Some(Object::VirtualService(service)) => key(ObjectKind::VirtualService, service.id, service.network, 0),
+        Some(Object::Workload(workload)) => key(ObjectKind::Workload, workload.endpoint, workload.network, 0),
+        Some(Object::HostLink(link)) => key(ObjectKind::HostLink, 0, link.network, link.node),
     }
 }
