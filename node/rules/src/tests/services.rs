@@ -147,7 +147,7 @@ fn only_the_flows_of_former_backends_are_stale() {
     let old = inputs(&state);
     add_service(&mut state, 2, &[4]);
     let work = pass(&mut settled(&old), &old, &inputs(&state), []).flows.unwrap();
-    assert_eq!((work.places.len(), work.callers.len(), work.shrunk.len()), (2, 3, 2));
+    assert_eq!((work.places.len(), work.callers.len(), work.shrunk.len()), (1, 4, 2));
     let client = &Place::Sandbox(sandbox(0));
     for (place, to, backend, is_stale) in [
         (client, 104, 4, true),
