@@ -153,7 +153,7 @@ impl ContainerDns {
             |status: &DataPlaneStatus| status.reconciled_index >= service.index() && status.clients.contains(&endpoint);
         let mut passes = self.member.reconciler.status();
         let decided = passes.wait_for(|status| has(status) || status.failed_scopes.contains(&Scope::Services));
-        matches!(timeout(TABLE_TIMEOUT, decided).await, Ok(Ok(status)) if has(&status))
+        timeout(TABLE_TIMEOUT, decided).await.is_ok() && has(&passes.borrow())
     }
 
     /// Returns the records for a query, the service that the query names, and whether the engine has reported the
