@@ -405,7 +405,7 @@ pub enum Object {
     Namespace(OurNamespace),
     Firewall(Box<Firewall>),
     DockerUser(DockerUser),
-    /// The same rules for the host links, at the end of the chain `FORWARD`.
+    /// Rules that accept the traffic of the host links, at the end of the chain `FORWARD`.
     DockerForward(DockerUser),
     /// The form of the guard table in earlier releases. Can be created, but is neither desired nor observed.
     Guard(Box<Guard>),

@@ -15,7 +15,7 @@ use socket2::{Domain, Socket, Type};
 
 /// Time for which a taken port must be free, so that its program can restart.
 const RESTART_TIME: Duration = Duration::from_secs(8);
-/// The same time after a start of the daemon, which may precede that program at a boot.
+/// Time for which a taken port must be free after a start of the daemon. At a boot, its program may start later.
 const BOOT_TIME: Duration = Duration::from_secs(60);
 
 enum Hold {
