@@ -5,7 +5,7 @@ use std::error::Error;
 use prost::Message;
 
 /// Fields with enumerations, and their types. `-o json` prints names instead of numbers.
-const ENUM_FIELDS: [(&str, &str); 26] = [
+const ENUM_FIELDS: [(&str, &str); 30] = [
     ("pontoon.v1.Cluster.underlay", "AddressFamily"),
     ("pontoon.v1.Cluster.encryption", "Encryption"),
     ("pontoon.v1.Switch.step", "SwitchStep"),
@@ -32,6 +32,10 @@ const ENUM_FIELDS: [(&str, &str); 26] = [
     ("pontoon.v1.BackendView.state", "BackendState"),
     ("pontoon.v1.CreateAdmin.role", "Role"),
     ("pontoon.v1.CreateAdminRequest.role", "Role"),
+    ("pontoon.v1.SetPolicyMode.mode", "PolicyMode"),
+    ("pontoon.v1.SetPolicyModeRequest.mode", "PolicyMode"),
+    ("pontoon.v1.PolicyView.mode", "PolicyMode"),
+    ("pontoon.v1.ListDropsResponse.mode", "PolicyMode"),
 ];
 
 /// Fields with keys and hashes. `-o json` prints hexadecimal digits instead of a list of bytes.
@@ -45,7 +49,7 @@ const HEX_FIELDS: [&str; 6] = [
 ];
 
 /// Files with the services that nodes call on each other.
-const PEER_FILES: [&str; 2] = ["pontoon/v1/peer.proto", "pontoon/v1/warnings.proto"];
+const PEER_FILES: [&str; 3] = ["pontoon/v1/inquiry.proto", "pontoon/v1/peer.proto", "pontoon/v1/warnings.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut files =

@@ -1,7 +1,8 @@
 // The fast path: forwards frames between containers and VXLAN devices past the bridge (docs/decisions/fast-path.md).
 //
 // The programs run at the tc ingress of the ports of the overlay bridges. They forward only frames that the guard table
-// would accept (node/src/kernel/guard.rs). All other frames continue to the guard table and the bridge.
+// would accept (node/rules/src/guard.rs). All other frames continue to the guard table and the bridge.
+// On a network with a policy, they forward only flows that the guard table has just passed (docs/decisions/policy.md).
 //
 // `make bpf` compiles this file to forward.o. The licence is the project's, MIT OR Apache-2.0: the programs call no
 // helper that the kernel reserves for programs under the GPL.
@@ -23,8 +24,17 @@
 #define TO_BRIDGE TC_ACT_UNSPEC
 // Number of bytes that the programs read of a transport header: the ports of UDP, or the type of ICMPv6.
 #define TRANSPORT_BYTES 4
+// Place of TCP's flags, and the flag SYN.
+#define TCP_FLAGS 13
+#define TCP_SYN 2
+// Time for which a verdict of the guard table holds for a flow, in nanoseconds.
+#define VERDICT_LIFE 100000000
+// Value of `tc_index` in a frame that has skipped the guard table.
+#define SKIPPED 0x5054
 
 static void *(*map_lookup)(void *map, const void *key) = (void *)BPF_FUNC_map_lookup_elem;
+static long (*map_update)(void *map, const void *key, const void *value, __u64 flags) = (void *)BPF_FUNC_map_update_elem;
+static __u64 (*now)(void) = (void *)BPF_FUNC_ktime_get_ns;
 static long (*tail_call)(void *skb, void *programs, __u32 key) = (void *)BPF_FUNC_tail_call;
 static long (*pull_data)(void *skb, __u32 length) = (void *)BPF_FUNC_skb_pull_data;
 static long (*change_type)(void *skb, __u32 type) = (void *)BPF_FUNC_skb_change_type;
@@ -43,11 +53,21 @@ struct port {
     struct station station;
     __u32 ipv4;
     __u32 ipv6[4];
+    __u32 policed;
 };
 
 struct shortcut {
     __u32 ifindex;
     __u32 local;
+};
+
+// Everything of a frame that a policy looks at.
+struct flow {
+    __u32 in, out;
+    __u16 macs[6];
+    __u16 type, protocol;
+    __u32 ports;
+    __u32 addresses[8];
 };
 
 enum program { FROM_CONTAINER, FROM_TUNNEL };
@@ -62,6 +82,8 @@ struct map PORTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(__u32), sizeof(struct 
 // Outgoing port of each MAC. The size is MAX_SHORTCUTS of node/rules/src/fast_path.rs.
 struct map SHORTCUTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(struct station), sizeof(struct shortcut), 32768,
                                     BPF_F_NO_PREALLOC};
+// Time at which the guard table has last passed a frame of each flow.
+struct map VERDICTS SEC("maps") = {BPF_MAP_TYPE_LRU_HASH, sizeof(struct flow), sizeof(__u64), 8192, 0};
 struct map COUNTERS SEC("maps") = {BPF_MAP_TYPE_PERCPU_ARRAY, sizeof(__u32), sizeof(__u64), 2, 0};
 // The kernel empties this map when the daemon ends. The filters stay, and then pass every frame to the bridge.
 struct map PROGRAMS SEC("maps") = {BPF_MAP_TYPE_PROG_ARRAY, sizeof(__u32), sizeof(__u32), 2, 0};
@@ -104,6 +126,45 @@ INLINE int is_plain6(const struct ipv6hdr *ip, const void *end, const struct por
     return ip->nexthdr == IPPROTO_TCP || (ip->nexthdr == IPPROTO_UDP && !is_dhcp_reply((const __u16 *)transport));
 }
 
+// Reads the flow of a frame. Fails for the start of a TCP connection, for fragments, and for protocols besides TCP and UDP.
+INLINE int read_flow(const struct ethernet *frame, const void *end, struct flow *flow) {
+    const struct iphdr *ip4 = (const void *)(frame + 1);
+    const struct ipv6hdr *ip6 = (const void *)(frame + 1);
+    const __u8 *transport = (const __u8 *)(ip4 + 1);
+    if ((const void *)transport > end)
+        return 0;
+    if (frame->type == NET16(ETH_P_IP) && ip4->ihl == 5 && !(ip4->frag_off & NET16(0x3fff))) {
+        flow->protocol = ip4->protocol;
+        flow->addresses[0] = ip4->saddr;
+        flow->addresses[1] = ip4->daddr;
+    } else if (frame->type == NET16(ETH_P_IPV6) && (const void *)(ip6 + 1) <= end) {
+        transport = (const __u8 *)(ip6 + 1);
+        flow->protocol = ip6->nexthdr;
+        __builtin_memcpy(flow->addresses, &ip6->saddr, sizeof(flow->addresses));
+    } else {
+        return 0;
+    }
+    if ((const void *)transport + TRANSPORT_BYTES > end)
+        return 0;
+    __builtin_memcpy(flow->macs, frame, sizeof(flow->macs));
+    flow->type = frame->type;
+    flow->ports = *(const __u32 *)transport;
+    if (flow->protocol != IPPROTO_TCP)
+        return flow->protocol == IPPROTO_UDP;
+    return (const void *)transport + TCP_FLAGS + 1 <= end && !(transport[TCP_FLAGS] & TCP_SYN);
+}
+
+// The frame leaves through the port as a frame of the bridge does, so that it overtakes no such frame of its flow.
+INLINE int forward_policed(struct __sk_buff *skb, const struct ethernet *frame, const void *end, __u32 out) {
+    struct flow flow = {skb->ifindex, out};
+    const __u64 *passed = read_flow(frame, end, &flow) ? map_lookup(&VERDICTS, &flow) : 0;
+    if (!passed || now() - *passed > VERDICT_LIFE)
+        return TO_BRIDGE;
+    count(FORWARDED);
+    skb->tc_index = SKIPPED;
+    return redirect(out, 0);
+}
+
 INLINE int forward(struct __sk_buff *skb, enum program from) {
     __u32 ifindex = skb->ifindex;
     const struct port *port = map_lookup(&PORTS, &ifindex);
@@ -114,6 +175,8 @@ INLINE int forward(struct __sk_buff *skb, enum program from) {
     if (from == FROM_TUNNEL) {
         __u32 ip = skb->protocol == NET16(ETH_P_IP) ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
         __u32 headers = sizeof(struct ethernet) + ip + TRANSPORT_BYTES;
+        if (port->policed && skb->len > headers - TRANSPORT_BYTES + TCP_FLAGS)
+            headers += TCP_FLAGS + 1 - TRANSPORT_BYTES;
         if ((void *)(long)skb->data + headers > (void *)(long)skb->data_end)
             pull_data(skb, headers);
     }
@@ -137,6 +200,8 @@ INLINE int forward(struct __sk_buff *skb, enum program from) {
     // As on a bridge, no frame leaves by its incoming port.
     if (!shortcut || shortcut->ifindex == ifindex)
         return TO_BRIDGE;
+    if (port->policed)
+        return forward_policed(skb, frame, end, shortcut->ifindex);
     count(FORWARDED);
     if (!shortcut->local)
         return redirect(shortcut->ifindex, 0);
@@ -158,6 +223,19 @@ SEC("classifier") int pontoon_port(struct __sk_buff *skb) {
 SEC("classifier") int pontoon_tunnel(struct __sk_buff *skb) {
     tail_call(skb, &PROGRAMS, FROM_TUNNEL);
     return TO_BRIDGE;
+}
+
+// The filter at the egress of the ports of a network with a policy. Records the flows that come from the bridge.
+SEC("classifier") int pontoon_passed(struct __sk_buff *skb) {
+    if (skb->tc_index == SKIPPED) {
+        skb->tc_index = 0;
+        return TC_ACT_UNSPEC;
+    }
+    struct flow flow = {skb->ingress_ifindex, skb->ifindex};
+    __u64 time = now();
+    if (!skb->vlan_present && read_flow((void *)(long)skb->data, (void *)(long)skb->data_end, &flow))
+        map_update(&VERDICTS, &flow, &time, BPF_ANY);
+    return TC_ACT_UNSPEC;
 }
 
 char LICENCE[] SEC("license") = "MIT";

@@ -22,7 +22,7 @@ use crate::member::endpoints::attach;
 use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::monitors::switching::Switching;
 use crate::member::monitors::tunnels::TunnelTests;
-use crate::member::monitors::{clock, hosts, path_mtu, probe, report};
+use crate::member::monitors::{clock, drops, hosts, path_mtu, probe, report};
 use crate::member::{Background, CarriedState, Member};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
@@ -120,6 +120,7 @@ pub(crate) fn start(
             TunnelTests { member: member.clone(), names: in_kernel.clone() },
         ),
         tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
+        tokio::spawn(drops::run(member.clone(), in_kernel.clone())),
         tokio::spawn(hosts::run(member.clone())),
         tokio::spawn(services::run(member.clone(), daemon.names.clone(), in_kernel.clone(), tasks.task("services"))),
     ];

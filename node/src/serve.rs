@@ -17,6 +17,7 @@ use nix::sys::socket::sockopt::{AcceptConn, IpFreebind, SockType as TypeOf, TcpM
 use nix::sys::socket::{SockType, getsockopt, setsockopt};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
+use pontoon_proto::v1::address_service_server::AddressServiceServer;
 use pontoon_proto::v1::admin_service_server::AdminServiceServer;
 use pontoon_proto::v1::balancer_service_server::BalancerServiceServer;
 use pontoon_proto::v1::cluster_service_server::ClusterServiceServer;
@@ -26,6 +27,7 @@ use pontoon_proto::v1::exposure_service_server::ExposureServiceServer;
 use pontoon_proto::v1::name_service_server::NameServiceServer;
 use pontoon_proto::v1::network_service_server::NetworkServiceServer;
 use pontoon_proto::v1::node_service_server::NodeServiceServer;
+use pontoon_proto::v1::policy_service_server::PolicyServiceServer;
 use pontoon_proto::v1::token_service_server::TokenServiceServer;
 use pontoon_proto::v1::watch_service_server::WatchServiceServer;
 use pontoon_store::Connection;
@@ -40,15 +42,18 @@ use tower::layer::layer_fn;
 use tracing::warn;
 
 use crate::api::access::Access;
+use crate::api::address::Addresses;
 use crate::api::admin::Admins;
 use crate::api::cluster::Cluster;
 use crate::api::doctor::Diagnosis;
 use crate::api::endpoint::Endpoints;
 use crate::api::exposure::Exposures;
 use crate::api::health::HealthChecks;
+use crate::api::inquiry;
 use crate::api::name::NameQueries;
 use crate::api::network::Networks;
 use crate::api::node::Nodes;
+use crate::api::policy::Policies;
 use crate::api::service::Services;
 use crate::api::token::Tokens;
 use crate::api::warnings;
@@ -326,6 +331,7 @@ pub async fn serve_admin(
         |source: Box<dyn std::error::Error + Send + Sync>| ServeError::Broke { listener: "admin socket", source };
     let (current, older) = (reflection().build_v1(), reflection().build_v1alpha());
     let (current, older) = (current.map_err(|error| broke(error.into()))?, older.map_err(|error| broke(error.into()))?);
+    inquiry::serve(&daemon);
     tokio::spawn(warnings::post(daemon.clone()));
     let checked = daemon.clone();
     let access = layer_fn(move |inner| Access { daemon: checked.clone(), inner });
@@ -344,6 +350,8 @@ pub async fn serve_admin(
         .add_service(NetworkServiceServer::new(Networks(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(EndpointServiceServer::new(Endpoints(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(BalancerServiceServer::new(Services(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
+        .add_service(PolicyServiceServer::new(Policies(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
+        .add_service(AddressServiceServer::new(Addresses(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(ExposureServiceServer::new(Exposures(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(NameServiceServer::new(NameQueries(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(WatchServiceServer::new(Watch(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))

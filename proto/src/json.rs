@@ -38,6 +38,7 @@ short_names! {
     EndpointState "ENDPOINT_STATE_",
     LeaseState "LEASE_STATE_",
     BackendState "BACKEND_STATE_",
+    PolicyMode "POLICY_MODE_",
     TaskState "TASK_STATE_",
     Standing "STANDING_",
     Outage "OUTAGE_",

@@ -82,7 +82,7 @@ pub fn guard(state: &State, me: NodeId, names: &KernelNames) -> Option<Guard> {
         return None;
     };
     let elements = table.elements.iter().filter_map(|(element, value)| {
-        let set = GuardSet::ALL[table.sets.iter().position(|set| set.name == element.set)?];
+        let set = *GuardSet::ALL.get(table.sets.iter().position(|set| set.name == element.set)?)?;
         Some((set, element.key.iter().chain(value).map(Value::to_string).collect()))
     });
     Some(Guard { elements: elements.collect(), altered: None })

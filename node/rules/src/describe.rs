@@ -37,6 +37,7 @@ impl fmt::Display for Object {
             Self::DockerForward(DockerUser { gateway, complete }) => {
                 write!(f, "rules for {gateway} in FORWARD{}", if *complete { "" } else { " (incomplete)" })
             }
+            Self::Flood(object) => object.fmt(f),
             Self::ReturnPath(object) => object.fmt(f),
             Self::Table(table) if table.place != Place::Overlay => {
                 write!(f, "{} {table} {}", table.family, table.place)

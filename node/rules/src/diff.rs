@@ -207,6 +207,8 @@ fn must_be_made_again(old: &Object, new: &Object) -> bool {
         (Object::Vxlan(old), Object::Vxlan(new)) => old.tunnel != new.tunnel,
         // A new device or peer begins its handshakes at once.
         (Object::WireGuard(old), Object::WireGuard(new)) => (old.key, old.port) != (new.key, new.port),
+        // The fast path of an open network must end before the guard gets the policy.
+        (Object::Accelerator(old), Object::Accelerator(new)) => old.policed != new.policed,
         (Object::WireGuardPeer(old), _) => old.preshared,
         (Object::Veth(old), Object::Veth(new)) => {
             let name = |veth: &super::object::Veth| veth.peer.as_ref().map(|p| p.ifname.clone());
@@ -278,6 +280,7 @@ impl Gone {
             | Object::SubnetRoute(_)
             | Object::Route(_)
             | Object::Fdb(_)
+            | Object::Flood(_)
             | Object::Neighbour(_)
             | Object::Station(_)
             | Object::WireGuardPeer(_)
@@ -315,6 +318,7 @@ impl Gone {
             }
             Object::Veth(veth) => self.namespace && veth.network.is_some(),
             Object::Fdb(fdb) => self.namespace || self.vxlans.contains(&(fdb.vni, fdb.transport)),
+            Object::Flood(flood) => self.namespace || self.vxlans.contains(&(flood.vni, flood.transport)),
             Object::Station(station) => {
                 let gateway = |(place, _): &(Place, String)| *place == Place::Host;
                 self.ports.contains(&station.endpoint) || self.interfaces.iter().any(gateway)

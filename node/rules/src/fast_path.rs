@@ -27,6 +27,8 @@ pub struct Accelerator {
     pub mac: Option<Mac>,
     /// Addresses of the container, at most one per family. Frames from other addresses take the bridge.
     pub addresses: BTreeSet<IpAddr>,
+    /// True if the network has a policy. Only the flows that the guard has just passed then take the fast path.
+    pub policed: bool,
     /// True if the port has the tc filter, and the bridge has a static entry for `mac`. The bridge sees too few frames
     /// to learn the MAC, and would flood without the entry.
     pub attached: bool,
@@ -99,6 +101,7 @@ impl fmt::Display for Accelerator {
         write!(f, "fast path from {} (VNI {}", self.port, self.vni)?;
         self.mac.iter().try_for_each(|mac| write!(f, ", {mac}"))?;
         self.addresses.iter().try_for_each(|address| write!(f, ", {address}"))?;
+        f.write_str(if self.policed { ", policed" } else { "" })?;
         f.write_str(if self.attached { ")" } else { ", detached)" })
     }
 }

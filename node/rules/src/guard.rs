@@ -23,6 +23,9 @@ pub const FORGERY_KINDS: [&str; 6] = ["mac", "arp", "source", "neighbour", "rout
 /// firewall would take the packets for forged. Only a privileged process can set such a priority.
 pub(crate) const HOST_PRIORITY: &str = "5054:1";
 
+/// Condition for multicast and broadcast.
+pub(crate) const GROUP_FRAME: &str = "ether daddr & 01:00:00:00:00:00 == 01:00:00:00:00:00";
+
 /// Chain for the frames from each port.
 const DISPATCH: nft::Set = nft::Set::map("doors", &[Type::Ifname], Type::Verdict);
 /// VNI of each container's port.
@@ -140,14 +143,17 @@ pub(crate) fn add_port(
     routers: bool,
 ) {
     add_interface(elements, port, "guarded", routers);
+    with_link_local(mac, addresses).for_each(|address| add_own(elements, port, mac, address));
     let port = || Value::Ifname(port.to_owned());
     elements.insert(NETWORKS.element([port()]), Some(Value::Mark(vni.get())));
     elements.insert(STATIONS.element([port(), Value::Mac(mac)]), None);
-    for address in with_link_local(mac, addresses) {
-        let own = if address.is_ipv4() { OWN4 } else { OWN6 };
-        elements.insert(own.element([port(), Value::Mac(mac), Value::Address(address)]), None);
-        elements.extend(address.is_ipv6().then(|| (OWN_TARGETS.element([port(), Value::Address(address)]), None)));
-    }
+}
+
+/// Adds an address that the container behind a port may use.
+pub(crate) fn add_own(elements: &mut Elements, port: &str, mac: Mac, address: IpAddr) {
+    let (port, own) = (|| Value::Ifname(port.to_owned()), if address.is_ipv4() { OWN4 } else { OWN6 });
+    elements.insert(own.element([port(), Value::Mac(mac), Value::Address(address)]), None);
+    elements.extend(address.is_ipv6().then(|| (OWN_TARGETS.element([port(), Value::Address(address)]), None)));
 }
 
 /// Turns a port that [`add_port`] has added into the port of a host link.
@@ -157,10 +163,13 @@ pub(crate) fn mark_host_port(elements: &mut Elements, port: &str) {
 
 /// Adds the leased addresses of an endpoint on any host.
 pub(crate) fn add_leases(elements: &mut Elements, (vni, mac, addresses): (Vni, Mac, &[IpAddr])) {
-    for address in with_link_local(mac, addresses) {
-        let sets: &[nft::Set] = if address.is_ipv4() { &[LEASED4] } else { &[LEASED6, TARGETS] };
-        elements.extend(sets.iter().map(|set| (set.element([Value::Mark(vni.get()), Value::Address(address)]), None)));
-    }
+    with_link_local(mac, addresses).for_each(|address| add_lease(elements, vni, address));
+}
+
+/// Adds an address that only its owners may use.
+pub(crate) fn add_lease(elements: &mut Elements, vni: Vni, address: IpAddr) {
+    let sets: &[nft::Set] = if address.is_ipv4() { &[LEASED4] } else { &[LEASED6, TARGETS] };
+    elements.extend(sets.iter().map(|set| (set.element([Value::Mark(vni.get()), Value::Address(address)]), None)));
 }
 
 /// Adds the link-local address that an endpoint with IPv6 derives from its MAC (RFC 4291, appendix A).

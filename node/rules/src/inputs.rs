@@ -4,6 +4,7 @@
 //! of each scope depend on. The inputs are cheap to derive and to compare, so a pass derives only the objects of changed
 //! scopes.
 
+mod access;
 mod endpoint;
 mod host;
 mod network;
@@ -21,6 +22,7 @@ use pontoon_model::log_index::LogIndex;
 use pontoon_model::object::{Network, Sandbox};
 use pontoon_model::state::State;
 
+pub use self::access::guard_table;
 use self::endpoint::EndpointInputs;
 use self::select::Selection;
 pub use self::select::{Difference, Plan};
@@ -119,6 +121,7 @@ impl Inputs {
         let mut part = host::objects(&site, &egress);
         inputs.networks = network::objects(&site);
         inputs.endpoints = endpoint::inputs(&site, egress, &mut part.notes);
+        inputs.add_access(&site, own);
         inputs.services = ServiceInputs::of(&site, own, ending, &mut part);
         inputs.host.notes = inputs.networks.values().flat_map(|part| &part.notes).chain(&part.notes).cloned().collect();
         inputs.host.add(part);

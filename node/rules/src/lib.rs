@@ -15,6 +15,8 @@
 //! - [`switching`]: tunnel keys of this node, and its confirmations in switches
 //! - [`guard`]: source addresses that each container may use
 //! - [`services`]: backends, published ports, and hosts on networks
+//! - [`policy`]: connections that the containers of a network may make
+//! - [`multicast`], [`movable`]: frames to all hosts, and addresses that pass between containers
 //! - [`engine`]: agreement between a container engine and the cluster
 //! - [`probe`]: network for probes between nodes
 //! - [`hosts`]: outages of other hosts, and the hosts to test
@@ -44,12 +46,15 @@ mod local;
 #[cfg(any(test, feature = "memory-kernel"))]
 pub mod memory;
 mod messages;
+pub mod movable;
+pub mod multicast;
 pub mod nft;
 pub mod object;
 pub mod observed;
 pub mod path_mtu;
 pub mod ping;
 mod place;
+pub mod policy;
 pub mod probe;
 pub mod refusals;
 pub mod scope;

@@ -7,6 +7,7 @@ use pontoon_model::object::Sandbox;
 
 use crate::desired::Desired;
 use crate::diff::{Effect, Step};
+use crate::multicast::Flood;
 use crate::object::{BridgeUse, Key, Object, Place, Veth};
 use crate::observed::{HostFacts, Observed, SandboxState};
 use crate::wireguard::{device_name, slot_named};
@@ -102,7 +103,7 @@ impl Memory {
             }
             Object::Vxlan(v) => {
                 self.objects.retain(|_, object| object.fast_port() != Some(&v.name));
-                self.objects.retain(|k, _| !matches!(k, Key::Fdb(vni, of, _) | Key::Neighbour(vni, of, _) if Key::Vxlan(*vni, *of) == *key));
+                self.objects.retain(|k, _| !matches!(k, Key::Fdb(vni, of, _) | Key::Neighbour(vni, of, _) | Key::Flood(Flood { vni, transport: of, .. }) if Key::Vxlan(*vni, *of) == *key));
             }
             Object::WireGuard(device) => self.lose_interface(&Place::Overlay, device_name(device.slot)),
             Object::Bridge(bridge) => self.lose_bridge(&bridge.name, bridge.purpose),
@@ -194,6 +195,7 @@ impl Memory {
             Object::Guard(_) | Object::WireGuard(_) => self.objects.contains_key(&Key::Namespace),
             Object::Table(t) => t.place != Place::Overlay || self.objects.contains_key(&Key::Namespace),
             Object::Fdb(f) => self.objects.contains_key(&Key::Vxlan(f.vni, f.transport)),
+            Object::Flood(f) => self.objects.contains_key(&Key::Vxlan(f.vni, f.transport)),
             Object::Neighbour(n) => self.objects.contains_key(&Key::Vxlan(n.vni, n.transport)),
             Object::Station(s) => self.objects.contains_key(&Key::Veth(true, s.endpoint)),
             Object::Namespace(_) | Object::Firewall(_) | Object::DockerUser(_) | Object::Forwarding(_) => true,

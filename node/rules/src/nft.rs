@@ -41,7 +41,9 @@ pub enum Type {
     Port,
     /// [`Value::Mark`].
     Mark,
-    /// [`Value::Slot`].
+    /// [`Value::Protocol`].
+    Protocol,
+    /// [`Value::Slot`] or [`Value::Class`].
     Slot,
     /// [`Value::Goto`].
     Verdict,
@@ -62,6 +64,7 @@ impl Type {
             Self::Ipv6 => (Some("ipv6_addr"), "ip6 saddr"),
             Self::Port => (Some("inet_service"), "tcp dport"),
             Self::Mark => (Some("mark"), "meta mark"),
+            Self::Protocol => (Some("inet_proto"), "meta l4proto"),
             Self::Slot => (Some("classid"), "meta priority"),
             Self::Verdict => (Some("verdict"), "verdict"),
             // nft 0.9.8 cannot list a set that is declared with a raw payload. Any field of four bytes will do.
@@ -86,6 +89,10 @@ pub enum Value {
     Mark(u32),
     /// Number of a backend, as a packet's priority.
     Slot(u16),
+    /// Class of a server, as a packet's priority.
+    Class(u32),
+    /// Number of a protocol in IP.
+    Protocol(u8),
     /// Verdict: continue in this chain.
     Goto(String),
     /// Four bytes of a packet.
@@ -118,6 +125,12 @@ impl Set {
     /// Returns a map without a size, whose elements the daemon sets.
     pub const fn map(name: &'static str, key: &'static [Type], value: Type) -> Self {
         Self { value: Some(value), ..Self::new(name, key) }
+    }
+
+    /// Returns this set for the elements that rules add.
+    #[must_use]
+    pub const fn filled_by_rules(self, size: usize, options: &'static str) -> Self {
+        Self { size: Some(size), dynamic: Some(options), ..self }
     }
 
     /// Returns this set with room for `elements`. The size is part of the rules, so it grows in large steps.
@@ -172,6 +185,12 @@ impl Table {
     /// Returns a table that differs from every table in the kernel, for the observation of a table that is not desired.
     pub fn without_rules(place: Place, family: Family, title: &'static str) -> Self {
         Self::new(place, family, title, Vec::new(), String::new())
+    }
+
+    /// Returns the rules and sets of this table.
+    #[must_use]
+    pub fn without_elements(&self) -> Self {
+        Self::new(self.place.clone(), self.family, self.title, self.sets.clone(), self.rules.clone())
     }
 
     /// Adds elements to a set.
@@ -233,6 +252,8 @@ impl fmt::Display for Value {
             Self::Port(port) => port.fmt(f),
             Self::Mark(number) | Self::Word(number) => number.fmt(f),
             Self::Slot(slot) => write!(f, "0:{slot:x}"),
+            Self::Class(class) => write!(f, "\"{:x}:{:x}\"", class >> 16, class & 0xffff),
+            Self::Protocol(number) => number.fmt(f),
             Self::Foreign(bytes) => write!(f, "{bytes:02x?}"),
         }
     }

@@ -10,6 +10,7 @@ use pontoon_model::object::{Family, Sandbox};
 
 use super::compat::Guard;
 use super::fast_path::{Accelerator, Shortcut};
+use super::multicast::Flood;
 use super::nft::{self, Table};
 pub use super::place::Place;
 use super::services::ReturnPath;
@@ -63,6 +64,8 @@ pub enum Key {
     TunnelRoute(IpAddr),
     /// A peer of a WireGuard device.
     WireGuardPeer(Slot, TunnelKey),
+    /// A flood entry.
+    Flood(Flood),
     /// A forwarding entry.
     Fdb(Vni, Transport, Mac),
     /// A neighbour entry.
@@ -177,7 +180,8 @@ pub struct VxlanSettings {
     pub port: u16,
     /// True if the device learns forwarding entries from frames.
     pub learning: bool,
-    /// True if the device answers ARP requests and neighbour solicitations from its neighbour table.
+    /// True if the device answers ARP requests and neighbour solicitations from its neighbour table. A device
+    /// without the proxy floods. Its port is isolated from the other device of a switch, and gets no unknown unicast.
     pub proxy: bool,
     /// True if the device reports frames without a forwarding or neighbour entry.
     pub misses: bool,
@@ -426,6 +430,7 @@ pub enum Object {
     WireGuardPeer(Box<WireGuardPeer>),
     TunnelRoute(TunnelRoute),
     ReturnPath(ReturnPath),
+    Flood(Flood),
 }
 
 /// Endpoints that a failure affects.
@@ -523,6 +528,7 @@ impl Object {
             Self::Address(a) => Key::Address(a.place.clone(), a.ifname.clone(), a.address),
             Self::SubnetRoute(c) => Key::SubnetRoute(c.place.clone(), c.ifname.clone(), c.subnet),
             Self::Route(r) => Key::Route(r.sandbox.clone(), r.family, r.metric, r.ifname.clone(), r.gateway),
+            Self::Flood(flood) => Key::Flood(*flood),
             Self::Fdb(f) => Key::Fdb(f.vni, f.transport, f.mac),
             Self::Neighbour(n) => Key::Neighbour(n.vni, n.transport, n.address),
             Self::Station(s) => Key::Station(s.endpoint),
@@ -546,7 +552,7 @@ impl Object {
             Self::Forwarding(_) => Kind::Forwarding,
             Self::Address(_) => Kind::Address,
             Self::SubnetRoute(_) | Self::Route(_) | Self::ReturnPath(_) | Self::TunnelRoute(_) => Kind::Route,
-            Self::Fdb(_) => Kind::Fdb,
+            Self::Fdb(_) | Self::Flood(_) => Kind::Fdb,
             Self::Neighbour(_) | Self::Station(_) => Kind::Neighbour,
             Self::Accelerator(_) | Self::Shortcut(_) => Kind::FastPath,
         }
@@ -574,6 +580,7 @@ impl Object {
             Self::Address(a) => of(a.endpoint),
             Self::SubnetRoute(c) => of(c.endpoint),
             Self::Route(r) => of(r.endpoint),
+            Self::Flood(f) => Scope::Network(f.vni),
             Self::Fdb(f) => Scope::Network(f.vni),
             Self::Neighbour(n) => Scope::Network(n.vni),
             Self::Station(s) => Scope::Endpoint(s.endpoint),

@@ -93,6 +93,8 @@ pub struct HostFacts {
     pub unguarded: Option<String>,
     /// Reason why the guard table cannot check neighbour advertisements.
     pub guard_gap: Option<String>,
+    /// Reason why the guard table cannot have the rules of policies and of multicast.
+    pub unpoliced: Option<String>,
     /// Number of frames that the guard table and the fast path have dropped, by kind.
     pub forged: BTreeMap<String, u64>,
     /// True if Docker's chain `DOCKER-USER` exists.

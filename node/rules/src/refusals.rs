@@ -3,12 +3,14 @@
 use pontoon_model::encryption::{Encryption, NO_TUNNEL_HINT};
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::Labels;
+use pontoon_model::policy::PolicyMode;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_proto::value;
 
 use super::egress::DOCKER_GATEWAY;
 use super::guard::ALLOW_ROUTERS;
+use super::multicast::{self, MAX_HOSTS};
 
 /// Maximum number of running containers of one network on one host. A bridge has 1,023 ports (`BR_PORT_BITS` of
 /// net/bridge/br_private.h), and the VXLAN device needs one.
@@ -22,8 +24,17 @@ pub fn has_port(state: &State, network: NetworkId, node: NodeId) -> bool {
     state.endpoints_of_node(node).filter(|endpoint| endpoint.network == network && endpoint.is_up()).count() < MAX_PORTS
 }
 
-/// Refuses a container for which the bridge has no port.
+/// Refuses a further host on a network with multicast.
+fn check_hosts(state: &State, network: NetworkId, node: NodeId) -> Result<(), Rejection> {
+    let is_full = || multicast::hosts(state, network).iter().filter(|other| **other != node).count() >= MAX_HOSTS;
+    let Some(network) = state.networks.get(&network).filter(|of| of.multicast && is_full()) else { return Ok(()) };
+    let message = format!("network {} is full: a network with multicast can span {MAX_HOSTS} hosts", network.name);
+    Err(Rejection::new(Reason::NetworkFull, message, "use one of its hosts, or another network"))
+}
+
+/// Refuses a container for which the bridge has no port, or whose host does not fit into the network.
 pub fn check_port(state: &State, network: NetworkId, node: NodeId) -> Result<(), Rejection> {
+    check_hosts(state, network, node)?;
     let Some(network) = state.networks.get(&network).filter(|_| !has_port(state, network, node)) else { return Ok(()) };
     let message = format!(
         "network {} is full on this host: a host can have {MAX_PORTS} running containers on one network",
@@ -63,6 +74,9 @@ pub fn check_labels(labels: &Labels) -> Result<(), Rejection> {
 pub fn idle_labels(state: &State) -> impl Iterator<Item = String> {
     let labels = state.networks.values().flat_map(|network| network.labels.iter().map(move |label| (network, label)));
     labels.filter_map(|(network, (key, text))| {
+        if key != PolicyMode::LABEL && value::keyword(key).replace(['_', '-'], ".") == PolicyMode::LABEL {
+            return Some(format!("label {key} of network {} has no effect: use {}", network.name, PolicyMode::LABEL));
+        }
         let is_meant = value::keyword(key).replace('_', "-") == ALLOW_ROUTERS;
         (is_meant && (key != ALLOW_ROUTERS || value::switch(text).is_err())).then(|| {
             format!("label {key}={text} of network {} has no effect: use {ALLOW_ROUTERS}=true or false", network.name)

@@ -30,7 +30,9 @@ pub use self::labels::{
     ContainerLabels, Declarations, PUBLISH_LABEL, SERVICE_LABEL, check_labels, declarations, declarer, reports,
     without_network,
 };
+pub(crate) use self::labels::{GRACE, labelled, on_all_networks};
 pub use self::table::CALLED;
+pub(crate) use self::warnings::describe;
 pub use self::warnings::{Warning, check_name, warnings};
 use crate::dns::{Fence, Observation};
 

@@ -9,6 +9,7 @@ mod mtu;
 mod names;
 mod objects;
 mod ping;
+mod policy;
 mod repairs;
 mod routes;
 mod scopes;
@@ -235,6 +236,7 @@ fn names_fit_and_are_told_apart() {
 /// Changes an object as a user with `ip` could.
 fn damage(object: &mut Object, how: u8) {
     match object {
+        Object::Flood(flood) => flood.vtep = Ipv4Addr::new(192, 0, 2, how).into(),
         Object::DockerForward(rules) => rules.complete = false,
         Object::ReturnPath(path) => path.gateway = None,
         Object::Namespace(n) => n.mounted = false,

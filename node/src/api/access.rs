@@ -42,6 +42,8 @@ fn needs(path: &str) -> Needs {
         | ("NetworkService", "ListNetworks" | "InspectNetwork" | "ListLeases" | "InspectLease")
         | ("BalancerService", "ListServices" | "InspectService")
         | ("ExposureService", "ListExposures")
+        | ("PolicyService", "ListPolicies" | "ListDrops")
+        | ("AddressService", "ListAddresses")
         | ("NameService", "QueryName")
         | ("DiagnosisService", "Examine" | "Ping")
         | ("WatchService", "Watch")
@@ -51,6 +53,8 @@ fn needs(path: &str) -> Needs {
         }
         ("NodeService", "LabelNode" | "SetVoting")
         | ("BalancerService", "CreateService" | "DrainBackend" | "RemoveService" | "PublishPorts" | "UnpublishPorts")
+        | ("PolicyService", "SetPolicyMode" | "CreateRule" | "RemoveRules")
+        | ("AddressService", "CreateAddress" | "RemoveAddress")
         | ("NetworkService", "CreateNetwork" | "ConfigureNetwork" | "RemoveNetwork") => Needs::Role(Role::Operator),
         ("ClusterService", "Configure" | "ConfigurePools" | "RotateAuthority" | "Lock" | "Backup")
         | ("NodeService", "RemoveNode" | "RotateKeys")

@@ -125,11 +125,13 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         tunnels::test(member, &daemon.config.names()).await.map_err(|error| error.to_string())
     };
     let balances = member.as_ref().is_some_and(|member| !member.store().state().services.is_empty());
+    let policies = member.and_then(policy_trial);
     let (host, trials, engine, settings, greetings, paths, probes, wireguard, tunnels, answers) = tokio::join!(
         blocking(move || kernel::look(&names, vtep, port).map_err(|error| error.to_string())),
         blocking(move || Ok(kernel::trials()
             .into_iter()
             .chain(balances.then(kernel::service_trial))
+            .chain(policies)
             .collect::<Vec<_>>())),
         engine,
         settings,
@@ -141,6 +143,13 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         answers,
     );
     Seen { host, trials, engine, settings, greetings, paths, probes, wireguard, tunnels, answers }
+}
+
+/// Returns the result of the reconcile loop's test of the rules, if the cluster needs these rules.
+fn policy_trial(member: &Member) -> Option<FeatureTest> {
+    let error = member.reconciler.status().borrow().facts.unpoliced.clone();
+    let is_needed = member.store().state().networks.values().any(|network| network.multicast || network.is_policed());
+    is_needed.then_some(FeatureTest { feature: doctor::Feature::Policies, error })
 }
 
 /// Returns the UDP port for VXLAN: the cluster's port, or the configured port outside a cluster.

@@ -1,6 +1,7 @@
 //! The admin API. Translates requests to reads and commands, and results to messages.
 
 pub(crate) mod access;
+pub(crate) mod address;
 pub mod admin;
 pub mod cluster;
 pub mod doctor;
@@ -8,10 +9,12 @@ mod encryption;
 pub mod endpoint;
 pub(crate) mod exposure;
 pub(crate) mod health;
+pub(crate) mod inquiry;
 pub mod name;
 pub mod network;
 pub mod node;
 mod ping;
+pub(crate) mod policy;
 pub(crate) mod service;
 pub mod status;
 pub mod stopped;

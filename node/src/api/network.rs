@@ -257,6 +257,7 @@ fn parse_create(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, Daem
         force: request.force,
         engine: None,
         encrypted: request.encrypted,
+        multicast: request.multicast,
     })
 }
 

@@ -44,7 +44,8 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
             Target::Container(endpoint, network, sender) => {
                 response.container = Some(objects::endpoint(&state, endpoint));
                 response.vni = network.vni.get();
-                (endpoint.node, sender)
+                // A policy would take the packets for those of the sender.
+                (endpoint.node, sender.filter(|_| !network.is_policed()))
             }
         };
         let node = state.nodes.get(&id).cloned().ok_or_else(|| unknown(&request))?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod view;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,13 +118,7 @@ async fn write<R: Sync>(
     let end = Instant::now() + WRITE_DEADLINE;
     member.refresh().await?;
     let command = with_viewer(member, &member.read_services(None).await, |viewer| command(viewer, request.get_ref()))?;
-    let origin = origin(request);
-    let outcome = match &command {
-        Command::CreateService(new) => {
-            member.propose_with_addresses(end, (new.network, &new.addresses), command.clone(), origin.as_ref()).await?
-        }
-        _ => member.propose_until(end, command, origin.as_ref()).await?,
-    };
+    let outcome = member.propose_reserving(end, command, origin(request).as_ref()).await?;
     if let Outcome::VirtualService(service) = outcome { Ok(service) } else { Err(DaemonError::unexpected(&outcome)) }
 }
 
@@ -174,12 +169,7 @@ fn creation(Viewer { state, .. }: &Viewer<'_>, request: &v1::CreateServiceReques
         Selector::parse(&request.selector)?
     };
     check_name(state, network, &name, &selector)?;
-    let address = |text: &String| {
-        let hint = "use an address such as 10.0.0.200";
-        value::address(text)
-            .ok_or_else(|| DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint))
-    };
-    let addresses = request.addresses.iter().map(address).collect::<Result<_, _>>()?;
+    let addresses = addresses(&request.addresses)?;
     Ok(Command::CreateService(CreateService {
         network,
         name,
@@ -267,4 +257,10 @@ fn ports(texts: &[String]) -> Result<Vec<(Port, u16)>, DaemonError> {
         return Err(DaemonError::new(Reason::InvalidPort, "no port was given", "give a port such as 443:8443/tcp"));
     }
     Ok(texts.iter().map(|text| Port::with_target(text)).collect::<Result<_, _>>()?)
+}
+
+pub(super) fn addresses(texts: &[String]) -> Result<Vec<IpAddr>, DaemonError> {
+    let hint = "use an address such as 10.0.0.200";
+    let refusal = |text| DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint);
+    texts.iter().map(|text| value::address(text).ok_or_else(|| refusal(text))).collect()
 }

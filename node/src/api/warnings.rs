@@ -6,7 +6,7 @@ use std::time::Duration;
 use pontoon_proto::v1;
 use pontoon_rules::doctor::{Finding, HostFirewall, narrow_paths, overflow};
 use pontoon_rules::verdict::Reach;
-use pontoon_rules::{refusals, services};
+use pontoon_rules::{movable, policy, refusals, services};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, NodeState};
 use pontoon_store::model::state::State;
@@ -50,6 +50,8 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
     }
     warnings.extend(encryption::warnings(state));
     warnings.extend(limited(refusals::idle_labels(state), "labels"));
+    let of_addresses = movable::declarations(state).warnings.into_iter().map(|warning| warning.text);
+    warnings.extend(limited(policy::warnings(state).into_iter().chain(of_addresses), "policies and addresses"));
     let of_services = services::warnings(state, &member.own.services.facts(), member.store().observes());
     warnings.extend(limited(of_services.into_iter().map(|warning| warning.text), "services"));
     warnings

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pontoon_proto::value::{keyword, switch, trimmed};
 use pontoon_rules::engine::{Chosen, chosen, gone, is_copy, is_idle, is_unused};
+use pontoon_rules::multicast;
 use pontoon_rules::refusals::{check_encryption, check_port};
 use pontoon_rules::scope::Mark;
 use pontoon_store::model::admin::Origin;
@@ -50,13 +51,16 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
         check_cluster(&member, options.get(CLUSTER_OPTION).map(option_text).as_deref())?;
         let network = network_of_option(&member, &option_text(id)).await?;
         check_same(&request, &network)?;
-        if options.get("encrypted").map(is_encrypted).transpose()? == Some(true) && !network.encrypted {
+        if switch_of(options, "encrypted")? == Some(true) && !network.encrypted {
             let hint = format!("run pontoon network set {} --encrypted on", network.name);
             return Err(DaemonError::new(
                 Reason::EncryptionRequired,
                 format!("network {} is plain", network.name),
                 hint,
             ));
+        }
+        if switch_of(options, "multicast")? == Some(true) {
+            network.check_multicast()?;
         }
         return report_made(&member, &network, request.network_id).await;
     }
@@ -152,13 +156,13 @@ fn wanted_network(
     request: &wire::CreateNetwork,
     options: &Map<String, Value>,
 ) -> Result<CreateNetwork, DaemonError> {
-    let known = [DRIVER_MTU, "mtu", "vni", "encrypted"];
+    let known = [DRIVER_MTU, "mtu", "vni", "encrypted", "multicast"];
     if let Some((unknown, _)) = options.iter().find(|(name, _)| !known.contains(&name.as_str())) {
         let message = format!("the network driver {DRIVER} has no option {unknown:?}");
         return Err(DaemonError::new(
             Reason::InvalidName,
             message,
-            "use -o mtu=N, -o vni=N, -o encrypted, or these keys in driver_opts",
+            "use -o mtu=N, -o vni=N, -o encrypted, -o multicast, or these keys in driver_opts",
         ));
     }
     let is_given = |value: &&Value| keyword(&option_text(value)) != "auto";
@@ -175,7 +179,8 @@ fn wanted_network(
         mtu: number("mtu")?.map_or_else(|| number(DRIVER_MTU), |mtu| Ok(Some(mtu)))?,
         vni: vni.transpose()?,
         internal: request.options.get(INTERNAL).and_then(Value::as_bool).unwrap_or(false),
-        encrypted: options.get("encrypted").map(is_encrypted).transpose()?,
+        encrypted: switch_of(options, "encrypted")?,
+        multicast: switch_of(options, "multicast")?.unwrap_or(false),
         ipv6: !request.ipv6_data.is_empty(),
         no_ipv4: request.ipv4_data.is_empty(),
         reservations: reservations.collect::<Result<_, DaemonError>>()?,
@@ -194,12 +199,12 @@ fn option_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// Parses the option `encrypted`. The option needs no value, as with Swarm.
-fn is_encrypted(value: &Value) -> Result<bool, DaemonError> {
-    let text = option_text(value);
-    switch(if trimmed(&text).is_empty() { "on" } else { &text }).map_err(|_| {
-        let message = format!("the value {text:?} of the option encrypted is neither true nor false");
-        DaemonError::new(Reason::InvalidName, message, "use true or false, as in -o encrypted=false")
+/// Parses an option that is on or off. The option needs no value, as `encrypted` with Swarm.
+fn switch_of(options: &Map<String, Value>, name: &str) -> Result<Option<bool>, DaemonError> {
+    let Some(text) = options.get(name).map(option_text) else { return Ok(None) };
+    switch(if trimmed(&text).is_empty() { "on" } else { &text }).map(Some).map_err(|_| {
+        let message = format!("the value {text:?} of the option {name} is neither true nor false");
+        DaemonError::new(Reason::InvalidName, message, format!("use true or false, as in -o {name}=false"))
     })
 }
 
@@ -406,12 +411,30 @@ pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<
     if !begun.as_ref().is_some_and(is_made) {
         attach::made(&member, &endpoint, &*member.reconciler.pass_for([endpoint.id]).await?)?;
     }
+    let routes = multicast_routes(&member, &endpoint, &request.sandbox_key);
     // Register the container's network namespace now: the container may send DNS queries before the cluster knows the
     // namespace.
     member.own.joins(endpoint.id, &request.endpoint_id, request.sandbox_key);
     let internal = member.store().state().networks.get(&endpoint.network).is_some_and(|network| network.internal);
     let name = InterfaceName { src_name: daemon.config.names().offer(endpoint.id), dst_prefix: "eth" };
-    Ok(json!({ "InterfaceName": name, "Gateway": "", "StaticRoutes": [], "DisableGatewayService": internal }))
+    Ok(json!({ "InterfaceName": name, "Gateway": "", "StaticRoutes": routes, "DisableGatewayService": internal }))
+}
+
+/// Returns the routes that a program needs if it joins a group as its first act. The engine fails on a route that exists,
+/// so the reconcile loop adds the routes of further networks.
+fn multicast_routes(member: &Member, endpoint: &Endpoint, netns: &str) -> Vec<Value> {
+    let view = member.view();
+    let has_routes = |of: &Endpoint| view.networks.get(&of.network).is_some_and(|on| multicast::has_routes(on, of));
+    if !has_routes(endpoint) {
+        return Vec::new();
+    }
+    let joined = member.own.joined(&view);
+    let is_inside =
+        |of: &Endpoint| joined.get(&of.id).or(of.sandbox().map(|at| &at.netns)).is_some_and(|at| at == netns);
+    let is_first =
+        !view.endpoints_of_node(member.node()).any(|of| of.id != endpoint.id && has_routes(of) && is_inside(of));
+    // The type 1 is a route without a next hop.
+    multicast::ROUTES.iter().filter(|_| is_first).map(|route| json!({ "Destination": route, "RouteType": 1 })).collect()
 }
 
 /// Removes the interface of an endpoint and ends the leases. The engine makes this call twice: when the container

@@ -7,6 +7,7 @@ use netlink_packet_route::RouteNetlinkMessage;
 use pontoon_rules::desired::vxlan_name;
 use pontoon_rules::diff::Step;
 use pontoon_rules::fast_path::{Accelerator, Shortcut};
+use pontoon_rules::multicast::Flood;
 use pontoon_rules::nft::Family;
 use pontoon_rules::object::{Address, Bridge, BridgeUse, Object, Place, Route, Station, SubnetRoute, Veth};
 use pontoon_rules::wireguard::device_name;
@@ -118,6 +119,7 @@ impl<'a> Run<'a> {
             Object::WireGuard(device) => self.put_wireguard(from, device),
             Object::WireGuardPeer(peer) => self.put_peer(peer),
             Object::TunnelRoute(route) => self.put_tunnel_route(route),
+            Object::Flood(flood) => self.put_flood(flood),
             // Already sent in batches by `all`.
             Object::Fdb(_) | Object::Neighbour(_) => Ok(()),
         };
@@ -158,6 +160,7 @@ impl<'a> Run<'a> {
             Object::WireGuard(device) => return self.delete(&Place::Overlay, device_name(device.slot)),
             Object::WireGuardPeer(peer) => return self.remove_peer(peer),
             Object::TunnelRoute(route) => return self.remove_tunnel_route(route),
+            Object::Flood(flood) => return self.remove_flood(flood),
             Object::Station(station) => return self.remove_station(station),
             Object::Accelerator(accelerator) => return self.remove_accelerator(accelerator),
             Object::Shortcut(shortcut) => self.linux.fast_path()?.0.remove_shortcut(shortcut),
@@ -304,6 +307,19 @@ impl<'a> Run<'a> {
             effect = if done == Effect::Changed { done } else { effect };
         }
         Ok(effect)
+    }
+
+    fn put_flood(&mut self, flood: &Flood) -> Result<(), KernelError> {
+        let (netlink, device) = self.ours(&Place::Overlay, &vxlan_name(flood.vni, flood.transport), None)?;
+        let entry = neighbour::flood(&netlink.handle, device, flood.vtep);
+        neighbour::append(netlink, entry).map_err(KernelError::netlink(format!("add the {flood}")))
+    }
+
+    fn remove_flood(&mut self, flood: &Flood) -> Outcome {
+        let found = unless_gone(self.ours(&Place::Overlay, &vxlan_name(flood.vni, flood.transport), None))?;
+        let Some((netlink, device)) = found else { return Ok(Effect::Unchanged) };
+        let entry = neighbour::flood(&netlink.handle, device, flood.vtep);
+        absent_is_fine(neighbour::delete(netlink, entry)).map_err(KernelError::netlink(format!("remove the {flood}")))
     }
 
     fn put_accelerator(&mut self, accelerator: &Accelerator) -> Result<(), KernelError> {

@@ -12,6 +12,7 @@ use aya::{Ebpf, Pod};
 use pontoon_rules::fast_path::{Accelerator, Shortcut};
 use pontoon_rules::object::{Key, Object};
 
+use self::filter::Hook;
 use self::maps::{PortValue, ShortcutValue, StationKey};
 use super::bpf;
 use super::error::KernelError;
@@ -42,6 +43,8 @@ pub(super) struct FastPath {
     forwarders: [LoadedProgram; 2],
     port_filter: LoadedProgram,
     tunnel_filter: LoadedProgram,
+    /// Filter that records the flows that a policy has passed.
+    passed_filter: LoadedProgram,
 }
 
 impl FastPath {
@@ -53,13 +56,15 @@ impl FastPath {
             forwarders: [program("from_container")?, program("from_tunnel")?],
             port_filter: program("pontoon_port")?,
             tunnel_filter: program("pontoon_tunnel")?,
+            passed_filter: program("pontoon_passed")?,
             ports: take_map(&mut object, "PORTS")?,
             shortcuts: take_map(&mut object, "SHORTCUTS")?,
             counters: take_map(&mut object, "COUNTERS")?,
             programs: take_map(&mut object, "PROGRAMS")?,
         };
         let mut trial = Namespace::unnamed().map_err(failed("test a tc filter"))?;
-        filter::set(&mut trial.netlink, LOOPBACK, &loaded.port_filter.fd).map_err(failed("add a tc filter"))?;
+        filter::set(&mut trial.netlink, Hook::Ingress(LOOPBACK), &loaded.port_filter.fd)
+            .map_err(failed("add a tc filter"))?;
         Ok(loaded)
     }
 
@@ -77,8 +82,10 @@ impl FastPath {
         Ok((count(maps::FORWARDED)?, count(maps::FORGED)?))
     }
 
-    fn filter(&self, of_container: bool) -> &LoadedProgram {
-        if of_container { &self.port_filter } else { &self.tunnel_filter }
+    fn filters(&self, port: u32, accelerator: &Accelerator) -> impl Iterator<Item = (Hook, &LoadedProgram)> {
+        let ingress =
+            (Hook::Ingress(port), if accelerator.mac.is_some() { &self.port_filter } else { &self.tunnel_filter });
+        [ingress].into_iter().chain(accelerator.policed.then_some((Hook::Egress(port), &self.passed_filter)))
     }
 
     /// Returns the accelerators and the shortcuts. Deletes the entries of ports that no longer exist, as the kernel does
@@ -93,14 +100,15 @@ impl FastPath {
         let mut objects = Vec::new();
         let ports = read(&self.ports, only.map(|_| links.keys().copied()));
         for (index, value) in ports.map_err(failed("list the ports"))? {
-            let (Some(link), Some((vni, mac, addresses))) = (links.get(&index), maps::decode_port(value)) else {
+            let Some(found) = links.get(&index).and_then(|link| maps::decode_port(&link.name, value)) else {
                 self.ports.remove(&index).map_err(failed("remove a port"))?;
                 continue;
             };
-            let runs =
-                filter::runs(netlink, index, self.filter(mac.is_some()).id).map_err(failed("list the tc filters"))?;
-            let attached = runs && mac.is_none_or(|mac| entries.contains(&SeenNeighbour::Static { index, mac }));
-            objects.push(Object::Accelerator(Accelerator { vni, port: link.name.clone(), mac, addresses, attached }));
+            let mut attached = found.mac.is_none_or(|mac| entries.contains(&SeenNeighbour::Static { index, mac }));
+            for (hook, program) in self.filters(index, &found) {
+                attached &= filter::runs(netlink, hook, program.id).map_err(failed("list the tc filters"))?;
+            }
+            objects.push(Object::Accelerator(Accelerator { attached, ..found }));
         }
         let station = |key: &Key| match key {
             Key::Shortcut(vni, mac) => Some(maps::encode_station(*vni, Some(*mac))),
@@ -129,7 +137,9 @@ impl FastPath {
             let entry = neighbour::on_bridge(&netlink.handle, port, mac);
             neighbour::set(netlink, entry).map_err(failed("add a forwarding entry"))?;
         }
-        filter::set(netlink, port, &self.filter(accelerator.mac.is_some()).fd).map_err(failed("add a tc filter"))
+        self.filters(port, accelerator)
+            .try_for_each(|(hook, program)| filter::set(netlink, hook, &program.fd))
+            .map_err(failed("add a tc filter"))
     }
 
     /// Detaches an accelerator. The bridge keeps the static entry, which ends with the port.
@@ -140,9 +150,10 @@ impl FastPath {
         accelerator: &Accelerator,
     ) -> Result<(), KernelError> {
         self.ports.remove(&port).map_err(failed("remove a port"))?;
-        let program = self.filter(accelerator.mac.is_some()).id;
-        if filter::runs(netlink, port, program).map_err(failed("list the tc filters"))? {
-            filter::delete(netlink, port).map_err(failed("remove a tc filter"))?;
+        for (hook, program) in self.filters(port, accelerator) {
+            if filter::runs(netlink, hook, program.id).map_err(failed("list the tc filters"))? {
+                filter::delete(netlink, hook).map_err(failed("remove a tc filter"))?;
+            }
         }
         Ok(())
     }

@@ -102,8 +102,8 @@ impl Link {
     }
 
     /// Returns whether options of the bridge port differ from the defaults of a new port. Ignores learning and
-    /// isolation.
-    pub(super) fn is_port_altered(&self) -> bool {
+    /// isolation. `unknown_unicast`: the port should get the frames to unknown MACs.
+    pub(super) fn is_port_altered(&self, unknown_unicast: bool) -> bool {
         use InfoBridgePort::{
             BroadcastFlood, FastLeave, Guard, HairpinMode, Locked, Mab, MulticastFlood, MulticastToUnicast,
             NeighSupress, Protect, ProxyARP, ProxyARPWifi, State, UnicastFlood, VlanTunnel,
@@ -120,7 +120,8 @@ impl Link {
             | NeighSupress(on)
             | Locked(on)
             | Mab(on) => *on,
-            UnicastFlood(on) | MulticastFlood(on) | BroadcastFlood(on) => !on,
+            UnicastFlood(on) => *on != unknown_unicast,
+            MulticastFlood(on) | BroadcastFlood(on) => !on,
             State(state) => self.carrier && *state != BridgePortState::Forwarding,
             _ => false,
         })

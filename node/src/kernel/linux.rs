@@ -26,7 +26,7 @@ use pontoon_store::model::object::Family;
 use super::fast_path::FastPath;
 use super::link;
 use super::netns::{self, DIRECTORY, Namespace};
-use super::nft::{FlowCleaner, SandboxTables, Shapes, Tables};
+use super::nft::{FlowCleaner, GuardSupport, SandboxTables, Shapes, Tables};
 use super::observe::{self, Observer, PeerEndpoints};
 use super::socket::Netlink;
 use super::{Effect, Kernel, sysctl, wireguard};
@@ -43,8 +43,10 @@ pub struct Linux {
     sandbox_tables: SandboxTables,
     flows: FlowCleaner,
     shapes: Shapes,
-    /// Reason why the host cannot have the guard table, and why the table has a gap. The first pass tests the table.
-    guard_support: Option<(Option<String>, Option<String>)>,
+    /// The first pass tests the guard table.
+    guard_support: Option<GuardSupport>,
+    /// Guard table that the latest pass desires, without elements.
+    guard_rules: Option<nft::Table>,
     /// True if the daemon's options allow the fast path.
     fast_path_allowed: bool,
     /// The fast path, or the kernel's refusal. The first pass loads the programs.
@@ -87,6 +89,7 @@ impl Linux {
             flows: FlowCleaner::default(),
             shapes: Shapes::default(),
             guard_support: None,
+            guard_rules: None,
             fast_path_allowed: false,
             fast_path: None,
             overlay: None,
@@ -252,8 +255,8 @@ impl Kernel for Linux {
         let docker_user = self.host_tables.has_docker_user(nft::Family::Ip)?;
         let facts = facts::gather(&mut self.host, &self.names, self.opened.clone(), docker_user, vtep)?;
         self.adopt()?;
-        let (unguarded, guard_gap) = self.guard_support().clone();
-        let mut facts = HostFacts { unguarded, guard_gap, forged: self.forged()?, ..facts };
+        let GuardSupport { unguarded, gap: guard_gap, unpoliced } = self.guard_support().clone();
+        let mut facts = HostFacts { unguarded, guard_gap, unpoliced, forged: self.forged()?, ..facts };
         if self.fast_path_allowed {
             self.add_fast_path(&mut facts);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -14,11 +15,15 @@ use rtnetlink::{Handle, NeighbourAddRequest};
 use super::error::Refusal;
 use super::socket::Netlink;
 
+const FLOOD_MAC: [u8; 6] = [0; 6];
+
 /// Entry as reported by the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SeenNeighbour {
     /// Entry of a VXLAN device: frames to the MAC go to the VTEP.
     Tunnel { index: u32, mac: Mac, vtep: IpAddr },
+    /// Entry of a VXLAN device: the VTEP gets a copy of the frames without another entry.
+    Flood { index: u32, vtep: IpAddr },
     /// Static entry of a bridge: frames to the MAC go to this port.
     Static { index: u32, mac: Mac },
     /// Entry of a bridge for its own MAC: the host receives the frames.
@@ -31,15 +36,18 @@ pub(super) enum SeenNeighbour {
 pub(super) fn list(netlink: &mut Netlink) -> Result<BTreeSet<SeenNeighbour>, Refusal> {
     let mut seen = BTreeSet::new();
     for family in [AddressFamily::Bridge, AddressFamily::Inet, AddressFamily::Inet6] {
-        let mut message = NeighbourMessage::default();
-        message.header.family = family;
-        let answers = netlink.dump(&RouteNetlinkMessage::GetNeighbour(message))?;
-        seen.extend(answers.into_iter().filter_map(|answer| match answer {
-            RouteNetlinkMessage::NewNeighbour(entry) => parse(&entry),
-            _ => None,
-        }));
+        seen.extend(list_on(netlink, family, 0)?);
     }
     Ok(seen)
+}
+
+/// Lists the entries of one family. For forwarding entries, an index above 0 selects a device.
+pub(super) fn list_on(netlink: &mut Netlink, family: AddressFamily, index: u32) -> Result<Vec<SeenNeighbour>, Refusal> {
+    let mut message = NeighbourMessage::default();
+    (message.header.family, message.header.ifindex) = (family, index);
+    let answers = netlink.dump(&RouteNetlinkMessage::GetNeighbour(message))?;
+    let entry = |answer| if let RouteNetlinkMessage::NewNeighbour(entry) = answer { parse(&entry) } else { None };
+    Ok(answers.into_iter().filter_map(entry).collect())
 }
 
 /// Looks up one entry, which is given as for [`set`]: `bridge fdb get …` or `ip neighbour get …`.
@@ -61,13 +69,16 @@ pub(super) fn parse(message: &NeighbourMessage) -> Option<SeenNeighbour> {
         match attribute {
             NeighbourAttribute::Destination(address) => destination = ip(header.family, address),
             NeighbourAttribute::LinkLayerAddress(bytes) => {
-                mac = bytes.as_slice().try_into().ok().and_then(Mac::new);
+                mac = <[u8; 6]>::try_from(bytes.as_slice()).ok();
             }
             NeighbourAttribute::Controller(index) => master = Some(*index),
             _ => {}
         }
     }
-    let (index, mac) = (header.ifindex, mac?);
+    if header.family == AddressFamily::Bridge && mac == Some(FLOOD_MAC) {
+        return Some(SeenNeighbour::Flood { index: header.ifindex, vtep: destination? });
+    }
+    let (index, mac) = (header.ifindex, Mac::new(mac?)?);
     if header.family != AddressFamily::Bridge {
         let permanent = header.state == NeighbourState::Permanent;
         return permanent.then_some(SeenNeighbour::Neighbour { index, address: destination?, mac });
@@ -115,4 +126,14 @@ pub(super) fn set(netlink: &mut Netlink, entry: NeighbourAddRequest) -> Result<(
 /// `bridge fdb del …` or `ip neighbour del …`
 pub(super) fn delete(netlink: &mut Netlink, mut entry: NeighbourAddRequest) -> Result<(), Refusal> {
     netlink.run(netlink.handle.neighbours().del(entry.message_mut().clone()).execute())
+}
+
+/// Flood entry of a VXLAN device: `bridge fdb … 00:00:00:00:00:00 dev NAME dst VTEP self permanent`.
+pub(super) fn flood(handle: &Handle, index: u32, vtep: IpAddr) -> NeighbourAddRequest {
+    handle.neighbours().add_bridge(index, &FLOOD_MAC).flags(NeighbourFlags::Own).destination(vtep)
+}
+
+/// `bridge fdb append …`
+pub(super) fn append(netlink: &mut Netlink, mut entry: NeighbourAddRequest) -> Result<(), Refusal> {
+    netlink.request(RouteNetlinkMessage::NewNeighbour(entry.message_mut().clone()), NLM_F_CREATE | NLM_F_APPEND)
 }

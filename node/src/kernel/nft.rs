@@ -7,6 +7,7 @@ mod firewall;
 mod flows;
 mod listing;
 mod program;
+mod refusals;
 mod sandboxes;
 mod socket;
 
@@ -15,7 +16,7 @@ use std::fs::File;
 use std::io;
 
 use pontoon_rules::desired::Extent;
-use pontoon_rules::guard;
+use pontoon_rules::inputs::guard_table;
 use pontoon_rules::nft::{Elements, Family, Table};
 
 pub(super) use self::docker_user::{DOCKER_USER, FORWARD};
@@ -24,6 +25,7 @@ pub(super) use self::flows::FlowCleaner;
 use self::listing::{Listing, Shape, digest};
 pub(super) use self::program::chains;
 pub(crate) use self::program::host_firewall;
+pub(crate) use self::refusals::GuardReader;
 pub(super) use self::sandboxes::SandboxTables;
 use self::socket::Netfilter;
 use super::error::KernelError;
@@ -60,7 +62,7 @@ impl Shapes {
         let key = Self::key(table);
         if !self.0.contains_key(&key) {
             let namespace = Namespace::unnamed().map_err(failed("create a network namespace"))?;
-            let bare = Table { elements: Elements::new(), ..table.clone() };
+            let bare = table.without_elements();
             Tables::open(&namespace.file, "pontoon".to_owned())?.replace(&bare, self)?;
         }
         let unknown = || KernelError::Impossible(format!("the kernel does not list our {} table", table.title));
@@ -76,13 +78,23 @@ impl Shapes {
         }
     }
 
-    /// Returns the reason why this host cannot load the guard table, and the reason why the table cannot check neighbour
-    /// advertisements.
-    pub(super) fn test_guard(&mut self) -> (Option<String>, Option<String>) {
-        let mut refusal = |with_targets| self.of(&guard::table(with_targets)).err().map(|error| error.to_string());
-        let gap = refusal(true);
-        (gap.as_ref().and_then(|_| refusal(false)), gap)
+    /// Tests which rules of the guard table this host can load.
+    pub(super) fn test_guard(&mut self) -> GuardSupport {
+        let mut refusal = |targets, all| self.of(&guard_table(targets, all, all)).err().map(|error| error.to_string());
+        let Some(refused) = refusal(true, true) else { return GuardSupport::default() };
+        match refusal(true, false) {
+            None => GuardSupport { unpoliced: Some(refused), ..GuardSupport::default() },
+            gap => GuardSupport { unguarded: refusal(false, false), gap, unpoliced: refusal(false, true) },
+        }
     }
+}
+
+/// Reasons why this host cannot load the guard table, its check of neighbour advertisements, or its policies.
+#[derive(Clone, Default)]
+pub(super) struct GuardSupport {
+    pub(super) unguarded: Option<String>,
+    pub(super) gap: Option<String>,
+    pub(super) unpoliced: Option<String>,
 }
 
 /// A generation of the rules, with its listings.
@@ -155,9 +167,7 @@ impl Tables {
         } else {
             (Elements::new(), Some(format!("{} rules and sets", listing.shape.len())))
         };
-        let Table { place, family, title, sets, rules, .. } = wanted;
-        let bare = Table::new(place.clone(), *family, title, sets.clone(), rules.clone());
-        Ok(Some(Table { elements, altered, ..bare }))
+        Ok(Some(Table { elements, altered, ..wanted.without_elements() }))
     }
 
     /// Changes an observed table, or creates a table. Keeps a table that has the desired rules, and then runs no program.

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoVxlan};
 use pontoon_rules::desired::{Desired, KernelNames, bridge_named, vxlan_named};
 use pontoon_rules::egress::host_of;
+use pontoon_rules::multicast::Flood;
 use pontoon_rules::object::{
     Address, Bridge, BridgeUse, Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Station, SubnetRoute, Veth,
     VethPeer, Vxlan, VxlanSettings,
@@ -145,6 +146,7 @@ impl<'a> Observer<'a> {
         for entry in entries {
             let (neighbour::SeenNeighbour::Tunnel { index, .. }
             | neighbour::SeenNeighbour::Static { index, .. }
+            | neighbour::SeenNeighbour::Flood { index, .. }
             | neighbour::SeenNeighbour::Own { index, .. }
             | neighbour::SeenNeighbour::Neighbour { index, .. }) = entry;
             let Some((vni, transport)) = vxlans.get(&index).copied() else { continue };
@@ -153,6 +155,9 @@ impl<'a> Observer<'a> {
                     fdb.entry((vni, transport, mac)).or_default().0 = Some(vtep)
                 }
                 neighbour::SeenNeighbour::Static { mac, .. } => fdb.entry((vni, transport, mac)).or_default().1 = true,
+                neighbour::SeenNeighbour::Flood { vtep, .. } => {
+                    self.insert(Object::Flood(Flood { vni, transport, vtep }))
+                }
                 neighbour::SeenNeighbour::Own { .. } => {}
                 neighbour::SeenNeighbour::Neighbour { address, mac, .. } => {
                     self.insert(Object::Neighbour(Neighbour { vni, transport, address, mac }));
@@ -237,7 +242,7 @@ impl<'a> Observer<'a> {
                 bridge: links.master_of(link),
                 isolated: link.port.contains(&InfoBridgePort::Isolated(true)),
                 learning: link.port.contains(&InfoBridgePort::Learning(true)),
-                altered: link.is_port_altered(),
+                altered: link.is_port_altered(true),
                 mtu: link.mtu,
                 silent: link.silent,
                 up: link.up,
@@ -429,6 +434,8 @@ fn vxlan(link: &Link, links: &Links) -> Option<Vxlan> {
     tunnel.misses |= id != Some(vni.get());
     // So must an encrypted device with a socket outside our namespace, which would send past the tunnels.
     tunnel.misses |= transport == Transport::Encrypted && link.elsewhere.is_some();
+    let port_altered =
+        link.is_port_altered(tunnel.proxy) || link.port.contains(&InfoBridgePort::Isolated(tunnel.proxy));
     Some(Vxlan {
         vni,
         transport,
@@ -439,7 +446,7 @@ fn vxlan(link: &Link, links: &Links) -> Option<Vxlan> {
         up: link.up,
         bridge: links.master_of(link),
         port_learning: link.port.contains(&InfoBridgePort::Learning(true)),
-        port_altered: link.is_port_altered() || link.port.contains(&InfoBridgePort::Isolated(true)),
+        port_altered,
         silent: link.silent,
     })
 }

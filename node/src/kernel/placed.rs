@@ -1,5 +1,6 @@
 //! Location of an interface that an engine has moved, and preparation of the namespace.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use pontoon_rules::desired::KernelNames;
@@ -9,7 +10,7 @@ use tracing::warn;
 
 use super::error::KernelError;
 use super::netns::{DIRECTORY, Namespace, open_sandbox};
-use super::{link, sysctl};
+use super::{address, link, sysctl};
 
 /// Returns the sandbox that a file names, and the name of the endpoint's interface in the sandbox. Returns `None` if
 /// the interface is not there.
@@ -31,6 +32,13 @@ pub fn placed(
         return Ok(None);
     };
     Ok(Some((Sandbox { netns: netns.to_owned(), key: inside.key()? }, peer.name)))
+}
+
+/// Returns the addresses of all interfaces in a sandbox.
+pub(crate) fn addresses_in(sandbox: &Sandbox) -> Result<Vec<IpAddr>, KernelError> {
+    let listed =
+        address::list(&mut open_sandbox(sandbox)?.netlink).map_err(KernelError::netlink("list the addresses"))?;
+    Ok(listed.iter().map(|seen| seen.address.addr()).collect())
 }
 
 /// Sets `tcp_mtu_probing` in a container's namespace, so that TCP survives a path that loses large packets. Called once

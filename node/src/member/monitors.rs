@@ -1,6 +1,7 @@
 //! Periodic checks of this host, of the other hosts, and of the paths between them.
 
 pub(crate) mod clock;
+pub(crate) mod drops;
 pub(crate) mod hosts;
 pub(crate) mod path_mtu;
 pub(crate) mod probe;
@@ -14,6 +15,8 @@ use parking_lot::Mutex;
 #[derive(Default)]
 pub(crate) struct Monitors {
     pub(super) clocks: Mutex<clock::ClockComparison>,
+    /// Frames that the guard table has refused or limited.
+    pub(crate) drops: Mutex<drops::Drops>,
     /// Outages of the other hosts.
     hosts: hosts::Hosts,
     /// Nodes without a reply to VXLAN probes.

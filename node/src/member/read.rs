@@ -7,7 +7,7 @@ use std::ops::Deref;
 use pontoon_proto::v1;
 use pontoon_store::StateGuard;
 use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::level::BALANCING;
+use pontoon_store::model::level::{BALANCING, POLICIES};
 use pontoon_store::model::state::State;
 
 use crate::member::{Member, READ_DEADLINE};
@@ -28,18 +28,25 @@ pub enum ReadExtent<'a> {
     Audit,
     /// Services and host links, with the objects of [`Self::Endpoints`].
     Services,
+    /// Rules and movable addresses, with the objects of [`Self::Services`].
+    Policies,
 }
 
 impl ReadExtent<'_> {
     fn filter(self) -> v1::WatchRequest {
         use v1::ObjectKind::{
-            Audited, Cluster, Endpoint, EngineNetwork, HostLink, Lease, Network, Node, VirtualService, Workload,
+            Audited, Cluster, Endpoint, EngineNetwork, HostLink, Lease, MovableAddress, Network, Node, PolicyRule,
+            VirtualService, Workload,
         };
         let (kinds, network): (&[_], _) = match self {
             Self::Everything => (&[], ""),
             Self::Network(network) => (&[Cluster, Node, Network, Endpoint, Lease, EngineNetwork], network),
             Self::Endpoints => (&[Cluster, Node, Network, Endpoint], ""),
             Self::Services => (&[Cluster, Node, Network, Endpoint, VirtualService, Workload, HostLink], ""),
+            Self::Policies => (
+                &[Cluster, Node, Network, Endpoint, VirtualService, Workload, HostLink, PolicyRule, MovableAddress],
+                "",
+            ),
             Self::Audit => (&[Audited], ""),
         };
         v1::WatchRequest {
@@ -115,10 +122,15 @@ impl Member {
         (self.complete(basis, ReadExtent::Endpoints).await, BTreeMap::new())
     }
 
-    /// Prepares a read of services or host links. A member of an earlier release does not know these kinds.
+    /// Prepares a read of services, host links, rules or movable addresses. A member of an earlier release does not know
+    /// these kinds.
     pub(crate) async fn read_services(&self, options: Option<v1::ReadOptions>) -> ReadBasis {
         let basis = self.read_own(options).await;
-        if self.store().state().has_level(BALANCING) { self.complete(basis, ReadExtent::Services).await } else { basis }
+        let extents = [(POLICIES, ReadExtent::Policies), (BALANCING, ReadExtent::Services)];
+        match extents.into_iter().find(|(level, _)| self.store().state().has_level(*level)) {
+            Some((_, extent)) => self.complete(basis, extent).await,
+            None => basis,
+        }
     }
 
     /// Adds the objects that an observer lacks.

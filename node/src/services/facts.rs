@@ -6,7 +6,7 @@ use std::time::Duration;
 use pontoon_rules::dns::Observation;
 use pontoon_rules::services::{ContainerLabels, ServiceFacts, running_containers, without_network};
 use pontoon_store::model::id::EndpointId;
-use pontoon_store::model::object::Sandbox;
+use pontoon_store::model::object::{Network, Sandbox};
 use pontoon_store::model::port::Port;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -37,7 +37,11 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
         applied.borrow_and_update();
         let (is_needed, has_objects) = {
             let state = member.store().state();
-            let has_objects = !state.services.is_empty() || !state.host_links.is_empty();
+            let has_objects = !state.services.is_empty()
+                || !state.host_links.is_empty()
+                || !state.movables.is_empty()
+                || !state.rules.is_empty()
+                || state.networks.values().any(Network::is_policed);
             (has_labels || has_objects || !state.workloads.is_empty(), has_objects)
         };
         if is_needed || std::mem::replace(&mut was_needed, false) {

@@ -30,6 +30,7 @@ impl State {
         self.check_leases(&mut found);
         self.check_engines(&mut found);
         self.check_services(&mut found);
+        self.check_policies(&mut found);
         for (id, token) in &self.tokens {
             found.unless(*id == token.id(), || format!("token {} is kept as {id}", token.id()));
             found.unless(token.used <= token.uses, || format!("token {id} was used {} times", token.used));
@@ -186,6 +187,17 @@ impl State {
         let linked: BTreeSet<_> = self.host_links.values().map(|link| link.endpoint).collect();
         let hosts = self.endpoints.values().filter(|endpoint| endpoint.is_host()).map(|endpoint| endpoint.id);
         found.unless(hosts.eq(linked), || "the host links differ from the endpoints of hosts".to_owned());
+    }
+
+    fn check_policies(&self, found: &mut Violations) {
+        for (network, id) in self.rules.keys() {
+            found.unless(self.networks.contains_key(network), || format!("rule {id} is on no network"));
+        }
+        for movable in self.movables.values() {
+            let is_own = |lease: &Lease| lease.state == LeaseState::Reserved && lease.name.ends_with(&movable.name);
+            let mut leases = movable.addresses.iter().map(|address| self.leases.get(&(movable.network, *address)));
+            found.unless(leases.all(|lease| lease.is_some_and(is_own)), || format!("{} lacks a lease", movable.name));
+        }
     }
 
     fn check_engines(&self, found: &mut Violations) {

@@ -23,9 +23,11 @@ use super::hash::TokenHash;
 use super::host_link::{ExposeHost, ReportPorts};
 use super::id::{AdminId, EndpointId, Epoch, NetworkId, NodeId, TokenId};
 pub use super::level::*;
+use super::movable::{CreateMovable, MovableAddress, RemoveMovable};
 use super::object::{
     Claim, Cluster, Endpoint, EngineNetwork, EngineSpec, Labels, Lease, Network, Node, NodeState, Token, Voting,
 };
+use super::policy::{CreateRule, PolicyRule, RemoveRules, SetPolicyMode};
 use super::rejection::Rejection;
 use super::time::Timestamp;
 use super::virtual_service::{
@@ -172,6 +174,16 @@ commands! {
     ExposeHost(ExposeHost),
     /// Records the published ports that a host serves for a network.
     ReportPorts(ReportPorts),
+    /// Sets the mode of a network's policy.
+    SetPolicyMode(SetPolicyMode),
+    /// Creates a rule, unless the network has an equal rule.
+    CreateRule(CreateRule),
+    /// Removes rules.
+    RemoveRules(RemoveRules),
+    /// Creates a movable address.
+    CreateMovable(CreateMovable),
+    /// Removes a movable address.
+    RemoveMovable(RemoveMovable),
     ;
     /// Creates the cluster and its first node.
     FoundCluster { cluster: Box<Cluster>, node: AdmitNode, sealed_key: Vec<u8> },
@@ -252,7 +264,7 @@ macro_rules! outcomes {
     };
 }
 
-outcomes!(Node, Network, Endpoint, Claim, Lease, Cluster, Token, Admin, VirtualService);
+outcomes!(Node, Network, Endpoint, Claim, Lease, Cluster, Token, Admin, VirtualService, PolicyRule, MovableAddress);
 
 /// Command, with the user who asked for the command.
 #[derive(Debug, Clone, PartialEq, Eq)]

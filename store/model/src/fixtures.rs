@@ -121,6 +121,7 @@ pub fn network(id: u64, vni: Vni, subnets: &[IpNet]) -> Network {
         written: None,
         encrypted: false,
         switch: None,
+        multicast: false,
     }
 }
 

@@ -66,6 +66,14 @@ index_id! {
     ServiceId
 }
 index_id! {
+    /// Id of a rule: the log index of the creation.
+    RuleId
+}
+index_id! {
+    /// Id of a movable address: the log index of the creation.
+    MovableId
+}
+index_id! {
     /// Epoch of an endpoint or a lease: the log index at which the current use began. A later use has a greater epoch.
     Epoch
 }

@@ -31,7 +31,7 @@ impl State {
         }
     }
 
-    /// Returns the endpoints, leases, workloads and engine reports of a network.
+    /// Returns the objects of a network that only its nodes need.
     pub fn objects_of_network(&self, network: NetworkId) -> impl Iterator<Item = ObjectKey> {
         let endpoints = self.endpoints_of_network(network).map(|endpoint| ObjectKey::Endpoint(endpoint.id));
         let leases = self.leases_of_network(network).map(|lease| ObjectKey::Lease(lease.network, lease.address));
@@ -41,6 +41,8 @@ impl State {
             .chain(leases)
             .chain(engines)
             .chain(workloads.map(|(&(network, id), _)| ObjectKey::Workload(network, id)))
+            .chain(self.rules_of(network).map(|rule| ObjectKey::PolicyRule(rule.network, rule.id)))
+            .chain(self.movables_of(network).map(|of| ObjectKey::MovableAddress(of.network, of.id)))
     }
 
     /// Removes all objects of the networks in `left`, except the objects that still concern the node. Returns the keys

@@ -2,7 +2,7 @@
 
 /// Highest feature level of this version. A command kind from a later version has a higher level, and is proposed only
 /// once every member reports that level.
-pub const FEATURE_LEVEL: u32 = 14;
+pub const FEATURE_LEVEL: u32 = 15;
 
 /// Lowest feature level with container engines.
 pub const ENGINES: u32 = 2;
@@ -61,3 +61,6 @@ pub const ECDSA_ADMINS: u32 = 13;
 
 /// Lowest feature level with services, published ports, hosts on networks, and labels of containers.
 pub const BALANCING: u32 = 14;
+
+/// Lowest feature level with policies, multicast and movable addresses.
+pub const POLICIES: u32 = 15;

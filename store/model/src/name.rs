@@ -49,6 +49,17 @@ fn refused(what: &str, name: &str, why: &str, cure: String) -> Rejection {
     Rejection::new(Reason::InvalidName, format!("{} cannot be {article} {what}'s name: {why}", shown(name)), cure)
 }
 
+/// Checks a name that stands before the dot of `NAME.NETWORK`.
+pub(crate) fn check_undotted(kind: &str, name: &str) -> Result<(), Rejection> {
+    let hint = "use 1 to 63 of a-z 0-9 _ -, beginning with a letter or digit";
+    check(kind, name, MAX_NAME).map_err(|refused| Rejection { hint: hint.into(), ..refused })?;
+    if name.contains('.') {
+        let message = format!("{name:?} cannot be a {kind}'s name: '.' is not allowed");
+        return Err(Rejection::new(Reason::InvalidName, message, hint));
+    }
+    Ok(())
+}
+
 /// Checks a name. `what` is the kind of object, such as "network".
 pub(super) fn check(what: &str, name: &str, max: usize) -> Result<(), Rejection> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');

@@ -294,6 +294,8 @@ pub struct Network {
     pub encrypted: bool,
     /// Switch of the encryption in progress.
     pub switch: Option<Switch>,
+    /// True if multicast and broadcast reach the containers of all hosts.
+    pub multicast: bool,
 }
 
 /// A subnet that is reserved for a network that a node's engine is about to create.

@@ -165,6 +165,18 @@ reasons! {
     DeclaredByLabel "DECLARED_BY_LABEL" FailedPrecondition,
     /// The host is not exposed on the network.
     NotExposed "NOT_EXPOSED" NotFound,
+    /// No such rule.
+    RuleNotFound "RULE_NOT_FOUND" NotFound,
+    /// The mode of a policy is unknown.
+    InvalidMode "INVALID_MODE" InvalidArgument,
+    /// A host cannot enforce the network's policy.
+    PolicyUnenforceable "POLICY_UNENFORCEABLE" FailedPrecondition,
+    /// The network has no multicast.
+    MulticastRequired "MULTICAST_REQUIRED" FailedPrecondition,
+    /// No such movable address.
+    AddressNotFound "ADDRESS_NOT_FOUND" NotFound,
+    /// Another movable address of the network has this name.
+    AddressNameTaken "ADDRESS_NAME_TAKEN" AlreadyExists,
 }
 
 impl fmt::Display for Reason {

@@ -17,7 +17,7 @@ const MAX_TERMS: usize = 64;
 const MAX_TERM: usize = 700;
 
 /// One condition of a selector.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Term {
     /// A name or an alias, in lower case.
     Name(String),
@@ -28,7 +28,7 @@ pub enum Term {
 }
 
 /// Conditions that combine like Docker's filters: one of the names and aliases, and all labels.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Selector(pub Vec<Term>);
 
 field!(Selector as Vec<String>, Invalid, |selector| selector.0.encode(), |terms| Field::decode(terms).map(Self));

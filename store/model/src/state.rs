@@ -16,11 +16,13 @@ use super::codec::key;
 use super::codec::stored::{SNAPSHOT_FORMAT, of_bytes};
 use super::command::Outcome;
 use super::host_link::HostLink;
-use super::id::{AdminId, EndpointId, Mac, NetworkId, NodeId, RaftId, ServiceId, TokenId};
+use super::id::{AdminId, EndpointId, Mac, MovableId, NetworkId, NodeId, RaftId, RuleId, ServiceId, TokenId};
 use super::index::Index;
 use super::kind::{Interest, Kind, kinds};
 use super::log_index::LogIndex;
+use super::movable::MovableAddress;
 use super::object::{Claim, Cluster, Endpoint, EngineNetwork, Lease, Network, Node, Token};
+use super::policy::PolicyRule;
 use super::rejection::Rejection;
 use super::time::Timestamp;
 use super::virtual_service::VirtualService;
@@ -56,6 +58,10 @@ pub struct State {
     pub workloads: BTreeMap<(NetworkId, EndpointId), Workload>,
     /// Hosts on networks.
     pub host_links: BTreeMap<(NetworkId, NodeId), HostLink>,
+    /// Rules of policies.
+    pub rules: BTreeMap<(NetworkId, RuleId), PolicyRule>,
+    /// Movable addresses.
+    pub movables: BTreeMap<(NetworkId, MovableId), MovableAddress>,
     /// Encrypted key of the authority that issues the nodes' certificates; empty without an authority.
     pub sealed_key: Vec<u8>,
     /// Answers to recent requests, by requesting node (node 0 while a cluster is founded). A retried request gets the
@@ -82,6 +88,8 @@ kinds! {
     VirtualService(network: NetworkId, id: ServiceId) in services, tag 13;
     Workload(network: NetworkId, id: EndpointId) in workloads, tag 14;
     HostLink(network: NetworkId, node: NodeId) in host_links, tag 15;
+    PolicyRule(network: NetworkId, id: RuleId) in rules, tag 16;
+    MovableAddress(network: NetworkId, id: MovableId) in movables, tag 17;
 }
 
 /// Latest answers to a node, from one run of the node's daemon.

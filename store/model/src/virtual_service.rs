@@ -13,11 +13,11 @@ use crate::apply::address::Requester;
 use crate::apply::engine::check_named;
 use crate::codec::field::message;
 use crate::command::{Action, Outcome};
-use crate::id::{Epoch, NetworkId, ServiceId};
+use crate::id::{NetworkId, ServiceId};
 use crate::kind::{Interest, Kind};
 use crate::level::BALANCING;
 use crate::name;
-use crate::object::{Endpoint, Lease, LeaseState, Network};
+use crate::object::{Endpoint, Network};
 use crate::rejection::{Reason, Rejection};
 use crate::selector::Selector;
 use crate::state::{ObjectKey, State};
@@ -66,13 +66,7 @@ impl VirtualService {
     /// # Errors
     /// When the name has another form.
     pub fn check_name(name: &str) -> Result<(), Rejection> {
-        let hint = "use 1 to 63 of a-z 0-9 _ -, beginning with a letter or digit";
-        name::check("service", name, name::MAX_NAME).map_err(|refused| Rejection { hint: hint.into(), ..refused })?;
-        if name.contains('.') {
-            let message = format!("{name:?} cannot be a service's name: '.' is not allowed");
-            return Err(Rejection::new(Reason::InvalidName, message, hint));
-        }
-        Ok(())
+        name::check_undotted("service", name)
     }
 }
 
@@ -156,8 +150,7 @@ impl Action for CreateService {
         let addresses = change.choose_high_addresses(Requester::service(&holder), &self.addresses, network, &had)?;
         had.iter().filter(|had| !addresses.contains(had)).for_each(|had| change.cool(self.network, *had));
         for &address in addresses.iter().filter(|address| !had.contains(address)) {
-            let lease = change.pending_lease(self.network, address, Requester::NO_NODE, &holder);
-            change.put(Lease { state: LeaseState::Reserved, node: None, ..lease });
+            change.keep_for(&holder, self.network, address);
         }
         let (id, created, published, drained) = match old {
             Some(old) => (old.id, old.created, old.published, old.drained),
@@ -283,12 +276,5 @@ impl Changing<'_> {
             self.put(service.clone());
         }
         Outcome::VirtualService(service)
-    }
-
-    /// Releases an address of a service.
-    fn cool(&mut self, network: NetworkId, address: IpAddr) {
-        let Some(lease) = self.state.leases.get(&(network, address)).cloned() else { return };
-        let state = LeaseState::Cooling { until: self.now + Lease::COOLING };
-        self.put(Lease { state, since: self.now, epoch: Epoch::at(self.entry_index), ..lease });
     }
 }

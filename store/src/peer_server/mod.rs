@@ -1,6 +1,7 @@
 //! Listener for the other members, and access control of its services.
 
 mod accept;
+pub(crate) mod inquiry;
 pub(crate) mod refusals;
 pub(crate) mod service;
 pub(crate) mod warnings;
@@ -18,6 +19,7 @@ use parking_lot::RwLock;
 #[cfg(feature = "sim")]
 use futures::FutureExt;
 use futures::stream::StreamExt;
+use pontoon_proto::v1::inquiry_server::InquiryServer;
 use pontoon_proto::v1::warning_board_server::WarningBoardServer;
 use pontoon_proto::{MAX_MESSAGE_BYTES, metadata, v1};
 use tokio::net::TcpListener;
@@ -37,6 +39,7 @@ use tonic::{Code, Request, Status};
 use self::accept::ConnectionQueues;
 use self::accept::MAX_HANDSHAKES;
 use self::accept::accept;
+use self::inquiry::{InquiryService, Responder};
 use self::refusals::RefusalReason;
 use self::refusals::Refusals;
 use self::service::Service;
@@ -78,6 +81,7 @@ pub struct StoreSlot {
     watching: Watching,
     refusals: Refusals,
     board: Board,
+    responder: Responder,
 }
 
 impl StoreSlot {
@@ -91,6 +95,7 @@ impl StoreSlot {
             watching: Watching::default(),
             refusals: Refusals::default(),
             board: Board::default(),
+            responder: Responder::default(),
         }
     }
 
@@ -357,6 +362,8 @@ impl PeerServer {
             accept(listener, self.slot.clone(), ConnectionQueues { nodes, admins: self.admins.clone(), strangers });
         let board = WarningBoardServer::new(BoardService(self.slot.clone()));
         let board = InterceptedService::new(board, Check(self.slot.clone()));
+        let inquiry = InquiryServer::new(InquiryService(self.slot.clone()));
+        let inquiry = InterceptedService::new(inquiry, Check(self.slot.clone()));
         let (raft, peer, join) = self.services();
         let for_nodes = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
@@ -372,7 +379,12 @@ impl PeerServer {
         let serve = |mut server: Server, incoming: mpsc::Receiver<Connection>| {
             let incoming = ReceiverStream::new(incoming).map(Ok::<_, io::Error>);
             let (raft, peer, join) = (raft.clone(), peer.clone(), join.clone());
-            let server = server.add_service(raft).add_service(peer).add_service(join).add_service(board.clone());
+            let server = server
+                .add_service(raft)
+                .add_service(peer)
+                .add_service(join)
+                .add_service(board.clone())
+                .add_service(inquiry.clone());
             server.serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned())
         };
         let served = futures::future::try_join(serve(for_nodes, of_nodes), serve(for_strangers, of_strangers));

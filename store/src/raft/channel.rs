@@ -90,6 +90,11 @@ impl Channels {
         Ok(link)
     }
 
+    /// Returns a new connection to any node. The connection ends with its last user.
+    pub(crate) fn temporary(&self, node: u64, peer: &RaftPeer) -> Result<Link, Unusable> {
+        link::lazy(&self.key, node, peer, Purpose::Control)
+    }
+
     /// Returns a Raft client over the connection to a member.
     pub(crate) fn raft(&self, member: u64, peer: &RaftPeer, purpose: Purpose) -> Result<RaftClient, Unusable> {
         // openraft passes the address from the start of the replication, and the member may have a new address since

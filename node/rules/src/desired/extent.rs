@@ -49,7 +49,7 @@ impl Extent {
                 !matches!(place, Place::Sandbox(_))
             }
             Key::Vxlan(..) | Key::Fdb(..) | Key::Neighbour(..) | Key::Accelerator(_) | Key::Shortcut(..) => false,
-            Key::Veth(..) | Key::Route(..) | Key::Station(_) => false,
+            Key::Veth(..) | Key::Route(..) | Key::Station(_) | Key::Flood(_) => false,
         };
         is_of_host || self.keys.contains(key) == self.only
     }

@@ -33,6 +33,8 @@ pub enum Feature {
     DnsRedirect,
     /// The rules of services and published ports.
     Services,
+    /// The rules of policies and of multicast.
+    Policies,
 }
 
 impl Feature {
@@ -45,6 +47,7 @@ impl Feature {
             Self::Nftables => "nftables",
             Self::DnsRedirect => "DNS redirect",
             Self::Services => "service rules",
+            Self::Policies => "policy rules",
         }
     }
 
@@ -58,6 +61,7 @@ impl Feature {
                 "install the package nftables; modprobe nf_tables nft_ct nft_masq, or use a kernel with \
                  CONFIG_NF_TABLES_INET, CONFIG_NFT_CT, CONFIG_NFT_NAT and CONFIG_NFT_MASQ"
             }
+            Self::Policies => crate::policy::CURE,
             Self::Services => {
                 "modprobe -a nft_nat nft_numgen nft_hash nft_reject_ipv4 nf_conntrack_netlink, or use a kernel with \
                  CONFIG_NFT_NAT, CONFIG_NFT_NUMGEN, CONFIG_NFT_HASH, CONFIG_NFT_REJECT and CONFIG_NF_CT_NETLINK"

@@ -35,7 +35,7 @@ pub fn stands_for<'a>(state: &'a State, placeholder: &Network) -> Option<&'a Net
 pub fn is_twin(new: &Network, labels: &Labels, existing: &Network) -> bool {
     let settings = |network: &Network| {
         let families: Vec<Family> = network.subnets.iter().map(|subnet| Family::of(subnet.cidr.addr())).collect();
-        (families, network.internal, network.encrypted, network.mtu)
+        (families, network.internal, network.encrypted, network.multicast, network.mtu)
     };
     let of_pontoon = |(key, _): &(&String, &String)| key.starts_with("pontoon.");
     settings(new) == settings(existing)
@@ -46,6 +46,7 @@ pub fn is_twin(new: &Network, labels: &Labels, existing: &Network) -> bool {
 pub fn is_copy(wanted: &CreateNetwork, existing: &Network) -> bool {
     wanted.subnets.iter().map(|subnet| subnet.cidr).eq(existing.subnets.iter().map(|subnet| subnet.cidr))
         && wanted.internal == existing.internal
+        && wanted.multicast == existing.multicast
         && wanted.encrypted.is_none_or(|encrypted| encrypted == existing.encrypted)
         && wanted.mtu.is_none_or(|mtu| mtu == existing.mtu)
         && wanted.vni.is_none_or(|vni| vni == existing.vni)

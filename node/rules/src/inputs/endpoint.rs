@@ -8,13 +8,14 @@ use pontoon_model::encryption::Transport;
 use pontoon_model::id::{EndpointId, Mac, Vni};
 use pontoon_model::object::{Endpoint, Family, Network, Placement, Sandbox};
 
+use super::access::Access;
 use super::{MIN_MTU_V6, Part, Site};
 use crate::desired::{KernelNames, bridge_name, vxlan_name};
 use crate::egress::{Egress, host_of};
 use crate::fast_path::{Accelerator, MAX_SHORTCUTS, Shortcut};
 use crate::local::with_interface;
-use crate::object::{Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Station, Veth, VethPeer};
-use crate::{guard, wireguard};
+use crate::object::{Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Station, SubnetRoute, Veth, VethPeer};
+use crate::{guard, multicast, wireguard};
 
 /// Everything that the objects of an endpoint depend on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +27,7 @@ pub(super) struct EndpointInputs {
     location: Location,
     /// True if the fast path has an entry for the endpoint.
     shortcut: bool,
+    pub(super) access: Option<Box<Access>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +51,9 @@ struct Interface {
     /// True if the container may be a router.
     routers: bool,
     fast: bool,
+    policed: bool,
+    /// True if the container needs the routes for multicast over IPv4.
+    multicast: bool,
     egress: Option<Egress>,
 }
 
@@ -68,7 +73,7 @@ pub(super) fn inputs(
             let wants = site.fast && location != Location::Nowhere;
             shortcuts += usize::from(wants);
             let (addresses, shortcut) = (endpoint.addresses.clone(), wants && shortcuts <= MAX_SHORTCUTS);
-            EndpointInputs { id: endpoint.id, vni, mac: endpoint.mac, addresses, location, shortcut }
+            EndpointInputs { id: endpoint.id, vni, mac: endpoint.mac, addresses, location, shortcut, access: None }
         });
     };
     for endpoint in with_interface(state, me) {
@@ -105,6 +110,8 @@ fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Op
         mtu: network.mtu,
         routers: guard::allows_routers(network),
         fast: site.fast,
+        policed: network.is_policed(),
+        multicast: multicast::has_routes(network, endpoint),
         egress,
     }
 }
@@ -148,28 +155,43 @@ impl EndpointInputs {
                 (vxlan_name(vni, transport), false)
             }
         };
+        if let Some(access) = &self.access {
+            access.add(part.table(Key::Guard), local.then_some(&port), (vni, mac, &self.addresses));
+        }
         part.objects.extend(self.shortcut.then_some(Object::Shortcut(Shortcut { vni, mac, port, local })));
         part
     }
 
     fn add_interface(&self, part: &mut Part, names: &KernelNames, interface: &Interface) {
         let (&Self { id, vni, mac, .. }, mtu, placement) = (self, interface.mtu, interface.placement.as_ref());
-        let name = names.port(false, id);
+        let (name, policed) = (names.port(false, id), interface.policed);
         guard::add_port(part.table(Key::Guard), &name, (vni, mac, &self.addresses), interface.routers);
         if self.sandbox().is_some_and(Sandbox::is_host) {
             guard::mark_host_port(part.table(Key::Guard), &name);
         } else if interface.fast {
             let (port, addresses) = (name.clone(), self.addresses.iter().copied().collect());
-            part.insert(Object::Accelerator(Accelerator { vni, port, mac: Some(mac), addresses, attached: true }));
+            part.insert(Object::Accelerator(Accelerator {
+                vni,
+                port,
+                mac: Some(mac),
+                addresses,
+                policed,
+                attached: true,
+            }));
         }
         let ifname = placement.map_or_else(|| names.offer(id), |at| at.ifname.clone());
         let peer = Some(VethPeer { ifname, mac, mtu, up: placement.is_some(), ipv6: ipv6(self.addresses.iter(), mtu) });
         let (peer, offer) = if placement.is_some() { (peer, None) } else { (None, peer) };
-        let (port, sandbox) = (port(name, bridge_name(vni), mtu, false), self.sandbox().cloned());
+        let up = !self.access.as_deref().is_some_and(Access::is_closed);
+        let (port, sandbox) = (Port { up, ..port(name, bridge_name(vni), mtu, false) }, self.sandbox().cloned());
         part.insert(Object::Veth(Box::new(Veth { endpoint: id, network: Some(vni), sandbox, port, peer, offer })));
         let Some(Placement { sandbox, ifname }) = placement else { return };
         for prefix in &interface.prefixes {
             part.add_address((Place::Sandbox(sandbox.clone()), ifname), *prefix, Some(id), mtu);
+        }
+        for subnet in multicast::ROUTES.into_iter().filter(|_| interface.multicast) {
+            let (place, ifname) = (Place::Sandbox(sandbox.clone()), ifname.clone());
+            part.insert(Object::SubnetRoute(SubnetRoute { place, ifname, subnet, source: None, endpoint: Some(id) }));
         }
         interface.egress.iter().for_each(|egress| add_egress(part, names, egress));
     }

@@ -37,7 +37,11 @@ fn add_guard(part: &mut Part, Site { state, node, facts, local, .. }: &Site<'_>)
     }
     part.insert(Object::Table(Box::new(guard::socket_table())));
     match &facts.unguarded {
-        None => part.insert(Object::Table(Box::new(guard::table(facts.guard_gap.is_none())))),
+        None => {
+            let any = |has: fn(&Network) -> bool| facts.unpoliced.is_none() && state.networks.values().any(has);
+            let table = super::guard_table(facts.guard_gap.is_none(), any(Network::is_policed), any(|of| of.multicast));
+            part.insert(Object::Table(Box::new(table)));
+        }
         Some(reason) => part.notes.push(format!(
             "containers of this node can forge the addresses of other containers on their networks: {reason}; {CURE}"
         )),

@@ -9,6 +9,7 @@ use pontoon_model::object::Network;
 use super::{Part, Site};
 use crate::desired::{bridge_name, vxlan_name};
 use crate::fast_path::Accelerator;
+use crate::multicast::{self, Flood};
 use crate::object::{Bridge, BridgeUse, Fdb, Key, Object, Vxlan, VxlanSettings};
 use crate::{guard, probe, wireguard};
 
@@ -26,8 +27,9 @@ fn of_network(site: &Site<'_>, network: &Network) -> Part {
         let port = vxlan_name(vni, transport);
         guard::add_vxlan(part.table(Key::Guard), &port, guard::allows_routers(network));
         if is_possible(transport) {
-            part.insert(vxlan(site, vni, transport, network.mtu));
-            let accelerator = Accelerator { vni, port, mac: None, addresses: BTreeSet::new(), attached: true };
+            part.insert(vxlan(site, vni, transport, network.mtu, network.multicast));
+            let (addresses, policed) = (BTreeSet::new(), network.is_policed());
+            let accelerator = Accelerator { vni, port, mac: None, addresses, policed, attached: true };
             part.objects.extend(site.fast.then_some(Object::Accelerator(accelerator)));
         }
     }
@@ -36,6 +38,11 @@ fn of_network(site: &Site<'_>, network: &Network) -> Part {
             "containers of the encrypted network {} cannot reach other hosts: this node has no tunnels; run pontoon doctor",
             network.name
         ));
+    } else if network.multicast {
+        let (transport, hosts) = (transports.sending, multicast::hosts(site.state, network.id));
+        let others = hosts.iter().filter(|id| **id != site.node.id).filter_map(|id| site.state.nodes.get(id));
+        let vteps = others.filter_map(|node| wireguard::vtep(node, transport));
+        part.objects.extend(vteps.map(|vtep| Object::Flood(Flood { vni, transport, vtep })));
     }
     part
 }
@@ -44,7 +51,7 @@ fn of_network(site: &Site<'_>, network: &Network) -> Part {
 fn of_probes(site: &Site<'_>, vni: Vni) -> Part {
     let mut part = Part::default();
     part.insert(bridge(vni, probe::mac(site.node.id), probe::MTU));
-    part.insert(vxlan(site, vni, Transport::Plain, probe::MTU));
+    part.insert(vxlan(site, vni, Transport::Plain, probe::MTU, false));
     for other in probe::others(site.state, site.node.id) {
         let (mac, vtep) = (probe::mac(other.id), Some(other.data_addr));
         part.insert(Object::Fdb(Fdb { vni, transport: Transport::Plain, mac, vtep, on_bridge: true }));
@@ -74,7 +81,7 @@ fn bridge(vni: Vni, mac: Mac, mtu: u32) -> Object {
     })
 }
 
-fn vxlan(Site { node, cluster, .. }: &Site<'_>, vni: Vni, transport: Transport, mtu: u32) -> Object {
+fn vxlan(Site { node, cluster, .. }: &Site<'_>, vni: Vni, transport: Transport, mtu: u32, floods: bool) -> Object {
     Object::Vxlan(Vxlan {
         vni,
         transport,
@@ -83,7 +90,8 @@ fn vxlan(Site { node, cluster, .. }: &Site<'_>, vni: Vni, transport: Transport, 
             local: wireguard::vtep(node, transport),
             port: cluster.vxlan_port,
             learning: false,
-            proxy: true,
+            // The proxy would swallow the announcement of a movable address.
+            proxy: !floods,
             misses: false,
         },
         mac: device_mac(if transport == Transport::Plain { 0x0e } else { 0x06 }, vni, node.id),

@@ -23,8 +23,8 @@ pub struct Backend<'a> {
     /// State.
     pub state: BackendState,
     container_id: Option<&'a String>,
-    aliases: &'a [String],
-    labels: &'a Labels,
+    pub(crate) aliases: &'a [String],
+    pub(crate) labels: &'a Labels,
     health: Option<Health>,
 }
 
@@ -116,8 +116,18 @@ impl<'a> Candidates<'a> {
         found
     }
 
+    /// Returns all containers, sorted by endpoint.
+    pub fn all(&self) -> &[Backend<'a>] {
+        &self.all
+    }
+
+    /// Returns the different values of a label.
+    pub(crate) fn values_of(&self, key: &str) -> impl Iterator<Item = &'a str> {
+        self.labels.get(key).into_iter().flat_map(|values| values.keys().copied())
+    }
+
     /// Returns the containers that a selector finds, sorted by endpoint.
-    pub(super) fn matching(&self, selector: &Selector) -> Vec<Backend<'a>> {
+    pub(crate) fn matching(&self, selector: &Selector) -> Vec<Backend<'a>> {
         let mut positions = BTreeSet::<usize>::new();
         for term in &selector.0 {
             match term {

@@ -19,6 +19,8 @@ use pontoon_proto::value::{keyword, trimmed};
 use super::warnings::describe;
 use super::{RunningContainer, Warning};
 use crate::engine::{SeenAttachment, SeenEngine};
+use crate::movable::{self, MOVABLE_LABEL};
+use crate::policy::{ALLOW_LABEL, label};
 
 /// Label that declares a service, and makes the container a backend.
 pub const SERVICE_LABEL: &str = "pontoon.service";
@@ -27,8 +29,8 @@ pub const PUBLISH_LABEL: &str = "pontoon.publish";
 /// Start of the keys of Pontoon's labels.
 const PREFIX: &str = "pontoon.";
 
-/// Time for which a service keeps its address after its last container, so that a deployment keeps the address.
-const SERVICE_GRACE: Duration = Duration::from_secs(600);
+/// Time for which a declared address stays after its last container, so that a deployment keeps the address.
+pub(crate) const GRACE: Duration = Duration::from_secs(600);
 /// Time for which a port stays published after its last container, unless a running container waits for it.
 const PORT_GRACE: Duration = Duration::from_secs(5);
 
@@ -47,11 +49,14 @@ impl ContainerLabels {
         effective.retain(|key, value| !key.starts_with(PREFIX) || !trimmed(value).is_empty());
         let inherited = effective.extract_if(.., |key, value| key.starts_with(PREFIX) && is_inherited(key, value));
         let inherited = inherited.map(|(key, _)| key).collect();
-        for key in [SERVICE_LABEL, PUBLISH_LABEL] {
+        for key in [SERVICE_LABEL, PUBLISH_LABEL, MOVABLE_LABEL] {
             effective
                 .entry(key.to_owned())
                 .and_modify(|value| *value = keyword(value).replace(['\r', '\n', '\t'], " "));
         }
+        // A block of YAML has a rule on each line.
+        let as_line = |value: &mut String| *value = trimmed(value).replace('\n', ";").replace(['\r', '\t'], " ");
+        effective.entry(ALLOW_LABEL.to_owned()).and_modify(as_line);
         Self { effective, inherited }
     }
 
@@ -61,14 +66,29 @@ impl ContainerLabels {
     }
 }
 
+/// Returns the keys of the labels that the selectors on each network use.
+fn used_keys(state: &State) -> BTreeMap<NetworkId, BTreeSet<String>> {
+    let mut used = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut add = |network, keys: &mut dyn Iterator<Item = &str>| {
+        used.entry(network).or_default().extend(keys.map(str::to_owned))
+    };
+    state.services.values().for_each(|service| add(service.network, &mut service.selector.keys()));
+    state.movables.values().for_each(|movable| add(movable.network, &mut movable.selector.keys()));
+    state.rules.values().for_each(|rule| add(rule.network, &mut rule.from.keys().chain(rule.to.keys())));
+    let labels = state.workloads.values().filter_map(|of| Some((of.network, of.labels.get(ALLOW_LABEL)?)));
+    for (network, text) in labels.collect::<BTreeSet<_>>() {
+        label::parse(text).flatten().for_each(|(clients, _)| add(network, &mut clients.keys()));
+    }
+    used
+}
+
 /// Returns the workloads that node `me` must report, and notes about labels without effect.
 pub fn reports(
     state: &State,
     me: NodeId,
     running: &BTreeMap<String, RunningContainer>,
 ) -> (Vec<Workload>, BTreeSet<String>) {
-    let keys = state.services.values().flat_map(|service| service.selector.keys().map(|key| (service.network, key)));
-    let (used, mut reports, mut notes) = (keys.collect::<BTreeSet<_>>(), Vec::new(), BTreeSet::new());
+    let (used, mut reports, mut notes) = (used_keys(state), Vec::new(), BTreeSet::new());
     for (engine_id, RunningContainer { id, name, aliases, labels, stopping, .. }) in running {
         let is_known = |endpoint: &&Endpoint| endpoint.container_id.as_ref() == Some(id);
         let Some(endpoint) = state.endpoint_of_engine(me, engine_id).filter(is_known) else { continue };
@@ -78,7 +98,8 @@ pub fn reports(
                  label from the image, or give the container another or an empty value"
             )
         }));
-        let is_needed = |key: &str| key.starts_with(PREFIX) || used.contains(&(endpoint.network, key));
+        let is_needed =
+            |key: &str| key.starts_with(PREFIX) || used.get(&endpoint.network).is_some_and(|keys| keys.contains(key));
         let needed = labels.effective.iter().filter(|(key, _)| is_needed(key));
         let mut needed: Labels = needed.map(|(key, value)| (key.clone(), value.clone())).collect();
         if let Err(refused) = Workload::check_labels(name, &needed).and_then(|()| check_level(state, name, &needed)) {
@@ -155,19 +176,28 @@ fn parse(labels: &Labels) -> Parsed<'_> {
                     }
                 }
             }
-            _ => refuse("the key is unknown", "use pontoon.service or pontoon.publish"),
+            ALLOW_LABEL => label::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint)),
+            MOVABLE_LABEL => movable::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint)),
+            _ => refuse("the key is unknown", "use pontoon.service, pontoon.publish, pontoon.allow or pontoon.movable"),
         }
     }
     parsed
 }
 
 /// Returns the containers with labels: running containers first, then the oldest first.
-fn labelled(state: &State) -> Vec<(&Endpoint, &Labels)> {
+pub(crate) fn labelled(state: &State) -> Vec<(&Endpoint, &Labels)> {
     let endpoints = state.workloads.keys().filter_map(|(_, id)| state.endpoints.get(id));
     let mut all: Vec<_> =
         endpoints.filter_map(|endpoint| Some((endpoint, &state.workload(endpoint)?.labels))).collect();
     all.sort_by_key(|(endpoint, _)| (!endpoint.is_up(), endpoint.created, endpoint.id));
     all
+}
+
+/// Returns all endpoints of an endpoint's container.
+pub(crate) fn on_all_networks<'a>(state: &'a State, endpoint: &'a Endpoint) -> impl Iterator<Item = &'a Endpoint> {
+    let all =
+        endpoint.sandbox().into_iter().flat_map(|sandbox| state.endpoints_of_sandbox(endpoint.node, &sandbox.key));
+    [endpoint].into_iter().chain(all.filter(|other| other.id != endpoint.id))
 }
 
 /// Describes a container whose label declares a service of this name.
@@ -224,7 +254,7 @@ pub fn declarations(state: &State) -> Declarations {
     }
     for (_, unused) in services.iter().filter(|(key, service)| service.is_only_declared() && !declared.contains(key)) {
         let removal = RemoveService { network: unused.network, service: unused.id, declared: true };
-        found.commands.push((Command::RemoveService(removal), SERVICE_GRACE));
+        found.commands.push((Command::RemoveService(removal), GRACE));
     }
     found.add_ports(state, wishes);
     found
@@ -244,7 +274,7 @@ fn creation(network: NetworkId, name: &str) -> Command {
 }
 
 impl Declarations {
-    fn warn(&mut self, state: &State, endpoint: &Endpoint, service: Option<&VirtualService>, text: &str) {
+    pub(crate) fn warn(&mut self, state: &State, endpoint: &Endpoint, service: Option<&VirtualService>, text: &str) {
         let text = format!("{}: {text}", describe(state, endpoint));
         self.warnings.extend(endpoint.is_up().then(|| Warning { service: service.map(|service| service.id), text }));
     }

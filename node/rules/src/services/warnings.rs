@@ -21,7 +21,7 @@ pub struct Warning {
     pub text: String,
 }
 
-pub(super) fn describe(state: &State, endpoint: &Endpoint) -> String {
+pub(crate) fn describe(state: &State, endpoint: &Endpoint) -> String {
     format!("container {} on node {}", endpoint.name, state.nodes.get(&endpoint.node).map_or("?", |node| &node.name))
 }
 

@@ -9,6 +9,7 @@ use pontoon_rules::guard::FORGERY_KINDS;
 use pontoon_rules::object::Kind;
 use pontoon_store::Watching;
 use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::model::policy::PolicyMode;
 use pontoon_store::model::rejection::Reason;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
@@ -18,7 +19,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
-use super::usage::{ByNetwork, Usage, by_state};
+use super::usage::{AccessUsage, ByNetwork, Usage, by_state};
 use crate::dns::Counts;
 
 /// Data for the metrics.
@@ -53,6 +54,7 @@ pub(super) struct MemberData {
     pub(super) refused: BTreeMap<Reason, u64>,
     /// Number of objects in the cluster's state.
     pub(super) usage: Usage,
+    pub(super) access: AccessUsage,
     /// Services, with the backends as this node sees them.
     pub(super) services: Vec<v1::ServiceView>,
     /// True if Docker's engine is connected; `None` without Docker.
@@ -76,6 +78,7 @@ pub(super) fn text(known: &MetricsData) -> String {
         board.reconcile(&member.data_plane);
         board.encryption(member);
         board.services(&member.services);
+        board.access(&member.access);
         board.objects(&known.status, member);
     }
     let mut text = String::new();
@@ -287,6 +290,18 @@ impl Board {
             counts.into_iter().map(move |(state, count)| (labels(state), count))
         });
         self.gauges("pontoon_service_backends", "Backends, by service and state", backends);
+    }
+
+    fn access(&mut self, AccessUsage { policies, movables, limited }: &AccessUsage) {
+        let labels = |name: &String| vec![("network", name.clone())];
+        let modes = policies.iter().map(|(name, mode, ..)| (labels(name), u64::from(*mode == PolicyMode::Enforce)));
+        self.gauges("pontoon_policy_enforced", "1 if the network's policy is enforced, 0 if audited", modes);
+        let rules = policies.iter().map(|(name, _, rules, _)| (labels(name), *rules));
+        self.gauges("pontoon_policy_rules", "Rules of commands, by network", rules);
+        let refused = policies.iter().map(|(name, .., refused)| (labels(name), *refused));
+        self.counters("pontoon_policy_refused_packets", "Recorded packets without a rule on this host", refused);
+        self.gauge("pontoon_movable_addresses", "Movable addresses", *movables);
+        self.counter("pontoon_multicast_limited_frames", "Multicast frames above a container's rate limit", *limited);
     }
 
     fn objects(&mut self, status: &v1::StatusResponse, member: &MemberData) {

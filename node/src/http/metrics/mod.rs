@@ -125,7 +125,9 @@ async fn collect(daemon: &Daemon) -> MetricsData {
 
 fn in_cluster(member: &Member, status: &v1::StatusResponse, engine: Option<bool>) -> MemberData {
     let store = member.store().status();
+    let access = usage::AccessUsage::of(&member.monitors.drops.lock(), &member.store().state());
     MemberData {
+        access,
         data_plane: status.data_plane.clone().unwrap_or_default(),
         snapshot_index: store.snapshot_index,
         log_entries: store.log_entries,

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use pontoon_proto::{ShortName, v1};
 use pontoon_store::codec::lease_state;
 use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::policy::PolicyMode;
 use pontoon_store::model::state::State;
+
+use crate::member::monitors::drops::Drops;
 
 /// Number of objects, by network name and state.
 pub(super) type ByNetwork = BTreeMap<(String, String), u64>;
@@ -74,4 +77,24 @@ pub(super) fn by_state<S: TryFrom<i32> + ShortName>(things: impl Iterator<Item =
         *counts.entry(thing).or_default() += 1;
     }
     states::<S>().map(|(number, name)| (name, counts[&number])).collect()
+}
+
+/// Numbers of policies, multicast and movable addresses.
+#[derive(Debug, Default)]
+pub(super) struct AccessUsage {
+    /// For the name of each network with a policy: its mode, its rules of commands, and the packets without a rule.
+    pub(super) policies: Vec<(String, PolicyMode, u64, u64)>,
+    pub(super) movables: u64,
+    /// Multicast frames above a rate limit.
+    pub(super) limited: u64,
+}
+
+impl AccessUsage {
+    pub(super) fn of(drops: &Drops, state: &State) -> Self {
+        let policies = state.networks.values().filter(|network| network.is_policed()).map(|network| {
+            let refused = drops.log.totals.get(&network.id).copied().unwrap_or(0);
+            (network.name.clone(), network.policy(), state.rules_of(network.id).count() as u64, refused)
+        });
+        Self { policies: policies.collect(), movables: state.movables.len() as u64, limited: drops.limited }
+    }
 }

@@ -88,12 +88,14 @@ impl Run<'_> {
         }
         let old = from.and_then(|object| if let Object::Vxlan(old) = object { Some(old) } else { None });
         let moves = old.is_none_or(|old| old.bridge != vxlan.bridge);
+        let mut port = options(old.is_some_and(|old| old.port_altered), vxlan.port_learning, !vxlan.tunnel.proxy);
+        port.extend((!vxlan.tunnel.proxy).then_some(InfoBridgePort::UnicastFlood(false)));
         let mut errors = Vec::new();
         let settings = Settings {
             mac: changed(old.map(|old| old.mac), vxlan.mac),
             mtu: changed(old.map(|old| old.mtu), vxlan.mtu),
             master: if moves { self.master(&Place::Overlay, vxlan.bridge.as_deref(), &mut errors) } else { None },
-            port: options(old.is_some_and(|old| old.port_altered), vxlan.port_learning, false),
+            port,
             silent: vxlan.silent,
             up: Some(vxlan.up),
             ..Settings::default()

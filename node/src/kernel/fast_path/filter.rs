@@ -1,4 +1,4 @@
-//! Our tc filter at the ingress of a port. rtnetlink has no builder for the qdisc `clsact` or for BPF filters.
+//! Our tc filters at a port. rtnetlink has no builder for the qdisc `clsact` or for BPF filters.
 
 use std::os::fd::{AsFd, AsRawFd};
 
@@ -19,10 +19,21 @@ const PRIORITY: u32 = 60_000;
 /// Handle of the ingress qdisc, `ffff:`.
 const QDISC: TcHandle = TcHandle { major: 0xffff, minor: 0 };
 
+/// Place of a filter, with the index of its port.
+#[derive(Clone, Copy)]
+pub(super) enum Hook {
+    Ingress(u32),
+    Egress(u32),
+}
+
 /// Returns a message that names our filter.
-fn message(port: u32) -> TcMessage {
+fn message(hook: Hook) -> TcMessage {
+    let (port, minor) = match hook {
+        Hook::Ingress(port) => (port, TcHandle::MIN_INGRESS),
+        Hook::Egress(port) => (port, TcHandle::MIN_EGRESS),
+    };
     let mut message = TcMessage::with_index(port.cast_signed());
-    message.header.parent = TcHandle { minor: TcHandle::MIN_INGRESS, ..QDISC };
+    message.header.parent = TcHandle { minor, ..QDISC };
     message.header.handle = TcHandle { major: 0, minor: 1 };
     message.header.info = PRIORITY << 16 | u32::from((libc::ETH_P_ALL as u16).to_be());
     message.attributes.push(TcAttribute::Kind(TcFilterBpf::KIND.to_owned()));
@@ -31,8 +42,9 @@ fn message(port: u32) -> TcMessage {
 
 /// `tc qdisc add dev PORT clsact; tc filter replace dev PORT ingress pref 60000 handle 1 bpf direct-action …`. Uses an
 /// existing qdisc, and replaces the filter of an earlier daemon.
-pub(super) fn set(netlink: &mut Netlink, port: u32, program: impl AsFd) -> Result<(), Refusal> {
-    let mut qdisc = TcMessage::with_index(port.cast_signed());
+pub(super) fn set(netlink: &mut Netlink, hook: Hook, program: impl AsFd) -> Result<(), Refusal> {
+    let mut filter = message(hook);
+    let mut qdisc = TcMessage::with_index(filter.header.index);
     (qdisc.header.parent, qdisc.header.handle) = (TcHandle::CLSACT, QDISC);
     qdisc.attributes.push(TcAttribute::Kind("clsact".to_owned()));
     match netlink.request(NewQueueDiscipline(qdisc), NLM_F_CREATE | NLM_F_EXCL) {
@@ -44,16 +56,15 @@ pub(super) fn set(netlink: &mut Netlink, port: u32, program: impl AsFd) -> Resul
         TcFilterBpfOption::ProgName("pontoon".to_owned()),
         TcFilterBpfOption::Flags(TcBpfFlags::DirectAction),
     ];
-    let mut filter = message(port);
     filter.attributes.push(TcAttribute::Options(options.map(TcOption::Bpf).into()));
     netlink.request(NewTrafficFilter(filter), NLM_F_CREATE | NLM_F_REPLACE)
 }
 
 /// Returns whether our filter runs the program with this id: `tc filter show dev PORT ingress pref 60000`.
-pub(super) fn runs(netlink: &mut Netlink, port: u32, program: u32) -> Result<bool, Refusal> {
+pub(super) fn runs(netlink: &mut Netlink, hook: Hook, program: u32) -> Result<bool, Refusal> {
     let wanted = TcOption::Bpf(TcFilterBpfOption::ProgId(program));
     let has_program = |attribute: &TcAttribute| matches!(attribute, TcAttribute::Options(all) if all.contains(&wanted));
-    let answers = netlink.dump(&GetTrafficFilter(message(port)))?;
+    let answers = netlink.dump(&GetTrafficFilter(message(hook)))?;
     Ok(answers
         .iter()
         .any(|answer| matches!(answer, NewTrafficFilter(filter) if filter.attributes.iter().any(has_program))))
@@ -61,6 +72,6 @@ pub(super) fn runs(netlink: &mut Netlink, port: u32, program: u32) -> Result<boo
 
 /// `tc filter del dev PORT ingress pref 60000 handle 1 bpf`. The qdisc stays: other programs may use the qdisc, and a
 /// port drops frames while its qdiscs change.
-pub(super) fn delete(netlink: &mut Netlink, port: u32) -> Result<(), Refusal> {
-    netlink.request(DelTrafficFilter(message(port)), 0)
+pub(super) fn delete(netlink: &mut Netlink, hook: Hook) -> Result<(), Refusal> {
+    netlink.request(DelTrafficFilter(message(hook)), 0)
 }

@@ -1,6 +1,5 @@
 //! Keys and values of the maps in `node/bpf/forward.c`, as words of four bytes.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use pontoon_store::model::id::{Mac, Vni};
@@ -9,8 +8,8 @@ use pontoon_rules::fast_path::Accelerator;
 
 /// `struct station`: VNI, and MAC with two zeros.
 pub(super) type StationKey = [[u8; 4]; 3];
-/// `struct port`: station, IPv4 address and IPv6 address.
-pub(super) type PortValue = [[u8; 4]; 8];
+/// `struct port`: station, IPv4 address, IPv6 address, and 1 for a policy.
+pub(super) type PortValue = [[u8; 4]; 9];
 /// `struct shortcut`: interface index, and 1 for the port of a container.
 pub(super) type ShortcutValue = [u32; 2];
 
@@ -31,19 +30,20 @@ pub(super) fn decode_station([vni, [a, b, c, d], [e, f, ..]]: StationKey) -> Opt
 pub(super) fn encode_port(accelerator: &Accelerator) -> PortValue {
     let mut value = PortValue::default();
     value[..3].copy_from_slice(&encode_station(accelerator.vni, accelerator.mac));
+    value[8] = u32::from(accelerator.policed).to_ne_bytes();
     for address in &accelerator.addresses {
         match address {
             IpAddr::V4(address) => value[3] = address.octets(),
-            IpAddr::V6(address) => value[4..].as_flattened_mut().copy_from_slice(&address.octets()),
+            IpAddr::V6(address) => value[4..8].as_flattened_mut().copy_from_slice(&address.octets()),
         }
     }
     value
 }
 
-pub(super) fn decode_port(
-    [vni, high, low, ipv4, ipv6 @ ..]: PortValue,
-) -> Option<(Vni, Option<Mac>, BTreeSet<IpAddr>)> {
+/// Returns the accelerator of an entry, as if the port had no filter.
+pub(super) fn decode_port(port: &str, [vni, high, low, ipv4, ipv6 @ .., policed]: PortValue) -> Option<Accelerator> {
     let (vni, mac) = decode_station([vni, high, low])?;
     let addresses = [IpAddr::from(ipv4), IpAddr::from(<[u8; 16]>::try_from(ipv6.as_flattened()).ok()?)];
-    Some((vni, mac, addresses.into_iter().filter(|address| !address.is_unspecified()).collect()))
+    let addresses = addresses.into_iter().filter(|address| !address.is_unspecified()).collect();
+    Some(Accelerator { vni, port: port.to_owned(), mac, addresses, policed: policed != [0; 4], attached: false })
 }

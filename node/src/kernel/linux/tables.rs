@@ -6,12 +6,12 @@ use std::mem;
 use pontoon_rules::desired::{Desired, Extent};
 use pontoon_rules::guard::{self, Guard};
 use pontoon_rules::nft::{Family, Table};
-use pontoon_rules::object::{DockerUser, Firewall, Object, Place};
+use pontoon_rules::object::{DockerUser, Firewall, Key, Object, Place};
 use pontoon_rules::observed::{Observed, SandboxState};
 
 use super::Linux;
 use crate::kernel::error::KernelError;
-use crate::kernel::nft::{DOCKER_USER, FORWARD, Shapes, Tables};
+use crate::kernel::nft::{DOCKER_USER, FORWARD, GuardSupport, Shapes, Tables};
 use crate::kernel::socket::Netlink;
 use crate::kernel::{netns, return_path, sysctl};
 
@@ -38,6 +38,9 @@ impl Linux {
 
     /// Returns the tables and the rules in Docker's chain, and whether another program has changed rules in our namespace.
     pub(super) fn observe_tables(&mut self, desired: &Desired) -> Result<(Vec<Object>, bool), KernelError> {
+        if let Some(Object::Table(table)) = desired.objects.get(&Key::Guard) {
+            self.guard_rules = Some(table.without_elements());
+        }
         let (gateway, mark) = (&self.names.gateway, self.names.mark());
         let rules = self.host_tables.observe_docker_user(DOCKER_USER, (gateway, &mark), &mut self.shapes)?;
         let firewall = self.host_tables.observe_firewall(desired.firewall(), &mut self.shapes)?;
@@ -119,13 +122,13 @@ impl Linux {
         self.host_tables.write_docker_user(chain, rules, &self.names.mark())
     }
 
-    pub(super) fn guard_support(&mut self) -> &(Option<String>, Option<String>) {
+    pub(super) fn guard_support(&mut self) -> &GuardSupport {
         self.guard_support.get_or_insert_with(|| self.shapes.test_guard())
     }
 
     /// Returns the number of frames that the guard table has dropped, by kind.
     pub(super) fn forged(&mut self) -> Result<BTreeMap<String, u64>, KernelError> {
-        if self.overlay.is_none() || self.guard_support().0.is_some() {
+        if self.overlay.is_none() || self.guard_support().unguarded.is_some() {
             return Ok(BTreeMap::new());
         }
         self.with_tables(&Place::Overlay, |tables, _| tables.forged())
@@ -133,9 +136,9 @@ impl Linux {
 
     /// Returns the netlink socket of our namespace, if the guard keeps the containers from the namespace's sockets.
     pub(super) fn guarded_overlay(&mut self) -> Result<&mut Netlink, KernelError> {
-        let (refusal, gap) = self.guard_support().clone();
+        let GuardSupport { unguarded: refusal, gap, .. } = self.guard_support().clone();
         let rules_only = Extent { only: true, ..Extent::default() };
-        for wanted in [guard::table(gap.is_none()), guard::socket_table()] {
+        for wanted in [self.guard_rules.clone().unwrap_or_else(|| guard::table(gap.is_none())), guard::socket_table()] {
             let observe = |tables: &mut Tables, shapes: &mut Shapes| tables.observe(&wanted, &rules_only, shapes);
             if refusal.is_some() || self.with_tables(&Place::Overlay, observe)?.as_ref() != Some(&wanted) {
                 let missing = "an encrypted network needs the guard table, which is missing";
@@ -177,7 +180,7 @@ impl Linux {
 
     /// Writes both tables of a guard in the form of earlier releases.
     pub(in crate::kernel) fn write_guard(&mut self, guard: &Guard) -> Result<(), KernelError> {
-        let table = guard.table(self.guard_support().1.is_none());
+        let table = guard.table(self.guard_support().gap.is_none());
         let table = table.ok_or_else(|| KernelError::Impossible("the guard has a malformed element".to_owned()))?;
         [table, guard::socket_table()].iter().try_for_each(|table| self.write_table(None, table))
     }

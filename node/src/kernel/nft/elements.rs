@@ -14,7 +14,7 @@ const MAX_ELEMENTS: usize = 500;
 /// Addition of an element with its value, or removal (`None`).
 pub(super) type Edit<'a> = (&'a Element, Option<&'a Option<Value>>);
 
-/// Returns the edits that turn `from` into `to`, in transactions. Between two transactions, a verdict never leads to a
+/// Returns the edits that turn `from` into `to`, in transactions. Between two transactions, a value never leads to a
 /// missing element. Within a transaction, removals come first, because the kernel does not replace the value of a key.
 pub(super) fn edits<'a>(from: &'a Elements, to: &'a Elements) -> Vec<Vec<Edit<'a>>> {
     let written = to.iter().filter(|(key, value)| from.get(key) != Some(value)).map(|(key, _)| key);
@@ -22,9 +22,11 @@ pub(super) fn edits<'a>(from: &'a Elements, to: &'a Elements) -> Vec<Vec<Edit<'a
     keys.sort_by_cached_key(|key| match (to.get(key), key.key.first()) {
         // Strays can fill a set with a size.
         (None, Some(Value::Foreign(_))) if from[*key].is_none() => 0,
-        (Some(Some(Value::Goto(_))), _) => 2,
-        (Some(_), _) => 1,
-        (None, _) => 3,
+        (Some(Some(Value::Goto(_))), _) => 3,
+        (Some(Some(_)), _) => 2,
+        (Some(None), _) => 1,
+        (None, _) if matches!(from[*key], Some(Value::Goto(_))) => 4,
+        (None, _) => 5,
     });
     let transaction = |keys: &[&'a Element]| {
         let removals = keys.iter().filter(|key| from.contains_key(key)).map(|key| (*key, None));
@@ -73,7 +75,8 @@ pub(super) fn bytes(value: &Value) -> Vec<u8> {
         Value::Address(IpAddr::V4(address)) => address.octets().into(),
         Value::Address(IpAddr::V6(address)) => address.octets().into(),
         Value::Port(port) => port.to_be_bytes().into(),
-        Value::Mark(mark) => mark.to_ne_bytes().into(),
+        Value::Mark(number) | Value::Class(number) => number.to_ne_bytes().into(),
+        Value::Protocol(number) => vec![*number],
         Value::Slot(slot) => u32::from(*slot).to_ne_bytes().into(),
         Value::Word(word) => word.to_be_bytes().into(),
         Value::Goto(chain) => [&libc::NFT_GOTO.to_be_bytes(), chain.as_bytes(), &[0]].concat(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use netlink_packet_route::AddressFamily;
 use pontoon_rules::desired::{Desired, KernelNames, bridge_name, vxlan_name};
 use pontoon_rules::object::{BridgeUse, Key, Object, Place};
 use pontoon_rules::wireguard::device_name;
@@ -63,6 +64,7 @@ pub(super) fn entries(
     let indexes: BTreeMap<&str, u32> = links.values().map(|link| (link.name.as_str(), link.index)).collect();
     let (handle, index) = (&netlink.handle, |name: &str| indexes.get(name).copied());
     let mut wanted = Vec::from_iter(gateway.and_then(|link| Some(on_device(handle, link.index, link.mac?))));
+    let mut flooding = BTreeSet::new();
     for key in keys {
         match (key, desired.objects.get(key), gateway) {
             (Key::Fdb(vni, transport, mac), _, None) if let Some(device) = index(&vxlan_name(*vni, *transport)) => {
@@ -71,6 +73,7 @@ pub(super) fn entries(
             (Key::Neighbour(vni, of, address), _, None) if let Some(device) = index(&vxlan_name(*vni, *of)) => {
                 wanted.push(handle.neighbours().add(device, *address));
             }
+            (Key::Flood(flood), _, None) => flooding.extend(index(&vxlan_name(flood.vni, flood.transport))),
             (_, Some(Object::Accelerator(filter)), None) => {
                 wanted.extend(index(&filter.port).zip(filter.mac).map(|(port, mac)| on_bridge(handle, port, mac)));
             }
@@ -81,5 +84,11 @@ pub(super) fn entries(
         wanted.extend(index(&station.port).zip(station.mac).map(|(port, mac)| on_bridge(handle, port, mac)));
         wanted.extend(station.addresses.iter().map(|address| handle.neighbours().add(gateway.index, *address)));
     }
-    wanted.into_iter().filter_map(|entry| neighbour::find(netlink, entry).transpose()).collect()
+    let found = wanted.into_iter().filter_map(|entry| neighbour::find(netlink, entry).transpose());
+    let mut found = found.collect::<Result<BTreeSet<_>, _>>()?;
+    // A lookup returns only the first VTEP of an entry.
+    for device in flooding {
+        found.extend(neighbour::list_on(netlink, AddressFamily::Bridge, device)?);
+    }
+    Ok(found)
 }

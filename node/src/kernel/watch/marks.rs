@@ -202,6 +202,9 @@ impl Topology {
         let (link, family) = (self.overlay.get(&message.header.ifindex)?, message.header.family);
         let of_port = || bridge_named(&self.overlay.get(&link.master?)?.name);
         let vni = vxlan_named(&link.name).map(|(vni, _)| vni).or_else(of_port)?;
+        if let Some(SeenNeighbour::Flood { .. }) = neighbour::parse(message) {
+            return Some(Mark::Listing);
+        }
         let entry =
             message.attributes.iter().find_map(|attribute| match (attribute, family == AddressFamily::Bridge) {
                 (NeighbourAttribute::LinkLayerAddress(mac), true) => Mac::new(mac[..].try_into().ok()?).map(Entry::Mac),

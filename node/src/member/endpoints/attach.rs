@@ -9,6 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use pontoon_proto::v1;
 use pontoon_rules::egress::host_of;
+use pontoon_rules::policy::check_enforceable;
 use pontoon_rules::refusals::check_port;
 use pontoon_rules::services::{ContainerLabels, check_labels};
 use pontoon_store::model::admin::Origin;
@@ -161,7 +162,12 @@ async fn carry_out(
 
 /// Returns an error if the pass could not make the interfaces of an endpoint.
 pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) -> Result<(), DaemonError> {
-    let vni = member.store().state().networks.get(&endpoint.network).map(|network| network.vni);
+    let vni = {
+        let (state, status) = (member.store().state(), member.reconciler.status());
+        let network = state.networks.get(&endpoint.network);
+        network.iter().try_for_each(|network| check_enforceable(&state, network, &status.borrow().facts))?;
+        network.map(|network| network.vni)
+    };
     let problem = vni.and_then(|vni| report.problem_of(endpoint.id, vni, endpoint.egress.is_some()));
     let Some(problem) = problem.or_else(|| report.tunnel_problem(&member.store().state(), endpoint)) else {
         return Ok(());

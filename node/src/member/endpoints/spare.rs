@@ -61,6 +61,21 @@ impl Member {
         }
     }
 
+    /// Proposes any command. Recalls the spares whose addresses a service or a movable address requests.
+    pub(crate) async fn propose_reserving(
+        &self,
+        end: Instant,
+        command: Command,
+        origin: Option<&Origin>,
+    ) -> Result<Outcome, DaemonError> {
+        let (network, addresses) = match &command {
+            Command::CreateService(new) => (new.network, new.addresses.clone()),
+            Command::CreateMovable(new) => (new.network, new.addresses.clone()),
+            _ => return self.propose_until(end, command, origin).await,
+        };
+        self.propose_with_addresses(end, (network, &addresses), command, origin).await
+    }
+
     /// Removes a spare or a stopped endpoint of this node. Succeeds if the endpoint has already ended.
     pub(crate) async fn give_back(
         &self,

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::{Changing, list};
-use crate::id::{NetworkId, NodeId};
+use crate::id::{Epoch, NetworkId, NodeId};
 use crate::level::AS_WRITTEN;
 use crate::object::{Family, Lease, LeaseState, Network, Subnet};
 use crate::rejection::{Reason, Rejection};
@@ -28,7 +28,7 @@ impl<'a> Requester<'a> {
     /// Node of a service, which belongs to no node.
     pub(crate) const NO_NODE: NodeId = NodeId(0);
 
-    /// Returns the requester for a service. `holder`: the name in its leases.
+    /// Returns the requester for a service or a movable address. `holder`: the name in its leases.
     pub(crate) fn service(holder: &'a str) -> Self {
         Self { node: Self::NO_NODE, name: holder, engine: false }
     }
@@ -94,7 +94,20 @@ impl Changing<'_> {
         self.choose_addresses(requester, &wanted, network)
     }
 
-    pub(super) fn check_requested(
+    /// Reserves an address for a holder without a node.
+    pub(crate) fn keep_for(&mut self, holder: &str, network: NetworkId, address: IpAddr) {
+        let lease = self.pending_lease(network, address, Requester::NO_NODE, holder);
+        self.put(Lease { state: LeaseState::Reserved, node: None, ..lease });
+    }
+
+    /// Releases an address of [`Self::keep_for`].
+    pub(crate) fn cool(&mut self, network: NetworkId, address: IpAddr) {
+        let Some(lease) = self.state.leases.get(&(network, address)).cloned() else { return };
+        let state = LeaseState::Cooling { until: self.now + Lease::COOLING };
+        self.put(Lease { state, since: self.now, epoch: Epoch::at(self.entry_index), ..lease });
+    }
+
+    pub(crate) fn check_requested(
         &self,
         requester: Requester<'_>,
         network: &Network,

@@ -14,7 +14,7 @@ use crate::codec::field::{field, message};
 use crate::command::{Action, Outcome, RemoveNetwork, highest};
 use crate::encryption::Encryption;
 use crate::id::{Epoch, NetworkId, NodeId, Vni};
-use crate::level::{ENCRYPTION, ENGINES, IPV6_ONLY, PATHS, SITES};
+use crate::level::{ENCRYPTION, ENGINES, IPV6_ONLY, PATHS, POLICIES, SITES};
 use crate::object::{Claim, EngineNetwork, Family, Labels, Lease, LeaseState, Network, Subnet};
 use crate::pools::is_size;
 use crate::rejection::{Reason, Rejection};
@@ -65,6 +65,8 @@ pub struct CreateNetwork {
     pub engine: Option<EngineRef>,
     /// True for an encrypted network. `None`: the cluster's rule decides.
     pub encrypted: Option<bool>,
+    /// True for a network that carries multicast and broadcast between hosts.
+    pub multicast: bool,
 }
 
 impl CreateNetwork {
@@ -107,13 +109,14 @@ pub struct EngineRef {
 message!(WantedSubnet = v1::Subnet, "subnet" { cidr, gateway, ip_range });
 message!(EngineRef = v1::EngineRef { node, id });
 message!(CreateNetwork = v1::CreateNetwork, "create_network" {
-    name, subnets, mtu, vni, internal, labels, ipv6, no_ipv4, reservations, force, engine, encrypted
+    name, subnets, mtu, vni, internal, labels, ipv6, no_ipv4, reservations, force, engine, encrypted, multicast
 });
 
 impl Action for CreateNetwork {
     fn feature_level(&self) -> u32 {
         highest([
             (self.subnets.iter().any(|subnet| is_size(subnet.cidr)), SITES),
+            (self.multicast, POLICIES),
             (self.no_ipv4, IPV6_ONLY),
             (self.encrypted == Some(true), ENCRYPTION),
             (self.engine.is_some(), ENGINES),
@@ -163,6 +166,7 @@ impl Action for CreateNetwork {
             written: None,
             encrypted,
             switch: None,
+            multicast: self.multicast,
         };
         change.drop_claims(|claim| network.subnets.iter().any(|subnet| overlap(subnet.cidr, claim.cidr)));
         if let Some(EngineRef { node, id }) = self.engine.clone() {
@@ -283,7 +287,7 @@ impl Action for RemoveNetwork {
                  (pontoon leave --force)",
             ));
         }
-        change.end_services(&network)?;
+        change.end_objects(&network)?;
         let addresses: Vec<IpAddr> = change.state.leases_of_network(id).map(|lease| lease.address).collect();
         for address in addresses {
             change.drop_lease(id, address);
@@ -295,8 +299,8 @@ impl Action for RemoveNetwork {
 }
 
 impl Changing<'_> {
-    /// Removes the services and host links of a network. Refuses to remove the result of a user's command.
-    fn end_services(&mut self, network: &Network) -> Result<(), Rejection> {
+    /// Removes the services, movable addresses and host links of a network. Refuses to remove the result of a user's command.
+    fn end_objects(&mut self, network: &Network) -> Result<(), Rejection> {
         let (id, name) = (network.id, &network.name);
         let refuse = |why: String, hint: String| {
             Err(Rejection::new(Reason::NetworkInUse, format!("network {name} cannot be removed: {why}"), hint))
@@ -312,6 +316,14 @@ impl Changing<'_> {
                 format!("run pontoon expose {name} --undo on {node} first"),
             );
         }
+        if self.state.rules_of(id).next().is_some() {
+            return refuse("its policy has rules".to_owned(), format!("run pontoon policy rm {name} --all first"));
+        }
+        if let Some(movable) = self.state.movables_of(id).find(|movable| !movable.declared) {
+            let hint = format!("run pontoon address rm {}.{name} first", movable.name);
+            return refuse(format!("movable address {} is on it", movable.name), hint);
+        }
+        self.delete_all(|state| state.movables_of(id).map(|of| ObjectKey::MovableAddress(id, of.id)).collect());
         let hosts: Vec<_> = self.state.endpoints_of_network(id).cloned().collect();
         hosts.iter().for_each(|host| self.end_endpoint(host));
         self.delete_all(|state| {

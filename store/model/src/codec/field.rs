@@ -14,6 +14,7 @@ use crate::hash::TokenHash;
 use crate::id::{ClusterId, Mac, NodeId, TokenId, Vni};
 use crate::log_index::LogIndex;
 use crate::object::Labels;
+use crate::policy::Traffic;
 use crate::port::Port;
 use crate::rejection::Reason;
 use crate::selector::Term;
@@ -173,6 +174,7 @@ as_text! {
     SocketAddr: "an address and port such as 192.168.140.200:7300",
     Term: "a selector such as name=web",
     TokenId: "16 hexadecimal digits",
+    Traffic: "ports such as 8000-8100/tcp",
 }
 field!(Vec<u8> as Vec<u8>, Infallible, |bytes| bytes.clone(), |bytes| Ok(bytes));
 field!(LogIndex, Timestamp, TokenId as u64, Infallible, |value| value.0, |number| Ok(Self(number)));

@@ -15,6 +15,7 @@ mod mtu;
 mod networks;
 mod nodes;
 mod observers;
+mod policies;
 mod requests;
 mod services;
 mod tokens;

@@ -23,11 +23,13 @@ use crate::fixtures::tunnel;
 use crate::fixtures::{admission, settings};
 use crate::hash::{StateHash, TokenHash};
 use crate::host_link::{ExposeHost, Exposure, ReportPorts};
-use crate::id::{AdminId, EndpointId, Epoch, Mac, NetworkId, NodeId, ServiceId, TokenId, Vni};
+use crate::id::{AdminId, EndpointId, Epoch, Mac, MovableId, NetworkId, NodeId, RuleId, ServiceId, TokenId, Vni};
 use crate::log_index::LogIndex;
+use crate::movable::{CreateMovable, RemoveMovable};
 use crate::object::{
     Cluster, EngineContainer, EngineNetwork, Family, HostRoute, LeaseState, NodeState, Pool, Sandbox, TokenRole, Voting,
 };
+use crate::policy::{CreateRule, Peers, PolicyMode, RemoveRules, SetPolicyMode, Traffic};
 use crate::pools::ConfigurePools;
 use crate::port::Port;
 use crate::selector::{Selector, Term};
@@ -60,7 +62,7 @@ fn service(choice: u8) -> HealthAndPorts {
 
 fn dice() -> impl Strategy<Value = Dice> {
     let step_ms = prop_oneof![3 => 0..2_000_i64, 1 => -90_000..90_000_i64];
-    (0..62_u8, any::<[u8; 3]>(), step_ms, 0..3_u64, prop_oneof![6 => Just(0_u64), 1 => 0..4_u64])
+    (0..68_u8, any::<[u8; 3]>(), step_ms, 0..3_u64, prop_oneof![6 => Just(0_u64), 1 => 0..4_u64])
         .prop_map(|(kind, [a, b, c], step_ms, node, again)| Dice { kind, a, b, c, step_ms, node, again })
 }
 
@@ -99,6 +101,7 @@ fn network(dice: &Dice) -> CreateNetwork {
         no_ipv4: c % 8 == 6,
         reservations: if c % 5 == 0 { vec![(format!("c{}", b % 4), ip("10.0.0.5"))] } else { Vec::new() },
         force: b % 4 == 0,
+        multicast: b % 4 != 1,
         ..named(&format!("net{}", a % 4))
     }
 }
@@ -364,6 +367,40 @@ fn of_services(state: &State, &Dice { kind, a, b, c, .. }: &Dice, node: NodeId) 
     }
 }
 
+fn of_policies(state: &State, &Dice { kind, a, b, c, .. }: &Dice) -> Command {
+    let network = pick(state.networks.keys().copied(), a, NetworkId(9999));
+    let selector = Selector(vec![Term::Name(format!("c{}", c % 4))]);
+    match kind {
+        62 => Command::SetPolicyMode(SetPolicyMode {
+            network,
+            mode: [PolicyMode::Off, PolicyMode::Enforce][usize::from(b % 2)],
+        }),
+        63 => {
+            let ports = vec![Traffic::Ports(Protocol::Udp, 1, 1 + u16::from(b % 2)), Traffic::Icmp];
+            Command::CreateRule(CreateRule { network, from: Peers::Host, to: Peers::Selected(selector), ports })
+        }
+        64 => {
+            let (network, rule) = pick(state.rules.keys().copied(), b, (network, RuleId(9999)));
+            Command::RemoveRules(RemoveRules { network, rules: vec![rule] })
+        }
+        65 | 66 => {
+            let (declared, addresses) = (c % 2 == 0, Vec::from_iter((b % 3 == 0).then(|| ip("10.0.0.5"))));
+            let selector = if declared { Selector::default() } else { selector };
+            Command::CreateMovable(CreateMovable {
+                network,
+                name: format!("m{}", b % 2),
+                selector,
+                addresses,
+                declared,
+            })
+        }
+        _ => {
+            let (network, movable) = pick(state.movables.keys().copied(), b, (network, MovableId(9999)));
+            Command::RemoveMovable(RemoveMovable { network, movable })
+        }
+    }
+}
+
 fn command(state: &State, dice: &Dice) -> Command {
     let Dice { kind, a, b, c, .. } = *dice;
     let node = pick(state.nodes.keys().copied(), a, NodeId(9999));
@@ -431,6 +468,7 @@ fn command(state: &State, dice: &Dice) -> Command {
         24..40 => of_engines(state, dice, node),
         40..48 => of_entering(state, dice, node),
         48..62 => of_services(state, dice, node),
+        62..68 => of_policies(state, dice),
         _ => Command::RemoveEndpoint { endpoint: id, epoch },
     }
 }
@@ -548,7 +586,7 @@ fn random_logs_reach_every_kind_of_object() {
     let mut reasons = std::collections::BTreeSet::new();
     let (mut accepted, mut refused, mut replaced) = (BTreeMap::new(), 0, 0);
     for _ in 0..40 {
-        let dice = vec(dice(), 159).new_tree(&mut runner).expect("dice").current();
+        let dice = vec(dice(), 179).new_tree(&mut runner).expect("dice").current();
         let (log, _) = run(&dice, &mut Disk::default()).expect("invariants hold");
         let mut state = State::empty();
         for (entry, index) in log.iter().zip(1..) {
@@ -565,8 +603,8 @@ fn random_logs_reach_every_kind_of_object() {
         }
     }
     let counts: Vec<i32> = accepted.into_values().collect();
-    assert!(counts.iter().filter(|count| **count >= 10).count() >= 45, "{counts:?}");
+    assert!(counts.iter().filter(|count| **count >= 10).count() >= 49, "{counts:?}");
     assert!(replaced >= 3, "{replaced} took the place of another");
     assert!(reasons.len() >= 18, "{reasons:?}");
-    assert!(refused < 4_650, "{refused} of 6400 were refused");
+    assert!(refused < 5_230, "{refused} of 7200 were refused");
 }

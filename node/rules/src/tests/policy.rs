@@ -1,0 +1,171 @@
+//! Policies, multicast and movable addresses. The scenarios compare the verdicts of the kernel with a model.
+
+use pontoon_model::command::Command;
+use pontoon_model::id::{MovableId, NetworkId, RuleId};
+use pontoon_model::movable::MovableAddress;
+use pontoon_model::policy::{Peers, PolicyMode, PolicyRule, Traffic};
+use pontoon_model::selector::Selector;
+use pontoon_model::time::Timestamp;
+use pontoon_model::workload::Workload;
+
+use super::scopes::{crowd, inputs, pass, settled};
+use super::*;
+use crate::movable::{MOVABLE_LABEL, declarations};
+use crate::policy::classes::Numbers;
+use crate::policy::{ALLOW_LABEL, DropLog, Policy, Refusal, RefusalKey, label, suggestions};
+use crate::refusals::check_port;
+use crate::services::ServiceFacts;
+
+const NET: NetworkId = NetworkId(1);
+
+/// Returns a network with the containers 1, 2, … on this node, and 240 on another node.
+fn policed(containers: u64, mode: &str) -> State {
+    let mut state = crowd(containers);
+    let network = state.networks.get_mut(&NET).unwrap();
+    (network.labels, network.multicast) = ([(PolicyMode::LABEL.into(), mode.into())].into(), true);
+    state.endpoints.values_mut().for_each(|endpoint| endpoint.name = format!("c{}", endpoint.id));
+    state
+}
+
+fn allow(state: &mut State, from: &str, to: &str, ports: &str) {
+    let [from, to] = [from, to].map(|term| Peers::parse(&[term.into()]).unwrap());
+    let id = RuleId(state.rules.len() as u64 + 1);
+    state.rules.insert(
+        (NET, id),
+        PolicyRule { id, ..PolicyRule::derived(NET, from, to, Traffic::parse_list(ports).unwrap()) },
+    );
+}
+
+fn set_label(state: &mut State, id: u64, key: &str, value: &str) {
+    let workload = Workload::of(&state.endpoints[&EndpointId(id)], [(key.into(), value.into())].into(), false);
+    state.workloads.insert((NET, workload.endpoint), workload);
+}
+
+fn add_movable(state: &mut State, address: &str) {
+    let (id, name, addresses) = (MovableId(1), address.into(), vec![address.parse().unwrap()]);
+    let movable = MovableAddress {
+        id,
+        network: NET,
+        name,
+        selector: Selector::default(),
+        addresses,
+        declared: true,
+        created: Timestamp(0),
+    };
+    state.movables.insert((NET, id), movable);
+}
+
+fn has_grant(state: &State, from: u64, to: u64) -> bool {
+    let own = ServiceFacts::default();
+    let compiled =
+        Policy::of(state, &state.networks[&NET], &own, &BTreeSet::new()).compile(ME, &mut Numbers::default());
+    compiled
+        .pairs
+        .contains_key(&(compiled.endpoints[&EndpointId(from)].client, compiled.endpoints[&EndpointId(to)].server))
+}
+
+#[test]
+fn a_wrong_separator_in_a_label_allows_nothing() {
+    for wrong in ["name=web", "name=web;5432", "web 5432", "name=web:80, host:9187", "web:80 db:81", ":80", "web:"] {
+        assert_eq!(label::parse(wrong).flatten().count(), 0, "{wrong}");
+    }
+    let rules: Vec<_> = label::parse("web, label=a=b:c:80,53/udp;; host:http;").collect();
+    assert_eq!(rules[0].as_ref().unwrap().0.to_string(), "name=web label=a=b:c");
+    assert_eq!(rules[1].as_ref().unwrap_err().message, r#"rule 2 ("host:http") allows nothing: "http" is no port"#);
+}
+
+#[test]
+fn an_endpoint_has_no_rights_while_its_next_container_is_unknown() {
+    let mut state = policed(2, "enforce");
+    set_label(&mut state, 240, ALLOW_LABEL, "name=c1:80");
+    assert_eq!([(1, 240), (2, 240), (240, 1)].map(|(from, to)| has_grant(&state, from, to)), [true, false, false]);
+    let stopped = Endpoint { state: EndpointState::Stopped, ..state.endpoints[&EndpointId(1)].clone().unplaced() };
+    for endpoint in [stopped.clone(), stopped.rebound("other".into())] {
+        state.endpoints.insert(endpoint.id, endpoint);
+        assert!(!has_grant(&state, 1, 240));
+    }
+}
+
+#[test]
+fn a_new_rule_enters_only_the_containers_that_it_selects() {
+    let mut state = policed(50, "enforce");
+    allow(&mut state, "c8", "c9", "80");
+    let old = inputs(&state, true);
+    allow(&mut state, "c1", "c2", "1-65535");
+    let plan = pass(&mut settled(&old), &old, &inputs(&state, true), []);
+    assert_eq!((plan.desired.sandboxes.len(), plan.steps.len()), (2, 1));
+    assert!(plan.desired.extent.elements[&Key::Guard].len() < 600);
+}
+
+#[test]
+fn host_65_of_a_network_with_multicast_is_refused() {
+    let net = Network { multicast: true, ..network(1, false, true) };
+    let state = state(vec![net.clone()], (1..=64).map(|id| endpoint(id, &net, id, id, None)).collect());
+    assert_eq!([64, 65].map(|node| check_port(&state, NET, NodeId(node)).is_ok()), [true, false]);
+}
+
+#[test]
+fn a_label_reserves_its_address_once_and_until_its_last_container_is_gone() {
+    let mut state = policed(2, "off");
+    set_label(&mut state, 1, MOVABLE_LABEL, "10.0.1.200/24");
+    set_label(&mut state, 2, MOVABLE_LABEL, "10.0.1.200,10.7.7.7");
+    let found = declarations(&state);
+    assert!(matches!(found.commands[..], [(Command::CreateMovable(_), _)]), "{found:?}");
+    assert!(found.warnings[0].text.contains("10.7.7.7 has no effect"), "{found:?}");
+    add_movable(&mut state, "10.0.1.200");
+    assert_eq!(declarations(&state).commands, []);
+    state.workloads.clear();
+    assert!(matches!(declarations(&state).commands[..], [(Command::RemoveMovable(_), grace)] if !grace.is_zero()));
+}
+
+#[test]
+fn a_refusal_keeps_the_name_that_its_container_had() {
+    let (mut state, own, mut log) = (policed(1, "audit"), ServiceFacts::default(), DropLog::default());
+    let [from, to] = [1, 240].map(|id| state.endpoints[&EndpointId(id)].mac.bytes());
+    let origin = (state.networks[&NET].vni.get() * 2).to_ne_bytes();
+    let key =
+        RefusalKey::decode(&[&origin[..], &from, &[0; 2], &to, &[0, 0, 6, 0, 0, 0, 0, 80, 0, 0]].concat()).unwrap();
+    for (name, packets, at) in [("shop-web-1", 3, 1000), ("cron", 3, 2000), ("intruder", 4, 3000)] {
+        let client = state.endpoints.get_mut(&EndpointId(1)).unwrap();
+        (client.name, client.aliases) = (name.into(), vec![name.into(), "web".into()]);
+        log.follow(&state, ME, &own, Timestamp(at));
+        assert!(log.take(&state, &[(key, Refusal { packets, last: Timestamp(at) })], Timestamp(at)));
+    }
+    allow(&mut state, "intruder", "any", "70-90");
+    let (drops, _) = log.list(&Policy::of(&state, &state.networks[&NET], &own, &BTreeSet::new()), Timestamp(4000));
+    let seen: Vec<_> = drops.iter().map(|of| (&*of.from.as_ref().unwrap().name, of.packets, of.allowed)).collect();
+    assert_eq!(seen, [("intruder", 1, true), ("shop-web-1", 3, false)]);
+    let rules = suggestions(NET, &drops).0.into_iter().map(|rule| [rule.from, rule.to, rule.ports].concat());
+    assert_eq!(rules.collect::<Vec<_>>(), [["name=web", "name=c240", "80/tcp"]]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn scoped_passes_follow_rules_modes_and_hosts(rounds in prop::collection::vec(any::<[u8; 8]>(), 2..5)) {
+        let mut old = inputs(&policed(1, "off"), true);
+        let mut kernel = settled(&old);
+        for [mode, containers, moved, rules @ ..] in rounds.into_iter().map(|dice| dice.map(usize::from)) {
+            let mut state = policed(1 + containers as u64 % 4, ["off", "audit", "enforce", "enforce"][mode % 4]);
+            let terms = ["any", "c1", "c2", "c240"];
+            rules.iter().for_each(|n| allow(&mut state, terms[n % 4], terms[n / 4 % 4], ["80", "250-513/udp", "all"][n % 3]));
+            state.endpoints.get_mut(&EndpointId(240)).unwrap().node = NodeId(2 + moved as u64 % 2);
+            set_label(&mut state, 1, MOVABLE_LABEL, "10.0.1.200");
+            add_movable(&mut state, &format!("10.0.1.20{}", moved % 3));
+            state.reindex();
+            let new = inputs(&state, true);
+            pass(&mut kernel, &old, &new, []);
+            prop_assert_eq!(&kernel.objects, &settled(&new).objects);
+            old = new;
+        }
+    }
+
+    #[test]
+    fn fuzz_rules_of_labels(text in "(name=|label=|host|web|[0-9]{1,5}|/udp|all|[-:;,= ]|\\PC){0,12}") {
+        for (_, ports) in label::parse(&text).flatten() {
+            let written: Vec<String> = ports.iter().map(Traffic::to_string).collect();
+            prop_assert_eq!(Traffic::parse_list(&written.join(",")), Ok(ports));
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Questions to the hosts of other nodes, and this node's answers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use futures::{StreamExt, stream};
+use pontoon_proto::v1;
+use pontoon_rules::movable::selected;
+use pontoon_rules::object::Scope;
+use pontoon_rules::policy::Policy;
+use pontoon_rules::services::{Candidates, reports, running_containers};
+use pontoon_store::model::id::{NetworkId, NodeId};
+use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::rt::wall_clock;
+use tonic::Status;
+
+use super::doctor::blocking;
+use crate::daemon::Daemon;
+use crate::error::DaemonError;
+use crate::kernel;
+use crate::member::Member;
+use crate::member::monitors::drops;
+
+/// Maximum time for a node's answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum number of nodes that are asked at a time.
+const MAX_CALLS: usize = 64;
+
+/// Warning about an incomplete list of refusals.
+pub(super) const TOO_MANY_DROPS: &str =
+    "the refusals are too many, and some are missing: look for a port scan, or allow a range of ports";
+
+/// Answers of several nodes.
+#[derive(Debug, Default)]
+pub(crate) struct Answers {
+    pub(crate) given: Vec<v1::InquireResponse>,
+    /// Silent nodes, and the problems in the answers.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Asks nodes, except those that are known to be silent. `effect`: the meaning of a missing answer.
+pub(crate) async fn ask(
+    daemon: &Daemon,
+    member: &Member,
+    nodes: &BTreeSet<NodeId>,
+    request: v1::InquireRequest,
+    effect: &str,
+) -> Answers {
+    let (dead, mut answers) = (member.dead_hosts(), Answers::default());
+    let call = |node| (node, (!dead.contains(&node)).then(|| daemon.slot.inquire(node, request, ANSWER_TIMEOUT)));
+    let calls = Vec::from_iter(
+        nodes.iter().copied().map(call).map(async |(node, call)| (node, OptionFuture::from(call).await)),
+    );
+    for (node, answer) in stream::iter(calls).buffered(MAX_CALLS).collect::<Vec<_>>().await {
+        let name = member.store().state().nodes.get(&node).map(|node| node.name.clone()).unwrap_or_default();
+        if let Some(Ok(answer)) = answer {
+            answers.warnings.extend(answer.problems.iter().map(|problem| format!("on node {name}: {problem}")));
+            answers.given.push(answer);
+        } else {
+            answers.warnings.push(format!("node {name} does not answer, so {effect}; see pontoon status"));
+        }
+    }
+    answers
+}
+
+/// Waits until the kernels of the nodes have the present state, and the labels that its selectors need. Returns warnings.
+pub(super) async fn settle(
+    daemon: &Daemon,
+    member: &Member,
+    nodes: &BTreeSet<NodeId>,
+    needs_labels: bool,
+) -> Vec<String> {
+    let effect = "its host may lack the change until its daemon is in contact again";
+    let round = |index| ask(daemon, member, nodes, v1::InquireRequest { index, ..Default::default() }, effect);
+    let index = member.store().state().applied_index.0;
+    let first = round(index).await;
+    match first.given.iter().map(|answer| answer.index).max().filter(|reported| needs_labels && *reported > index) {
+        Some(reported) => round(reported).await.warnings,
+        None => first.warnings,
+    }
+}
+
+/// Lets this daemon answer inquiries.
+pub(crate) fn serve(daemon: &Arc<Daemon>) {
+    let weak = Arc::downgrade(daemon);
+    daemon.slot.answer_inquiries(move |request| {
+        let daemon = weak.upgrade().ok_or_else(|| Status::unavailable("the daemon stops"));
+        Box::pin(async move { Ok(answer(&*daemon?, request).await?) })
+    });
+}
+
+async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::InquireResponse, DaemonError> {
+    let (member, mut answer) = (daemon.member()?, v1::InquireResponse::default());
+    if request.index > 0 {
+        catch_up(daemon, &member, LogIndex(request.index), &mut answer).await?;
+    }
+    if request.drops_of > 0 {
+        answer.problems.extend(drops::collect(&member, &daemon.config.names()).await.err());
+        add_drops(&member, NetworkId(request.drops_of), &mut answer);
+    }
+    if request.holders {
+        answer.holders = blocking(move || Ok(holders(&member))).await.unwrap_or_default();
+    }
+    Ok(answer)
+}
+
+async fn catch_up(
+    daemon: &Daemon,
+    member: &Member,
+    index: LogIndex,
+    answer: &mut v1::InquireResponse,
+) -> Result<(), DaemonError> {
+    if member.store().state().applied_index < index {
+        member.refresh().await?;
+    }
+    let running = daemon.names.observations().borrow().as_deref().map(running_containers).unwrap_or_default();
+    let is_reported = || reports(&member.store().state(), member.node(), &running).0.is_empty();
+    // The labels of a container that stops meanwhile are never reported.
+    let _ = tokio::time::timeout(ANSWER_TIMEOUT / 3, member.store().applied().wait_for(|_| is_reported())).await;
+    let report = member.reconciler.pass_for([]).await?;
+    answer.index = report.index.0;
+    answer.problems.extend(report.failures.iter().filter(|of| of.scope == Scope::Node).map(ToString::to_string));
+    let unpoliced = member.reconciler.status().borrow().facts.unpoliced.clone();
+    answer.problems.extend(unpoliced.map(|_| {
+        "the host cannot load the rules, and disconnects its containers from enforced networks; run pontoon doctor there".to_owned()
+    }));
+    Ok(())
+}
+
+fn add_drops(member: &Member, network: NetworkId, answer: &mut v1::InquireResponse) {
+    let (drops, own) = (member.monitors.drops.lock(), member.own.services.facts());
+    let view = member.view();
+    let Some(network) = view.networks.get(&network) else { return };
+    let (listed, is_cut) = drops.log.list(&Policy::of(&view, network, &own, &BTreeSet::new()), wall_clock());
+    answer.drops = listed;
+    answer.problems.extend((is_cut || drops.is_full).then(|| TOO_MANY_DROPS.to_owned()));
+}
+
+/// Looks into the selected containers of this node. A container that has just ended has no address.
+fn holders(member: &Member) -> Vec<v1::MovableHolder> {
+    let (own, mut looks) = (member.own.services.facts(), Vec::new());
+    let view = member.view();
+    for network in view.networks.values().filter(|network| network.multicast) {
+        let containers = Candidates::of(&view, network.id, &own, &BTreeSet::new());
+        for movable in view.movables_of(network.id) {
+            let endpoints = selected(&containers, movable).into_iter().map(|container| container.endpoint);
+            for endpoint in endpoints.filter(|endpoint| endpoint.node == member.node()) {
+                let holder = v1::MovableHolder { movable: movable.id.0, endpoint: endpoint.id.0 };
+                let sandbox = endpoint.sandbox().or(own.sandboxes.get(&endpoint.id));
+                looks.extend(sandbox.map(|sandbox| (holder, sandbox.clone(), movable.addresses.clone())));
+            }
+        }
+    }
+    drop(view);
+    looks.retain(|(_, sandbox, wanted)| {
+        kernel::addresses_in(sandbox).is_ok_and(|all| all.iter().any(|of| wanted.contains(of)))
+    });
+    looks.into_iter().map(|(holder, ..)| holder).collect()
+}

@@ -1,0 +1,87 @@
+//! Rules and movable addresses.
+
+use super::*;
+use crate::id::RuleId;
+use crate::movable::*;
+use crate::policy::*;
+use crate::selector::Selector;
+
+fn world(multicast: bool) -> (World, Network) {
+    let mut world = World::founded();
+    let network = world.network(CreateNetwork { multicast, ..with_subnets("app", &["10.9.0.0/24"]) });
+    (world, network)
+}
+
+fn peers(terms: &str) -> Result<Peers, Reason> {
+    Peers::parse(&terms.split_whitespace().map(str::to_owned).collect::<Vec<_>>()).map_err(|wrong| wrong.reason)
+}
+
+/// Returns the creation of a movable address. An address without a name is declared.
+fn movable(network: &Network, name: Option<&str>, addresses: &[&str]) -> Command {
+    Command::CreateMovable(CreateMovable {
+        network: network.id,
+        name: name.unwrap_or(addresses[0]).into(),
+        selector: Selector(name.iter().map(|name| name.parse().unwrap()).collect()),
+        addresses: addresses.iter().map(|address| ip(address)).collect(),
+        declared: name.is_none(),
+    })
+}
+
+#[test]
+fn ports_and_peers_are_read_as_users_write_them() {
+    let ports = Traffic::parse_list("Ping, 53/UDP,8000 - 8100,80,80/tcp").unwrap();
+    assert_eq!(ports.iter().map(Traffic::to_string).collect::<Vec<_>>(), ["80/tcp", "8000-8100/tcp", "53/udp", "icmp"]);
+    for wrong in ["", "0", "65536", "9-8", "0-5", "-5", "5-", "1-2-3", "80:80", "80/sctp", "80,", "http"] {
+        assert_eq!(Traffic::parse_list(wrong).unwrap_err().reason, Reason::InvalidPort, "{wrong}");
+    }
+    assert_eq!((peers("HOST"), peers("name=host").unwrap().to_string()), (Ok(Peers::Host), "name=host".into()));
+    for wrong in ["", "any web", "10.0.0.0/24", "fd00::1", "role=db"] {
+        assert_eq!(peers(wrong), Err(Reason::InvalidSelector), "{wrong}");
+    }
+}
+
+#[test]
+fn a_mistyped_mode_does_not_open_a_network() {
+    let (_, mut network) = world(false);
+    for (text, mode) in [("Audit ", PolicyMode::Audit), ("False", PolicyMode::Off), ("enforced", PolicyMode::Enforce)] {
+        network.labels.insert(PolicyMode::LABEL.into(), text.into());
+        assert_eq!(network.policy(), mode, "{text}");
+    }
+}
+
+#[test]
+fn a_rule_exists_once_and_keeps_its_network() {
+    let (mut world, Network { id: network, .. }) = world(false);
+    let rule = |to| Command::CreateRule(CreateRule { network, from: Peers::Any, to, ports: vec![Traffic::All] });
+    assert_eq!(world.ok(rule(Peers::Host)), world.ok(rule(Peers::Host)));
+    world.refused(rule(Peers::Outside), Reason::InvalidSelector, &["way out"]);
+    world.refused(Command::RemoveNetwork { network }, Reason::NetworkInUse, &["has rules"]);
+    let id = world.state.rules_of(network).next().unwrap().id;
+    world.refused(
+        Command::RemoveRules(RemoveRules { network, rules: vec![id, RuleId(1)] }),
+        Reason::RuleNotFound,
+        &["rule 1"],
+    );
+    world.ok(Command::RemoveRules(RemoveRules { network, rules: vec![id] }));
+    world.ok(Command::RemoveNetwork { network });
+}
+
+#[test]
+fn a_movable_address_is_leased_once_and_passes_from_a_label_to_a_command() {
+    let (mut world, network) = world(true);
+    world.ok(movable(&network, None, &["10.9.0.2"]));
+    let thief = CreateEndpoint { addresses: vec![ip("10.9.0.2")], ..world.container(&network, 1, "c") };
+    world.refused(Command::CreateEndpoint(thief), Reason::AddressReserved, &["movable address 10.9.0.2"]);
+    world.refused(movable(&network, Some("db"), &["10.9.0.2", "10.9.0.3"]), Reason::InvalidAddress, &["one family"]);
+    world.ok(movable(&network, Some("db"), &["10.9.0.2"]));
+    assert_eq!(world.state.movables.values().map(|of| &of.name).collect::<Vec<_>>(), ["db"]);
+    world.refused(movable(&network, None, &["10.9.0.2"]), Reason::AddressReserved, &["movable address db"]);
+    world.refused(movable(&network, Some("db"), &["10.9.0.3"]), Reason::AddressNameTaken, &[]);
+    world.refused(Command::RemoveNetwork { network: network.id }, Reason::NetworkInUse, &["movable address db"]);
+}
+
+#[test]
+fn a_movable_address_needs_multicast() {
+    let (mut world, network) = world(false);
+    world.refused(movable(&network, Some("db"), &["10.9.0.2"]), Reason::MulticastRequired, &["app"]);
+}
