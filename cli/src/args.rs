@@ -1,5 +1,6 @@
 //! The command line.
 
+mod address;
 mod admin;
 mod cluster;
 mod daemon;
@@ -7,6 +8,7 @@ mod examples;
 mod filter;
 mod habits;
 mod node;
+mod policy;
 mod service;
 mod token;
 mod value;
@@ -25,6 +27,7 @@ use pontoon_proto::value::{duration, switch};
 use crate::host::Host;
 use value::{label, mtu, not_empty, number, one_of};
 
+pub(crate) use address::{AddressCommand, CreateAddressArgs};
 pub(crate) use admin::{AdminCommand, AuditArgs, CertCommand, ContextCommand};
 pub(crate) use cluster::{
     BackupArgs, ClusterCommand, FirstNodeArgs, InitArgs, JoinArgs, JoinWith, LeaveArgs, RecoverArgs, ResetArgs,
@@ -32,6 +35,7 @@ pub(crate) use cluster::{
 };
 pub(crate) use filter::accepts;
 pub(crate) use node::{LabelChange, NodeCommand};
+pub(crate) use policy::{AllowArgs, PolicyCommand};
 pub(crate) use service::{CreateServiceArgs, DrainArgs, ExposeArgs, PublishCommand, ServiceCommand};
 pub(crate) use token::TokenCommand;
 pub(crate) use value::{Pair, map};
@@ -194,6 +198,12 @@ pub(crate) enum Command {
     Publish(PublishCommand),
     /// Put this host on a network, or list the exposed hosts
     Expose(ExposeArgs),
+    /// Decide which containers of a network may connect to each other
+    #[command(subcommand)]
+    Policy(PolicyCommand),
+    /// Reserve addresses that move between containers, as with keepalived
+    #[command(subcommand)]
+    Address(AddressCommand),
     /// Show leases of addresses
     #[command(subcommand)]
     Lease(LeaseCommand),
@@ -229,6 +239,35 @@ pub(crate) struct ReadArgs {
     /// Read this node's copy of the state: needs no leader, but may be out of date
     #[arg(long)]
     pub(crate) stale: bool,
+}
+
+/// Options of lists whose objects belong to networks.
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Name or id of a network [default: all networks]
+    #[arg(long)]
+    pub(crate) network: Option<String>,
+    /// Print only names; NAME.NETWORK for a name that occurs on several networks
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) read: ReadArgs,
+}
+
+/// Network for the names of services or movable addresses.
+#[derive(Debug, Args)]
+pub(crate) struct Qualifier {
+    /// Network, for a name that occurs on several networks
+    #[arg(long)]
+    network: Option<String>,
+}
+
+impl Qualifier {
+    /// Appends the network to a name, unless the name has the network already.
+    pub(crate) fn qualify(&self, name: &str) -> String {
+        let suffix = self.network.as_ref().map(|network| format!(".{network}")).filter(|end| !name.ends_with(end));
+        format!("{name}{}", suffix.unwrap_or_default())
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -295,6 +334,9 @@ pub(crate) struct CreateArgs {
     /// Block external traffic: containers reach only each other
     #[arg(long)]
     pub(crate) internal: bool,
+    /// Carry multicast and broadcast between hosts; cannot be changed later
+    #[arg(long)]
+    pub(crate) multicast: bool,
     /// Label; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub(crate) labels: Vec<Pair>,
@@ -464,7 +506,7 @@ pub(crate) struct WatchArgs {
     pub(crate) from: u64,
 }
 
-/// Kind of an object, on the command line. Each variant except `Service` has the name of its `ObjectKind`.
+/// Kind of an object, on the command line. The name of its `ObjectKind` is the name or an alias of a variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum KindArg {
     /// Settings of the cluster
@@ -494,15 +536,18 @@ pub(crate) enum KindArg {
     Workload,
     /// Hosts on networks
     HostLink,
+    /// Rules of pontoon policy allow
+    #[value(alias = "policy-rule")]
+    Rule,
+    /// Movable addresses
+    #[value(alias = "movable-address")]
+    Address,
 }
 
 impl From<KindArg> for ObjectKind {
     fn from(kind: KindArg) -> Self {
-        if kind == KindArg::Service {
-            return Self::VirtualService;
-        }
-        let name = kind.to_possible_value().map(|value| value.get_name().replace('-', "_").to_uppercase());
-        name.and_then(|name| Self::from_str_name(&format!("OBJECT_KIND_{name}"))).unwrap_or_default()
+        let named = |name: &str| Self::from_str_name(&format!("OBJECT_KIND_{}", name.replace('-', "_").to_uppercase()));
+        kind.to_possible_value().and_then(|value| value.get_name_and_aliases().find_map(named)).unwrap_or_default()
     }
 }
 

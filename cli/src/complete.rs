@@ -8,8 +8,8 @@ use clap::{Command, CommandFactory};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCandidates, CompletionCandidate, Shell};
 use pontoon_proto::v1::{
-    LeaseState, ListAdminsRequest, ListLeasesRequest, ListNetworksRequest, ListNodesRequest, ListServicesRequest,
-    ListTokensRequest, ReadOptions,
+    LeaseState, ListAddressesRequest, ListAdminsRequest, ListLeasesRequest, ListNetworksRequest, ListNodesRequest,
+    ListServicesRequest, ListTokensRequest, ReadOptions,
 };
 
 use crate::args::{Cli, Format, Global};
@@ -29,7 +29,7 @@ const STALE: Option<ReadOptions> = Some(ReadOptions { stale: true });
 type Names = Result<Vec<String>, Failure>;
 
 /// Returns the command line, with a source of names for each argument whose value is a network, service, node,
-/// container, token, admin or context.
+/// container, movable address, token, admin or context.
 pub(crate) fn command() -> Command {
     let mut command = Cli::command();
     // clap adds `--help` to each command only now.
@@ -62,6 +62,7 @@ fn with_names(command: Command) -> Command {
         match value.as_deref() {
             Some("NETWORK") => argument.add(ArgValueCandidates::new(|| from_daemon(networks))),
             Some("SERVICE") => argument.add(ArgValueCandidates::new(|| from_daemon(services))),
+            Some("MOVABLE") => argument.add(ArgValueCandidates::new(|| from_daemon(addresses))),
             Some("CONTAINER") if !is_option => argument.add(ArgValueCandidates::new(|| from_daemon(containers))),
             Some("NODE") => argument.add(ArgValueCandidates::new(|| from_daemon(nodes))),
             Some("TARGET") => argument.add(ArgValueCandidates::new(|| from_daemon(targets))),
@@ -134,6 +135,12 @@ async fn services(session: &Session) -> Names {
     let request = ListServicesRequest { read: STALE, network: String::new() };
     let answer = session.call(Kind::READ, "", session.balancer().list_services(request)).await?;
     Ok(render::service::names(&answer.services))
+}
+
+async fn addresses(session: &Session) -> Names {
+    let request = ListAddressesRequest { read: STALE, network: String::new() };
+    let answer = session.call(Kind::READ, "", session.addresses().list_addresses(request)).await?;
+    Ok(render::address::names(&answer.addresses))
 }
 
 async fn tokens(session: &Session) -> Names {

@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use indicatif::{ProgressBar, ProgressStyle};
 use pontoon_proto::ContextFile;
 use pontoon_proto::v1::StatusRequest;
+use pontoon_proto::v1::address_service_client::AddressServiceClient;
 use pontoon_proto::v1::balancer_service_client::BalancerServiceClient;
 use pontoon_proto::v1::cluster_service_client::ClusterServiceClient;
 use pontoon_proto::v1::diagnosis_service_client::DiagnosisServiceClient;
@@ -19,6 +20,7 @@ use pontoon_proto::v1::exposure_service_client::ExposureServiceClient;
 use pontoon_proto::v1::name_service_client::NameServiceClient;
 use pontoon_proto::v1::network_service_client::NetworkServiceClient;
 use pontoon_proto::v1::node_service_client::NodeServiceClient;
+use pontoon_proto::v1::policy_service_client::PolicyServiceClient;
 use pontoon_proto::v1::token_service_client::TokenServiceClient;
 use pontoon_proto::v1::watch_service_client::WatchServiceClient;
 use tokio::net::UnixStream;
@@ -75,6 +77,8 @@ pub(crate) struct Session {
     host: Host,
     limit: Option<Duration>,
     pub(crate) channel: Channel,
+    /// Option of the command line that has selected the daemon, such as `--context=prod`.
+    pub(crate) daemon_option: Option<String>,
 }
 
 impl Session {
@@ -96,7 +100,9 @@ impl Session {
         let channel = connected
             .map_err(|_| Failure::timeout(&host, limit, Effect::Read))?
             .map_err(|error| Failure::unreachable(&host, &error))?;
-        Ok(Self { host, limit: global.timeout, channel })
+        let context_option = global.context.as_ref().map(|name| format!("--context={name}"));
+        let daemon_option = global.host.as_ref().map(|host| format!("--host={host}")).or(context_option);
+        Ok(Self { host, limit: global.timeout, channel, daemon_option })
     }
 
     /// Waits for an answer. On a terminal, a spinner with the text `waiting` appears during long requests.
@@ -190,6 +196,16 @@ impl Session {
     /// Returns a client for hosts on networks.
     pub(crate) fn exposures(&self) -> ExposureServiceClient<Channel> {
         ExposureServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
+    }
+
+    /// Returns a client for policies.
+    pub(crate) fn policies(&self) -> PolicyServiceClient<Channel> {
+        PolicyServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
+    }
+
+    /// Returns a client for movable addresses.
+    pub(crate) fn addresses(&self) -> AddressServiceClient<Channel> {
+        AddressServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
     }
 
     /// Returns a client for the DNS names of containers.

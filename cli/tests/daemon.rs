@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot start its parts fails")]
 
 mod fake;
+mod policy;
 mod services;
 mod shell;
 
@@ -46,6 +47,16 @@ fn run(daemon: &Daemon, line: &str) -> Done {
     command(daemon.socket(), line).output().unwrap().into()
 }
 
+/// Checks the request of a command, the start of its output, and its warning as text and as JSON.
+fn check_exchange(daemon: &Daemon, line: &str, printed: &str, request: &serde_json::Value) {
+    let done = run(daemon, line);
+    assert_eq!((done.code, done.stderr.as_str()), (Some(0), "warning: no container\n"), "{line}");
+    assert!(done.stdout.starts_with(printed), "{line}: {done:?}");
+    assert_eq!(*daemon.seen.latest.lock().unwrap(), *request, "{line}");
+    let answer: serde_json::Value = serde_json::from_str(&run(daemon, &format!("{line} -o json")).stdout).unwrap();
+    assert_eq!(answer["warnings"], serde_json::json!(["no container"]), "{line}");
+}
+
 /// Runs the program with a text on the standard input.
 fn run_with(daemon: &Daemon, line: &str, stdin: &str) -> Done {
     let mut command = command(daemon.socket(), line);
@@ -80,6 +91,7 @@ fn create_prints_the_name_and_passes_everything_on() {
         wait: true,
         description: String::new(),
         mtu_auto: false,
+        multicast: false,
     };
     assert_eq!(*daemon.seen.create.lock().unwrap(), Some(expected));
 }

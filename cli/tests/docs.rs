@@ -5,7 +5,7 @@ use std::fs;
 const DOCS: &str = include_str!("../../docs/api.md");
 
 /// Files with the services that nodes call on each other.
-const PEER_FILES: [&str; 2] = ["peer.proto", "warnings.proto"];
+const PEER_FILES: [&str; 3] = ["inquiry.proto", "peer.proto", "warnings.proto"];
 
 /// Returns the word after `keyword` in each line that begins with `keyword`.
 fn declared<'a>(api: &'a str, keyword: &str) -> Vec<&'a str> {

@@ -7,8 +7,8 @@ use pontoon_proto::JoinToken;
 use pontoon_proto::value::switch;
 
 /// Options that state a property. clap takes their value only after a `=`, and would take the next word for a name.
-const SWITCHES: [&str; 7] =
-    ["--encrypted", "--ipv4", "--ipv6", "--internal", "--voter-only", "--behind-nat", "--sticky"];
+const SWITCHES: [&str; 8] =
+    ["--encrypted", "--ipv4", "--ipv6", "--internal", "--voter-only", "--behind-nat", "--sticky", "--multicast"];
 
 /// Joins words that belong together: an option and its switch, and the lines of a wrapped token.
 pub(super) fn joined(words: &[OsString]) -> Vec<OsString> {

@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 
-use super::ReadArgs;
 use super::value::not_empty;
+use super::{ListArgs, Qualifier, ReadArgs};
 
 /// Commands for services.
 #[derive(Debug, Subcommand)]
@@ -12,16 +12,7 @@ pub(crate) enum ServiceCommand {
     Create(CreateServiceArgs),
     /// List services
     #[command(visible_alias = "list")]
-    Ls {
-        /// Name or id of a network, to list only its services
-        #[arg(long)]
-        network: Option<String>,
-        /// Print only names; NAME.NETWORK if several services have the name
-        #[arg(short, long)]
-        quiet: bool,
-        #[command(flatten)]
-        read: ReadArgs,
-    },
+    Ls(ListArgs),
     /// Show services, their ports, and the state of each backend
     Inspect {
         #[command(flatten)]
@@ -87,17 +78,8 @@ pub(crate) enum PublishCommand {
         nodes: Vec<String>,
     },
     /// List published ports and their hosts
-    #[command(visible_alias = "list")]
-    Ls {
-        /// Name or id of a network, to list only its ports
-        #[arg(long)]
-        network: Option<String>,
-        /// Print only ports
-        #[arg(short, long)]
-        quiet: bool,
-        #[command(flatten)]
-        read: ReadArgs,
-    },
+    #[command(visible_alias = "list", mut_arg("quiet", |quiet| quiet.help("Print only ports")))]
+    Ls(ListArgs),
     /// Close published ports on all hosts
     #[command(visible_alias = "remove")]
     Rm {
@@ -137,15 +119,14 @@ pub(crate) struct OneService {
     /// NAME, NAME.NETWORK or id of the service
     #[arg(value_parser = not_empty)]
     service: String,
-    /// Network of the service, if several services have the name
-    #[arg(long)]
-    network: Option<String>,
+    #[command(flatten)]
+    network: Qualifier,
 }
 
 impl OneService {
     /// Returns the name of the service for a request.
     pub(crate) fn name(&self) -> String {
-        qualified(&self.service, self.network.as_deref())
+        self.network.qualify(&self.service)
     }
 }
 
@@ -155,20 +136,13 @@ pub(crate) struct ManyServices {
     /// NAME, NAME.NETWORK or id of each service
     #[arg(required = true, value_name = "SERVICE", value_parser = not_empty)]
     services: Vec<String>,
-    /// Network of the services, if several services have a name
-    #[arg(long)]
-    network: Option<String>,
+    #[command(flatten)]
+    network: Qualifier,
 }
 
 impl ManyServices {
     /// Returns the names of the services for requests.
     pub(crate) fn names(&self) -> Vec<String> {
-        self.services.iter().map(|service| qualified(service, self.network.as_deref())).collect()
+        self.services.iter().map(|service| self.network.qualify(service)).collect()
     }
-}
-
-/// Appends the network to the name of a service, unless the name has the network already.
-fn qualified(service: &str, network: Option<&str>) -> String {
-    let suffix = network.map(|network| format!(".{network}")).filter(|suffix| !service.ends_with(suffix));
-    format!("{service}{}", suffix.unwrap_or_default())
 }

@@ -180,6 +180,15 @@ const INVALID: &[(&str, ErrorKind)] = {
         ("pontoon expose --allow-in 80", MissingRequiredArgument),
         ("pontoon expose --stale --undo", ArgumentConflict),
         ("pontoon expose n --undo --allow-in 80", ArgumentConflict),
+        ("pontoon policy mode n on", InvalidValue),
+        ("pontoon policy mode n off --stale", ArgumentConflict),
+        ("pontoon policy allow n --from a", MissingRequiredArgument),
+        ("pontoon policy allow n --to a", MissingRequiredArgument),
+        // An empty variable of a script must not open all ports.
+        ("pontoon policy allow n --from a --to b --port=", ValueValidation),
+        ("pontoon policy rm n", MissingRequiredArgument),
+        ("pontoon policy rm n 57 --all", ArgumentConflict),
+        ("pontoon address create db", MissingRequiredArgument),
         ("pontoon completion csh", InvalidValue),
     ]
 };
@@ -237,6 +246,7 @@ const TYPED: &[(&str, &str)] = &[
     ("network create n --encrypted No --label foo", "network create n --encrypted=off --label foo="),
     ("network create n --ipv4=off --ipv6=true --internal=false", "network create n --ipv4=false --ipv6"),
     ("network create n --internal no --ipv6 yes", "network create n --ipv6"),
+    ("network create n --multicast true", "network create n --multicast"),
     ("service create s --network n --sticky no", "service create s --network n"),
     ("publish add s 80,53/udp --nodes a,b", "publish add s 80 53/udp --nodes a --nodes b"),
     ("-H /run/x status", "-H unix:///run/x status"),
@@ -297,6 +307,8 @@ const DOCS: &str = concat!(
     include_str!("../../../docs/troubleshooting.md"),
     include_str!("../../../docs/encryption.md"),
     include_str!("../../../docs/services.md"),
+    include_str!("../../../docs/policy.md"),
+    include_str!("../../../docs/multicast.md"),
 );
 
 #[test]

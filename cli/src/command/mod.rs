@@ -1,5 +1,6 @@
 //! Commands: convert arguments to requests, and print the answers.
 
+mod address;
 mod admin;
 mod backup;
 mod cluster;
@@ -11,6 +12,7 @@ mod lease;
 mod network;
 mod node;
 mod ping;
+mod policy;
 mod ps;
 mod service;
 mod status;
@@ -57,6 +59,8 @@ pub(crate) async fn run(command: &Command, session: &Session, output: &Output) -
         Command::Service(command) => service::run(command, session, output).await,
         Command::Publish(command) => service::publish(command, session, output).await,
         Command::Expose(args) => expose::run(args, session, output).await,
+        Command::Policy(command) => policy::run(command, session, output).await,
+        Command::Address(command) => address::run(command, session, output).await,
         Command::Lease(command) => lease::run(command, session, output).await,
         Command::Dns(command) => dns::run(command, session, output).await,
         Command::Attach(args) => endpoint::attach(args, session, output).await,

@@ -35,6 +35,8 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         (!args.ipv4, "--ipv4=false", V0_2),
         (args.encrypted == Some(true), "--encrypted", V0_2),
         (args.description.is_some(), "--description", V0_3),
+        (args.multicast, "--multicast", V0_3),
+        (args.labels.iter().any(|label| label.key == render::network::POLICY_LABEL), "a policy", V0_3),
         (args.mtu == Some(0), "--mtu auto", V0_3),
         (args.subnets.iter().any(|subnet| subnet.starts_with("0.0.0.0/")), "a subnet by its size", V0_3),
         (args.labels.iter().any(is_new_switch), "another value than true in a label of Pontoon", V0_3),
@@ -57,11 +59,16 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         encrypted: args.encrypted,
         description: args.description.clone().unwrap_or_default(),
         mtu_auto: args.mtu == Some(0),
+        multicast: args.multicast,
     };
     let waiting = format!("creating network {}", args.name);
     let kind = if args.wait { Kind::WORK } else { Kind::WRITE };
     let answer = session.call(kind, &waiting, session.networks().create_network(request)).await?;
     check_encrypted(args.encrypted, answer.network.as_ref())?;
+    if args.multicast && answer.network.as_ref().is_some_and(|network| !network.multicast) {
+        let consequence = format!("network {} exists, but has no multicast; remove the network", args.name);
+        return Err(Failure::ignored(consequence));
+    }
     output.message(&answer, || line(answer.network.as_ref().map_or(&args.name, |network| &network.name)))
 }
 
@@ -119,6 +126,7 @@ async fn inspect(network: &str, read: ReadOptions, session: &Session, output: &O
 
 async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let (set_labels, remove_labels) = LabelChange::split(&args.labels);
+    session.require(&[(set_labels.contains_key(render::network::POLICY_LABEL), "a policy", V0_3)]).await?;
     let (network, description) = (args.network.clone(), args.description.clone());
     let request = ConfigureNetworkRequest {
         network,

@@ -7,7 +7,7 @@ use pontoon_proto::v1::{
 };
 
 use super::{each, line};
-use crate::args::{CreateServiceArgs, DrainArgs, PublishCommand, ReadArgs, ServiceCommand};
+use crate::args::{CreateServiceArgs, DrainArgs, ListArgs, PublishCommand, ReadArgs, ServiceCommand};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -16,9 +16,9 @@ use crate::session::{Kind, Session};
 pub(super) async fn run(command: &ServiceCommand, session: &Session, output: &Output) -> Result<(), Failure> {
     match command {
         ServiceCommand::Create(args) => create(args, session, output).await,
-        ServiceCommand::Ls { network, quiet, read } => {
-            let answer = list(network.as_deref(), *read, session, output).await?;
-            output.message(&answer, || match quiet {
+        ServiceCommand::Ls(args) => {
+            let answer = list(args, session, output).await?;
+            output.message(&answer, || match args.quiet {
                 true => render::service::names(&answer.services).iter().map(|name| line(name)).collect(),
                 false => render::service::list(&answer.services, Timestamp::now()),
             })
@@ -42,11 +42,11 @@ pub(super) async fn publish(command: &PublishCommand, session: &Session, output:
             let answer = session.call(Kind::WORK, "opening ports", session.balancer().publish_ports(request)).await?;
             print(&answer, output, |_| render::service::ports(answer.service.as_slice()))
         }
-        PublishCommand::Ls { network, quiet, read } => {
-            let mut answer = list(network.as_deref(), *read, session, output).await?;
+        PublishCommand::Ls(args) => {
+            let mut answer = list(args, session, output).await?;
             answer.services.retain(|view| !view.ports.is_empty());
             let ports = answer.services.iter().flat_map(|view| &view.ports).flat_map(|view| &view.port);
-            output.message(&answer, || match quiet {
+            output.message(&answer, || match args.quiet {
                 true => ports.map(|published| line(&published.port)).collect(),
                 false => render::service::ports(&answer.services),
             })
@@ -74,13 +74,9 @@ async fn create(args: &CreateServiceArgs, session: &Session, output: &Output) ->
 }
 
 /// Reads the services, and prints the warnings of the answer.
-async fn list(
-    network: Option<&str>,
-    read: ReadArgs,
-    session: &Session,
-    output: &Output,
-) -> Result<ListServicesResponse, Failure> {
-    let request = ListServicesRequest { network: network.unwrap_or_default().to_owned(), read: Some(read.into()) };
+async fn list(args: &ListArgs, session: &Session, output: &Output) -> Result<ListServicesResponse, Failure> {
+    let request =
+        ListServicesRequest { network: args.network.clone().unwrap_or_default(), read: Some(args.read.into()) };
     let answer = session.call(Kind::READ, "listing services", session.balancer().list_services(request)).await?;
     output.freshness(answer.freshness.as_ref());
     output.warnings(&answer.warnings);

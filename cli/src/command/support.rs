@@ -13,6 +13,7 @@ use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::watch::KINDS_OF_V0_3;
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::{Output, without_secrets};
@@ -56,7 +57,7 @@ const OVERLAY: [&str; 7] = [
 /// Name of the namespace with the overlay bridges, if the daemon does not answer.
 const DEFAULT_NETNS: &str = "pontoon";
 
-/// Kinds of objects in the file. Tokens, admins and the audit log are left out.
+/// Kinds of objects in the file, besides [`KINDS_OF_V0_3`]. Tokens, admins and the audit log are left out.
 const KINDS: [ObjectKind; 7] = [
     ObjectKind::Cluster,
     ObjectKind::Node,
@@ -66,9 +67,6 @@ const KINDS: [ObjectKind; 7] = [
     ObjectKind::Claim,
     ObjectKind::EngineNetwork,
 ];
-
-/// Further kinds in the file, which a daemon before 0.3 refuses.
-const SERVICE_KINDS: [ObjectKind; 3] = [ObjectKind::VirtualService, ObjectKind::Workload, ObjectKind::HostLink];
 
 /// Result of `pontoon support bundle`.
 #[derive(Debug, Serialize)]
@@ -162,7 +160,7 @@ async fn from_daemon(session: &Session, text: &mut String) -> Option<String> {
 async fn objects(session: &Session) -> Result<String, Failure> {
     let mut kinds = Vec::from(KINDS.map(i32::from));
     if session.require(&[(true, "a service", V0_3)]).await.is_ok() {
-        kinds.extend(SERVICE_KINDS.map(i32::from));
+        kinds.extend(KINDS_OF_V0_3.map(i32::from));
     }
     let request = WatchRequest { kinds, ..WatchRequest::default() };
     let mut events = session.call(Kind::READ, "", session.watch().watch(request)).await?;

@@ -11,8 +11,17 @@ use crate::output::Output;
 use crate::render::watch::{self, Names};
 use crate::session::{Kind, Session, V0_3};
 
+/// Kinds that a daemon before 0.3 refuses.
+pub(super) const KINDS_OF_V0_3: [ObjectKind; 5] = [
+    ObjectKind::VirtualService,
+    ObjectKind::Workload,
+    ObjectKind::HostLink,
+    ObjectKind::PolicyRule,
+    ObjectKind::MovableAddress,
+];
+
 pub(super) async fn run(args: &WatchArgs, session: &Session, output: &Output) -> Result<(), Failure> {
-    let is_new = |kind: &KindArg| matches!(kind, KindArg::Service | KindArg::Workload | KindArg::HostLink);
+    let is_new = |kind: &KindArg| KINDS_OF_V0_3.contains(&(*kind).into());
     session.require(&[(args.kinds.iter().any(is_new), "this --kind", V0_3)]).await?;
     let request = WatchRequest {
         cluster_id: String::new(),

@@ -1,5 +1,6 @@
 //! Text output: pure functions that convert answers to text.
 
+pub(crate) mod address;
 pub(crate) mod admin;
 pub(crate) mod backup;
 pub(crate) mod cluster;
@@ -11,6 +12,7 @@ pub(crate) mod lease;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod ping;
+pub(crate) mod policy;
 pub(crate) mod ps;
 pub(crate) mod service;
 pub(crate) mod status;
@@ -138,6 +140,19 @@ fn list(texts: &[String]) -> String {
 fn labels(labels: &BTreeMap<String, String>) -> String {
     let pairs: Vec<_> = labels.iter().map(|(key, value)| one_line(&format!("{key}={value}"))).collect();
     list(&pairs)
+}
+
+/// Returns NAME for each object, or NAME.NETWORK if several objects have the name. `parts` returns name and network.
+fn unique_names<T>(objects: &[T], parts: fn(&T) -> (&str, &str)) -> Vec<String> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for (name, _) in objects.iter().map(parts) {
+        *counts.entry(name).or_default() += 1;
+    }
+    let unique = |(name, network): (&str, &str)| match counts.get(name) {
+        Some(1) => name.to_owned(),
+        _ => format!("{name}.{network}"),
+    };
+    objects.iter().map(parts).map(unique).collect()
 }
 
 /// Returns a container's name. If the name is an engine id, returns its first digits.

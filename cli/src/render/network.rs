@@ -1,10 +1,13 @@
 //! `pontoon network`.
 
 use jiff::Timestamp;
-use pontoon_proto::ShortName;
 use pontoon_proto::v1::{DataPath, InspectNetworkResponse, Lease, Network, NetworkView, Subnet};
+use pontoon_proto::{ShortName, one_line};
 
 use super::{ago, block, endpoint, labels, list as join, or_none, quoted, section, since, table};
+
+/// Label of a network with the mode of its policy.
+pub(crate) const POLICY_LABEL: &str = "pontoon.policy";
 
 /// Formats all networks.
 pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> String {
@@ -49,6 +52,8 @@ pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String
         ("Labels", labels(&network.labels)),
         ("Created", since(network.created_ms, now)),
     ];
+    lines.extend(network.multicast.then(|| ("Multicast", "yes".to_owned())));
+    lines.extend(network.labels.get(POLICY_LABEL).map(|mode| ("Policy", one_line(mode))));
     lines.extend((!network.description.is_empty()).then_some(("Description", network.description)));
     lines.extend(answer.data_path.iter().map(|path| ("Path", data_path(path))));
     let containers = section("Containers", &endpoint::on_network(&answer.endpoints));

@@ -1,12 +1,10 @@
 //! `pontoon service` and `publish`.
 
-use std::collections::BTreeMap;
-
 use jiff::Timestamp;
 use pontoon_proto::v1::{BackendState, BackendView, PortView, PublishedPort, ServiceView};
 use pontoon_proto::{one_line, short_name};
 
-use super::{ago, block, container, list as join, or_none, quoted, section, since, table};
+use super::{ago, block, container, list as join, or_none, quoted, section, since, table, unique_names};
 
 /// Maximum number of nodes that a list of ports names in one cell. `inspect` names all nodes.
 const MAX_NAMED_NODES: usize = 5;
@@ -18,15 +16,7 @@ pub(crate) fn name(view: &ServiceView) -> &str {
 
 /// Returns a name for each service: NAME, or NAME.NETWORK if several services have the name.
 pub(crate) fn names(services: &[ServiceView]) -> Vec<String> {
-    let mut counts = BTreeMap::<&str, usize>::new();
-    for view in services {
-        *counts.entry(name(view)).or_default() += 1;
-    }
-    let unique = |view| match counts.get(name(view)) {
-        Some(1) => name(view).to_owned(),
-        _ => format!("{}.{}", name(view), view.network_name),
-    };
-    services.iter().map(unique).collect()
+    unique_names(services, |view| (name(view), &view.network_name))
 }
 
 /// Formats all services.

@@ -194,6 +194,14 @@ fn a_switch_shows_its_step_and_its_nodes() {
 }
 
 #[test]
+fn a_network_shows_multicast_and_its_policy() {
+    let labels = [("pontoon.policy".into(), "audit".into())].into();
+    let network = Some(Network { multicast: true, labels, ..network() });
+    let answer = InspectNetworkResponse { network, ..Default::default() };
+    assert!(network::inspect(&answer, now()).contains("Multicast: yes\nPolicy:    audit\n"));
+}
+
+#[test]
 fn one_network() {
     let gateway = Lease { address: "10.0.0.1".into(), name: "gateway".into(), ..Default::default() };
     let reservation = Lease { address: "10.0.0.9".into(), reserved_for: "db".into(), ..Default::default() };

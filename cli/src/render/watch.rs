@@ -6,9 +6,9 @@ use pontoon_proto::v1::object::Object as Kind;
 use pontoon_proto::v1::watch_response::Event;
 use pontoon_proto::v1::{EndpointState, LeaseState, NodeState, Object, ObjectKey, ObjectKind, Role, WatchResponse};
 
-use super::{labels, list, name, or_none, quoted, service};
+use super::{address, labels, list, name, or_none, quoted, service};
 
-/// Names of networks, nodes, services and endpoints, by their ids.
+/// Names of networks, nodes, services, movable addresses and endpoints, by their ids.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     known: BTreeMap<(ObjectKind, u64), String>,
@@ -24,6 +24,7 @@ impl Names {
             Kind::Node(node) => Some(((ObjectKind::Node, node.id), node.name.clone())),
             Kind::Endpoint(endpoint) => Some(((ObjectKind::Endpoint, endpoint.id), endpoint.name.clone())),
             Kind::VirtualService(service) => Some(((ObjectKind::VirtualService, service.id), service.name.clone())),
+            Kind::MovableAddress(address) => Some(((ObjectKind::MovableAddress, address.id), address.name.clone())),
             _ => None,
         });
     }
@@ -42,9 +43,9 @@ impl Names {
         self.known.get(&(kind, id)).cloned().unwrap_or_else(|| id.to_string())
     }
 
-    /// Forgets a removed endpoint or service, because these objects come and go without end.
+    /// Forgets a removed endpoint, service or movable address, because these objects come and go without end.
     fn forget(&mut self, key: &ObjectKey) {
-        if matches!(key.kind(), ObjectKind::Endpoint | ObjectKind::VirtualService) {
+        if matches!(key.kind(), ObjectKind::Endpoint | ObjectKind::VirtualService | ObjectKind::MovableAddress) {
             self.known.remove(&(key.kind(), key.id));
         }
     }
@@ -111,11 +112,8 @@ fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
         Some(Kind::VirtualService(found)) => {
             let (network, ports) = (names.of(ObjectKind::Network, found.network), service::mappings(&found.published));
             let (addresses, drained) = (list(&found.addresses), found.drained.len());
-            line(
-                "service",
-                &found.name,
-                format!("{addresses} of network {network}, ports: {ports}, drained: {drained}"),
-            )
+            let details = format!("{addresses} of network {network}, ports: {ports}, drained: {drained}");
+            line("service", &found.name, details)
         }
         Some(Kind::Workload(workload)) => {
             let network = names.of(ObjectKind::Network, workload.network);
@@ -128,6 +126,15 @@ fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
             let ports = format!("open: {}, taken: {}", list(&link.open), list(&link.taken));
             line("host-link", "-", format!("{}{exposed}, {ports}", place(link.network, link.node, names)))
         }
+        Some(Kind::PolicyRule(rule)) => {
+            let (network, ports) = (names.of(ObjectKind::Network, rule.network), list(&rule.ports));
+            let ends = format!("from {} to {}", list(&rule.from), list(&rule.to));
+            line("rule", &rule.id.to_string(), format!("{ends} on network {network}, ports: {ports}"))
+        }
+        Some(Kind::MovableAddress(found)) => {
+            let (network, selector) = (names.of(ObjectKind::Network, found.network), address::selector(found));
+            line("address", &found.name, format!("{} of network {network}, for {selector}", list(&found.addresses)))
+        }
         // Only a later version of Pontoon knows this kind of object.
         None => line("?", "-", String::new()),
     }
@@ -138,7 +145,12 @@ fn place(network: u64, node: u64, names: &mut Names) -> String {
 }
 
 fn deleted(index: u64, key: &ObjectKey, names: &mut Names) -> String {
-    let kind = name::<ObjectKind>(key.kind).trim_start_matches("virtual_").replace('_', "-");
+    let kind = match key.kind() {
+        ObjectKind::VirtualService => "service".to_owned(),
+        ObjectKind::PolicyRule => "rule".to_owned(),
+        ObjectKind::MovableAddress => "address".to_owned(),
+        _ => name::<ObjectKind>(key.kind).replace('_', "-"),
+    };
     let line = |about: &str, details: String| line(index, "gone", &kind, about, &details);
     match key.kind() {
         ObjectKind::Lease => line(&key.address, format!("of network {}", names.of(ObjectKind::Network, key.network))),
@@ -153,14 +165,14 @@ fn deleted(index: u64, key: &ObjectKey, names: &mut Names) -> String {
 #[cfg(test)]
 mod tests {
     use pontoon_proto::v1::{
-        Endpoint, HostLink, Lease, Network, Subnet, VirtualService, WatchChanges, WatchProgress, WatchSnapshot,
-        Workload,
+        Endpoint, HostLink, Lease, MovableAddress, Network, PolicyRule, Subnet, VirtualService, WatchChanges,
+        WatchProgress, WatchSnapshot, Workload,
     };
 
     use super::*;
 
     #[test]
-    fn the_objects_of_services_have_lines() {
+    fn the_objects_of_services_and_policies_have_lines() {
         let mut names = Names::default();
         names.learn(&Kind::Endpoint(Endpoint { id: 7, name: "c1".into(), ..Default::default() }));
         let labels = [("a".into(), "b".into())].into();
@@ -168,8 +180,17 @@ mod tests {
             Kind::VirtualService(VirtualService { id: 7, network: 3, name: "web".into(), ..Default::default() }),
             Kind::Workload(Workload { network: 3, endpoint: 7, labels, stopping: true, ..Default::default() }),
             Kind::HostLink(HostLink { network: 3, node: 2, open: vec!["80/tcp".into()], ..Default::default() }),
+            Kind::PolicyRule(PolicyRule { id: 7, network: 3, from: vec!["any".into()], ..Default::default() }),
+            Kind::MovableAddress(MovableAddress { id: 7, network: 3, name: "db".into(), ..Default::default() }),
         ];
-        let kinds = [ObjectKind::Endpoint, ObjectKind::VirtualService, ObjectKind::Workload, ObjectKind::HostLink];
+        let kinds = [
+            ObjectKind::Endpoint,
+            ObjectKind::VirtualService,
+            ObjectKind::Workload,
+            ObjectKind::HostLink,
+            ObjectKind::PolicyRule,
+            ObjectKind::MovableAddress,
+        ];
         let key = |kind: ObjectKind| ObjectKey { kind: kind.into(), id: 7, network: 3, node: 2, ..Default::default() };
         let (put, deleted) = (put.map(|object| Object { object: Some(object) }).into(), kinds.map(key).into());
         let changes = Event::Changes(WatchChanges { index: 9, put, deleted, ..Default::default() });
@@ -177,10 +198,14 @@ mod tests {
             "9  put   service         web  - of network 3, ports: -, drained: 0",
             "9  put   workload        c1  stopping on network 3, labels: a=b",
             "9  put   host-link       -  of network 3 on node 2, open: 80/tcp, taken: -",
+            "9  put   rule            7  from any to - on network 3, ports: -",
+            "9  put   address         db  - of network 3, for -",
             "9  gone  endpoint        c1",
             "9  gone  service         web",
             "9  gone  workload        c1",
             "9  gone  host-link       -  of network 3 on node 2",
+            "9  gone  rule            7",
+            "9  gone  address         db",
         ];
         let text = event(&WatchResponse { event: Some(changes) }, &mut names);
         assert_eq!(text.lines().map(str::trim_start).collect::<Vec<_>>(), lines);

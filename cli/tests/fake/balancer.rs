@@ -16,8 +16,7 @@ impl Canned {
     /// Records a request, and answers with the service `web` and a warning.
     async fn one_service(&self, request: Value) -> Answer<ServiceResponse> {
         self.meet(request["service"].as_str().unwrap_or_default()).await?;
-        *self.seen.balancer.lock().unwrap() = request;
-        let warnings = vec!["no backend".into()];
+        let warnings = self.record(&request);
         Ok(Response::new(ServiceResponse { service: Some(service("web", "a")), warnings, freshness: None }))
     }
 }
@@ -25,11 +24,11 @@ impl Canned {
 #[tonic::async_trait]
 impl BalancerService for Canned {
     async fn list_services(&self, request: Request<ListServicesRequest>) -> Answer<ListServicesResponse> {
-        *self.seen.balancer.lock().unwrap() = json!(request.get_ref());
+        let warnings = self.record(request.get_ref());
         let mut services = vec![service("db", "a"), service("web", "a"), service("web", "b")];
         let port = Some(PublishedPort { port: "80/tcp".into(), ..Default::default() });
         services[1].ports.push(PortView { port, ..Default::default() });
-        Ok(Response::new(ListServicesResponse { services, warnings: vec!["no backend".into()], freshness: None }))
+        Ok(Response::new(ListServicesResponse { services, warnings, freshness: None }))
     }
 
     async fn create_service(&self, request: Request<CreateServiceRequest>) -> Answer<ServiceResponse> {

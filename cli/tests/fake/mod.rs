@@ -2,6 +2,7 @@
 //! for the name `slow`.
 
 mod balancer;
+mod policy;
 
 use std::collections::HashMap;
 use std::future;
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use pontoon_proto::v1::address_service_server::AddressServiceServer;
 use pontoon_proto::v1::balancer_service_server::BalancerServiceServer;
 use pontoon_proto::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use pontoon_proto::v1::diagnosis_service_server::{DiagnosisService, DiagnosisServiceServer};
@@ -18,9 +20,12 @@ use pontoon_proto::v1::endpoint_service_server::{EndpointService, EndpointServic
 use pontoon_proto::v1::name_service_server::{NameService, NameServiceServer};
 use pontoon_proto::v1::network_service_server::{NetworkService, NetworkServiceServer};
 use pontoon_proto::v1::node_service_server::{NodeService, NodeServiceServer};
+use pontoon_proto::v1::policy_service_server::PolicyServiceServer;
 use pontoon_proto::v1::token_service_server::{TokenService, TokenServiceServer};
 use pontoon_proto::v1::watch_service_server::{WatchService, WatchServiceServer};
 use pontoon_proto::v1::*;
+use serde::Serialize;
+use serde_json::json;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio::runtime::Runtime;
@@ -49,8 +54,8 @@ pub(crate) struct Seen {
     pub(crate) attach: Mutex<Option<AttachRequest>>,
     pub(crate) detach: Mutex<Option<DetachRequest>>,
     pub(crate) leases: Mutex<Option<ListLeasesRequest>>,
-    /// Latest request about services, as JSON.
-    pub(crate) balancer: Mutex<serde_json::Value>,
+    /// Latest request about services, policies or movable addresses, as JSON.
+    pub(crate) latest: Mutex<serde_json::Value>,
     /// Findings of a diagnosis.
     pub(crate) findings: Mutex<Vec<Finding>>,
     /// Answers to status requests, latest answer first. The first answer stays for all further requests.
@@ -81,6 +86,8 @@ impl Daemon {
             .add_service(ClusterServiceServer::new(canned.clone()))
             .add_service(NetworkServiceServer::new(canned.clone()))
             .add_service(BalancerServiceServer::new(canned.clone()))
+            .add_service(PolicyServiceServer::new(canned.clone()))
+            .add_service(AddressServiceServer::new(canned.clone()))
             .add_service(NameServiceServer::new(canned.clone()))
             .add_service(EndpointServiceServer::new(canned.clone()))
             .add_service(DiagnosisServiceServer::new(canned.clone()))
@@ -112,6 +119,12 @@ struct Canned {
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Canned {
+    /// Records a request. Returns the warnings for the answer.
+    fn record(&self, request: &impl Serialize) -> Vec<String> {
+        *self.seen.latest.lock().unwrap() = json!(request);
+        vec!["no container".into()]
+    }
+
     /// Counts a request. Refuses the name `missing`, and never returns for the name `slow`.
     async fn meet(&self, name: &str) -> Result<(), Status> {
         self.seen.requests.fetch_add(1, Ordering::SeqCst);

@@ -1,22 +1,15 @@
 //! Requests, warnings and exit codes of the commands for services.
 
 use pontoon_proto::v1::StatusResponse;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::fake::Daemon;
-use super::run;
+use super::{check_exchange, run};
 
 #[test]
 fn options_reach_the_daemon_and_warnings_go_to_standard_error() {
     let daemon = Daemon::start();
-    let check = |line: &str, printed: &str, request: Value| {
-        let done = run(&daemon, line);
-        assert_eq!((done.code, done.stderr.as_str()), (Some(0), "warning: no backend\n"), "{line}");
-        assert!(done.stdout.starts_with(printed), "{line}: {done:?}");
-        assert_eq!(*daemon.seen.balancer.lock().unwrap(), request, "{line}");
-        let answer: Value = serde_json::from_str(&run(&daemon, &format!("{line} -o json")).stdout).unwrap();
-        assert_eq!(answer["warnings"], json!(["no backend"]), "{line}");
-    };
+    let check = |line, printed, request| check_exchange(&daemon, line, printed, &request);
     let create =
         json!({"name": "Web", "network": "a", "selector": ["label=k=1,2"], "addresses": ["x"], "sticky": true});
     check("service create Web --network a --select label=k=1,2 --ip x --sticky", "web\n", create);

@@ -112,6 +112,9 @@ fn names_are_completed() {
     assert_eq!(complete(&daemon, "pontoon token rm ''"), ["0011", "0022"]);
     assert_eq!(complete(&daemon, "pontoon publish add ''"), ["db", "web.a", "web.b"]);
     assert_eq!(complete(&daemon, "pontoon expose ''"), ["a", "b"]);
+    assert_eq!(complete(&daemon, "pontoon policy drops ''"), ["a", "b"]);
+    assert_eq!(complete(&daemon, "pontoon policy mode a ''"), ["off", "audit", "enforce"]);
+    assert_eq!(complete(&daemon, "pontoon address rm ''"), ["db.a", "db.b"]);
     assert_eq!(complete(&daemon, "pontoon netw"), ["network"]);
     assert_eq!(complete(&daemon, "pontoon token r"), ["rm", "rotate"]);
     assert_eq!(complete(&daemon, "pontoon network remove a"), ["a"]);

@@ -1,0 +1,56 @@
+//! `pontoon address`.
+
+use pontoon_proto::v1::{AddressResponse, CreateAddressRequest, ListAddressesRequest, RemoveAddressRequest};
+
+use super::{each, line};
+use crate::args::{AddressCommand, CreateAddressArgs, ListArgs};
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::render;
+use crate::session::{Kind, Session};
+
+pub(super) async fn run(command: &AddressCommand, session: &Session, output: &Output) -> Result<(), Failure> {
+    match command {
+        AddressCommand::Create(args) => create(args, session, output).await,
+        AddressCommand::Ls(args) => list(args, session, output).await,
+        AddressCommand::Rm { addresses, network, force } => {
+            each(addresses, output, async |name| remove(&network.qualify(name), *force, session, output).await).await;
+            Ok(())
+        }
+    }
+}
+
+async fn create(args: &CreateAddressArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let request = CreateAddressRequest {
+        name: args.name.clone(),
+        network: args.network.clone(),
+        selector: args.selector.clone(),
+        addresses: args.addresses.clone(),
+    };
+    let waiting = format!("creating address {}", args.name);
+    print(&session.call(Kind::WORK, &waiting, session.addresses().create_address(request)).await?, output)
+}
+
+async fn list(args: &ListArgs, session: &Session, output: &Output) -> Result<(), Failure> {
+    let request =
+        ListAddressesRequest { network: args.network.clone().unwrap_or_default(), read: Some(args.read.into()) };
+    let answer = session.call(Kind::READ, "listing addresses", session.addresses().list_addresses(request)).await?;
+    output.freshness(answer.freshness.as_ref());
+    output.warnings(&answer.warnings);
+    output.message(&answer, || match args.quiet {
+        true => render::address::names(&answer.addresses).iter().map(|name| line(name)).collect(),
+        false => render::address::list(&answer.addresses),
+    })
+}
+
+async fn remove(address: &str, force: bool, session: &Session, output: &Output) -> Result<(), Failure> {
+    let request = RemoveAddressRequest { address: address.to_owned(), force };
+    let waiting = format!("removing address {address}");
+    print(&session.call(Kind::WORK, &waiting, session.addresses().remove_address(request)).await?, output)
+}
+
+/// Prints an answer and its warnings.
+fn print(answer: &AddressResponse, output: &Output) -> Result<(), Failure> {
+    output.warnings(&answer.warnings);
+    output.message(answer, || answer.address.iter().map(render::address::name).map(line).collect())
+}

@@ -1,0 +1,39 @@
+//! `pontoon address`.
+
+use pontoon_proto::v1::{AddressView, MovableAddress};
+
+use super::{list as join, quoted, table, unique_names};
+
+/// Returns the name of a movable address.
+pub(crate) fn name(view: &AddressView) -> &str {
+    view.address.as_ref().map_or("", |address| &address.name)
+}
+
+/// Returns a unique name for each movable address.
+pub(crate) fn names(addresses: &[AddressView]) -> Vec<String> {
+    unique_names(addresses, |view| (name(view), &view.network_name))
+}
+
+/// Formats all movable addresses.
+pub(crate) fn list(addresses: &[AddressView]) -> String {
+    let rows = addresses.iter().map(|view| {
+        let address = view.address.clone().unwrap_or_default();
+        let (network, selector, selected) =
+            (quoted(&view.network_name), selector(&address), view.selected.len().to_string());
+        [
+            address.id.to_string(),
+            address.name,
+            network,
+            join(&address.addresses),
+            selector,
+            selected,
+            join(&view.holders),
+        ]
+    });
+    table(&["ID", "NAME", "NETWORK", "ADDRESS", "SELECTOR", "SELECTED", "HOLDER"], rows)
+}
+
+/// Describes the containers that may take an address.
+pub(super) fn selector(address: &MovableAddress) -> String {
+    if address.declared { "label pontoon.movable".to_owned() } else { join(&address.selector) }
+}

@@ -1,0 +1,88 @@
+//! Commands for policies, multicast and movable addresses.
+
+use std::path::Path;
+use std::process::Command;
+
+use pontoon_proto::v1::StatusResponse;
+use serde_json::json;
+
+use super::fake::Daemon;
+use super::{Done, check_exchange, command, run};
+
+#[test]
+fn options_reach_the_daemon_and_warnings_go_to_standard_error() {
+    let daemon = Daemon::start();
+    let check = |line, printed, request| check_exchange(&daemon, line, printed, &request);
+    check("policy mode a Audit", "audit\n", json!({"network": "a", "mode": "audit"}));
+    check("policy mode a enforce", "", json!({"network": "a", "mode": "enforce"}));
+    check("policy mode a off", "", json!({"network": "a", "mode": "off"}));
+    check("policy mode a --stale", "audit\n", json!({"network": "a", "read": {"stale": true}}));
+    let allow = json!({"network": "a", "from": ["web", "label=k=1,2"], "to": ["any"], "ports": ["1", "2", "icmp"]});
+    check("policy allow a --from web --from label=k=1,2 --to any --port 1,2 --port icmp", "57\n", allow);
+    check("policy ls", "NETWORK ", json!({"network": "", "read": {"stale": false}}));
+    check("policy rm a 57 58", "57\n", json!({"network": "a", "rules": [57, 58], "all": false}));
+    check("policy rm a --all", "57\n", json!({"network": "a", "rules": [], "all": true}));
+    check("policy drops a --suggest", "pontoon ", json!({"network": "a"}));
+    let create = json!({"name": "DB", "network": "a", "selector": ["label=k"], "addresses": ["x", "y"]});
+    check("address create DB --network a --select label=k --ip x --ip y", "db\n", create);
+    check("address ls -q --network a", "db.a\ndb.b\n", json!({"network": "a", "read": {"stale": false}}));
+    check("address rm db --network a --force", "db\n", json!({"address": "db.a", "force": true}));
+    let done = run(&daemon, "address rm missing db");
+    assert_eq!((done.code, done.stdout.as_str()), (Some(1), "db\n"));
+}
+
+#[test]
+fn rules_drops_and_addresses_are_listed() {
+    let daemon = Daemon::start();
+    let lines = ["policy ls", "policy ls -q", "policy drops a", "policy drops a --suggest", "address ls"];
+    let expected = "\
+NETWORK   MODE      ID   FROM       TO        PORTS          CLIENTS   SERVERS   SOURCE
+a         audit     57   name=web   name=db   53/udp, icmp   1         2         command
+a         audit     -    name=web   db-1, …   53/udp, icmp   1         2         label
+b         enforce   -    -          -         -              -         -         -
+57
+FROM      TO         PORT     PACKETS   LAST            ALLOWED NOW
+outside   db on h2   53/udp   3         2 minutes ago   no
+pontoon policy allow a --from name=web --to label=a --port 53/udp,icmp
+ID   NAME   NETWORK   ADDRESS      SELECTOR                SELECTED   HOLDER
+9    db     a         10.0.1.200   name=db                 2          db on h2
+9    db     b         10.0.1.200   label pontoon.movable   2          db on h2
+";
+    assert_eq!(lines.map(|line| run(&daemon, line).stdout).concat(), expected);
+}
+
+#[test]
+fn a_shell_sends_the_suggestions_unchanged_to_the_same_daemon() {
+    let daemon = Daemon::start();
+    let line = format!("--host {} policy drops --suggest --", daemon.socket().display());
+    let folder = Path::new(env!("CARGO_BIN_EXE_pontoon")).parent().unwrap();
+    for name in ["app", "--all", " app", "it's \"$(echo a)\" `echo b`; * \\ #", "~", "\u{4f60}"] {
+        let suggested: Done = command(daemon.socket(), &line).arg(name).output().unwrap().into();
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", &suggested.stdout]).env("PATH", folder).env("PONTOON_HOST", "unix:///nonexistent");
+        assert!(shell.output().unwrap().status.success(), "{suggested:?}");
+        let to = format!("label={name}");
+        let rule = json!({"network": name, "from": ["name=web"], "to": [to], "ports": ["53/udp", "icmp"]});
+        assert_eq!(*daemon.seen.latest.lock().unwrap(), rule);
+    }
+}
+
+/// The canned daemon ignores the field `multicast`.
+#[test]
+fn an_older_daemon_ignores_no_option_silently() {
+    let daemon = Daemon::start();
+    let done = run(&daemon, "network create n --multicast");
+    assert!(done.code == Some(1) && done.stderr.contains("network n exists, but has no multicast"), "{done:?}");
+    assert!(daemon.seen.create.lock().unwrap().take().unwrap().multicast);
+    *daemon.seen.status.lock().unwrap() = vec![StatusResponse { version: "0.2.0".into(), ..Default::default() }];
+    for line in [
+        "network create n --multicast",
+        "network create n --label pontoon.policy=enforce",
+        "network set n --label pontoon.policy=enforce",
+        "watch --kind rule",
+    ] {
+        let done = run(&daemon, line);
+        assert!(done.code == Some(1) && done.stderr.contains("needs pontoond 0.3, and 0.2.0 runs"), "{done:?}");
+    }
+    assert_eq!(*daemon.seen.create.lock().unwrap(), None);
+}
