@@ -113,11 +113,13 @@ fn passing() -> String {
     )
 }
 
-/// Returns a chain that compares a port of the frame with the grant in its mark. The first fragment decides.
+/// Returns a chain that compares a port of the frame with the grant in its mark. The first fragment decides, so no
+/// later fragment may have TCP's flags (RFC 1858). With IPv6, the receiver's kernel checks that.
 fn granting(chain: &str, port: &str, next: &str) -> String {
     format!(
         "
     chain {chain} {{
+        ip protocol tcp ip frag-off & 0x1fff == 1 return
         ip frag-off & 0x1fff != 0 goto pass
         meta protocol ip6 frag frag-off != 0 goto pass
         meta mark . meta l4proto . th {port} @granted_ports goto {next}
