@@ -80,9 +80,8 @@ pub(crate) fn start(
     let stop = CancellationToken::new();
     let source = Arc::new(Source { store: store.clone(), node: membership.node, own: at_work.own.clone() });
     let tasks = &daemon.tasks;
-    let applied = store.applied();
     let (reconciler, run) =
-        reconcile::new(linux, in_kernel.clone(), source, applied, Arc::default(), tasks.task("reconcile"));
+        reconcile::new(linux, in_kernel.clone(), source, store.applied(), Arc::default(), tasks.task("reconcile"));
     let run = run.not_before(at_work.reached.max(folder.confirmed(membership.cluster)));
     let member = Arc::new(Member::new(membership, store, at_work, reconciler.clone(), stop.clone()));
     let (opened, ending) = (member.store().clone(), stop.clone());
@@ -102,6 +101,7 @@ pub(crate) fn start(
     let comparisons =
         clock::Comparisons { member: member.clone(), applied: member.store().applied(), nodes: BTreeMap::new() };
     let switching = Switching::new(member.clone(), in_kernel.clone(), daemon.config.tunnel, folder);
+    let tunnels = TunnelTests { member: member.clone(), names: in_kernel.clone() };
     let mut others = vec![
         tokio::spawn(kernel::watch::mark_scopes(
             in_kernel.clone(),
@@ -114,11 +114,7 @@ pub(crate) fn start(
         spawn_periodic(&member, tasks.task("clock"), comparisons),
         spawn_periodic(&member, tasks.task("path-mtu"), path_mtu::PathProbes::new(member.clone(), in_kernel.clone())),
         spawn_periodic(&member, tasks.task("encryption"), switching),
-        spawn_periodic(
-            &member,
-            tasks.task("tunnels"),
-            TunnelTests { member: member.clone(), names: in_kernel.clone() },
-        ),
+        spawn_periodic(&member, tasks.task("tunnels"), tunnels),
         tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
         tokio::spawn(drops::run(member.clone(), in_kernel.clone())),
         tokio::spawn(hosts::run(member.clone())),

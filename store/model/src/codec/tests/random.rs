@@ -72,6 +72,8 @@ fn pick<T>(mut ids: impl ExactSizeIterator<Item = T>, n: u8, none: T) -> T {
     if count == 0 { none } else { ids.nth(usize::from(n) % count).unwrap_or(none) }
 }
 
+const NODE_STATES: [NodeState; 3] = [NodeState::Joining, NodeState::Ready, NodeState::Down];
+
 const CIDRS: [&str; 8] = [
     "10.0.0.0/29",
     "10.0.0.0/30",
@@ -406,7 +408,6 @@ fn command(state: &State, dice: &Dice) -> Command {
     let node = pick(state.nodes.keys().copied(), a, NodeId(9999));
     let id = pick(state.endpoints.keys().copied(), a, EndpointId(9999));
     let epoch = Epoch(state.endpoints.get(&id).map_or(0, |endpoint| endpoint.epoch.0) + u64::from(b > 250));
-    let state_of = [NodeState::Joining, NodeState::Ready, NodeState::Down];
     match kind {
         0 => {
             let authorities = if a % 2 == 0 { vec![vec![a]] } else { Vec::new() };
@@ -428,7 +429,7 @@ fn command(state: &State, dice: &Dice) -> Command {
             Command::ReportPaths(ReportPaths { node, path_mtus: [(peer, 1250 + u32::from(c))].into() })
         }
         3..=4 => Command::ReportNode(reported(node, dice)),
-        5 => Command::SetNodeState { node, state: state_of[usize::from(b) % 3] },
+        5 => Command::SetNodeState { node, state: NODE_STATES[usize::from(b) % 3] },
         6 if c % 3 == 0 => {
             let AdmitNode { advertise, data_addr, .. } = admission(1 + b % 9);
             Command::MoveNode(MoveNode { node, advertise, data_addr })
@@ -585,7 +586,7 @@ fn random_logs_reach_every_kind_of_object() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let mut reasons = std::collections::BTreeSet::new();
     let (mut accepted, mut refused, mut replaced) = (BTreeMap::new(), 0, 0);
-    for _ in 0..40 {
+    for _ in 0..60 {
         let dice = vec(dice(), 179).new_tree(&mut runner).expect("dice").current();
         let (log, _) = run(&dice, &mut Disk::default()).expect("invariants hold");
         let mut state = State::empty();
@@ -606,5 +607,5 @@ fn random_logs_reach_every_kind_of_object() {
     assert!(counts.iter().filter(|count| **count >= 10).count() >= 49, "{counts:?}");
     assert!(replaced >= 3, "{replaced} took the place of another");
     assert!(reasons.len() >= 18, "{reasons:?}");
-    assert!(refused < 5_230, "{refused} of 7200 were refused");
+    assert!(refused < 7_845, "{refused} of 10800 were refused");
 }
