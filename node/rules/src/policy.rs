@@ -145,6 +145,18 @@ fn older_nodes(state: &State) -> Option<String> {
     (!state.has_level(POLICIES) && !names.is_empty()).then(|| names.join(", "))
 }
 
+/// Refuses the label of a policy while a node would ignore the label.
+///
+/// # Errors
+/// When a node does not know policies.
+pub fn check_level(state: &State, labels: &Labels) -> Result<(), Rejection> {
+    let is_on = labels.get(PolicyMode::LABEL).is_some_and(|text| PolicyMode::named(text) != Some(PolicyMode::Off));
+    older_nodes(state).filter(|_| is_on).map_or(Ok(()), |nodes| {
+        let message = format!("pontoond on {nodes} would ignore the label {}", PolicyMode::LABEL);
+        Err(Rejection::new(Reason::FeatureLevelTooLow, message, format!("upgrade pontoond on {nodes}")))
+    })
+}
+
 /// Refuses a new container on an enforced network that would be open.
 ///
 /// # Errors

@@ -11,7 +11,7 @@ use pontoon_rules::engine::is_placeholder;
 use pontoon_rules::refusals;
 use pontoon_store::model::command::{Command, CreateNetwork, Outcome, WantedSubnet};
 use pontoon_store::model::id::{NetworkId, Vni};
-use pontoon_store::model::object::{Family, Lease, LeaseState, Network, NodeState};
+use pontoon_store::model::object::{Family, Labels, Lease, LeaseState, Network, NodeState};
 use pontoon_store::model::rejection::{Reason, Rejection};
 use pontoon_store::model::state::State;
 use tokio::time::{Instant, timeout_at};
@@ -45,6 +45,7 @@ impl NetworkService for Networks {
         let description = Some(request.description.clone()).filter(|text| !text.is_empty());
         let wanted = parse_create(request)?;
         check_create(&member.store().state(), &wanted, description.as_deref()).map_err(DaemonError::from)?;
+        check_policy(&member, &wanted.labels)?;
         if wanted.subnets.is_empty() {
             // The task that reports the host shows a failure.
             let _ = timeout_at(Instant::now() + REPORT_TIMEOUT, docker::report_host(&self.0, &member)).await;
@@ -106,6 +107,7 @@ impl NetworkService for Networks {
     ) -> Result<Response<v1::ConfigureNetworkResponse>, Status> {
         let (member, origin, request) = (self.0.member()?, origin(&request), request.into_inner());
         refusals::check_labels(&request.set_labels).map_err(DaemonError::from)?;
+        check_policy(&member, &request.set_labels)?;
         let write = async |end| {
             let v1::ConfigureNetworkRequest { network, mtu, set_labels, remove_labels, description, encrypted, .. } =
                 request.clone();
@@ -170,6 +172,11 @@ fn expect_network(outcome: Outcome) -> Result<Network, DaemonError> {
         Outcome::Network(network) => Ok(network),
         other => Err(DaemonError::unexpected(&other)),
     }
+}
+
+fn check_policy(member: &Member, labels: &Labels) -> Result<(), DaemonError> {
+    let checked = pontoon_rules::policy::check_level(&member.store().state(), labels);
+    checked.map_err(|refused| DaemonError::new(ErrorKind::FeatureLevel, refused.message, refused.hint))
 }
 
 /// Refuses a network that cannot work, before the first of its writes.
