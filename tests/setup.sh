@@ -53,6 +53,7 @@ case ${1:-} in
   slow)
     packages "${scenarios[@]}" "${packaging[@]}" lintian:lintian
     engines
+    keep engines/multicast multicast
     keep engines/recipes.tar servers "$(cat "$root"/tests/images/* | sha256sum)"
     nfpm
     nextest

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes the images that the recipes in docs/ name, for `docker load`: `tests/images/make.sh ROOT UNPACKED FILE BUSYBOX`. ROOT is a
-# root folder of Debian 13, and UNPACKED has the servers' packages. The tests reach no registry, so the servers are those
-# of Debian 13; the images are used in the same way as the official images.
+# Makes the images that the recipes in docs/ name, for `docker load`: `make.sh ROOT UNPACKED FILE BUSYBOX MULTICAST`. ROOT is a
+# root folder of Debian 13, UNPACKED has the servers' packages, and MULTICAST has keepalived and Avahi. The tests reach no
+# registry, so the servers are those of Debian 13; the images are used in the same way as the official images.
 set -euo pipefail
 
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
@@ -54,10 +54,20 @@ prometheus() {
   copy_libraries prometheus usr/bin/prometheus
 }
 
+multicast() {
+  local layer=$work/multicast unpacked=$1
+  local programs=(usr/sbin/{keepalived,avahi-daemon} usr/bin/{dbus-daemon,avahi-{browse,publish,resolve}})
+  mkdir -p "$layer"/{bin,etc/avahi/services,usr/share}
+  cp "${programs[@]/#/$unpacked/}" "$layer/bin"
+  cp -r "$unpacked/etc/keepalived" "$layer/etc"
+  cp -r "$unpacked/usr/share/dbus-1" "$layer/usr/share"
+  copy_libraries multicast "${programs[@]}"
+}
+
 # Writes the archive: a configuration for each image, and a file for each layer.
 archive() {
   local layer image digests='{}' number=0
-  for layer in base servers prometheus; do
+  for layer in base servers prometheus multicast; do
     tar -C "$work/$layer" -cf "$work/$layer.tar" .
     digests=$(jq --arg layer "$layer" --arg digest "$(sha256sum <"$work/$layer.tar" | cut -d' ' -f1)" \
       '.[$layer] = "sha256:" + $digest' <<<"$digests")
@@ -68,12 +78,13 @@ archive() {
       config, rootfs: {type: "layers", diff_ids: [$digests[.layers[]]]}}' <<<"$image" >"$work/$number.json"
     jq --arg config "$number.json" '{Config: $config, RepoTags: [.name], Layers: [.layers[] + ".tar"]}' <<<"$image"
   done < <(jq -c '.[]' "$here/images.json") | jq -s . >"$work/manifest.json"
-  (cd "$work" && tar -cf "$made" ./*.json base.tar servers.tar prometheus.tar)
+  (cd "$work" && tar -cf "$made" ./*.json base.tar servers.tar prometheus.tar multicast.tar)
 }
 
 rm -rf "$work"
 base
 servers
 prometheus
+multicast "$(realpath "$5")"
 archive
 rm -rf "$work"

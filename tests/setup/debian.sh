@@ -95,6 +95,14 @@ unpack() {
   rm -rf "$1.apt"
 }
 
+# As `unpack`, with all dependencies.
+unpack_all() {
+  local package
+  apt_of "$2" "$1.apt" apt-get -o Debug::NoLocking=true install --download-only --no-install-recommends "${@:3}"
+  for package in "$1".apt/archives/*.deb; do dpkg-deb --extract "$package" "$1"; done
+  rm -rf "$1.apt"
+}
+
 # The kernel of a Debian release as `vmlinuz`, and its modules.
 kernel() {
   local making=$1 suite=$2 unpacked=$1.unpacked package modules
@@ -114,11 +122,14 @@ kernel() {
 
 # QEMU of Debian 12 with all its libraries. As a package, QEMU conflicts with the tools of another version of QEMU.
 qemu() {
-  local package
   say "unpacking QEMU into ${1%/*}, once"
-  apt_of bookworm "$1.apt" apt-get -o Debug::NoLocking=true install --download-only --no-install-recommends qemu-system-x86
-  for package in "$1".apt/archives/*.deb; do dpkg-deb --extract "$package" "$1"; done
-  rm -rf "$1.apt"
+  unpack_all "$1" bookworm qemu-system-x86
+}
+
+# keepalived and Avahi with all their libraries. As packages, both would start as services of this machine.
+multicast() {
+  say "unpacking keepalived and Avahi into ${1%/*}, once"
+  unpack_all "$1" trixie keepalived avahi-utils
 }
 
 # The image of the tests' containers, for `docker load`: the busybox of a root folder. The stop signal is SIGKILL, because
@@ -147,7 +158,8 @@ servers() {
     libedit2 libgssapi-krb5-2 libicu76 libjemalloc2 libk5crypto3 libkeyutils1 libkrb5-3 libkrb5support0 libldap2 liblzf1 \
     libpq5 libsasl2-2 libxml2
   # The images have files of other users.
-  as_root "$root/tests/images/make.sh" "$target/engines/trixie" "$1.unpacked" "$1" "$target/engines/bookworm/usr/bin/busybox"
+  as_root "$root/tests/images/make.sh" "$target/engines/trixie" "$1.unpacked" "$1" "$target/engines/bookworm/usr/bin/busybox" \
+    "$target/engines/multicast"
   remove "$1.unpacked"
 }
 

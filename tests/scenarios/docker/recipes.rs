@@ -207,6 +207,12 @@ fn compose_on_several_hosts_and_a_rolling_deployment() -> Result<()> {
 }
 
 #[test]
+fn keepalived_and_mdns() -> Result<()> {
+    let mdns = steps(&read("recipes/mdns.md")?)?;
+    follow("recipes/keepalived.md", |reader| mdns.iter().try_for_each(|step| reader.carry_out(step)))
+}
+
+#[test]
 fn nginx_in_front_of_other_hosts() -> Result<()> {
     follow("recipes/proxy.md", |_| Ok(()))
 }
