@@ -1,6 +1,7 @@
 //! Tests on the kernels of Debian releases. `make test-kernels` boots each kernel in QEMU, and runs all tests of this
 //! module in the same boot (`tests/kernels/run.sh`).
 
+mod bridge;
 mod defaults;
 
 use std::fs;

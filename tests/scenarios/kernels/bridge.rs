@@ -1,0 +1,83 @@
+//! Policy, multicast and movable addresses, which depend on the kernel's bridge and on its nftables.
+
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use pontoon_tests::lab::{Cluster, Options, run_with};
+use pontoon_tests::{elapse, wait_for};
+
+use crate::multicast::groups::{Member, PORTS, arrive_once, hear_each_other, send_all};
+use crate::multicast::peer::{PORT, Peer};
+use crate::multicast::{MOVABLE, SELECTED, form};
+use crate::tunnels::{ON, SOON, VNI, count_vxlan, on_the_lan};
+
+/// Pause between a member's six datagrams during the switch, which keeps the member below its rate limit.
+const PAUSE: Duration = Duration::from_millis(20);
+
+#[test]
+fn policy_multicast_and_a_movable_address_work_over_wireguard() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        count_vxlan(cluster)?;
+        form(cluster)?;
+        let attach = |host, name, more| Peer::attach(cluster, host, name, "n", more);
+        let (near, far) = (attach(0, "db1", SELECTED)?, attach(1, "db2", SELECTED)?);
+        let (client, other) = (attach(0, "client", "")?, attach(0, "other", "")?);
+        let members = [&Member::of(&near)?, &Member::of(&far)?, &Member::of(&client)?];
+        hear_each_other(&members, &[])?;
+        a_switch_delivers_each_datagram_once(cluster, &members)?;
+        let in_clear = on_the_lan(cluster, VNI)?;
+        hear_each_other(&members, &[])?;
+
+        let (cli, [first, last]) = (cluster.cli(0), PORTS);
+        cli.run(&format!("policy allow n --from name=client --to label=role=db --port {PORT},{PORT}/udp"))?;
+        cli.run(&format!("policy allow n --from label=role=db --to label=role=db --port {first}-{last}/udp"))?;
+        cli.run("policy mode n enforce")?;
+        hear_each_other(&members[..2], &members[2..])?;
+        for (name, server) in [("db1", &near), ("db2", &far)] {
+            for &address in &server.addresses {
+                client.connects(server, address)?;
+                ensure!(client.delivers(server, address)?, "allowed UDP to {address} is lost");
+                ensure!(other.connects(server, address).is_err(), "forbidden TCP to {address} passes");
+                ensure!(!other.delivers(server, address)?, "forbidden UDP to {address} passes");
+            }
+            drops_are_listed(cluster, name)?;
+        }
+
+        near.claim()?;
+        client.is_served_by(&near)?;
+        cluster.daemons().iter_mut().try_for_each(|daemon| daemon.kill9())?;
+        near.release()?;
+        far.claim()?;
+        client.is_served_by(&far)?;
+        other.claim()?;
+        MOVABLE.into_iter().try_for_each(|address| client.connects(&far, address))?;
+        ensure!(on_the_lan(cluster, VNI)? == in_clear, "the LAN has carried packets in clear");
+        Ok(())
+    })
+}
+
+fn a_switch_delivers_each_datagram_once(cluster: &Cluster, members: &[&Member]) -> Result<()> {
+    let (cli, mut sent) = (cluster.cli(0), Vec::new());
+    let switch = thread::spawn(move || cli.run(ON));
+    while !switch.is_finished() {
+        sent.extend(send_all(members, 0)?);
+        elapse(PAUSE);
+    }
+    switch.join().map_err(|_| anyhow!("the switch has panicked"))??;
+    println!("datagrams during the switch: {}", sent.len());
+    arrive_once(&sent, members, &[])
+}
+
+fn drops_are_listed(cluster: &Cluster, server: &str) -> Result<()> {
+    wait_for(&format!("the drops at {server}"), SOON, || {
+        let answer = cluster.cli(0).run("policy drops n")?;
+        let drops = answer["drops"].as_array().into_iter().flatten();
+        let drops = drops.filter(|drop| drop["from"]["name"] == "other" && drop["to"]["name"] == server);
+        let counted = drops.filter(|drop| drop["packets"].as_u64() > Some(0));
+        let mut ports: Vec<_> = counted.filter_map(|drop| drop["port"].as_str()).collect();
+        ports.sort_unstable();
+        ensure!(ports == [format!("{PORT}/tcp"), format!("{PORT}/udp")], "{answer}");
+        Ok(())
+    })
+}
