@@ -26,7 +26,7 @@ use pontoon_model::state::State;
 pub use self::drops::{DropLog, Refusal, RefusalKey, merge_drops, suggestions};
 pub use self::label::ALLOW_LABEL;
 pub use self::table::{MAX_REFUSALS, REFUSAL_LIFE, REFUSAL_SETS, REFUSED_COUNTER};
-pub use self::view::warnings;
+pub use self::view::{audited, warnings};
 use crate::movable::MOVABLE_LABEL;
 use crate::observed::HostFacts;
 use crate::services::{Backend, Candidates, ServiceFacts};
@@ -34,6 +34,9 @@ use crate::services::{Backend, Candidates, ServiceFacts};
 /// Cure for a host that cannot load the rules of policies and of multicast.
 pub(crate) const CURE: &str = "install nftables 0.9.8 or later, use a kernel with CONFIG_NF_TABLES_BRIDGE and \
                                CONFIG_NFT_LIMIT, and restart pontoond";
+
+const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
 
 /// Origin of a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +79,13 @@ impl Identity {
     /// selects the other replicas.
     pub fn selector(&self) -> String {
         match self {
+            // `compose run` gives a random name, and no alias.
+            Self::Container(.., labels)
+                if let Some(service) = labels.get(COMPOSE_SERVICE)
+                    && labels.get(COMPOSE_ONE_OFF).is_some_and(|is| is == "True") =>
+            {
+                format!("label={COMPOSE_SERVICE}={service}")
+            }
             Self::Container(name, aliases, _) => {
                 let within = aliases.iter().filter(|alias| *alias != name && name.contains(alias.as_str()));
                 format!("name={}", within.max_by_key(|alias| alias.len()).unwrap_or(name))

@@ -70,12 +70,22 @@ pub fn check_labels(labels: &Labels) -> Result<(), Rejection> {
     })
 }
 
+/// Returns the cure for the key of a network's label that only looks like a setting.
+fn misplaced(key: &str) -> Option<&'static str> {
+    match value::keyword(key).strip_prefix("pontoon")?.trim_start_matches(['.', '_', '-']) {
+        _ if key == PolicyMode::LABEL => None,
+        "multicast" => Some("create the network with -o multicast=true"),
+        "allow" | "movable" => Some("give the label to containers"),
+        other => (other.starts_with("pol") || other == "mode").then_some("use pontoon.policy, or pontoon policy mode"),
+    }
+}
+
 /// Returns a warning for each mistyped label of Pontoon. An engine tells a network's labels too late for a refusal.
 pub fn idle_labels(state: &State) -> impl Iterator<Item = String> {
     let labels = state.networks.values().flat_map(|network| network.labels.iter().map(move |label| (network, label)));
     labels.filter_map(|(network, (key, text))| {
-        if key != PolicyMode::LABEL && value::keyword(key).replace(['_', '-'], ".") == PolicyMode::LABEL {
-            return Some(format!("label {key} of network {} has no effect: use {}", network.name, PolicyMode::LABEL));
+        if let Some(cure) = misplaced(key) {
+            return Some(format!("label {key} of network {} has no effect: {cure}", network.name));
         }
         let is_meant = value::keyword(key).replace('_', "-") == ALLOW_ROUTERS;
         (is_meant && (key != ALLOW_ROUTERS || value::switch(text).is_err())).then(|| {
@@ -96,9 +106,13 @@ mod tests {
     #[test]
     fn a_mistyped_label_of_pontoon_is_a_warning() {
         let mut state = small_state();
-        for (key, text, warnings) in
-            [(ALLOW_ROUTERS, "Yes", 0), (ALLOW_ROUTERS, "ja", 1), ("pontoon.allow_routers", "1", 1)]
-        {
+        for (key, text, warnings) in [
+            (ALLOW_ROUTERS, "Yes", 0),
+            (ALLOW_ROUTERS, "ja", 1),
+            ("pontoon.allow_routers", "1", 1),
+            ("pontoon.polcy", "enforce", 1),
+            ("pontoon.policy", "enforce", 0),
+        ] {
             state.networks.values_mut().next().unwrap().labels = [(key.to_owned(), text.to_owned())].into();
             assert_eq!(idle_labels(&state).count(), warnings, "{key}={text}");
         }

@@ -9,7 +9,7 @@ use pontoon_rules::multicast::hosts;
 use pontoon_rules::policy::{Policy, merge_drops, suggestions, warnings};
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{NetworkId, RuleId};
-use pontoon_store::model::policy::{CreateRule, Peers, PolicyRule, RemoveRules, SetPolicyMode, Traffic};
+use pontoon_store::model::policy::{CreateRule, Peers, PolicyMode, PolicyRule, RemoveRules, SetPolicyMode, Traffic};
 use pontoon_store::model::rejection::Reason;
 use tonic::{Request, Response, Status};
 
@@ -34,8 +34,18 @@ impl PolicyService for Policies {
             |_| DaemonError::new(Reason::InvalidMode, format!("{mode} is no mode"), "use off, audit or enforce");
         let wanted = SetPolicyMode::try_from(v1::SetPolicyMode { network: 0, mode: *mode }).map_err(unknown)?;
         let command = |network| Command::SetPolicyMode(SetPolicyMode { network, ..wanted });
-        let (_, unsettled) = self.write(&request, network, command).await?;
+        let (outcome, unsettled) = self.write(&request, network, command).await?;
         let mut answer = view(&member, network, |_| true).await?;
+        if let Outcome::Network(set) = outcome
+            && set.engine.is_some()
+            && wanted.mode == PolicyMode::Enforce
+            && member.store().state().rules_of(set.id).count() == 0
+        {
+            let cure = format!("also give the network the label {}=enforce there", PolicyMode::LABEL);
+            answer
+                .warnings
+                .push(format!("after docker compose down, network {network} gets the mode of its file: {cure}"));
+        }
         if answer.policy.iter().any(|policy| policy.mode() == v1::PolicyMode::Enforce && policy.rules.is_empty()) {
             let cure = format!("see pontoon policy drops {network} --suggest");
             answer.warnings.push(format!("network {network} has no rule, so no connection passes: {cure}"));

@@ -43,11 +43,11 @@ impl PolicyMode {
     /// Label of a network that holds the mode.
     pub const LABEL: &str = "pontoon.policy";
 
-    /// Returns the mode with this name. An empty text means `off`.
+    /// Returns the mode with this name.
     pub fn named(text: &str) -> Option<Self> {
         match keyword(text).as_str() {
             // YAML 1.1 reads a plain `off` as false.
-            "" | "off" | "false" => Some(Self::Off),
+            "off" | "false" => Some(Self::Off),
             "audit" => Some(Self::Audit),
             "enforce" => Some(Self::Enforce),
             _ => None,

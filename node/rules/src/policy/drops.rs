@@ -225,6 +225,8 @@ pub fn merge_drops(drops: impl IntoIterator<Item = v1::PolicyDrop>) -> (Vec<v1::
         let known = merged.entry((ends, new.port.clone())).or_insert_with(|| new.clone());
         (known.packets, known.age_ms) = (known.packets.max(new.packets), known.age_ms.min(new.age_ms));
         known.allowed |= new.allowed;
+        // Only the client's own host has all its labels.
+        known.from = new.from.filter(|from| from.selector.starts_with("label=")).or(known.from.take());
     }
     let (is_cut, mut merged) = (merged.len() > MAX_LISTED, Vec::from_iter(merged.into_values()));
     merged.sort_by_key(|drop| drop.age_ms);

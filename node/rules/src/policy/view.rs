@@ -122,3 +122,13 @@ pub fn warnings(state: &State) -> Vec<String> {
     }
     found.into_iter().collect()
 }
+
+/// Returns a warning for each audited network. Compose keeps an existing network, whatever mode its file has by now.
+pub fn audited(state: &State) -> impl Iterator<Item = String> {
+    state.networks.values().filter(|network| network.policy() == PolicyMode::Audit).map(|network| {
+        format!(
+            "network {0} is only audited, so all connections pass: end with pontoon policy mode {0} enforce",
+            network.name
+        )
+    })
+}

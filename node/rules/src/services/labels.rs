@@ -6,6 +6,7 @@ use std::time::Duration;
 use pontoon_model::command::{BALANCING, Command};
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Labels};
+use pontoon_model::policy::PolicyMode;
 use pontoon_model::port::Port;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
@@ -178,6 +179,7 @@ fn parse(labels: &Labels) -> Parsed<'_> {
             }
             ALLOW_LABEL => label::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint)),
             MOVABLE_LABEL => movable::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint)),
+            PolicyMode::LABEL => refuse("only a network has a mode", "give the label to the network"),
             _ => refuse("the key is unknown", "use pontoon.service, pontoon.publish, pontoon.allow or pontoon.movable"),
         }
     }

@@ -139,6 +139,14 @@ fn a_refusal_keeps_the_name_that_its_container_had() {
     assert_eq!(rules.collect::<Vec<_>>(), [["name=web", "name=c240", "80/tcp"]]);
 }
 
+#[test]
+fn a_job_of_compose_is_suggested_by_its_service() {
+    let labels =
+        [("service", "web"), ("oneoff", "True")].map(|(key, is)| (format!("com.docker.compose.{key}"), is.into()));
+    let job = crate::policy::Identity::Container("shop-web-run-87bd".into(), Vec::new(), labels.into());
+    assert_eq!(job.selector(), "label=com.docker.compose.service=web");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 

@@ -43,7 +43,12 @@ fn ports_and_peers_are_read_as_users_write_them() {
 #[test]
 fn a_mistyped_mode_does_not_open_a_network() {
     let (_, mut network) = world(false);
-    for (text, mode) in [("Audit ", PolicyMode::Audit), ("False", PolicyMode::Off), ("enforced", PolicyMode::Enforce)] {
+    for (text, mode) in [
+        ("Audit ", PolicyMode::Audit),
+        ("False", PolicyMode::Off),
+        ("enforced", PolicyMode::Enforce),
+        ("", PolicyMode::Enforce),
+    ] {
         network.labels.insert(PolicyMode::LABEL.into(), text.into());
         assert_eq!(network.policy(), mode, "{text}");
     }
