@@ -19,9 +19,11 @@ mod memory;
 mod names;
 mod observers;
 mod path;
+mod policy;
 mod program;
 mod replace;
 mod report;
+mod route;
 mod scale;
 mod services;
 mod stats;
@@ -78,6 +80,8 @@ enum Part {
     Path,
     /// Services and published ports, compared with direct connections, Docker's `-p` and Swarm; changes of backends
     Services,
+    /// Enforced networks with 10 and 1,000 rules, compared with open networks; the time of a new rule
+    Policy,
     /// Kernel setup for 10,000 remote endpoints, compared with `bridge -batch`, `ip -batch` and rtnetlink
     Program,
     /// Memory and idle processor time, compared with etcd
@@ -121,6 +125,7 @@ fn main() -> Result<()> {
             Part::Tls => vec![tls::measure(&runtime)?],
             Part::Path => path::measure()?,
             Part::Services => services::measure(&runtime)?,
+            Part::Policy => policy::measure(&runtime)?,
             Part::Program => vec![program::measure(&runtime)?],
             Part::Memory => vec![memory::measure(&runtime)?],
             Part::Names => names::measure()?,

@@ -1,11 +1,9 @@
 //! Cost of services and published ports, compared with direct connections, Docker's `-p` and Swarm's virtual address.
 
 mod changes;
-mod route;
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -16,14 +14,10 @@ use pontoon_tests::{Section, socket, wait_for};
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
-use self::route::Route;
 use crate::docker::swarm;
-use crate::path::{Group, only_switch, rows};
+use crate::path::only_switch;
+use crate::route::{HEADER, READY, ROUNDS, Route, compare};
 
-/// Number of measurements on each route.
-const ROUNDS: usize = 41;
-/// Timeout until a change works on all hosts.
-const READY: Duration = Duration::from_secs(60);
 /// Number of concurrent requests that create services.
 const CONCURRENCY: usize = 32;
 /// File that exists while the kernel has IPVS.
@@ -73,13 +67,9 @@ fn costs(rows: Vec<Vec<String>>) -> Section {
              uses the wall clock. Medians of {ROUNDS} rounds in turn. A ratio compares with the first row of its \
              group, and is the median of the ratios within the rounds."
         ),
-        header: vec!["", "path", "UDP round trip", "ratio", "TCP round trip", "ratio", "connections/s", "ratio"],
+        header: HEADER.to_vec(),
         rows,
     }
-}
-
-fn compare(group: Group<Route>) -> Result<Vec<Vec<String>>> {
-    rows(&[group], &[(ROUNDS, Route::round_trips), (ROUNDS, Route::connection_rate)])
 }
 
 /// Creates the services `service1`, `service2` and so on, for the containers with the alias `backend`. Returns the

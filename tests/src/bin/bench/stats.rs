@@ -8,6 +8,12 @@ pub(crate) fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     sorted.get(rank - 1).copied().unwrap_or_default()
 }
 
+/// Formats the minimum, the median and the maximum, in milliseconds.
+pub(crate) fn spread(mut times: Vec<Duration>) -> [String; 3] {
+    times.sort_unstable();
+    [0, 50, 100].map(|rank| number(ms(percentile(&times, rank))))
+}
+
 /// Returns the median, or the lower median of an even number of values. Returns zero without values.
 pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();

@@ -19,7 +19,7 @@ use pontoon_tests::{Section, elapse, wait_for};
 use tokio::runtime::Runtime;
 
 use super::{Balancer, READY, create_services};
-use crate::stats::{ms, number, percentile};
+use crate::stats::spread;
 use crate::writer::Writer;
 
 /// Number of services.
@@ -60,10 +60,7 @@ pub(super) fn measure(runtime: &Runtime) -> Result<Section> {
         }
         Ok(())
     })?;
-    let row = |(name, mut times): (&str, Vec<Duration>)| {
-        times.sort_unstable();
-        [name.to_owned()].into_iter().chain([0, 50, 100].map(|rank| number(ms(percentile(&times, rank))))).collect()
-    };
+    let row = |(name, times): (&str, Vec<Duration>)| [name.to_owned()].into_iter().chain(spread(times)).collect();
     let names = ["a drain is in every client's kernel", "its undo is in every client's kernel", "a label is committed"];
     Ok(Section {
         title: "A change of backends",

@@ -5,21 +5,35 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use nix::sys::socket::{setsockopt, sockopt};
 use nix::sys::time::TimeVal;
 use nix::time::ClockId;
 use pontoon_tests::lab::Netns;
 use pontoon_tests::wait_for;
 
-use super::READY;
 use crate::path::processor::{nanoseconds, nanoseconds_on};
+use crate::path::{Group, rows};
 
+/// Number of measurements on each route.
+pub(crate) const ROUNDS: usize = 41;
+/// Timeout until a change works on all hosts.
+pub(crate) const READY: Duration = Duration::from_secs(60);
 /// Time after which a packet counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after which a connection counts as blocked. A connection in the lab takes less than a millisecond.
+const BLOCKED: Duration = Duration::from_millis(300);
+/// Heads of the columns of [`compare`].
+pub(crate) const HEADER: [&str; 8] =
+    ["", "path", "UDP round trip", "ratio", "TCP round trip", "ratio", "connections/s", "ratio"];
+
+/// Measures the routes of a group in turn, and returns a row for each route.
+pub(crate) fn compare(group: Group<Route>) -> Result<Vec<Vec<String>>> {
+    rows(&[group], &[(ROUNDS, Route::round_trips), (ROUNDS, Route::connection_rate)])
+}
 
 /// A client, the address that the client calls, and the sockets of the backend.
-pub(super) struct Route {
+pub(crate) struct Route {
     name: &'static str,
     client: Netns,
     target: SocketAddr,
@@ -28,20 +42,36 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// Listens in `backend` on the port of `target`, and waits until the route works. Each route to a backend needs a
-    /// port of its own.
-    pub(super) fn open(name: &'static str, client: &Netns, backend: &Netns, target: SocketAddr) -> Result<Self> {
+    /// Listens in `backend` on the port of `target`. Each route to a backend needs a port of its own.
+    pub(crate) fn listen(name: &'static str, client: &Netns, backend: &Netns, target: SocketAddr) -> Result<Self> {
         let local = (Ipv4Addr::UNSPECIFIED, target.port());
         let (listener, udp) = backend.enter(|| Ok((TcpListener::bind(local)?, UdpSocket::bind(local)?)))?;
         setsockopt(&listener, sockopt::ReceiveTimeout, &TimeVal::new(TIMEOUT.as_secs().try_into()?, 0))?;
         udp.set_read_timeout(Some(TIMEOUT))?;
-        let route = Self { name, client: client.clone(), target, listener, udp };
+        Ok(Self { name, client: client.clone(), target, listener, udp })
+    }
+
+    /// Listens as [`Route::listen`] does, and waits until the route works.
+    pub(crate) fn open(name: &'static str, client: &Netns, backend: &Netns, target: SocketAddr) -> Result<Self> {
+        let route = Self::listen(name, client, backend, target)?;
         wait_for(name, READY, || client.enter(|| Ok(route.connect()?)))?;
         Ok(route)
     }
 
+    /// Checks that a connection times out, and that no datagram arrives meanwhile.
+    pub(crate) fn expect_blocked(self) -> Result<()> {
+        let connected = self.client.enter(|| {
+            UdpSocket::bind("0.0.0.0:0")?.send_to(&[0], self.target)?;
+            Ok(TcpStream::connect_timeout(&self.target, BLOCKED).map(drop).map_err(|error| error.kind()))
+        })?;
+        ensure!(connected == Err(io::ErrorKind::TimedOut), "{self}: TCP is not blocked: {connected:?}");
+        self.udp.set_nonblocking(true)?;
+        ensure!(self.udp.recv(&mut [0]).is_err(), "{self}: UDP is not blocked");
+        Ok(())
+    }
+
     /// Returns the processor time of a round trip with UDP and with TCP, in nanoseconds.
-    pub(super) fn round_trips(&self) -> Result<Vec<f64>> {
+    fn round_trips(&self) -> Result<Vec<f64>> {
         let (udp, [server, client]) = self.client.enter(|| Ok((UdpSocket::bind("0.0.0.0:0")?, self.connect()?)))?;
         udp.connect(self.target)?;
         udp.set_read_timeout(Some(TIMEOUT))?;
@@ -62,7 +92,7 @@ impl Route {
     }
 
     /// Returns the rate of new connections, per second.
-    pub(super) fn connection_rate(&self) -> Result<Vec<f64>> {
+    fn connection_rate(&self) -> Result<Vec<f64>> {
         self.client.enter(|| Ok(vec![1e9 / nanoseconds_on(ClockId::CLOCK_MONOTONIC, || self.connect().map(drop))?]))
     }
 
