@@ -1,14 +1,23 @@
-//! The Compose application. Each container is a web server that answers with its own names.
+//! The Compose application. Each container is a web server that answers with its own names. All containers are on an
+//! open network, and some are also on the enforced network `vault`.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use pontoon_tests::lab::{ComposeVersion, Docker, IMAGE, Project};
 
 /// Name of the project on all hosts.
 const PROJECT: &str = "shop";
-/// Name of the project's network.
+/// Name of the open network.
 pub(crate) const NETWORK: &str = "shop_default";
+/// Name of the enforced network.
+pub(crate) const VAULT: &str = "shop_vault";
+/// First address of the enforced network's /24. No other subnet of the lab has the same first byte.
+pub(crate) const VAULT_SUBNET: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
+/// Port of all rules, for TCP and UDP.
+pub(crate) const VAULT_PORT: u16 = 7000;
 /// Path of the answer in a container.
 pub(crate) const PAGE: &str = "/tmp/index.html";
 /// URL path of a script that answers with the page and the client's address.
@@ -18,6 +27,10 @@ pub(crate) const PORT: u16 = 80;
 
 /// Services of each host. `web` has a replica on every host.
 pub(crate) const SERVICES: [&[&str]; 3] = [&["web", "api", "queue"], &["web", "db", "cache"], &["web", "mail"]];
+
+/// Client and server of each rule. Each service of the enforced network is the server of one rule. The containers of a
+/// host have different rights, as clients and as servers. Backends stay out: their labels apply to each network.
+pub(crate) const RULES: [(&str, &str); 4] = [("api", "cache"), ("cache", "queue"), ("queue", "api"), ("api", "mail")];
 
 /// A service of Pontoon and its published port, as labels declare them.
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +58,11 @@ pub(crate) fn container(service: &str, host: usize) -> String {
     format!("{service}-h{}", host + 1)
 }
 
+/// Returns the service of a container.
+pub(crate) fn service_of(container: &str) -> &str {
+    container.split_once('-').map_or(container, |(service, _)| service)
+}
+
 /// Returns the names of all services on this number of hosts.
 pub(crate) fn names(hosts: usize) -> Vec<&'static str> {
     let mut names = SERVICES[..hosts].concat();
@@ -53,8 +71,28 @@ pub(crate) fn names(hosts: usize) -> Vec<&'static str> {
     names
 }
 
+/// Runs Compose on a host with the words of `line`, such as `up -d`.
+pub(crate) fn compose(docker: &Docker, host: usize, line: &str) -> Result<()> {
+    let file = docker.socket().with_file_name("vault.yaml");
+    fs::write(&file, vault(host))?;
+    project(docker, host)?.run(&format!("--file {} {line}", file.display()))
+}
+
+/// Returns the Compose file that adds the enforced network and its rules to the project of a host.
+fn vault(host: usize) -> String {
+    let service = |(client, server): (&str, &str)| {
+        let label = format!("pontoon.allow: 'name={client}:{VAULT_PORT}/tcp,{VAULT_PORT}/udp'");
+        format!("  {server}: {{networks: [default, vault], labels: {{{label}}}}}\n")
+    };
+    let services: String =
+        RULES.into_iter().filter(|(_, server)| SERVICES[host].contains(server)).map(service).collect();
+    let ipam = format!("{{driver: pontoon, config: [{{subnet: {VAULT_SUBNET}/24}}]}}");
+    let network = format!("{{driver: pontoon, ipam: {ipam}, labels: {{pontoon.policy: enforce}}}}");
+    format!("services:\n{services}networks:\n  vault: {network}\n")
+}
+
 /// Returns the project of a host. A server answers with the names of its services and of its container.
-pub(crate) fn project(docker: &Docker, host: usize) -> Result<Project> {
+fn project(docker: &Docker, host: usize) -> Result<Project> {
     let service = |service: &&str| {
         let container = container(service, host);
         let (mut names, mut labels) = ((*service).to_owned(), String::new());

@@ -6,6 +6,7 @@
 
 mod app;
 mod balancers;
+mod policy;
 mod record;
 mod schedule;
 mod servers;
@@ -20,6 +21,7 @@ use std::{env, fs, thread};
 
 use anyhow::{Result, ensure};
 use clap::Parser;
+use parking_lot::Mutex;
 use pontoon_tests::elapse;
 use pontoon_tests::lab::{Cluster, EngineKind, Options, run_with};
 
@@ -48,7 +50,7 @@ struct CommandLine {
     /// Number of hosts
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=3))]
     hosts: u8,
-    /// Number of the first episode, to repeat a failure sooner
+    /// Number of the first seeded episode, to repeat a failure sooner
     #[arg(long, default_value_t = 1)]
     from: usize,
 }
@@ -85,10 +87,12 @@ fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record)
     let count = cluster.hosts().len();
     let (hosts, stop) = (&Hosts::of(cluster), &AtomicBool::new(false));
     let writes: Vec<Writes> = (0..count).map(|host| Writes::new(cluster, host)).collect();
-    let mut stage = Stage::deploy(cluster, hosts, &writes, record)?;
+    let policy = Mutex::default();
+    let mut stage = Stage::deploy(cluster, hosts, &writes, &policy, record)?;
     let quick = || if record.last_change().elapsed() < BUSY_TIME { BUSY_PAUSE } else { QUIET_PAUSE };
     thread::scope(|scope| {
         scope.spawn(|| repeat(stop, quick, || servers::check_addresses(hosts, record)));
+        scope.spawn(|| repeat(stop, quick, || drop(policy.lock().check(hosts, record))));
         for (host, writes) in writes.iter().enumerate() {
             let mut watch = StatusWatch::new(writes);
             scope.spawn(move || repeat(stop, || QUIET_PAUSE, || watch.check(record)));
@@ -101,16 +105,21 @@ fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record)
                 scope.spawn(move || repeat(stop, quick, || balancer.check(hosts, host, record)));
             }
         }
-        let end = Instant::now() + Duration::from_secs(60) * options.minutes;
-        let episodes = (1..).zip(Schedule::new(seed, count)).skip(options.from.saturating_sub(1));
-        let played =
-            episodes.take_while(|_| Instant::now() < end).try_for_each(|(number, events)| stage.play(number, &events));
+        let played = play(&mut stage, options, seed);
         stop.store(true, Ordering::Relaxed);
         played
     })?;
     let unchecked = record.unchecked();
     ensure!(unchecked.is_empty(), "these checks never had a result: {unchecked:?}");
     Ok(())
+}
+
+/// Plays the opening, and then seeded episodes for the whole time.
+fn play(stage: &mut Stage<'_>, options: &CommandLine, seed: u64) -> Result<()> {
+    stage.play(0, &schedule::opening())?;
+    let end = Instant::now() + Duration::from_secs(60) * options.minutes;
+    let episodes = (1..).zip(Schedule::new(seed, options.hosts.into())).skip(options.from.saturating_sub(1));
+    episodes.take_while(|_| Instant::now() < end).try_for_each(|(number, events)| stage.play(number, &events))
 }
 
 /// Repeats a check until `stop` is set.

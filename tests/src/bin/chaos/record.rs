@@ -32,9 +32,15 @@ pub(crate) enum Kind {
     HiddenClient,
     /// After the end of all faults, a service or a published port fails on a host, or leaves out a backend.
     NoService,
+    /// A connection or a datagram without a rule arrives on the enforced network.
+    ForbiddenCall,
+    /// A forbidden call arrives between two addresses whose earlier holders had a rule.
+    InheritedRight,
+    /// After the end of all faults, a connection or a datagram with a rule does not arrive.
+    BlockedCall,
 }
 
-const KINDS: [Kind; 9] = [
+const KINDS: [Kind; 12] = [
     Kind::WrongName,
     Kind::DoubleAddress,
     Kind::NoComeback,
@@ -44,6 +50,9 @@ const KINDS: [Kind; 9] = [
     Kind::WrongBackend,
     Kind::HiddenClient,
     Kind::NoService,
+    Kind::ForbiddenCall,
+    Kind::InheritedRight,
+    Kind::BlockedCall,
 ];
 
 #[derive(Debug, Default)]

@@ -91,6 +91,14 @@ pub(crate) enum Event {
     Wait(Duration),
 }
 
+/// Returns the episode that begins every run. The containers of the first host exchange their addresses, and the dead
+/// daemon of the second host misses the exchange. A short schedule alone may reuse no address.
+pub(crate) fn opening() -> Vec<Event> {
+    let fault = Fault { harm: Harm::DaemonKill, host: 1, peer: 0 };
+    let exchange = Event::Deploy(0, Deployment::StopStart);
+    vec![Event::Begin(fault), exchange, Event::Wait(Duration::from_secs(2)), Event::End(fault)]
+}
+
 /// An endless sequence of episodes. No fault outlasts its episode.
 #[derive(Debug)]
 pub(crate) struct Schedule {

@@ -19,7 +19,7 @@ use crate::record::{Kind, Record};
 
 /// Timeout for a DNS answer, a connection and the answer of a server.
 const TIMEOUT: Duration = Duration::from_millis(700);
-/// First byte of the addresses in the cluster's pool. The other interfaces of a container have addresses of their host.
+/// First byte of the addresses in the cluster's pool. Only the open network has such addresses.
 const POOL: u8 = 10;
 
 /// Namespaces of the hosts. `None`: the host is off.
@@ -38,7 +38,7 @@ impl Hosts {
         *self.0.lock() = cluster.hosts().iter().map(|host| host.namespaces()).collect();
     }
 
-    fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.lock().len()
     }
 
@@ -71,11 +71,16 @@ impl Server {
         Netns::of_process(self.pid)
     }
 
-    /// Returns the container's addresses on the shared network.
+    /// Returns the container's addresses on the open network.
     pub(crate) fn addresses(&self) -> Result<Vec<Ipv4Addr>> {
+        self.addresses_in(POOL)
+    }
+
+    /// Returns the container's addresses that begin with a byte.
+    pub(crate) fn addresses_in(&self, first_byte: u8) -> Result<Vec<Ipv4Addr>> {
         self.netns().enter(|| {
             let addresses = getifaddrs()?.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
-            Ok(addresses.filter(|address| address.octets()[0] == POOL).collect())
+            Ok(addresses.filter(|address| address.octets()[0] == first_byte).collect())
         })
     }
 

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use pontoon_tests::lab::Cluster;
 use pontoon_tests::{elapse, wait_for};
 use serde_json::Value;
 
-use crate::app::{self, DECLARATIONS, NETWORK, SERVICES};
+use crate::app::{self, DECLARATIONS, NETWORK, SERVICES, VAULT};
 use crate::balancers::Balancer;
+use crate::policy::PolicyWatch;
 use crate::record::{Kind, Record};
 use crate::schedule::{Deployment, Event, Fault, Harm};
 use crate::servers::{self, Hosts};
@@ -23,6 +25,7 @@ pub(crate) struct Stage<'a> {
     cluster: &'a mut Cluster,
     hosts: &'a Hosts,
     writes: &'a [Writes],
+    policy: &'a Mutex<PolicyWatch>,
     record: &'a Record,
     balancers: Vec<Balancer>,
     faults: Vec<Fault>,
@@ -36,15 +39,18 @@ impl<'a> Stage<'a> {
         cluster: &'a mut Cluster,
         hosts: &'a Hosts,
         writes: &'a [Writes],
+        policy: &'a Mutex<PolicyWatch>,
         record: &'a Record,
     ) -> Result<Self> {
         let (balancers, faults, unfinished) = Default::default();
-        let mut stage = Self { cluster, hosts, writes, record, balancers, faults, unfinished };
+        let mut stage = Self { cluster, hosts, writes, policy, record, balancers, faults, unfinished };
         for host in 0..writes.len() {
             let engine = stage.cluster.engine(host);
             record.note(format!("h{} has Docker {}", host + 1, engine.version()?));
             if host > 0 {
-                wait_for("the network", RECOVERY, || engine.get(&format!("/networks/{NETWORK}")))?;
+                for network in [NETWORK, VAULT] {
+                    wait_for(network, RECOVERY, || engine.get(&format!("/networks/{network}")))?;
+                }
             }
             stage.compose(host, "up -d")?;
         }
@@ -53,6 +59,7 @@ impl<'a> Stage<'a> {
             stage.balancers.push(wait_for("a service", RECOVERY, || Balancer::find(stage.cluster, declaration))?);
         }
         stage.wait_for_balancers()?;
+        stage.wait_for_rules()?;
         Ok(stage)
     }
 
@@ -64,6 +71,10 @@ impl<'a> Stage<'a> {
         wait_for("the services and their ports", RECOVERY, || {
             self.balancers.iter().try_for_each(|balancer| balancer.answers_everywhere(self.hosts, self.record))
         })
+    }
+
+    fn wait_for_rules(&self) -> Result<()> {
+        wait_for("the rules", RECOVERY, || self.policy.lock().all_allowed_pass(self.hosts, self.record))
     }
 
     /// Plays an episode. Fails only if the run cannot continue.
@@ -126,7 +137,7 @@ impl<'a> Stage<'a> {
     }
 
     fn compose(&self, host: usize, line: &str) -> Result<()> {
-        app::project(self.cluster.engine(host), host)?.run(line)
+        app::compose(self.cluster.engine(host), host, line)
     }
 
     /// Deploys on a host. The deployment may fail only during a fault.
@@ -179,6 +190,7 @@ impl<'a> Stage<'a> {
             wait_for("the application after a new deployment", RECOVERY, works)?;
         }
         record.judge(Kind::NoService, self.wait_for_balancers());
+        record.judge(Kind::BlockedCall, self.wait_for_rules());
         record.note(format!("  recovered after {:.1?}", healed.elapsed()));
         Ok(())
     }
