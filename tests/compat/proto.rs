@@ -6,8 +6,14 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
 use super::record::Facts;
 
 /// Files of the public API. The scenarios in `upgrade.rs` cover the messages between daemons and on disk.
-pub(crate) const PUBLIC: [&str; 4] =
-    ["pontoon/v1/services.proto", "pontoon/v1/admin.proto", "pontoon/v1/objects.proto", "pontoon/v1/watch.proto"];
+pub(crate) const PUBLIC: [&str; 6] = [
+    "pontoon/v1/services.proto",
+    "pontoon/v1/admin.proto",
+    "pontoon/v1/objects.proto",
+    "pontoon/v1/watch.proto",
+    "pontoon/v1/policy.proto",
+    "pontoon/v1/addresses.proto",
+];
 
 /// Returns the facts of the public files among `files`.
 pub(crate) fn facts(files: &[FileDescriptorProto]) -> Facts {

@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, DaemonOptions, OUTSIDE, Options, program, run_with, setup_path};
 
 use crate::doctor::{finds, is_well};
+use crate::policy::rules_hold;
 use crate::services::every_rule_works;
 
 const API: &str = include_str!("../../docs/api.md");
@@ -101,6 +102,7 @@ fn all_tables_load_with_the_oldest_nft() -> Result<()> {
         cluster.cli(0).run("network create six --ipv6 --internal")?;
         cluster.attached(1, "c3", "six")?;
         finds(cluster, 1, "kernel", "warning", "guard", &["IPv6 neighbour advertisements"])?;
-        every_rule_works(cluster, "")
+        every_rule_works(cluster, "")?;
+        rules_hold(cluster, "--multicast")
     })
 }

@@ -29,12 +29,14 @@ mod lagging;
 mod leader_kill;
 mod members;
 mod metrics;
+mod multicast;
 mod observers;
 mod packages;
 mod page;
 mod path_mtu;
 mod places;
 mod plugin;
+mod policy;
 mod quorum;
 mod reach;
 mod refusals;
@@ -55,7 +57,16 @@ mod verdict;
 mod voters;
 mod watch;
 
-use anyhow::{Result, anyhow};
+use std::ops::RangeInclusive;
+
+use anyhow::{Context, Result, anyhow};
+
+/// Returns the seeds of `PONTOON_SEEDS`, or else `default`.
+fn seeds(default: RangeInclusive<u64>) -> Result<RangeInclusive<u64>> {
+    let Ok(text) = std::env::var("PONTOON_SEEDS") else { return Ok(default) };
+    let (first, last) = text.split_once('-').context("PONTOON_SEEDS is not FIRST-LAST")?;
+    Ok(first.parse()?..=last.parse()?)
+}
 
 /// Returns the path of the library that changes a program's clock.
 fn faketime() -> Result<String> {

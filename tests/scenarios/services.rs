@@ -2,11 +2,11 @@
 
 mod balancing;
 mod commands;
-mod engines;
+pub(crate) mod engines;
 mod exposed;
 mod published;
 mod replacement;
-mod traffic;
+pub(crate) mod traffic;
 
 use std::net::IpAddr;
 use std::panic::Location;
@@ -20,24 +20,24 @@ use serde_json::Value;
 use traffic::{PORT, Server, Target};
 
 /// Time limit for a change to take effect on all hosts.
-const SOON: Duration = Duration::from_secs(15);
+pub(crate) const SOON: Duration = Duration::from_secs(15);
 /// Port of the hosts that leads to [`PORT`].
-const PUBLISHED: u16 = 443;
+pub(crate) const PUBLISHED: u16 = 443;
 /// [`PUBLISHED`] for both protocols, as arguments of `pontoon publish`.
-const BOTH_PORTS: &str = "443:8080/tcp 443:8080/udp";
+pub(crate) const BOTH_PORTS: &str = "443:8080/tcp 443:8080/udp";
 /// Addresses of the outside host.
 const OUTSIDER: [IpAddr; 2] = [IpAddr::V4(OUTSIDE), IpAddr::V6(OUTSIDE6)];
 
 /// A container with a server on [`PORT`].
-struct Member {
-    netns: Netns,
-    addresses: Vec<IpAddr>,
-    server: Server,
+pub(crate) struct Member {
+    pub(crate) netns: Netns,
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) server: Server,
 }
 
 impl Member {
     /// Attaches a new container to a network. `more` are options of `pontoon attach`.
-    fn attach(cluster: &Cluster, host: usize, name: &str, network: &str, more: &str) -> Result<Self> {
+    pub(crate) fn attach(cluster: &Cluster, host: usize, name: &str, network: &str, more: &str) -> Result<Self> {
         let container = cluster.container(host, name)?;
         // Many distributions have this setting, and a new namespace inherits the setting.
         sysctl(&container.netns, "net.ipv4.conf.all.rp_filter=1")?;
@@ -47,27 +47,27 @@ impl Member {
     }
 
     /// Returns [`PORT`] of some addresses as a target for this container.
-    fn to(&self, addresses: &[IpAddr]) -> Target {
+    pub(crate) fn to(&self, addresses: &[IpAddr]) -> Target {
         Target::new(&self.netns, addresses, PORT)
     }
 }
 
-fn sysctl(netns: &Netns, setting: &str) -> Result<()> {
+pub(crate) fn sysctl(netns: &Netns, setting: &str) -> Result<()> {
     netns.run("sysctl", &["-qw", setting]).map(drop)
 }
 
 /// Returns a port of a host, in both families, as a target for the outside host.
-fn from_outside(cluster: &Cluster, host: usize, port: u16) -> Target {
+pub(crate) fn from_outside(cluster: &Cluster, host: usize, port: u16) -> Target {
     Target::new(cluster.outside(), &[false, true].map(|v6| cluster.hosts()[host].address_of(v6)), port)
 }
 
 /// Returns the addresses of an object in an answer.
-fn addresses(object: &Value) -> Result<Vec<IpAddr>> {
+pub(crate) fn addresses(object: &Value) -> Result<Vec<IpAddr>> {
     serde_json::from_value(object["addresses"].clone()).with_context(|| format!("no addresses in {object}"))
 }
 
 /// Runs `pontoon service create` on the first host, and returns the service's addresses.
-fn create(cluster: &Cluster, arguments: &str) -> Result<Vec<IpAddr>> {
+pub(crate) fn create(cluster: &Cluster, arguments: &str) -> Result<Vec<IpAddr>> {
     addresses(&cluster.cli(0).run(&format!("service create {arguments}"))?["service"]["service"])
 }
 
@@ -79,7 +79,7 @@ fn declared(cluster: &Cluster, service: &str) -> Result<Vec<IpAddr>> {
 
 /// Waits until the answer to a command meets a condition.
 #[track_caller]
-fn shows(cluster: &Cluster, host: usize, command: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+pub(crate) fn shows(cluster: &Cluster, host: usize, command: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
     wait_for(&format!("`{command}` at {}", Location::caller()), SOON, || {
         let answer = cluster.cli(host).run(command)?;
         ensure!(holds(&answer), "{answer}");
@@ -87,12 +87,12 @@ fn shows(cluster: &Cluster, host: usize, command: &str, holds: impl Fn(&Value) -
     })
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
 /// Returns whether an item of a list contains all words.
-fn mentions(list: &Value, words: &[&str]) -> bool {
+pub(crate) fn mentions(list: &Value, words: &[&str]) -> bool {
     items(list).any(|item| words.iter().all(|word| item.to_string().contains(word)))
 }
 
@@ -141,7 +141,7 @@ pub(crate) fn every_rule_works(cluster: &mut Cluster, flags: &str) -> Result<()>
 }
 
 /// Kills all daemons, runs `meanwhile`, and starts the daemons. No daemon may find anything to repair.
-fn restart_all(cluster: &mut Cluster, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(crate) fn restart_all(cluster: &mut Cluster, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
     cluster.wait_same_state()?;
     cluster.daemons().iter_mut().try_for_each(|daemon| daemon.kill9())?;
     meanwhile()?;

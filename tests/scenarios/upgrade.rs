@@ -104,15 +104,24 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
 }
 
 #[test]
-fn old_daemons_of_a_lower_feature_level_prevent_encryption() -> Result<()> {
+fn old_daemons_of_a_lower_feature_level_prevent_newer_features() -> Result<()> {
     join_each_other(OLDEST, |cluster| {
         cluster.cli(1).refuses("network set n --encrypted on", "FEATURE_LEVEL", &["h1"])?;
-        for option in ["--encrypted", "--ipv6 --ipv4=false", "--description x"] {
+        for option in ["--encrypted", "--ipv6 --ipv4=false", "--description x", "--multicast"] {
             cluster.cli(0).refuses(&format!("network create e {option}"), "FEATURE_LEVEL", &["too old", "0.1.0"])?;
         }
         cluster.cli(0).refuses("network inspect e", "NETWORK_NOT_FOUND", &[])?;
         cluster.cli(0).refuses("ping h2", "UNIMPLEMENTED", &["too old"])?;
-        cluster.cli(1).refuses("cluster set add-pool=192.0.2.0/24", "FEATURE_LEVEL", &["h1"])?;
+        for line in [
+            "cluster set add-pool=192.0.2.0/24",
+            "policy mode n enforce",
+            "policy allow n --from web --to db",
+            "network create e --multicast",
+            "network create e --label pontoon.policy=enforce",
+            "network set n --label pontoon.policy=enforce",
+        ] {
+            cluster.cli(1).refuses(line, "FEATURE_LEVEL", &["h1"])?;
+        }
         ensure!(cluster.status(1)?["warnings"].to_string().contains("all networks stay in clear"));
         Ok(())
     })
@@ -248,6 +257,13 @@ fn fill(cluster: &Cluster) -> Result<()> {
         cli.run(&format!("admin cert create {name} --role viewer --out {}", cluster.file(name).display()))?;
     }
     cli.run("admin cert rm otto")?;
+    fill_later_levels(cluster)
+}
+
+/// Creates the objects that the oldest daemons lack.
+fn fill_later_levels(cluster: &Cluster) -> Result<()> {
+    let cli = cluster.cli(0);
+    let run = |lines: &[&str]| lines.iter().try_for_each(|line| cli.run(line).map(drop));
     let level = cluster.status(0)?["cluster"]["feature_level"].as_u64();
     if level >= Some(12) {
         run(&[
@@ -268,6 +284,18 @@ fn fill(cluster: &Cluster) -> Result<()> {
             "publish add front 443:8443/tcp 53/udp --nodes label=rack=9",
         ])?;
         cluster.cli(2).run("expose n --allow-in 9100 --route-for 203.0.113.0/24")?;
+    }
+    if level >= Some(15) {
+        run(&[
+            "network create ha --subnet 10.7.0.0/24 --multicast",
+            "policy allow ha --from any --to host",
+            "policy rm ha --all",
+            "policy allow ha --from label=tier=front --to name=db --port 5432,8000-8100/udp,icmp",
+            "policy mode ha enforce",
+            "address create removed --network ha",
+            "address rm removed",
+            "address create primary --network ha --ip 10.7.0.200 --select label=role=db",
+        ])?;
     }
     Ok(())
 }
@@ -368,6 +396,10 @@ fn objects(cluster: &Cluster) -> Result<Value> {
     if has_services {
         objects["services"] = list("service ls", "services")?.iter_mut().map(|view| view["service"].take()).collect();
         objects["exposures"] = answer("expose", "exposures")?;
+    }
+    if networks.iter().any(|network| network["name"] == "ha") {
+        objects["policies"] = answer("policy ls ha", "policies")?;
+        objects["movable"] = answer("address ls", "addresses")?;
     }
     Ok(objects)
 }

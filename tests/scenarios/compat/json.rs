@@ -56,6 +56,13 @@ pub(super) const USING: &str = "
     h1 publish ls
     h1 expose n --allow-in 9100 --route-for 203.0.113.0/24
     h1 expose
+    h1 policy mode n audit
+    h1 policy allow n --from host --to alias=web --port 80
+    h1 policy ls n
+    h1 policy drops n
+    h1 network create ha --subnet 10.8.0.0/24 --multicast
+    h1 address create primary --network ha --ip 10.8.0.200 --select label=role=db
+    h1 address ls
     h1 token create
     h1 token rotate $TOKEN_ID
     h1 token ls
@@ -77,6 +84,8 @@ pub(super) const USING: &str = "
 /// Script that removes the objects and the nodes, and restores the backup.
 pub(super) const ENDING: &str = "
     h1 admin cert rm anna
+    h1 address rm primary
+    h1 policy rm n --all
     h1 expose n --undo
     h1 publish rm front 443
     h1 service rm front

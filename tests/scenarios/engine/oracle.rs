@@ -10,7 +10,6 @@
 mod layout;
 mod site;
 
-use std::env;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -35,13 +34,6 @@ const PRIORITIES_SINCE: u32 = 28;
 /// Maximum number of differences in the report of a seed.
 const REPORTED: usize = 12;
 
-/// Returns the seeds of `PONTOON_SEEDS`, or else `default`.
-fn seeds(default: RangeInclusive<u64>) -> Result<RangeInclusive<u64>> {
-    let Ok(text) = env::var("PONTOON_SEEDS") else { return Ok(default) };
-    let (first, last) = text.split_once('-').context("PONTOON_SEEDS is not FIRST-LAST")?;
-    Ok(first.parse()?..=last.parse()?)
-}
-
 /// Forms a cluster of the first two hosts, and starts all engines.
 fn prepare(cluster: &mut Cluster) -> Result<()> {
     cluster.daemon(ALONE).term()?;
@@ -58,7 +50,7 @@ fn prepare(cluster: &mut Cluster) -> Result<()> {
 
 /// Runs the layouts of all seeds, also after a failure.
 fn judge(kind: EngineKind, default: RangeInclusive<u64>) -> Result<()> {
-    let seeds = seeds(default)?;
+    let seeds = crate::seeds(default)?;
     let options = Options { engines: vec![kind; 3], engines_start: EnginesStart::ByHand, ..Options::default() };
     run_with(options, |cluster| {
         prepare(cluster)?;

@@ -15,12 +15,12 @@ use super::{Member, OUTSIDER, PUBLISHED, SOON, addresses, create, declared, from
 use crate::docker::{NEWEST, on_engines, run_on};
 
 /// Docker 20.10 and 26.1.
-const TWO: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
+pub(crate) const TWO: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
 /// Options of `docker run` for a backend of `web`.
 const BACKEND: &str = "--restart always -l pontoon.service=web -l pontoon.publish=443:8080/tcp,443:8080/udp";
 
 /// Waits until a container runs on the network `app`, and starts a server there.
-fn serve(cluster: &Cluster, host: usize, name: &str) -> Result<Member> {
+pub(crate) fn serve(cluster: &Cluster, host: usize, name: &str) -> Result<Member> {
     wait_for(&format!("{name} to run"), SOON * 2, || {
         let inspected = cluster.engine(host).get(&format!("/containers/{name}/json"))?;
         ensure!(inspected["State"]["Running"] == true, "{}", inspected["State"]);

@@ -22,7 +22,7 @@ use pontoon_tests::{elapse, time_limit, wait_for};
 use super::SOON;
 
 /// Port of the backends.
-pub(super) const PORT: u16 = 8080;
+pub(crate) const PORT: u16 = 8080;
 /// Timeout of a probe. A lost SYN is repeated only after 1 s, and therefore fails the probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout of a request that must succeed.
@@ -33,14 +33,14 @@ const SAMPLE: usize = 30;
 const LOAD_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Server for TCP and UDP on the wildcard address of both families. Open connections outlast the server.
-pub(super) struct Server {
+pub(crate) struct Server {
     sockets: [OwnedFd; 2],
     threads: Vec<JoinHandle<()>>,
     datagrams: Arc<AtomicUsize>,
 }
 
 impl Server {
-    pub(super) fn start(netns: &Netns, name: &str, port: u16) -> Result<Self> {
+    pub(crate) fn start(netns: &Netns, name: &str, port: u16) -> Result<Self> {
         let (tcp, udp) = netns.enter(|| Ok((TcpListener::bind(("::", port))?, UdpSocket::bind(("::", port))?)))?;
         let sockets = [tcp.try_clone()?.into(), udp.try_clone()?.into()];
         let datagrams = Arc::new(AtomicUsize::new(0));
@@ -76,7 +76,7 @@ impl Server {
     }
 
     /// Returns the number of received datagrams. A datagram without a request gets no answer.
-    pub(super) fn datagrams(&self) -> usize {
+    pub(crate) fn datagrams(&self) -> usize {
         self.datagrams.load(Relaxed)
     }
 }
@@ -98,28 +98,28 @@ fn answer(request: &str, server: &str, client: SocketAddr) -> Option<String> {
 
 /// Answer of a server.
 #[derive(Debug, PartialEq)]
-pub(super) struct Reply {
-    pub(super) server: String,
+pub(crate) struct Reply {
+    pub(crate) server: String,
     /// Address of the client, as the server sees the client.
     client: IpAddr,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Protocol {
+pub(crate) enum Protocol {
     Tcp,
     Udp,
 }
 
 /// A connected socket. A UDP socket therefore ignores answers from a wrong address.
 #[derive(Debug)]
-pub(super) enum Flow {
+pub(crate) enum Flow {
     Tcp(TcpStream),
     Udp(UdpSocket),
 }
 
 impl Flow {
     /// Connects from the namespace of the calling thread.
-    fn open(protocol: Protocol, to: SocketAddr, timeout: Duration) -> io::Result<Self> {
+    pub(crate) fn open(protocol: Protocol, to: SocketAddr, timeout: Duration) -> io::Result<Self> {
         let timeout = time_limit(timeout);
         Ok(match protocol {
             Protocol::Tcp => {
@@ -137,14 +137,14 @@ impl Flow {
         })
     }
 
-    pub(super) fn send(&self, text: &str) -> io::Result<()> {
+    pub(crate) fn send(&self, text: &str) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => (&*stream).write_all(text.as_bytes()),
             Self::Udp(socket) => socket.send(text.as_bytes()).map(drop),
         }
     }
 
-    pub(super) fn ask(&self) -> Result<Reply> {
+    pub(crate) fn ask(&self) -> Result<Reply> {
         self.exchange(0).with_context(|| format!("{self:?}"))
     }
 
@@ -170,7 +170,7 @@ impl Flow {
 
 /// Socket addresses, with the namespace of their client.
 #[derive(Debug, Clone)]
-pub(super) struct Target {
+pub(crate) struct Target {
     from: Netns,
     to: Vec<SocketAddr>,
     protocols: Vec<Protocol>,
@@ -179,22 +179,22 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) fn new(from: &Netns, addresses: &[IpAddr], port: u16) -> Self {
+    pub(crate) fn new(from: &Netns, addresses: &[IpAddr], port: u16) -> Self {
         assert!(!addresses.is_empty(), "a target without an address passes every check");
         let to = addresses.iter().map(|&address| SocketAddr::new(address, port)).collect();
         Self { from: from.clone(), to, protocols: vec![Protocol::Tcp, Protocol::Udp], sources: Vec::new() }
     }
 
     /// Requires that the servers see the client with these addresses.
-    pub(super) fn seen_as(self, sources: &[IpAddr]) -> Self {
+    pub(crate) fn seen_as(self, sources: &[IpAddr]) -> Self {
         Self { sources: sources.to_vec(), ..self }
     }
 
-    pub(super) fn only(self, protocol: Protocol) -> Self {
+    pub(crate) fn only(self, protocol: Protocol) -> Self {
         Self { protocols: vec![protocol], ..self }
     }
 
-    pub(super) fn only_ipv4(mut self) -> Self {
+    pub(crate) fn only_ipv4(mut self) -> Self {
         self.to.retain(SocketAddr::is_ipv4);
         self
     }
@@ -208,12 +208,12 @@ impl Target {
     }
 
     /// Opens a flow for each protocol and address.
-    pub(super) fn open(&self) -> Result<Vec<Flow>> {
+    pub(crate) fn open(&self) -> Result<Vec<Flow>> {
         self.each(|protocol, to| Ok(Flow::open(protocol, to, REQUEST_TIMEOUT)?))
     }
 
     /// Returns the servers of many new flows, for each protocol and address. Every flow must get an answer.
-    pub(super) fn sample(&self) -> Result<Vec<BTreeSet<String>>> {
+    pub(crate) fn sample(&self) -> Result<Vec<BTreeSet<String>>> {
         self.each(|protocol, to| (0..SAMPLE).map(|_| self.request(protocol, to, PROBE_TIMEOUT)).collect())
     }
 
@@ -225,7 +225,7 @@ impl Target {
 
     /// Waits until new flows reach all these servers and no others. The names must be sorted.
     #[track_caller]
-    pub(super) fn leads_to(&self, servers: &[&str]) -> Result<()> {
+    pub(crate) fn leads_to(&self, servers: &[&str]) -> Result<()> {
         wait_for(&format!("answers of {servers:?} at {}", Location::caller()), SOON, || {
             let samples = self.sample()?;
             ensure!(samples.iter().all(|sample| sample.iter().eq(servers)), "answers of {samples:?}");
@@ -235,14 +235,14 @@ impl Target {
 
     /// As [`Target::leads_to`], but also waits for the daemon's check of all objects, every 30 s.
     #[track_caller]
-    pub(super) fn is_repaired(&self, servers: &[&str]) -> Result<()> {
+    pub(crate) fn is_repaired(&self, servers: &[&str]) -> Result<()> {
         wait_for(&format!("a repair at {}", Location::caller()), Duration::from_secs(40), || self.sample())?;
         self.leads_to(servers)
     }
 
     /// Waits until new flows fail at once.
     #[track_caller]
-    pub(super) fn is_refused(&self) -> Result<()> {
+    pub(crate) fn is_refused(&self) -> Result<()> {
         let probe = |protocol, to| {
             let result = self.request(protocol, to, PROBE_TIMEOUT);
             let kind = result.as_ref().err().and_then(|error| error.downcast_ref().map(io::Error::kind));
@@ -253,7 +253,7 @@ impl Target {
     }
 
     /// Checks that no request gets an answer, and that no datagram reaches the server.
-    pub(super) fn is_closed(&self, server: &Server) -> Result<()> {
+    pub(crate) fn is_closed(&self, server: &Server) -> Result<()> {
         let before = server.datagrams();
         let probe = |protocol, to| {
             ensure!(self.request(protocol, to, PROBE_TIMEOUT).is_err(), "the server answers");
@@ -265,7 +265,7 @@ impl Target {
 
     /// Exchanges 3 MB by TCP, and fragments by UDP.
     #[track_caller]
-    pub(super) fn carries_large_messages(&self) -> Result<()> {
+    pub(crate) fn carries_large_messages(&self) -> Result<()> {
         let result = self.each(|protocol, to| match protocol {
             Protocol::Tcp => Flow::open(protocol, to, REQUEST_TIMEOUT)?.exchange(3_000_000),
             // A sender loses a datagram before the sender knows the path's MTU.
@@ -276,18 +276,18 @@ impl Target {
 }
 
 /// Open TCP connections that must keep their servers.
-pub(super) struct Connections(Vec<(Flow, Reply)>);
+pub(crate) struct Connections(Vec<(Flow, Reply)>);
 
 impl Connections {
     /// Opens enough connections to have some on each backend.
-    pub(super) fn open(target: &Target) -> Result<Self> {
+    pub(crate) fn open(target: &Target) -> Result<Self> {
         let target = target.clone().only(Protocol::Tcp);
         let flows = (0..12).map(|_| target.open()).collect::<Result<Vec<_>>>()?.into_iter().flatten();
         flows.map(|flow| flow.ask().map(|reply| (flow, reply))).collect::<Result<_>>().map(Self)
     }
 
     #[track_caller]
-    pub(super) fn go_on(&self) -> Result<()> {
+    pub(crate) fn go_on(&self) -> Result<()> {
         let caller = Location::caller();
         for (flow, first) in &self.0 {
             ensure!(flow.ask().with_context(|| format!("an old connection to {first:?} at {caller}"))? == *first);
@@ -298,7 +298,7 @@ impl Connections {
 
 /// 200 requests a second to the first address of a target, each on a new TCP connection. A slow request delays no other
 /// request.
-pub(super) struct Load {
+pub(crate) struct Load {
     tally: Arc<Tally>,
     thread: JoinHandle<Result<()>>,
 }
@@ -311,7 +311,7 @@ struct Tally {
 }
 
 impl Load {
-    pub(super) fn start(target: &Target) -> Self {
+    pub(crate) fn start(target: &Target) -> Self {
         let tally = Arc::new(Tally::default());
         let (target, shared) = (target.clone(), tally.clone());
         Self { tally, thread: thread::spawn(move || target.from.enter(|| Self::run(&target, &shared))) }
@@ -339,12 +339,12 @@ impl Load {
     }
 
     /// Waits for the requests of another second.
-    pub(super) fn advances(&self) -> Result<()> {
+    pub(crate) fn advances(&self) -> Result<()> {
         let goal = self.tally.requests.load(Relaxed) + 200;
         wait_for("more requests", SOON, || (self.tally.requests.load(Relaxed) >= goal).then_some(()).context("too few"))
     }
 
-    pub(super) fn lost_nothing(self) -> Result<()> {
+    pub(crate) fn lost_nothing(self) -> Result<()> {
         self.advances()?;
         self.tally.stopped.store(true, Relaxed);
         self.thread.join().map_err(|_| anyhow!("the load's thread panicked"))?

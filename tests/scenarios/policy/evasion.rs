@@ -1,0 +1,145 @@
+//! Containers that try to get more than their rules allow.
+
+use std::net::{IpAddr, UdpSocket};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use pontoon_tests::lab::Cluster;
+use pontoon_tests::{elapse, wait_for};
+
+use super::frames::{self, Tap};
+use super::{SERVED, allow, answers, are_closed, guard, in_parallel, on_enforced};
+use crate::services::traffic::{PORT, Server, Target};
+use crate::services::{Member, SOON, sysctl};
+
+/// Setting for a container whose connections come from ports of servers.
+const LOW_PORTS: &str = "net.ipv4.ip_local_port_range=7000 7099";
+/// Pause between the packets of a busy sender.
+const PAUSE: Duration = Duration::from_micros(500);
+
+/// Runs a scenario with the client `web` on the first host, and with an allowed server on each host.
+fn with_servers(scenario: impl FnOnce(&Cluster, &Member, &[Member; 2]) -> Result<()>) -> Result<()> {
+    on_enforced(|cluster| {
+        let web = Member::attach(cluster, 0, "web", "app", "")?;
+        let server = |host, name| Member::attach(cluster, host, name, "app", "--alias db");
+        let servers = [server(0, "near")?, server(1, "far")?];
+        allow(cluster, "web", "alias=db", &format!("{SERVED},7000-7999,7000-7999/udp"))?;
+        servers.iter().try_for_each(|server| answers(&web.to(&server.addresses)))?;
+        scenario(cluster, &web, &servers)
+    })
+}
+
+#[test]
+fn early_packets_forged_addresses_and_odd_frames_gain_nothing() -> Result<()> {
+    with_servers(|cluster, web, servers| {
+        let guest = the_first_packet_is_checked(cluster, web, servers)?;
+        another_identity_gains_nothing(&guest, web, servers)?;
+        servers.iter().try_for_each(|server| web.to(&server.addresses).carries_large_messages())?;
+        frames::headers_hide_no_port(cluster, web, servers)
+    })
+}
+
+/// Sends datagrams from and to a container while the container gets its interface. Returns the container.
+fn the_first_packet_is_checked(cluster: &Cluster, web: &Member, servers: &[Member; 2]) -> Result<Member> {
+    let (container, address) = (cluster.container(0, "guest")?, IpAddr::from([10, 9, 0, 99]));
+    let server = Server::start(&container.netns, "guest", PORT)?;
+    let bind = || Ok(UdpSocket::bind("0.0.0.0:0")?);
+    let (own, other) = (container.netns.enter(bind)?, web.netns.enter(bind)?);
+    let arrived = || [&server, &servers[0].server, &servers[1].server].map(Server::datagrams);
+    let (before, cli, line) = (arrived(), cluster.cli(0), container.attach_line("app", &format!("--ip {address}")));
+    // Without the default pause of 1 s between ARP requests, the first possible packet is really sent.
+    sysctl(&web.netns, "net.ipv4.neigh.eth0.retrans_time_ms=10")?;
+    other.set_nonblocking(true)?;
+    let attach = thread::spawn(move || cli.run(&line));
+    while !attach.is_finished() {
+        for (socket, to) in [(&own, servers[0].addresses[0]), (&own, servers[1].addresses[0]), (&other, address)] {
+            // The call fails until the container has a route.
+            let _ = socket.send_to(b"early", (to, PORT));
+        }
+        elapse(PAUSE);
+    }
+    attach.join().map_err(|_| anyhow!("the attachment has panicked"))??;
+    sysctl(&web.netns, "net.ipv4.neigh.eth0.retrans_time_ms=1000")?;
+    let targets = servers.each_ref().map(|to| (Target::new(&container.netns, &to.addresses, PORT), &to.server));
+    in_parallel(&targets, |(target, server)| target.is_closed(server))?;
+    ensure!(arrived() == before, "early datagrams have arrived: {:?} after {before:?}", arrived());
+    Ok(Member { netns: container.netns, addresses: vec![address], server })
+}
+
+/// The guest has `NET_ADMIN`, and needs no answers to ARP.
+fn another_identity_gains_nothing(guest: &Member, web: &Member, servers: &[Member; 2]) -> Result<()> {
+    let (own, stolen) = (Tap::open(guest)?.mac(), Tap::open(web)?.mac());
+    let free: [IpAddr; 2] = ["10.9.0.222".parse()?, "fd00:9::222".parse()?];
+    for (mac, addresses) in [(&own, &free[..]), (&own, &web.addresses), (&stolen, &free), (&stolen, &web.addresses)] {
+        let mut script = format!("nft flush ruleset; ip addr flush dev eth0; ip link set eth0 address {mac}\n");
+        script +=
+            &format!("ip addr add {}/24 dev eth0; ip addr add {}/64 dev eth0 nodad\n", addresses[0], addresses[1]);
+        for server in servers {
+            let mac = Tap::open(server)?.mac();
+            script.extend(server.addresses.iter().map(|to| format!("ip neigh replace {to} lladdr {mac} dev eth0\n")));
+        }
+        guest.netns.run("sh", &["-ec", &script])?;
+        are_closed(&[(guest, &servers[0]), (guest, &servers[1])]).with_context(|| format!("as {mac} {addresses:?}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn replies_open_no_way_back_and_end_with_their_rule() -> Result<()> {
+    with_servers(|cluster, web, servers| {
+        servers.iter().try_for_each(|server| sysctl(&server.netns, LOW_PORTS))?;
+        are_closed(&[(&servers[0], web), (&servers[1], web)]).context("a call from a port of the rule")?;
+        let rule = allow(cluster, "alias=db", "web", SERVED)?;
+        servers.iter().try_for_each(|server| answers(&server.to(&web.addresses)))?;
+        cluster.cli(0).run(&format!("policy rm app {rule}"))?;
+        many_flows_hurt_no_other_client(cluster, web, &servers[1])?;
+        a_removed_rule_stalls_busy_flows(cluster, web, servers)
+    })
+}
+
+/// Replies to the quiet client's low ports pass only if the hosts still remember new flows.
+fn many_flows_hurt_no_other_client(cluster: &Cluster, web: &Member, server: &Member) -> Result<()> {
+    let quiet = Member::attach(cluster, 0, "quiet", "app", "")?;
+    sysctl(&quiet.netns, LOW_PORTS)?;
+    allow(cluster, "quiet", "alias=db", SERVED)?;
+    let high = Server::start(&web.netns, "web", 40000)?;
+    web.netns.enter(|| {
+        for _ in 0..20 {
+            let socket = UdpSocket::bind("0.0.0.0:0")?;
+            (7000..8000).try_for_each(|port| socket.send_to(b"flow", (server.addresses[0], port)).map(drop))?;
+        }
+        Ok(())
+    })?;
+    // A flood that could fill the set would take too long.
+    let list = format!("list set {} asked", guard(cluster, 0)?);
+    let remembered = cluster.overlay(0).run("nft", &[&list])?.matches("expires").count();
+    ensure!((1..5000).contains(&remembered), "the host remembers {remembered} flows");
+    for client in [&quiet, web] {
+        client.to(&server.addresses).sample().context("after 20,000 flows")?;
+    }
+    let closed = [(server.to(&web.addresses), &web.server), (Target::new(&quiet.netns, &web.addresses, 40000), &high)];
+    in_parallel(&closed, |(target, server)| target.is_closed(server))
+}
+
+/// The flows never pause, so the fast path must forget them by itself.
+fn a_removed_rule_stalls_busy_flows(cluster: &Cluster, web: &Member, servers: &[Member; 2]) -> Result<()> {
+    let flows = web.to(&[&servers[0].addresses[..], &servers[1].addresses].concat()).open()?;
+    flows.iter().try_for_each(|flow| flow.ask().map(drop))?;
+    let cli = cluster.cli(0);
+    // The manual promises 0.1 s.
+    let removal = thread::spawn(move || cli.run("policy rm app --all").map(|_| elapse(Duration::from_millis(150))));
+    in_parallel(&flows, |flow| {
+        loop {
+            let is_late = removal.is_finished();
+            if flow.ask().is_err() {
+                return Ok(());
+            }
+            ensure!(!is_late, "{flow:?} outlasts its rule");
+            elapse(PAUSE * 10);
+        }
+    })?;
+    removal.join().map_err(|_| anyhow!("the removal has panicked"))??;
+    cluster.cli(0).run("policy mode app off")?;
+    in_parallel(&flows, |flow| wait_for("a stalled flow to go on", SOON, || flow.ask().map(drop)))
+}
