@@ -4,7 +4,8 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-upgrade test-engines test-packages test-kernels \
-  test-tunnels test-clients fuzz sim oracle chaos test-compose soak mutants lint audit bpf bpf-check check bench docs programs install packages release clean clean-cache
+  test-tunnels test-clients fuzz sim oracle chaos test-compose soak mutants lint lint-page audit bpf bpf-check check bench \
+  docs pictures programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -84,7 +85,8 @@ test-packages: ## Install, upgrade and remove the packages on Debian 12 and with
 	@$(MAKE) --no-print-directory test-package-1 test-package-2
 	@tests/run.sh packages
 
-test-clients: ## Run the examples of docs/api.md with grpcurl and Python; test with promtool and the oldest nft
+test-clients: ## Run the examples of docs/api.md with grpcurl and Python; test with promtool, Chromium and the oldest nft
+	@tests/setup.sh browser
 	@tests/setup.sh clients
 	@tests/run.sh clients
 
@@ -139,13 +141,20 @@ SCRIPTS = .ci/run $(filter-out $(OLDER_SCRIPTS),$(shell git ls-files '*.sh'))
 OLDER_SCRIPTS := docs/build.sh $(addprefix packaging/,build.sh install.sh release.sh) \
   $(addprefix tests/,demo.sh flaky.sh images/make.sh kernels/run.sh mutants/run.sh)
 
-lint: bpf-check ## Formatting, lints, documentation, licences
+lint: bpf-check lint-page ## Formatting, lints, documentation, licences
 	cargo fmt --all --check
 	shellcheck --external-sources $(SCRIPTS)
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	$(CARGO) clippy --locked --package pontoon-sim --features sim,pontoon-node/plaintext --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 	cargo deny --workspace check licenses bans sources
+
+WEB := $(TARGET)/tools/web/node_modules/.bin
+
+lint-page: # The page's script and style, and the script of its test.
+	@tests/setup.sh scripts
+	$(WEB)/biome ci --error-on-warnings --config-path tests/scenarios/page node/src/http/page/page.{js,css} tests/scenarios/page/*.cjs
+	$(WEB)/tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --target es2022 --moduleDetection force node/src/http/page/page.js
 
 audit: ## Known weaknesses of what is built in, from the RustSec database, which it fetches
 	@tests/setup.sh check
@@ -176,6 +185,11 @@ bench: ## Measure beside peers, on an idle machine (docs/benchmarks.md keeps wha
 docs: build ## Build the documentation site in target/site
 	@tests/setup.sh docs
 	@docs/build.sh $(DEBUG)/pontoon $(TARGET)/site
+
+pictures: ## Record the README's picture of the page and its answer of `pontoon why`, on real clusters
+	@tests/setup.sh browser
+	@tests/run.sh
+	@$(ROOT) env PONTOON_RECORD=1 $(SCENARIO) --test-threads 1 page::browser::a_compose_project why::readme
 
 # Release builds name no folder of this machine, so that other machines can build the same bytes. Kernels for aarch64 have
 # pages of up to 64 KiB, and jemalloc must know the largest size.

@@ -5,13 +5,16 @@ use std::error::Error;
 use prost::Message;
 
 /// Fields with enumerations, and their types. `-o json` prints names instead of numbers.
-const ENUM_FIELDS: [(&str, &str); 30] = [
+const ENUM_FIELDS: &[(&str, &str)] = &[
+    ("pontoon.v1.WhyStep.kind", "StepKind"),
+    ("pontoon.v1.WhyStep.level", "Level"),
     ("pontoon.v1.Cluster.underlay", "AddressFamily"),
     ("pontoon.v1.Cluster.encryption", "Encryption"),
     ("pontoon.v1.Switch.step", "SwitchStep"),
     ("pontoon.v1.Node.state", "NodeState"),
     ("pontoon.v1.Member.standing", "Standing"),
     ("pontoon.v1.Member.outage", "Outage"),
+    ("pontoon.v1.HostPath.state", "PathState"),
     ("pontoon.v1.Verdict.level", "Level"),
     ("pontoon.v1.LeaseView.health", "Health"),
     ("pontoon.v1.Node.voting", "Voting"),
@@ -24,6 +27,7 @@ const ENUM_FIELDS: [(&str, &str); 30] = [
     ("pontoon.v1.TaskStatus.state", "TaskState"),
     ("pontoon.v1.Finding.check", "Check"),
     ("pontoon.v1.Finding.level", "Level"),
+    ("pontoon.v1.Event.level", "Level"),
     ("pontoon.v1.ObjectKey.kind", "ObjectKind"),
     ("pontoon.v1.Token.role", "TokenRole"),
     ("pontoon.v1.CreateToken.role", "TokenRole"),

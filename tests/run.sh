@@ -26,7 +26,7 @@ declare -A groups=(
   [upgrade]='binary(scenarios) & test(old_daemon)'
   [engines]='binary(scenarios) & test(newest_engine)'
   [packages]='binary(scenarios) & test(/on_debian_12|with_dnf/)'
-  [clients]='binary(scenarios) & test(/^clients::/)'
+  [clients]='binary(scenarios) & test(/^(clients|page::browser)::/)'
   [fuzz]='test(/::fuzz(_|::random)/)'
 )
 emulated='binary(scenarios) & test(/^(kernels|tunnels)::/)'

@@ -29,6 +29,7 @@ emulator=("${hosts[@]}" depmod:kmod xz:xz-utils jq:jq wg:wireguard-tools iperf3:
   ss:iproute2 "${roots[@]}")
 packaging=(jq:jq readelf:binutils pip3:python3-pip)
 lints=(clang-14:clang-14 /usr/include/linux/bpf.h:linux-libc-dev shellcheck:shellcheck)
+scripting=(node:nodejs npm:npm)
 
 # Docker 20.10, and the image of the containers.
 older_engine() {
@@ -80,10 +81,12 @@ case ${1:-} in
     keep tools/oldest-nft oldest_nft
     nextest
     ;;
+  browser) packages "${scenarios[@]}" "${scripting[@]}" chromium:chromium; engines; web_tools; nextest ;;
   bench) packages "${scenarios[@]}" sockperf:sockperf; engines; is_there etcd || keep tools/bin/etcd etcd ;;
   packages) packages "${packaging[@]}"; nfpm ;;
   release) packages "${packaging[@]}" lintian:lintian; nfpm ;;
   check) packages "${lints[@]}"; deny ;;
+  scripts) packages "${scripting[@]}"; web_tools ;;
   docs) packages pip3:python3-pip; mdbook ;;
   mutants) mutants ;;
   clean) clean_cache ;;

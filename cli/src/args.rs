@@ -4,6 +4,7 @@ mod address;
 mod admin;
 mod cluster;
 mod daemon;
+mod events;
 mod examples;
 mod filter;
 mod habits;
@@ -33,6 +34,7 @@ pub(crate) use cluster::{
     BackupArgs, ClusterCommand, FirstNodeArgs, InitArgs, JoinArgs, JoinWith, LeaveArgs, RecoverArgs, ResetArgs,
     RestoreArgs, Setting, StatusArgs,
 };
+pub(crate) use events::EventsArgs;
 pub(crate) use filter::accepts;
 pub(crate) use node::{LabelChange, NodeCommand};
 pub(crate) use policy::{AllowArgs, PolicyCommand};
@@ -163,8 +165,12 @@ pub(crate) enum Command {
     Doctor,
     /// List the containers of all hosts
     Ps(PsArgs),
+    /// Show what has changed and when: nodes, leaders, containers, backends, paths and repairs
+    Events(EventsArgs),
     /// Test the path to a node or a container; show its kind, the round-trip time and the largest packet
     Ping(PingArgs),
+    /// Explain why a container does or does not reach a container or a service; exit with 1 if it does not
+    Why(WhyArgs),
     /// Collect information for a problem report
     #[command(subcommand)]
     Support(SupportCommand),
@@ -439,6 +445,16 @@ pub(crate) struct PsArgs {
     pub(crate) quiet: bool,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WhyArgs {
+    /// Name, alias, service or address of the client, on any host; NAME@NODE selects one host
+    #[arg(value_parser = not_empty)]
+    pub(crate) from: String,
+    /// Name or address that the client calls, such as db:5432 or dns:53/udp; without a port, the test is a ping
+    #[arg(value_parser = not_empty, value_name = "TO[:PORT]")]
+    pub(crate) to: String,
 }
 
 #[derive(Debug, Args)]

@@ -12,7 +12,7 @@ use pontoon_proto::v1::{
     ListServicesRequest, ListTokensRequest, ReadOptions,
 };
 
-use crate::args::{Cli, Format, Global};
+use crate::args::{Cli, EventsArgs, Format, Global};
 use crate::failure::Failure;
 use crate::session::{Kind, Session};
 use crate::{context, render};
@@ -54,6 +54,7 @@ pub(crate) fn script(shell: Shell) -> String {
 fn with_names(command: Command) -> Command {
     // A host joins with the secret of a token, which no list contains.
     let joins = command.get_name() == "join";
+    let has_events = command.get_name() == "events";
     let command = command.mut_args(|argument| {
         // A hidden option is completed only if no name and no subcommand fits.
         let is_option = !argument.is_positional();
@@ -65,8 +66,10 @@ fn with_names(command: Command) -> Command {
             Some("MOVABLE") => argument.add(ArgValueCandidates::new(|| from_daemon(addresses))),
             Some("CONTAINER") if !is_option => argument.add(ArgValueCandidates::new(|| from_daemon(containers))),
             Some("NODE") => argument.add(ArgValueCandidates::new(|| from_daemon(nodes))),
+            Some("FROM" | "TO[:PORT]") if !is_option => argument.add(ArgValueCandidates::new(|| from_daemon(peers))),
             Some("TARGET") => argument.add(ArgValueCandidates::new(|| from_daemon(targets))),
             Some("TOKEN") if !joins => argument.add(ArgValueCandidates::new(|| from_daemon(tokens))),
+            Some("FILTER") if has_events => argument.add(ArgValueCandidates::new(event_filters)),
             Some("ADMIN") => argument.add(ArgValueCandidates::new(|| from_daemon(admins))),
             Some("CONTEXT") => argument.add(ArgValueCandidates::new(|| candidates(contexts()))),
             _ => argument,
@@ -97,6 +100,21 @@ fn from_daemon(list: impl AsyncFnOnce(&Session) -> Names) -> Vec<CompletionCandi
     candidates(runtime.block_on(async { list(&Session::open(&typed()).await?).await }))
 }
 
+/// Returns the filters of `pontoon events`, as `KEY=VALUE`.
+fn event_filters() -> Vec<CompletionCandidate> {
+    let of_key = |(key, values): &(&str, &[&str])| {
+        let values = match *key {
+            "node" => from_daemon(nodes),
+            "network" => from_daemon(networks),
+            "container" => from_daemon(containers),
+            "service" => from_daemon(services),
+            _ => values.iter().map(CompletionCandidate::new).collect(),
+        };
+        values.into_iter().map(|value| value.add_prefix(format!("{key}="))).collect::<Vec<_>>()
+    };
+    EventsArgs::FILTERS.iter().flat_map(of_key).collect()
+}
+
 /// Returns the global options that the user has typed so far.
 fn typed() -> Global {
     let words = env::args().skip_while(|word| word != "--").skip(1);
@@ -123,6 +141,11 @@ async fn targets(session: &Session) -> Names {
     Ok([nodes(session).await?, containers(session).await?].concat())
 }
 
+/// Returns the names of containers and services.
+async fn peers(session: &Session) -> Names {
+    Ok([containers(session).await?, services(session).await?].concat())
+}
+
 async fn containers(session: &Session) -> Names {
     let request = ListLeasesRequest { read: STALE, state: LeaseState::Active.into(), ..ListLeasesRequest::default() };
     let answer = session.call(Kind::READ, "", session.networks().list_leases(request)).await?;
@@ -132,7 +155,7 @@ async fn containers(session: &Session) -> Names {
 }
 
 async fn services(session: &Session) -> Names {
-    let request = ListServicesRequest { read: STALE, network: String::new() };
+    let request = ListServicesRequest { read: STALE, ..ListServicesRequest::default() };
     let answer = session.call(Kind::READ, "", session.balancer().list_services(request)).await?;
     Ok(render::service::names(&answer.services))
 }

@@ -23,6 +23,7 @@ use pontoon_proto::v1::node_service_client::NodeServiceClient;
 use pontoon_proto::v1::policy_service_client::PolicyServiceClient;
 use pontoon_proto::v1::token_service_client::TokenServiceClient;
 use pontoon_proto::v1::watch_service_client::WatchServiceClient;
+use pontoon_proto::v1::why_service_client::WhyServiceClient;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -65,6 +66,8 @@ pub(crate) struct Kind {
 impl Kind {
     /// Request that reads.
     pub(crate) const READ: Self = Self { limit: SHORT_TIMEOUT, effect: Effect::Read };
+    /// Request that waits for tests on other hosts.
+    pub(crate) const TEST: Self = Self { limit: LONG_TIMEOUT, effect: Effect::Read };
     /// Request that writes an object.
     pub(crate) const WRITE: Self = Self { limit: SHORT_TIMEOUT, effect: Effect::Write };
     /// Request that changes the membership or interfaces.
@@ -226,6 +229,11 @@ impl Session {
     /// Returns a client for diagnoses.
     pub(crate) fn diagnosis(&self) -> DiagnosisServiceClient<Channel> {
         DiagnosisServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
+    }
+
+    /// Returns the client for explanations of connections.
+    pub(crate) fn explanations(&self) -> WhyServiceClient<Channel> {
+        WhyServiceClient::new(self.channel.clone())
     }
 }
 

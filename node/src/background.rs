@@ -23,7 +23,7 @@ use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::monitors::switching::Switching;
 use crate::member::monitors::tunnels::TunnelTests;
 use crate::member::monitors::{clock, drops, hosts, path_mtu, probe, report};
-use crate::member::{Background, CarriedState, Member};
+use crate::member::{Background, CarriedState, Member, events};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
 use crate::{dns, docker, services};
@@ -118,6 +118,7 @@ pub(crate) fn start(
         tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
         tokio::spawn(drops::run(member.clone(), in_kernel.clone())),
         tokio::spawn(hosts::run(member.clone())),
+        tokio::spawn(events::run(member.clone(), daemon.names.observations())),
         tokio::spawn(services::run(member.clone(), daemon.names.clone(), in_kernel.clone(), tasks.task("services"))),
     ];
     if let Some(docker) = &daemon.config.docker {

@@ -23,6 +23,7 @@ use pontoon_proto::v1::balancer_service_server::BalancerServiceServer;
 use pontoon_proto::v1::cluster_service_server::ClusterServiceServer;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisServiceServer;
 use pontoon_proto::v1::endpoint_service_server::EndpointServiceServer;
+use pontoon_proto::v1::event_service_server::EventServiceServer;
 use pontoon_proto::v1::exposure_service_server::ExposureServiceServer;
 use pontoon_proto::v1::name_service_server::NameServiceServer;
 use pontoon_proto::v1::network_service_server::NetworkServiceServer;
@@ -30,6 +31,7 @@ use pontoon_proto::v1::node_service_server::NodeServiceServer;
 use pontoon_proto::v1::policy_service_server::PolicyServiceServer;
 use pontoon_proto::v1::token_service_server::TokenServiceServer;
 use pontoon_proto::v1::watch_service_server::WatchServiceServer;
+use pontoon_proto::v1::why_service_server::WhyServiceServer;
 use pontoon_store::Connection;
 use thiserror::Error;
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
@@ -47,6 +49,7 @@ use crate::api::admin::Admins;
 use crate::api::cluster::Cluster;
 use crate::api::doctor::Diagnosis;
 use crate::api::endpoint::Endpoints;
+use crate::api::events::Events;
 use crate::api::exposure::Exposures;
 use crate::api::health::HealthChecks;
 use crate::api::inquiry;
@@ -58,6 +61,7 @@ use crate::api::service::Services;
 use crate::api::token::Tokens;
 use crate::api::warnings;
 use crate::api::watch::Watch;
+use crate::api::why::Explanations;
 use crate::daemon::Daemon;
 use authority::AdminConnection;
 
@@ -352,8 +356,10 @@ pub async fn serve_admin(
         .add_service(BalancerServiceServer::new(Services(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(PolicyServiceServer::new(Policies(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(AddressServiceServer::new(Addresses(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
+        .add_service(WhyServiceServer::new(Explanations(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(ExposureServiceServer::new(Exposures(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(NameServiceServer::new(NameQueries(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
+        .add_service(EventServiceServer::new(Events(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(WatchServiceServer::new(Watch(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(DiagnosisServiceServer::new(Diagnosis(daemon)).max_decoding_message_size(MAX_ADMIN_REQUEST));
     let remote = ReceiverStream::new(remote_connections).map(Ok::<_, io::Error>);

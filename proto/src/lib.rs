@@ -10,7 +10,7 @@ pub mod value;
 
 pub use context::{ContextError, ContextFile};
 pub use json::ShortName;
-pub use printable::{one_line, printable};
+pub use printable::{one_line, printable, shell_word};
 pub use token::{JoinToken, Secret, TokenError};
 pub use tonic::Code;
 pub use unlock::{UnlockKey, UnlockKeyError};

@@ -37,6 +37,12 @@ fn is_hidden(c: char) -> bool {
     is_control || is_order || has_no_width || matches!(c, '\u{2028}' | '\u{2029}')
 }
 
+/// Quotes a word for a POSIX shell, because other users choose the names and labels.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/=@".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", one_line(word).replace('\'', r"'\''")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,8 +1,9 @@
-//! Foreign programs: grpcurl and Python's grpcio run the examples of docs/api.md, promtool checks the metrics, and the
-//! oldest nft loads the tables.
+//! Foreign programs: grpcurl and Python's grpcio run the examples of docs/api.md, promtool checks the metrics and the
+//! alert rules, and the oldest nft loads the tables.
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, DaemonOptions, OUTSIDE, Options, program, run_with, setup_path};
@@ -78,6 +79,19 @@ fn promtool_accepts_the_metrics() -> Result<()> {
         }
         Ok(())
     })
+}
+
+#[test]
+fn each_alert_fires_in_its_case_and_in_no_other() -> Result<()> {
+    for arguments in ["check rules --lint-fatal ../docs/alerts.yml", "test rules scenarios/alerts.yml"] {
+        let mut promtool = Command::new(setup_path("../tools/clients/bin/promtool"));
+        let done = promtool.args(arguments.split(' ')).current_dir(env!("CARGO_MANIFEST_DIR")).output()?;
+        ensure!(done.status.success(), "{}", String::from_utf8([done.stdout, done.stderr].concat())?);
+    }
+    for (_, alert) in include_str!("../../docs/alerts.yml").lines().filter_map(|line| line.split_once("- alert: ")) {
+        ensure!(include_str!("alerts.yml").contains(&format!("{alert:?}")), "no case fires {alert}");
+    }
+    Ok(())
 }
 
 /// This nft has `port` as a keyword and no raw payloads in sets, as the nft 1.0.2 of Ubuntu 22.04.

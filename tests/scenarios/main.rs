@@ -19,6 +19,7 @@ mod durability;
 mod endpoints;
 mod engine;
 mod environment;
+mod events;
 mod fast_path;
 mod growth;
 mod habits;
@@ -56,6 +57,7 @@ mod upgrade;
 mod verdict;
 mod voters;
 mod watch;
+mod why;
 
 use std::ops::RangeInclusive;
 

@@ -1,5 +1,7 @@
 //! The status page, requested as by a browser on the host.
 
+mod browser;
+
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
@@ -10,7 +12,7 @@ use pontoon_tests::wait_for;
 
 /// Default address of the page.
 const DEFAULT: &str = "127.0.0.1:7301";
-/// Maximum response time of the page. Without quorum, the page waits 2 s for a leader.
+/// Maximum response time of the page. Without quorum, the page waits 3 s for a leader.
 const ANSWER: Duration = Duration::from_secs(10);
 /// Time limit for a change to appear on the page.
 const SHOWN: Duration = Duration::from_secs(20);
@@ -32,9 +34,14 @@ pub(super) fn send_request(netns: &Netns, address: &str, request: &str) -> Resul
     })
 }
 
-/// Returns the page of a host.
+/// Returns the first page of a host.
 pub(super) fn page(cluster: &Cluster, host: usize) -> Result<String> {
-    let answer = send_request(&cluster.hosts()[host].netns, DEFAULT, &format!("GET / HTTP/1.1\r\nHost: {DEFAULT}"))?;
+    page_at(cluster, host, "/")
+}
+
+fn page_at(cluster: &Cluster, host: usize, path: &str) -> Result<String> {
+    let answer =
+        send_request(&cluster.hosts()[host].netns, DEFAULT, &format!("GET {path} HTTP/1.1\r\nHost: {DEFAULT}"))?;
     ensure!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     Ok(answer)
 }
@@ -74,13 +81,15 @@ fn it_shows_nodes_networks_leases_and_who_leads() -> Result<()> {
         for host in 0..2 {
             let page = wait_for("the page to show the cluster", SHOWN, || {
                 let page = page(cluster, host)?;
-                ensure!(page.contains(&format!("<dt>Leader</dt><dd><strong>{leader}</strong>")), "{page}");
-                let containers = rows(&page, "containers")?;
-                has_row(&containers, &["centos1 10.0.0.2", &first.mac, "h1 192.168.140.200 active"])?;
-                has_row(&containers, &["centos2 10.0.0.3", &second.mac, "h2 192.168.140.201 active"])?;
+                for words in [&format!("Leader {leader}"), "centos1 running 10.0.0.2", "centos2 running 10.0.0.3"] {
+                    ensure!(text(&page).contains(words), "{page}");
+                }
                 Ok(page)
             })?;
-            let nodes = rows(&page, "nodes")?;
+            let table = |path: &str, section: &str| rows(&page_at(cluster, host, path)?, section);
+            has_row(&table("/container?host=h1&name=centos1", "networks")?, &["10.0.0.2", &first.mac])?;
+            has_row(&table(&format!("/search?q={}", second.mac), "containers")?, &["centos2 running h2 10.0.0.3"])?;
+            let nodes = table("/hosts", "hosts")?;
             // The page agrees with `pontoon node ls`. Only one of two nodes votes: two voters would not tolerate a
             // failure.
             for member in cluster.cli(host).run("node ls")?["nodes"].as_array().context("no nodes")? {
@@ -90,14 +99,28 @@ fn it_shows_nodes_networks_leases_and_who_leads() -> Result<()> {
                 has_row(&nodes, &[word("name"), &row])?;
             }
             ensure!(nodes.len() == 3 && nodes.iter().any(|row| row.starts_with("h2")), "{nodes:?}");
-            has_row(&rows(&page, "networks")?, &["my-overlay", "65536 10.0.0.0/24 1450 2 no"])?;
-            let leases = rows(&page, "leases")?;
-            has_row(&leases, &["10.0.0.1 my-overlay reserved gateway"])?;
-            has_row(&leases, &["10.0.0.3 my-overlay active centos2 h2"])?;
+            has_row(
+                &table("/networks", "networks")?,
+                &["my-overlay 10.0.0.0/24 3 of 254 in use 65536 1450 2 running"],
+            )?;
+            has_row(&table("/network?name=my-overlay", "other-addresses")?, &["10.0.0.1 reserved gateway"])?;
             has_row(&rows(&page, "tasks")?, &["page running"])?;
             ensure!(page.contains("1 of 1 voter; none may fail") && !page.contains("replica of this node"), "{page}");
         }
-        Ok(())
+        an_observer_follows_the_networks_of_other_hosts(cluster)
+    })
+}
+
+fn an_observer_follows_the_networks_of_other_hosts(cluster: &Cluster) -> Result<()> {
+    cluster.cli(0).run("node demote h2")?;
+    cluster.cli(0).run("network create far")?;
+    ["one", "two"].into_iter().try_for_each(|name| {
+        cluster.attached(0, name, "far")?;
+        wait_for("the observer to show the container", SHOWN, || {
+            let page = text(&page(cluster, 1)?);
+            ensure!(page.contains("· observer") && page.contains(&format!("{name} running")), "{page}");
+            Ok(())
+        })
     })
 }
 
@@ -109,7 +132,7 @@ fn without_quorum_it_shows_the_local_copy_and_says_so() -> Result<()> {
         let leader = cluster.leader()?;
         cluster.daemon(leader).kill9()?;
         wait_for("the page to say so", SHOWN, || {
-            let page = page(cluster, 1 - leader)?;
+            let page = page_at(cluster, 1 - leader, "/networks")?;
             ensure!(page.contains("replica of this node at index"), "{page}");
             has_row(&rows(&page, "networks")?, &["my-overlay"])
         })
@@ -135,11 +158,13 @@ fn it_is_for_browsers_on_this_host_and_can_only_be_read() -> Result<()> {
         }
         begins("GET / HTTP/1.1", "403")?;
         begins("GET /other HTTP/1.1\r\nHost: localhost", "404")?;
+        begins("GET /host?name=h9 HTTP/1.1\r\nHost: localhost", "404")?;
         for method in ["POST", "PUT", "DELETE"] {
             begins(&format!("{method} / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0"), "405")?;
         }
         let head = begins("HEAD / HTTP/1.1\r\nHost: localhost", "200")?;
         ensure!(head.ends_with("\r\n\r\n") && head.contains("text/html"), "{head}");
+        ensure!(head.contains("default-src 'none'") && !head.contains("unsafe"), "{head}");
         let neighbour = &cluster.hosts()[1].netns;
         let answer = send_request(neighbour, "192.168.140.200:7301", "GET / HTTP/1.1\r\nHost: 192.168.140.200");
         ensure!(answer.is_err(), "another host gets {answer:?}");

@@ -92,6 +92,7 @@ fn a_narrow_path_is_reported_and_cured_under_a_transfer() -> Result<()> {
             Ok(())
         })?;
         finds(cluster, 0, "mtu", "failure", "n", &["has MTU 1400"])?;
+        crate::verdict::has_paths(cluster, 1, &["h1 h2 VXLAN narrow TIME 1400", "h2 h1 VXLAN narrow TIME 1400"])?;
         cluster.cli(1).run(cure)?;
         have_mtu(&containers, 1350)?;
         transfer.advances()?;

@@ -201,6 +201,7 @@ fn a_port_that_is_taken_or_closed_holds_up_the_switch_and_not_the_traffic() -> R
         ensure!(cluster.cli(0).run(ON)?["network"]["mtu"] == 1150);
         shell(&one.netns, &format!("ping -c 1 -M do -s 1122 {}", second.addresses[0]))?;
         ensure!(shell(host, "grep Ip6FragCreates /proc/net/snmp6")?.trim().ends_with("\t0"), "fragments");
+        crate::verdict::has_paths(cluster, 1, &["h1 h2 WireGuard ok TIME 1280", "h2 h1 WireGuard ok TIME 1280"])?;
 
         host.run(
             "nft",

@@ -26,19 +26,33 @@ fn hosts(hosts: usize) -> Options {
 }
 
 /// Returns the output of a command for people.
-fn text(cluster: &mut Cluster, host: usize, line: &str) -> Result<String> {
-    let socket = format!("unix://{}", cluster.daemon(host).socket().display());
+fn text(cluster: &Cluster, host: usize, line: &str) -> Result<String> {
+    let socket = format!("unix://{}", cluster.file(&format!("h{}/pontoon.sock", host + 1)).display());
     let mut command = Command::new(program("pontoon")?);
     let output = command.env_remove("PONTOON_CONTEXT").args(["--host", &socket]).args(line.split(' ')).output()?;
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
 }
 
 /// Waits until the output of a command has all these words, and returns the output.
-fn shows(cluster: &mut Cluster, host: usize, line: &str, words: &[&str]) -> Result<String> {
+fn shows(cluster: &Cluster, host: usize, line: &str, words: &[&str]) -> Result<String> {
     wait_for(&format!("`{line}` on h{} to show {words:?}", host + 1), SOON, || {
         let text = text(cluster, host, line)?;
         ensure!(words.iter().all(|word| text.contains(word)), "{text}");
         Ok(text)
+    })
+}
+
+/// Waits until the status of a host has exactly these paths. A row has `TIME` in place of a round-trip time.
+pub(crate) fn has_paths(cluster: &Cluster, host: usize, rows: &[&str]) -> Result<()> {
+    wait_for(&format!("h{} to show the paths {rows:?}", host + 1), SOON, || {
+        let status = text(cluster, host, "status")?;
+        let table = status.lines().skip_while(|line| *line != "Paths:").skip(2).take_while(|row| row.starts_with('h'));
+        let found = table.map(|row| {
+            let words = row.split_whitespace().filter(|word| !word.contains('.'));
+            words.collect::<Vec<_>>().join(" ").replace(" ms", " TIME")
+        });
+        ensure!(found.collect::<Vec<_>>() == rows, "{status}");
+        Ok(())
     })
 }
 
@@ -78,7 +92,7 @@ fn all_agree(cluster: &mut Cluster, host: usize, first_line: &str) -> Result<()>
 }
 
 /// Makes a host drop the incoming packets that match a rule.
-fn drop_incoming(cluster: &Cluster, host: usize, rule: &str) -> Result<()> {
+pub(crate) fn drop_incoming(cluster: &Cluster, host: usize, rule: &str) -> Result<()> {
     let chain = "add table inet test; add chain inet test in { type filter hook input priority -10; }";
     cluster.hosts()[host].netns.run("nft", &[&format!("{chain}; add rule inet test in {rule} drop")]).map(drop)
 }
@@ -151,12 +165,15 @@ fn a_dead_host_is_told_from_a_dead_daemon() -> Result<()> {
         cluster.cli(0).run("network create n")?;
         cluster.attached(0, "db", "n")?;
         cluster.attached(1, "web", "n")?;
+        has_paths(cluster, 1, &["h1 h2 VXLAN ok TIME 1500", "h2 h1 VXLAN ok TIME 1500"])?;
+        scrape(cluster, 1)?.is("pontoon_peer_path_mtu_bytes{node=\"h1\"}", 1500.0)?;
         drop_incoming(cluster, 0, "icmp type echo-request")?;
         cluster.daemon(0).pause()?;
         shows(cluster, 1, "status", &[NO_LEADER])?;
         finds_outage(cluster, "daemon_hung")?;
         cluster.cut(0)?;
         finds_outage(cluster, "host_down")?;
+        has_paths(cluster, 1, &["h2 h1 VXLAN host down - -"])?;
         shows(cluster, 1, "lease ls --stale", &["node down"])?;
         shows(cluster, 1, "ping db", &["does not answer: node h1 is down"])?;
         ensure!(page(cluster, 1)?.contains(r#""state down">node down"#), "the page shows the container as active");
@@ -168,6 +185,7 @@ fn a_dead_host_is_told_from_a_dead_daemon() -> Result<()> {
         shows(cluster, 1, "network inspect n --stale", &["node down"])?;
         cluster.heal(0)?;
         finds_outage(cluster, "daemon_down")?;
+        has_paths(cluster, 1, &["h2 h1 VXLAN unknown - -"])?;
 
         // With a leader, the state says whom to test.
         cluster.daemon(0).up()?;
@@ -188,17 +206,34 @@ fn every_node_shows_a_broken_path_between_two_other_hosts() -> Result<()> {
         wait_for("a round-trip time", SOON, || {
             scrape(cluster, 1)?.get("pontoon_peer_round_trip_seconds{node=\"h3\"}")
         })?;
+        let working =
+            ["h1 h2", "h1 h3", "h2 h1", "h2 h3", "h3 h1", "h3 h2"].map(|ends| format!("{ends} VXLAN ok TIME -"));
+        let working = working.each_ref().map(String::as_str);
+        (0..3).try_for_each(|host| has_paths(cluster, host, &working))?;
+        let index = cluster.status(0)?["last_index"].clone();
         drop_incoming(cluster, 2, &format!("ip saddr {} udp dport 4789", cluster.advertise(1)))?;
         let warning = "on node h2: VXLAN packets do not reach node h3";
         shows(cluster, 1, "status", &["VXLAN packets do not reach node h3"])?;
         shows(cluster, 0, "status", &["warning: the cluster accepts changes, but has", warning])?;
-        shows(cluster, 0, "doctor", &[warning])?;
+        let mut broken = working;
+        (broken[3], broken[5]) = ("h2 h3 VXLAN broken - -", "h3 h2 VXLAN broken - -");
+        (0..3).try_for_each(|host| has_paths(cluster, host, &broken))?;
+        shows(cluster, 0, "doctor", &[warning, "4 of 6 known", "the path from h2 to h3 is broken"])?;
         ensure!(page(cluster, 0)?.contains(warning), "the page lacks the warning");
         let metrics = scrape(cluster, 1)?;
         metrics.is("pontoon_peer_reachable{node=\"h3\"}", 0.0)?;
         metrics.is("pontoon_peer_reachable{node=\"h1\"}", 1.0)?;
+        metrics.is("pontoon_peer_path_broken{node=\"h3\"}", 1.0)?;
         drop_nothing(cluster, 2)?;
-        shows(cluster, 0, "status", &["ok: all 3 nodes are ready"]).map(drop)
+        shows(cluster, 0, "status", &["ok: all 3 nodes are ready"])?;
+        has_paths(cluster, 0, &working)?;
+        ensure!(cluster.status(0)?["last_index"] == index, "the paths have caused a write");
+
+        // A new leader begins with an empty board.
+        let leader = cluster.leader()?;
+        cluster.daemon(leader).term()?;
+        cluster.daemon(leader).up()?;
+        has_paths(cluster, leader, &working)
     })
 }
 

@@ -22,7 +22,12 @@ pub(super) struct Watcher {
 
 impl Watcher {
     pub(super) fn start(cluster: &Cluster, host: usize, more: &str) -> Result<Self> {
-        let mut command = cluster.cli(host).command(&format!("watch {more}"))?;
+        Self::of(cluster, host, &format!("watch {more}"))
+    }
+
+    /// Starts a command that prints a stream.
+    pub(super) fn of(cluster: &Cluster, host: usize, line: &str) -> Result<Self> {
+        let mut command = cluster.cli(host).command(line)?;
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let output = BufReader::new(child.stdout.take().context("no output")?);
         let (sender, lines) = channel();

@@ -73,6 +73,16 @@ clients() {
   rm -rf "$1.unpacked"
 }
 
+# The packages that test and lint the page. `$2` only tells entries of the cache apart.
+npm_packages() {
+  say "fetching playwright-core, axe-core, Biome and TypeScript into ${1%/*}, once"
+  mkdir "$1"
+  cp "$root"/tests/scenarios/page/package{,-lock}.json "$1"
+  (cd "$1" && npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null)
+}
+
+web_tools() { keep tools/web npm_packages "$(sha256sum <"$root/tests/scenarios/page/package-lock.json")"; }
+
 nextest() { is_there cargo-nextest || keep tools/bin/cargo-nextest crate cargo-nextest 0.9.143; }
 deny() { is_there cargo-deny || keep tools/bin/cargo-deny crate cargo-deny 0.19.0 --no-default-features; }
 

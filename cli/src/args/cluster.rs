@@ -125,7 +125,7 @@ impl FromStr for JoinWith {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct StatusArgs {
-    /// Show the background tasks of the daemon, too
+    /// Show all known paths between the hosts, and the background tasks of the daemon
     #[arg(short, long)]
     pub(crate) verbose: bool,
     /// Wait up to --timeout until the daemon runs, the cluster has a leader, and the networks of this host are ready

@@ -7,6 +7,7 @@ mod cluster;
 mod dns;
 mod doctor;
 mod endpoint;
+mod events;
 mod expose;
 mod lease;
 mod network;
@@ -19,6 +20,7 @@ mod status;
 mod support;
 mod token;
 mod watch;
+mod why;
 
 use pontoon_proto::v1::ReadOptions;
 
@@ -49,6 +51,8 @@ pub(crate) async fn run(command: &Command, session: &Session, output: &Output) -
         Command::Recover(args) => backup::recover(args, session, output).await,
         Command::Upgrade(UpgradeCommand::Check) => cluster::check_upgrade(session, output).await,
         Command::Ps(args) => ps::run(args, session, output).await,
+        Command::Why(args) => why::run(args, session, output).await,
+        Command::Events(args) => events::run(args, session, output).await,
         Command::Watch(args) => watch::run(args, session, output).await,
         Command::Cluster(command) => cluster::run(command, session, output).await,
         Command::Admin(command) => admin::run(command, session, output).await,

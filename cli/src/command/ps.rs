@@ -1,6 +1,7 @@
 //! `pontoon ps`.
 
-use pontoon_proto::v1::ListLeasesRequest;
+use pontoon_proto::v1::{ListLeasesRequest, ListServicesRequest, ListServicesResponse};
+use tonic::{Code, Response, Status};
 
 use super::line;
 use crate::args::PsArgs;
@@ -11,11 +12,25 @@ use crate::session::{Kind, Session};
 
 pub(super) async fn run(args: &PsArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListLeasesRequest { read: Some(args.read.into()), ..ListLeasesRequest::default() };
-    let answer = session.call(Kind::READ, "listing containers", session.networks().list_leases(request)).await?;
-    output.freshness(answer.freshness.as_ref());
-    let listed = render::ps::Listed::of(&answer.leases, args.all);
+    let (mut networks, waiting) = (session.networks(), "listing containers");
+    // Without a majority, each read waits for a leader.
+    let (answer, services) = tokio::try_join!(
+        session.call(Kind::READ, waiting, networks.list_leases(request)),
+        session.call(Kind::READ, waiting, services(args, session)),
+    )?;
+    output.freshness(answer.freshness.iter().chain(&services.freshness).find(|read| !read.linearizable));
+    let listed = render::ps::Listed::of(&answer.leases, &services.services, args.all);
     output.message(&listed, || match args.quiet {
         true => listed.containers.iter().map(|container| line(&container.name)).collect(),
         false => listed.text(),
     })
+}
+
+/// Lists the services with their backends. A daemon before 0.3 has no services.
+async fn services(args: &PsArgs, session: &Session) -> Result<Response<ListServicesResponse>, Status> {
+    let request = ListServicesRequest { network: String::new(), read: Some(args.read.into()), backends: true };
+    match session.balancer().list_services(request).await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(ListServicesResponse::default())),
+        answer => answer,
+    }
 }

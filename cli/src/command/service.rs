@@ -75,8 +75,8 @@ async fn create(args: &CreateServiceArgs, session: &Session, output: &Output) ->
 
 /// Reads the services, and prints the warnings of the answer.
 async fn list(args: &ListArgs, session: &Session, output: &Output) -> Result<ListServicesResponse, Failure> {
-    let request =
-        ListServicesRequest { network: args.network.clone().unwrap_or_default(), read: Some(args.read.into()) };
+    let network = args.network.clone().unwrap_or_default();
+    let request = ListServicesRequest { network, read: Some(args.read.into()), backends: false };
     let answer = session.call(Kind::READ, "listing services", session.balancer().list_services(request)).await?;
     output.freshness(answer.freshness.as_ref());
     output.warnings(&answer.warnings);

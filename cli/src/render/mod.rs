@@ -7,6 +7,7 @@ pub(crate) mod cluster;
 pub(crate) mod dns;
 pub(crate) mod doctor;
 pub(crate) mod endpoint;
+pub(crate) mod events;
 pub(crate) mod expose;
 pub(crate) mod lease;
 pub(crate) mod network;
@@ -20,6 +21,7 @@ pub(crate) mod token;
 pub(crate) mod upgrade;
 pub(crate) mod version;
 pub(crate) mod watch;
+pub(crate) mod why;
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! `pontoon policy`.
 
 use jiff::Timestamp;
-use pontoon_proto::one_line;
+use pontoon_proto::shell_word;
 use pontoon_proto::v1::{ListDropsResponse, Party, PolicyDrop, PolicyMode, PolicyRule, PolicyView, RuleView};
 
 use super::{NONE, ago, container, list as join, name, or_none, quoted, table};
@@ -78,10 +78,4 @@ fn suggestion(network: &str, rule: &PolicyRule, daemon_option: Option<&str>) -> 
         words.insert(0, network);
     }
     format!("pontoon policy allow {}\n", words.into_iter().map(shell_word).collect::<Vec<_>>().join(" "))
-}
-
-/// Quotes a word for a POSIX shell, because other users choose the names and labels.
-fn shell_word(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/=".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", one_line(word).replace('\'', r"'\''")) }
 }

@@ -2,7 +2,8 @@
 
 use jiff::Timestamp;
 use pontoon_proto::v1::{
-    AddressFamily, Cluster, DataPlane, Level, Member, StatusResponse, TaskState, TaskStatus, Verdict,
+    AddressFamily, Cluster, DataPlane, HostPath, Level, Member, PathState, StatusResponse, TaskState, TaskStatus,
+    Verdict,
 };
 
 use super::cluster::{encryption, voters};
@@ -10,8 +11,11 @@ use super::network::data_path;
 use super::node::{state_name, state_of};
 use super::{ago, block, list, name, or_none, section, since, table};
 
-/// Formats the status of the daemon and its cluster: a verdict, warnings, and the details. The background tasks appear
-/// with `verbose`.
+/// Maximum number of paths without `--verbose`: all paths of four hosts, or of three hosts with tunnels.
+const MAX_PATHS: usize = 12;
+
+/// Formats the status of the daemon and its cluster: a verdict, warnings, and the details. The background tasks and all
+/// paths appear with `verbose`.
 pub(crate) fn status(answer: &StatusResponse, verbose: bool, now: Timestamp) -> String {
     let warnings = warnings(answer);
     let listed: String = warnings.iter().map(|warning| format!("- {warning}\n")).collect();
@@ -22,6 +26,7 @@ pub(crate) fn status(answer: &StatusResponse, verbose: bool, now: Timestamp) -> 
     } else {
         text += &block(&summary(answer, now));
         text += &section("Members", &members(answer));
+        text += &section("Paths", &paths(answer, verbose));
     }
     if let Some(plane) = &answer.data_plane {
         text += &section("Data plane", &data_plane(plane));
@@ -118,9 +123,13 @@ fn leader(answer: &StatusResponse) -> String {
     }
 }
 
-fn member_name(answer: &StatusResponse, id: u64) -> String {
+fn node_name(answer: &StatusResponse, id: u64) -> Option<String> {
     let node = answer.members.iter().filter_map(|member| member.node.as_ref()).find(|node| node.id == id);
-    node.map_or_else(|| format!("id {id}"), |node| format!("{} (id {id})", node.name))
+    node.map(|node| node.name.clone())
+}
+
+fn member_name(answer: &StatusResponse, id: u64) -> String {
+    node_name(answer, id).map_or_else(|| format!("id {id}"), |name| format!("{name} (id {id})"))
 }
 
 fn applied(answer: &StatusResponse, now: Timestamp) -> String {
@@ -158,6 +167,47 @@ fn members(answer: &StatusResponse) -> String {
         [node.id.to_string(), node.name, role, state, node.advertise, node.data_addr, stored, heard]
     });
     table(&["ID", "NAME", "ROLE", "STATE", "ADDRESS", "VTEP", "STORED", "HEARD"], rows)
+}
+
+/// Formats the paths. Without `verbose`, a long table shrinks to its faults and a count of each state.
+fn paths(answer: &StatusResponse, verbose: bool) -> String {
+    use PathState::{Broken, HostDown, Narrow, Unknown};
+    let with = |state| answer.paths.iter().filter(move |path| path.state() == state);
+    let shown: Vec<&HostPath> = if verbose || answer.paths.len() <= MAX_PATHS {
+        answer.paths.iter().collect()
+    } else {
+        [Broken, Narrow, HostDown].into_iter().flat_map(|state| with(state).take(MAX_PATHS)).collect()
+    };
+    let mut text = String::new();
+    if !shown.is_empty() {
+        let rows = shown.iter().map(|path| path_row(answer, path));
+        text += &table(&["FROM", "TO", "VIA", "STATE", "ROUND TRIP", "MTU"], rows);
+    }
+    if shown.len() < answer.paths.len() {
+        let counts = [PathState::Ok, Broken, Narrow, HostDown, Unknown].map(|state| (with(state).count(), state));
+        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+        let counts: Vec<_> = counts.map(|(count, state)| format!("{count} {}", path_state(state.into()))).collect();
+        text += &format!("{}; --verbose lists them\n", counts.join(", "));
+    }
+    if answer.omitted_paths > 0 {
+        text += &format!("{} more broken or narrow; each node lists all its own paths\n", answer.omitted_paths);
+    }
+    if answer.leader == 0 && !text.is_empty() {
+        text += "Without a leader, the probes of the other nodes are unknown.\n";
+    }
+    text
+}
+
+fn path_row(answer: &StatusResponse, path: &HostPath) -> [String; 6] {
+    let [from, to] = [path.from, path.to].map(|id| node_name(answer, id).unwrap_or_else(|| id.to_string()));
+    let via = if path.encrypted { "WireGuard" } else { "VXLAN" };
+    let time = path.round_trip_us.map(|micros| format!("{:.2} ms", micros as f64 / 1000.0)).unwrap_or_default();
+    let mtu = path.mtu.map(|mtu| mtu.to_string()).unwrap_or_default();
+    [from, to, via.to_owned(), path_state(path.state), or_none(&time), or_none(&mtu)]
+}
+
+fn path_state(state: i32) -> String {
+    name::<PathState>(state).replace('_', " ")
 }
 
 fn tasks(tasks: &[TaskStatus], now: Timestamp) -> String {
@@ -213,4 +263,53 @@ fn data_plane(plane: &DataPlane) -> String {
 
 fn steps(count: u64) -> String {
     if count == 1 { "1 step".to_owned() } else { format!("{count} steps") }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_proto::v1::Node;
+
+    use super::*;
+
+    /// Returns the status of hosts that all reach each other.
+    fn hosts(count: u64) -> StatusResponse {
+        let node = |id| Some(Node { id, name: format!("h{id}"), ..Node::default() });
+        let working = HostPath { state: PathState::Ok.into(), round_trip_us: Some(250), ..HostPath::default() };
+        let paths = (1..=count).flat_map(|from| (1..=count).map(move |to| HostPath { from, to, ..working }));
+        StatusResponse {
+            leader: 1,
+            members: (1..=count).map(|id| Member { node: node(id), ..Member::default() }).collect(),
+            paths: paths.filter(|path| path.from != path.to).collect(),
+            ..StatusResponse::default()
+        }
+    }
+
+    fn lines(answer: &StatusResponse, verbose: bool) -> Vec<String> {
+        paths(answer, verbose).lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+    }
+
+    #[test]
+    fn a_small_cluster_shows_every_path() {
+        let mut answer = hosts(2);
+        (answer.paths[1].encrypted, answer.paths[1].mtu) = (true, Some(1500));
+        assert_eq!(lines(&answer, false)[1..], ["h1 h2 VXLAN ok 0.25 ms -", "h2 h1 WireGuard ok 0.25 ms 1500"]);
+        assert_eq!([1, 4].map(|count| lines(&hosts(count), false).len()), [0, 13]);
+    }
+
+    #[test]
+    fn a_larger_cluster_shows_its_faults() {
+        let mut answer = hosts(5);
+        assert_eq!(lines(&answer, false), ["20 ok; --verbose lists them"]);
+        answer.paths[0].set_state(PathState::Narrow);
+        answer.paths[19] = HostPath { state: PathState::Broken.into(), round_trip_us: None, ..answer.paths[19] };
+        assert_eq!(lines(&answer, true).len(), 21);
+        answer.omitted_paths = 7;
+        let expected = [
+            "h5 h4 VXLAN broken - -",
+            "h1 h2 VXLAN narrow 0.25 ms -",
+            "18 ok, 1 broken, 1 narrow; --verbose lists them",
+            "7 more broken or narrow; each node lists all its own paths",
+        ];
+        assert_eq!(lines(&answer, false)[1..], expected);
+    }
 }

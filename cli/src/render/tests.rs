@@ -378,7 +378,7 @@ fn status() -> StatusResponse {
         }),
         state_hash: "abcd".into(),
         certificate_until_ms: NOW_MS + 90 * 24 * 60 * MINUTE,
-        verdict: None,
+        ..Default::default()
     }
 }
 

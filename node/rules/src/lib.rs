@@ -21,9 +21,12 @@
 //! - [`probe`]: network for probes between nodes
 //! - [`hosts`]: outages of other hosts, and the hosts to test
 //! - [`path_mtu`]: largest packet size between two nodes
+//! - [`paths`]: hosts that reach each other
 //! - [`ping`]: path of a ping
 //! - [`dns`]: names of containers, and the networks on which they resolve
 //! - [`doctor`]: problems of this host and of the cluster, with cures
+//! - [`why`]: the step at which a connection fails
+//! - [`events`]: changes, by name
 //! - [`verdict`]: one line on whether this node works
 
 mod compat;
@@ -35,6 +38,7 @@ pub mod doctor;
 pub mod drift;
 pub mod egress;
 pub mod engine;
+pub mod events;
 pub mod fast_path;
 pub mod firewall;
 #[cfg(any(test, feature = "fixtures"))]
@@ -52,6 +56,7 @@ pub mod nft;
 pub mod object;
 pub mod observed;
 pub mod path_mtu;
+pub mod paths;
 pub mod ping;
 mod place;
 pub mod policy;
@@ -63,6 +68,7 @@ pub mod switching;
 #[cfg(test)]
 mod tests;
 pub mod verdict;
+pub mod why;
 pub mod wireguard;
 
 pub use compat::names;

@@ -22,3 +22,9 @@ pub(crate) fn local_networks(state: &State, node: NodeId) -> impl Iterator<Item 
     let ids: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network).collect();
     ids.into_iter().filter_map(|id| state.networks.get(&id))
 }
+
+/// Returns the node of each running container on the networks of a node.
+pub(crate) fn sharing_nodes(state: &State, node: NodeId) -> impl Iterator<Item = NodeId> {
+    let endpoints = local_networks(state, node).flat_map(|network| state.endpoints_of_network(network.id));
+    endpoints.filter(|endpoint| endpoint.is_up()).map(|endpoint| endpoint.node)
+}

@@ -8,7 +8,7 @@ use pontoon_model::id::NodeId;
 use pontoon_model::object::NodeState;
 use pontoon_model::state::State;
 
-use super::local::local_networks;
+use super::local::sharing_nodes;
 
 /// Smallest size of a probe, in bytes. Every host accepts this size (RFC 791).
 const MIN_SIZE: u32 = 576;
@@ -34,9 +34,7 @@ pub struct Path {
 pub fn paths(state: &State, me: NodeId) -> BTreeSet<Path> {
     let can_report = state.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= PATHS);
     let Some(node) = state.nodes.get(&me).filter(|node| can_report && node.is_direct()) else { return BTreeSet::new() };
-    let endpoints = local_networks(state, me).flat_map(|network| state.endpoints_of_network(network.id));
-    let sharing = endpoints.filter(|endpoint| endpoint.is_up()).map(|endpoint| endpoint.node);
-    let peers: BTreeSet<NodeId> = sharing.chain(node.path_mtus.keys().copied()).collect();
+    let peers: BTreeSet<NodeId> = sharing_nodes(state, me).chain(node.path_mtus.keys().copied()).collect();
     let path = |peer: NodeId| {
         let other = state
             .nodes

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use pontoon_model::id::EndpointId;
 use pontoon_model::level::POLICIES;
-use pontoon_model::object::{Labels, Network};
+use pontoon_model::object::{Endpoint, Labels, Network};
 use pontoon_model::policy::{Peers, PolicyMode, PolicyRule, Traffic};
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
@@ -139,6 +139,15 @@ impl<'a> Policy<'a> {
             add(RuleOrigin::MovableAddress, peers.clone(), peers, vec![Traffic::Vrrp]);
         }
         Self { state, network, containers, rules }
+    }
+
+    /// Returns the identity of an endpoint. A container that is not known yet has no name.
+    pub fn identity(&self, endpoint: &Endpoint) -> Identity {
+        match self.containers.all().iter().find(|container| container.endpoint.id == endpoint.id) {
+            Some(container) => container.into(),
+            None if endpoint.is_host() => Identity::Host,
+            None => Identity::Container(String::new(), Vec::new(), Labels::new()),
+        }
     }
 
     /// Returns the first rule that allows a connection, whatever the mode is.

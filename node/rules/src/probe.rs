@@ -32,15 +32,19 @@ pub fn mac(node: NodeId) -> Mac {
     Mac::new([0x0a, 0x51, a, b, c, d]).expect("the first byte is even and not zero")
 }
 
-/// Returns the nodes that must answer this node's probes, by the MAC of the node's bridge. Nodes that are down or
-/// behind NAT get no probe. A cluster with only encrypted networks needs no probes, and may close the VXLAN port.
+/// Returns the nodes that plain VXLAN connects with this node. Plain VXLAN does not cross NAT. A cluster with only
+/// encrypted networks may close the VXLAN port.
+pub(super) fn peers(state: &State, me: NodeId) -> impl Iterator<Item = &Node> {
+    let is_used =
+        state.uses_plain_vxlan() && state.nodes.get(&me).is_some_and(|node| !node.voter_only && node.is_direct());
+    others(state, me).filter(move |node| is_used && node.is_direct())
+}
+
+/// Returns the nodes that must answer this node's probes, by the MAC of the node's bridge: the ready nodes that plain
+/// VXLAN connects with this node.
 pub fn targets(state: &State, me: NodeId) -> BTreeMap<Mac, NodeId> {
-    if vni(state, me).is_none()
-        || !state.uses_plain_vxlan()
-        || state.nodes.get(&me).is_none_or(|node| node.voter_only || !node.is_direct())
-    {
+    if vni(state, me).is_none() {
         return BTreeMap::new();
     }
-    let ready = others(state, me).filter(|node| node.state == NodeState::Ready && node.is_direct());
-    ready.map(|node| (mac(node.id), node.id)).collect()
+    peers(state, me).filter(|node| node.state == NodeState::Ready).map(|node| (mac(node.id), node.id)).collect()
 }

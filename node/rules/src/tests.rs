@@ -2,6 +2,7 @@
 
 mod egress;
 mod encryption;
+mod events;
 mod fast_path;
 mod firewall;
 mod labels;

@@ -103,6 +103,14 @@ impl TunnelLook {
     pub fn session(&self, cluster: &Cluster, slot: Slot, other: &Tunnel) -> PeerSession {
         self.sessions.get(&(slot, cluster.rotations.key_of(other, slot))).copied().unwrap_or_default()
     }
+
+    /// Returns the nodes that have a live session with the sending device of node `me`.
+    pub fn live_peers(&self, state: &State, me: NodeId) -> BTreeSet<NodeId> {
+        let Some(cluster) = &state.cluster else { return BTreeSet::new() };
+        let is_live =
+            |tunnel: &Tunnel| self.session(cluster, cluster.rotations.slots().sending, tunnel).is_live(self.time);
+        peers(state, me).filter(|(_, tunnel)| is_live(tunnel)).map(|(node, _)| node.id).collect()
+    }
 }
 
 /// Returns the name of a slot's device. Before Linux 6.15, no interface of the host may have the same name.

@@ -44,8 +44,10 @@ fn needs(path: &str) -> Needs {
         | ("ExposureService", "ListExposures")
         | ("PolicyService", "ListPolicies" | "ListDrops")
         | ("AddressService", "ListAddresses")
+        | ("WhyService", "Why")
         | ("NameService", "QueryName")
         | ("DiagnosisService", "Examine" | "Ping")
+        | ("EventService", "StreamEvents")
         | ("WatchService", "Watch")
         | ("grpc.health.v1.Health", _)
         | ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _) => {

@@ -92,7 +92,9 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     let answers = seen.answers;
     member.with_reach(&answers.contact, |reach, _| reach.advise(&mut found));
     warnings::fit_to_firewall(&member, found.iter_mut().map(|finding| &mut finding.cure).collect()).await;
-    found.push(status::describe(daemon, Some(&member), &answers).1);
+    let (status, verdict) = status::describe(daemon, Some(&member), &answers);
+    found.push(verdict);
+    found.extend(pontoon_rules::paths::finding(&member.store().state(), &status.paths));
     found.extend(answers.others.warnings.into_iter().map(|v1::NodeWarning { node, text }| {
         let (evidence, cure) = (format!("on node {node}: {text}"), format!("run pontoon doctor on {node}"));
         Finding::warning(Check::Status, evidence, cure).about(node)

@@ -112,7 +112,7 @@ pub(super) fn warnings(state: &State) -> Vec<String> {
 
 /// Returns the warnings about this node's tunnels to the nodes whose daemon runs.
 pub(super) fn own_warnings(member: &Member, state: &State, runs: impl Fn(&NodeId) -> bool) -> Vec<String> {
-    let (look, silent) = (member.monitors.tunnels.latest(), member.monitors.tunnels.silent.unreached());
+    let (look, silent) = (member.monitors.tunnels.latest(), member.monitors.tunnels.results.unreached());
     let silent = silent.into_iter().filter(runs).filter_map(|other| doctor::tunnel(state, member.node(), other, &look));
     texts(silent.chain([doctor::clear_packets(&look)]))
 }

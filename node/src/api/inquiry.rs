@@ -49,7 +49,8 @@ pub(crate) async fn ask(
     effect: &str,
 ) -> Answers {
     let (dead, mut answers) = (member.dead_hosts(), Answers::default());
-    let call = |node| (node, (!dead.contains(&node)).then(|| daemon.slot.inquire(node, request, ANSWER_TIMEOUT)));
+    let call =
+        |node| (node, (!dead.contains(&node)).then(|| daemon.slot.inquire(node, request.clone(), ANSWER_TIMEOUT)));
     let calls = Vec::from_iter(
         nodes.iter().copied().map(call).map(async |(node, call)| (node, OptionFuture::from(call).await)),
     );
@@ -100,6 +101,10 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
         answer.problems.extend(drops::collect(&member, &daemon.config.names()).await.err());
         add_drops(&member, NetworkId(request.drops_of), &mut answer);
     }
+    if let Some(end) = request.end {
+        answer.end = Some(super::why::end::facts(daemon, &member, end).await?);
+    }
+    answer.history = request.history.map(|query| super::events::of_host(&member, &query));
     if request.holders {
         answer.holders = blocking(move || Ok(holders(&member))).await.unwrap_or_default();
     }

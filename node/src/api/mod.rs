@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod doctor;
 mod encryption;
 pub mod endpoint;
+pub(crate) mod events;
 pub(crate) mod exposure;
 pub(crate) mod health;
 pub(crate) mod inquiry;
@@ -22,6 +23,7 @@ pub mod token;
 pub(crate) mod voting;
 pub(crate) mod warnings;
 pub mod watch;
+pub(crate) mod why;
 
 use std::net::SocketAddr;
 
@@ -36,8 +38,6 @@ use pontoon_store::{RollbackStatus, StoreStatus};
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 
-pub(crate) use network::select_leases;
-
 /// Converts nodes to API messages, with their roles and their answers to this node.
 fn members<'a>(
     own: &Member,
@@ -45,9 +45,8 @@ fn members<'a>(
     status: &StoreStatus,
     nodes: impl IntoIterator<Item = &'a Node>,
 ) -> Vec<v1::Member> {
-    let (round_trips, mut unreached) = (own.monitors.probes.round_trips(), own.monitors.silent.unreached());
-    let tunnels = own.monitors.tunnels.latest().answered;
-    unreached.extend(own.monitors.tunnels.silent.unreached().difference(&tunnels));
+    let (plain, tunnels) = (&own.monitors.probes.results, &own.monitors.tunnels.results);
+    let (round_trips, unreached) = (plain.round_trips(), &plain.unreached() | &tunnels.unreached());
     let convert = |node: &Node| {
         let (mut member, outage) = (member(node, status), reach.outages.get(&node.id).copied());
         let runs = !reach.is_down(node) && outage.is_none();

@@ -211,7 +211,7 @@ fn find_lease(state: &State, address: IpAddr) -> Result<&Lease, DaemonError> {
 }
 
 /// Returns the leases that match the request, sorted by network and address.
-pub(crate) fn select_leases(state: &State, request: &v1::ListLeasesRequest) -> Result<Vec<v1::LeaseView>, DaemonError> {
+fn select_leases(state: &State, request: &v1::ListLeasesRequest) -> Result<Vec<v1::LeaseView>, DaemonError> {
     let optional = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let network =
         optional(&request.network).map(|name| objects::find_network(state, &name).map(|n| n.id)).transpose()?;

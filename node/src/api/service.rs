@@ -56,12 +56,14 @@ impl BalancerService for Services {
         &self,
         request: Request<v1::ListServicesRequest>,
     ) -> Result<Response<v1::ListServicesResponse>, Status> {
-        let (member, v1::ListServicesRequest { network, read }) = (self.0.member()?, request.into_inner());
+        let (member, v1::ListServicesRequest { network, read, backends }) = (self.0.member()?, request.into_inner());
         let basis = member.read_services(read).await;
         with_viewer(&member, &basis, |viewer| {
             let only = (!network.is_empty()).then(|| find_network(viewer.state, &network)).transpose()?;
             let mut services = viewer.all(only.map(|network| network.id));
-            services.iter_mut().for_each(|view| view.backends.clear());
+            if !backends {
+                services.iter_mut().for_each(|view| view.backends.clear());
+            }
             let is_listed = |id| services.iter().flat_map(|view| &view.service).any(|service| service.id == id);
             let mut warnings = viewer.warnings(|service| service.is_none_or(|id| is_listed(id.0)));
             warnings.extend(member.own.services.notes());

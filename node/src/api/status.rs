@@ -5,8 +5,8 @@ use std::time::Duration;
 use pontoon_proto::v1;
 use pontoon_rules::desired::KernelNames;
 use pontoon_rules::doctor::{Check, Finding, Severity};
-use pontoon_rules::fast_path;
 use pontoon_rules::verdict::{self, Condition};
+use pontoon_rules::{fast_path, paths};
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::state::State;
 use pontoon_store::model::voters;
@@ -26,9 +26,9 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Answers of the cluster to the requests for a status.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(crate) struct Answers {
     pub(super) contact: Contact,
-    /// Warnings of the other nodes.
+    /// Warnings and paths of the other nodes.
     pub(super) others: v1::ListWarningsResponse,
 }
 
@@ -59,14 +59,14 @@ pub(super) async fn fails(daemon: &Daemon) -> bool {
     describe(daemon, Some(&member), &ask(daemon, &member).await).1.level == Severity::Failure
 }
 
-pub(super) async fn ask(daemon: &Daemon, member: &Member) -> Answers {
+pub(crate) async fn ask(daemon: &Daemon, member: &Member) -> Answers {
     let contact = member.ask_leader().await;
     let others = if contact.answered { daemon.slot.warnings_of_others().await } else { None };
     Answers { contact, others: others.unwrap_or_default() }
 }
 
 /// Repeats the periodic tests whose results may be outdated.
-pub(super) async fn test_nodes(daemon: &Daemon, member: &Member) {
+pub(crate) async fn test_nodes(daemon: &Daemon, member: &Member) {
     if member.store().live_leader().is_none() || !member.reconciler.status().borrow().first_pass_done {
         return;
     }
@@ -74,8 +74,8 @@ pub(super) async fn test_nodes(daemon: &Daemon, member: &Member) {
     let is_ready = |id: &_| member.store().state().nodes.get(id).is_some_and(|node| node.state == NodeState::Ready);
     let returned = hosts::test_all(member, member.outages().into_keys().filter(is_ready).collect());
     let silent_tunnels = async {
-        if member.monitors.tunnels.silent.unreached().iter().any(is_ready) {
-            let _ = tunnels::test(member, &names).await;
+        if member.monitors.tunnels.results.unreached().iter().any(is_ready) {
+            let _ = tunnels::test_in_turn(member, &names).await;
         }
     };
     // The task board reports a test that fails.
@@ -83,7 +83,7 @@ pub(super) async fn test_nodes(daemon: &Daemon, member: &Member) {
 }
 
 /// Returns the status, and its verdict.
-pub(super) fn describe(daemon: &Daemon, member: Option<&Member>, answers: &Answers) -> (v1::StatusResponse, Finding) {
+pub(crate) fn describe(daemon: &Daemon, member: Option<&Member>, answers: &Answers) -> (v1::StatusResponse, Finding) {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let mut response = v1::StatusResponse { version, tasks: tasks(daemon), ..v1::StatusResponse::default() };
     let verdict = match (member, daemon.check_original()) {
@@ -107,6 +107,10 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
         response.warnings = warnings::of_cluster(member, reach, status, &outlook);
         response.warnings.extend(warnings::of_own_host(daemon, member, reach, status));
         response.warnings.extend(warnings::of_others(&answers.others));
+        let mut known = paths::own(reach, &member.measurements());
+        known.extend(&answers.others.paths);
+        (response.paths, response.omitted_paths) = paths::table(state, known);
+        response.omitted_paths += answers.others.omitted_paths;
         let plane = response.data_plane.insert(data_plane(member, state, daemon.config.names()));
         let condition = Condition {
             is_apart: !matches!(status.standing, RollbackStatus::Sound | RollbackStatus::Alone { .. }),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use pontoon_proto::v1;
 use pontoon_rules::doctor::{Finding, HostFirewall, narrow_paths, overflow};
 use pontoon_rules::verdict::Reach;
-use pontoon_rules::{movable, policy, refusals, services};
-use pontoon_store::model::id::NodeId;
+use pontoon_rules::{movable, paths, policy, refusals, services};
+use pontoon_store::model::id::{NodeId, RaftId};
 use pontoon_store::model::object::{Family, NodeState};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{sleep_until, wall_clock};
@@ -89,7 +89,7 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     let mut warnings = limited(ready.filter_map(|node| reach.warning_about(node)), "nodes that do not answer");
     // A node whose daemon or host is silent anyway needs no firewall rule.
     let runs = |id: &NodeId| status.leader.is_some() && !reach.outages.contains_key(id);
-    let unreached = member.monitors.silent.unreached().into_iter().filter(runs).collect();
+    let unreached = member.monitors.probes.results.unreached().into_iter().filter(runs).collect();
     warnings.extend(limited(cluster_view::unreached(&reach.place, &unreached).into_iter(), "VXLAN paths"));
     warnings.extend(encryption::own_warnings(member, state, runs));
     warnings.extend(renewal::warning(member.store().key().certified().as_ref(), wall_clock()));
@@ -121,39 +121,61 @@ pub(crate) fn of_tasks(tasks: &[v1::TaskStatus]) -> impl Iterator<Item = String>
     failing.map(|task| format!("the background task {} fails: {}", task.name, task.last_error))
 }
 
-/// Posts the warnings about this host to the leader until the daemon stops. A node without warnings sends nothing.
+/// Posts the warnings and the paths of this host to the leader until the daemon stops. A node without warnings posts
+/// only changes.
 pub(crate) async fn post(daemon: Arc<Daemon>) {
     let posting = async {
         // The leader may still have warnings from before the start of this daemon.
-        let (mut posted, mut at) = (None, Instant::now());
+        let mut posted: Option<Post> = None;
         loop {
             sleep_until(Cadence::default().after(POST_INTERVAL)).await;
-            let Some((term, warnings)) = to_post(&daemon).await else { continue };
-            let is_known = posted.as_ref().is_some_and(|(of, before)| {
-                *before == warnings && (warnings.is_empty() || *of == term && at.elapsed() < WARNING_LIFE / 3)
-            });
-            if !is_known && daemon.slot.post_warnings(warnings.clone()).await {
-                (posted, at) = (Some((term, warnings)), Instant::now());
+            let Some(post) = to_post(&daemon).await else { continue };
+            let is_known = posted.as_ref().is_some_and(|before| post.repeats(before));
+            if !is_known && daemon.slot.post_warnings(post.content.clone()).await {
+                posted = Some(post);
             }
         }
     };
     daemon.stop.run_until_cancelled(posting).await;
 }
 
-/// Returns the term, and the warnings for the other nodes. Returns `None` without a leader.
-async fn to_post(daemon: &Daemon) -> Option<(u64, Vec<String>)> {
+/// Warnings and paths for the other nodes.
+struct Post {
+    /// Term and Raft id under which the leader keeps the post.
+    key: (u64, RaftId),
+    at: Instant,
+    content: v1::PostWarningsRequest,
+}
+
+impl Post {
+    /// Returns whether the leader has the content from an earlier post.
+    fn repeats(&self, before: &Self) -> bool {
+        let v1::PostWarningsRequest { warnings, paths } = &self.content;
+        let is_kept = if warnings.is_empty() {
+            paths.is_empty() || self.key == before.key
+        } else {
+            self.key == before.key && self.at - before.at < WARNING_LIFE / 3
+        };
+        is_kept && *warnings == before.content.warnings && paths::repeats(&before.content.paths, paths)
+    }
+}
+
+/// Returns `None` without a leader.
+async fn to_post(daemon: &Daemon) -> Option<Post> {
     let member = daemon.try_member()?;
     let contact = Some(member.heard_leader(false)).filter(|contact| contact.answered)?;
-    let (term, mut warnings) =
-        member.with_reach(&contact, |reach, status| (status.term, of_own_host(daemon, &member, reach, status)));
+    let (key, mut warnings, paths) = member.with_reach(&contact, |reach, status| {
+        let paths = paths::report(reach.place.state, &paths::own(reach, &member.measurements()));
+        ((status.term, status.raft_id), of_own_host(daemon, &member, reach, status), paths)
+    });
     warnings.extend(member.reconciler.status().borrow().failures.first().map(|step| format!("a step fails: {step}")));
     warnings.extend(of_tasks(&status::tasks(daemon)));
     fit_to_firewall(&member, warnings.iter_mut().collect()).await;
-    Some((term, warnings))
+    Some(Post { key, at: Instant::now(), content: v1::PostWarningsRequest { warnings, paths } })
 }
 
 /// Adapts the commands that open a port to this host's firewall. Looks at the firewall only if there is such a command.
-pub(super) async fn fit_to_firewall(member: &Member, mut texts: Vec<&mut String>) {
+pub(crate) async fn fit_to_firewall(member: &Member, mut texts: Vec<&mut String>) {
     texts.retain(|text| HostFirewall::is_needed_for(text) && !text.starts_with(OF_OTHER));
     if texts.is_empty() {
         return;

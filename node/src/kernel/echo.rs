@@ -1,6 +1,6 @@
 //! ICMP echo requests of given sizes, without fragmentation: `ping -M do -s SIZE ADDRESS`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -29,11 +29,22 @@ const HEADER_BYTES: usize = 8;
 ///
 /// This host cannot send or receive echo packets.
 pub fn answered(from: IpAddr, sizes: &PathSizes) -> io::Result<PathSizes> {
+    let mut found: PathSizes = sizes.keys().map(|to| (*to, BTreeSet::new())).collect();
+    for (to, size) in answer_times(from, sizes)?.into_keys() {
+        found.entry(to).or_default().insert(size);
+    }
+    Ok(found)
+}
+
+/// As [`answered`], but returns the round-trip time of each answered request, by address and size.
+pub(crate) fn answer_times(from: IpAddr, sizes: &PathSizes) -> io::Result<BTreeMap<(IpAddr, u32), Duration>> {
     let fd = open(from)?;
     let identifier: u16 = rand::random();
     let requests: Vec<(IpAddr, u32)> = sizes.iter().flat_map(|(to, sizes)| sizes.iter().map(|s| (*to, *s))).collect();
     let mut missing: BTreeSet<u16> = (0..u16::try_from(requests.len()).unwrap_or(u16::MAX)).collect();
+    let mut times = BTreeMap::new();
     for _ in 0..MAX_TRIES {
+        let start = Instant::now();
         for sequence in &missing {
             let (to, size) = requests[usize::from(*sequence)];
             send(&fd, to, &request(to, identifier, *sequence, size))?;
@@ -42,17 +53,15 @@ pub fn answered(from: IpAddr, sizes: &PathSizes) -> io::Result<PathSizes> {
         while !missing.is_empty()
             && let Some((source, answer)) = receive(&fd, end)?
         {
-            let sequence = reply(source, identifier, &answer);
-            missing.retain(|one| Some(*one) != sequence || requests[usize::from(*one)].0 != source);
+            if let Some(sequence) = reply(source, identifier, &answer)
+                && let Some(request) = requests.get(usize::from(sequence)).filter(|(to, _)| *to == source)
+                && missing.remove(&sequence)
+            {
+                times.insert(*request, start.elapsed());
+            }
         }
     }
-    let mut found: PathSizes = sizes.keys().map(|to| (*to, BTreeSet::new())).collect();
-    for (sequence, (to, size)) in (0..).zip(requests) {
-        if !missing.contains(&sequence) {
-            found.entry(to).or_default().insert(size);
-        }
-    }
-    Ok(found)
+    Ok(times)
 }
 
 /// Sends small echo requests, one after the other. Returns the round-trip times of the answered requests. `from`: this

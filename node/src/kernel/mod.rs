@@ -6,6 +6,7 @@
 
 mod address;
 mod bpf;
+pub(crate) mod connection;
 mod dns_redirect;
 mod echo;
 mod error;
@@ -36,6 +37,7 @@ mod wireguard;
 use std::net::IpAddr;
 
 pub use dns_redirect::{Program, Redirection, ResolverAccess, answer_from_docker};
+pub(crate) use echo::answer_times;
 pub use echo::{answered, round_trips};
 pub use error::{KernelError, Refusal};
 pub(crate) use examine::service_trial;
@@ -49,7 +51,9 @@ pub use nft::{ClearPackets, clear_packets};
 pub(crate) use nft::{GuardReader, host_firewall};
 pub(crate) use placed::addresses_in;
 pub use placed::{enable_mtu_probing, placed};
+pub(crate) use ports::listeners;
 pub use privileges::check_privileges;
+pub(crate) use probe::probe_both_ways;
 pub use probe::{ProbeRequest, answer_probes, probe};
 pub use wireguard::{has_wireguard, tunnel_sessions};
 

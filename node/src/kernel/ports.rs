@@ -1,29 +1,45 @@
-//! Processes that use a UDP port of the host.
+//! Sockets in the tables of `/proc`: the processes on a UDP port of the host, and the listeners of a container.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::Path;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use pontoon_rules::doctor::PortHolder;
+use pontoon_store::model::port::Port;
+
+/// Maximum number of listeners in an answer.
+const MAX_LISTENERS: usize = 64;
 
 /// Returns the sockets on a UDP port in the host's namespace, with their processes: `ss -ulnp sport = :PORT`.
 ///
 /// # Errors
 /// When the kernel's tables cannot be read.
 pub(super) fn holders(port: u16) -> io::Result<Vec<PortHolder>> {
-    let mut sockets = Vec::new();
-    for table in ["udp", "udp6"] {
-        match fs::read_to_string(Path::new("/proc/self/net").join(table)) {
-            Ok(text) => sockets.extend(parse(&text, port)),
-            // The kernel has no IPv6.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-    }
+    let sockets: Vec<_> = tables("/proc/self/net/udp")?.iter().flat_map(|table| parse(table, port)).collect();
     let mut processes = if sockets.is_empty() { BTreeMap::new() } else { processes(&sockets) };
     Ok(sockets.into_iter().map(|(address, inode)| PortHolder { address, process: processes.remove(&inode) }).collect())
+}
+
+/// Returns the listeners of a protocol in the calling thread's namespace, those nearest to a port first: `ss -ln`.
+pub(crate) fn listeners(near: Port) -> io::Result<Vec<SocketAddr>> {
+    let listener = |line: &str| {
+        let mut fields = line.split_whitespace().skip(1);
+        let ((address, port), peer) = (fields.next()?.split_once(':')?, fields.next()?);
+        peer.ends_with(":0000").then_some(SocketAddr::new(parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
+    };
+    let tables = tables(&format!("/proc/thread-self/net/{}", near.protocol))?;
+    let mut found: Vec<SocketAddr> = tables.iter().flat_map(|table| table.lines()).filter_map(listener).collect();
+    found.sort_by_key(|at| (at.port().abs_diff(near.number), *at));
+    found.dedup();
+    found.truncate(MAX_LISTENERS);
+    Ok(found)
+}
+
+/// Reads a table of IPv4, and its table of IPv6 if the kernel has IPv6.
+fn tables(path: &str) -> io::Result<Vec<String>> {
+    let read = [path.to_owned(), format!("{path}6")].into_iter().map(fs::read_to_string);
+    read.filter(|table| !table.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)).collect()
 }
 
 /// Returns the address and inode of each socket on a port, from a table of the kernel (`/proc/net/udp`,

@@ -152,6 +152,22 @@ pub fn probe(
     ask(&bridge, to).map_err(failed("send probes from", &path))
 }
 
+/// Probes one node that probes this node at the same time. Returns the largest answered size, and whether any frame of the
+/// other node has arrived.
+pub(crate) fn probe_both_ways(
+    names: &KernelNames,
+    vni: Vni,
+    (me, other): (Mac, Mac),
+    sizes: &BTreeSet<u32>,
+) -> Result<(u32, bool), KernelError> {
+    let listener = ProbeSocket::open(names, vni, me)?;
+    let answered = probe(names, vni, me, &sizes.iter().map(|size| (other, *size)).collect())?;
+    let largest = answered.keys().map(|(_, size)| *size).max().unwrap_or(0);
+    let mut heard =
+        std::iter::from_fn(|| listener.socket.set_nonblocking(true).and_then(|()| listener.receive()).ok()).flatten();
+    Ok((largest, largest > 0 || heard.any(|probe| probe.from == other)))
+}
+
 fn ask(bridge: &ProbeSocket, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap<ProbeRequest, Duration>> {
     // A reply is small, and only repeats the number. The number therefore contains the size.
     let base: u64 = rand::random();

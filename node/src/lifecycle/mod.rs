@@ -143,7 +143,7 @@ fn enter(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Result<Arc<M
     }
     daemon.neighbours.raise();
     let own = Arc::new(LocalEndpoints::new(journal));
-    let at_work = CarriedState { own, undone: Arc::default(), reached: data.reached() };
+    let at_work = CarriedState { own, undone: Arc::default(), events: Arc::default(), reached: data.reached() };
     let member = background::start(daemon, membership, store, at_work)?;
     daemon.set_member(Some(member.clone()));
     role::follow(daemon, &member);

@@ -13,6 +13,7 @@ use pontoon_store::model::log_index::LogIndex;
 
 use self::local::LocalEndpoints;
 use self::reverted::RevertedChanges;
+use super::events::Events;
 
 /// Work on this node's endpoints. The work continues when the role of the node changes.
 #[derive(Debug, Clone)]
@@ -23,4 +24,6 @@ pub(crate) struct CarriedState {
     pub(crate) reached: LogIndex,
     /// Changes that the engine accepted and the cluster refused later.
     pub(crate) undone: Arc<RevertedChanges>,
+    /// Events of this node.
+    pub(crate) events: Arc<Events>,
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster_view;
 pub mod endpoints;
+pub(crate) mod events;
 pub(crate) mod leader;
 pub(crate) mod monitors;
 pub(crate) mod objects;
@@ -56,6 +57,7 @@ pub struct Member {
     repairs: Mutex<Repairs>,
     /// Changes that the engine accepted and the cluster refused later.
     pub(crate) undone: Arc<RevertedChanges>,
+    pub(crate) events: Arc<events::Events>,
     pub(crate) monitors: monitors::Monitors,
     stop: CancellationToken,
     background: Mutex<Option<Background>>,
@@ -89,7 +91,7 @@ impl Member {
     pub(crate) fn new(
         membership: Membership,
         store: Store,
-        CarriedState { own, undone, .. }: CarriedState,
+        CarriedState { own, undone, events, .. }: CarriedState,
         reconciler: Reconciler,
         stop: CancellationToken,
     ) -> Self {
@@ -103,6 +105,7 @@ impl Member {
             reclaimed: AtomicU64::new(0),
             repairs: Mutex::default(),
             undone,
+            events,
             monitors: monitors::Monitors::default(),
             stop,
             background: Mutex::new(None),
@@ -158,7 +161,7 @@ impl Member {
     /// Returns the work on this node's endpoints.
     pub(crate) fn at_work(&self) -> CarriedState {
         let reached = *self.store.applied().borrow();
-        CarriedState { own: self.own.clone(), undone: self.undone.clone(), reached }
+        CarriedState { own: self.own.clone(), undone: self.undone.clone(), events: self.events.clone(), reached }
     }
 
     /// Returns the cluster's state with the facts about this node's endpoints.

@@ -19,10 +19,8 @@ pub(crate) struct Monitors {
     pub(crate) drops: Mutex<drops::Drops>,
     /// Outages of the other hosts.
     hosts: hosts::Hosts,
-    /// Nodes without a reply to VXLAN probes.
-    pub(crate) silent: probe::SilentNodes,
-    /// Time and round-trip times of the latest VXLAN probes.
-    pub(crate) probes: probe::LatestRound,
+    /// Results of the VXLAN probes and of the MTU probes.
+    pub(crate) probes: probe::PlainProbes,
     /// Results of the tests of the tunnels.
     pub(crate) tunnels: tunnels::TunnelHealth,
 }

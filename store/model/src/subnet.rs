@@ -77,6 +77,14 @@ pub(super) fn handed_out(subnet: &Subnet) -> (u128, u128) {
     (first.max(from), last.min(to))
 }
 
+impl Subnet {
+    /// Returns the number of addresses in the allocation range, including the reserved addresses.
+    pub fn size(&self) -> u128 {
+        let (first, last) = handed_out(self);
+        (last + 1).saturating_sub(first)
+    }
+}
+
 /// Returns whether two prefixes overlap.
 pub(super) fn overlap(a: IpNet, b: IpNet) -> bool {
     a.contains(&b) || b.contains(&a)

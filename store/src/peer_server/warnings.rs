@@ -1,7 +1,7 @@
-//! Warnings of all nodes. A node with warnings posts them to the leader, and the leader keeps them in memory. A healthy
-//! cluster sends nothing.
+//! Warnings and paths of all nodes. A node posts them to the leader, and the leader keeps them in memory. A healthy
+//! cluster sends nothing while nothing changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use pontoon_proto::v1::warning_board_client::WarningBoardClient;
 use tonic::{Request, Response, Status};
 
 use super::StoreSlot;
-use crate::model::id::RaftId;
+use crate::model::id::{NodeId, RaftId};
 use crate::model::object::NodeState;
 use crate::raft::channel::{Caller, Link, Purpose};
 use crate::rt::{Instant, now, timeout};
@@ -22,39 +22,63 @@ use crate::store::{DiskLevel, Store};
 pub const WARNING_LIFE: Duration = Duration::from_secs(30);
 /// Maximum number of warnings that the leader keeps for a node, and that the leader lists.
 const MAX_WARNINGS: usize = 20;
+/// Maximum number of paths that the leader keeps for a node, and that the leader lists. 16 nodes have 480 paths, with
+/// their tunnels.
+const MAX_PATHS: usize = 512;
 /// Maximum length of a warning, in bytes.
 const MAX_TEXT: usize = 1000;
 /// Maximum time for the leader's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Latest warnings of each node, by Raft id. Clones share the warnings.
+/// Latest post of each node, by Raft id. Clones share the posts.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Board(Arc<Mutex<BTreeMap<RaftId, Posted>>>);
 
 #[derive(Debug)]
 struct Posted {
     at: Instant,
+    term: u64,
     texts: Vec<String>,
+    paths: Vec<v1::HostPath>,
+}
+
+impl Posted {
+    /// Returns whether the post still holds. A node repeats a post without warnings only in a new term.
+    fn is_current(&self, term: u64) -> bool {
+        now() - self.at < WARNING_LIFE || self.texts.is_empty() && self.term == term
+    }
 }
 
 impl Board {
-    fn post(&self, node: RaftId, mut texts: Vec<String>) {
+    fn post(&self, store: &Store, node: RaftId, post: v1::PostWarningsRequest) {
+        let v1::PostWarningsRequest { warnings: mut texts, mut paths } = post;
         texts.truncate(MAX_WARNINGS);
         texts.iter_mut().for_each(|text| text.truncate(text.floor_char_boundary(MAX_TEXT)));
+        paths.truncate(MAX_PATHS);
+        let term = store.raft_status().term;
+        let nodes: BTreeSet<RaftId> = store.state().nodes.values().map(|node| node.raft_id).collect();
         let mut board = self.0.lock();
-        board.retain(|_, posted| now() - posted.at < WARNING_LIFE);
-        board.insert(node, Posted { at: now(), texts });
+        board.retain(|id, posted| *id != node && nodes.contains(id) && posted.is_current(term));
+        if !texts.is_empty() || !paths.is_empty() {
+            board.insert(node, Posted { at: now(), term, texts, paths });
+        }
     }
 
-    /// Returns the warnings of the ready nodes, except the warnings of `asker`.
+    /// Returns the posts of the ready nodes, except the post of `asker`.
     fn list(&self, store: &Store, asker: RaftId) -> v1::ListWarningsResponse {
         let disk_full = store.disk_space().level != DiskLevel::Ample;
+        let term = store.raft_status().term;
         let (state, board) = (store.state(), self.0.lock());
         let nodes = state.nodes.values().filter(|node| node.raft_id != asker && node.state == NodeState::Ready);
-        let posts = nodes.filter_map(|node| Some((node.name.as_str(), board.get(&node.raft_id)?)));
-        let current = posts.filter(|(_, posted)| now() - posted.at < WARNING_LIFE);
-        let (warnings, omitted) = select(current.map(|(name, posted)| (name, posted.texts.as_slice())));
-        v1::ListWarningsResponse { warnings, omitted, disk_full }
+        let posts = nodes.filter_map(|node| Some((node, board.get(&node.raft_id)?)));
+        let posts: Vec<_> = posts.filter(|(_, posted)| posted.is_current(term)).collect();
+        let (warnings, omitted) =
+            select(posts.iter().map(|(node, posted)| (node.name.as_str(), posted.texts.as_slice())));
+        let is_ready = |id| state.nodes.get(&NodeId(id)).is_some_and(|node| node.state == NodeState::Ready);
+        let own = posts.iter().flat_map(|(node, posted)| posted.paths.iter().filter(|path| path.from == node.id.0));
+        let mut all = own.filter(|path| is_ready(path.to));
+        let paths = all.by_ref().take(MAX_PATHS).copied().collect();
+        v1::ListWarningsResponse { warnings, omitted, disk_full, paths, omitted_paths: all.count() as u64 }
     }
 }
 
@@ -69,16 +93,16 @@ fn select<'a>(nodes: impl Iterator<Item = (&'a str, &'a [String])>) -> (Vec<v1::
 }
 
 impl StoreSlot {
-    /// Replaces the warnings of this node at the leader. Returns false if no leader takes the warnings.
-    pub fn post_warnings(&self, warnings: Vec<String>) -> BoxFuture<'_, bool> {
+    /// Replaces the warnings and the paths of this node at the leader. Returns false if no leader takes the post.
+    pub fn post_warnings(&self, post: v1::PostWarningsRequest) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let Some(store) = self.get() else { return false };
             if store.leads() {
-                self.board.post(store.id(), warnings);
+                self.board.post(&store, store.id(), post);
                 return true;
             }
             let Some((leader, mut client)) = leader_client(&store) else { return false };
-            let request = store.channels().request(leader, v1::PostWarningsRequest { warnings });
+            let request = store.channels().request(leader, post);
             matches!(timeout(ANSWER_TIMEOUT, client.post_warnings(request)).await, Ok(Ok(_)))
         })
     }
@@ -115,8 +139,8 @@ impl v1::warning_board_server::WarningBoard for BoardService {
         &self,
         request: Request<v1::PostWarningsRequest>,
     ) -> Result<Response<v1::PostWarningsResponse>, Status> {
-        self.0.current_member(&request).await?;
-        self.0.board.post(Caller::of(request.metadata())?.from, request.into_inner().warnings);
+        let store = self.0.current_member(&request).await?;
+        self.0.board.post(&store, Caller::of(request.metadata())?.from, request.into_inner());
         Ok(Response::new(v1::PostWarningsResponse {}))
     }
 
@@ -139,6 +163,13 @@ mod tests {
         let (listed, omitted) = select([("h1", many.as_slice()), ("h2", &one)].into_iter());
         assert_eq!((listed.len(), omitted), (MAX_WARNINGS, 1));
         assert_eq!(listed[1], v1::NodeWarning { node: "h2".into(), text: "quiet".into() });
+    }
+
+    #[test]
+    fn a_post_without_warnings_lasts_for_the_term() {
+        let old = Posted { at: now() - WARNING_LIFE, term: 4, texts: Vec::new(), paths: Vec::new() };
+        assert!(old.is_current(4) && !old.is_current(5));
+        assert!(!Posted { texts: vec!["warning".into()], ..old }.is_current(4));
     }
 
     #[test]

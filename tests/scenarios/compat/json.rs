@@ -74,6 +74,8 @@ pub(super) const USING: &str = "
     h1 context add remote $DIR/anna
     h1 context ls
     h1 audit
+    h1 events --since 1h --filter type=node
+    h1 ps
     h1 status
     h1 version
     h1 upgrade check

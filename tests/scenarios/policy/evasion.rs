@@ -90,10 +90,10 @@ fn replies_open_no_way_back_and_end_with_their_rule() -> Result<()> {
     with_servers(|cluster, web, servers| {
         servers.iter().try_for_each(|server| sysctl(&server.netns, LOW_PORTS))?;
         are_closed(&[(&servers[0], web), (&servers[1], web)]).context("a call from a port of the rule")?;
-        let rule = allow(cluster, "alias=db", "web", SERVED)?;
-        servers.iter().try_for_each(|server| answers(&server.to(&web.addresses)))?;
-        cluster.cli(0).run(&format!("policy rm app {rule}"))?;
         many_flows_hurt_no_other_client(cluster, web, &servers[1])?;
+        // The client's replies match its own rule, and leave remembered flows. So this check comes late.
+        allow(cluster, "alias=db", "web", SERVED)?;
+        servers.iter().try_for_each(|server| answers(&server.to(&web.addresses)))?;
         a_removed_rule_stalls_busy_flows(cluster, web, servers)
     })
 }

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Attached, Cluster, Container, Options, run_with};
 use pontoon_tests::wait_for;
 use rand::prelude::*;
+use serde_json::Value;
 
 use super::in_parallel;
 use crate::services::traffic::{Flow, Protocol, Server};
@@ -181,36 +182,32 @@ fn times_out(protocol: Protocol, to: SocketAddr) -> Result<()> {
     Ok(())
 }
 
-/// Turns the fast path off, and waits until all networks of both hosts take the bridge.
-fn switch_off(cluster: &Cluster) -> Result<()> {
-    cluster.cli(0).run("cluster set fast-path=off")?;
-    (0..2).try_for_each(|host| {
-        shows(cluster, host, "status", |status| {
-            items(&status["data_plane"]["data_paths"]).all(|path| path["fast"] == false)
-        })
-    })
+/// Sets the fast path, and waits until all networks of both hosts follow.
+fn switch(cluster: &Cluster, fast: bool) -> Result<()> {
+    cluster.cli(0).run(&format!("cluster set fast-path={}", if fast { "on" } else { "off" }))?;
+    let follows = |status: &Value| items(&status["data_plane"]["data_paths"]).all(|path| path["fast"] == fast);
+    (0..2).try_for_each(|host| shows(cluster, host, "status", follows))
 }
 
-fn fast_frames(cluster: &Cluster, host: usize) -> Result<u64> {
-    cluster.status(host)?["data_plane"]["fast_frames"].as_u64().context("no fast_frames")
+/// Waits until a host reports frames of the fast path. An idle daemon reads the counter only every 30 s.
+fn has_forwarded(cluster: &Cluster, host: usize) -> Result<()> {
+    wait_for("frames on the fast path", Duration::from_secs(40), || {
+        let frames = &cluster.status(host)?["data_plane"]["fast_frames"];
+        ensure!(frames.as_u64() >= Some(50), "h{} has forwarded {frames} frames", host + 1);
+        Ok(())
+    })
 }
 
 fn compare(cluster: &mut Cluster, seeds: &[u64]) -> Result<()> {
     cluster.form()?;
     let layouts = seeds.iter().map(|&seed| Layout::create(cluster, seed)).collect::<Result<Vec<_>>>()?;
     let check = |stage: &'static str| layouts.iter().try_for_each(Layout::check).context(stage);
-    let before = [fast_frames(cluster, 0)?, fast_frames(cluster, 1)?];
     check("with the fast path")?;
-    for (host, before) in before.into_iter().enumerate() {
-        wait_for("frames on the fast path", SOON, || {
-            let frames = fast_frames(cluster, host)? - before;
-            ensure!(frames >= 50, "h{} has forwarded {frames} frames", host + 1);
-            Ok(())
-        })?;
-    }
-    restart_all(cluster, || check("with dead daemons"))?;
-    switch_off(cluster)?;
-    check("without the fast path")
+    switch(cluster, false)?;
+    check("without the fast path")?;
+    switch(cluster, true)?;
+    (0..2).try_for_each(|host| has_forwarded(cluster, host))?;
+    restart_all(cluster, || check("with dead daemons"))
 }
 
 #[test]

@@ -13,6 +13,7 @@ use super::exposed::by_name;
 use super::traffic::{PORT, Protocol, Server, Target};
 use super::{Member, OUTSIDER, PUBLISHED, SOON, addresses, create, declared, from_outside, has_state, mentions, shows};
 use crate::docker::{NEWEST, on_engines, run_on};
+use crate::events::has_events;
 
 /// Docker 20.10 and 26.1.
 pub(crate) const TWO: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
@@ -86,6 +87,7 @@ fn labels_are_enough(cluster: &mut Cluster) -> Result<()> {
     post("kill?signal=HUP")?;
     post("pause")?;
     has_state(cluster, 1, "w1", "unhealthy")?;
+    has_events(cluster, 1, "-f container=w1", "start in unhealthy out")?;
     post("unpause")?;
     has_state(cluster, 1, "w1", "ready")?;
     lead_to(&["w1", "w2"])?;
@@ -97,6 +99,9 @@ fn labels_are_enough(cluster: &mut Cluster) -> Result<()> {
     drop(first);
     post("restart?t=0")?;
     let _first = serve(cluster, 0, "w1")?;
+    for host in [0, 1] {
+        has_events(cluster, host, "-f container=w1 -f type=container", "start unhealthy healthy stop start")?;
+    }
     drop(second);
     cluster.engine_mut(1).stop()?;
     lead_to(&["w1"]).context("while Docker is stopped")?;

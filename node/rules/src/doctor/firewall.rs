@@ -51,6 +51,11 @@ impl HostFirewall {
         }
     }
 
+    /// Returns the command that opens a UDP port.
+    pub fn open_udp(&self, port: u16, family: Family) -> String {
+        self.translate(&open_port("udp", port), family)
+    }
+
     /// Replaces the command from `open_port` in a text. `family`: the family of the packets between the hosts.
     pub fn translate(&self, text: &str, family: Family) -> String {
         let Some((before, rest)) = text.split_once(IPTABLES) else { return text.to_owned() };

@@ -25,12 +25,17 @@ pub struct Backend<'a> {
     container_id: Option<&'a String>,
     pub(crate) aliases: &'a [String],
     pub(crate) labels: &'a Labels,
-    health: Option<Health>,
+    pub(crate) health: Option<Health>,
 }
 
 impl<'a> Backend<'a> {
     /// Returns the container of an endpoint. `None`: the endpoint may have passed to a container that is not known yet.
-    fn of(state: &'a State, endpoint: &'a Endpoint, facts: &'a ServiceFacts, has_ended: bool) -> Option<Self> {
+    pub(crate) fn of(
+        state: &'a State,
+        endpoint: &'a Endpoint,
+        facts: &'a ServiceFacts,
+        has_ended: bool,
+    ) -> Option<Self> {
         let (is_own, workload) = (facts.node == Some(endpoint.node), state.workload(endpoint));
         let engine = facts.containers.as_ref().filter(|_| is_own).zip(endpoint.engine_id.as_ref());
         let local = engine.and_then(|(running, id)| running.get(id));
@@ -55,6 +60,16 @@ impl<'a> Backend<'a> {
             None => (&endpoint.name, endpoint.container_id.as_ref(), &endpoint.aliases, labels),
         };
         Some(Self { endpoint, name, state, container_id, aliases, labels, health })
+    }
+
+    /// Returns the container with its state in a service, which may have drained the container.
+    pub(crate) fn in_service(self, service: &VirtualService) -> Self {
+        let is_drained = !service.drained.is_empty() && service.drained.contains(&self.key());
+        if is_drained && self.state != BackendState::Stopped {
+            Self { state: BackendState::Drained, ..self }
+        } else {
+            self
+        }
     }
 
     /// Returns whether the backend gets new connections.
@@ -82,7 +97,7 @@ impl<'a> Backend<'a> {
         }
     }
 
-    pub(super) fn is_in(&self, selector: &Selector) -> bool {
+    pub(crate) fn is_in(&self, selector: &Selector) -> bool {
         selector.matches(self.name, self.aliases, self.labels)
     }
 }
@@ -146,11 +161,7 @@ impl<'a> Candidates<'a> {
     /// container, so its backends serve only as the last ones.
     pub fn backends(&self, service: &VirtualService) -> Vec<Backend<'a>> {
         let mut backends = self.matching(&service.selector);
-        for backend in backends.iter_mut().filter(|backend| backend.state != BackendState::Stopped) {
-            if !service.drained.is_empty() && service.drained.contains(&backend.key()) {
-                backend.state = BackendState::Drained;
-            }
-        }
+        backends.iter_mut().for_each(|backend| *backend = backend.in_service(service));
         if !backends.iter().any(Backend::is_ready) {
             let standing_by = backends.iter_mut().filter(|backend| backend.state == BackendState::Standby);
             standing_by.for_each(|backend| backend.state = BackendState::Ready);

@@ -209,6 +209,8 @@ fn the_doctor_names_a_silent_tunnel_and_a_wrong_key() {
         sessions: [((Slot::First, key(3)), session)].into(),
         clear: [(None, 1)].into(),
     };
+    let earlier = TunnelLook { time: Timestamp(179_999), ..look.clone() };
+    assert_eq!((earlier.live_peers(&state, ME), look.live_peers(&state, ME)), ([NodeId(3)].into(), [].into()));
     for (behind_nat, silent) in
         [(3, "1970-01-01T00:00:00Z; allow UDP port 51871 on node3"), (1, "both nodes are behind NAT")]
     {

@@ -20,7 +20,7 @@ use crate::services::{Candidates, Flow, RunningContainer, ServiceFacts};
 const NET: NetworkId = NetworkId(1);
 
 /// Adds a service for some endpoints, with the UDP port `id` if `id` is even.
-fn add_service<'a>(state: &'a mut State, id: u16, backends: &[u64]) -> &'a mut VirtualService {
+pub(super) fn add_service<'a>(state: &'a mut State, id: u16, backends: &[u64]) -> &'a mut VirtualService {
     let names = backends.iter().filter_map(|id| Some(Term::Name(state.endpoints.get(&EndpointId(*id))?.name.clone())));
     let port = PublishedPort {
         port: format!("{id}/udp").parse().unwrap(),

@@ -24,7 +24,7 @@ pub(crate) struct Viewer<'a> {
 pub(super) fn with_viewer<R>(member: &Member, basis: &ReadBasis, look: impl FnOnce(&Viewer<'_>) -> R) -> R {
     if let ReadState::Fetched(state) = basis.look(member) {
         let facts = &member.own.services.facts();
-        return look(&Viewer { state, facts, ended: &BTreeSet::new(), is_partial: false });
+        return look(&Viewer::of(state, facts, &BTreeSet::new()));
     }
     with_own_viewer(member, look)
 }
@@ -36,6 +36,11 @@ pub(crate) fn with_own_viewer<R>(member: &Member, look: impl FnOnce(&Viewer<'_>)
 }
 
 impl<'a> Viewer<'a> {
+    /// Views a complete state.
+    pub(crate) fn of(state: &'a State, facts: &'a ServiceFacts, ended: &'a BTreeSet<EndpointId>) -> Self {
+        Self { state, facts, ended, is_partial: false }
+    }
+
     pub(super) fn candidates(&self, network: NetworkId) -> Candidates<'a> {
         Candidates::of(self.state, network, self.facts, self.ended)
     }

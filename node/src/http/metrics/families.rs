@@ -1,12 +1,13 @@
 //! Encodes the metrics as text. docs/pontoond.md lists the metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use pontoon_proto::v1;
 use pontoon_rules::guard::FORGERY_KINDS;
 use pontoon_rules::object::Kind;
+use pontoon_rules::paths::MAX_PEERS;
 use pontoon_store::Watching;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::policy::PolicyMode;
@@ -114,6 +115,15 @@ impl Board {
         self.0.register(name, help, family);
     }
 
+    /// Registers gauges in seconds. The samples are in microseconds.
+    fn seconds(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (Labels, u64)>) {
+        let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+        for (labels, micros) in samples {
+            family.get_or_create(&labels).set(Duration::from_micros(micros).as_secs_f64());
+        }
+        self.0.register(name, help, family);
+    }
+
     fn by_state(&mut self, name: &str, help: &str, counts: BTreeMap<String, u64>) {
         self.gauges(name, help, counts.into_iter().map(|(state, count)| (vec![("state", state)], count)));
     }
@@ -203,27 +213,30 @@ impl Board {
 
     /// Registers the answers of the other nodes to this node.
     fn peers(&mut self, status: &v1::StatusResponse) {
-        let others = || {
-            let nodes = status.members.iter().filter_map(|member| Some((member, member.node.as_ref()?)));
-            nodes.filter(|(_, node)| node.id != status.node_id)
+        let peers = listed_peers(status);
+        let labels = |member: &v1::Member| Some(vec![("node", member.node.as_ref()?.name.clone())]);
+        let each = |value: fn(&v1::Member) -> Option<u64>| {
+            peers.values().filter_map(|member| labels(member).zip(value(member))).collect::<Vec<_>>()
         };
-        let labels = |node: &v1::Node| vec![("node", node.name.clone())];
-        let reachable = others().map(|(member, node)| {
-            let runs = node.state() != v1::NodeState::Down && member.outage() == v1::Outage::Unspecified;
-            (labels(node), u64::from(runs && !member.unreached))
-        });
-        self.gauges(
-            "pontoon_peer_reachable",
-            "1 if the node's daemon answers, and the overlay reaches the node",
-            reachable,
-        );
-        let alive = others().map(|(member, node)| (labels(node), u64::from(member.outage() != v1::Outage::HostDown)));
+        let help = "1 if the node's daemon answers, and the overlay reaches the node";
+        self.gauges("pontoon_peer_reachable", help, each(|member| Some(is_reachable(member).into())));
+        let alive = each(|member| Some((member.outage() != v1::Outage::HostDown).into()));
         self.gauges("pontoon_peer_host_up", "0 if the node's host answers nothing", alive);
-        let seconds = Family::<Labels, Gauge<f64, AtomicU64>>::default();
-        for (node, micros) in others().filter_map(|(member, node)| Some((node, member.round_trip_us?))) {
-            seconds.get_or_create(&labels(node)).set(Duration::from_micros(micros).as_secs_f64());
-        }
-        self.0.register("pontoon_peer_round_trip_seconds", "Round-trip time of the latest VXLAN probe", seconds);
+        let help = "Round-trip time of the latest VXLAN probe";
+        self.seconds("pontoon_peer_round_trip_seconds", help, each(|member| member.round_trip_us));
+
+        // A peer can have a plain path and a tunnel. The larger value counts.
+        let of_paths = |value: fn(&v1::HostPath) -> Option<u64>| {
+            let largest = |id: u64| own_paths(status).filter(|path| path.to == id).filter_map(value).max();
+            peers.iter().filter_map(|(id, member)| labels(member).zip(largest(*id))).collect::<Vec<_>>()
+        };
+        let times = of_paths(|path| path.round_trip_us.filter(|_| path.encrypted));
+        self.seconds("pontoon_peer_tunnel_round_trip_seconds", "Round-trip time through the tunnel", times);
+        self.gauges("pontoon_peer_path_mtu_bytes", "Path MTU to the node", of_paths(|path| path.mtu.map(u64::from)));
+        let narrow = of_paths(|path| Some((path.state() == v1::PathState::Narrow).into()));
+        self.gauges("pontoon_peer_path_narrow", "1 if the path MTU is below the MTU of both hosts", narrow);
+        let broken = of_paths(|path| Some((path.state() == v1::PathState::Broken).into()));
+        self.gauges("pontoon_peer_path_broken", "1 if the node runs, but VXLAN or the tunnel is silent", broken);
     }
 
     fn log(&mut self, member: &MemberData) {
@@ -314,6 +327,29 @@ impl Board {
             self.gauge("pontoon_engine_connected", "1 if this daemon is connected to Docker's engine", connected);
         }
     }
+}
+
+/// Returns the peers with metrics, by id. The limit keeps the series of all nodes from growing with the square of the
+/// nodes. Broken paths come first, then other faults, then the next nodes by id.
+fn listed_peers(status: &v1::StatusResponse) -> BTreeMap<u64, &v1::Member> {
+    let [broken, narrow] = [v1::PathState::Broken, v1::PathState::Narrow].map(|state| {
+        own_paths(status).filter(|path| path.state() == state).map(|path| path.to).collect::<BTreeSet<_>>()
+    });
+    let members = status.members.iter().map(|member| (id_of(member), member));
+    let mut peers: Vec<_> = members.filter(|(id, _)| *id != status.node_id).collect();
+    peers.sort_by_key(|(id, member)| {
+        (!broken.contains(id), is_reachable(member), !narrow.contains(id), id.wrapping_sub(status.node_id))
+    });
+    peers.into_iter().take(MAX_PEERS).collect()
+}
+
+fn own_paths(status: &v1::StatusResponse) -> impl Iterator<Item = &v1::HostPath> {
+    status.paths.iter().filter(|path| path.from == status.node_id)
+}
+
+fn is_reachable(member: &v1::Member) -> bool {
+    let is_down = member.node.as_ref().is_none_or(|node| node.state() == v1::NodeState::Down);
+    !is_down && member.outage() == v1::Outage::Unspecified && !member.unreached
 }
 
 fn id_of(member: &v1::Member) -> u64 {

@@ -16,6 +16,7 @@ use super::families::{MemberData, MetricsData, text};
 use super::usage::Usage;
 use crate::dns::Counts;
 
+const ALERTS: &str = include_str!("../../../../docs/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../../docs/grafana.json");
 const DOCUMENT: &str = include_str!("../../../../docs/pontoond.md");
 
@@ -29,6 +30,10 @@ fn member(id: u64, state: v1::NodeState, matched_index: u64) -> v1::Member {
         round_trip_us: (id == 2).then_some(250),
         ..Default::default()
     }
+}
+
+fn tunnel(from: u64, to: u64, state: v1::PathState) -> v1::HostPath {
+    v1::HostPath { from, to, encrypted: true, state: state.into(), round_trip_us: Some(500), mtu: Some(1400) }
 }
 
 /// Returns a state with three endpoints, and with an active, a cooling and a free lease.
@@ -92,6 +97,7 @@ fn three_nodes() -> MetricsData {
                 member(2, v1::NodeState::Ready, 120),
                 member(3, v1::NodeState::Down, 50),
             ],
+            paths: vec![tunnel(1, 2, v1::PathState::Narrow), tunnel(3, 2, v1::PathState::Broken)],
             quorum: 2,
             tolerates: 0,
             tasks: [v1::TaskState::Idle, v1::TaskState::Failing, v1::TaskState::Idle].map(task).into(),
@@ -185,9 +191,24 @@ fn the_verdict_and_each_peer_have_metrics() {
     has(&all, &["pontoon_peer_reachable{node=\"host2\"} 1", "pontoon_peer_reachable{node=\"host3\"} 0"]);
     has(&all, &["pontoon_peer_host_up{node=\"host2\"} 1", "pontoon_peer_host_up{node=\"host3\"} 0"]);
     has(&all, &["pontoon_peer_round_trip_seconds{node=\"host2\"} 0.00025"]);
+    has(&all, &["pontoon_peer_tunnel_round_trip_seconds{node=\"host2\"} 0.0005"]);
+    has(&all, &["pontoon_peer_path_mtu_bytes{node=\"host2\"} 1400"]);
+    has(&all, &["pontoon_peer_path_narrow{node=\"host2\"} 1", "pontoon_peer_path_broken{node=\"host2\"} 0"]);
     assert!(!all.contains("pontoon_peer_reachable{node=\"host1\"}"), "{all}");
     known.status.members[1].unreached = true;
     has(&text(&known), &["pontoon_peer_reachable{node=\"host2\"} 0"]);
+}
+
+#[test]
+fn a_large_cluster_lists_a_limited_number_of_peers_with_the_faults_first() {
+    let mut known = three_nodes();
+    known.status.members = (1..=1000).map(|id| member(id, v1::NodeState::Ready, 0)).collect();
+    known.status.members[699].set_outage(v1::Outage::HostDown);
+    known.status.paths = vec![tunnel(1, 800, v1::PathState::Narrow), tunnel(1, 900, v1::PathState::Broken)];
+    let text = text(&known);
+    assert_eq!(text.matches("pontoon_peer_reachable{").count(), 64);
+    has(&text, &["pontoon_peer_host_up{node=\"host700\"} 0", "pontoon_peer_path_narrow{node=\"host800\"} 1"]);
+    has(&text, &["pontoon_peer_path_broken{node=\"host900\"} 1", "pontoon_peer_reachable{node=\"host2\"} 1"]);
 }
 
 #[test]
@@ -249,12 +270,13 @@ fn label_values_are_escaped() {
 }
 
 #[test]
-fn the_dashboard_shows_what_is_served() {
+fn the_dashboard_and_the_alerts_use_what_is_served() {
     let text = text(&three_nodes());
-    let shown = mentioned(DASHBOARD);
-    assert!(shown.len() > 10, "{shown:?}");
-    let missing: Vec<_> = shown.difference(&names(&text)).copied().collect();
-    assert!(missing.is_empty(), "docs/grafana.json has {missing:?}, which are not served");
+    for (file, used) in [("grafana.json", mentioned(DASHBOARD)), ("alerts.yml", mentioned(ALERTS))] {
+        assert!(used.len() > 10, "{used:?}");
+        let missing: Vec<_> = used.difference(&names(&text)).copied().collect();
+        assert!(missing.is_empty(), "docs/{file} has {missing:?}, which are not served");
+    }
     serde_json::from_str::<serde_json::Value>(DASHBOARD).expect("the dashboard is JSON");
 }
 

@@ -1,52 +1,60 @@
 //! Status page with the state of this node and its cluster. The page is read-only and has no authentication, so the
 //! page is served only to this host by default.
 //!
-//! `view` renders the page as HTML.
+//! `session` gathers the facts while a page is open, and `view` renders them. `page.js` fetches the page again and
+//! again, and applies the differences.
 
+mod cached;
+mod inventory;
+mod route;
+mod session;
 mod view;
 
 #[cfg(test)]
 mod tests;
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{HeaderName, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::middleware;
-use axum::response::{IntoResponse, Response};
+use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
-use pontoon_proto::v1;
-use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::Task;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
 
-use crate::api;
-use crate::api::status;
 use crate::config::PageConfig;
 use crate::daemon::Daemon;
 use crate::http::listener::{LimitedListener, only_for_this_host};
-use crate::member::objects;
-use crate::member::read::ReadExtent;
 use crate::serve::{self, ServeError};
 
+use route::{Location, Screen};
+use session::Sessions;
 use view::PageView;
 
 /// Delay before another attempt to open the port.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Response headers. The browser may only render the page with its inline style: no other content, no forms, no
-/// caching, no frames.
-const HEADERS: [(HeaderName, &str); 6] = [
+/// Files of the page: path, media type and content.
+const FILES: [(&str, &str, &str); 3] = [
+    ("/page.css", "text/css; charset=utf-8", include_str!("page.css")),
+    ("/page.js", "text/javascript; charset=utf-8", include_str!("page.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
+];
+
+/// Headers of every response. The browser may use only [`FILES`]: no inline code, no other site, no cache, no frame.
+const HEADERS: [(HeaderName, &str); 5] = [
     (header::CACHE_CONTROL, "no-store"),
     (
         header::CONTENT_SECURITY_POLICY,
-        "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
     ),
-    (header::CONTENT_TYPE, "text/html; charset=utf-8"),
     (header::REFERRER_POLICY, "no-referrer"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     // Each connection serves a single request.
@@ -102,34 +110,32 @@ async fn bind(address: SocketAddr, task: &Task) -> TcpListener {
 }
 
 fn router(daemon: Arc<Daemon>) -> Router {
-    Router::new()
-        .route("/", get(show))
-        .fallback(async || (StatusCode::NOT_FOUND, "the only page is /\n"))
+    let mut router = Router::new();
+    for (screen, path) in Screen::PATHS {
+        let handler = move |State(sessions): State<Arc<Sessions>>, uri: Uri, headers: HeaderMap| {
+            show(sessions, Location::new(screen, uri.query().unwrap_or_default()), headers)
+        };
+        router = router.route(path, get(handler));
+    }
+    for (path, media_type, content) in FILES {
+        router = router.route(path, get(move || async move { ([(header::CONTENT_TYPE, media_type)], content) }));
+    }
+    router
+        .fallback(async || (StatusCode::NOT_FOUND, "there is no such page: begin at /\n"))
         .layer(middleware::from_fn_with_state(daemon.clone(), only_for_this_host))
-        .with_state(daemon)
+        .layer(middleware::map_response(async |response: Response| (HEADERS, response)))
+        .with_state(Arc::new(Sessions::new(daemon)))
 }
 
-async fn show(State(daemon): State<Arc<Daemon>>) -> Response {
-    let view = collect(&daemon).await;
-    (HEADERS, view::page(&view)).into_response()
-}
-
-/// Collects the content of the page. Without a quorum, the page shows the local replica and says so.
-async fn collect(daemon: &Daemon) -> PageView {
-    let mut view = PageView { node: daemon.name(), now_ms: wall_clock().0, ..PageView::default() };
-    let Some(member) = daemon.try_member() else {
-        view.status = status::status(daemon);
-        return view;
-    };
-    let (basis, status) = tokio::join!(member.read(None, ReadExtent::Network("")), status::current(daemon));
-    view.status = status;
-    let state = basis.look(&member);
-    view.networks = state.networks.values().map(|network| objects::network(&state, network)).collect();
-    let containers = state.endpoints.values().filter(|endpoint| !endpoint.is_spare() && !endpoint.is_host());
-    view.endpoints = objects::with_dead_hosts(&member, containers.map(|endpoint| objects::endpoint(&state, endpoint)));
-    // An empty request has no filter, so the selection cannot fail.
-    let leases = api::select_leases(&state, &v1::ListLeasesRequest::default()).unwrap_or_default();
-    view.leases = objects::leases_with_dead_hosts(&member, leases);
-    view.freshness = Some(basis.of(&state));
-    view
+async fn show(sessions: Arc<Sessions>, location: Location, headers: HeaderMap) -> Response {
+    let session = sessions.current();
+    let (snapshot, reports) = tokio::join!(session.snapshot(), session.reports(&location));
+    let (html, is_found) = PageView::new(&snapshot, &reports, &location).render();
+    let tag = format!("\"{:x}\"", BuildHasherDefault::<DefaultHasher>::new().hash_one(&html));
+    match headers.get(header::IF_NONE_MATCH) {
+        Some(known) if *known == tag => (StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response(),
+        // For an open page, the end of its object is an update like any other.
+        None if !is_found => (StatusCode::NOT_FOUND, Html(html)).into_response(),
+        _ => ([(header::ETAG, tag)], Html(html)).into_response(),
+    }
 }

@@ -1,100 +1,135 @@
-//! Tests of the status page with artificial clusters.
+//! Tests of the pages with artificial clusters.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
 
 use pontoon_proto::v1;
+use pontoon_rules::services::ServiceFacts;
+use pontoon_store::model::command::{Command, Outcome};
+use pontoon_store::model::entry::{Entry, RequestId};
+use pontoon_store::model::fixtures::world::{World, report, with_subnets};
+use pontoon_store::model::fixtures::{admission, container};
+use pontoon_store::model::id::NodeId;
+use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::model::object::{EndpointState, LeaseState, Node};
+use pontoon_store::model::selector::Selector;
+use pontoon_store::model::service::Health;
+use pontoon_store::model::state::State;
+use pontoon_store::model::time::Timestamp;
+use pontoon_store::model::virtual_service::CreateService;
 
-use super::view::{MAX_ROWS, PageView, page};
+use super::FILES;
+use super::inventory::Inventory;
+use super::route::{Location, Screen};
+use super::view::{Examination, PageView, Reports, Snapshot};
 
 /// 2026-03-01T12:00:00Z.
 const NOW_MS: u64 = 1_772_366_400_000;
 
-fn member(id: u64, leader: bool) -> v1::Member {
-    let node = v1::Node {
-        id,
-        name: format!("host{id}"),
-        advertise: format!("192.168.140.20{id}:7300"),
-        data_addr: format!("192.168.140.20{id}"),
-        version: "0.1.0".into(),
-        state: v1::NodeState::Ready.into(),
-        ..Default::default()
-    };
-    v1::Member { node: Some(node), voter: true, leader, ..Default::default() }
+/// Applies a command without the checks of [`World`], which take too long for thousands of commands.
+fn apply(state: &mut State, command: Command) -> Outcome {
+    let index = state.applied_index.0 + 1;
+    let request = RequestId { node: NodeId(0), run: 7, seq: index };
+    let entry = Entry { time: Timestamp(NOW_MS), request, command, origin: None, settled: LogIndex::ZERO };
+    state.apply(LogIndex(index), &entry).result.unwrap()
 }
 
-fn endpoint(id: u64, name: &str) -> v1::EndpointView {
-    let endpoint = v1::Endpoint {
-        id,
-        network: 7,
-        name: name.into(),
-        addresses: vec![format!("10.0.0.{}", id + 1)],
-        mac: format!("02:42:0a:00:00:0{}", id + 1),
-        state: v1::EndpointState::Active.into(),
+/// Creates hosts `n1`…, networks `app1`… with a service `web` each, and containers `web-1`… on each network. Container
+/// `web-1` of `app1` is unhealthy, and `web-3` is stopped.
+fn cluster(hosts: u8, networks: usize, containers_each: usize) -> State {
+    let mut state = World::founded().state;
+    (2..=hosts).for_each(|n| drop(apply(&mut state, Command::AdmitNode(admission(n)))));
+    let nodes = Vec::from_iter(state.nodes.keys().copied());
+    nodes.iter().for_each(|node| drop(apply(&mut state, Command::ReportNode(report(*node)))));
+    let mut places = nodes.iter().cycle().zip(1..);
+    for n in 1..=networks {
+        let wanted = with_subnets(&format!("app{n}"), &[&format!("10.{n}.0.0/{}", if n == 1 { 24 } else { 22 })]);
+        let Outcome::Network(network) = apply(&mut state, Command::CreateNetwork(wanted)) else { panic!("no network") };
+        for (node, number) in places.by_ref().take(containers_each) {
+            apply(&mut state, Command::CreateEndpoint(container(network.id, *node, &format!("web-{number}"))));
+        }
+        let (name, selector) = ("web".into(), Selector::parse(&["alias=front".into()]).unwrap());
+        let service =
+            CreateService { network: network.id, name, selector, addresses: vec![], sticky: false, declared: false };
+        apply(&mut state, Command::CreateService(service));
+    }
+    for endpoint in state.endpoints.values_mut() {
+        endpoint.aliases = vec!["front".into()];
+        endpoint.state = if endpoint.name == "web-3" { EndpointState::Stopped } else { EndpointState::Active };
+        endpoint.service.health = (endpoint.name == "web-1").then_some(Health::Unhealthy);
+    }
+    state.reindex();
+    state
+}
+
+/// Returns the view of the first host. The last host is down, and the path from the second to the middle host is broken.
+fn snapshot(state: &State) -> Snapshot {
+    let ids = Vec::from_iter(state.nodes.keys().map(|id| id.0));
+    let (own, dead) = (ids[0], ids[ids.len() - 1]);
+    let member = |node: &Node| v1::Member {
+        node: Some(node.into()),
+        voter: node.id.0 == own,
+        leader: node.id.0 == own,
+        outage: if node.id.0 == dead { v1::Outage::HostDown.into() } else { 0 },
         ..Default::default()
     };
-    v1::EndpointView {
-        endpoint: Some(endpoint),
-        network_name: "my-overlay".into(),
-        node_name: format!("host{id}"),
-        vtep: format!("192.168.140.20{id}"),
-        node_down: false,
+    let pairs = ids.iter().flat_map(|from| ids.iter().map(move |to| (*from, *to)));
+    let paths = pairs.filter(|(from, to)| from != to && *from != dead).map(|(from, to)| {
+        let state = match to {
+            _ if to == dead => v1::PathState::HostDown,
+            _ if (from, to) == (ids[1], ids[ids.len() / 2]) => v1::PathState::Broken,
+            _ => v1::PathState::Ok,
+        };
+        v1::HostPath { from, to, encrypted: false, state: state.into(), round_trip_us: Some(310), mtu: Some(1500) }
+    });
+    let summary = format!("{} of {} nodes are ready", ids.len() - 1, ids.len());
+    let status = v1::StatusResponse {
+        cluster_id: "00ff".into(),
+        node_id: own,
+        leader: own,
+        quorum: 1,
+        members: state.nodes.values().map(member).collect(),
+        paths: paths
+            .filter(|path| ids.len() <= 16 || path.from == own || path.state() == v1::PathState::Broken)
+            .collect(),
+        warnings: vec![format!("node n{} is down: its host does not answer", ids.len())],
+        verdict: Some(v1::Verdict { level: v1::Level::Warning.into(), summary, cure: String::new() }),
+        ..Default::default()
+    };
+    let facts = ServiceFacts { dead: Arc::new([NodeId(dead)].into()), ..ServiceFacts::default() };
+    let inventory = Inventory::of(state, &status.members, &facts, &BTreeSet::new());
+    Snapshot { node: state.nodes[&NodeId(own)].name.clone(), status, inventory, gap: None }
+}
+
+/// Returns events, drops and a finding, all with this text.
+fn reports(text: &str) -> Reports {
+    let level = v1::Level::Warning.into();
+    let event = v1::Event { time_ms: NOW_MS, level, text: text.into(), ..Default::default() };
+    let party = Some(v1::Party { name: text.into(), ..Default::default() });
+    let drops = vec![v1::PolicyDrop { from: party.clone(), to: party, port: "5432/tcp".into(), ..Default::default() }];
+    let findings = vec![v1::Finding { level, evidence: text.into(), cure: text.into(), ..Default::default() }];
+    Reports {
+        events: v1::StreamEventsResponse { events: vec![event; 8], known_since_ms: NOW_MS, ..Default::default() },
+        drops: Some(Arc::new(vec![(NOW_MS, v1::ListDropsResponse { drops, ..Default::default() })])),
+        examination: Some(Arc::new(Examination { time_ms: NOW_MS, findings })),
     }
 }
 
-fn lease(last: usize, name: &str) -> v1::LeaseView {
-    let lease = v1::Lease {
-        network: 7,
-        address: format!("10.0.0.{last}"),
-        state: v1::LeaseState::Active.into(),
-        name: name.into(),
-        since_ms: NOW_MS,
-        ..Default::default()
-    };
-    v1::LeaseView {
-        lease: Some(lease),
-        network_name: "my-overlay".into(),
-        node_name: "host1".into(),
-        ..Default::default()
-    }
+fn render(snapshot: &Snapshot, reports: &Reports, address: &str) -> (String, bool) {
+    let (path, query) = address.split_once('?').unwrap_or((address, ""));
+    let (screen, _) = Screen::PATHS.into_iter().find(|(_, of)| *of == path).expect(address);
+    PageView::new(snapshot, reports, &Location::new(screen, query)).render()
 }
 
-/// Creates a view with two nodes, a network and two containers.
-fn two_nodes() -> PageView {
-    let network = v1::Network {
-        id: 7,
-        name: "my-overlay".into(),
-        vni: 65536,
-        mtu: 1450,
-        subnets: vec![v1::Subnet { cidr: "10.0.0.0/24".into(), ..Default::default() }],
-        ..Default::default()
-    };
-    let task = v1::TaskStatus {
-        name: "report".into(),
-        state: v1::TaskState::Failing.into(),
-        last_error: "no leader".into(),
-        ..Default::default()
-    };
-    PageView {
-        node: "host1".into(),
-        now_ms: NOW_MS,
-        status: v1::StatusResponse {
-            version: "0.1.0".into(),
-            cluster_id: "00ff".into(),
-            node_id: 1,
-            term: 4,
-            leader: 2,
-            applied_index: 118,
-            members: vec![member(1, false), member(2, true)],
-            quorum: 2,
-            tasks: vec![task],
-            ..Default::default()
-        },
-        freshness: Some(v1::Freshness { linearizable: true, ..Default::default() }),
-        networks: vec![v1::NetworkView { network: Some(network), endpoints: 2 }],
-        endpoints: vec![endpoint(1, "centos1"), endpoint(2, "centos2")],
-        leases: vec![lease(2, "centos1"), lease(3, "centos2")],
-    }
+fn page(snapshot: &Snapshot, address: &str) -> String {
+    render(snapshot, &reports("something"), address).0
 }
 
 /// Checks that the page contains these parts in order.
+#[track_caller]
 fn shows(html: &str, parts: &[&str]) {
     let mut rest = html;
     for part in parts {
@@ -104,108 +139,112 @@ fn shows(html: &str, parts: &[&str]) {
 }
 
 #[test]
-fn two_nodes_are_ready() {
-    let html = page(&two_nodes());
-    shows(&html, &["<!DOCTYPE html>", "on node <strong>host1</strong>", "2026-03-01T12:00:00Z"]);
-    shows(&html, &["Leader", "host2", "2 of 2 voters; none may fail", "Term", "4", "index 118"]);
-    let ready = r#"<span class="state ready">ready</span>"#;
-    shows(&html, &["<h2>Nodes", "host1<span class=\"quiet\"> (this node)", ready, "voter", "192.168.140.201:7300"]);
-    shows(&html, &["<h2>Nodes", "host2", ready, "leader", "192.168.140.202:7300", "192.168.140.202", "0.1.0"]);
-    shows(&html, &["<h2>Networks", "my-overlay", "7", "65536", "10.0.0.0/24", "1450", "2", "no"]);
-    shows(&html, &["<h2>Containers", "<h3>my-overlay", "centos2", "10.0.0.3", "02:42:0a:00:00:03", "host2", "active"]);
-    shows(&html, &["<h2>Leases", "10.0.0.2", "my-overlay", "active", "centos1", "host1", "2026-03-01T12:00:00Z"]);
-    shows(&html, &["<h2>Background tasks", "report", "failing", "no leader"]);
-    assert!(!html.contains("replica of this node") && !html.contains("pontoon init"), "{html}");
-}
-
-#[test]
-fn a_node_in_no_cluster_says_how_it_gets_into_one() {
-    let status = v1::StatusResponse { version: "0.1.0".into(), ..Default::default() };
-    let html = page(&PageView { node: "host1".into(), status, ..PageView::default() });
-    shows(
-        &html,
-        &["host1", "in no cluster", "pontoon init --advertise ADDR", "pontoon join TOKEN", "Background tasks"],
-    );
-    assert!(!html.contains("<h2>Nodes"), "{html}");
-}
-
-#[test]
-fn without_quorum_it_says_so() {
-    let mut view = two_nodes();
-    view.status.warnings = vec!["no leader: nothing can be changed".into()];
-    view.freshness = Some(v1::Freshness {
-        linearizable: false,
-        applied_index: 118,
-        applied_ms: NOW_MS,
-        reason: "host2 does not answer".into(),
-    });
-    let html = page(&view);
-    shows(&html, &["replica of this node at index 118", "2026-03-01T12:00:00Z", "missing: host2 does not answer"]);
-    shows(&html, &["no leader: nothing can be changed", "host2", "as last known", "not reached now", "<h2>Nodes"]);
-    assert!(!html.contains("may fail"), "{html}");
-    view.status.leader = 0;
-    shows(&page(&view), &["Leader", "none known: the cluster rejects changes"]);
-}
-
-#[test]
-fn the_verdict_is_in_the_title_and_at_the_top() {
-    let mut view = two_nodes();
-    let level = v1::Level::Failure.into();
-    view.status.verdict = Some(v1::Verdict { level, summary: "no <leader>".into(), ..Default::default() });
-    let line = "failure: no &lt;leader&gt;";
-    shows(&page(&view), &[&format!("<title>{line} – host1"), &format!(r#"<main><p class="verdict failure">{line}"#)]);
-}
-
-#[test]
-fn only_a_working_container_is_green_and_a_stopped_container_is_not_red() {
-    let mut view = two_nodes();
-    view.endpoints.push(endpoint(3, "centos3"));
-    view.endpoints[0].node_down = true;
-    let service = v1::Service { health: v1::Health::Unhealthy.into(), ..Default::default() };
-    view.endpoints[1].endpoint.as_mut().unwrap().service = Some(service);
-    view.endpoints[2].endpoint.as_mut().unwrap().set_state(v1::EndpointState::Stopped);
-    view.leases[0].node_down = true;
-    view.leases[1].set_health(v1::Health::Unhealthy);
-    let html = page(&view);
-    let (dead, unhealthy) = (r#""state down">node down"#, r#""state down">active (unhealthy)"#);
-    shows(&html, &["<h2>Containers", dead, unhealthy, r#""state idle">stopped"#, "<h2>Leases", dead, unhealthy]);
-    assert!(!html.contains("state active"), "{html}");
-}
-
-#[test]
-fn user_text_is_html_escaped() {
-    let evil = "<script>alert(\"1\")</script>&'";
-    let mut view = two_nodes();
-    view.node = evil.into();
-    view.status.warnings = vec![evil.into()];
-    view.status.tasks[0].last_error = evil.into();
-    view.freshness = Some(v1::Freshness { reason: evil.into(), ..Default::default() });
-    for member in &mut view.status.members {
-        member.node.as_mut().unwrap().name = evil.into();
-    }
-    view.networks[0].network.as_mut().unwrap().name = evil.into();
-    for view in &mut view.endpoints {
-        view.node_name = evil.into();
-        view.endpoint.as_mut().unwrap().name = evil.into();
-    }
-    view.leases.push(v1::LeaseView { network_name: evil.into(), node_name: evil.into(), ..lease(4, evil) });
-    let html = page(&view);
-    assert!(!html.contains("<script"), "{html}");
-    assert_eq!(html.matches("&lt;script&gt;alert(&quot;1&quot;)&lt;/script&gt;&amp;").count(), 19, "{html}");
-}
-
-#[test]
-fn nothing_is_loaded_from_elsewhere() {
-    let html = page(&two_nodes());
-    for word in ["http:", "https:", "//", "src=", "href=", "url(", "@import", "<script"] {
-        assert!(!html.contains(word), "{word} in {html}");
+fn the_verdict_comes_first_and_only_a_working_container_is_green() {
+    let html = page(&snapshot(&cluster(2, 1, 5)), "/");
+    let verdict = "warning: 1 of 2 nodes are ready";
+    shows(&html, &[&format!("<title>{verdict}"), verdict, "node n2 is down", "<h2>Map", "10.1.0.0/24", "7 of 254"]);
+    shows(&html, &["1 of 5 ready", "<h2>Events", "<h2>Policy drops", "5432/tcp", "1 of 1 voter; none may fail"]);
+    for (n, tone, text) in
+        [(1, "down", "unhealthy"), (2, "down", "node down"), (3, "idle", "stopped"), (5, "up", "running")]
+    {
+        shows(&html, &[&format!(r#"<b>web-{n}</b> <span class="state {tone}">{text}<"#)]);
     }
 }
 
 #[test]
-fn of_very_many_rows_the_first_are_shown() {
-    let leases = (0..MAX_ROWS + 5).map(|number| lease(number, "c")).collect();
-    let html = page(&PageView { leases, ..two_nodes() });
-    shows(&html, &["<h2>Leases", "10.0.0.0", "10.0.0.999", "and 5 more: <code>pontoon lease ls</code>"]);
-    assert!(!html.contains("10.0.0.1000"));
+fn a_broken_path_is_drawn_and_named() {
+    for (hosts, other) in [(4, ">n3<"), (10, ">n6<"), (40, ">n21<")] {
+        let html = page(&snapshot(&cluster(hosts, 0, 0)), "/");
+        shows(&html, &["<svg", "wire down", "bad-paths", "broken", ">n2<", other, "no network yet"]);
+    }
+}
+
+#[test]
+fn every_link_leads_to_a_page_and_names_stay_text() {
+    let (evil, mut state) = ("<i>\"'&=+#%2F/../é", cluster(6, 1, 3));
+    state.nodes.values_mut().for_each(|node| node.name.insert_str(0, evil));
+    state.endpoints.values_mut().for_each(|endpoint| endpoint.name += evil);
+    state.services.values_mut().for_each(|service| service.name += evil);
+    for network in state.networks.values_mut() {
+        (network.name, network.labels) = (evil.into(), [(evil.into(), evil.into())].into());
+    }
+    let mut snapshot = Snapshot { gap: Some(evil.into()), ..snapshot(&state) };
+    snapshot.status.warnings = vec![evil.into()];
+    let mut open = vec![Screen::Search.link(&[("q", evil)])];
+    let mut seen = BTreeSet::from_iter(FILES.iter().map(|(path, ..)| (*path).to_owned()));
+    while let Some(address) = open.pop() {
+        let (html, is_found) = render(&snapshot, &reports(evil), &address);
+        assert!(
+            is_found && !html.contains("<i>") && !html.contains("\"'") && !html.contains("//"),
+            "{address}: {html}"
+        );
+        let links = html.split("href=\"").skip(1).filter_map(|rest| rest.split(['"', '#']).next());
+        open.extend(
+            links.map(|link| link.replace("&amp;", "&")).filter(|link| !link.is_empty() && seen.insert(link.clone())),
+        );
+    }
+    for kind in ["/host?", "/network?", "/service?", "/container?", "/doctor"] {
+        assert!(seen.iter().any(|address| address.starts_with(kind)), "{kind} is not in {seen:?}");
+    }
+    assert!(!render(&snapshot, &Reports::default(), "/host?name=%ff%").1);
+}
+
+#[test]
+fn search_finds_names_and_addresses_and_the_exact_match_first() {
+    let mut state = cluster(3, 1, 60);
+    let fifth = state.endpoints.values_mut().nth(4).unwrap();
+    fifth.addresses.push("fd00::6".parse::<IpAddr>().unwrap());
+    let (mac, snapshot) = (fifth.mac.to_string(), snapshot(&state));
+    let first = |text: &str| {
+        let html = page(&snapshot, &Screen::Search.link(&[("q", text)]));
+        html.split_once("<td>").and_then(|(_, rest)| rest.split("</").next()?.rsplit('>').next()).map(str::to_owned)
+    };
+    for text in [" WEB-5 ", "FD00:0::6", "[fd00::6]:80", &mac] {
+        assert_eq!(first(text).as_deref(), Some("web-5"), "{text}");
+    }
+    let others = [("10.1.0.3", "web-2"), ("192.168.140.2", "n2"), ("web.app1", "web"), ("10.1.0.200", "app1")];
+    for (text, name) in others.into_iter().chain([("gateway", "10.1.0.1"), ("stopped", "web-3")]) {
+        assert_eq!(first(text).as_deref(), Some(name), "{text}");
+    }
+    assert_eq!([first(""), first("nothing")], [None, None]);
+}
+
+#[test]
+fn spares_are_folded_away_and_count_as_free() {
+    let mut state = cluster(2, 1, 1);
+    state.endpoints.values_mut().for_each(|endpoint| endpoint.state = EndpointState::Spare);
+    let leases = state.leases.values_mut().filter(|lease| lease.endpoint.is_some());
+    leases.for_each(|lease| lease.state = LeaseState::Spare);
+    let html = page(&snapshot(&state), "/network?name=app1");
+    shows(&html, &["2 of 254", "<summary>1 spare for", "10.1.0.2"]);
+    assert!(!html.contains("<h2>Containers"), "{html}");
+}
+
+/// With `PONTOON_PAGES=FOLDER`, the test also saves the first pages, for a look in a browser.
+#[test]
+fn large_clusters_are_grouped_and_paged() {
+    for (hosts, networks, each) in [(4, 2, 9), (10, 3, 30), (100, 20, 250)] {
+        let (state, started) = (cluster(hosts, networks, each), Instant::now());
+        let snapshot = snapshot(&state);
+        let (listed, first) = (started.elapsed(), page(&snapshot, "/"));
+        let files: usize = FILES.iter().map(|(.., content)| content.len()).sum();
+        println!("{hosts} hosts: {} bytes in {:?}, {listed:?} of it shared", first.len() + files, started.elapsed());
+        for address in ["/", "/hosts", "/containers", "/network?name=app1", "/host?name=n1", "/search?q=1"] {
+            assert!(page(&snapshot, address).len() + files < 100_000, "{address} with {hosts} hosts");
+        }
+        if let Some(folder) = std::env::var_os("PONTOON_PAGES").map(PathBuf::from) {
+            std::fs::write(folder.join(format!("{hosts}.html")), &first).unwrap();
+        }
+        if hosts == 100 {
+            shows(
+                &first,
+                &["5000 containers", "50 node down", "<b>n100<", "88 more hosts", "nearly full", "12 more networks"],
+            );
+            shows(&page(&snapshot, "/containers?containers=x"), &["unhealthy", "1 to 50 of 5000", "containers=2#"]);
+            shows(
+                &page(&snapshot, "/containers?containers=999"),
+                &["stopped", "4951 to 5000 of 5000", "containers=99#"],
+            );
+        }
+    }
 }

@@ -115,6 +115,7 @@ async fn rounds(member: &Member) {
                 Some(node) = tests.next() => drop(testing.remove(&node)),
             }
         }
+        member.events.look_soon();
         let before = std::mem::replace(&mut leader, member.store().live_leader());
         (has_leader, former_leader) = (leader.is_some(), before.filter(|_| before != leader));
     }
@@ -137,7 +138,7 @@ async fn test(member: &Member, id: NodeId) -> Option<TcpStream> {
     let Node { name, advertise, public_key, behind_nat, state, .. } = member.store().state().nodes.get(&id)?.clone();
     let (outage, waiting) = if behind_nat {
         // Only the tunnel reaches such a host. The kernel answers there.
-        let is_dead = state == NodeState::Down && member.monitors.tunnels.silent.unreached().contains(&id);
+        let is_dead = state == NodeState::Down && member.monitors.tunnels.results.unreached().contains(&id);
         (is_dead.then_some(Outage::HostDown), None)
     } else {
         match connect(advertise).await {

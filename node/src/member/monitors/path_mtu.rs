@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pontoon_rules::desired::KernelNames;
 use pontoon_rules::path_mtu::{self, Path};
+use pontoon_rules::paths::stretched;
 use pontoon_rules::probe;
 use pontoon_store::model::command::{Command, ReportPaths};
 use pontoon_store::rt::watch;
@@ -67,6 +68,21 @@ impl PathProbes {
         let search = move || path_mtu::search(path.full, by_echo).or_else(|| path_mtu::search(path.full, by_vxlan));
         spawn_blocking(search).await.ok()?
     }
+
+    /// Keeps the results for the status, and schedules the next probes of these paths.
+    fn note(&mut self, results: &[(Path, Option<u32>)], now: Instant) {
+        let mut mtus = self.member.monitors.probes.mtus.lock();
+        let latest = |path: &Path| match results.iter().find(|(probed, _)| probed == path) {
+            Some((_, mtu)) => *mtu,
+            None => mtus.get(&path.peer).copied(),
+        };
+        *mtus = self.due.keys().filter_map(|path| Some((path.peer, latest(path)?))).collect();
+        let retried = self.due.keys().filter(|path| mtus.get(&path.peer) != Some(&path.full)).count();
+        let (period, retry_period) = (stretched(PERIOD, self.due.len()), stretched(RETRY_PERIOD, retried));
+        for (path, mtu) in results {
+            self.due.insert(*path, now + if *mtu == Some(path.full) { period } else { retry_period });
+        }
+    }
 }
 
 impl Periodic for PathProbes {
@@ -84,9 +100,7 @@ impl Periodic for PathProbes {
         if let Some(path_mtus) = report {
             self.member.propose(Command::ReportPaths(ReportPaths { node, path_mtus }), None).await?;
         }
-        for (path, mtu) in results {
-            self.due.insert(path, now + if mtu == Some(path.full) { PERIOD } else { RETRY_PERIOD });
-        }
+        self.note(&results, now);
         Ok(self.due.values().min().map_or(PERIOD, |next| next.saturating_duration_since(Instant::now())))
     }
 

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_rules::desired::KernelNames;
-use pontoon_rules::hosts::Outages;
+use pontoon_rules::paths::{self, Measurements, Replies};
 use pontoon_rules::probe;
 use pontoon_store::model::id::{Mac, NodeId, Vni};
 use pontoon_store::tasks::Task;
@@ -38,45 +39,69 @@ const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// Time for the other nodes to answer at a new data address, for `join` and `move`.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Other nodes that did not answer the latest probes, with the number of rounds.
+/// Results of the periodic probes through one transport.
 #[derive(Debug, Default)]
-pub(crate) struct SilentNodes(Mutex<BTreeMap<NodeId, u32>>);
+pub(crate) struct ProbeResults {
+    /// Number of the next round.
+    round: AtomicUsize,
+    /// Round-trip time of each peer's latest probe, or the number of probes that the peer has missed in a row.
+    latest: Mutex<BTreeMap<NodeId, Result<Duration, u32>>>,
+}
 
-impl SilentNodes {
-    pub(crate) fn note(&self, round: &Round) {
-        let mut silent = self.0.lock();
-        let rounds = round.silent().into_iter().map(|id| (id, silent.get(&id).map_or(1, |rounds| rounds + 1)));
-        *silent = rounds.collect();
+impl ProbeResults {
+    /// Returns the peers of the next round, and forgets the nodes that are no peers any more.
+    pub(super) fn next_turn(&self, member: &Member, peers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        self.latest.lock().retain(|id, _| peers.contains(id));
+        let (silent, round) = (self.silent(), self.round.fetch_add(1, Ordering::Relaxed));
+        paths::turn(&member.store().state(), member.node(), peers, &silent, round)
     }
 
-    fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
+    /// Records a round. The other peers keep their results.
+    pub(super) fn note(&self, probed: &BTreeSet<NodeId>, times: &BTreeMap<NodeId, Duration>) {
+        let mut latest = self.latest.lock();
+        for id in probed {
+            let missed = latest.get(id).and_then(|result| result.err()).unwrap_or_default();
+            latest.insert(*id, times.get(id).copied().ok_or(missed.saturating_add(1)));
+        }
     }
 
-    /// Returns the nodes that have missed too few rounds to count as unreached.
-    fn doubtful(&self) -> Vec<NodeId> {
-        self.0.lock().iter().filter(|(_, rounds)| **rounds < MAX_SILENT_ROUNDS).map(|(id, _)| *id).collect()
+    fn having_missed(&self, probes: u32) -> BTreeSet<NodeId> {
+        let latest = self.latest.lock();
+        latest.iter().filter(|(_, result)| result.is_err_and(|missed| missed >= probes)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the nodes that have missed their latest probe.
+    pub(super) fn silent(&self) -> BTreeSet<NodeId> {
+        self.having_missed(1)
     }
 
     /// Returns the unreached nodes.
     pub(crate) fn unreached(&self) -> BTreeSet<NodeId> {
-        let silent = self.0.lock();
-        silent.iter().filter(|(_, rounds)| **rounds >= MAX_SILENT_ROUNDS).map(|(id, _)| *id).collect()
+        self.having_missed(MAX_SILENT_ROUNDS)
+    }
+
+    /// Returns the round-trip time to each node that has answered its latest probe.
+    pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        self.latest.lock().iter().filter_map(|(id, result)| Some((*id, result.ok()?))).collect()
     }
 }
 
-/// Latest round of the VXLAN probes.
+/// Results of the probes outside the tunnels.
 #[derive(Debug, Default)]
-pub(crate) struct LatestRound {
-    /// End of the round. The lock lets concurrent requests share a round.
+pub(crate) struct PlainProbes {
+    /// End of the latest round. The lock lets concurrent requests share a round.
     ended: tokio::sync::Mutex<Option<Instant>>,
-    round_trips: Mutex<BTreeMap<NodeId, Duration>>,
+    pub(crate) results: ProbeResults,
+    /// Latest path MTU to each node that shares a network.
+    pub(super) mtus: Mutex<BTreeMap<NodeId, u32>>,
 }
 
-impl LatestRound {
-    /// Returns the round-trip time to each node that has answered.
-    pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
-        self.round_trips.lock().clone()
+impl Member {
+    /// Returns the latest results of all probes.
+    pub(crate) fn measurements(&self) -> Measurements {
+        let of = |results: &ProbeResults| Replies { times: results.round_trips(), unreached: results.unreached() };
+        let mtus = self.monitors.probes.mtus.lock().clone();
+        Measurements { plain: of(&self.monitors.probes.results), tunnels: of(&self.monitors.tunnels.results), mtus }
     }
 }
 
@@ -99,28 +124,27 @@ impl Round {
 /// # Errors
 /// When this node has no probe bridge, or the bridge cannot send.
 pub(crate) async fn round(member: &Member, names: &KernelNames) -> Result<Round, KernelError> {
-    Ok(timed_round(member, names, &Outages::new()).await?.0)
+    let probed = targets(member);
+    Ok(Round { answered: times(member, names, &probed).await?.into_keys().collect(), probed })
 }
 
-/// Probes the ready nodes without an outage. Also returns the round-trip times.
-async fn timed_round(
+fn targets(member: &Member) -> BTreeSet<NodeId> {
+    probe::targets(&member.store().state(), member.node()).into_values().collect()
+}
+
+/// Probes these nodes. Returns the round-trip time to each node that answers.
+async fn times(
     member: &Member,
     names: &KernelNames,
-    outages: &Outages,
-) -> Result<(Round, BTreeMap<NodeId, Duration>), KernelError> {
-    let (mut targets, vni) = {
-        let state = member.store().state();
-        (probe::targets(&state, member.node()), probe::vni(&state, member.node()))
-    };
-    targets.retain(|_, node| !outages.contains_key(node));
-    let Some(vni) = vni.filter(|_| !targets.is_empty()) else { return Ok(Default::default()) };
-    let answered = send(names, vni, member.node(), targets.keys().copied().collect()).await?;
-    let times: BTreeMap<_, _> =
-        answered.into_iter().filter_map(|(mac, time)| Some((*targets.get(&mac)?, time))).collect();
-    Ok((Round { probed: targets.into_values().collect(), answered: times.keys().copied().collect() }, times))
+    nodes: &BTreeSet<NodeId>,
+) -> Result<BTreeMap<NodeId, Duration>, KernelError> {
+    let vni = probe::vni(&member.store().state(), member.node());
+    let Some(vni) = vni.filter(|_| !nodes.is_empty()) else { return Ok(BTreeMap::new()) };
+    let answered = send(names, vni, member.node(), nodes.iter().copied().map(probe::mac).collect()).await?;
+    Ok(nodes.iter().filter_map(|node| Some((*node, *answered.get(&probe::mac(*node))?))).collect())
 }
 
-/// Updates the unreached nodes and the round-trip times, unless they are recent. The daemon of the other node answers
+/// Probes the peers whose turn it is, unless the latest round is recent. The daemon of the other node answers
 /// the probes, so a silent node counts as unreached only if its daemon runs.
 ///
 /// # Errors
@@ -130,15 +154,17 @@ pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<(), Ker
     if ended.is_some_and(|ended| ended.elapsed() < MAX_AGE) {
         return Ok(());
     }
+    let results = &member.monitors.probes.results;
+    let running = |nodes: BTreeSet<NodeId>| &nodes - &member.outages().into_keys().collect();
+    let mut probed = results.next_turn(member, &running(targets(member)));
     for _ in 0..MAX_SILENT_ROUNDS {
-        let (round, times) = timed_round(member, names, &member.outages()).await?;
-        member.monitors.silent.note(&round);
-        *member.monitors.probes.round_trips.lock() = times;
-        let doubtful = member.monitors.silent.doubtful();
+        results.note(&probed, &times(member, names, &probed).await?);
+        let doubtful = &probed & &(&results.silent() - &results.unreached());
         if doubtful.is_empty() {
             break;
         }
-        hosts::test_new(member, doubtful).await;
+        hosts::test_new(member, doubtful.clone()).await;
+        probed = running(doubtful);
     }
     *ended = Some(Instant::now());
     Ok(())
@@ -149,9 +175,7 @@ pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<(), Ker
 /// # Errors
 /// When this node has no probe bridge, or the bridge cannot send.
 pub(crate) async fn one(member: &Member, names: &KernelNames, node: NodeId) -> Result<Option<Duration>, KernelError> {
-    let Some(vni) = probe::vni(&member.store().state(), member.node()) else { return Ok(None) };
-    let answered = send(names, vni, member.node(), [probe::mac(node)].into()).await?;
-    Ok(answered.into_values().next())
+    Ok(times(member, names, &[node].into()).await?.remove(&node))
 }
 
 /// Returns whether all these nodes answer. Without the probe network, no node can fail the test.
@@ -195,7 +219,7 @@ impl Periodic for Rounds<'_> {
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         test(self.member, self.names).await?;
-        Ok(if self.member.monitors.silent.is_empty() { PERIOD } else { RETRY_PERIOD })
+        Ok(if self.member.monitors.probes.results.silent().is_empty() { PERIOD } else { RETRY_PERIOD })
     }
 }
 
@@ -241,5 +265,22 @@ pub(crate) async fn after_arrival(member: &Member, names: &KernelNames, moved: b
             }
             _ => sleep(Duration::from_millis(100)).await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_keeps_its_result_until_its_next_turn() {
+        let (results, [one, two]) = (ProbeResults::default(), [1, 2].map(NodeId));
+        results.note(&[one].into(), &BTreeMap::new());
+        results.note(&[two].into(), &[(two, PERIOD)].into());
+        assert_eq!((results.silent(), results.unreached()), ([one].into(), [].into()));
+        results.note(&[one].into(), &BTreeMap::new());
+        assert_eq!((results.unreached(), results.round_trips()), ([one].into(), [(two, PERIOD)].into()));
+        results.note(&[one, two].into(), &[(one, PERIOD)].into());
+        assert_eq!((results.silent(), results.round_trips()), ([two].into(), [(one, PERIOD)].into()));
     }
 }

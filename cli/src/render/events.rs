@@ -1,0 +1,39 @@
+//! `pontoon events`.
+
+use pontoon_proto::v1::{Event, Level, StreamEventsResponse};
+use pontoon_proto::{one_line, short_name};
+
+use super::time;
+
+/// Formats an event. The columns have fixed widths, because further events may follow.
+pub(crate) fn line(event: &Event) -> String {
+    format!("{}  {:7}  {}\n", time(event.time_ms), short_name::<Level>(event.level), one_line(&event.text))
+}
+
+/// Formats the limits of an answer that concern the time after `since_ms`. `None`: the answer continues a stream.
+pub(crate) fn notes(answer: &StreamEventsResponse, since_ms: Option<u64>) -> String {
+    let StreamEventsResponse { known_since_ms: own, all_known_since_ms: all, omitted, .. } = *answer;
+    let mut text = String::new();
+    if since_ms.is_some_and(|since| since < all) {
+        let others = (all > own).then(|| format!("; the paths and repairs of some nodes only since {}", time(all)));
+        text += &format!("note: events are known since {}{}\n", time(own), others.unwrap_or_default());
+    }
+    if omitted > 0 {
+        text += &format!("note: older events are not shown ({omitted}): raise --limit, or use --filter\n");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_begin_of_the_history_is_named_if_the_user_asks_for_more() {
+        let answer = StreamEventsResponse { known_since_ms: 1000, all_known_since_ms: 2000, ..Default::default() };
+        let expected = "note: events are known since 1970-01-01T00:00:01Z; the paths and repairs of some nodes only \
+                        since 1970-01-01T00:00:02Z\n";
+        assert_eq!([Some(1999), Some(2000), None].map(|since| notes(&answer, since)), [expected, "", ""]);
+        assert!(notes(&StreamEventsResponse { omitted: 3, ..answer }, None).contains("(3): raise --limit"));
+    }
+}

@@ -1,0 +1,271 @@
+//! The clients and the servers behind the names of a question.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use pontoon_model::id::EndpointId;
+use pontoon_model::object::{Endpoint, Network};
+use pontoon_model::owner::Owner;
+use pontoon_model::policy::{PolicyMode, Traffic};
+use pontoon_model::state::State;
+use pontoon_model::virtual_service::VirtualService;
+use pontoon_proto::shell_word;
+use pontoon_proto::v1::{BackendState, StepKind};
+
+use super::hosts::{docker, stopped};
+use super::question::Called;
+use super::{End, MAX_WAYS, Question, WalkStep, Way};
+use crate::dns::{Directory, OwnFacts};
+use crate::policy::{Identity, Policy};
+use crate::services::{Backend, Candidates, ServiceFacts};
+
+/// Everything that the asked node knows without a further question.
+#[derive(Debug, Clone, Copy)]
+pub struct Knowledge<'a> {
+    /// State.
+    pub state: &'a State,
+    /// Names of the node's own containers.
+    pub names: OwnFacts<'a>,
+    /// Facts for services and policies.
+    pub services: &'a ServiceFacts,
+    /// Endpoints of the node that have ended.
+    pub ended: &'a BTreeSet<EndpointId>,
+}
+
+/// Meaning of a name for a client.
+struct Found<'a> {
+    service: Option<&'a VirtualService>,
+    running: Vec<&'a Endpoint>,
+    stopped: Option<&'a Endpoint>,
+}
+
+/// Returns up to [`MAX_WAYS`] pairs of containers, and the number of all pairs.
+///
+/// # Errors
+/// The failed step, if the state alone explains the failure.
+pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Way>, usize), WalkStep> {
+    let mut pairs = Vec::new();
+    for (nth, own) in known.clients(question)?.into_iter().enumerate() {
+        let ids = own.iter().map(|endpoint| endpoint.id).collect();
+        let found = known.find(Directory::of_container(known.state, &ids, known.ended), &question.to);
+        if found.running.is_empty() {
+            return Err(known.no_server(question, &own, &found));
+        }
+        let (service, count) = (found.service, found.running.len());
+        for (at, server) in found.running.into_iter().enumerate() {
+            let client = own.iter().find(|client| client.network == server.network);
+            // In this order, the first pairs have each client once, and as many servers as possible.
+            pairs.extend(client.map(|client| ((at + nth) % count, [*client, server], service)));
+        }
+    }
+    pairs.sort_by_key(|(round, ..)| *round);
+    let ways = pairs.iter().take(MAX_WAYS).filter_map(|(_, ends, service)| known.way(question, *ends, *service));
+    match ways.collect::<Vec<_>>() {
+        none if none.is_empty() => Err(WalkStep::failure(StepKind::Network, "a network has just changed", "ask again")),
+        ways => Ok((ways, pairs.len())),
+    }
+}
+
+impl<'a> Knowledge<'a> {
+    fn node(&self, endpoint: &Endpoint) -> &'a str {
+        self.state.nodes.get(&endpoint.node).map_or("?", |node| &node.name)
+    }
+
+    fn find(&self, directory: Directory<'a>, called: &Called) -> Found<'a> {
+        let directory = directory.with(self.names).with_services(self.services);
+        let is_meant = |of: &&Endpoint| {
+            called.node.as_ref().is_none_or(|node| self.state.find_node(node).is_some_and(|node| node.id == of.node))
+        };
+        let (service, mut running) = match called.address {
+            Some(address) => {
+                (directory.service_at(address), Vec::from_iter(directory.holder(address).map(|(of, _)| of)))
+            }
+            None => (
+                directory.service(&called.name).filter(|(_, tasks)| !tasks).map(|(of, _)| of),
+                directory.called(&called.name),
+            ),
+        };
+        if let Some(service) = service {
+            running = self.backends(service).iter().filter(|of| of.is_ready()).map(|of| of.endpoint).collect();
+        } else if called.address.is_none() && called.node.is_none() {
+            running = directory.serving(&called.name);
+        }
+        running.retain(is_meant);
+        Found { service, running, stopped: directory.ever_called(&called.name).into_iter().find(is_meant) }
+    }
+
+    /// Looks for a name on each network.
+    fn everywhere(&self, called: &Called) -> impl Iterator<Item = Found<'a>> {
+        self.state
+            .networks
+            .values()
+            .map(|network| self.find(Directory::of_network(self.state, network, self.ended), called))
+    }
+
+    fn backends(&self, service: &VirtualService) -> Vec<Backend<'a>> {
+        Candidates::of(self.state, service.network, self.services, self.ended).backends(service)
+    }
+
+    /// Returns the endpoints of each client, on all its networks.
+    fn clients(&self, question: &Question) -> Result<Vec<Vec<&'a Endpoint>>, WalkStep> {
+        let (mut clients, mut idle) = (BTreeMap::new(), None);
+        for found in self.everywhere(&question.from) {
+            // A backend that gets no connections can still open connections.
+            let backends = found.service.iter().flat_map(|service| self.backends(service));
+            let backends =
+                backends.filter(|of| question.from.node.as_deref().is_none_or(|node| node == self.node(of.endpoint)));
+            let (off, on): (Vec<_>, Vec<_>) = backends.partition(|of| of.state == BackendState::Stopped);
+            idle = idle.or(found.stopped).or(off.first().map(|of| of.endpoint));
+            let running = found.running.into_iter().chain(on.iter().map(|of| of.endpoint));
+            clients.extend(running.map(|client| ((client.node, &client.name), client)));
+        }
+        match idle {
+            _ if !clients.is_empty() => Ok(clients.into_values().map(|client| self.interfaces(client)).collect()),
+            Some(idle) => Err(stopped(idle, self.node(idle))),
+            None => Err(self.unknown(&question.from, |from| Question { from, ..question.clone() })),
+        }
+    }
+
+    fn interfaces(&self, client: &'a Endpoint) -> Vec<&'a Endpoint> {
+        match &client.container_id {
+            Some(id) => self
+                .everywhere(&Called { name: id.clone(), address: None, node: None })
+                .flat_map(|of| of.running)
+                .chain([client])
+                .collect(),
+            None => crate::services::on_all_networks(self.state, client).collect(),
+        }
+    }
+
+    fn unknown(&self, called: &Called, with: impl Fn(Called) -> Question) -> WalkStep {
+        let evidence =
+            format!("no container and no service on a network of Pontoon is called {:?}", called.to_string());
+        let services = self.state.services.values().map(|service| service.name.clone());
+        let names =
+            self.state.endpoints.values().filter(|of| !of.is_spare()).flat_map(Endpoint::called).chain(services);
+        let similar = names.filter(|name| name.len().abs_diff(called.name.len()) <= 2);
+        match similar.map(|name| (strsim::osa_distance(&name, &called.name), name)).min() {
+            Some((distance @ 1..=2, name)) if distance * 2 <= called.name.len() => {
+                WalkStep::failure(StepKind::Name, evidence, format!("use the name {name}"))
+                    .run("", with(called.renamed(&name)).command())
+            }
+            _ if self.state.node_named(&called.name).is_some() => WalkStep::failure(
+                StepKind::Name,
+                evidence,
+                format!("after pontoon expose, the host has the name {}.pontoon", called.name),
+            ),
+            _ => WalkStep::failure(
+                StepKind::Name,
+                evidence,
+                "use a name of pontoon ps, or connect the container to such a network",
+            ),
+        }
+    }
+
+    /// Explains a name without a running server on the client's networks.
+    fn no_server(&self, question: &Question, own: &[&Endpoint], found: &Found<'_>) -> WalkStep {
+        let elsewhere = |of: Found<'_>| {
+            of.service.map(|of| of.network).or(of.running.first().copied().or(of.stopped).map(|of| of.network))
+        };
+        let network = self.everywhere(&question.to).find_map(elsewhere).and_then(|id| self.state.networks.get(&id));
+        match (found.service, found.stopped, network) {
+            (Some(service), ..) => self.no_backend(service),
+            (_, Some(server), _) => stopped(server, self.node(server)),
+            (.., Some(network)) => self.apart(question, own[0], network),
+            _ => self.unknown(&question.to, |to| Question { to, ..question.clone() }),
+        }
+    }
+
+    fn apart(&self, question: &Question, client: &Endpoint, network: &Network) -> WalkStep {
+        let (node, name, on) = (self.node(client), shell_word(&client.name), shell_word(&network.name));
+        let command = match (client.owner(), client.sandbox()) {
+            (Owner::Attach, Some(at)) => {
+                format!("pontoon attach --network {on} --netns {} --name {name}", shell_word(&at.netns))
+            }
+            (Owner::Host, _) => format!("pontoon expose {on}"),
+            _ => format!("docker network connect {on} {name}"),
+        };
+        let evidence = format!("{} is on network {}, and {} on {node} is not", question.to, network.name, client.name);
+        WalkStep::failure(StepKind::Network, evidence, "connect the client to that network, also in its compose file")
+            .run(node, command)
+    }
+
+    fn no_backend(&self, service: &VirtualService) -> WalkStep {
+        let (name, backends) = (self.state.full_name(service), self.backends(service));
+        let failure = |why: String, cure: &str| {
+            WalkStep::failure(StepKind::Service, format!("service {name} has no ready backend{why}"), cure)
+        };
+        let Some(backend) = backends.iter().min_by_key(|backend| backend.state) else {
+            return failure(
+                format!(": {} matches no container", service.selector),
+                "start such a container on the network",
+            );
+        };
+        let (endpoint, node) = (backend.endpoint, self.node(backend.endpoint));
+        let why = format!("; {} on {node}: {}", backend.name, backend.reason());
+        match backend.state {
+            BackendState::Ready => failure(" on that node".to_owned(), "leave @NODE out"),
+            BackendState::Drained => {
+                let words = [&name, backend.name, node].map(shell_word);
+                failure(why, "resume the backend")
+                    .run("", format!("pontoon service drain {} {} --node {} --undo", words[0], words[1], words[2]))
+            }
+            BackendState::Stopped => docker(failure(why, "start a backend"), "start", endpoint, node),
+            BackendState::Unhealthy => {
+                docker(failure(why, "read the backend's log, and restart it"), "restart", endpoint, node)
+            }
+            BackendState::HostDown => failure(why, "start that host, or start a backend on another host"),
+            _ => failure(why, "wait for the backend, or read its log"),
+        }
+    }
+
+    fn way(&self, question: &Question, ends: [&Endpoint; 2], service: Option<&VirtualService>) -> Option<Way> {
+        let network = self.state.networks.get(&ends[1].network)?;
+        let is_ipv4 = question.to.address.or(ends[1].addresses.first().copied())?.is_ipv4();
+        let of_family = |addresses: &[IpAddr]| addresses.iter().copied().find(|address| address.is_ipv4() == is_ipv4);
+        let end = |of: &Endpoint| {
+            Some(End { endpoint: of.clone(), node: self.node(of).to_owned(), address: of_family(&of.addresses)? })
+        };
+        let service = service.and_then(|service| {
+            let (address, backends) = (of_family(&service.addresses)?, self.backends(service));
+            let ready = backends.iter().filter(|backend| backend.is_ready()).count();
+            let evidence = format!("{} at {address} has {ready} of {} backends ready", service.name, backends.len());
+            Some((address, WalkStep::ok(StepKind::Service, evidence)))
+        });
+        // A server on several networks of the client has a right address on each network.
+        let any_node = Called { node: None, ..question.to.clone() };
+        let addresses =
+            |of: Found<'a>| of.running.into_iter().map(|of| &of.addresses).chain(of.service.map(|of| &of.addresses));
+        let expected = self.everywhere(&any_node).flat_map(addresses).flatten().copied().collect();
+        let policy = self.policy(question, network, ends);
+        Some(Way { ends: [end(ends[0])?, end(ends[1])?], network: network.clone(), service, expected, policy })
+    }
+
+    fn policy(&self, question: &Question, network: &Network, ends: [&Endpoint; 2]) -> WalkStep {
+        if !network.is_policed() || ends[0].id == ends[1].id {
+            return WalkStep::ok(
+                StepKind::Policy,
+                if network.is_policed() { "the container calls itself" } else { "off" },
+            );
+        }
+        let (policy, traffic) = (
+            Policy::of(self.state, network, self.services, self.ended),
+            question.port.map_or(Traffic::Icmp, Into::into),
+        );
+        let [from, to]: [Identity; 2] = ends.map(|end| policy.identity(end));
+        if let Some(rule) = policy.rule_for(&from, &to, traffic) {
+            return WalkStep::ok(StepKind::Policy, format!("a rule allows {traffic} from {}", rule.from));
+        }
+        let evidence = format!(
+            "no rule of network {} ({}) allows {traffic} from {} to {}",
+            network.name,
+            network.policy(),
+            ends[0].name,
+            ends[1].name
+        );
+        let cure = if question.port.is_some() { "add a rule" } else { "ask for TO:PORT, or add a rule for ping" };
+        let [on, from, to] = [&network.name, &from.selector(), &to.selector()].map(|word| shell_word(word));
+        let step = WalkStep::failure(StepKind::Policy, evidence, cure).tolerated(network.policy() == PolicyMode::Audit);
+        step.run("", format!("pontoon policy allow {on} --from {from} --to {to} --port {traffic}"))
+    }
+}

@@ -1,0 +1,124 @@
+//! The steps of resolvers, daemons, containers and kernels.
+
+use pontoon_model::object::Endpoint;
+use pontoon_model::owner::Owner;
+use pontoon_model::service::Health;
+use pontoon_proto::shell_word;
+use pontoon_proto::v1::{EndFacts, StepKind};
+
+use super::{End, Gathered, Question, Silence, WalkStep, Way};
+use crate::hosts::Outage;
+
+/// Adds a command of Docker, if the container is Docker's.
+pub(super) fn docker(step: WalkStep, verb: &str, endpoint: &Endpoint, node: &str) -> WalkStep {
+    if endpoint.owner() == Owner::Engine {
+        step.run(node, format!("docker {verb} {}", shell_word(&endpoint.name)))
+    } else {
+        step
+    }
+}
+
+pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> WalkStep {
+    let evidence = format!("{} on {node} does not run", endpoint.name);
+    docker(WalkStep::failure(StepKind::Container, evidence, "start the container"), "start", endpoint, node)
+}
+
+/// Returns the start of a command that runs in the network namespace of a container.
+pub(super) fn inside(end: &End) -> Option<String> {
+    Some(format!("nsenter --net={}", shell_word(&end.endpoint.sandbox()?.netns)))
+}
+
+/// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a reason.
+pub(super) fn name(question: &Question, way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
+    let ([client, server], name) = (&way.ends, &question.to.name);
+    let is_comparable = |own: &&EndFacts| own.knows_peer && facts[1].is_none_or(|server| server.runs);
+    let is_right = |address: &String| address.parse().is_ok_and(|address| way.expected.contains(&address));
+    match facts[0].filter(is_comparable).and_then(|facts| facts.resolution.as_ref()).map(|of| &of.addresses[..]) {
+        Some([]) => {
+            let cure = format!("check the container's own firewall, and run pontoon doctor on {}", client.node);
+            WalkStep::failure(StepKind::Name, format!("the resolver of {client} has no address for {name}"), cure)
+        }
+        Some(all @ [first, ..]) if !all.iter().any(is_right) => {
+            let to = question.to.renamed(&format!("{name}.{}", way.network.name));
+            let evidence = format!("{client} resolves {name} to {first}, and not to {server}");
+            let cure = format!("another network of the client has the name too: call {}", to.name);
+            WalkStep::failure(StepKind::Name, evidence, cure).run("", Question { to, ..question.clone() }.command())
+        }
+        _ => WalkStep::ok(StepKind::Name, format!("{client} calls {server}")),
+    }
+}
+
+/// Only the client's daemon can send the probe.
+pub(super) fn daemons(way: &Way, gathered: &[Gathered; 2], works: bool) -> WalkStep {
+    let [client, server] = way.ends.each_ref().map(|end| &end.node);
+    match gathered {
+        [_, Err(silence @ Silence::Outage(Outage::HostDown))] if !works => silent(server, *silence, ""),
+        [Err(silence @ Silence::Outage(Outage::HostDown)), _] => silent(client, *silence, ""),
+        [Err(silence), _] => silent(client, *silence, "cannot test the connection: "),
+        [_, Err(silence)] => silent(server, *silence, "").tolerated(works),
+        _ if client == server => WalkStep::ok(StepKind::Host, format!("{client} answers")),
+        _ => WalkStep::ok(StepKind::Host, format!("{client} and {server} answer")),
+    }
+}
+
+fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
+    let failure =
+        |why: &str, cure: String| WalkStep::failure(StepKind::Host, format!("{effect}node {node} {why}"), cure);
+    match silence {
+        Silence::Older => failure("has an older daemon", format!("upgrade pontoond on {node}")),
+        Silence::Unexplained => failure("does not answer this node", format!("ask on {node}")),
+        Silence::Outage(outage) => {
+            let down = |cure| failure(&format!("is down: {}", outage.cause()), cure);
+            match outage {
+                Outage::HostDown => down(format!("start the host of {node}, or repair its link")),
+                Outage::DaemonDown | Outage::DaemonHung => {
+                    down("start the daemon; new containers and their names need it".to_owned())
+                        .run(node, "systemctl restart pontoond".to_owned())
+                }
+                Outage::PortBlocked | Outage::DataLost | Outage::OtherNode => down("see pontoon status".to_owned()),
+            }
+        }
+    }
+}
+
+pub(super) fn containers(way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
+    if let Some((end, _)) = way.ends.iter().zip(facts).find(|(_, facts)| facts.is_some_and(|facts| !facts.runs)) {
+        return stopped(&end.endpoint, &end.node);
+    }
+    let server = &way.ends[1];
+    let warning =
+        |state, cure| WalkStep::failure(StepKind::Container, format!("{server} {state}"), cure).tolerated(true);
+    match server.endpoint.service.health {
+        Some(Health::Unhealthy) => docker(
+            warning("is unhealthy or paused", "read its log, and restart it"),
+            "restart",
+            &server.endpoint,
+            &server.node,
+        ),
+        Some(Health::Starting) => warning("has not passed a health check yet", "wait for the container"),
+        Some(Health::Healthy) => WalkStep::ok(StepKind::Container, "both run, and the server is healthy"),
+        None => WalkStep::ok(StepKind::Container, "both run"),
+    }
+}
+
+/// Checks the objects of one end, and the container's own route to the other end.
+pub(super) fn kernel(kind: StepKind, own: &End, peer: &End, facts: Option<&EndFacts>) -> WalkStep {
+    let (node, doctor) = (&own.node, format!("run pontoon doctor on {}", own.node));
+    let Some(facts) = facts else { return WalkStep::untested(kind, format!("could not ask {node}")) };
+    if !facts.knows_peer {
+        WalkStep::failure(kind, format!("{node} has not learnt of {peer}"), doctor)
+    } else if !facts.failure.is_empty() {
+        WalkStep::failure(kind, format!("the kernel of {node} lacks an object: {}", facts.failure), doctor)
+    } else if facts.source.parse() != Ok(own.address) {
+        let evidence = format!("a route in {own} leads {} away from the network", peer.address);
+        let step =
+            WalkStep::failure(kind, evidence, "correct the route, and the program in the container that has set it");
+        let command = inside(own).zip(own.endpoint.placement.as_ref()).map(|(inside, at)| {
+            format!("{inside} ip route replace {} dev {} src {}", peer.address, shell_word(&at.ifname), own.address)
+        });
+        command.into_iter().fold(step, |step, command| step.run(node, command))
+    } else {
+        let repaired = if facts.repairs > 0 { ", after an update just now" } else { "" };
+        WalkStep::ok(kind, format!("{node} has its interfaces, entries and routes{repaired}"))
+    }
+}

@@ -1,0 +1,93 @@
+//! The user's words: `FROM[@NODE]` and `TO[@NODE][:PORT[/udp]]`.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use pontoon_model::port::Port;
+use pontoon_model::rejection::{Reason, Rejection};
+use pontoon_model::service::Protocol;
+use pontoon_proto::shell_word;
+use pontoon_proto::value;
+
+/// Maximum length of a name with its network, node and port, in bytes.
+const MAX_WORD: usize = 600;
+
+/// Name or address of containers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Called {
+    /// Name in lower case.
+    pub(super) name: String,
+    pub(super) address: Option<IpAddr>,
+    pub(super) node: Option<String>,
+}
+
+impl Called {
+    fn parse(text: &str) -> Result<Self, Rejection> {
+        let (name, node) = text.rsplit_once('@').map_or((text, None), |(name, node)| (name, Some(node.to_owned())));
+        let (name, address) =
+            (name.trim_end_matches('.').to_ascii_lowercase(), value::address(name.trim_matches(['[', ']'])));
+        if name.is_empty() || address.is_none() && name.contains([':', '/']) {
+            return Err(refusal(format!("{text:?} is no name and no address")));
+        }
+        Ok(Self { name, address, node })
+    }
+
+    /// Returns another name for the same node.
+    pub(super) fn renamed(&self, name: &str) -> Self {
+        Self { name: name.to_owned(), address: None, node: self.node.clone() }
+    }
+}
+
+fn refusal(message: String) -> Rejection {
+    Rejection::new(Reason::InvalidName, message, "use pontoon why FROM TO[:PORT], such as pontoon why web db:5432")
+}
+
+impl fmt::Display for Called {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)?;
+        self.node.iter().try_for_each(|node| write!(f, "@{node}"))
+    }
+}
+
+/// A connection that a user asks about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Question {
+    pub(super) from: Called,
+    pub(super) to: Called,
+    /// `None`: a ping.
+    pub(super) port: Option<Port>,
+}
+
+impl Question {
+    /// Parses both words.
+    ///
+    /// # Errors
+    /// When a name or the port is malformed.
+    pub fn parse(from: &str, to: &str) -> Result<Self, Rejection> {
+        let (from, to) = (value::trimmed(from), value::trimmed(to));
+        if from.len().max(to.len()) > MAX_WORD {
+            return Err(refusal(format!("a name has more than {MAX_WORD} bytes")));
+        }
+        let has_port = value::address(to.trim_matches(['[', ']'])).is_none() && !to.contains("//");
+        let (to, port) = to.rsplit_once(':').filter(|_| has_port).map_or((to, None), |(to, port)| (to, Some(port)));
+        Ok(Self { from: Called::parse(from)?, to: Called::parse(to)?, port: port.map(str::parse).transpose()? })
+    }
+
+    /// Returns the names of the nodes in the question.
+    pub fn nodes(&self) -> impl Iterator<Item = &String> {
+        self.from.node.iter().chain(&self.to.node)
+    }
+
+    pub(super) fn target(&self) -> String {
+        match self.port {
+            Some(Port { number, protocol: Protocol::Tcp }) => format!("{}:{number}", self.to),
+            Some(port) => format!("{}:{port}", self.to),
+            None => self.to.to_string(),
+        }
+    }
+
+    /// Returns the command that asks this question.
+    pub(super) fn command(&self) -> String {
+        format!("pontoon why {} {}", shell_word(&self.from.to_string()), shell_word(&self.target()))
+    }
+}

@@ -1,0 +1,83 @@
+//! `pontoon why`: gathers the facts about a connection from the nodes of its ends.
+
+pub(super) mod end;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use pontoon_proto::v1;
+use pontoon_proto::v1::why_service_server::WhyService;
+use pontoon_rules::why::{Gathered, Knowledge, Question, Silence, Way, verdict, walk, ways};
+use pontoon_store::model::id::NodeId;
+use tonic::{Code, Request, Response, Status};
+
+use crate::daemon::Daemon;
+use crate::error::DaemonError;
+use crate::member::Member;
+use crate::member::monitors::hosts;
+use crate::member::objects::find_node;
+use crate::member::read::ReadExtent;
+
+/// Maximum time for the facts of one end. Its tests take up to three seconds.
+const FACTS_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Why service of the admin API.
+#[derive(Debug)]
+pub(crate) struct Explanations(pub(crate) Arc<Daemon>);
+
+#[tonic::async_trait]
+impl WhyService for Explanations {
+    async fn why(&self, request: Request<v1::WhyRequest>) -> Result<Response<v1::WhyResponse>, Status> {
+        Ok(Response::new(why(&self.0, request.get_ref()).await?))
+    }
+}
+
+async fn why(daemon: &Daemon, request: &v1::WhyRequest) -> Result<v1::WhyResponse, DaemonError> {
+    let (member, question) = (daemon.member()?, Question::parse(&request.from, &request.to)?);
+    let (basis, services) = (member.read(None, ReadExtent::Everything).await, member.own.services.facts());
+    question.nodes().try_for_each(|node| find_node(&basis.look(&member), node).map(drop))?;
+    let (found, freshness) = daemon.names.with_facts(&member, |names, ended| {
+        let state = basis.look(&member);
+        (ways(&Knowledge { state: &state, names, services: &services, ended }, &question), basis.of(&state))
+    });
+    let mut warnings = Vec::from_iter((!freshness.linearizable).then(|| {
+        "could not ask a majority, so the names, health and rules of other hosts may be outdated; see pontoon status".to_owned()
+    }));
+    let walks = match found {
+        Err(step) => vec![vec![step]],
+        Ok((ways, all)) => {
+            warnings.extend(
+                (all > ways.len())
+                    .then(|| format!("tested {} of {all} pairs: use NAME@NODE for the others", ways.len())),
+            );
+            let gathered =
+                join_all(Vec::from_iter(ways.iter().map(|way| gather(daemon, &member, &question, way)))).await;
+            ways.iter().zip(&gathered).map(|(way, gathered)| walk(&question, way, gathered)).collect()
+        }
+    };
+    Ok(v1::WhyResponse { warnings, ..verdict(&question, walks) })
+}
+
+async fn gather(daemon: &Daemon, member: &Member, question: &Question, way: &Way) -> [Gathered; 2] {
+    let ([client, server], [sender, receiver]) =
+        (way.ends.each_ref().map(|end| end.endpoint.node), way.questions(question));
+    tokio::join!(ask(daemon, member, client, sender), ask(daemon, member, server, receiver)).into()
+}
+
+async fn ask(daemon: &Daemon, member: &Member, node: NodeId, end: v1::EndQuestion) -> Gathered {
+    let outage = || member.outages().remove(&node).map(Silence::Outage);
+    if outage().is_some() {
+        // The user may have repaired the node a moment ago.
+        hosts::test_all(member, vec![node]).await;
+        outage().map_or(Ok(()), Err)?;
+    }
+    match daemon.slot.inquire(node, v1::InquireRequest { end: Some(end), ..Default::default() }, FACTS_TIMEOUT).await {
+        Ok(answer) => answer.end.ok_or(Silence::Older),
+        Err(status) if status.code() == Code::Unimplemented => Err(Silence::Older),
+        Err(_) => {
+            hosts::test_new(member, [node]).await;
+            Err(outage().unwrap_or(Silence::Unexplained))
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Objects of a state as the page shows them, with their conditions. Has no side effects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use pontoon_proto::{ShortName, v1};
+use pontoon_rules::policy::Policy;
+use pontoon_rules::services::ServiceFacts;
+use pontoon_store::codec::lease_state;
+use pontoon_store::model::id::EndpointId;
+use pontoon_store::model::object::{Endpoint, Lease, Network, Subnet};
+use pontoon_store::model::state::State;
+
+use crate::api::service::view::Viewer;
+use crate::member::objects;
+
+/// Severity of a condition. Lists begin with the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tone {
+    Down,
+    Impaired,
+    Up,
+    /// Out of use on purpose, or unknown.
+    Idle,
+}
+
+impl From<v1::Level> for Tone {
+    fn from(level: v1::Level) -> Self {
+        match level {
+            v1::Level::Failure => Self::Down,
+            v1::Level::Warning => Self::Impaired,
+            v1::Level::Ok => Self::Up,
+            v1::Level::Unspecified => Self::Idle,
+        }
+    }
+}
+
+/// Condition of an object, in words.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Badge {
+    pub(super) tone: Tone,
+    pub(super) text: String,
+}
+
+impl Tone {
+    pub(super) fn says(self, text: impl Into<String>) -> Badge {
+        Badge { tone: self, text: text.into() }
+    }
+
+    /// Returns a badge with the name of a value.
+    pub(super) fn names(self, value: &impl ShortName) -> Badge {
+        self.says(value.short_name().replace('_', " "))
+    }
+
+    pub(super) fn is_trouble(self) -> bool {
+        self < Self::Up
+    }
+}
+
+/// Objects of the cluster. Hosts and networks are sorted by name, and the others first by their tone.
+#[derive(Debug, Default)]
+pub(super) struct Inventory {
+    pub(super) hosts: Vec<HostItem>,
+    pub(super) networks: Vec<NetworkItem>,
+    pub(super) services: Vec<ServiceItem>,
+    pub(super) containers: Vec<ContainerItem>,
+    /// Addresses that no container has, with the names of their networks and hosts.
+    pub(super) leases: Vec<v1::LeaseView>,
+}
+
+#[derive(Debug)]
+pub(super) struct HostItem {
+    pub(super) node: v1::Node,
+    pub(super) role: &'static str,
+    pub(super) badge: Badge,
+}
+
+#[derive(Debug)]
+pub(super) struct NetworkItem {
+    pub(super) network: v1::Network,
+    pub(super) fills: Vec<Fill>,
+    pub(super) policy: v1::PolicyView,
+    /// Positions of the network's containers in [`Inventory::containers`].
+    containers: Vec<usize>,
+}
+
+/// Use of a subnet's allocation range. Spares count as free.
+#[derive(Debug)]
+pub(super) struct Fill {
+    pub(super) cidr: IpNet,
+    pub(super) used: u128,
+    pub(super) size: u128,
+}
+
+#[derive(Debug)]
+pub(super) struct ServiceItem {
+    pub(super) service: v1::VirtualService,
+    /// The view, without its service.
+    pub(super) view: v1::ServiceView,
+    pub(super) badge: Badge,
+}
+
+/// Endpoints with the same name on one host.
+#[derive(Debug)]
+pub(super) struct ContainerItem {
+    pub(super) name: String,
+    pub(super) host: String,
+    /// Worst condition of the interfaces.
+    pub(super) badge: Badge,
+    pub(super) interfaces: Vec<InterfaceItem>,
+    pub(super) labels: BTreeMap<String, String>,
+}
+
+#[derive(Debug)]
+pub(super) struct InterfaceItem {
+    pub(super) network: String,
+    pub(super) endpoint: v1::Endpoint,
+    pub(super) badge: Badge,
+}
+
+impl Inventory {
+    /// Lists the objects. `stopped`: endpoints of this host that have stopped without the cluster's knowledge.
+    pub(super) fn of(
+        state: &State,
+        members: &[v1::Member],
+        facts: &ServiceFacts,
+        stopped: &BTreeSet<EndpointId>,
+    ) -> Self {
+        let mut hosts: Vec<_> = members.iter().filter_map(host).collect();
+        hosts.sort_by_cached_key(|host| natural(&host.node.name));
+        let containers = containers(state, facts, stopped);
+        let mut positions = BTreeMap::<u64, Vec<usize>>::new();
+        for (position, container) in containers.iter().enumerate() {
+            let networks: BTreeSet<_> = container.interfaces.iter().map(|of| of.endpoint.network).collect();
+            networks.into_iter().for_each(|network| positions.entry(network).or_default().push(position));
+        }
+        let network = |network: &Network| NetworkItem {
+            network: network.into(),
+            fills: network.subnets.iter().map(|subnet| fill(state, network, subnet)).collect(),
+            policy: Policy::of(state, network, facts, stopped).view(|_| true).0,
+            containers: positions.remove(&network.id.0).unwrap_or_default(),
+        };
+        let mut networks: Vec<_> = state.networks.values().map(network).collect();
+        networks.sort_by_cached_key(|item| natural(&item.network.name));
+        let mut services: Vec<_> =
+            Viewer::of(state, facts, stopped).all(None).into_iter().filter_map(service).collect();
+        services.sort_by_key(|service| service.badge.tone);
+        let is_listed = |lease: &&Lease| {
+            let holder = lease.endpoint.and_then(|id| state.endpoints.get(&id));
+            !holder.is_some_and(is_container) && lease_state(lease, state.clock) != v1::LeaseState::Free
+        };
+        let leases = state.leases.values().filter(is_listed).map(|lease| objects::lease(state, lease)).collect();
+        Self { hosts, networks, services, containers, leases }
+    }
+
+    pub(super) fn host(&self, id: u64) -> Option<&HostItem> {
+        self.hosts.iter().find(|host| host.node.id == id)
+    }
+
+    pub(super) fn containers_on(&self, network: &NetworkItem) -> Vec<&ContainerItem> {
+        network.containers.iter().map(|position| &self.containers[*position]).collect()
+    }
+
+    pub(super) fn containers_of(&self, host: &HostItem) -> Vec<&ContainerItem> {
+        self.containers.iter().filter(|container| container.host == host.node.name).collect()
+    }
+
+    pub(super) fn services_on(&self, network: &NetworkItem) -> Vec<&ServiceItem> {
+        self.services.iter().filter(|item| item.service.network == network.network.id).collect()
+    }
+}
+
+impl Fill {
+    /// Returns a warning from 90 %.
+    pub(super) fn shortage(&self) -> Option<Badge> {
+        match self.size.saturating_sub(self.used) {
+            0 => Some(Tone::Down.says("full")),
+            free => (free <= self.size / 10).then(|| Tone::Impaired.says("nearly full")),
+        }
+    }
+}
+
+/// Returns a key that sorts `web-2` before `web-10`.
+fn natural(name: &str) -> (String, usize, String) {
+    let (stem, number) = name.split_at(name.trim_end_matches(|c: char| c.is_ascii_digit()).len());
+    (stem.to_owned(), number.len(), number.to_owned())
+}
+
+fn is_container(endpoint: &Endpoint) -> bool {
+    !endpoint.is_spare() && !endpoint.is_host()
+}
+
+fn host(member: &v1::Member) -> Option<HostItem> {
+    let node = member.node.clone()?;
+    let badge = match (member.outage(), node.state()) {
+        (v1::Outage::Unspecified, state @ v1::NodeState::Ready) => Tone::Up.names(&state),
+        (v1::Outage::Unspecified, state @ v1::NodeState::Down) => Tone::Down.names(&state),
+        (v1::Outage::Unspecified, state) => Tone::Impaired.names(&state),
+        (outage, _) => Tone::Down.names(&outage),
+    };
+    Some(HostItem { node, role: member.role(), badge })
+}
+
+fn fill(state: &State, network: &Network, subnet: &Subnet) -> Fill {
+    let range = subnet.ip_range.unwrap_or(subnet.cidr);
+    let states = state.leases_of_network(network.id).filter(|lease| range.contains(&lease.address));
+    let states = states.map(|lease| lease_state(lease, state.clock));
+    let used = states.filter(|state| !matches!(state, v1::LeaseState::Free | v1::LeaseState::Spare)).count();
+    Fill { cidr: subnet.cidr, used: used as u128, size: subnet.size() }
+}
+
+fn service(mut view: v1::ServiceView) -> Option<ServiceItem> {
+    let badge = match (view.ready, view.selected) {
+        (_, 0) => Tone::Down.says("no backend"),
+        (0, all) => Tone::Down.says(format!("0 of {all} ready")),
+        (ready, all) => (if ready < all { Tone::Impaired } else { Tone::Up }).says(format!("{ready} of {all} ready")),
+    };
+    Some(ServiceItem { service: view.service.take()?, view, badge })
+}
+
+fn containers(state: &State, facts: &ServiceFacts, stopped: &BTreeSet<EndpointId>) -> Vec<ContainerItem> {
+    let mut groups = BTreeMap::<_, Vec<&Endpoint>>::new();
+    for endpoint in state.endpoints.values().filter(|endpoint| is_container(endpoint)) {
+        groups.entry((endpoint.node, &endpoint.name)).or_default().push(endpoint);
+    }
+    let interface = |of: &&Endpoint| {
+        let endpoint = v1::Endpoint::from(*of);
+        let badge = condition(&endpoint, stopped.contains(&of.id), facts.dead.contains(&of.node));
+        Some(InterfaceItem { network: state.networks.get(&of.network)?.name.clone(), endpoint, badge })
+    };
+    let containers = groups.into_iter().filter_map(|((node, name), endpoints)| {
+        let interfaces: Vec<_> = endpoints.iter().filter_map(interface).collect();
+        let workloads = endpoints.iter().filter_map(|endpoint| state.workload(endpoint));
+        Some(ContainerItem {
+            name: name.clone(),
+            host: state.nodes.get(&node)?.name.clone(),
+            badge: interfaces.iter().map(|interface| &interface.badge).min()?.clone(),
+            labels: workloads.flat_map(|workload| workload.labels.clone()).collect(),
+            interfaces,
+        })
+    });
+    let mut containers: Vec<_> = containers.collect();
+    containers.sort_by_cached_key(|container| (container.badge.tone, natural(&container.name)));
+    containers
+}
+
+fn condition(endpoint: &v1::Endpoint, has_stopped: bool, is_host_down: bool) -> Badge {
+    match endpoint.service.as_ref().map_or(v1::Health::Unspecified, v1::Service::health) {
+        _ if has_stopped || endpoint.state() == v1::EndpointState::Stopped => Tone::Idle.says("stopped"),
+        _ if is_host_down => Tone::Down.says("node down"),
+        _ if endpoint.state() == v1::EndpointState::Pending => Tone::Impaired.says("starting"),
+        health @ v1::Health::Unhealthy => Tone::Down.names(&health),
+        health @ v1::Health::Starting => Tone::Impaired.names(&health),
+        v1::Health::Healthy | v1::Health::Unspecified => Tone::Up.says("running"),
+    }
+}

@@ -1,0 +1,145 @@
+//! The page of one object. Each function returns `None` if the object does not exist.
+
+use maud::{Markup, html};
+use pontoon_proto::v1;
+
+use super::PageView;
+use super::lists::{options, ports};
+use super::parts::{To, cells, facts, joined, lines, pairs, section, time};
+use crate::http::page::inventory::{HostItem, ServiceItem, Tone};
+
+impl PageView<'_> {
+    pub(super) fn host(&self, name: &str) -> Option<Markup> {
+        let host @ HostItem { node, role, badge } = self.all.hosts.iter().find(|host| host.node.name == name)?;
+        let facts = facts(&[
+            ("State", badge),
+            ("Role", role),
+            ("Address", &node.advertise),
+            ("VTEP", &node.data_addr),
+            ("MTU", &joined(Some(node.underlay_mtu).filter(|mtu| *mtu > 0))),
+            ("Version", &node.version),
+            ("Engine", &node.engine),
+            ("Labels", &lines(pairs(&node.labels))),
+            ("Joined", &time(node.joined_ms)),
+            ("Certificate until", &time(node.certificate_until_ms)),
+            ("Id", &node.id),
+        ]);
+        Some(html! {
+            (head("Host", name, facts))
+            (self.containers(self.all.containers_of(host)))
+            (self.paths(Some(node.id)))
+            (self.events())
+            @if let Some(plane) = self.status.data_plane.as_ref().filter(|_| node.id == self.status.node_id) { (data_plane(plane)) }
+            (self.other_addresses(|lease| lease.node_name == name))
+        })
+    }
+
+    pub(super) fn network(&self, name: &str) -> Option<Markup> {
+        let item = self.all.networks.iter().find(|item| item.network.name == name)?;
+        let network = &item.network;
+        let facts = facts(&[
+            ("Description", &network.description),
+            ("Subnets", &lines(&item.fills)),
+            ("Options", &options(item)),
+            ("MTU", &network.mtu),
+            ("VNI", &network.vni),
+            ("Labels", &lines(pairs(&network.labels))),
+            ("Created", &time(network.created_ms)),
+            ("Id", &network.id),
+        ]);
+        let rules = item.policy.rules.iter().filter_map(|view| Some((view, view.rule.as_ref()?)));
+        let rules = self.list("Policy rules", ["From", "To", "Ports", "Origin"], rules, |(view, rule)| {
+            cells![joined(&rule.from), joined(&rule.to), joined(&rule.ports), view.origin]
+        });
+        Some(html! {
+            (head("Network", name, facts))
+            (self.services(self.all.services_on(item)))
+            (self.containers(self.all.containers_on(item)))
+            (rules)
+            (self.drops(|network| network == name, |_| true))
+            (self.events())
+            (self.other_addresses(|lease| lease.network_name == name))
+        })
+    }
+
+    pub(super) fn service(&self, network: &str, name: &str) -> Option<Markup> {
+        let is_wanted = |item: &&ServiceItem| item.service.name == name && item.view.network_name == network;
+        let ServiceItem { service, view, badge } = self.all.services.iter().find(is_wanted)?;
+        let facts = facts(&[
+            ("State", badge),
+            ("Network", &To::Network(network)),
+            ("Addresses", &lines(&service.addresses)),
+            ("Selector", &lines(&service.selector)),
+            ("Sticky", &joined(service.sticky.then_some("yes"))),
+            ("Created", &time(service.created_ms)),
+        ]);
+        let backends = self.list("Backends", ["Name", "State", "Host", "Addresses", "Reason"], &view.backends, |of| {
+            let (container, badge) = (To::Container(&of.node_name, &of.name), tone(of.state()).names(&of.state()));
+            cells![container, badge, To::Host(&of.node_name), lines(&of.addresses), of.reason]
+        });
+        let hosts = |names: &[String]| joined(names.iter().map(|name| To::Host(name)));
+        let headings = ["Port", "Target", "Open on", "Taken on", "Missing on"];
+        let ports =
+            self.list("Published ports", headings, service.published.iter().zip(&view.ports), |(port, view)| {
+                cells![port.port, port.target, hosts(&view.open_on), hosts(&view.taken_on), hosts(&view.missing_on)]
+            });
+        Some(html! { (head("Service", name, facts)) (backends) (ports) (self.events()) })
+    }
+
+    pub(super) fn container(&self, host: &str, name: &str) -> Option<Markup> {
+        let item = self.all.containers.iter().find(|item| item.name == name && item.host == host)?;
+        let endpoint = &item.interfaces.first()?.endpoint;
+        let service = endpoint.service.clone().unwrap_or_default();
+        let tcp = service.tcp_ports.iter().map(|port| format!("{port}/tcp"));
+        let facts = facts(&[
+            ("State", &item.badge),
+            (
+                "Health check",
+                &joined((item.badge.tone == Tone::Up && service.health() == v1::Health::Healthy).then_some("passes")),
+            ),
+            ("Host", &To::Host(host)),
+            ("Published", &ports(item)),
+            ("Exposed", &joined(tcp.chain(service.udp_ports.iter().map(|port| format!("{port}/udp"))))),
+            ("Labels", &lines(pairs(&item.labels))),
+            ("Id", &endpoint.container_id),
+        ]);
+        let headings = ["Network", "State", "Addresses", "MAC", "Interface", "Aliases"];
+        let interfaces = self.list("Networks", headings, &item.interfaces, |of| {
+            let v1::Endpoint { addresses, mac, ifname, aliases, .. } = &of.endpoint;
+            cells![To::Network(&of.network), of.badge, lines(addresses), mac, ifname, joined(aliases)]
+        });
+        let serves = |of: &&ServiceItem| of.view.backends.iter().any(|of| of.name == name && of.node_name == host);
+        let is_on = |network: &str| item.interfaces.iter().any(|interface| interface.network == network);
+        Some(html! {
+            (head("Container", name, facts))
+            (interfaces)
+            (self.services(self.all.services.iter().filter(serves)))
+            (self.drops(is_on, |party| party.name == name && party.node_name == host))
+            (self.events())
+        })
+    }
+}
+
+fn head(kind: &str, name: &str, facts: Markup) -> Markup {
+    html! { h1 { span.quiet { (kind) } " " (name) } section id="facts" { (facts) } }
+}
+
+fn data_plane(plane: &v1::DataPlane) -> Markup {
+    let facts = facts(&[
+        ("Passes", &plane.passes),
+        ("Failed steps", &lines(&plane.failures)),
+        ("Repairs", &joined(pairs(&plane.drift))),
+        ("Latest repair", &plane.last_drift),
+        ("Forged frames", &joined(pairs(&plane.forged))),
+    ]);
+    section("Data plane", facts)
+}
+
+fn tone(state: v1::BackendState) -> Tone {
+    match state {
+        v1::BackendState::Ready => Tone::Up,
+        v1::BackendState::Unhealthy | v1::BackendState::HostDown => Tone::Down,
+        v1::BackendState::Starting | v1::BackendState::Standby => Tone::Impaired,
+        _ => Tone::Idle,
+    }
+}

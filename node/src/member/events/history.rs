@@ -1,0 +1,128 @@
+//! The latest events, in memory.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use pontoon_proto::v1::{Event, EventFilter, HistoryCursor, HistoryExcerpt, HistoryQuery};
+use pontoon_rules::events::{GAP, allows, selects};
+use pontoon_store::model::time::Timestamp;
+use prost::Message;
+
+/// Maximum number of events of a topic: about 400 kB.
+const MAX_EVENTS: usize = 2_000;
+
+/// Group of events with a limit of its own, so that a restarting container does not displace the outage of a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Topic {
+    Nodes,
+    Containers,
+    /// Events that no other node records.
+    Host,
+}
+
+impl Topic {
+    pub(crate) const ALL: [Self; 3] = [Self::Nodes, Self::Containers, Self::Host];
+
+    fn of(event: &Event) -> Self {
+        match (event.r#type.as_str(), event.action.as_str()) {
+            ("repair", _) | ("path", "down" | "up") | ("node", "start") => Self::Host,
+            (kind, _) if Self::Nodes.types().contains(&kind) => Self::Nodes,
+            _ => Self::Containers,
+        }
+    }
+
+    fn types(self) -> &'static [&'static str] {
+        match self {
+            Self::Nodes => &["node", "leader", "path", GAP],
+            Self::Containers => &["network", "service", "container", "backend"],
+            Self::Host => &["node", "path", "repair"],
+        }
+    }
+
+    /// Returns whether a filter can select events of this topic.
+    pub(crate) fn is_in(self, filter: &EventFilter) -> bool {
+        let has_no_names = filter.networks.is_empty() && filter.containers.is_empty() && filter.services.is_empty();
+        allows(&filter.types, self.types()) && (self == Self::Containers || has_no_names)
+    }
+}
+
+/// Events since the daemon has started or joined.
+#[derive(Debug)]
+pub(crate) struct History {
+    end: HistoryCursor,
+    rings: BTreeMap<Topic, Ring>,
+}
+
+#[derive(Debug, Default)]
+struct Ring {
+    /// Encoded events with their numbers, oldest first.
+    events: VecDeque<(u64, Box<[u8]>)>,
+    /// Number and time of the latest event that has left the ring.
+    dropped: (u64, u64),
+}
+
+impl History {
+    pub(super) fn new(begin: Timestamp) -> Self {
+        Self { end: HistoryCursor { begin_ms: begin.0, count: 0 }, rings: BTreeMap::new() }
+    }
+
+    pub(super) fn add(&mut self, events: Vec<Event>) {
+        for event in events {
+            let ring = self.rings.entry(Topic::of(&event)).or_default();
+            self.end.count += 1;
+            ring.events.push_back((self.end.count, event.encode_to_vec().into()));
+            if ring.events.len() > MAX_EVENTS
+                && let Some((number, oldest)) = ring.events.pop_front()
+            {
+                ring.dropped = (number, decode(&oldest).time_ms);
+            }
+        }
+    }
+
+    /// Answers a query from some topics. A cursor of another history counts as the begin.
+    pub(crate) fn read(&self, topics: &[Topic], query: &HistoryQuery) -> HistoryExcerpt {
+        let after = query.after.filter(|after| after.begin_ms == self.end.begin_ms).map_or(0, |after| after.count);
+        let (filter, mut found, mut dropped_ms) = (query.filter.clone().unwrap_or_default(), BTreeMap::new(), 0);
+        for ring in topics.iter().filter(|topic| topic.is_in(&filter)).filter_map(|topic| self.rings.get(topic)) {
+            let new = ring.events.iter().rev().take_while(|(number, _)| *number > after);
+            found.extend(new.map(|(number, bytes)| (*number, decode(bytes))).filter(|(_, of)| selects(&filter, of)));
+            let (number, time_ms) = ring.dropped;
+            if number > after && time_ms >= filter.since_ms {
+                dropped_ms = time_ms.max(dropped_ms);
+            }
+        }
+        let omitted = found.len().saturating_sub(query.limit as usize);
+        let events = found.into_values().skip(omitted).collect();
+        HistoryExcerpt { events, end: Some(self.end), omitted: omitted as u64, dropped_ms }
+    }
+}
+
+fn decode(bytes: &[u8]) -> Event {
+    Event::decode(bytes).expect("this process has encoded the event")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads two events from a history with one event of a node, and too many events of containers. Returns their times,
+    /// the number of omitted events, and the time of the latest dropped event.
+    fn read(filter: EventFilter, begin_ms: u64, count: u64) -> (Vec<u64>, u64, u64) {
+        let mut history = History::new(Timestamp(1));
+        let kind = |time_ms| if time_ms == 1 { "node" } else { "container" }.to_owned();
+        history.add((1..=2_010).map(|time_ms| Event { time_ms, r#type: kind(time_ms), ..Event::default() }).collect());
+        let query = HistoryQuery { filter: Some(filter), limit: 2, after: Some(HistoryCursor { begin_ms, count }) };
+        let excerpt = history.read(&Topic::ALL, &query);
+        (excerpt.events.iter().map(|event| event.time_ms).collect(), excerpt.omitted, excerpt.dropped_ms)
+    }
+
+    #[test]
+    fn a_reader_learns_of_the_missing_events_that_it_has_asked_for() {
+        let all = EventFilter::default;
+        assert_eq!(read(all(), 1, 9), (vec![2_009, 2_010], 1_998, 10));
+        assert_eq!(read(all(), 1, 10), (vec![2_009, 2_010], 1_998, 0));
+        assert_eq!(read(all(), 1, 2_009), (vec![2_010], 0, 0));
+        assert_eq!(read(all(), 7, 2_009), (vec![2_009, 2_010], 1_999, 10));
+        assert_eq!([10, 11].map(|since_ms| read(EventFilter { since_ms, ..all() }, 1, 0).2), [10, 0]);
+        assert_eq!(read(EventFilter { types: vec!["node".into()], ..all() }, 1, 0), (vec![1], 0, 0));
+    }
+}

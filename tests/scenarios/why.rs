@@ -1,0 +1,198 @@
+//! `pontoon why` under planted faults. The tests type the printed cures, and a real client confirms each result.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::{Cluster, IMAGE, Netns, Options, run_with};
+use pontoon_tests::wait_for;
+use serde_json::Value;
+
+use crate::docker::{appears, run_on};
+use crate::services::engines::TWO;
+use crate::services::items;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Servers of the container `db`: on all addresses, and on loopback.
+const SERVERS: &str = "rm -f /tmp/sick; httpd -p 127.0.0.1:81 -h /etc; exec httpd -f -p 80 -h /etc";
+
+/// Asks on a host, and checks that the exit code fits the answer.
+fn ask(cluster: &Cluster, host: usize, question: &str) -> Result<Value> {
+    let output = cluster.cli(host).command(&format!("why {question}"))?.output()?;
+    let answer: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
+    ensure!(output.status.code() == Some(i32::from(answer["works"] != true)), "{output:?}");
+    Ok(answer)
+}
+
+/// Waits until the last step with a cure has this level and kind, as in "failure name", and these words.
+fn blames(cluster: &Cluster, host: usize, question: &str, (expected, words): (&str, &str)) -> Result<Value> {
+    wait_for(&format!("{expected} for {question}"), PATIENCE, || {
+        let answer = ask(cluster, host, question)?;
+        let step =
+            items(&answer["steps"]).filter(|step| step["cure"] != "").last().with_context(|| answer.to_string())?;
+        let is_right = expected.split(' ').zip(["level", "kind"]).all(|(word, field)| step[field] == word);
+        ensure!(is_right && answer["summary"].to_string().contains(words), "{answer}");
+        Ok(step.clone())
+    })
+}
+
+/// Waits until the third host finds no fault, and until the client really gets a file.
+fn works(cluster: &Cluster, question: &str) -> Result<()> {
+    wait_for(&format!("no fault for {question}"), PATIENCE, || {
+        let answer = ask(cluster, 2, question)?;
+        ensure!(items(&answer["steps"]).all(|step| step["level"] == "ok") && answer["works"] == true, "{answer}");
+        let (client, server) = question.split_once(' ').context("no server")?;
+        cluster.engine(0).exec(client, &format!("timeout 5 wget -qO- http://{server}/hostname")).map(drop)
+    })
+}
+
+fn sh(cluster: &Cluster, host: usize, line: &str) -> Result<()> {
+    let output = cluster.shell(host)?.args(["-ec", line]).output()?;
+    ensure!(output.status.success(), "{line}: {output:?}");
+    Ok(())
+}
+
+/// Checks the answer on the third host, and types its commands.
+fn is_cured(cluster: &mut Cluster, question: &str, expected: (&str, &str)) -> Result<()> {
+    let (step, mut question) = (blames(cluster, 2, question, expected)?, question);
+    ensure!(items(&step["commands"]).count() > 0, "{step}");
+    for command in items(&step["commands"]) {
+        let (host, line) = (usize::from(command["node_name"] == "h2"), command["line"].as_str().context("no line")?);
+        question = line.strip_prefix("pontoon why ").unwrap_or(question);
+        match line.split(' ').next() {
+            // The hosts have no systemd, and the engines' root folders lack the network's tools.
+            _ if line == "systemctl restart pontoond" => cluster.daemon(host).up()?,
+            Some("nft" | "nsenter") => on_host(cluster, host, line)?,
+            _ => sh(cluster, host, line)?,
+        }
+    }
+    works(cluster, question)
+}
+
+/// Runs a line in the namespaces of a host's daemon.
+fn on_host(cluster: &mut Cluster, host: usize, line: &str) -> Result<()> {
+    let pid = cluster.daemon(host).pid().context("no daemon")?.to_string();
+    cluster.hosts()[host].netns.run("nsenter", &["--mount", "--target", &pid, "sh", "-ec", line]).map(drop)
+}
+
+fn drop_input(netns: &Netns, packets: &str) -> Result<()> {
+    let chain = format!("chain input {{ type filter hook input priority 0; {packets} drop; }}");
+    netns.run("nft", &[&format!("table inet lab {{ {chain}; }}")]).map(drop)
+}
+
+/// Runs a scenario with `web` on h1, `db` on h2, and a third host without Docker.
+fn with_two_containers(scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+    run_with(Options { engines: TWO.into(), ..Options::default() }, |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("network create app --subnet 10.9.0.0/24")?;
+        (0..2).try_for_each(|host| appears(cluster, host, "app"))?;
+        run_on(cluster, 0, "app", "web", "--ip 10.9.0.10")?;
+        let check = "--health-cmd 'test ! -e /tmp/sick' --health-interval 1s --health-retries 1";
+        sh(cluster, 1, &format!("docker run -d --net app --ip 10.9.0.20 --name db {check} {IMAGE} sh -c '{SERVERS}'"))?;
+        works(cluster, "web db:80")?;
+        scenario(cluster)
+    })
+}
+
+#[test]
+fn each_fault_of_the_containers_has_its_step_and_its_cure() -> Result<()> {
+    with_two_containers(|cluster| {
+        sh(cluster, 0, "pontoon network create lonely --wait; pontoon service create store --network app --select db")?;
+        appears(cluster, 0, "lonely")?;
+        let (job, twin) = (
+            format!("docker run -d --net lonely --name job {IMAGE}"),
+            format!("docker run -d --net a --name db {IMAGE}"),
+        );
+        let twin = format!("docker network create a; {twin}; docker network connect a job");
+        let (sick, stop) = ("docker exec db touch /tmp/sick", "docker stop db");
+        for (host, fault, question, expected) in [
+            (0, "", "web dbb:80", ("failure name", "dbb")),
+            (0, "", "wbe db:80", ("failure name", "wbe")),
+            (0, "", "web db:8080", ("failure listener", "nothing listens")),
+            (0, &job, "job db:80", ("failure network", "db is on network app")),
+            (0, &twin, "job db:80", ("failure name", "and not to db on h2")),
+            (0, "docker stop web", "web db:80", ("failure container", "web on h1 does not run")),
+            (1, stop, "web db:80", ("failure container", "db on h2 does not run")),
+            (1, sick, "web db:80", ("warning container", "unhealthy")),
+            (1, stop, "web store:80", ("failure service", "does not run")),
+            (1, sick, "web store:80", ("failure service", "health check fails")),
+            (0, "pontoon service drain store db", "web store:80", ("failure service", "drain")),
+            (0, "pontoon policy mode app audit", "job 10.9.0.20:80", ("warning policy", "80/tcp from job")),
+            (0, "pontoon policy mode app enforce", "web store:80", ("failure policy", "80/tcp from web")),
+        ] {
+            sh(cluster, host, fault)?;
+            is_cured(cluster, question, expected).with_context(|| format!("after {fault:?}"))?;
+        }
+        ensure!(
+            items(&cluster.cli(2).run("policy drops app")?["drops"]).count() == 0,
+            "the audit has recorded a probe"
+        );
+        sh(cluster, 0, "pontoon policy mode app off")?;
+        blames(cluster, 2, "web db:81", ("failure listener", "only on 127.0.0.1:81"))?;
+        sh(
+            cluster,
+            1,
+            &format!("docker rm -f db; docker run -d --net app --name db {IMAGE} httpd -f -p 0.0.0.0:81 -h /etc"),
+        )?;
+        works(cluster, "web db:81")
+    })
+}
+
+#[test]
+fn each_fault_of_the_hosts_has_its_step_and_its_cure() -> Result<()> {
+    with_two_containers(|cluster| {
+        let (question, db) = ("web db:80", cluster.engine(1).netns("db")?);
+        cluster.engine(0).netns("web")?.ip("route add 10.9.0.20 dev eth1")?;
+        is_cured(cluster, question, ("failure sender", "a route in web"))?;
+        db.ip("route add blackhole 10.9.0.10")?;
+        is_cured(cluster, question, ("failure receiver", "a route in db"))?;
+        drop_input(&db, "tcp dport 80")?;
+        blames(cluster, 2, question, ("failure probe", "no answer"))?;
+        db.run("nft", &["delete table inet lab"])?;
+        for (host, words) in [(1, "from h1 to h2"), (0, "from h2 to h1")] {
+            drop_input(&cluster.hosts()[host].netns, "udp dport 4789")?;
+            is_cured(cluster, question, ("failure tunnel", words))?;
+        }
+        for (host, expected) in [(1, ("warning host", "pontoond does not run")), (0, ("failure host", "cannot test"))] {
+            cluster.daemon(host).kill9()?;
+            is_cured(cluster, question, expected)?;
+        }
+        cluster.cut(1)?;
+        blames(cluster, 2, question, ("failure host", "h2 is down: its host does not answer"))?;
+        cluster.daemon(2).kill9()?;
+        let alone = ask(cluster, 0, question)?;
+        ensure!(
+            alone["warnings"].to_string().contains("majority") && alone["summary"].to_string().contains("h2 is down"),
+            "{alone}"
+        );
+        cluster.heal(1)?;
+        cluster.daemon(2).up()?;
+        works(cluster, question)?;
+        // The daemons' own packets still pass.
+        cluster.hosts()[1].netns.run("nft", &["insert rule inet lab input udp dport 4789 ip length > 1400 drop"])?;
+        is_cured(cluster, question, ("failure path", "1350 bytes"))
+    })
+}
+
+/// `PONTOON_RECORD=1` writes the answer into the README.
+#[test]
+fn readme_has_a_real_answer() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("network create app --subnet 10.0.0.0/24")?;
+        let _containers = (cluster.attached(0, "web", "app")?, cluster.attached(1, "db", "app")?);
+        wait_for("a ping", PATIENCE, || cluster.cli(0).run("why web db"))?;
+        blames(cluster, 0, "web db@h2:53/udp", ("failure listener", "53/udp"))?;
+        drop_input(&cluster.hosts()[1].netns, "udp dport 4789")?;
+        let answer = String::from_utf8(cluster.cli(0).command("why web db:5432 -o table")?.output()?.stdout)?;
+        let (path, prompt) = (concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md"), "$ pontoon why web db:5432\n");
+        let readme = fs::read_to_string(path)?;
+        let (shown, _) =
+            readme.split_once(prompt).and_then(|(_, rest)| rest.split_once("```")).context("no example")?;
+        if std::env::var_os("PONTOON_RECORD").is_some() {
+            return Ok(fs::write(path, readme.replace(&format!("{prompt}{shown}"), &format!("{prompt}{answer}")))?);
+        }
+        ensure!(shown == answer, "run make pictures for this answer:\n{answer}");
+        Ok(())
+    })
+}
