@@ -149,11 +149,11 @@ lint: bpf-check lint-page ## Formatting, lints, documentation, licences
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 	cargo deny --workspace check licenses bans sources
 
-WEB := $(TARGET)/tools/web/node_modules/.bin
+WEB := $(abspath $(TARGET))/tools/web/node_modules/.bin
 
 lint-page: # The page's script and style, and the script of its test.
 	@tests/setup.sh scripts
-	$(WEB)/biome ci --error-on-warnings --config-path tests/scenarios/page node/src/http/page/page.{js,css} tests/scenarios/page/*.cjs
+	cd tests/scenarios/page && $(WEB)/biome ci --error-on-warnings *.cjs $(CURDIR)/node/src/http/page/page.{js,css}
 	$(WEB)/tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --target es2022 --moduleDetection force node/src/http/page/page.js
 
 audit: ## Known weaknesses of what is built in, from the RustSec database, which it fetches

@@ -101,7 +101,7 @@ fn it_shows_nodes_networks_leases_and_who_leads() -> Result<()> {
             ensure!(nodes.len() == 3 && nodes.iter().any(|row| row.starts_with("h2")), "{nodes:?}");
             has_row(
                 &table("/networks", "networks")?,
-                &["my-overlay 10.0.0.0/24 3 of 254 in use 65536 1450 2 running"],
+                &["my-overlay 10.0.0.0/24 3 of 254 in use 65536 1450 running: 2"],
             )?;
             has_row(&table("/network?name=my-overlay", "other-addresses")?, &["10.0.0.1 reserved gateway"])?;
             has_row(&rows(&page, "tasks")?, &["page running"])?;

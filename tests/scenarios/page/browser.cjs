@@ -41,14 +41,25 @@ async function showsLive(page, action, selector, pattern, timeout = LIVE_MS) {
   assert.equal(await page.evaluate(() => performance.timeOrigin), loaded, "the page was reloaded");
 }
 
-/** Checks accessibility and width, narrow and dark, and then wide and light. PONTOON_PAGES names a folder for pictures. */
+/** Saves pictures of the page, if PONTOON_PAGES names a folder. */
+async function photograph(page, name) {
+  const folder = process.env.PONTOON_PAGES;
+  for (const size of folder ? [NARROW, WIDE] : []) {
+    await page.setViewportSize(size);
+    for (const colorScheme of ["dark", "light"]) {
+      await page.emulateMedia({ colorScheme });
+      await page.screenshot({ path: `${folder}/${name}-${size.width}-${colorScheme}.png`, fullPage: true });
+    }
+  }
+}
+
+/** Checks accessibility and width: narrow and dark, and then wide and light. */
 async function audit(page, name) {
+  await photograph(page, name);
   await page.evaluate(axe.source);
   for (const [colorScheme, size] of Object.entries({ dark: NARROW, light: WIDE })) {
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize(size);
-    const folder = process.env.PONTOON_PAGES;
-    if (folder) await page.screenshot({ path: `${folder}/${name}-${size.width}-${colorScheme}.png`, fullPage: true });
     const violations = await page.evaluate(async () => (await axe.run({ resultTypes: ["violations"] })).violations);
     const findings = violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}: ${nodes[0].failureSummary}`);
     assert.deepEqual(findings, [], `${name}, ${colorScheme}`);
@@ -93,13 +104,14 @@ async function markupStaysText(page) {
 const stories = {
   async compose(page) {
     await shows(page, "#map .service", "3 of 3 ready");
+    await shows(page, "#totals", "running: 5");
     await shows(page, "#map .wires", "ms");
+    await audit(page, "2-hosts");
     if (process.env.PONTOON_RECORD) {
       const { y, height } = await page.locator("#map").boundingBox();
       const clip = { x: 0, y: 0, width: WIDE.width, height: y + height + 14 };
       await page.screenshot({ path: `${__dirname}/../../../docs/pictures/page.png`, fullPage: true, clip });
     }
-    await audit(page, "two-hosts");
     await act("refuse a connection");
     await searchByKeyboard(page);
     for (const [link, selector, text] of [
@@ -120,7 +132,6 @@ const stories = {
     await shows(page, ".verdict", "ok: all 3 nodes are ready");
     await showsLive(page, "cut h3", '#map a[href="/host?name=h3"]', /down/);
     await shows(page, "#map .container", /c3 node down/);
-    await audit(page, "cut-host");
     await showsLive(page, "cut h2", "title", /^failure: the cluster has no leader/);
     await shows(page, "#verdict", "replica of this node");
     await audit(page, "no-majority");

@@ -223,7 +223,7 @@ fn spares_are_folded_away_and_count_as_free() {
 /// With `PONTOON_PAGES=FOLDER`, the test also saves the first pages, for a look in a browser.
 #[test]
 fn large_clusters_are_grouped_and_paged() {
-    for (hosts, networks, each) in [(4, 2, 9), (10, 3, 30), (100, 20, 250)] {
+    for (hosts, networks, each) in [(3, 2, 9), (10, 3, 30), (100, 20, 250)] {
         let (state, started) = (cluster(hosts, networks, each), Instant::now());
         let snapshot = snapshot(&state);
         let (listed, first) = (started.elapsed(), page(&snapshot, "/"));
@@ -238,7 +238,7 @@ fn large_clusters_are_grouped_and_paged() {
         if hosts == 100 {
             shows(
                 &first,
-                &["5000 containers", "50 node down", "<b>n100<", "88 more hosts", "nearly full", "12 more networks"],
+                &["5000 containers", "node down: 50", "<b>n100<", "88 more hosts", "nearly full", "12 more networks"],
             );
             shows(&page(&snapshot, "/containers?containers=x"), &["unhealthy", "1 to 50 of 5000", "containers=2#"]);
             shows(

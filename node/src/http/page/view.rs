@@ -129,7 +129,7 @@ impl<'a> PageView<'a> {
                 }
                 form role="search" action=(Screen::Search.link(&[])) {
                     input id="q" name="q" type="search" value=(self.location.get("q")) aria-label="Search"
-                        placeholder="Search name or address" autocomplete="off" spellcheck="false" aria-keyshortcuts="/";
+                        placeholder="Find name or IP" autocomplete="off" spellcheck="false" aria-keyshortcuts="/";
                 }
             }
         }
@@ -137,8 +137,10 @@ impl<'a> PageView<'a> {
 
     fn verdict(&self, verdict: &v1::Verdict, line: &str) -> Markup {
         let (status, most) = (self.status, if self.location.screen == Screen::Overview { OPEN_WARNINGS } else { 0 });
-        let (open, folded) = status.warnings.split_at(most.min(status.warnings.len()));
-        let list = |warnings: &[String]| html! { ul.warnings { @for warning in warnings { li { (warning) } } } };
+        let is_news = |warning: &&String| verdict.cure.is_empty() || !warning.contains(&verdict.cure);
+        let warnings = Vec::from_iter(status.warnings.iter().filter(is_news));
+        let (open, folded) = warnings.split_at(most.min(warnings.len()));
+        let list = |warnings: &[&String]| html! { ul.warnings { @for warning in warnings { li { (warning) } } } };
         html! {
             section id="verdict" class=(Tone::from(verdict.level())) {
                 p.verdict role="status" { (line) }
@@ -146,7 +148,7 @@ impl<'a> PageView<'a> {
                 @if let Some(gap) = self.gap {
                     p {
                         "This page shows the replica of this node at index " (status.applied_index) ", written "
-                        (time(status.applied_ms)) ". Changes may be missing: " (gap) "."
+                        (time(status.applied_ms)) ". Changes may be missing: " (gap) ". Containers keep their network."
                     }
                 }
                 @if !open.is_empty() { (list(open)) }

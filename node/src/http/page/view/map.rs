@@ -10,7 +10,7 @@ use crate::http::page::inventory::{Badge, ContainerItem, Fill, HostItem, Network
 use crate::http::page::route::Screen;
 
 /// Maximum number of hosts with a column each. A screen of 390 pixels has no room for more.
-const MAX_COLUMNS: usize = 4;
+const MAX_COLUMNS: usize = 3;
 /// Maximum number of networks.
 const MAX_BANDS: usize = 8;
 /// Maximum number of objects in one group. Objects in trouble come first.

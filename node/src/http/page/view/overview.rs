@@ -23,8 +23,7 @@ impl PageView<'_> {
     fn totals(&self) -> Markup {
         let all = self.all;
         let shortages = all.networks.iter().map(|item| item.fills.iter().filter_map(Fill::shortage).min());
-        let networks =
-            Vec::from_iter(shortages.map(|worst| worst.unwrap_or_else(|| Tone::Up.says("with free addresses"))));
+        let networks = Vec::from_iter(shortages.map(|worst| worst.unwrap_or_else(|| Tone::Up.says("with room"))));
         let services = Vec::from_iter(all.services.iter().map(|item| match item.badge.tone {
             Tone::Down => Tone::Down.says("not ready"),
             Tone::Impaired => Tone::Impaired.says("partly ready"),

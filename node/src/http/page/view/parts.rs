@@ -173,7 +173,7 @@ pub(super) fn pairs<V: std::fmt::Display>(map: &BTreeMap<String, V>) -> impl Ite
 pub(super) fn tally<'a>(badges: impl IntoIterator<Item = &'a Badge>) -> Markup {
     let mut counts = BTreeMap::<&Badge, usize>::new();
     badges.into_iter().for_each(|badge| *counts.entry(badge).or_default() += 1);
-    html! { @for (badge, count) in counts { (badge.tone.says(format!("{count} {}", badge.text))) " " } }
+    html! { @for (badge, count) in counts { (badge.tone.says(format!("{}: {count}", badge.text))) " " } }
 }
 
 /// Renders a time in UTC (RFC 3339), or nothing for 0. `page.js` shows the time in the reader's zone.

@@ -82,7 +82,7 @@ impl PageView<'_> {
         let mut named = Vec::from_iter(named);
         named.dedup_by(|next, last| (*next - *last) * MAX_DETAILED < hosts.len());
         let point = |position: usize, radius: f64| {
-            let (sin, cos) = (TAU * position as f64 / hosts.len() as f64).sin_cos();
+            let (sin, cos) = (TAU * (position as f64 + 0.5) / hosts.len() as f64).sin_cos();
             ((10.0 * radius * sin).round() / 10.0, (-10.0 * radius * cos).round() / 10.0)
         };
         html! {
@@ -93,7 +93,7 @@ impl PageView<'_> {
                 }
                 @for (position, host) in hosts.iter().enumerate() {
                     @let ((x, y), (name_x, name_y)) = (point(position, RADIUS), point(position, RADIUS + 14.0));
-                    @let anchor = if x.abs() < 10.0 { "middle" } else if x < 0.0 { "end" } else { "start" };
+                    @let anchor = if x.abs() < 1.0 { "middle" } else if x < 0.0 { "end" } else { "start" };
                     g class=(host.badge.tone) {
                         @if host.badge.tone.is_trouble() {
                             path.cross d=(format!("M{x} {y}m-5-5l10 10m0-10l-10 10")) {}

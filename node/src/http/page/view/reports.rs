@@ -21,8 +21,8 @@ impl PageView<'_> {
         let table = self.table(title, rows, ["Time", "Event"], history.events.iter().rev().collect(), |event| {
             let tone = Tone::from(event.level());
             let sentence = html! {
+                @if tone.is_trouble() { (tone.names(&event.level())) " " }
                 @if let Some(to) = subject(event) { a.plain href=(to.address()) { (event.text) } } @else { (event.text) }
-                @if tone.is_trouble() { " " (tone.names(&event.level())) }
             };
             cells![time(event.time_ms), sentence]
         });

@@ -82,9 +82,10 @@ impl Wanted {
     fn container(&self, item: &ContainerItem) -> Fit {
         let endpoints = || item.interfaces.iter().map(|interface| &interface.endpoint);
         let texts = endpoints().flat_map(|of| of.addresses.iter().chain(&of.aliases).chain(&of.ports));
-        // A short name such as `db` is a part of many ids and MACs.
-        let ids = endpoints().flat_map(|of| [&of.container_id, &of.mac]).filter(|_| self.text.len() > 4);
-        self.among(texts.chain(ids).chain([&item.name, &item.badge.text])).min(self.among(pairs(&item.labels)))
+        // A short name such as `db` is a part of many ids, MACs and states.
+        let ids = endpoints().flat_map(|of| [&of.container_id, &of.mac]).chain([&item.badge.text]);
+        self.among(texts.chain(ids.filter(|_| self.text.len() > 3)).chain([&item.name]))
+            .min(self.among(pairs(&item.labels)))
     }
 
     fn lease(&self, view: &v1::LeaseView) -> Fit {
