@@ -61,13 +61,12 @@ struct shortcut {
     __u32 local;
 };
 
-// Everything of a frame that a policy looks at.
+// Everything of a frame that a policy looks at. Addresses matter only for a host link, whose own host checks each frame.
 struct flow {
     __u32 in, out;
     __u16 macs[6];
     __u16 type, protocol;
     __u32 ports;
-    __u32 addresses[8];
 };
 
 enum program { FROM_CONTAINER, FROM_TUNNEL };
@@ -135,12 +134,9 @@ INLINE int read_flow(const struct ethernet *frame, const void *end, struct flow 
         return 0;
     if (frame->type == NET16(ETH_P_IP) && ip4->ihl == 5 && !(ip4->frag_off & NET16(0x3fff))) {
         flow->protocol = ip4->protocol;
-        flow->addresses[0] = ip4->saddr;
-        flow->addresses[1] = ip4->daddr;
     } else if (frame->type == NET16(ETH_P_IPV6) && (const void *)(ip6 + 1) <= end) {
         transport = (const __u8 *)(ip6 + 1);
         flow->protocol = ip6->nexthdr;
-        __builtin_memcpy(flow->addresses, &ip6->saddr, sizeof(flow->addresses));
     } else {
         return 0;
     }
