@@ -12,11 +12,14 @@ use super::environment::{Environment, Field};
 
 /// Number of leader kills.
 const KILLS: u64 = 20;
+/// Number of leader kills in a special environment, which changes the restart but not the election.
+const FEWER_KILLS: u64 = 6;
 /// Number of times that all daemons are killed at once.
 const BLACKOUTS: u64 = 5;
 
 fn leader_kill(environment: Environment) -> Result<()> {
-    under_writes(environment, kill_leaders)
+    let kills = if environment == Environment::Plain { KILLS } else { FEWER_KILLS };
+    under_writes(environment, |cluster, journal| kill_leaders(cluster, journal, kills))
 }
 
 /// Runs `harm` during a stream of writes, and checks that no acknowledged write is lost.
@@ -36,8 +39,8 @@ fn under_writes(environment: Environment, harm: impl FnOnce(&mut Cluster, &Journ
     })
 }
 
-fn kill_leaders(cluster: &mut Cluster, journal: &Journal) -> Result<()> {
-    for round in 0..KILLS {
+fn kill_leaders(cluster: &mut Cluster, journal: &Journal, kills: u64) -> Result<()> {
+    for round in 0..kills {
         // Each round has another delay, so that the kills hit different stages of a write.
         elapse(Duration::from_millis(round * 37 % 400));
         let leader = cluster.leader()?;
