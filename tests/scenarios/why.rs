@@ -1,6 +1,7 @@
 //! `pontoon why` under planted faults. The tests type the printed cures, and a real client confirms each result.
 
 use std::fs;
+use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -77,7 +78,7 @@ fn on_host(cluster: &mut Cluster, host: usize, line: &str) -> Result<()> {
 
 fn drop_input(netns: &Netns, packets: &str) -> Result<()> {
     let chain = format!("chain input {{ type filter hook input priority 0; {packets} drop; }}");
-    netns.run("nft", &[&format!("table inet lab {{ {chain}; }}")]).map(drop)
+    netns.run("nft", &[&format!("table inet filter {{ {chain}; }}")]).map(drop)
 }
 
 /// Runs a scenario with `web` on h1, `db` on h2, and a third host without Docker.
@@ -114,6 +115,7 @@ fn each_fault_of_the_containers_has_its_step_and_its_cure() -> Result<()> {
             (0, "docker stop web", "web db:80", ("failure container", "web on h1 does not run")),
             (1, stop, "web db:80", ("failure container", "db on h2 does not run")),
             (1, sick, "web db:80", ("warning container", "unhealthy")),
+            (1, "docker pause db", "web db:80", ("failure container", "is paused")),
             (1, stop, "web store:80", ("failure service", "does not run")),
             (1, sick, "web store:80", ("failure service", "health check fails")),
             (0, "pontoon service drain store db", "web store:80", ("failure service", "drain")),
@@ -148,7 +150,7 @@ fn each_fault_of_the_hosts_has_its_step_and_its_cure() -> Result<()> {
         is_cured(cluster, question, ("failure receiver", "a route in db"))?;
         drop_input(&db, "tcp dport 80")?;
         blames(cluster, 2, question, ("failure probe", "no answer"))?;
-        db.run("nft", &["delete table inet lab"])?;
+        db.run("nft", &["delete table inet filter"])?;
         for (host, words) in [(1, "from h1 to h2"), (0, "from h2 to h1")] {
             drop_input(&cluster.hosts()[host].netns, "udp dport 4789")?;
             is_cured(cluster, question, ("failure tunnel", words))?;
@@ -169,8 +171,27 @@ fn each_fault_of_the_hosts_has_its_step_and_its_cure() -> Result<()> {
         cluster.daemon(2).up()?;
         works(cluster, question)?;
         // The daemons' own packets still pass.
-        cluster.hosts()[1].netns.run("nft", &["insert rule inet lab input udp dport 4789 ip length > 1400 drop"])?;
+        cluster.hosts()[1].netns.run("nft", &["insert rule inet filter input udp dport 4789 ip length > 1400 drop"])?;
         is_cured(cluster, question, ("failure path", "1350 bytes"))
+    })
+}
+
+#[test]
+fn one_closed_family_is_a_warning_and_a_host_needs_its_port() -> Result<()> {
+    run_with(Options { hosts: 1, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        let cli = cluster.cli(0);
+        cli.run("network create app --ipv6")?;
+        let (_web, (db, _)) = (cluster.attached(0, "web", "app")?, cluster.attached(0, "db", "app")?);
+        let listen = |netns: &Netns, at: &str| netns.enter(|| Ok(TcpListener::bind(at)?));
+        let _servers = [listen(&db.netns, "0.0.0.0:80")?, listen(&cluster.hosts()[0].netns, "[::]:81")?];
+        blames(cluster, 0, "web db:80", ("warning listener", "IPv6 fails"))?;
+        cli.run("expose app --allow-in 9100")?;
+        let step = blames(cluster, 0, "web h1.pontoon:81", ("failure policy", "has not opened"))?;
+        let cure =
+            step["commands"][0]["line"].as_str().and_then(|line| line.strip_prefix("pontoon ")).context("no cure")?;
+        ensure!(items(&cli.run(cure)?["closed"]).count() == 0, "{cure} closes a port");
+        cli.run("why web h1.pontoon:81").map(drop)
     })
 }
 

@@ -19,8 +19,9 @@ impl Tree {
             .expect("git can be run");
         assert!(output.status.success(), "git ls-files failed: {}", String::from_utf8_lossy(&output.stderr));
         let list = String::from_utf8(output.stdout).expect("file names are UTF-8");
-        let files =
-            list.lines().filter_map(|path| Some((path.to_owned(), std::fs::read_to_string(root.join(path)).ok()?)));
+        // A binary file has no text, but can be the target of a link.
+        let text = |path| Some(String::from_utf8(std::fs::read(root.join(path)).ok()?).unwrap_or_default());
+        let files = list.lines().filter_map(|path| Some((path.to_owned(), text(path)?)));
         Self(files.collect())
     }
 

@@ -13,7 +13,11 @@ fn options_reach_the_daemon_and_warnings_go_to_standard_error() {
     let create =
         json!({"name": "Web", "network": "a", "selector": ["label=k=1,2"], "addresses": ["x"], "sticky": true});
     check("service create Web --network a --select label=k=1,2 --ip x --sticky", "web\n", create);
-    check("service ls -q --stale", "db\nweb.a\nweb.b\n", json!({"network": "", "read": {"stale": true}}));
+    check(
+        "service ls -q --stale",
+        "db\nweb.a\nweb.b\n",
+        json!({"network": "", "backends": false, "read": {"stale": true}}),
+    );
     check("service inspect web --network a", "Name: ", json!({"service": "web.a", "read": {"stale": false}}));
     let drain = json!({"service": "web.a", "container": "c1", "node": "h1", "undo": true});
     check("service drain web c1 --network a --node h1 --undo", "c1\n", drain);

@@ -220,10 +220,19 @@ impl<'a> Directory<'a> {
     pub fn called(&self, name: &str) -> Vec<&'a Endpoint> {
         match (self.search(name), self.services) {
             (Some((Source::Service(service, _), _)), Some(facts)) => {
-                let backends = Candidates::of(self.state, service.network, facts, self.ended).backends(service);
+                let present = self.state.endpoints_of_network(service.network).filter_map(|known| self.present(known));
+                let backends = Candidates::among(self.state, present, facts, self.ended).backends(service);
                 backends.iter().filter(|backend| backend.is_ready()).map(|backend| backend.endpoint).collect()
             }
             (found, _) => found.map(|(_, found)| found).unwrap_or_default(),
+        }
+    }
+
+    /// Returns an endpoint with its present container. The state lacks a reuse without a majority.
+    fn present(&self, known: &'a Endpoint) -> Option<&'a Endpoint> {
+        match self.own.filter(|own| own.rebound.contains_key(&known.id)) {
+            Some(own) => own.local.endpoints().endpoints.get(&known.id).filter(|local| self.runs_here(local)),
+            None => Some(known).filter(|known| !known.is_spare() && !known.is_host()),
         }
     }
 

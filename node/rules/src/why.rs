@@ -144,6 +144,22 @@ pub fn walk(question: &Question, way: &Way, gathered: &[Gathered; 2]) -> Vec<Wal
     steps
 }
 
+/// Joins the walks of one pair over IPv4 and over IPv6. Most clients try both families, but not all.
+pub fn of_families(mut walks: Vec<Vec<WalkStep>>) -> Vec<WalkStep> {
+    let (failed, family) = match walks.iter().map(|steps| steps.iter().any(WalkStep::fails)).collect::<Vec<_>>()[..] {
+        [true, false] => (0, "IPv4"),
+        [false, true] => (1, "IPv6"),
+        _ => return walks.into_iter().next().unwrap_or_default(),
+    };
+    let tolerate = |mut step: WalkStep| {
+        if step.fails() {
+            step.0.evidence = format!("{family} fails: {}", step.0.evidence);
+        }
+        step.tolerated(true)
+    };
+    walks.swap_remove(failed).into_iter().map(tolerate).collect()
+}
+
 /// Returns the answer with the worst of the walks: the walk with the earliest failure.
 pub fn verdict(question: &Question, walks: Vec<Vec<WalkStep>>) -> v1::WhyResponse {
     let has = |steps: &[WalkStep], level| steps.iter().any(|step| step.0.level() == level);

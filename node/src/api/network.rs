@@ -144,8 +144,9 @@ impl NetworkService for Networks {
         let request = request.into_inner();
         let member = self.0.member()?;
         let freshness = member.read(request.read, ReadExtent::Network(&request.network)).await;
+        let own = freshness.is_unanswered().then(|| self.0.names.own_state(&member));
         let state = freshness.look(&member);
-        let leases = objects::leases_with_dead_hosts(&member, select_leases(&state, &request)?);
+        let leases = objects::leases_with_dead_hosts(&member, select_leases(own.as_ref().unwrap_or(&state), &request)?);
         Ok(Response::new(v1::ListLeasesResponse { leases, freshness: Some(freshness.of(&state)) }))
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pontoon_proto::v1;
 use pontoon_proto::v1::why_service_server::WhyService;
-use pontoon_rules::why::{Gathered, Knowledge, Question, Silence, Way, verdict, walk, ways};
+use pontoon_rules::why::{Gathered, Knowledge, Question, Silence, WalkStep, Way, of_families, verdict, walk, ways};
 use pontoon_store::model::id::NodeId;
 use tonic::{Code, Request, Response, Status};
 
@@ -35,11 +35,14 @@ impl WhyService for Explanations {
 
 async fn why(daemon: &Daemon, request: &v1::WhyRequest) -> Result<v1::WhyResponse, DaemonError> {
     let (member, question) = (daemon.member()?, Question::parse(&request.from, &request.to)?);
-    let (basis, services) = (member.read(None, ReadExtent::Everything).await, member.own.services.facts());
+    let read = Some(v1::ReadOptions { stale: member.store().live_leader().is_none() });
+    let (basis, services) = (member.read(read, ReadExtent::Everything).await, member.own.services.facts());
     question.nodes().try_for_each(|node| find_node(&basis.look(&member), node).map(drop))?;
-    let (found, freshness) = daemon.names.with_facts(&member, |names, ended| {
+    let freshness = basis.of(&basis.look(&member));
+    let own = (!freshness.linearizable).then(|| daemon.names.own_state(&member));
+    let found = daemon.names.with_facts(&member, |names, ended| {
         let state = basis.look(&member);
-        (ways(&Knowledge { state: &state, names, services: &services, ended }, &question), basis.of(&state))
+        ways(&Knowledge { state: own.as_ref().unwrap_or(&state), names, services: &services, ended }, &question)
     });
     let mut warnings = Vec::from_iter((!freshness.linearizable).then(|| {
         "could not ask a majority, so the names, health and rules of other hosts may be outdated; see pontoon status".to_owned()
@@ -51,12 +54,15 @@ async fn why(daemon: &Daemon, request: &v1::WhyRequest) -> Result<v1::WhyRespons
                 (all > ways.len())
                     .then(|| format!("tested {} of {all} pairs: use NAME@NODE for the others", ways.len())),
             );
-            let gathered =
-                join_all(Vec::from_iter(ways.iter().map(|way| gather(daemon, &member, &question, way)))).await;
-            ways.iter().zip(&gathered).map(|(way, gathered)| walk(&question, way, gathered)).collect()
+            join_all(Vec::from_iter(ways.iter().map(|families| test_pair(daemon, &member, &question, families)))).await
         }
     };
     Ok(v1::WhyResponse { warnings, ..verdict(&question, walks) })
+}
+
+async fn test_pair(daemon: &Daemon, member: &Member, question: &Question, families: &[Way]) -> Vec<WalkStep> {
+    let gathered = join_all(Vec::from_iter(families.iter().map(|way| gather(daemon, member, question, way)))).await;
+    of_families(families.iter().zip(&gathered).map(|(way, gathered)| walk(question, way, gathered)).collect())
 }
 
 async fn gather(daemon: &Daemon, member: &Member, question: &Question, way: &Way) -> [Gathered; 2] {

@@ -9,6 +9,7 @@
 //! - `counts`: counters of queries and responses
 
 mod answer;
+pub(crate) mod client;
 mod counts;
 mod forwarder;
 pub(crate) mod host;
@@ -25,6 +26,7 @@ use futures::future::join_all;
 use pontoon_rules::dns::{Fences, LocalNames, Observation, OwnFacts, placed};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Endpoint;
+use pontoon_store::model::state::State;
 use pontoon_store::rt::sleep_until;
 use pontoon_store::tasks::Task;
 use pontoon_store::{Cadence, Store};
@@ -99,6 +101,12 @@ impl Resolver {
     ) -> R {
         let (local, rebound, dead) = (self.local.borrow().clone(), member.own.journal.rebound(), member.dead_hosts());
         look(OwnFacts { local: &local, rebound: &rebound, dead: &dead }, &member.own.ended(member.store()))
+    }
+
+    /// Returns the state with the changes of this node's containers that the cluster has not taken.
+    pub(crate) fn own_state(&self, member: &Member) -> State {
+        let (local, view) = (self.local.borrow().clone(), member.view());
+        local.shown_in(&view, &view.stopped())
     }
 
     /// Gives all names back to Docker at once. Call this after the member has stopped.

@@ -32,7 +32,9 @@ mod wire;
 
 pub(crate) use ipam::report_host;
 pub(crate) use leave::clean_up;
-pub(crate) use look::{engine as look_at_engine, plugin as look_at_plugin, read_pools, settings as look_at_settings};
+pub(crate) use look::{
+    engine as look_at_engine, is_paused, plugin as look_at_plugin, read_pools, settings as look_at_settings,
+};
 pub(crate) use plugin::serve;
 pub(crate) use sync::{EngineSync, run};
 

@@ -92,6 +92,11 @@ impl ReadBasis {
         self.fetched.as_deref().map_or_else(|| ReadState::Own(member.store().state()), ReadState::Fetched)
     }
 
+    /// Returns whether the read wanted a majority, and got no answer.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        !self.reason.is_empty() && self.reason != OBSERVER_REASON
+    }
+
     /// Returns the consistency guarantee for an answer from this state.
     pub fn of(&self, state: &State) -> v1::Freshness {
         v1::Freshness {

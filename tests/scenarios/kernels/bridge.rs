@@ -43,6 +43,11 @@ fn policy_multicast_and_a_movable_address_work_over_wireguard() -> Result<()> {
             }
             drops_are_listed(cluster, name)?;
         }
+        wait_for("why to cross the tunnel", SOON, || {
+            let answer = cli.run(&format!("why client db2:{PORT}"))?.to_string();
+            ensure!(answer.contains("WireGuard works") && answer.contains("bytes arrive"), "{answer}");
+            Ok(())
+        })?;
 
         near.claim()?;
         client.is_served_by(&near)?;

@@ -11,7 +11,9 @@ use serde_json::Value;
 
 use super::exposed::by_name;
 use super::traffic::{PORT, Protocol, Server, Target};
-use super::{Member, OUTSIDER, PUBLISHED, SOON, addresses, create, declared, from_outside, has_state, mentions, shows};
+use super::{
+    Member, OUTSIDER, PUBLISHED, SOON, addresses, create, declared, from_outside, has_state, items, mentions, shows,
+};
 use crate::docker::{NEWEST, on_engines, run_on};
 use crate::events::has_events;
 
@@ -185,6 +187,11 @@ fn the_second_host_restarts_its_backends_and_boots_while_the_first_is_off() -> R
 
         let third = start(cluster, 1, "w3", BACKEND)?;
         all_reach(cluster, &client, &["w2", "w3"]).context("with a new container")?;
+        resolves(&client, "tasks.web", &[second.addresses[0], third.addresses[0]])?;
+        shows(cluster, 1, "why client web:8080", |answer| answer["summary"].to_string().contains("2 of 2"))?;
+        shows(cluster, 1, "ps", |answer| {
+            items(&answer["containers"]).any(|of| of["name"] == "w3" && of["state"] == "active")
+        })?;
         drop((second, third, client));
         cluster.cut_power(1)?;
         cluster.boot(1)?;

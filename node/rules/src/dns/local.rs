@@ -171,6 +171,30 @@ impl LocalNames {
         }
     }
 
+    /// Returns a state with this node's containers as its engine reports them, for lists without a majority. `state` must
+    /// contain the reuses.
+    pub fn shown_in(&self, state: &State, stopped: &BTreeSet<EndpointId>) -> State {
+        let (mut shown, running) = (state.clone(), &self.endpoints);
+        for known in shown.endpoints.values_mut().filter(|known| self.is_authority(known) && !known.is_spare()) {
+            let has_moved = known.container_id.iter().any(|id| running.endpoints_called(known.network, id).count() > 0);
+            match running.endpoints.get(&known.id).filter(|local| local.engine_id == known.engine_id) {
+                Some(local) if !stopped.contains(&known.id) => known.clone_from(local),
+                // The container runs on another endpoint, and this endpoint waits for any container.
+                None if has_moved => known.state = EndpointState::Spare,
+                _ if stopped.contains(&known.id) => {
+                    *known = Endpoint { state: EndpointState::Stopped, ..known.clone().unplaced() }
+                }
+                _ => {}
+            }
+            for address in &known.addresses {
+                let lease = shown.leases.entry((known.network, *address));
+                lease.and_modify(|lease| (lease.state, lease.name) = (known.state.of_leases(), known.name.clone()));
+            }
+        }
+        shown.reindex();
+        shown
+    }
+
     /// Returns whether a newer state may give more names.
     pub fn is_partial(&self) -> bool {
         self.is_partial

@@ -38,7 +38,11 @@ impl HostFirewall {
         let has = |part: &str| chains.iter().any(|(chain, _)| chain.contains(part));
         // The names become part of a command for a shell.
         let is_plain = |chain: &&String| chain.chars().all(|c| c.is_ascii_alphanumeric() || " _-.".contains(c));
-        let inputs = chains.iter().filter(|(_, is_input)| *is_input).map(|(chain, _)| chain).filter(is_plain);
+        let inputs = chains
+            .iter()
+            .filter(|(chain, is_input)| *is_input && !chain.contains(" pontoon"))
+            .map(|(chain, _)| chain)
+            .filter(is_plain);
         let is_of_iptables = |chain: &&String| chain.starts_with("ip") && chain.ends_with(" INPUT");
         if has(" firewalld ") || has(" INPUT_ZONES") {
             Self::Firewalld
@@ -86,7 +90,11 @@ mod tests {
         let (input, docker) = (("ip filter INPUT", true), ("ip filter DOCKER", false));
         for (chains, family, command) in [
             (&[][..], Family::V4, "iptables -I INPUT -p udp --dport 4789 -j ACCEPT"),
-            (&[input, docker], Family::V6, "ip6tables -I INPUT -p udp --dport 4789 -j ACCEPT"),
+            (
+                &[input, docker, ("ip pontoon input", true)],
+                Family::V6,
+                "ip6tables -I INPUT -p udp --dport 4789 -j ACCEPT",
+            ),
             (&[input, ("ip filter ufw-user-input", false)], Family::V4, "ufw allow 4789/udp"),
             (
                 &[docker, ("inet firewalld filter_INPUT", true)],

@@ -115,9 +115,18 @@ pub struct Candidates<'a> {
 impl<'a> Candidates<'a> {
     /// Collects the containers. `ended`: endpoints of this node that have ended, although the state may not say so yet.
     pub fn of(state: &'a State, network: NetworkId, facts: &'a ServiceFacts, ended: &BTreeSet<EndpointId>) -> Self {
+        Self::among(state, state.containers_of_network(network), facts, ended)
+    }
+
+    pub(crate) fn among(
+        state: &'a State,
+        endpoints: impl Iterator<Item = &'a Endpoint>,
+        facts: &'a ServiceFacts,
+        ended: &BTreeSet<EndpointId>,
+    ) -> Self {
         let mut found = Self::default();
         let known = |endpoint: &'a Endpoint| Backend::of(state, endpoint, facts, ended.contains(&endpoint.id));
-        for (at, backend) in state.containers_of_network(network).filter_map(known).enumerate() {
+        for (at, backend) in endpoints.filter_map(known).enumerate() {
             for name in backend.aliases.iter().map(String::as_str).chain([backend.name]) {
                 let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
                 let name = if is_lower { Cow::Borrowed(name) } else { Cow::Owned(name.to_ascii_lowercase()) };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pontoon_model::id::EndpointId;
-use pontoon_model::object::{Endpoint, Network};
+use pontoon_model::object::{Endpoint, Family, Network};
 use pontoon_model::owner::Owner;
 use pontoon_model::policy::{PolicyMode, Traffic};
 use pontoon_model::state::State;
@@ -39,11 +39,11 @@ struct Found<'a> {
     stopped: Option<&'a Endpoint>,
 }
 
-/// Returns up to [`MAX_WAYS`] pairs of containers, and the number of all pairs.
+/// Returns up to [`MAX_WAYS`] pairs of containers, each with a way for each address family, and the number of all pairs.
 ///
 /// # Errors
 /// The failed step, if the state alone explains the failure.
-pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Way>, usize), WalkStep> {
+pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Vec<Way>>, usize), WalkStep> {
     let mut pairs = Vec::new();
     for (nth, own) in known.clients(question)?.into_iter().enumerate() {
         let ids = own.iter().map(|endpoint| endpoint.id).collect();
@@ -59,7 +59,11 @@ pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Way>, usi
         }
     }
     pairs.sort_by_key(|(round, ..)| *round);
-    let ways = pairs.iter().take(MAX_WAYS).filter_map(|(_, ends, service)| known.way(question, *ends, *service));
+    let families =
+        [Family::V4, Family::V6].into_iter().filter(|of| question.to.address.is_none_or(|to| Family::of(to) == *of));
+    let of_pair =
+        |&(_, ends, service)| Vec::from_iter(families.clone().filter_map(|of| known.way(question, ends, service, of)));
+    let ways = pairs.iter().take(MAX_WAYS).map(of_pair).filter(|ways| !ways.is_empty());
     match ways.collect::<Vec<_>>() {
         none if none.is_empty() => Err(WalkStep::failure(StepKind::Network, "a network has just changed", "ask again")),
         ways => Ok((ways, pairs.len())),
@@ -145,6 +149,13 @@ impl<'a> Knowledge<'a> {
             self.state.endpoints.values().filter(|of| !of.is_spare()).flat_map(Endpoint::called).chain(services);
         let similar = names.filter(|name| name.len().abs_diff(called.name.len()) <= 2);
         match similar.map(|name| (strsim::osa_distance(&name, &called.name), name)).min() {
+            _ if called.name == "localhost" || called.address.is_some_and(|address| address.is_loopback()) => {
+                WalkStep::failure(
+                    StepKind::Name,
+                    format!("{called} never leaves the client's own container"),
+                    "call the server by its name",
+                )
+            }
             Some((distance @ 1..=2, name)) if distance * 2 <= called.name.len() => {
                 WalkStep::failure(StepKind::Name, evidence, format!("use the name {name}"))
                     .run("", with(called.renamed(&name)).command())
@@ -152,7 +163,7 @@ impl<'a> Knowledge<'a> {
             _ if self.state.node_named(&called.name).is_some() => WalkStep::failure(
                 StepKind::Name,
                 evidence,
-                format!("after pontoon expose, the host has the name {}.pontoon", called.name),
+                format!("a host of pontoon expose has the name {}.pontoon", called.name),
             ),
             _ => WalkStep::failure(
                 StepKind::Name,
@@ -219,10 +230,15 @@ impl<'a> Knowledge<'a> {
         }
     }
 
-    fn way(&self, question: &Question, ends: [&Endpoint; 2], service: Option<&VirtualService>) -> Option<Way> {
+    fn way(
+        &self,
+        question: &Question,
+        ends: [&Endpoint; 2],
+        service: Option<&VirtualService>,
+        family: Family,
+    ) -> Option<Way> {
         let network = self.state.networks.get(&ends[1].network)?;
-        let is_ipv4 = question.to.address.or(ends[1].addresses.first().copied())?.is_ipv4();
-        let of_family = |addresses: &[IpAddr]| addresses.iter().copied().find(|address| address.is_ipv4() == is_ipv4);
+        let of_family = |addresses: &[IpAddr]| addresses.iter().copied().find(|address| Family::of(*address) == family);
         let end = |of: &Endpoint| {
             Some(End { endpoint: of.clone(), node: self.node(of).to_owned(), address: of_family(&of.addresses)? })
         };
@@ -237,8 +253,27 @@ impl<'a> Knowledge<'a> {
         let addresses =
             |of: Found<'a>| of.running.into_iter().map(|of| &of.addresses).chain(of.service.map(|of| &of.addresses));
         let expected = self.everywhere(&any_node).flat_map(addresses).flatten().copied().collect();
-        let policy = self.policy(question, network, ends);
+        let policy =
+            self.closed_host(question, network, ends[1]).unwrap_or_else(|| self.policy(question, network, ends));
         Some(Way { ends: [end(ends[0])?, end(ends[1])?], network: network.clone(), service, expected, policy })
+    }
+
+    /// Explains a port that a host has not opened for the containers. The command replaces all settings of the host.
+    fn closed_host(&self, question: &Question, network: &Network, server: &Endpoint) -> Option<WalkStep> {
+        let link = self.state.host_links.get(&(network.id, server.node)).filter(|_| server.is_host())?;
+        let exposure = link.exposure.clone().unwrap_or_default();
+        let port = question.port.filter(|port| !exposure.allow_in.contains(port) && !link.open.contains(port))?;
+        let ports = exposure.allow_in.iter().chain([&port]).map(|port| format!(" --allow-in {port}"));
+        let options: String = ports.chain(exposure.route_for.iter().map(|of| format!(" --route-for {of}"))).collect();
+        let (node, command) = (self.node(server), format!("pontoon expose {}{options}", shell_word(&network.name)));
+        Some(
+            WalkStep::failure(
+                StepKind::Policy,
+                format!("host {node} has not opened {port} for containers"),
+                "open the port",
+            )
+            .run(node, command),
+        )
     }
 
     fn policy(&self, question: &Question, network: &Network, ends: [&Endpoint; 2]) -> WalkStep {

@@ -25,7 +25,7 @@ pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> WalkStep {
 
 /// Returns the start of a command that runs in the network namespace of a container.
 pub(super) fn inside(end: &End) -> Option<String> {
-    Some(format!("nsenter --net={}", shell_word(&end.endpoint.sandbox()?.netns)))
+    Some(format!("nsenter --net={}", shell_word(&end.endpoint.sandbox().filter(|of| !of.is_host())?.netns)))
 }
 
 /// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a reason.
@@ -85,16 +85,17 @@ pub(super) fn containers(way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
     if let Some((end, _)) = way.ends.iter().zip(facts).find(|(_, facts)| facts.is_some_and(|facts| !facts.runs)) {
         return stopped(&end.endpoint, &end.node);
     }
+    if let Some((end, _)) = way.ends.iter().zip(facts).find(|(_, facts)| facts.is_some_and(|facts| facts.paused)) {
+        let step = WalkStep::failure(StepKind::Container, format!("{end} is paused"), "resume the container");
+        return docker(step, "unpause", &end.endpoint, &end.node);
+    }
     let server = &way.ends[1];
     let warning =
         |state, cure| WalkStep::failure(StepKind::Container, format!("{server} {state}"), cure).tolerated(true);
     match server.endpoint.service.health {
-        Some(Health::Unhealthy) => docker(
-            warning("is unhealthy or paused", "read its log, and restart it"),
-            "restart",
-            &server.endpoint,
-            &server.node,
-        ),
+        Some(Health::Unhealthy) => {
+            docker(warning("is unhealthy", "read its log, and restart it"), "restart", &server.endpoint, &server.node)
+        }
         Some(Health::Starting) => warning("has not passed a health check yet", "wait for the container"),
         Some(Health::Healthy) => WalkStep::ok(StepKind::Container, "both run, and the server is healthy"),
         None => WalkStep::ok(StepKind::Container, "both run"),

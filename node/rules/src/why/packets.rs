@@ -1,7 +1,7 @@
 //! The steps of the path between the hosts, of the listener, and of the probe.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use pontoon_model::encryption::Transport;
 use pontoon_model::port::Port;
@@ -64,14 +64,18 @@ pub(super) fn listener(question: &Question, server: &End, port: Port, facts: Opt
         return WalkStep::ok(kind, format!("{} listens on {at}", server.endpoint.name));
     }
     if let Some(at) = closed.iter().find(|at| at.port() == port.number) {
-        let cure =
-            format!("set the server's listen address to {}", if server.address.is_ipv4() { "0.0.0.0" } else { "::" });
+        let cure = format!(
+            "set the server's listen address to {}",
+            if server.endpoint.addresses.iter().all(IpAddr::is_ipv4) { "0.0.0.0" } else { "::" }
+        );
         return WalkStep::failure(kind, format!("{server} listens only on {at}"), cure);
     }
     let (evidence, others) =
         (format!("nothing listens on {port} in {server}"), open.iter().map(SocketAddr::port).collect::<BTreeSet<_>>());
-    let Some(&number) = others.iter().min_by_key(|other| other.abs_diff(port.number)) else {
-        return WalkStep::failure(kind, evidence, "read the container's log, and start its server");
+    let Some(&number) =
+        others.iter().min_by_key(|other| other.abs_diff(port.number)).filter(|_| !server.endpoint.is_host())
+    else {
+        return WalkStep::failure(kind, evidence, "read the server's log, and start the server");
     };
     let others: Vec<String> = others.iter().take(MAX_PORTS).map(u16::to_string).collect();
     WalkStep::failure(

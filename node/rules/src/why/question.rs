@@ -70,6 +70,9 @@ impl Question {
         }
         let has_port = value::address(to.trim_matches(['[', ']'])).is_none() && !to.contains("//");
         let (to, port) = to.rsplit_once(':').filter(|_| has_port).map_or((to, None), |(to, port)| (to, Some(port)));
+        if port.is_some() && to.contains(':') && !to.starts_with('[') {
+            return Err(refusal(format!("{to:?} is no name, and an IPv6 address before a port needs brackets")));
+        }
         Ok(Self { from: Called::parse(from)?, to: Called::parse(to)?, port: port.map(str::parse).transpose()? })
     }
 
@@ -89,5 +92,36 @@ impl Question {
     /// Returns the command that asks this question.
     pub(super) fn command(&self) -> String {
         format!("pontoon why {} {}", shell_word(&self.from.to_string()), shell_word(&self.target()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_port_is_told_from_the_end_of_an_address() {
+        for (to, name, port) in [
+            ("DB.:80", "db", Some(80)),
+            ("fd00::5:80", "fd00::5:80", None),
+            ("[fd00::5]:53/udp", "[fd00::5]", Some(53)),
+        ] {
+            let question = Question::parse("web@h1", to).unwrap();
+            assert_eq!((&*question.to.name, question.port.map(|port| port.number)), (name, port));
+        }
+        for wrong in ["db:", ":80", "db:0", "http://db:80", "db:80:80", "@h1"] {
+            assert!(Question::parse("web", wrong).is_err(), "{wrong}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn fuzz_a_printed_question_keeps_its_port(to in "(db|fd00|::|[0-9]{1,3}|/udp|[:@]){1,8}") {
+            if let Ok(question) = Question::parse("web", &to) {
+                prop_assert_eq!(Question::parse("web", &question.target()).map(|again| again.port), Ok(question.port));
+            }
+        }
     }
 }

@@ -19,6 +19,8 @@ use tokio::time::timeout;
 use crate::api::doctor::blocking;
 use crate::api::ping::micros;
 use crate::daemon::Daemon;
+use crate::dns::client::resolve;
+use crate::docker::is_paused;
 use crate::error::DaemonError;
 use crate::kernel::{self, connection};
 use crate::member::Member;
@@ -47,13 +49,15 @@ pub(in crate::api) async fn facts(
         (state.endpoints.contains_key(&peer), failure.or(closed.map(|refused| refused.message)))
     };
     let (plan, names) = (PathPlan::of(member, &network, peer), daemon.config.names());
-    let (inside, path) = tokio::join!(
+    let (paused, inside, path) = tokio::join!(
+        is_paused(daemon, endpoint.engine_id.as_ref()),
         blocking(move || kernel::in_sandbox(&sandbox, || in_container(&question)).map_err(|error| error.to_string())),
         blocking(move || Ok(plan.and_then(|plan| plan.test(&names)))),
     );
     let (failure, path) = (failure.or(inside.clone().err()).unwrap_or_default(), path.ok().flatten());
     Ok(v1::EndFacts {
         runs: true,
+        paused,
         knows_peer,
         repairs: report.steps as u32,
         failure,
@@ -87,7 +91,7 @@ fn in_container(question: &v1::EndQuestion) -> io::Result<v1::EndFacts> {
         facts.listeners = kernel::listeners(port)?.iter().map(ToString::to_string).collect();
     }
     if !question.name.is_empty() {
-        let addresses = connection::resolve(&question.name, Family::of(peer)).unwrap_or_default();
+        let addresses = resolve(&question.name, Family::of(peer)).unwrap_or_default();
         facts.resolution = Some(v1::Resolution { addresses: addresses.iter().map(ToString::to_string).collect() });
     }
     for to in question.probed.iter().flat_map(|text| text.parse()) {

@@ -126,7 +126,12 @@ impl Session {
         status.warnings.extend(warnings::of_tasks(&status.tasks));
         let gap = fetched.as_ref().map(|basis| basis.of(&basis.look(&member)).reason).filter(|why| !why.is_empty());
         let gap = gap.or_else(|| (status.leader == 0).then(|| "no leader answers".to_owned()));
-        Snapshot { node, inventory: list_objects(&member, fetched.as_deref(), &status.members), status, gap }
+        Snapshot {
+            node,
+            inventory: list_objects(&self.daemon, &member, fetched.as_deref(), &status.members),
+            status,
+            gap,
+        }
     }
 
     /// Returns all objects on an observer. Fetches the objects again only after a write.
@@ -209,10 +214,13 @@ impl Asker {
     }
 }
 
-fn list_objects(member: &Member, fetched: Option<&ReadBasis>, members: &[v1::Member]) -> Inventory {
+fn list_objects(daemon: &Daemon, member: &Member, fetched: Option<&ReadBasis>, members: &[v1::Member]) -> Inventory {
     let facts = ServiceFacts { dead: member.dead_hosts(), ..ServiceFacts::clone(&member.own.services.facts()) };
     if let Some(ReadState::Fetched(state)) = fetched.map(|basis| basis.look(member)) {
         return Inventory::of(state, members, &facts, &member.own.ended(member.store()));
+    }
+    if member.store().live_leader().is_none() {
+        return Inventory::of(&daemon.names.own_state(member), members, &facts, &Default::default());
     }
     let view = member.view();
     Inventory::of(&view, members, &facts, &view.stopped())

@@ -403,6 +403,15 @@ fn of_policies(state: &State, &Dice { kind, a, b, c, .. }: &Dice) -> Command {
     }
 }
 
+/// Returns the name of the node that an admission replaces, if any. Only a node that is down can be replaced.
+fn replaced(state: &State, &Dice { a, b, c, .. }: &Dice) -> String {
+    match (b % 4, state.nodes.values().find(|node| node.state == NodeState::Down)) {
+        (0, _) => format!("n{}", 1 + (a % 9 + c % 2) % 9),
+        (1, Some(down)) => down.name.clone(),
+        _ => String::new(),
+    }
+}
+
 fn command(state: &State, dice: &Dice) -> Command {
     let Dice { kind, a, b, c, .. } = *dice;
     let node = pick(state.nodes.keys().copied(), a, NodeId(9999));
@@ -421,7 +430,7 @@ fn command(state: &State, dice: &Dice) -> Command {
             let (attempt, voter_only) = (u64::from(b % 2), c % 8 == 0);
             let token = Some(state.tokens.get(&token(state, c)).map_or(TokenHash([0; 32]), |token| token.hash));
             let public_key = [b % 8; 32];
-            let replaces = if b % 4 == 0 { format!("n{}", 1 + (a % 9 + c % 2) % 9) } else { String::new() };
+            let replaces = replaced(state, dice);
             Command::AdmitNode(AdmitNode { public_key, attempt, voter_only, token, replaces, ..admission(1 + a % 9) })
         }
         4 if c % 2 == 0 => {
