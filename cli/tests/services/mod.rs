@@ -23,7 +23,11 @@ fn options_reach_the_daemon_and_warnings_go_to_standard_error() {
     check("service drain web c1 --network a --node h1 --undo", "c1\n", drain);
     check("service rm web.a --network a", "web\n", json!({"service": "web.a"}));
     check("publish add web 80:81 --nodes h1", "PORT ", json!({"service": "web", "ports": ["80:81"], "nodes": ["h1"]}));
-    check("publish ls -q --network a", "80/tcp\n", json!({"network": "a", "read": {"stale": false}}));
+    check(
+        "publish ls -q --network a",
+        "80/tcp\n",
+        json!({"network": "a", "backends": false, "read": {"stale": false}}),
+    );
     check("publish rm web 80 53/udp", "80\n53/udp\n", json!({"service": "web", "ports": ["80", "53/udp"]}));
 }
 
