@@ -43,15 +43,15 @@ impl Disk {
         self.0.join("of-somebody-else")
     }
 
-    /// Fills the disk until about this many bytes are free.
+    /// Fills the disk until about this many bytes are free. The filler only grows: the daemon would use any freed space.
     fn leave(&self, bytes: u64) -> Result<()> {
         // The daemon writes at the same time, so the free space may shrink before the file is allocated.
         wait_for("the disk to be filled", SOON, || {
-            self.empty()?;
             let found = statvfs(&self.0)?;
             let free = found.blocks_available() * found.fragment_size();
-            let take = i64::try_from(free.saturating_sub(bytes))?;
-            fallocate(File::create(self.filler())?, FallocateFlags::empty(), 0, take).context("cannot fill the disk")
+            let filler = File::options().create(true).append(true).open(self.filler())?;
+            let size = i64::try_from(filler.metadata()?.len() + free.saturating_sub(bytes))?;
+            fallocate(filler, FallocateFlags::empty(), 0, size).context("cannot fill the disk")
         })
     }
 

@@ -128,7 +128,8 @@ fn keepalived_moves_its_address_within_two_seconds() -> Result<()> {
 
         let before = app.backup.transitions()?.len();
         app.floods()?;
-        counts(cluster, 0, LIMITED, BATCH)?;
+        // The floods must have reached the limit. The excess depends on the speed of the machine.
+        counts(cluster, 0, LIMITED, 1)?;
         cluster.cli(1).run(&format!("policy allow n --from name=client --to label=role=db --port {PORT}"))?;
         cluster.cli(1).run("policy mode n enforce")?;
         app.floods()?;
