@@ -25,7 +25,7 @@ fn policy_multicast_and_a_movable_address_work_over_wireguard() -> Result<()> {
         let (client, other) = (attach(0, "client", "")?, attach(0, "other", "")?);
         let members = [&Member::of(&near)?, &Member::of(&far)?, &Member::of(&client)?];
         hear_each_other(&members, &[])?;
-        a_switch_delivers_each_datagram_once(cluster, &members)?;
+        a_switch_duplicates_no_datagram(cluster, &members)?;
         let in_clear = on_the_lan(cluster, VNI)?;
         hear_each_other(&members, &[])?;
 
@@ -62,16 +62,19 @@ fn policy_multicast_and_a_movable_address_work_over_wireguard() -> Result<()> {
     })
 }
 
-fn a_switch_delivers_each_datagram_once(cluster: &Cluster, members: &[&Member]) -> Result<()> {
-    let (cli, mut sent) = (cluster.cli(0), Vec::new());
+/// A host removes its old flood entries before it adds the new ones: its datagrams may have one gap, but no duplicate.
+fn a_switch_duplicates_no_datagram(cluster: &Cluster, members: &[&Member]) -> Result<()> {
+    let (cli, mut streams) = (cluster.cli(0), vec![Vec::new(); members.len()]);
     let switch = thread::spawn(move || cli.run(ON));
     while !switch.is_finished() {
-        sent.extend(send_all(members, 0)?);
+        for (member, stream) in members.iter().zip(&mut streams) {
+            stream.extend(member.send(0)?);
+        }
         elapse(PAUSE);
     }
     switch.join().map_err(|_| anyhow!("the switch has panicked"))??;
-    println!("datagrams during the switch: {}", sent.len());
-    arrive_once(&sent, members, &[])
+    arrive_once(&send_all(members, 0)?, members, &[])?;
+    members.iter().try_for_each(|member| streams.iter().try_for_each(|stream| member.has_at_most_one_gap(stream)))
 }
 
 fn drops_are_listed(cluster: &Cluster, server: &str) -> Result<()> {

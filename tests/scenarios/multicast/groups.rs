@@ -81,6 +81,15 @@ impl Member {
         self.destinations.iter().map(send).collect()
     }
 
+    /// Checks that most datagrams of one sender have been read, and that the missing ones are consecutive.
+    pub(crate) fn has_at_most_one_gap(&self, sent: &[String]) -> Result<()> {
+        let received = self.received.borrow();
+        let lost: Vec<_> = (0..sent.len()).filter(|index| !received.contains_key(&sent[*index])).collect();
+        let is_one_gap = lost.windows(2).all(|pair| pair[0] + 1 == pair[1]);
+        ensure!(is_one_gap && lost.len() * 2 < sent.len(), "{} lacks {lost:?} of {}", self.name, sent.len());
+        Ok(())
+    }
+
     /// Checks the number of copies of these datagrams. A duplicate of any earlier datagram is an error too.
     fn has(&self, sent: &[String], copies: usize) -> Result<()> {
         let (mut received, mut buffer) = (self.received.borrow_mut(), [0; 128]);
