@@ -232,7 +232,7 @@ impl<'a> Directory<'a> {
     fn present(&self, known: &'a Endpoint) -> Option<&'a Endpoint> {
         match self.own.filter(|own| own.rebound.contains_key(&known.id)) {
             Some(own) => own.local.endpoints().endpoints.get(&known.id).filter(|local| self.runs_here(local)),
-            None => Some(known).filter(|known| !known.is_spare() && !known.is_host()),
+            None => Some(known).filter(|known| known.is_container()),
         }
     }
 

@@ -104,3 +104,13 @@ pub struct HostFacts {
     /// Number of frames that the fast path has forwarded.
     pub fast_frames: u64,
 }
+
+impl HostFacts {
+    /// Returns whether the daemon must enable forwarding on single interfaces.
+    pub fn forwards_per_interface(&self, family: Family) -> bool {
+        match family {
+            Family::V4 => !self.forwarding4,
+            Family::V6 => self.forwarding6 == Forwarding6::PerInterface,
+        }
+    }
+}

@@ -157,6 +157,11 @@ impl<'a> Policy<'a> {
     }
 }
 
+/// Returns whether a network needs the guard table's rules for policies and multicast.
+pub fn needs_rules(network: &Network) -> bool {
+    network.multicast || network.is_policed()
+}
+
 /// Returns the names of the nodes that would ignore a policy.
 fn older_nodes(state: &State) -> Option<String> {
     let older = state.nodes.values().filter(|node| node.feature_level < POLICIES);

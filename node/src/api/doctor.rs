@@ -150,7 +150,7 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
 /// Returns the result of the reconcile loop's test of the rules, if the cluster needs these rules.
 fn policy_trial(member: &Member) -> Option<FeatureTest> {
     let error = member.reconciler.status().borrow().facts.unpoliced.clone();
-    let is_needed = member.store().state().networks.values().any(|network| network.multicast || network.is_policed());
+    let is_needed = member.store().state().networks.values().any(pontoon_rules::policy::needs_rules);
     is_needed.then_some(FeatureTest { feature: doctor::Feature::Policies, error })
 }
 

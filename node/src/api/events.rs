@@ -16,6 +16,7 @@ use pontoon_store::model::time::Timestamp;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status};
 
+use super::inquiry::MAX_CALLS;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
@@ -33,8 +34,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(6);
 /// Pause between two rounds, for each node: a stream opens at most 20 connections a second on average.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(50);
-/// Maximum number of nodes that are asked at a time.
-const MAX_CALLS: usize = 64;
 /// Maximum number of names in a warning.
 const MAX_NAMES: usize = 8;
 
@@ -76,11 +75,6 @@ pub(crate) async fn list(
     request: v1::StreamEventsRequest,
 ) -> v1::StreamEventsResponse {
     Reader::new(request).read(daemon, member).await
-}
-
-/// Answers the inquiry of another node.
-pub(super) fn of_host(member: &Member, query: &v1::HistoryQuery) -> v1::HistoryExcerpt {
-    member.events.history.lock().read(&[Topic::Host], query)
 }
 
 /// Position of a client in the histories of all nodes.

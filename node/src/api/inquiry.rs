@@ -21,12 +21,13 @@ use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::kernel;
 use crate::member::Member;
+use crate::member::events::history::Topic;
 use crate::member::monitors::drops;
 
 /// Maximum time for a node's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of nodes that are asked at a time.
-const MAX_CALLS: usize = 64;
+pub(super) const MAX_CALLS: usize = 64;
 
 /// Warning about an incomplete list of refusals.
 pub(super) const TOO_MANY_DROPS: &str =
@@ -104,7 +105,7 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     if let Some(end) = request.end {
         answer.end = Some(super::why::end::facts(daemon, &member, end).await?);
     }
-    answer.history = request.history.map(|query| super::events::of_host(&member, &query));
+    answer.history = request.history.map(|query| member.events.history.lock().read(&[Topic::Host], &query));
     if request.holders {
         answer.holders = blocking(move || Ok(holders(&member))).await.unwrap_or_default();
     }

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use netlink_packet_route::link::InfoKind;
 use pontoon_rules::desired::KernelNames;
-use pontoon_rules::observed::{Forwarding6, HostFacts};
+use pontoon_rules::observed::HostFacts;
 use pontoon_store::model::object::{Family, HostRoute};
 
 use super::error::{KernelError, Refusal};
@@ -185,10 +185,7 @@ fn is_local(net: IpNet) -> bool {
 fn openable(facts: &HostFacts, uplinks: BTreeSet<(Family, String)>) -> Result<BTreeSet<(Family, String)>, KernelError> {
     let mut openable = BTreeSet::new();
     for (family, ifname) in uplinks {
-        let possible = match family {
-            Family::V4 => !facts.forwarding4,
-            Family::V6 => facts.forwarding6 == Forwarding6::PerInterface,
-        };
+        let possible = facts.forwards_per_interface(family);
         if possible && (facts.opened.contains(&(family, ifname.clone())) || !sysctl::forwards(family, &ifname)?) {
             openable.insert((family, ifname));
         }

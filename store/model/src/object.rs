@@ -445,6 +445,11 @@ impl Endpoint {
         matches!(self.state, EndpointState::Spare | EndpointState::Recalled)
     }
 
+    /// Returns whether the endpoint belongs to a container, running or stopped.
+    pub fn is_container(&self) -> bool {
+        !self.is_spare() && !self.is_host()
+    }
+
     /// Returns the endpoint in use for a container that an engine starts.
     pub fn rebound(self, engine_id: String) -> Self {
         let name = if self.is_spare() { Self::short_id(&engine_id) } else { self.name.clone() };

@@ -236,12 +236,12 @@ impl State {
 
     /// Returns the endpoints of a network that belong to containers: all endpoints except spares and hosts.
     pub fn containers_of_network(&self, network: NetworkId) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints_of_network(network).filter(|endpoint| !endpoint.is_spare() && !endpoint.is_host())
+        self.endpoints_of_network(network).filter(|endpoint| endpoint.is_container())
     }
 
     /// Returns the endpoints of a node that belong to containers: all endpoints except spares and hosts.
     pub fn containers_of_node(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints_of_node(node).filter(|endpoint| !endpoint.is_spare() && !endpoint.is_host())
+        self.endpoints_of_node(node).filter(|endpoint| endpoint.is_container())
     }
 
     /// Returns a node's endpoints, sorted by id.

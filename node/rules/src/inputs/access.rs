@@ -76,7 +76,7 @@ impl Inputs {
     /// Adds the elements of the networks, and the access of their endpoints.
     pub(super) fn add_access(&mut self, site: &Site<'_>, own: &ServiceFacts) {
         let (mut numbers, has_rules) = (Numbers::default(), site.facts.unpoliced.is_none());
-        for &network in site.local.iter().filter(|network| network.multicast || network.is_policed()) {
+        for &network in site.local.iter().filter(|network| policy::needs_rules(network)) {
             let (part, mode) = (self.networks.entry(network.vni).or_default(), network.policy());
             let devices: Vec<String> = network.transports().all().map(|of| vxlan_name(network.vni, of)).collect();
             part.notes.extend(site.facts.unpoliced.iter().map(|reason| note(network, reason)));

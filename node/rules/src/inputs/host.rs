@@ -133,7 +133,9 @@ fn add_links(part: &mut Part, &Site { state, node, names, facts, .. }: &Site<'_>
         }
         for family in network.subnets.iter().map(|subnet| Family::of(subnet.cidr.addr())) {
             let uplinks = facts.openable.iter().filter(|(of, _)| *of == family).cloned();
-            for (family, ifname) in uplinks.chain([(family, ifname.clone())]).filter(|_| opens(family, facts)) {
+            for (family, ifname) in
+                uplinks.chain([(family, ifname.clone())]).filter(|_| facts.forwards_per_interface(family))
+            {
                 firewall.opened.insert((family, ifname.clone()));
                 part.insert(Object::Forwarding(Forwarding { family, ifname }));
             }
@@ -142,14 +144,6 @@ fn add_links(part: &mut Part, &Site { state, node, names, facts, .. }: &Site<'_>
                     .push(format!("outside clients cannot reach network {} over IPv6: {NO_FORWARDING6}", network.name));
             }
         }
-    }
-}
-
-/// Returns whether the daemon must enable forwarding on single interfaces.
-fn opens(family: Family, facts: &HostFacts) -> bool {
-    match family {
-        Family::V4 => !facts.forwarding4,
-        Family::V6 => facts.forwarding6 == Forwarding6::PerInterface,
     }
 }
 
@@ -163,7 +157,7 @@ fn opened(
 ) -> BTreeSet<(Family, String)> {
     let mut opened = BTreeSet::new();
     for family in subnets.iter().map(|s| Family::of(s.addr())) {
-        if opens(family, facts) {
+        if facts.forwards_per_interface(family) {
             opened.insert((family, names.gateway.clone()));
             opened.extend(facts.openable.iter().filter(|(f, _)| *f == family).cloned());
         }

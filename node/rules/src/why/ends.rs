@@ -61,8 +61,10 @@ pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Vec<Way>>
     pairs.sort_by_key(|(round, ..)| *round);
     let families =
         [Family::V4, Family::V6].into_iter().filter(|of| question.to.address.is_none_or(|to| Family::of(to) == *of));
-    let of_pair =
-        |&(_, ends, service)| Vec::from_iter(families.clone().filter_map(|of| known.way(question, ends, service, of)));
+    let expected = known.addresses(&question.to);
+    let of_pair = |&(_, ends, service)| {
+        Vec::from_iter(families.clone().filter_map(|of| known.way(question, ends, service, of, &expected)))
+    };
     let ways = pairs.iter().take(MAX_WAYS).map(of_pair).filter(|ways| !ways.is_empty());
     match ways.collect::<Vec<_>>() {
         none if none.is_empty() => Err(WalkStep::failure(StepKind::Network, "a network has just changed", "ask again")),
@@ -230,12 +232,21 @@ impl<'a> Knowledge<'a> {
         }
     }
 
+    /// Returns the right addresses for a name. A server on several networks of the client has one on each network.
+    fn addresses(&self, called: &Called) -> Vec<IpAddr> {
+        let any_node = Called { node: None, ..called.clone() };
+        let addresses =
+            |of: Found<'a>| of.running.into_iter().map(|of| &of.addresses).chain(of.service.map(|of| &of.addresses));
+        self.everywhere(&any_node).flat_map(addresses).flatten().copied().collect()
+    }
+
     fn way(
         &self,
         question: &Question,
         ends: [&Endpoint; 2],
         service: Option<&VirtualService>,
         family: Family,
+        expected: &[IpAddr],
     ) -> Option<Way> {
         let network = self.state.networks.get(&ends[1].network)?;
         let of_family = |addresses: &[IpAddr]| addresses.iter().copied().find(|address| Family::of(*address) == family);
@@ -248,11 +259,7 @@ impl<'a> Knowledge<'a> {
             let evidence = format!("{} at {address} has {ready} of {} backends ready", service.name, backends.len());
             Some((address, WalkStep::ok(StepKind::Service, evidence)))
         });
-        // A server on several networks of the client has a right address on each network.
-        let any_node = Called { node: None, ..question.to.clone() };
-        let addresses =
-            |of: Found<'a>| of.running.into_iter().map(|of| &of.addresses).chain(of.service.map(|of| &of.addresses));
-        let expected = self.everywhere(&any_node).flat_map(addresses).flatten().copied().collect();
+        let expected = expected.to_vec();
         let policy =
             self.closed_host(question, network, ends[1]).unwrap_or_else(|| self.policy(question, network, ends));
         Some(Way { ends: [end(ends[0])?, end(ends[1])?], network: network.clone(), service, expected, policy })

@@ -147,7 +147,7 @@ impl Inventory {
         services.sort_by_key(|service| service.badge.tone);
         let is_listed = |lease: &&Lease| {
             let holder = lease.endpoint.and_then(|id| state.endpoints.get(&id));
-            !holder.is_some_and(is_container) && lease_state(lease, state.clock) != v1::LeaseState::Free
+            !holder.is_some_and(Endpoint::is_container) && lease_state(lease, state.clock) != v1::LeaseState::Free
         };
         let leases = state.leases.values().filter(is_listed).map(|lease| objects::lease(state, lease)).collect();
         Self { hosts, networks, services, containers, leases }
@@ -186,10 +186,6 @@ fn natural(name: &str) -> (String, usize, String) {
     (stem.to_owned(), number.len(), number.to_owned())
 }
 
-fn is_container(endpoint: &Endpoint) -> bool {
-    !endpoint.is_spare() && !endpoint.is_host()
-}
-
 fn host(member: &v1::Member) -> Option<HostItem> {
     let node = member.node.clone()?;
     let badge = match (member.outage(), node.state()) {
@@ -220,7 +216,7 @@ fn service(mut view: v1::ServiceView) -> Option<ServiceItem> {
 
 fn containers(state: &State, facts: &ServiceFacts, stopped: &BTreeSet<EndpointId>) -> Vec<ContainerItem> {
     let mut groups = BTreeMap::<_, Vec<&Endpoint>>::new();
-    for endpoint in state.endpoints.values().filter(|endpoint| is_container(endpoint)) {
+    for endpoint in state.endpoints.values().filter(|endpoint| endpoint.is_container()) {
         groups.entry((endpoint.node, &endpoint.name)).or_default().push(endpoint);
     }
     let interface = |of: &&Endpoint| {

@@ -205,7 +205,7 @@ impl Asker {
     async fn find_silent_hosts(self) {
         // The task board reports probes that cannot be sent.
         let round = probe::round(&self.member, &self.daemon.config.names()).await.unwrap_or_default();
-        hosts::test_new(&self.member, &round.probed - &round.answered).await;
+        hosts::test_new(&self.member, round.silent()).await;
     }
 
     async fn list_events(self, filter: v1::EventFilter, local: bool) -> v1::StreamEventsResponse {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pontoon_rules::desired::KernelNames;
 use pontoon_rules::multicast::LIMITED_COUNTER;
-use pontoon_rules::policy::{DropLog, MAX_REFUSALS, REFUSED_COUNTER};
+use pontoon_rules::policy::{DropLog, MAX_REFUSALS, REFUSED_COUNTER, needs_rules};
 use pontoon_store::rt::wall_clock;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -37,7 +37,7 @@ pub(crate) async fn run(member: Arc<Member>, names: KernelNames) {
         let mut applied = member.store().applied();
         loop {
             applied.borrow_and_update();
-            let is_needed = member.store().state().networks.values().any(|of| of.multicast || of.is_policed());
+            let is_needed = member.store().state().networks.values().any(needs_rules);
             if is_needed {
                 // `pontoon policy drops` reports a failure.
                 let _ = collect(&member, &names).await;

@@ -114,7 +114,7 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    fn silent(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn silent(&self) -> BTreeSet<NodeId> {
         self.probed.difference(&self.answered).copied().collect()
     }
 }
