@@ -108,8 +108,11 @@ fn all_tables_load_with_the_oldest_nft() -> Result<()> {
         one.netns.reaches(OUTSIDE.into(), 1)?;
         let tables = cluster.overlay(0).run("nft", &["list tables"])?;
         ensure!(tables.contains("table inet") && tables.contains("table bridge"), "{tables}");
+        // A running daemon may restore the MAC before the ping.
+        cluster.daemon(0).pause()?;
         one.netns.ip("link set eth0 address 02:00:00:00:00:99")?;
         one.netns.cannot_reach(second.addresses[0])?;
+        cluster.daemon(0).resume()?;
         is_well(cluster, 1)?;
         ensure!(cluster.status(1)?["data_plane"]["last_drift"] == "");
         // Only the rules for neighbour advertisements are missing.
