@@ -85,7 +85,7 @@ impl Netns {
         let path = self.seen();
         let file = File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
         let enter = || {
-            setns(file, CloneFlags::CLONE_NEWNET)?;
+            setns(file, CloneFlags::CLONE_NEWNET).with_context(|| format!("cannot enter {}", self.name))?;
             work()
         };
         thread::scope(|scope| scope.spawn(enter).join()).map_err(|_| anyhow!("the thread in {} panicked", self.name))?

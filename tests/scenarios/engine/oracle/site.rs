@@ -102,8 +102,13 @@ impl Site {
     pub(super) fn survey(&self) -> Result<Survey> {
         let mut survey = Survey { ids: self.ids.clone(), owners: BTreeMap::new(), clients: BTreeMap::new() };
         for engine in &self.engines {
-            for container in engine.get("/containers/json")?.as_array().context("no list")? {
-                let (&role, id) = self.ids.iter().find(|&(_, id)| container["Id"] == *id).context("a stranger runs")?;
+            for listed in engine.get("/containers/json")?.as_array().context("no list")? {
+                let (&role, id) = self.ids.iter().find(|&(_, id)| listed["Id"] == *id).context("a stranger runs")?;
+                // `docker stop` returns before the list has the new state. An inspection waits for that state.
+                let container = engine.get(&format!("/containers/{id}/json"))?;
+                if container["State"]["Running"] != true {
+                    continue;
+                }
                 survey.clients.insert(role, DnsClient::in_container(engine, id)?);
                 for (network, endpoint) in
                     container["NetworkSettings"]["Networks"].as_object().context("no networks")?
