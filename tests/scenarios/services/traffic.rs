@@ -10,7 +10,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::panic::Location;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -320,16 +320,22 @@ impl Load {
     fn run(target: &Target, tally: &Tally) -> Result<()> {
         let (start, to) = (Instant::now(), target.to[0]);
         let request = || {
+            let begun = start.elapsed();
             if let Err(error) = target.request(Protocol::Tcp, to, REQUEST_TIMEOUT) {
-                tally.failures.lock().push(format!("after {:.2?}: {error:#}", start.elapsed()));
+                tally.failures.lock().push(format!("from {begun:.3?} to {:.3?}: {error:#}", start.elapsed()));
             }
             tally.requests.fetch_add(1, Relaxed);
         };
+        let join = |thread: ScopedJoinHandle<'_, ()>| thread.join().expect("a request does not panic");
         thread::scope(|scope| {
+            // A dropped handle detaches its thread, and glibc can crash if the thread ends at that moment.
+            let mut threads = Vec::new();
             for number in (1..).take_while(|_| !tally.stopped.load(Relaxed)) {
-                scope.spawn(request);
+                threads.push(scope.spawn(request));
+                threads.extract_if(.., |thread| thread.is_finished()).for_each(join);
                 elapse((LOAD_INTERVAL * number).saturating_sub(start.elapsed()));
             }
+            threads.into_iter().for_each(join);
         });
         let failures = tally.failures.lock();
         let summary = format!("{} of {} requests to {to} failed", failures.len(), tally.requests.load(Relaxed));
