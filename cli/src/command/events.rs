@@ -21,6 +21,9 @@ pub(super) async fn run(args: &EventsArgs, session: &Session, output: &Output) -
     {
         output.one_of_many(&answer, || answer.events.iter().map(events::line).collect())?;
         if output.is_text() {
+            if since.is_some() && answer.events.is_empty() {
+                stderr(&events::unmatched(&filter(args)));
+            }
             stderr(&events::notes(&answer, since.take()));
         }
         output.warnings(&answer.warnings);

@@ -1,6 +1,6 @@
 //! `pontoon events`.
 
-use pontoon_proto::v1::{Event, Level, StreamEventsResponse};
+use pontoon_proto::v1::{Event, EventFilter, Level, StreamEventsResponse};
 use pontoon_proto::{one_line, short_name};
 
 use super::time;
@@ -24,9 +24,25 @@ pub(crate) fn notes(answer: &StreamEventsResponse, since_ms: Option<u64>) -> Str
     text
 }
 
+/// Formats the hint for an empty answer: a misspelt name looks like a quiet time.
+pub(crate) fn unmatched(filter: &EventFilter) -> String {
+    let EventFilter { nodes, networks, services, containers, .. } = filter;
+    let lists = [(nodes, "node ls"), (networks, "network ls"), (services, "service ls"), (containers, "ps --all")];
+    let hint = |(names, list): (&Vec<String>, &str)| {
+        format!("note: no event matches {}; use a whole name of pontoon {list}\n", one_line(&names.join(", ")))
+    };
+    lists.into_iter().filter(|(names, _)| !names.is_empty()).map(hint).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_answer_says_where_the_names_of_its_filters_are() {
+        let filter = EventFilter { containers: vec!["db".into()], levels: vec!["ok".into()], ..Default::default() };
+        assert_eq!(unmatched(&filter), "note: no event matches db; use a whole name of pontoon ps --all\n");
+    }
 
     #[test]
     fn the_begin_of_the_history_is_named_if_the_user_asks_for_more() {
