@@ -45,8 +45,17 @@ pub fn warnings(state: &State, facts: &ServiceFacts, is_partial: bool) -> Vec<Wa
 
 fn of_backends(state: &State, candidates: &Candidates<'_>, service: &VirtualService) -> Vec<String> {
     let (backends, selector, mut texts) = (candidates.backends(service), &service.selector, Vec::new());
-    if service.declared && !backends.iter().any(|backend| backend.endpoint.is_up()) {
+    // A stopped compose project is no problem, unless outside clients depend on it.
+    let is_wanted = !service.declared || !service.published.is_empty() && !backends.is_empty();
+    if !is_wanted && !backends.iter().any(|backend| backend.endpoint.is_up()) {
         return texts;
+    }
+    if let Some(best) = backends.iter().min_by_key(|backend| backend.state).filter(|best| !best.is_ready()) {
+        texts.push(format!(
+            "refuses connections until one of its backends is ready; {}: {}",
+            describe(state, best.endpoint),
+            best.reason()
+        ));
     }
     if backends.is_empty() {
         texts.push(format!(

@@ -15,7 +15,7 @@ use crate::inputs::Plan;
 use crate::nft::{self, Value};
 use crate::object::{Place, Scope};
 use crate::scope::Mark;
-use crate::services::{Candidates, Flow, RunningContainer, ServiceFacts};
+use crate::services::{Candidates, Flow, RunningContainer, ServiceFacts, warnings};
 
 const NET: NetworkId = NetworkId(1);
 
@@ -70,6 +70,22 @@ fn a_host_without_its_daemon_serves_last_and_a_dead_host_never() {
     assert_eq!(states(&state, &facts), [Unhealthy, Ready]);
     facts.dead = BTreeSet::from([NodeId(2)]).into();
     assert_eq!(states(&state, &facts), [Unhealthy, HostDown]);
+}
+
+#[test]
+fn a_service_without_a_ready_backend_is_a_warning_unless_only_its_project_has_stopped() {
+    let warns = |port, declared, change: fn(&mut Endpoint)| {
+        let mut state = crowd(2);
+        add_service(&mut state, port, &[2]).declared = declared;
+        change(state.endpoints.get_mut(&EndpointId(2)).unwrap());
+        warnings(&state, &ServiceFacts::default(), false).iter().any(|of| of.text.contains("refuses connections until"))
+    };
+    let (unpublished, published) = (1, 2);
+    let stop = |endpoint: &mut Endpoint| endpoint.state = EndpointState::Stopped;
+    assert!(!warns(published, false, |_| {}));
+    assert!(warns(unpublished, true, |endpoint| endpoint.service.health = Some(Health::Unhealthy)));
+    assert!(warns(unpublished, false, stop) && warns(published, true, stop));
+    assert!(!warns(unpublished, true, stop));
 }
 
 #[test]

@@ -78,10 +78,6 @@ impl<'a> Viewer<'a> {
                     view.missing_on.join(", ")
                 )
             }));
-            if view.ready == 0 && view.selected > 0 {
-                let name = self.state.full_name(service);
-                warnings.push(format!("service {name} refuses connections until one of its backends is ready"));
-            }
         }
         v1::ServiceResponse { service: Some(view), warnings, freshness: None }
     }
