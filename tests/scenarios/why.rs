@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::docker::{appears, run_on};
 use crate::services::engines::TWO;
-use crate::services::items;
+use crate::services::traffic::Protocol;
+use crate::services::{Member, items, shows};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Servers of the container `db`: on all addresses, and on loopback.
@@ -45,6 +46,11 @@ fn works(cluster: &Cluster, question: &str) -> Result<()> {
         let (client, server) = question.split_once(' ').context("no server")?;
         cluster.engine(0).exec(client, &format!("timeout 5 wget -qO- http://{server}/hostname")).map(drop)
     })
+}
+
+/// Returns the arguments of the first command of a step.
+fn first_cure(step: &Value) -> Result<&str> {
+    step["commands"][0]["line"].as_str().and_then(|line| line.strip_prefix("pontoon ")).context("no cure")
 }
 
 fn sh(cluster: &Cluster, host: usize, line: &str) -> Result<()> {
@@ -114,6 +120,7 @@ fn each_fault_of_the_containers_has_its_step_and_its_cure() -> Result<()> {
             (0, &twin, "job db:80", ("failure name", "and not to db on h2")),
             (0, "docker stop web", "web db:80", ("failure container", "web on h1 does not run")),
             (1, stop, "web db:80", ("failure container", "db on h2 does not run")),
+            (1, stop, "web 10.9.0.20:80", ("failure container", "db on h2 does not run")),
             (1, sick, "web db:80", ("warning container", "unhealthy")),
             (1, "docker pause db", "web db:80", ("failure container", "is paused")),
             (1, stop, "web store:80", ("failure service", "does not run")),
@@ -188,10 +195,54 @@ fn one_closed_family_is_a_warning_and_a_host_needs_its_port() -> Result<()> {
         blames(cluster, 0, "web db:80", ("warning listener", "IPv6 fails"))?;
         cli.run("expose app --allow-in 9100")?;
         let step = blames(cluster, 0, "web h1.pontoon:81", ("failure policy", "has not opened"))?;
-        let cure =
-            step["commands"][0]["line"].as_str().and_then(|line| line.strip_prefix("pontoon ")).context("no cure")?;
+        let cure = first_cure(&step)?;
         ensure!(items(&cli.run(cure)?["closed"]).count() == 0, "{cure} closes a port");
         cli.run("why web h1.pontoon:81").map(drop)
+    })
+}
+
+#[test]
+fn an_audit_neither_hides_a_dead_connection_nor_records_the_probe() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("network create app --ipv6 --label pontoon.policy=audit")?;
+        let (web, db) = (Member::attach(cluster, 0, "web", "app", "")?, Member::attach(cluster, 1, "db", "app", "")?);
+        for question in ["web db", "web db:8080", "web db:8080/udp"] {
+            blames(cluster, 0, question, ("warning policy", "reaches"))?;
+        }
+        drop_input(&db.netns, "tcp dport 8080")?;
+        blames(cluster, 0, "web db:8080", ("failure probe", "no answer"))?;
+        // The record of a real client comes after any record of a probe.
+        db.to(&web.addresses).only(Protocol::Tcp).open()?;
+        shows(cluster, 0, "policy drops app", |answer| {
+            items(&answer["drops"]).map(|drop| &drop["from"]["name"]).eq(["db"])
+        })
+    })
+}
+
+#[test]
+fn a_published_port_leads_to_its_service_and_a_node_to_its_backends() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        let cli = cluster.cli(0);
+        cli.run("network create app")?;
+        let attach = |host, name, more| Member::attach(cluster, host, name, "app", more);
+        let _members = [attach(0, "web", "")?, attach(0, "db1", "--alias db")?, attach(1, "db2", "--alias db")?];
+        cli.run("service create store --network app --select alias=db")?;
+        cli.run("publish add store 443:8080 --nodes name=h2")?;
+        let published = format!("web {}:443", cluster.hosts()[1].address_of(false));
+        for (question, expected) in [
+            (&*published, ("failure name", "leads to service store.app")),
+            ("web h2:443", ("failure name", "leads to service store.app")),
+            ("web db2@h1:8080", ("failure name", "db2 runs on h2")),
+            ("web@h2 db2:8080", ("failure name", "web runs on h1")),
+        ] {
+            cli.run(first_cure(&blames(cluster, 0, question, expected)?)?)?;
+        }
+        blames(cluster, 0, "web h1:443", ("failure service", "h1 does not serve"))?;
+        cli.run("service drain store db2")?;
+        cli.run(first_cure(&blames(cluster, 0, "web store@h2:8080", ("failure service", "drain"))?)?)?;
+        cli.run("why web store@h2:8080").map(drop)
     })
 }
 

@@ -342,6 +342,13 @@ impl<'a> Directory<'a> {
         })
     }
 
+    /// Returns the container that has the lease of an address, also a stopped container.
+    pub fn last_holder(&self, address: IpAddr) -> Option<&'a Endpoint> {
+        let ids = self.networks.iter().filter_map(|network| self.state.leases.get(&(network.id, address))?.endpoint);
+        ids.filter_map(|id| self.state.endpoints.get(&id))
+            .find(|endpoint| endpoint.is_container() && endpoint.is_named())
+    }
+
     /// Returns the name of the running container or the service at an address, as `NAME.NETWORK`.
     pub fn name_at(&self, address: IpAddr) -> Option<String> {
         if let Some(service) = self.service_at(address) {

@@ -3,9 +3,11 @@
 //!
 //! - `question`: the user's words
 //! - `ends`: the clients and the servers behind the names
+//! - `absent`: the step for a name without a running container
 //! - `hosts`: the steps of daemons, containers and kernels
 //! - `packets`: the steps of the path, the listener and the probe
 
+mod absent;
 mod ends;
 mod hosts;
 mod packets;
@@ -106,7 +108,8 @@ pub enum Silence {
 pub type Gathered = Result<v1::EndFacts, Silence>;
 
 impl Way {
-    /// Returns the questions for the nodes of both ends. A probe without a rule would appear in the suggestions for rules.
+    /// Returns the questions for the nodes of both ends. A probe that the policy refuses would appear in the suggestions
+    /// for rules.
     pub fn questions(&self, question: &Question) -> [v1::EndQuestion; 2] {
         let [client, server] = &self.ends;
         let of = |own: &End, peer: &End| v1::EndQuestion {
@@ -117,7 +120,7 @@ impl Way {
             ..Default::default()
         };
         let probed = [server.address].into_iter().chain(self.service.as_ref().map(|(address, _)| *address));
-        let probed = probed.filter(|_| self.policy.0.level() == Level::Ok).map(|to| to.to_string()).collect();
+        let probed = probed.filter(|_| !self.policy.fails()).map(|to| to.to_string()).collect();
         let resolves = client.endpoint.owner().gets_dns() && question.to.address.is_none();
         let name = if resolves { question.to.name.clone() } else { String::new() };
         [v1::EndQuestion { probed, name, ..of(client, server) }, of(server, client)]

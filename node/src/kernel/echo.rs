@@ -71,13 +71,16 @@ pub(crate) fn answer_times(from: IpAddr, sizes: &PathSizes) -> io::Result<BTreeM
 ///
 /// The namespace cannot send or receive echo packets.
 pub fn round_trips(from: IpAddr, to: IpAddr, count: usize) -> io::Result<Vec<Duration>> {
-    let fd = open(from)?;
+    round_trips_of(&open(from)?, to, count)
+}
+
+pub(super) fn round_trips_of(fd: &OwnedFd, to: IpAddr, count: usize) -> io::Result<Vec<Duration>> {
     let identifier: u16 = rand::random();
     let mut times = Vec::new();
     for sequence in (0..).take(count) {
         let start = Instant::now();
-        send(&fd, to, &request(to, identifier, sequence, 0))?;
-        while let Some((source, answer)) = receive(&fd, start + TRY_TIMEOUT)? {
+        send(fd, to, &request(to, identifier, sequence, 0))?;
+        while let Some((source, answer)) = receive(fd, start + TRY_TIMEOUT)? {
             if source == to && reply(source, identifier, &answer) == Some(sequence) {
                 times.push(start.elapsed());
                 break;
@@ -87,7 +90,7 @@ pub fn round_trips(from: IpAddr, to: IpAddr, count: usize) -> io::Result<Vec<Dur
     Ok(times)
 }
 
-fn open(from: IpAddr) -> io::Result<OwnedFd> {
+pub(super) fn open(from: IpAddr) -> io::Result<OwnedFd> {
     let (family, protocol, level, option) = match from {
         IpAddr::V4(_) => (AddressFamily::Inet, SockProtocol::Icmp, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER),
         IpAddr::V6(_) => (AddressFamily::Inet6, SockProtocol::IcmpV6, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER),

@@ -24,6 +24,9 @@ pub(super) const VRRP: u8 = 112;
 pub const REFUSAL_LIFE: Duration = Duration::from_secs(3600);
 /// Maximum number of refusals in a set.
 pub const MAX_REFUSALS: usize = 16_384;
+/// DSCP of the probes of `pontoon why`, from the values for local use (RFC 2474). An audit does not record these packets,
+/// so a question suggests no rule.
+pub const PROBE_DSCP: u8 = 0x23;
 /// Counter of the recorded packets.
 pub const REFUSED_COUNTER: &str = "refused";
 /// Sets of the refusals with and without a port. [`super::RefusalKey::decode`] reads their keys.
@@ -152,6 +155,8 @@ fn refusing() -> String {
         counter name {REFUSED_COUNTER} update @refused_protocols {{ {key} counter }}
     }}
     chain record {{
+        iifname @audited ip dscp {PROBE_DSCP} return
+        iifname @audited ip6 dscp {PROBE_DSCP} return
         ip frag-off & 0x1fff != 0 return
         meta protocol ip6 frag frag-off != 0 return
         meta mark set iifname map @origins

@@ -5,14 +5,13 @@ use std::net::IpAddr;
 
 use pontoon_model::id::EndpointId;
 use pontoon_model::object::{Endpoint, Family, Network};
-use pontoon_model::owner::Owner;
 use pontoon_model::policy::{PolicyMode, Traffic};
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::shell_word;
 use pontoon_proto::v1::{BackendState, StepKind};
 
-use super::hosts::{docker, stopped};
+use super::hosts::stopped;
 use super::question::Called;
 use super::{End, MAX_WAYS, Question, WalkStep, Way};
 use crate::dns::{Directory, OwnFacts};
@@ -33,10 +32,10 @@ pub struct Knowledge<'a> {
 }
 
 /// Meaning of a name for a client.
-struct Found<'a> {
-    service: Option<&'a VirtualService>,
-    running: Vec<&'a Endpoint>,
-    stopped: Option<&'a Endpoint>,
+pub(super) struct Found<'a> {
+    pub(super) service: Option<&'a VirtualService>,
+    pub(super) running: Vec<&'a Endpoint>,
+    pub(super) stopped: Option<&'a Endpoint>,
 }
 
 /// Returns up to [`MAX_WAYS`] pairs of containers, each with a way for each address family, and the number of all pairs.
@@ -73,7 +72,7 @@ pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Vec<Way>>
 }
 
 impl<'a> Knowledge<'a> {
-    fn node(&self, endpoint: &Endpoint) -> &'a str {
+    pub(super) fn node(&self, endpoint: &Endpoint) -> &'a str {
         self.state.nodes.get(&endpoint.node).map_or("?", |node| &node.name)
     }
 
@@ -97,18 +96,22 @@ impl<'a> Knowledge<'a> {
             running = directory.serving(&called.name);
         }
         running.retain(is_meant);
-        Found { service, running, stopped: directory.ever_called(&called.name).into_iter().find(is_meant) }
+        let known = match called.address {
+            Some(address) => Vec::from_iter(directory.last_holder(address)),
+            None => directory.ever_called(&called.name),
+        };
+        Found { service, running, stopped: known.into_iter().find(is_meant) }
     }
 
     /// Looks for a name on each network.
-    fn everywhere(&self, called: &Called) -> impl Iterator<Item = Found<'a>> {
+    pub(super) fn everywhere(&self, called: &Called) -> impl Iterator<Item = Found<'a>> {
         self.state
             .networks
             .values()
             .map(|network| self.find(Directory::of_network(self.state, network, self.ended), called))
     }
 
-    fn backends(&self, service: &VirtualService) -> Vec<Backend<'a>> {
+    pub(super) fn backends(&self, service: &VirtualService) -> Vec<Backend<'a>> {
         Candidates::of(self.state, service.network, self.services, self.ended).backends(service)
     }
 
@@ -140,95 +143,6 @@ impl<'a> Knowledge<'a> {
                 .chain([client])
                 .collect(),
             None => crate::services::on_all_networks(self.state, client).collect(),
-        }
-    }
-
-    fn unknown(&self, called: &Called, with: impl Fn(Called) -> Question) -> WalkStep {
-        let evidence =
-            format!("no container and no service on a network of Pontoon is called {:?}", called.to_string());
-        let services = self.state.services.values().map(|service| service.name.clone());
-        let names =
-            self.state.endpoints.values().filter(|of| !of.is_spare()).flat_map(Endpoint::called).chain(services);
-        let similar = names.filter(|name| name.len().abs_diff(called.name.len()) <= 2);
-        match similar.map(|name| (strsim::osa_distance(&name, &called.name), name)).min() {
-            _ if called.name == "localhost" || called.address.is_some_and(|address| address.is_loopback()) => {
-                WalkStep::failure(
-                    StepKind::Name,
-                    format!("{called} never leaves the client's own container"),
-                    "call the server by its name",
-                )
-            }
-            Some((distance @ 1..=2, name)) if distance * 2 <= called.name.len() => {
-                WalkStep::failure(StepKind::Name, evidence, format!("use the name {name}"))
-                    .run("", with(called.renamed(&name)).command())
-            }
-            _ if self.state.node_named(&called.name).is_some() => WalkStep::failure(
-                StepKind::Name,
-                evidence,
-                format!("a host of pontoon expose has the name {}.pontoon", called.name),
-            ),
-            _ => WalkStep::failure(
-                StepKind::Name,
-                evidence,
-                "use a name of pontoon ps, or connect the container to such a network",
-            ),
-        }
-    }
-
-    /// Explains a name without a running server on the client's networks.
-    fn no_server(&self, question: &Question, own: &[&Endpoint], found: &Found<'_>) -> WalkStep {
-        let elsewhere = |of: Found<'_>| {
-            of.service.map(|of| of.network).or(of.running.first().copied().or(of.stopped).map(|of| of.network))
-        };
-        let network = self.everywhere(&question.to).find_map(elsewhere).and_then(|id| self.state.networks.get(&id));
-        match (found.service, found.stopped, network) {
-            (Some(service), ..) => self.no_backend(service),
-            (_, Some(server), _) => stopped(server, self.node(server)),
-            (.., Some(network)) => self.apart(question, own[0], network),
-            _ => self.unknown(&question.to, |to| Question { to, ..question.clone() }),
-        }
-    }
-
-    fn apart(&self, question: &Question, client: &Endpoint, network: &Network) -> WalkStep {
-        let (node, name, on) = (self.node(client), shell_word(&client.name), shell_word(&network.name));
-        let command = match (client.owner(), client.sandbox()) {
-            (Owner::Attach, Some(at)) => {
-                format!("pontoon attach --network {on} --netns {} --name {name}", shell_word(&at.netns))
-            }
-            (Owner::Host, _) => format!("pontoon expose {on}"),
-            _ => format!("docker network connect {on} {name}"),
-        };
-        let evidence = format!("{} is on network {}, and {} on {node} is not", question.to, network.name, client.name);
-        WalkStep::failure(StepKind::Network, evidence, "connect the client to that network, also in its compose file")
-            .run(node, command)
-    }
-
-    fn no_backend(&self, service: &VirtualService) -> WalkStep {
-        let (name, backends) = (self.state.full_name(service), self.backends(service));
-        let failure = |why: String, cure: &str| {
-            WalkStep::failure(StepKind::Service, format!("service {name} has no ready backend{why}"), cure)
-        };
-        let Some(backend) = backends.iter().min_by_key(|backend| backend.state) else {
-            return failure(
-                format!(": {} matches no container", service.selector),
-                "start such a container on the network",
-            );
-        };
-        let (endpoint, node) = (backend.endpoint, self.node(backend.endpoint));
-        let why = format!("; {} on {node}: {}", backend.name, backend.reason());
-        match backend.state {
-            BackendState::Ready => failure(" on that node".to_owned(), "leave @NODE out"),
-            BackendState::Drained => {
-                let words = [&name, backend.name, node].map(shell_word);
-                failure(why, "resume the backend")
-                    .run("", format!("pontoon service drain {} {} --node {} --undo", words[0], words[1], words[2]))
-            }
-            BackendState::Stopped => docker(failure(why, "start a backend"), "start", endpoint, node),
-            BackendState::Unhealthy => {
-                docker(failure(why, "read the backend's log, and restart it"), "restart", endpoint, node)
-            }
-            BackendState::HostDown => failure(why, "start that host, or start a backend on another host"),
-            _ => failure(why, "wait for the backend, or read its log"),
         }
     }
 

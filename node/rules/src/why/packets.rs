@@ -88,9 +88,7 @@ pub(super) fn listener(question: &Question, server: &End, port: Port, facts: Opt
 
 pub(super) fn probe(question: &Question, way: &Way, facts: Option<&EndFacts>) -> WalkStep {
     let (kind, probes) = (StepKind::Probe, facts.map_or(&[][..], |facts| &facts.probes));
-    let Some(last) = probes.last() else {
-        return WalkStep::untested(kind, "not sent, because the audit would record it");
-    };
+    let Some(last) = probes.last() else { return WalkStep::untested(kind, "not sent") };
     let protocol = question.port.map(|port| port.protocol);
     let probe = protocol
         .map_or("a ping", |protocol| if protocol == Protocol::Tcp { "a connection" } else { "an empty datagram" });

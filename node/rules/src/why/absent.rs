@@ -1,0 +1,147 @@
+//! The step for a name that leads to no running container.
+
+use pontoon_model::object::{Endpoint, Network, Node};
+use pontoon_model::owner::Owner;
+use pontoon_model::port::Port;
+use pontoon_model::virtual_service::VirtualService;
+use pontoon_proto::shell_word;
+use pontoon_proto::v1::{BackendState, StepKind};
+
+use super::ends::Found;
+use super::hosts::{docker, stopped};
+use super::question::Called;
+use super::{Knowledge, Question, WalkStep};
+
+impl Knowledge<'_> {
+    /// Explains a name that no network has. `with` returns the question with another name.
+    pub(super) fn unknown(&self, called: &Called, with: impl Fn(Called) -> Question) -> WalkStep {
+        if let Some(other) = self.on_other_node(called) {
+            let (name, node) = (&called.name, self.node(other));
+            let evidence = format!("{name} runs on {node}, and not on {}", called.node.as_deref().unwrap_or_default());
+            return WalkStep::failure(StepKind::Name, evidence, "name that node, or leave @NODE out")
+                .run("", with(Called { node: Some(node.to_owned()), ..called.clone() }).command());
+        }
+        let evidence =
+            format!("no container and no service on a network of Pontoon is called {:?}", called.to_string());
+        let services = self.state.services.values().map(|service| service.name.clone());
+        let names =
+            self.state.endpoints.values().filter(|of| !of.is_spare()).flat_map(Endpoint::called).chain(services);
+        let similar = names.filter(|name| name.len().abs_diff(called.name.len()) <= 2);
+        match similar.map(|name| (strsim::osa_distance(&name, &called.name), name)).min() {
+            _ if called.name == "localhost" || called.address.is_some_and(|address| address.is_loopback()) => {
+                WalkStep::failure(
+                    StepKind::Name,
+                    format!("{called} never leaves the client's own container"),
+                    "call the server by its name",
+                )
+            }
+            Some((distance @ 1..=2, name)) if distance * 2 <= called.name.len() => {
+                WalkStep::failure(StepKind::Name, evidence, format!("use the name {name}"))
+                    .run("", with(called.renamed(&name)).command())
+            }
+            _ if self.state.node_named(&called.name).is_some() => WalkStep::failure(
+                StepKind::Name,
+                evidence,
+                format!("a host of pontoon expose has the name {}.pontoon", called.name),
+            ),
+            _ => WalkStep::failure(
+                StepKind::Name,
+                evidence,
+                "use a name of pontoon ps, or connect the container to such a network",
+            ),
+        }
+    }
+
+    fn on_other_node(&self, called: &Called) -> Option<&Endpoint> {
+        let any_node = called.node.is_some().then(|| Called { node: None, ..called.clone() })?;
+        self.everywhere(&any_node).find_map(|found| found.running.first().copied())
+    }
+
+    /// Explains a name without a running server on the client's networks.
+    pub(super) fn no_server(&self, question: &Question, own: &[&Endpoint], found: &Found<'_>) -> WalkStep {
+        let elsewhere = |of: Found<'_>| {
+            of.service.map(|of| of.network).or(of.running.first().copied().or(of.stopped).map(|of| of.network))
+        };
+        let network = self.everywhere(&question.to).find_map(elsewhere).and_then(|id| self.state.networks.get(&id));
+        match (found.service, found.stopped, network) {
+            (Some(service), ..) => self.no_backend(question, service),
+            (_, Some(server), _) => stopped(server, self.node(server)),
+            (.., Some(network)) => self.apart(question, own[0], network),
+            _ => self
+                .published(question, own)
+                .unwrap_or_else(|| self.unknown(&question.to, |to| Question { to, ..question.clone() })),
+        }
+    }
+
+    /// Leads from a published port of a host to its service. The way to a host's own address is outside the networks.
+    fn published(&self, question: &Question, own: &[&Endpoint]) -> Option<WalkStep> {
+        let Question { to, port, .. } = question;
+        let has_address = |node: &&Node| [node.advertise.ip(), node.data_addr].map(Some).contains(&to.address);
+        let node = self.state.node_named(&to.name).or_else(|| self.state.nodes.values().find(has_address))?;
+        let (service, published) = self.state.published().find(|(_, published)| Some(published.port) == *port)?;
+        let (name, port) = (self.state.full_name(service), published.port);
+        let inspect = format!("pontoon service inspect {}", shell_word(&name));
+        let link = self.state.host_links.get(&(service.network, node.id));
+        if link.is_none_or(|link| !link.open.contains(&port)) {
+            let evidence = format!("node {} does not serve the published port {port} of service {name}", node.name);
+            return Some(
+                WalkStep::failure(StepKind::Service, evidence, "call a host that has the port").run("", inspect),
+            );
+        }
+        let evidence = format!("cannot test a published port: {port} of node {} leads to service {name}", node.name);
+        let step = WalkStep::failure(StepKind::Name, evidence, "test the service behind the port");
+        let port = Some(Port { number: published.target, ..port });
+        let inner = Question { to: to.renamed(&name), port, ..question.clone() };
+        Some(step.run("", if own.iter().any(|of| of.network == service.network) { inner.command() } else { inspect }))
+    }
+
+    fn apart(&self, question: &Question, client: &Endpoint, network: &Network) -> WalkStep {
+        let (node, name, on) = (self.node(client), shell_word(&client.name), shell_word(&network.name));
+        let command = match (client.owner(), client.sandbox()) {
+            (Owner::Attach, Some(at)) => {
+                format!("pontoon attach --network {on} --netns {} --name {name}", shell_word(&at.netns))
+            }
+            (Owner::Host, _) => format!("pontoon expose {on}"),
+            _ => format!("docker network connect {on} {name}"),
+        };
+        let evidence = format!("{} is on network {}, and {} on {node} is not", question.to, network.name, client.name);
+        WalkStep::failure(StepKind::Network, evidence, "connect the client to that network, also in its compose file")
+            .run(node, command)
+    }
+
+    fn no_backend(&self, question: &Question, service: &VirtualService) -> WalkStep {
+        let (name, backends) = (self.state.full_name(service), self.backends(service));
+        let meant = question.to.node.as_ref().and_then(|node| self.state.find_node(node));
+        let is_elsewhere = |endpoint: &Endpoint| meant.is_some_and(|node| node.id != endpoint.node);
+        let place = meant.map(|node| format!(" on {}", node.name)).unwrap_or_default();
+        let failure = |why: String, cure: &str| {
+            WalkStep::failure(StepKind::Service, format!("service {name} has no ready backend{place}{why}"), cure)
+        };
+        let Some(backend) = backends.iter().min_by_key(|backend| (is_elsewhere(backend.endpoint), backend.state))
+        else {
+            return failure(
+                format!(": {} matches no container", service.selector),
+                "start such a container on the network",
+            );
+        };
+        let (endpoint, node) = (backend.endpoint, self.node(backend.endpoint));
+        let why = format!("; {} on {node}: {}", backend.name, backend.reason());
+        match backend.state {
+            _ if is_elsewhere(endpoint) => {
+                let to = Called { node: None, ..question.to.clone() };
+                failure(String::new(), "leave @NODE out").run("", Question { to, ..question.clone() }.command())
+            }
+            BackendState::Drained => {
+                let words = [&name, backend.name, node].map(shell_word);
+                failure(why, "resume the backend")
+                    .run("", format!("pontoon service drain {} {} --node {} --undo", words[0], words[1], words[2]))
+            }
+            BackendState::Stopped => docker(failure(why, "start a backend"), "start", endpoint, node),
+            BackendState::Unhealthy => {
+                docker(failure(why, "read the backend's log, and restart it"), "restart", endpoint, node)
+            }
+            BackendState::HostDown => failure(why, "start that host, or start a backend on another host"),
+            _ => failure(why, "wait for the backend, or read its log"),
+        }
+    }
+}
