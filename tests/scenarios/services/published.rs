@@ -1,12 +1,14 @@
 //! Published ports, with clients outside the cluster.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Options, run_with};
 use pontoon_tests::wait_for;
 use serde_json::json;
 
 use super::balancing::udp_flows_leave_a_drained_backend;
-use super::traffic::{Connections, PORT, Server, Target};
+use super::traffic::{Connections, PORT, Protocol, Server, Target};
 use super::{
     BOTH_PORTS, Member, OUTSIDER, PUBLISHED, SOON, create, from_outside, has_no_link, items, mentions, restart_all,
     shows, sysctl,
@@ -52,6 +54,30 @@ fn every_host_answers_and_backends_see_the_real_client() -> Result<()> {
         Server::start(host, "own", PUBLISHED).context("the port is still bound after `leave`")?;
         entries[0].leads_to(&BOTH)?;
         nothing_remains(cluster, &first)
+    })
+}
+
+#[test]
+fn the_reset_of_a_local_backend_without_its_return_path_is_hidden_too() -> Result<()> {
+    run_with(Options { hosts: 1, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("network create app --ipv6")?;
+        let Member { netns, server, .. } = Member::attach(cluster, 0, "web", "app", "")?;
+        create(cluster, "web --network app")?;
+        cluster.cli(0).run(&format!("publish add web {BOTH_PORTS}"))?;
+        let entry = from_outside(cluster, 0, PUBLISHED).only(Protocol::Tcp);
+        entry.leads_to(&["web"])?;
+        cluster.daemon(0).kill9()?;
+        drop(server);
+        // A container is in this state for a moment while its engine stops it.
+        ["-4", "-6"].into_iter().try_for_each(|family| netns.ip(&format!("{family} rule del pref 50")).map(drop))?;
+        for address in [false, true].map(|v6| cluster.hosts()[0].address_of(v6)) {
+            let start = Instant::now();
+            let result = Target::new(cluster.outside(), &[address], PUBLISHED).only(Protocol::Tcp).open();
+            ensure!(format!("{result:?}").contains("refused"), "{result:?}");
+            ensure!(start.elapsed() >= Duration::from_millis(900), "{address} has not repeated its SYN");
+        }
+        Ok(())
     })
 }
 

@@ -97,8 +97,9 @@ impl Host<'_> {
         let translate = protocols.map(|of| {
             format!("\n        meta l4proto {of} dnat to {of} dport . meta priority map @{of}_backends : {of} dport map @{of}_targets")
         });
-        let mut table =
-            dialect.table(Place::Host, self.slots, &translate.concat(), &format!("iifname \"{}\"", self.pattern));
+        // A local backend that stops loses its return path, and then replies through the gateway bridge.
+        let of_backends = format!("fib saddr oifname \"{}\"", self.pattern);
+        let mut table = dialect.table(Place::Host, self.slots, &translate.concat(), &of_backends);
         let mut rules = LinkRules::default();
         self.links.iter().for_each(|link| rules.add(&dialect, link));
         table.rules += &(self.nat(&dialect, &rules) + &self.filter(&dialect, &rules));
