@@ -27,7 +27,7 @@ fn ask(cluster: &Cluster, host: usize, question: &str) -> Result<Value> {
 }
 
 /// Waits until the last step with a cure has this level and kind, as in "failure name", and these words.
-fn blames(cluster: &Cluster, host: usize, question: &str, (expected, words): (&str, &str)) -> Result<Value> {
+pub(crate) fn blames(cluster: &Cluster, host: usize, question: &str, (expected, words): (&str, &str)) -> Result<Value> {
     wait_for(&format!("{expected} for {question}"), PATIENCE, || {
         let answer = ask(cluster, host, question)?;
         let step =

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
+use pontoon_model::movable::MovableAddress;
 use pontoon_model::object::{Endpoint, Family, Network, NodeState};
 use pontoon_model::owner::Owner;
 use pontoon_model::service::{Health, Protocol};
@@ -340,6 +341,12 @@ impl<'a> Directory<'a> {
             let known = || self.state.endpoints.get(&id).filter(|endpoint| self.runs(endpoint));
             Some((local.filter(|endpoint| self.runs_here(endpoint)).or_else(known)?, *network))
         })
+    }
+
+    /// Returns the movable address that has an address.
+    pub fn movable_at(&self, address: IpAddr) -> Option<&'a MovableAddress> {
+        let mut movables = self.networks.iter().flat_map(|network| self.state.movables_of(network.id));
+        movables.find(|movable| movable.addresses.contains(&address))
     }
 
     /// Returns the container that has the lease of an address, also a stopped container.

@@ -150,6 +150,22 @@ impl<'a> Policy<'a> {
         }
     }
 
+    /// Returns the terms for a new rule to a server. Its clients may have called a service or a movable address, and
+    /// reach another of the containers next time.
+    pub fn server_terms(&self, server: &Identity) -> Vec<String> {
+        let own = server.selector();
+        let Identity::Container(name, aliases, labels) = server else { return vec![own] };
+        let declared = Selector(vec![Term::Label(MOVABLE_LABEL.to_owned(), labels.get(MOVABLE_LABEL).cloned())]);
+        let movables =
+            self.state.movables_of(self.network.id).map(|of| if of.declared { &declared } else { &of.selector });
+        let groups = self.state.services_of(self.network.id).map(|service| &service.selector).chain(movables);
+        let groups = groups.filter(|of| of.matches(name, aliases, labels)).map(|of| (of, self.containers.matching(of)));
+        let Some((group, members)) = groups.min_by_key(|(_, members)| members.len()) else { return vec![own] };
+        // The service of a compose file is the better name for the same containers.
+        let is_shared = own != format!("name={name}") && members.iter().all(|of| Identity::from(of).selector() == own);
+        if is_shared { vec![own] } else { group.0.iter().map(Term::to_string).collect() }
+    }
+
     /// Returns the first rule that allows a connection, whatever the mode is.
     pub fn rule_for(&self, from: &Identity, to: &Identity, traffic: Traffic) -> Option<&PolicyRule> {
         let covers = |rule: &&PolicyRule| rule.ports.iter().any(|ports| ports.covers(traffic));

@@ -85,6 +85,8 @@ impl std::fmt::Display for End {
 pub struct Way {
     /// The client and the server.
     pub ends: [End; 2],
+    /// Address at which the server gets the connection: its own address, or a movable address.
+    called: IpAddr,
     network: Network,
     /// Address and step of the service that the client calls.
     service: Option<(IpAddr, WalkStep)>,
@@ -119,7 +121,7 @@ impl Way {
             port: question.port.map(|port| port.to_string()).unwrap_or_default(),
             ..Default::default()
         };
-        let probed = [server.address].into_iter().chain(self.service.as_ref().map(|(address, _)| *address));
+        let probed = [self.called].into_iter().chain(self.service.as_ref().map(|(address, _)| *address));
         let probed = probed.filter(|_| !self.policy.fails()).map(|to| to.to_string()).collect();
         let resolves = client.endpoint.owner().gets_dns() && question.to.address.is_none();
         let name = if resolves { question.to.name.clone() } else { String::new() };
@@ -141,7 +143,7 @@ pub fn walk(question: &Question, way: &Way, gathered: &[Gathered; 2]) -> Vec<Wal
         steps.extend([packets::tunnel(way, facts).tolerated(works), packets::path(way, facts)]);
     }
     steps.push(hosts::kernel(StepKind::Receiver, server, client, facts[1]).tolerated(works));
-    steps.extend(question.port.map(|port| packets::listener(question, server, port, facts[1]).tolerated(works)));
+    steps.extend(question.port.map(|port| packets::listener(question, way, port, facts[1]).tolerated(works)));
     steps.push(packets::probe(question, way, facts[0]));
     steps.truncate(steps.iter().position(WalkStep::fails).map_or(steps.len(), |failed| failed + 1));
     steps

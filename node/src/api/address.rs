@@ -91,20 +91,30 @@ impl AddressService for Addresses {
 }
 
 impl Addresses {
-    /// Asks the hosts for the holders. Also returns warnings about the hosts.
+    /// Returns the views with their holders. Also returns warnings about the hosts.
     async fn with_holders(
         &self,
         member: &Member,
         basis: &ReadBasis,
         movables: &[MovableAddress],
     ) -> (Vec<v1::AddressView>, Vec<String>) {
-        let nodes = movables.iter().flat_map(|movable| hosts(&basis.look(member), movable.network)).collect();
-        let request = v1::InquireRequest { holders: true, ..Default::default() };
-        let answers = ask(&self.0, member, &nodes, request, "a holder may be missing").await;
-        let holders: Vec<_> = answers.given.into_iter().flat_map(|answer| answer.holders).collect();
+        let (holders, warnings) = holders(&self.0, member, basis, movables).await;
         let (own, state) = (member.own.services.facts(), basis.look(member));
-        (movables.iter().map(|movable| view(&state, &own, movable, &holders)).collect(), answers.warnings)
+        (movables.iter().map(|movable| view(&state, &own, movable, &holders)).collect(), warnings)
     }
+}
+
+/// Asks the hosts of some movable addresses for the holders. Also returns warnings about the hosts.
+pub(super) async fn holders(
+    daemon: &Daemon,
+    member: &Member,
+    basis: &ReadBasis,
+    movables: &[MovableAddress],
+) -> (Vec<v1::MovableHolder>, Vec<String>) {
+    let nodes = movables.iter().flat_map(|movable| hosts(&basis.look(member), movable.network)).collect();
+    let request = v1::InquireRequest { holders: true, ..Default::default() };
+    let answers = ask(daemon, member, &nodes, request, "a holder may be missing").await;
+    (answers.given.into_iter().flat_map(|answer| answer.holders).collect(), answers.warnings)
 }
 
 fn creation(state: &State, request: &v1::CreateAddressRequest) -> Result<Command, DaemonError> {

@@ -9,6 +9,7 @@ use pontoon_rules::multicast::hosts;
 use pontoon_rules::policy::{Policy, merge_drops, suggestions, warnings};
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{NetworkId, RuleId};
+use pontoon_store::model::object::Network;
 use pontoon_store::model::policy::{CreateRule, Peers, PolicyMode, PolicyRule, RemoveRules, SetPolicyMode, Traffic};
 use pontoon_store::model::rejection::Reason;
 use tonic::{Request, Response, Status};
@@ -87,8 +88,9 @@ impl PolicyService for Policies {
         let (basis, own) = (member.read_services(read).await, member.own.services.facts());
         let state = basis.look(&member);
         let only = (!network.is_empty()).then(|| find_network(&state, &network)).transpose()?;
-        let (mut policies, mut warnings) = (Vec::new(), warnings(&state));
-        for network in state.networks.values().filter(|network| only.is_none_or(|only| only.id == network.id)) {
+        let is_wanted = |network: &Network| only.is_none_or(|only| only.id == network.id);
+        let (mut policies, mut warnings) = (Vec::new(), warnings(&state, is_wanted));
+        for network in state.networks.values().filter(|network| is_wanted(network)) {
             let policy = Policy::of(&state, network, &own, &BTreeSet::new());
             let (view, unmatched) = policy.view(|_| true);
             policies.extend((only.is_some() || policy.is_used()).then_some(view));
@@ -158,7 +160,9 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
             "the policy of network {name} is off, and records nothing: run pontoon policy mode {name} audit"
         ));
     }
-    let (suggestions, left_out) = suggestions(network.id, &drops);
+    let (basis, own) = (member.read_services(None).await, member.own.services.facts());
+    let (suggestions, left_out) =
+        suggestions(&Policy::of(&basis.look(&member), &network, &own, &BTreeSet::new()), &drops);
     if left_out > 0 {
         warnings.push(format!("no rule is suggested for {left_out} of the refusals: a container is unknown, or the protocol needs --port all"));
     }

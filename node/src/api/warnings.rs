@@ -52,7 +52,7 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
     warnings.extend(limited(refusals::idle_labels(state), "labels"));
     let of_addresses = movable::declarations(state).warnings.into_iter().map(|warning| warning.text);
     warnings.extend(limited(
-        policy::warnings(state).into_iter().chain(policy::audited(state)).chain(of_addresses),
+        policy::warnings(state, |_| true).into_iter().chain(policy::audited(state)).chain(of_addresses),
         "policies and addresses",
     ));
     let of_services = services::warnings(state, &member.own.services.facts(), member.store().observes());

@@ -10,8 +10,10 @@ use pontoon_proto::v1;
 use pontoon_proto::v1::why_service_server::WhyService;
 use pontoon_rules::why::{Gathered, Knowledge, Question, Silence, WalkStep, Way, of_families, verdict, walk, ways};
 use pontoon_store::model::id::NodeId;
+use pontoon_store::model::movable::MovableAddress;
 use tonic::{Code, Request, Response, Status};
 
+use super::address::holders;
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
@@ -39,12 +41,17 @@ async fn why(daemon: &Daemon, request: &v1::WhyRequest) -> Result<v1::WhyRespons
     let (basis, services) = (member.read(read, ReadExtent::Everything).await, member.own.services.facts());
     question.nodes().try_for_each(|node| find_node(&basis.look(&member), node).map(drop))?;
     let freshness = basis.of(&basis.look(&member));
+    let is_called =
+        |movable: &&MovableAddress| question.addresses().any(|address| movable.addresses.contains(&address));
+    let movables: Vec<_> = basis.look(&member).movables.values().filter(is_called).cloned().collect();
+    let (holders, mut warnings) = holders(daemon, &member, &basis, &movables).await;
     let own = (!freshness.linearizable).then(|| daemon.names.own_state(&member));
     let found = daemon.names.with_facts(&member, |names, ended| {
         let state = basis.look(&member);
-        ways(&Knowledge { state: own.as_ref().unwrap_or(&state), names, services: &services, ended }, &question)
+        let state = own.as_ref().unwrap_or(&state);
+        ways(&Knowledge { state, names, services: &services, ended, holders: &holders }, &question)
     });
-    let mut warnings = Vec::from_iter((!freshness.linearizable).then(|| {
+    warnings.extend((!freshness.linearizable).then(|| {
         "could not ask a majority, so the names, health and rules of other hosts may be outdated; see pontoon status".to_owned()
     }));
     let walks = match found {

@@ -1,11 +1,12 @@
 //! Reservations of movable addresses: bad input, and the claims of containers that no selector names.
 
 use anyhow::{Result, ensure};
-use pontoon_tests::lab::{Cluster, run_with};
+use pontoon_tests::lab::{Cluster, Options, run_with};
 
-use super::peer::Peer;
+use super::peer::{PORT, Peer};
 use super::{MOVABLE, SELECTED, counts, form, is_held_by};
 use crate::metrics::{LISTEN, scrape, serving};
+use crate::why::blames;
 
 /// Arguments of `pontoon address` that must fail, each with the reason and with a word of the message.
 const REFUSED: [(&str, &str, &str); 13] = [
@@ -58,6 +59,27 @@ fn only_selected_containers_can_take_an_address() -> Result<()> {
             }
         }
         cluster.cli(1).run("address rm db").map(drop)
+    })
+}
+
+#[test]
+fn why_follows_a_movable_address_to_its_holder() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        form(cluster)?;
+        let attach = |host, name, more| Peer::attach(cluster, host, name, "n", more);
+        let (_standby, holder, client) =
+            (attach(0, "db1", SELECTED)?, attach(1, "db2", SELECTED)?, attach(0, "c", "")?);
+        let question = format!("c {}:{PORT}", MOVABLE[0]);
+        blames(cluster, 0, &question, ("failure name", "has the movable address"))?;
+        holder.claim()?;
+        client.is_served_by(&holder)?;
+        let answer = cluster.cli(0).run(&format!("why {question}"))?;
+        ensure!(answer["steps"][0]["evidence"] == "c on h1 calls db2 on h2", "{answer}");
+        holder.netns.run(
+            "nft",
+            &["table ip t { chain c { type filter hook input priority 0; ip daddr 10.9.0.200 drop; }; }"],
+        )?;
+        blames(cluster, 0, &question, ("failure probe", "no answer")).map(drop)
     })
 }
 

@@ -14,7 +14,7 @@ use pontoon_proto::v1;
 
 use super::table::{ICMP, ICMPV6, TCP, UDP, VRRP};
 use super::{ALLOW_LABEL, Identity, Policy, label};
-use crate::services::{Candidates, ServiceFacts};
+use crate::services::{Backend, Candidates, ServiceFacts};
 
 /// Time for which the log keeps a refusal.
 const LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -236,13 +236,20 @@ pub fn merge_drops(drops: impl IntoIterator<Item = v1::PolicyDrop>) -> (Vec<v1::
 
 /// Returns the rules that the refused connections still lack, and the number of refusals without such a rule. One odd
 /// packet must not lead to a rule for all ports.
-pub fn suggestions(network: NetworkId, drops: &[v1::PolicyDrop]) -> (Vec<v1::PolicyRule>, usize) {
+pub fn suggestions(policy: &Policy<'_>, drops: &[v1::PolicyDrop]) -> (Vec<v1::PolicyRule>, usize) {
     let (mut pairs, mut left_out) = (BTreeMap::<_, BTreeSet<Traffic>>::new(), 0);
+    let node = |of: &Backend<'_>| policy.state.nodes.get(&of.endpoint.node).map(|node| node.name.as_str());
+    let present: BTreeMap<_, _> = policy.containers.all().iter().map(|of| ((of.name, node(of)), of)).collect();
+    let mut known = BTreeMap::new();
+    let mut servers = |to: &v1::Party| {
+        let terms = || present.get(&(&*to.name, Some(&*to.node_name))).map(|of| policy.server_terms(&(*of).into()));
+        let terms = known.entry((to.name.clone(), to.node_name.clone())).or_insert_with(terms);
+        terms.clone().unwrap_or_else(|| vec![to.selector.clone()])
+    };
     for drop in drops.iter().filter(|drop| !drop.allowed) {
-        let ends =
-            [&drop.from, &drop.to].map(|end| end.as_ref().map(|end| &end.selector).filter(|term| !term.is_empty()));
+        let ends = [&drop.from, &drop.to].map(|end| end.as_ref().filter(|end| !end.selector.is_empty()));
         if let ([Some(from), Some(to)], Ok(port)) = (ends, drop.port.parse()) {
-            pairs.entry((from, to)).or_default().insert(port);
+            pairs.entry((&from.selector, servers(to))).or_default().insert(port);
         } else {
             left_out += 1;
         }
@@ -250,8 +257,8 @@ pub fn suggestions(network: NetworkId, drops: &[v1::PolicyDrop]) -> (Vec<v1::Pol
     let mut rules = Vec::new();
     for ((from, to), ports) in pairs {
         for ports in ports.iter().map(Traffic::to_string).collect::<Vec<_>>().chunks(Traffic::MAX_IN_RULE) {
-            let (from, to, ports) = (vec![from.clone()], vec![to.clone()], ports.to_vec());
-            rules.push(v1::PolicyRule { network: network.0, from, to, ports, ..v1::PolicyRule::default() });
+            let (from, to, ports) = (vec![from.clone()], to.clone(), ports.to_vec());
+            rules.push(v1::PolicyRule { network: policy.network.id.0, from, to, ports, ..v1::PolicyRule::default() });
         }
     }
     (rules, left_out)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pontoon_model::object::Endpoint;
+use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::policy::{Peers, PolicyMode, PolicyRule};
 use pontoon_model::state::State;
 use pontoon_proto::v1;
@@ -92,10 +92,10 @@ impl Policy<'_> {
     }
 }
 
-/// Returns warnings about policies that do not have the effect that their user expects.
-pub fn warnings(state: &State) -> Vec<String> {
+/// Returns warnings about the wanted networks whose policies do not have the effect that their user expects.
+pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<String> {
     let (mut found, label) = (BTreeSet::new(), PolicyMode::LABEL);
-    for network in state.networks.values().filter(|network| network.is_policed()) {
+    for network in state.networks.values().filter(|network| network.is_policed() && is_wanted(network)) {
         let name = &network.name;
         found.extend(network.labels.get(label).filter(|text| PolicyMode::named(text).is_none()).map(|text| {
             format!("label {label}={text} of network {name} counts as enforce: run pontoon policy mode {name} off, audit or enforce")
@@ -112,7 +112,7 @@ pub fn warnings(state: &State) -> Vec<String> {
         let networks: Vec<_> =
             on_all_networks(state, endpoint).filter_map(|of| state.networks.get(&of.network)).collect();
         let is_forgotten = networks.iter().all(|network| !network.labels.contains_key(label));
-        found.extend(networks.first().filter(|_| is_forgotten).map(|network| {
+        found.extend(networks.iter().find(|network| is_forgotten && is_wanted(network)).map(|network| {
             format!(
                 "network {0} has no policy, so the label {ALLOW_LABEL} of its containers has no effect: run pontoon policy \
                  mode {0} enforce, or give the network the label {label}=enforce",

@@ -104,7 +104,7 @@ pub fn reports(
         let needed = labels.effective.iter().filter(|(key, _)| is_needed(key));
         let mut needed: Labels = needed.map(|(key, value)| (key.clone(), value.clone())).collect();
         if let Err(refused) = Workload::check_labels(name, &needed).and_then(|()| check_level(state, name, &needed)) {
-            notes.insert(format!("{refused}; {}", refused.hint));
+            notes.insert(format!("{refused}, so no label of the container counts; {}", refused.hint));
             needed.clear();
         }
         let selects = |service: &VirtualService| service.selector.matches(name, aliases, &needed);

@@ -7,8 +7,10 @@ use pontoon_model::policy::{Peers, PolicyMode, PolicyRule, Traffic};
 use pontoon_model::selector::Selector;
 use pontoon_model::time::Timestamp;
 use pontoon_model::workload::Workload;
+use pontoon_proto::v1;
 
 use super::scopes::{crowd, inputs, pass, settled};
+use super::services::add_service;
 use super::*;
 use crate::movable::{MOVABLE_LABEL, declarations};
 use crate::policy::classes::Numbers;
@@ -132,11 +134,35 @@ fn a_refusal_keeps_the_name_that_its_container_had() {
         assert!(log.take(&state, &[(key, Refusal { packets, last: Timestamp(at) })], Timestamp(at)));
     }
     allow(&mut state, "intruder", "any", "70-90");
-    let (drops, _) = log.list(&Policy::of(&state, &state.networks[&NET], &own, &BTreeSet::new()), Timestamp(4000));
+    let policy = Policy::of(&state, &state.networks[&NET], &own, &BTreeSet::new());
+    let (drops, _) = log.list(&policy, Timestamp(4000));
     let seen: Vec<_> = drops.iter().map(|of| (&*of.from.as_ref().unwrap().name, of.packets, of.allowed)).collect();
     assert_eq!(seen, [("intruder", 1, true), ("shop-web-1", 3, false)]);
-    let rules = suggestions(NET, &drops).0.into_iter().map(|rule| [rule.from, rule.to, rule.ports].concat());
+    let rules = suggestions(&policy, &drops).0.into_iter().map(|rule| [rule.from, rule.to, rule.ports].concat());
     assert_eq!(rules.collect::<Vec<_>>(), [["name=web", "name=c240", "80/tcp"]]);
+}
+
+#[test]
+fn a_suggestion_selects_all_containers_of_a_service_or_of_a_movable_address() {
+    let suggested = |state: &State| {
+        let party = |name: &str| v1::Party {
+            name: name.into(),
+            node_name: state.nodes[&ME].name.clone(),
+            selector: format!("name={name}"),
+        };
+        let drop =
+            v1::PolicyDrop { from: Some(party("c1")), to: Some(party("c2")), port: "80".into(), ..<_>::default() };
+        let own = ServiceFacts::default();
+        suggestions(&Policy::of(state, &state.networks[&NET], &own, &BTreeSet::new()), &[drop]).0.remove(0).to
+    };
+    let mut state = policed(3, "audit");
+    add_service(&mut state, 1, &[3]);
+    assert_eq!(suggested(&state), ["name=c2"]);
+    add_service(&mut state, 3, &[2, 3, 240]);
+    assert_eq!(suggested(&state), ["name=c2", "name=c3", "name=c240", "name=nobody"]);
+    [2, 240].into_iter().for_each(|id| set_label(&mut state, id, MOVABLE_LABEL, "10.0.1.200"));
+    add_movable(&mut state, "10.0.1.200");
+    assert_eq!(suggested(&state), ["label=pontoon.movable=10.0.1.200"]);
 }
 
 #[test]

@@ -21,6 +21,16 @@ impl Knowledge<'_> {
             return WalkStep::failure(StepKind::Name, evidence, "name that node, or leave @NODE out")
                 .run("", with(Called { node: Some(node.to_owned()), ..called.clone() }).command());
         }
+        if self.state.movables.values().any(|of| called.address.is_some_and(|address| of.addresses.contains(&address)))
+        {
+            let evidence = format!("no container on a host that answers has the movable address {called}");
+            return WalkStep::failure(
+                StepKind::Name,
+                evidence,
+                "start the program that takes it in a selected container",
+            )
+            .run("", "pontoon address ls".to_owned());
+        }
         let evidence =
             format!("no container and no service on a network of Pontoon is called {:?}", called.to_string());
         let services = self.state.services.values().map(|service| service.name.clone());

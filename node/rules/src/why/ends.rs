@@ -9,7 +9,7 @@ use pontoon_model::policy::{PolicyMode, Traffic};
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::shell_word;
-use pontoon_proto::v1::{BackendState, StepKind};
+use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 
 use super::hosts::stopped;
 use super::question::Called;
@@ -29,6 +29,8 @@ pub struct Knowledge<'a> {
     pub services: &'a ServiceFacts,
     /// Endpoints of the node that have ended.
     pub ended: &'a BTreeSet<EndpointId>,
+    /// Containers that have the movable addresses of the question now.
+    pub holders: &'a [MovableHolder],
 }
 
 /// Meaning of a name for a client.
@@ -82,6 +84,10 @@ impl<'a> Knowledge<'a> {
             called.node.as_ref().is_none_or(|node| self.state.find_node(node).is_some_and(|node| node.id == of.node))
         };
         let (service, mut running) = match called.address {
+            Some(address) if let Some(movable) = directory.movable_at(address) => {
+                let holders = self.holders.iter().filter(|holder| holder.movable == movable.id.0);
+                (None, holders.filter_map(|holder| self.state.endpoints.get(&EndpointId(holder.endpoint))).collect())
+            }
             Some(address) => {
                 (directory.service_at(address), Vec::from_iter(directory.holder(address).map(|(of, _)| of)))
             }
@@ -176,7 +182,9 @@ impl<'a> Knowledge<'a> {
         let expected = expected.to_vec();
         let policy =
             self.closed_host(question, network, ends[1]).unwrap_or_else(|| self.policy(question, network, ends));
-        Some(Way { ends: [end(ends[0])?, end(ends[1])?], network: network.clone(), service, expected, policy })
+        let ends = [end(ends[0])?, end(ends[1])?];
+        let called = question.to.address.filter(|_| service.is_none()).unwrap_or(ends[1].address);
+        Some(Way { ends, called, network: network.clone(), service, expected, policy })
     }
 
     /// Explains a port that a host has not opened for the containers. The command replaces all settings of the host.
@@ -220,7 +228,8 @@ impl<'a> Knowledge<'a> {
             ends[1].name
         );
         let cure = if question.port.is_some() { "add a rule" } else { "ask for TO:PORT, or add a rule for ping" };
-        let [on, from, to] = [&network.name, &from.selector(), &to.selector()].map(|word| shell_word(word));
+        let [on, from] = [&network.name, &from.selector()].map(|word| shell_word(word));
+        let to = Vec::from_iter(policy.server_terms(&to).iter().map(|term| shell_word(term))).join(" --to ");
         let step = WalkStep::failure(StepKind::Policy, evidence, cure).tolerated(network.policy() == PolicyMode::Audit);
         step.run("", format!("pontoon policy allow {on} --from {from} --to {to} --port {traffic}"))
     }

@@ -10,7 +10,7 @@ use pontoon_proto::shell_word;
 use pontoon_proto::v1::{EndFacts, PathTest, ProbeResult, StepKind};
 
 use super::hosts::inside;
-use super::{End, Question, WalkStep, Way};
+use super::{Question, WalkStep, Way};
 
 /// Maximum number of other ports in a message.
 const MAX_PORTS: usize = 8;
@@ -51,12 +51,11 @@ pub(super) fn path(way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
     }
 }
 
-pub(super) fn listener(question: &Question, server: &End, port: Port, facts: Option<&EndFacts>) -> WalkStep {
-    let kind = StepKind::Listener;
+pub(super) fn listener(question: &Question, way: &Way, port: Port, facts: Option<&EndFacts>) -> WalkStep {
+    let (kind, server) = (StepKind::Listener, &way.ends[1]);
     let Some(facts) = facts else { return WalkStep::untested(kind, format!("could not ask {}", server.node)) };
     let accepts = |at: &SocketAddr| {
-        at.ip().to_canonical() == server.address
-            || at.ip().is_unspecified() && (at.is_ipv6() || server.address.is_ipv4())
+        at.ip().to_canonical() == way.called || at.ip().is_unspecified() && (at.is_ipv6() || server.address.is_ipv4())
     };
     let (open, closed): (Vec<SocketAddr>, Vec<_>) =
         facts.listeners.iter().flat_map(|text| text.parse()).partition(accepts);

@@ -81,6 +81,11 @@ impl Question {
         self.from.node.iter().chain(&self.to.node)
     }
 
+    /// Returns the addresses in the question.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.from.address.into_iter().chain(self.to.address)
+    }
+
     pub(super) fn target(&self) -> String {
         match self.port {
             Some(Port { number, protocol: Protocol::Tcp }) => format!("{}:{number}", self.to),

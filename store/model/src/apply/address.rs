@@ -131,7 +131,7 @@ impl Changing<'_> {
         let Some(lease) = self.state.leases.get(&(network.id, requested)) else { return Ok(()) };
         let node = lease.node.and_then(|node| self.state.nodes.get(&node));
         let node = node.map_or("a removed node", |node| &node.name);
-        let hint = "ask for another one, or for none; see `pontoon lease inspect`";
+        let hint = &format!("ask for another one, or for none; see `pontoon lease inspect {requested}`");
         match lease.state {
             _ if self.may_have(requester, lease) => Ok(()),
             LeaseState::Reserved => refuse(Reason::AddressReserved, format!("it is kept for {}", lease.name), hint),
