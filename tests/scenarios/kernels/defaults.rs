@@ -33,14 +33,14 @@ fn sockets(cluster: &Cluster) -> Result<Vec<UdpSocket>> {
 }
 
 /// Sends one datagram from each socket to each other socket. Returns the number of datagrams that arrive.
-fn all_to_all(sockets: &[UdpSocket]) -> Result<usize> {
+fn all_to_all(sockets: &[UdpSocket], patience: Duration) -> Result<usize> {
     let mut arrived = 0;
     for (number, to) in sockets.iter().enumerate() {
         for (_, from) in sockets.iter().enumerate().filter(|(other, _)| *other != number) {
             // A full table may refuse the datagram.
             let _ = from.send_to(b"hello", to.local_addr()?);
         }
-        to.set_read_timeout(Some(Duration::from_millis(200)))?;
+        to.set_read_timeout(Some(patience))?;
         arrived += (1..sockets.len()).take_while(|_| to.recv(&mut [0; 8]).is_ok()).count();
     }
     Ok(arrived)
@@ -59,7 +59,8 @@ fn forty_containers_that_talk_to_each_other_lose_nothing() -> Result<()> {
         cluster.cli(0).run("init --advertise 127.0.0.1")?;
         cluster.cli(0).run("network create n --internal --mtu 1450")?;
         let sockets = sockets(cluster)?;
-        let arrived = all_to_all(&sockets)?;
+        // A burst of flooded ARP requests can overflow the kernel's backlog, and ARP asks again after a second.
+        let arrived = all_to_all(&sockets, Duration::from_secs(3))?;
         println!("{arrived} of 1560 datagrams arrived");
         ensure!(arrived == 1560);
 
@@ -67,7 +68,7 @@ fn forty_containers_that_talk_to_each_other_lose_nothing() -> Result<()> {
         fs::write(LIMIT, "1024")?;
         fs::write(LIMIT.replace("thresh3", "thresh2"), "512")?;
         sockets.iter().for_each(|socket| drop(socket.send_to(b"hello", "10.0.0.250:7")));
-        all_to_all(&sockets)?;
+        all_to_all(&sockets, Duration::from_millis(200))?;
         let found = cluster.cli(0).command("doctor")?.output()?;
         fs::write(LIMIT, "65536")?;
         ensure!(String::from_utf8(found.stdout)?.contains("neighbour table for ipv4 was full"));
