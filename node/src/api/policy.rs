@@ -160,7 +160,9 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
             "the policy of network {name} is off, and records nothing: run pontoon policy mode {name} audit"
         ));
     }
-    let (basis, own) = (member.read_services(None).await, member.own.services.facts());
+    // The refusals need no majority, so the suggestions wait for no missing leader.
+    let read = v1::ReadOptions { stale: member.store().live_leader().is_none() };
+    let (basis, own) = (member.read_services(Some(read)).await, member.own.services.facts());
     let (suggestions, left_out) =
         suggestions(&Policy::of(&basis.look(&member), &network, &own, &BTreeSet::new()), &drops);
     if left_out > 0 {
