@@ -82,7 +82,7 @@ fn on_host(cluster: &mut Cluster, host: usize, line: &str) -> Result<()> {
     cluster.hosts()[host].netns.run("nsenter", &["--mount", "--target", &pid, "sh", "-ec", line]).map(drop)
 }
 
-fn drop_input(netns: &Netns, packets: &str) -> Result<()> {
+pub(crate) fn drop_input(netns: &Netns, packets: &str) -> Result<()> {
     let chain = format!("chain input {{ type filter hook input priority 0; {packets} drop; }}");
     netns.run("nft", &[&format!("table inet filter {{ {chain}; }}")]).map(drop)
 }

@@ -6,7 +6,7 @@ use pontoon_tests::lab::{Cluster, Options, run_with};
 use super::peer::{PORT, Peer};
 use super::{MOVABLE, SELECTED, counts, form, is_held_by};
 use crate::metrics::{LISTEN, scrape, serving};
-use crate::why::blames;
+use crate::why::{blames, drop_input};
 
 /// Arguments of `pontoon address` that must fail, each with the reason and with a word of the message.
 const REFUSED: [(&str, &str, &str); 13] = [
@@ -75,10 +75,7 @@ fn why_follows_a_movable_address_to_its_holder() -> Result<()> {
         client.is_served_by(&holder)?;
         let answer = cluster.cli(0).run(&format!("why {question}"))?;
         ensure!(answer["steps"][0]["evidence"] == "c on h1 calls db2 on h2", "{answer}");
-        holder.netns.run(
-            "nft",
-            &["table ip t { chain c { type filter hook input priority 0; ip daddr 10.9.0.200 drop; }; }"],
-        )?;
+        drop_input(&holder.netns, "ip daddr 10.9.0.200")?;
         blames(cluster, 0, &question, ("failure probe", "no answer")).map(drop)
     })
 }
