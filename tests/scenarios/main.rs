@@ -23,6 +23,7 @@ mod events;
 mod fast_path;
 mod growth;
 mod habits;
+mod harm;
 mod joining;
 mod kernels;
 mod lab;

@@ -1,0 +1,1 @@
+//! A printed command is safe to paste.

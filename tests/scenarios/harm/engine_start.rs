@@ -1,0 +1,1 @@
+//! Docker starts in every state of the daemon.

@@ -1,0 +1,1 @@
+//! The host's firewall and routes hold at every moment.

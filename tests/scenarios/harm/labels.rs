@@ -1,0 +1,1 @@
+//! A malformed label opens nothing, and a label without effect is named.

@@ -1,0 +1,1 @@
+//! A removed network stays removed, and its successor gets its own settings.
