@@ -37,10 +37,17 @@ older_engine() {
   keep engines/image.tar image "$(realpath "$target/engines/bookworm")"
 }
 
-# Docker 20.10 and 26.1.
+# Docker 20.10, 26.1 and the newest version, and the newest Compose.
 engines() {
   older_engine
   keep engines/trixie suite trixie docker-cli
+  # The unstable suite changes every day, so an entry serves for one month.
+  keep engines/sid unstable "$(date +%Y-%m)"
+  if is_there micromamba; then
+    keep engines/compose conda_program docker-compose 5.5.1
+  else
+    say "Compose 5 needs micromamba: the tests use the Compose of Debian's unstable suite"
+  fi
 }
 
 # sudo usually hides the user's cargo. The run then ends before it leaves files of root in the checkout.
@@ -50,7 +57,7 @@ case ${1:-} in
   demo) packages "${hosts[@]}" ;;
   demo-docker) packages "${hosts[@]}" "${roots[@]}"; older_engine ;;
   unit) nextest ;;
-  test) packages "${scenarios[@]}"; engines; nextest ;;
+  test | engines) packages "${scenarios[@]}"; engines; nextest ;;
   slow)
     packages "${scenarios[@]}" "${packaging[@]}" lintian:lintian
     engines
@@ -61,13 +68,6 @@ case ${1:-} in
     ;;
   # 089c671 is the last commit with the first format of the data folder. c5b1424 is the last release without services.
   old) old "${2:?needs a commit}" old; old 089c671 089c671; old c5b1424 c5b1424 ;;
-  engines)
-    packages "${scenarios[@]}"
-    engines
-    # The unstable suite changes every day, so an entry serves for one month.
-    keep engines/sid unstable "$(date +%Y-%m)"
-    nextest
-    ;;
   distributions) packages "${scenarios[@]}" "${packaging[@]}"; older_engine; keep engines/dnf suite trixie docker-cli,dnf; nfpm; nextest ;;
   kernels)
     packages "${emulator[@]}"

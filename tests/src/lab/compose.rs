@@ -1,7 +1,7 @@
-//! Docker Compose, versions 1 and 2.
+//! Docker Compose, from version 1 to the newest version.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{self, Command};
 
 use anyhow::{Context, Result, ensure};
@@ -15,6 +15,8 @@ pub enum ComposeVersion {
     One,
     /// Docker's plugin of Debian 13.
     Two,
+    /// Compose 5 of conda-forge. A machine without micromamba has the plugin of Debian's unstable suite instead.
+    Newest,
 }
 
 impl ComposeVersion {
@@ -25,18 +27,26 @@ impl ComposeVersion {
     ///
     /// The root folder does not exist.
     pub fn command(self) -> Result<Command> {
+        let conda = setup_path("compose");
         let (suite, words): (_, &[_]) = match self {
             Self::One => ("bookworm", &["usr/bin/python3", "usr/bin/docker-compose"]),
             Self::Two => ("trixie", &["usr/libexec/docker/cli-plugins/docker-compose"]),
+            Self::Newest if conda.exists() => return Ok(Command::new(through_own_root(&conda)?)),
+            Self::Newest => ("sid", &["usr/libexec/docker/cli-plugins/docker-compose"]),
         };
-        let root = setup_path(suite).canonicalize().context("no root folder: run tests/setup.sh test")?;
-        let root = PathBuf::from(format!("/proc/{}/root{}", process::id(), root.display()));
+        let root = through_own_root(&setup_path(suite))?;
         let libraries = root.join("usr/lib/x86_64-linux-gnu");
         let mut command = Command::new(libraries.join("ld-linux-x86-64.so.2"));
         command.arg("--library-path").arg(libraries).args(words.iter().map(|word| root.join(word)));
         command.env("PYTHONHOME", root.join("usr")).env("PYTHONDONTWRITEBYTECODE", "1");
         Ok(command)
     }
+}
+
+/// Returns a path that is valid in every mount namespace.
+fn through_own_root(path: &Path) -> Result<PathBuf> {
+    let path = path.canonicalize().with_context(|| format!("no {}: run tests/setup.sh test", path.display()))?;
+    Ok(format!("/proc/{}/root{}", process::id(), path.display()).into())
 }
 
 /// A Compose project on one host. The project's default network belongs to Pontoon.

@@ -68,15 +68,17 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
+    /// The engine of Debian's unstable suite. A scenario uses an older engine only where the version matters.
+    pub const NEWEST: Self = Self::Suite("sid");
+
     /// Returns the engine's root folder. Checks that the folder has the engine.
     fn root(self) -> Result<PathBuf> {
-        let (root, how) = match self {
-            Self::Debian => (setup_path("bookworm"), "test"),
-            Self::Suite("trixie") => (setup_path("trixie"), "test"),
-            Self::Suite(suite) => (setup_path(suite), "engines"),
+        let root = match self {
+            Self::Debian => setup_path("bookworm"),
+            Self::Suite(suite) => setup_path(suite),
         };
         let has_engine = ["usr/sbin/dockerd", "usr/bin/dockerd"].iter().any(|dockerd| root.join(dockerd).exists());
-        ensure!(has_engine, "{} has no dockerd: run `tests/setup.sh {how}` first", root.display());
+        ensure!(has_engine, "{} has no dockerd: run `tests/setup.sh test` first", root.display());
         Ok(root)
     }
 }
