@@ -4,13 +4,15 @@ mod checked;
 mod context;
 mod json;
 mod printable;
+mod shell;
 mod token;
 mod unlock;
 pub mod value;
 
 pub use context::{ContextError, ContextFile};
 pub use json::ShortName;
-pub use printable::{one_line, printable, shell_word};
+pub use printable::{one_line, printable};
+pub use shell::{ShellCommand, shell_word};
 pub use token::{JoinToken, Secret, TokenError};
 pub use tonic::Code;
 pub use unlock::{UnlockKey, UnlockKeyError};
