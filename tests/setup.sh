@@ -69,6 +69,14 @@ case ${1:-} in
   # 089c671 is the last commit with the first format of the data folder. c5b1424 is the last release without services.
   old) old "${2:?needs a commit}" old; old 089c671 089c671; old c5b1424 c5b1424 ;;
   distributions) packages "${scenarios[@]}" "${packaging[@]}"; older_engine; keep engines/dnf suite trixie docker-cli,dnf; nfpm; nextest ;;
+  # The engine of Debian 11 can use Consul. The engine of Debian 12 is built without that store.
+  consul)
+    packages "${scenarios[@]}"
+    older_engine
+    keep engines/bullseye suite bullseye
+    keep engines/consul conda_program consul 1.7.3
+    nextest
+    ;;
   kernels)
     packages "${emulator[@]}"
     older_engine
