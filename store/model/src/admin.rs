@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 
 use crate::apply::Changing;
 pub use crate::audit::{Audited, Origin};
@@ -119,7 +119,8 @@ impl Action for CreateAdmin {
         let mut known = change.state.admins.values();
         if let Some(other) = known.find(|admin| admin.name == self.name && admin.until > now) {
             let message = format!("there is an admin {} already", other.name);
-            let hint = format!("use another name, or lock that one out with `pontoon admin cert rm {}`", other.name);
+            let remove = ShellCommand::new("pontoon admin cert rm").arg(&other.name);
+            let hint = format!("use another name, or lock that one out with `{remove}`");
             return Err(Rejection::new(Reason::AdminNameTaken, message, hint));
         }
         if change.state.admin_with_key(&self.public_key).is_some() {

@@ -5,8 +5,8 @@ mod traffic;
 
 use std::fmt;
 
-use pontoon_proto::v1;
 use pontoon_proto::value::keyword;
+use pontoon_proto::{ShellCommand, v1};
 
 pub use self::peers::Peers;
 pub use self::traffic::Traffic;
@@ -234,7 +234,8 @@ impl Action for RemoveRules {
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let network = change.network(self.network)?.clone();
         if let Some(id) = self.rules.iter().find(|id| !change.state.rules.contains_key(&(network.id, **id))) {
-            let hint = format!("see pontoon policy ls {}; the rule of a label ends with its containers", network.name);
+            let list = ShellCommand::new("pontoon policy ls").arg(&network.name);
+            let hint = format!("see {list}; the rule of a label ends with its containers");
             return Err(Rejection::new(
                 Reason::RuleNotFound,
                 format!("network {} has no rule {id}", network.name),

@@ -5,7 +5,7 @@ mod published;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 
 pub use self::published::{PublishPorts, PublishedPort, UnpublishPorts};
 use crate::apply::Changing;
@@ -175,7 +175,10 @@ impl CreateService {
             Some(old) if self.declared || !old.declared => Err(Rejection::new(
                 Reason::ServiceNameTaken,
                 format!("network {} has a service {} already", network.name, old.name),
-                format!("use another name, or run pontoon service rm {}", state.full_name(old)),
+                format!(
+                    "use another name, or run {}",
+                    ShellCommand::new("pontoon service rm").arg(state.full_name(old))
+                ),
             )),
             None if state.services_of(network.id).count() >= MAX_SERVICES => Err(Rejection::new(
                 Reason::TooLarge,

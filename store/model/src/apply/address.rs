@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use pontoon_proto::ShellCommand;
+
 use super::{Changing, list};
 use crate::id::{Epoch, NetworkId, NodeId};
 use crate::level::AS_WRITTEN;
@@ -131,7 +133,8 @@ impl Changing<'_> {
         let Some(lease) = self.state.leases.get(&(network.id, requested)) else { return Ok(()) };
         let node = lease.node.and_then(|node| self.state.nodes.get(&node));
         let node = node.map_or("a removed node", |node| &node.name);
-        let hint = &format!("ask for another one, or for none; see `pontoon lease inspect {requested}`");
+        let inspect = ShellCommand::new("pontoon lease inspect").arg(requested);
+        let hint = &format!("ask for another one, or for none; see `{inspect}`");
         match lease.state {
             _ if self.may_have(requester, lease) => Ok(()),
             LeaseState::Reserved => refuse(Reason::AddressReserved, format!("it is kept for {}", lease.name), hint),

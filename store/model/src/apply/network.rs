@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 
 use super::engine::check_engine_id;
 use super::spare::named_first;
@@ -306,21 +306,22 @@ impl Changing<'_> {
             Err(Rejection::new(Reason::NetworkInUse, format!("network {name} cannot be removed: {why}"), hint))
         };
         if let Some(service) = self.state.services_of(id).find(|service| !service.is_only_declared()) {
-            let hint = format!("run pontoon service rm {} first", self.state.full_name(service));
+            let remove = ShellCommand::new("pontoon service rm").arg(self.state.full_name(service));
+            let hint = format!("run {remove} first");
             return refuse(format!("service {} is on it", service.name), hint);
         }
         if let Some(link) = self.state.links_of(id).find(|link| link.exposure.is_some()) {
             let node = &self.node(link.node)?.name;
-            return refuse(
-                format!("node {node} is exposed on it"),
-                format!("run pontoon expose {name} --undo on {node} first"),
-            );
+            let undo = ShellCommand::new("pontoon expose").arg(name).words("--undo");
+            return refuse(format!("node {node} is exposed on it"), format!("run {undo} on {node} first"));
         }
         if self.state.rules_of(id).next().is_some() {
-            return refuse("its policy has rules".to_owned(), format!("run pontoon policy rm {name} --all first"));
+            let remove = ShellCommand::new("pontoon policy rm").arg(name).words("--all");
+            return refuse("its policy has rules".to_owned(), format!("run {remove} first"));
         }
         if let Some(movable) = self.state.movables_of(id).find(|movable| !movable.declared) {
-            let hint = format!("run pontoon address rm {}.{name} first", movable.name);
+            let remove = ShellCommand::new("pontoon address rm").arg(format!("{}.{name}", movable.name));
+            let hint = format!("run {remove} first");
             return refuse(format!("movable address {} is on it", movable.name), hint);
         }
         self.delete_all(|state| state.movables_of(id).map(|of| ObjectKey::MovableAddress(id, of.id)).collect());

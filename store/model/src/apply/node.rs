@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 
 use super::encryption::check_admission;
 use super::spare::named_first;
@@ -514,9 +514,11 @@ impl Changing<'_> {
         for other in self.state.nodes.values().filter(|other| Some(other.id) != place.id) {
             let taken = |what: String| {
                 let message = format!("node {name} cannot {cannot}: {what} is node {}'s", other.name);
+                let remove = ShellCommand::new("pontoon node rm").arg(&other.name);
+                let replace = ShellCommand::new("--replace").value(&other.name);
                 let hint = format!(
-                    "use another, or remove that node with `pontoon node rm {0}`; if this host was node {0}, and was wiped, \
-                     join with `--replace {0}`",
+                    "use another, or remove that node with `{remove}`; if this host was node {0}, and was wiped, \
+                     join with `{replace}`",
                     other.name
                 );
                 (message, hint)
@@ -599,12 +601,13 @@ fn is_retry(admit: &AdmitNode, member: &Node) -> bool {
 }
 
 fn key_taken(admit: &AdmitNode, member: &Node) -> Rejection {
+    let remove = ShellCommand::new("pontoon node rm").arg(&member.name).words("--force");
     Rejection::new(
         Reason::NodeKeyTaken,
         format!("node {} cannot be admitted: the key of this host is node {}'s already", admit.name, member.name),
         format!(
-            "if this host is a copy of {0}, run `pontoon reset` here; if this host was {0} itself, run `pontoon node rm \
-             {0} --force` on a member; then join again",
+            "if this host is a copy of {0}, run `pontoon reset` here; if this host was {0} itself, run `{remove}` \
+             on a member; then join again",
             member.name
         ),
     )

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 
 use super::{VirtualService, did};
 use crate::apply::{Changing, list};
@@ -150,9 +150,10 @@ impl PublishPorts {
             return Ok(());
         }
         let name = state.full_name(holder);
+        let remove = ShellCommand::new("pontoon publish rm").arg(&name).arg(port);
         let hint = match old.declared {
             true => format!("use another port, or change the label pontoon.publish of the backends of {name}"),
-            false => format!("use another port, or run pontoon publish rm {name} {port}"),
+            false => format!("use another port, or run {remove}"),
         };
         refuse(Reason::PortTaken, &format!("service {name} publishes {old} already"), &hint)
     }
@@ -189,10 +190,8 @@ impl Action for UnpublishPorts {
                 Some(declared) if declared == self.declared => {}
                 Some(true) => {
                     let message = format!("the label pontoon.publish declares port {port} of service {}", service.name);
-                    let hint = format!(
-                        "change the label of the containers that pontoon service inspect {} lists",
-                        change.state.full_name(&service)
-                    );
+                    let inspect = ShellCommand::new("pontoon service inspect").arg(change.state.full_name(&service));
+                    let hint = format!("change the label of the containers that {inspect} lists");
                     return Err(Rejection::new(Reason::DeclaredByLabel, message, hint));
                 }
                 _ => {

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 use thiserror::Error;
 
 use crate::disk::durable::write_durably;
@@ -97,11 +97,11 @@ impl Store {
         let state = self.state();
         let others = found.others.iter().map(|id| quorum::name(&state, *id)).collect::<Vec<_>>().join(", ");
         let me = quorum::name(&state, self.id());
+        let join = ShellCommand::new("pontoon join TOKEN").option("--replace", me);
         format!(
             "the state of this node after log entry {} differs from the state of {others}: pontoond no longer uses the \
              replica of this node; containers keep their network. Stop pontoond here, move its data folder away, start \
-             pontoond, and run pontoon join TOKEN --replace {me}: the containers stay (pontoon token create on another \
-             node prints a TOKEN)",
+             pontoond, and run {join}: the containers stay (pontoon token create on another node prints a TOKEN)",
             found.index
         )
     }
