@@ -144,7 +144,7 @@ OLDER_SCRIPTS := docs/build.sh $(addprefix packaging/,build.sh install.sh releas
 lint: bpf-check lint-page ## Formatting, lints, documentation, licences
 	cargo fmt --all --check
 	shellcheck --external-sources $(SCRIPTS)
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --locked --workspace --features pontoon-tests/bench --all-targets -- -D warnings
 	$(CARGO) clippy --locked --package pontoon-sim --features sim,pontoon-node/plaintext --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 	cargo deny --workspace check licenses bans sources
@@ -177,9 +177,10 @@ bpf-check: # What is in the repository is what its source comes to.
 
 bench: ## Measure beside peers, on an idle machine (docs/benchmarks.md keeps what it printed)
 	@tests/setup.sh bench
+	$(CARGO) test --locked --workspace --features pontoon-tests/bench --bin bench
 	cargo build --locked --release --package pontoon-node --features plaintext --bin pontoond
 	mv $(TARGET)/release/pontoond $(TARGET)/release/pontoond-plaintext
-	cargo build --locked --release --package pontoon-node --package pontoon-cli --package pontoon-tests --bins
+	cargo build --locked --release --package pontoon-node --package pontoon-cli --package pontoon-tests --features pontoon-tests/bench --bins
 	PONTOON_BIN_DIR=$(abspath $(TARGET))/release $(ROOT) $(TARGET)/release/bench --markdown docs/benchmarks.md
 
 docs: build ## Build the documentation site in target/site
