@@ -294,7 +294,7 @@ impl NetworkService for Canned {
         self.meet(&request.name).await?;
         let network = network(&request.name);
         *self.seen.create.lock().unwrap() = Some(request);
-        Ok(Response::new(CreateNetworkResponse { network: Some(network) }))
+        Ok(Response::new(CreateNetworkResponse { network: Some(network), warnings: Vec::new() }))
     }
 
     async fn list_networks(&self, request: Request<ListNetworksRequest>) -> Answer<ListNetworksResponse> {

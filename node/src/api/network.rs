@@ -59,7 +59,7 @@ impl NetworkService for Networks {
         if wait {
             wait_everywhere(&member, &network).await?;
         }
-        Ok(Response::new(v1::CreateNetworkResponse { network: Some((&network).into()) }))
+        Ok(Response::new(v1::CreateNetworkResponse { network: Some((&network).into()), warnings: Vec::new() }))
     }
 
     async fn list_networks(
@@ -121,7 +121,7 @@ impl NetworkService for Networks {
         if request.encrypted.is_some() && !request.detach {
             network = encryption::switched(&member, &network).await?;
         }
-        Ok(Response::new(v1::ConfigureNetworkResponse { network: Some((&network).into()) }))
+        Ok(Response::new(v1::ConfigureNetworkResponse { network: Some((&network).into()), warnings: Vec::new() }))
     }
 
     async fn remove_network(
