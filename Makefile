@@ -5,7 +5,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-upgrade test-engines test-packages test-kernels \
   test-tunnels test-clients fuzz sim oracle chaos test-compose soak mutants lint lint-page audit bpf bpf-check check bench \
-  docs pictures programs install packages release clean clean-cache
+  bench-bounds docs pictures programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -139,7 +139,7 @@ mutants: ## Plant bugs in the pure crates, and check that the unit tests catch t
 # The scripts that are newer than the check with shellcheck.
 SCRIPTS = .ci/run $(filter-out $(OLDER_SCRIPTS),$(shell git ls-files '*.sh'))
 OLDER_SCRIPTS := docs/build.sh $(addprefix packaging/,build.sh install.sh release.sh) \
-  $(addprefix tests/,demo.sh flaky.sh images/make.sh kernels/run.sh mutants/run.sh)
+  $(addprefix tests/,demo.sh images/make.sh kernels/run.sh mutants/run.sh)
 
 lint: bpf-check lint-page ## Formatting, lints, documentation, licences
 	cargo fmt --all --check
@@ -182,6 +182,12 @@ bench: ## Measure beside peers, on an idle machine (docs/benchmarks.md keeps wha
 	mv $(TARGET)/release/pontoond $(TARGET)/release/pontoond-plaintext
 	cargo build --locked --release --package pontoon-node --package pontoon-cli --package pontoon-tests --features pontoon-tests/bench --bins
 	PONTOON_BIN_DIR=$(abspath $(TARGET))/release $(ROOT) $(TARGET)/release/bench --markdown docs/benchmarks.md
+	@$(MAKE) --no-print-directory bench-bounds
+
+bench-bounds: ## Enforce the tests' bounds on time, one test at a time, on an idle machine (part of make bench)
+	@tests/setup.sh slow
+	@$(MAKE) --no-print-directory test-package-1
+	@PONTOON_TIMED=1 tests/run.sh timed
 
 docs: build ## Build the documentation site in target/site
 	@tests/setup.sh docs

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the tests as the present user, and runs groups of tests: `tests/run.sh GROUP…`. FILTER selects tests by a part of
-# their names. The groups do not overlap, except for `fuzz`, and `slow` has every test that no other group has.
+# their names. The groups do not overlap, except for the last three, and `slow` has every test that no other group has.
 #
 #   group       make target    tests
 #   unit        unit           need no root and no cluster
@@ -11,6 +11,7 @@
 #   packages    test-packages  need further distributions
 #   clients     test-clients   need foreign clients
 #   fuzz        fuzz           the fuzz targets of `unit` and `system`
+#   timed       bench          the modules that call `bench_bound`
 #
 # Without a group, the script only builds. The modules `kernels` and `tunnels` run in QEMU: tests/kernels/run.sh.
 set -euo pipefail
@@ -32,6 +33,9 @@ declare -A groups=(
 emulated='binary(scenarios) & test(/^(kernels|tunnels)::/)'
 groups[slow]="not (default() | (${groups[upgrade]}) | (${groups[engines]}) | (${groups[packages]}) | ($emulated))"
 groups[slow]+=" - (${groups[clients]})"
+# `paste` joins the names of the files, which are those of the modules.
+timed=$(grep -rl --include='*.rs' 'bench_bound(' tests/scenarios node/tests store/src | xargs basename -s .rs | paste -sd'|')
+groups[timed]="(${groups[system]} | (${groups[slow]})) & test(/(^|::)($timed)::/)"
 
 # With these two files, nextest needs no cargo, and root builds nothing.
 mkdir -p "$target/nextest"
@@ -56,4 +60,3 @@ grep -q '<testcase ' "${results[@]}" || {
   echo "No test of this target has \"${FILTER:-}\" in its name. make test has the everyday scenarios, and make test-slow the others." >&2
   exit 1
 }
-tests/flaky.sh "${results[@]}"

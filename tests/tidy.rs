@@ -9,8 +9,6 @@ mod docs;
 mod english;
 #[path = "tidy/files.rs"]
 mod files;
-#[path = "tidy/flaky.rs"]
-mod flaky;
 #[path = "tidy/floors.rs"]
 mod floors;
 #[path = "tidy/length.rs"]

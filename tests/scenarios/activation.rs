@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, EngineKind, EnginesStart, IMAGE, Options, run_with};
 use pontoon_tests::wait_for;
+use pontoon_timing::bench_bound;
 use serde_json::{Value, json};
 
 use crate::docker::appears;
@@ -118,7 +119,7 @@ fn an_engine_that_starts_first_has_its_networks_at_once() -> Result<()> {
         cluster.engine_mut(0).start()?;
         let took = start.elapsed();
         println!("the engine was up after {took:?}");
-        ensure!(took < SOON, "the engine was up only after {took:?}");
+        bench_bound(took, SOON);
         wait_for("c1 to run", SOON, || {
             let address = cluster.engine(0).exec("c1", "ip -o -4 addr show dev eth0")?;
             ensure!(address.contains("10.9.0.2/24"), "{address}");

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cli, Daemon, DaemonOptions, Lab, Options, run_with};
+use pontoon_timing::bench_bound;
 use serde_json::Value;
 
 fn alone() -> Options {
@@ -48,7 +49,7 @@ fn sigterm_ends_it_and_leaves_the_network() -> Result<()> {
         let start = Instant::now();
         let status = cluster.daemon(0).term()?;
         ensure!(status.success(), "it ended with {status}");
-        ensure!(start.elapsed() < Duration::from_secs(10), "it took {:?}", start.elapsed());
+        bench_bound(start.elapsed(), Duration::from_secs(10));
         one.netns.reaches(second.addresses[0], 30)?;
         cluster.daemon(0).up()?;
         way.lost_nothing(20).map(drop)

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Options, run, run_with};
 use pontoon_tests::wait_for;
+use pontoon_timing::bench_bound;
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -47,7 +48,7 @@ fn two_of_three_voters_are_destroyed() -> Result<()> {
         ensure!(cluster.status(2)?["cluster_id"] == old["cluster_id"], "it was done without --force");
         let done = cluster.cli(2).run("recover --force")?;
         wait_for("writes", SOON, || cluster.cli(2).run("network create after").map(drop))?;
-        ensure!(start.elapsed() < Duration::from_secs(60), "only after {:?}", start.elapsed());
+        bench_bound(start.elapsed(), Duration::from_secs(60));
         ensure!(done["done"] == true && done["cluster_id"] != old["cluster_id"], "{done}");
         // The state is complete, except for the containers of the lost hosts, and the traffic has continued.
         let now = cluster.cli(2).run("network ls")?["networks"].clone();

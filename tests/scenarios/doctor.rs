@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use pontoon_tests::lab::{Cluster, EngineKind, LAN_INTERFACE, Options, ROUTER, run_with};
 use pontoon_tests::{time_limit, wait_for};
+use pontoon_timing::bench_bound;
 use serde_json::Value;
 
 /// Time limit for the daemons to notice a change.
@@ -27,7 +28,7 @@ impl Diagnosis {
         let start = Instant::now();
         let output = cluster.cli(host).command("doctor")?.output()?;
         let took = start.elapsed();
-        ensure!(took < time_limit(ANSWER), "it took {took:?}");
+        bench_bound(took, time_limit(ANSWER));
         ensure!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
         let answer: Value = serde_json::from_slice(&output.stdout)?;
         let findings = answer["findings"].as_array().context("no findings")?.clone();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use pontoon_tests::lab::{DaemonOptions, Options, run, run_with};
+use pontoon_timing::bench_bound;
 use serde_json::Value;
 
 fn hosts(hosts: usize) -> Options {
@@ -64,7 +65,7 @@ fn a_join_to_an_address_without_a_member_is_refused() -> Result<()> {
         for peer in ["192.168.140.99", "192.168.140.1", "192.168.140.200"] {
             let start = Instant::now();
             cluster.cli(1).refuses(&format!("join {} {peer} --name h2", cluster.token()), "NO_MEMBER", &[peer])?;
-            ensure!(start.elapsed() < Duration::from_secs(5), "{peer}: only after {:?}", start.elapsed());
+            bench_bound(start.elapsed(), Duration::from_secs(5));
         }
         ensure!(cluster.status(1)?["cluster_id"] == "", "it has joined something");
         Ok(())

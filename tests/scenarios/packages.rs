@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Lab, Machine, Pinger, program, setup_path};
 use pontoon_tests::wait_for;
+use pontoon_timing::bench_bound;
 use serde_json::Value;
 
 /// Section of README.md with two blocks of commands: the installation, and the cluster.
@@ -217,7 +218,7 @@ fn install(machines: &[Machine]) -> Result<IpAddr> {
     follow(machines, &blocks("README.md", README_SECTION)?)?;
     let took = start.elapsed();
     println!("the commands of README.md took {took:?}");
-    ensure!(took < README_LIMIT, "the commands of README.md took {took:?}");
+    bench_bound(took, README_LIMIT);
     machines.iter().try_for_each(check_service)?;
 
     machines[1].run("docker run --detach --net my-overlay --name db busybox")?;

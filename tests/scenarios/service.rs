@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use pontoon_tests::lab::{DaemonOptions, Options, run, run_with};
 use pontoon_tests::{elapse, socket, wait_for};
+use pontoon_timing::bench_bound;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 use tonic_health::pb::HealthCheckRequest;
@@ -89,7 +90,7 @@ fn sigterm_while_a_request_waits() -> Result<()> {
         let status = cluster.daemon(0).term()?;
         let took = start.elapsed();
         ensure!(status.code() == Some(0), "it ended with {status}");
-        ensure!(took < Duration::from_secs(10), "it took {took:?}");
+        bench_bound(took, Duration::from_secs(10));
         let exit = wait_for("an answer", Duration::from_secs(5), || client.try_wait()?.context("it still waits"))?;
         ensure!(exit.code() == Some(1), "the write ended with {exit}");
         Ok(())

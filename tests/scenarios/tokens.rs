@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, DaemonOptions, Options, run_with};
 use pontoon_tests::wait_for;
+use pontoon_timing::bench_bound;
 use serde_json::Value;
 
 /// Maximum time for an error about a token, shorter than any time-out.
@@ -63,7 +64,7 @@ fn a_typing_error_is_no_time_out() -> Result<()> {
             ensure!(error.code == 2 && error.message.contains(text), "{wrong}: {error}");
             let secret = wrong.strip_prefix("PTN1-").unwrap_or("PTN1-");
             ensure!(secret.len() < 8 || !error.to_string().contains(&secret[..8]), "the token is printed: {error}");
-            ensure!(start.elapsed() < AT_ONCE, "{wrong}: only after {:?}", start.elapsed());
+            bench_bound(start.elapsed(), AT_ONCE);
         }
         ensure!(cluster.status(1)?["cluster_id"] == "", "it has joined something");
         Ok(())
@@ -113,7 +114,7 @@ fn a_token_of_another_cluster() -> Result<()> {
         let words = ["192.168.140.202", "intercepts the connection", "has not sent the token"];
         // The given address belongs to another cluster. The daemon then tries the address in the token.
         cluster.cli(1).run(&format!("join {token} 192.168.140.202 --name h2"))?;
-        ensure!(start.elapsed() < AT_ONCE * 2, "only after {:?}", start.elapsed());
+        bench_bound(start.elapsed(), AT_ONCE * 2);
         cluster.cli(1).run("leave")?;
         let (without, _) = create(cluster, "--no-addresses")?;
         cluster.cli(1).refuses(&format!("join {without} 192.168.140.202 --name h2"), "TOKEN_OTHER_CLUSTER", &words)?;

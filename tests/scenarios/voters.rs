@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Options, run, run_with, while_writing};
 use pontoon_tests::wait_for;
+use pontoon_timing::bench_bound;
 
 use super::members::is_clean;
 
@@ -194,7 +195,7 @@ fn a_voter_that_is_needed_stays() -> Result<()> {
         for line in ["node rm", "node rm --force", "node demote"] {
             let start = Instant::now();
             cluster.cli(up[0]).refuses(&format!("{line} {}", names[up[1]]), "VOTER_NEEDED", &words)?;
-            ensure!(start.elapsed() < Duration::from_secs(5), "`{line}` took {:?}", start.elapsed());
+            bench_bound(start.elapsed(), Duration::from_secs(5));
         }
         cluster.cli(up[1]).refuses("leave", "VOTER_NEEDED", &words)?;
         cluster.cli(up[0]).run("network create n")?;

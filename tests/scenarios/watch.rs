@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, run};
 use pontoon_tests::wait_for;
+use pontoon_timing::bench_bound;
 use serde_json::Value;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -178,7 +179,7 @@ fn a_stalled_watcher_does_not_block_others() -> Result<()> {
         let begin = Instant::now();
         cluster.daemon(0).term()?;
         // A stopping daemon waits up to 3 s for pending requests.
-        ensure!(begin.elapsed() < Duration::from_secs(4), "the watcher has kept the daemon for {:?}", begin.elapsed());
+        bench_bound(begin.elapsed(), Duration::from_secs(4));
         let output = idle.wait_with_output()?;
         ensure!(output.status.code() == Some(1), "{}", output.status);
         let stderr = String::from_utf8_lossy(&output.stderr);

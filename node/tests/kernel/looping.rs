@@ -12,6 +12,7 @@ use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::TaskBoard;
+use pontoon_timing::bench_bound;
 use tokio::sync::{Notify, watch as watch_channel};
 use tokio_util::sync::CancellationToken;
 
@@ -129,7 +130,7 @@ fn drift_is_back_within_a_second_of_the_kernels_event() {
         let before = daemon.drift(kind);
         run(&damage);
         let took = daemon.wait(&damage, |s| s.drift.get(kind).copied().unwrap_or(0) > before && s.last_pass_steps == 0);
-        assert!(took < Duration::from_secs(1), "`{damage}` took {took:?}");
+        bench_bound(took, Duration::from_secs(1));
     }
     pair.works("after all repairs");
 }
@@ -185,7 +186,7 @@ fn a_step_that_the_kernel_refuses_does_not_keep_the_loop_busy() {
     for times in 1..=5 {
         run(&format!("{overlay} ip neigh del 10.0.0.3 dev vx65536"));
         let took = daemon.wait("the repair", |s| s.drift.get("neighbour") == Some(&times));
-        assert!(took < Duration::from_secs(2), "{took:?}");
+        bench_bound(took, Duration::from_secs(2));
         let report = daemon.runtime.block_on(daemon.reconciler.pass_now()).unwrap();
         assert_eq!(report.problem_of(EndpointId(11), Vni::new(65_536).unwrap(), true), None);
         assert!(report.problem_of(EndpointId(21), Vni::new(65_537).unwrap(), false).is_some());

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use pontoon_store::model::fixtures::node;
 use pontoon_store::model::id::{EndpointId, Mac, NodeId};
+use pontoon_timing::bench_bound;
 
 use crate::lab::{Cluster1, Host, Lan, Netns, run, unique};
 
@@ -68,5 +69,5 @@ fn ten_thousand_remote_endpoints_are_programmed_about_as_fast_as_by_ip_and_bridg
     eprintln!(
         "{COUNT} remote endpoints: {ours:?} (whole first pass), {idle:?} (empty pass), {theirs:?} (batches by hand)"
     );
-    assert!(ours < theirs * 10, "{ours:?} against {theirs:?}");
+    bench_bound(ours, theirs * 10);
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, OUTSIDE};
 use pontoon_tests::wait_for;
+use pontoon_timing::bench_bound;
 
 use super::restarts::{TWO, address, pinger, placed, two_containers};
 use super::{CREATE, SOON, appears, interface, loses_nothing, on_engines, run_on};
@@ -14,7 +15,7 @@ use super::{CREATE, SOON, appears, interface, loses_nothing, on_engines, run_on}
 fn what_is_new_is_refused(cluster: &Cluster, more: &str) -> Result<()> {
     let begin = Instant::now();
     cluster.engine(1).refuses(&format!("run -d --net app --name new {more} {IMAGE}"), &["no answer from h1"])?;
-    ensure!(begin.elapsed() < Duration::from_secs(10), "it took {:?}", begin.elapsed());
+    bench_bound(begin.elapsed(), Duration::from_secs(10));
     cluster.engine(1).docker("rm -f new").map(drop)
 }
 

@@ -11,6 +11,7 @@ use hickory_proto::rr::{RData, RecordType};
 use pontoon_tests::lab::dns::{ANSWERED, DnsClient, Resolver, question};
 use pontoon_tests::lab::{Cluster, DaemonOptions, IMAGE, Options, ROUTER, run_with};
 use pontoon_tests::wait_for;
+use pontoon_timing::bench_bound;
 
 use super::super::metrics::scrape;
 use super::restarts::TWO;
@@ -321,7 +322,7 @@ fn a_container_that_asks_badly() -> Result<()> {
             slowest = slowest.max(start.elapsed());
         }
         println!("{sent} questions of one container; the slowest answer to the other took {slowest:?}");
-        ensure!(slowest < Duration::from_secs(1), "an answer took {slowest:?}");
+        bench_bound(slowest, Duration::from_secs(1));
         // The name server never answers these queries. Above a limit, the queries fail at once, and `good` still gets
         // answers.
         let before = counted("busy")?;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Background, Cluster, run_with, setup_path};
 use pontoon_tests::wait_for;
+use pontoon_timing::bench_bound;
 
 use super::flood::{ALL_HOSTS, BATCH, flood, scan};
 use super::peer::{PORT, Peer};
@@ -85,7 +86,7 @@ impl Application {
         self.client.is_served_by(&self.backup.peer).context(case)?;
         let took = start.elapsed();
         println!("failover {case}: {took:.2?}");
-        ensure!(took < FAILOVER, "the failover {case} took {took:?}");
+        bench_bound(took, FAILOVER);
         Ok(())
     }
 

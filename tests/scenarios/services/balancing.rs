@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, run};
 use pontoon_tests::{elapse, wait_for};
+use pontoon_timing::bench_bound;
 
 use super::traffic::{Connections, Load, PORT, Protocol, Target};
 use super::{BOTH_PORTS, Member, PUBLISHED, SOON, create, from_outside, has_state, restart_all};
@@ -180,7 +181,7 @@ fn a_port_without_a_listener_is_refused(client: &Member, web: &[IpAddr]) -> Resu
         let start = Instant::now();
         let result = Target::new(&client.netns, &[*address], PORT + 1).only(Protocol::Tcp).open();
         ensure!(format!("{result:?}").contains("refused"), "{result:?}");
-        ensure!(start.elapsed() < Duration::from_secs(2), "refused after {:?}", start.elapsed());
+        bench_bound(start.elapsed(), Duration::from_secs(2));
     }
     Ok(())
 }
@@ -209,7 +210,7 @@ fn backends_of_a_dead_host_leave_with_and_without_a_majority() -> Result<()> {
             lead_to(&ALL[..host])?;
             lone.is_refused()?;
             println!("{host} of 3 hosts remain: the backend left after {:.1?}", start.elapsed());
-            ensure!(start.elapsed() < Duration::from_secs(10), "{} left after {:?}", ALL[host], start.elapsed());
+            bench_bound(start.elapsed(), Duration::from_secs(10));
             has_state(cluster, 0, ALL[host], "host_down")?;
         }
         cluster.heal(1)?;

@@ -3,6 +3,8 @@
 use tokio::io::AsyncReadExt;
 use tonic::Code;
 
+use pontoon_timing::bench_bound;
+
 use super::*;
 use crate::AdmitError;
 use crate::raft::channel::Channels;
@@ -14,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 async fn ask(newcomer: &Daemon, node: AdmitNode, through: &Daemon) -> AdmitError {
     let begun = Instant::now();
     let error = admit(&newcomer.key, through.address, &node, PATIENCE).await.unwrap_err();
-    assert!(begun.elapsed() < LIMIT, "{:?}", begun.elapsed());
+    bench_bound(begun.elapsed(), LIMIT);
     error
 }
 

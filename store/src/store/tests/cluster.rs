@@ -1,5 +1,7 @@
 use std::sync::atomic::AtomicUsize;
 
+use pontoon_timing::bench_bound;
+
 use super::*;
 use crate::model::log_index::LogIndex;
 
@@ -45,7 +47,7 @@ async fn the_next_write_after_the_leaders_death_takes_about_a_second() {
     daemons[alive].create("after").await.unwrap();
     let took = begun.elapsed();
     println!("failover: {took:?}");
-    assert!(took < Duration::from_secs(4), "{took:?}");
+    bench_bound(took, Duration::from_secs(4));
     daemons[dead].restart(id).await;
     daemons[dead].store().read_barrier(DEADLINE).await.unwrap();
     assert_eq!(daemons[dead].networks(), ["before", "after"]);
@@ -106,7 +108,7 @@ async fn a_member_that_has_refused_entries_gets_them_as_soon_as_it_takes_them() 
     let all = daemons[(gone + 1) % 3].networks().len();
     until("it has what it has missed", || daemons[gone].networks().len() == all).await;
     let took = begun.elapsed();
-    assert!(took < Duration::from_millis(500), "{took:?}");
+    bench_bound(took, Duration::from_millis(500));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,7 +126,7 @@ async fn handing_over_at_the_end_is_quick() {
     daemons[(first + 1) % 3].create("after").await.unwrap();
     let took = begun.elapsed();
     println!("first write after handing over: {took:?}");
-    assert!(took < Duration::from_millis(500), "{took:?}");
+    bench_bound(took, Duration::from_millis(500));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,14 +138,14 @@ async fn without_quorum_it_says_who_is_missing_within_five_seconds() {
     }
     let begun = Instant::now();
     let error = daemons[last].create("never").await.unwrap_err();
-    assert!(begun.elapsed() <= DEADLINE + Duration::from_millis(200), "{:?}", begun.elapsed());
+    bench_bound(begun.elapsed(), DEADLINE + Duration::from_millis(200));
     let text = error.to_string();
     for other in [(last + 1) % 3, (last + 2) % 3] {
         assert!(text.contains(&daemons[other].name), "{text}");
     }
     let begun = Instant::now();
     let text = daemons[last].store().read_barrier(DEADLINE).await.unwrap_err().to_string();
-    assert!(begun.elapsed() <= DEADLINE + Duration::from_millis(200), "{:?}", begun.elapsed());
+    bench_bound(begun.elapsed(), DEADLINE + Duration::from_millis(200));
     assert!(text.contains(&daemons[(last + 1) % 3].name), "{text}");
     // The member has noticed by now that the cluster has no leader.
     let error = daemons[last].create("never").await.unwrap_err();

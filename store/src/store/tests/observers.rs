@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use pontoon_timing::bench_bound;
+
 use super::*;
 use crate::model::log_index::LogIndex;
 use crate::model::object::Voting;
@@ -182,7 +184,7 @@ async fn an_observer_of_a_busy_member_reads_without_delay() {
         member.propose(irrelevant, DEADLINE).await.unwrap();
         observer.read_barrier(DEADLINE).await.unwrap();
     }
-    assert!(begun.elapsed() < Duration::from_secs(10), "the reads have waited for the delayed events");
+    bench_bound(begun.elapsed(), Duration::from_secs(10));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,7 @@
 //! Replacement, promotion and demotion of voters, and handover of leadership.
 
+use pontoon_timing::bench_bound;
+
 use crate::model::command::ConfigureCluster;
 use crate::model::object::Voting;
 
@@ -43,7 +45,7 @@ async fn leadership_is_handed_over_without_an_election() {
     }
     took.sort();
     println!("{took:?}");
-    assert!(took[0] < QUICK, "{took:?}");
+    bench_bound(took[0], QUICK);
 }
 
 #[tokio::test(flavor = "multi_thread")]
