@@ -71,7 +71,7 @@ fn a_request_from_before_the_start_is_answered() -> Result<()> {
     activated(PLUGIN, "docker-plugin", |cluster| {
         listen(cluster)?;
         let inode = fs::metadata(path(cluster, PLUGIN))?.ino();
-        cluster.cli(0).refused("status").context("the daemon runs already")?;
+        cluster.cli(0).refuses("status", "DAEMON_UNREACHABLE", &[]).context("the daemon runs already")?;
         // The request starts the daemon. The daemon must not answer that the host is in no cluster.
         let held = json!({ "PoolID": "10.9.0.0/24", "Address": "10.9.0.7" });
         let answer = send_request(cluster, "IpamDriver.RequestAddress", &held)?;

@@ -128,7 +128,7 @@ fn a_namespace_that_is_none() -> Result<()> {
         for path in ["/nowhere", &*file.to_string_lossy()] {
             cluster.cli(0).refuses(&format!("attach --network small --netns {path}"), "NETNS_NOT_FOUND", &[path])?;
         }
-        cluster.cli(0).refused("attach --network small --pid 4194303")?;
+        cluster.cli(0).refuses("attach --network small --pid 4194303", "NETNS_NOT_FOUND", &["4194303"])?;
         let error = cluster.cli(0).refused("detach --name nobody")?;
         ensure!(error.reason == "ENDPOINT_NOT_FOUND", "{error}");
         let leases = cluster.cli(0).run("lease ls --state active")?;

@@ -47,7 +47,8 @@ fn leaves_by_nat(kind: EngineKind, version: &str) -> Result<()> {
     );
     ensure!(engine.namespaces().command("hostname").output()?.stdout == b"h1\n", "the host is not called h1");
     ensure!(engine.exec("c1", "cat /proc/1/comm")? == "sleep", "docker exec does not lead into the container");
-    engine.refuses("exec c1 false", &[])?;
+    let failed = engine.refuses("exec c1 false", &[])?;
+    ensure!(failed.code == 1 && failed.stderr.is_empty(), "{failed}");
     engine.refuses("run --pull never no-such-image", &["no-such-image"])?;
     drop(lab);
     Ok(())

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, Options, run_with};
+use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 
 use super::drift::{REPAIR, vxlan};
@@ -236,10 +237,10 @@ fn they_are_where_they_were_asked_for_or_nowhere() -> Result<()> {
         begins("GET /metrics HTTP/1.1\r\nHost: evil.example", "403")?;
         begins("GET / HTTP/1.1\r\nHost: localhost", "404")?;
         begins("POST /metrics HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0", "405")?;
-        ensure!(
-            send_request(&host, "192.168.140.200:7302", "GET /metrics HTTP/1.1\r\nHost: h1").is_err(),
-            "it is elsewhere too"
-        );
+        fails_with(
+            send_request(&host, "192.168.140.200:7302", "GET /metrics HTTP/1.1\r\nHost: h1"),
+            "Connection refused",
+        )?;
         cluster.daemon(0).term()?;
         cluster.daemon(0).options_mut().args = ["--metrics", "192.0.2.1:7302"].map(str::to_owned).to_vec();
         let log = cluster.daemon(0).fails_to_start()?;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Lab, Machine, Pinger, program, setup_path};
+use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 use serde_json::Value;
@@ -124,9 +125,10 @@ fn check_service(machine: &Machine) -> Result<()> {
     ensure!(!log.contains("ERROR"), "{log}");
     let status = machine.run("cat /proc/$(systemctl show --property MainPID --value pontoond)/status")?;
     ensure!(status.contains("NoNewPrivs:\t1") && status.contains("Seccomp:\t2"), "{status}");
-    let user = |group: &str| format!("HOME=/ setpriv --reuid nobody --regid {group} --clear-groups pontoon status");
+    let user =
+        |group: &str| format!("HOME=/ setpriv --reuid nobody --regid {group} --clear-groups pontoon status -o json");
     machine.run(&user("pontoon"))?;
-    ensure!(machine.run(&user("nogroup")).is_err(), "every user can use the admin socket");
+    fails_with(machine.run(&user("nogroup")), "DAEMON_DENIED")?;
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Netns, Options, run_with};
+use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 
 /// Default address of the page.
@@ -167,7 +168,7 @@ fn it_is_for_browsers_on_this_host_and_can_only_be_read() -> Result<()> {
         ensure!(head.contains("default-src 'none'") && !head.contains("unsafe"), "{head}");
         let neighbour = &cluster.hosts()[1].netns;
         let answer = send_request(neighbour, "192.168.140.200:7301", "GET / HTTP/1.1\r\nHost: 192.168.140.200");
-        ensure!(answer.is_err(), "another host gets {answer:?}");
+        fails_with(answer, "Connection refused")?;
         Ok(())
     })
 }

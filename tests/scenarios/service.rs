@@ -30,7 +30,8 @@ fn a_json_log_is_one_object_a_line() -> Result<()> {
         // Causes a warning that has the error text in a separate field.
         cluster.hosts()[0].netns.ip("link add other type vxlan id 65536 dstport 4789 local 192.168.140.200")?;
         let container = cluster.container(0, "c1")?;
-        cluster.cli(0).refused(&container.attach_line("n", ""))?;
+        let error = cluster.cli(0).refused(&container.attach_line("n", ""))?;
+        ensure!(error.text().contains("VNI 65536"), "{error}");
         cluster.daemon(0).term()?;
         let log = fs::read_to_string(cluster.daemon(0).log())?;
         let mut levels = Vec::new();

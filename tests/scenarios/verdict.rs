@@ -130,7 +130,8 @@ fn without_a_leader_every_report_is_a_failure() -> Result<()> {
         let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
         drop_incoming(cluster, leader, &format!("ip saddr {} tcp dport 7300", cluster.advertise(follower)))?;
         shows(cluster, follower, "status", &[NO_LEADER])?;
-        cluster.cli(follower).refused("node label h1 a=b")?;
+        let error = cluster.cli(follower).refused("node label h1 a=b")?;
+        ensure!(["NO_QUORUM", "UNKNOWN_OUTCOME"].contains(&error.reason.as_str()), "{error}");
         drop_nothing(cluster, leader)?;
 
         cluster.daemon(follower).pause()?;

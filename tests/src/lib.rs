@@ -5,6 +5,7 @@
 
 pub mod lab;
 mod process;
+pub mod refusal;
 mod section;
 pub mod socket;
 mod wait;

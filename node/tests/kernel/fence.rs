@@ -33,7 +33,8 @@ fn a_stranger_gets_no_frame_into_a_container() {
     assert!(stranger.netns.pings("192.168.140.200"));
     let before = c1.received();
     let ping = "ping -c 5 -i 0.01 -W 1 10.0.0.2";
-    assert!(!stranger.netns.try_run(ping).status.success());
+    let output = stranger.netns.try_run(ping);
+    assert!(String::from_utf8_lossy(&output.stdout).contains("5 packets transmitted, 0 received"), "{output:?}");
     assert_eq!(c1.received(), before, "a stranger's frames got in");
     assert!(stranger.netns.pings("10.200.0.1"), "VXLAN of others on the same port passes");
 

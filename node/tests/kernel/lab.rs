@@ -91,7 +91,12 @@ impl Netns {
 
     /// Returns whether an address answers a ping.
     pub(crate) fn pings(&self, address: &str) -> bool {
-        self.try_run(&format!("ping -c 1 -W 1 {address}")).status.success()
+        let output = self.try_run(&format!("ping -c 1 -W 1 {address}"));
+
+        let has_sent = String::from_utf8_lossy(&output.stdout).contains("1 packets transmitted");
+        let has_no_route = String::from_utf8_lossy(&output.stderr).contains("ping: connect: ");
+        assert!(has_sent || has_no_route, "ping has not tried: {output:?}");
+        output.status.success()
     }
 }
 

@@ -71,7 +71,7 @@ fn an_internal_network_has_no_way_out() -> Result<()> {
             ensure!(!links.contains("eth1"), "{links}");
         }
         loses_nothing(cluster, 0, "c1", IpAddr::from([10, 0, 0, 3]))?;
-        cluster.engine(0).refuses(&format!("exec c1 ping -c 1 -W 1 {OUTSIDE}"), &[])?;
+        cluster.engine(0).refuses(&format!("exec c1 ping -c 1 -W 1 {OUTSIDE}"), &["Network is unreachable"])?;
         Ok(())
     })
 }

@@ -1,19 +1,23 @@
 //! Policy, multicast and movable addresses, which depend on the kernel's bridge and on its nftables.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 use pontoon_tests::lab::{Cluster, Options, run_with};
+use pontoon_tests::refusal::{DROPPED, fails_as};
 use pontoon_tests::{elapse, wait_for};
 
-use crate::multicast::groups::{Member, PORTS, arrive_once, hear_each_other, send_all};
+use crate::multicast::groups::{Member, PORTS, Sent, arrive_once, hear_each_other, send_all};
 use crate::multicast::peer::{PORT, Peer};
 use crate::multicast::{MOVABLE, SELECTED, form};
 use crate::tunnels::{ON, SOON, VNI, count_vxlan, on_the_lan};
 
 /// Pause between a member's six datagrams during the switch, which keeps the member below its rate limit.
 const PAUSE: Duration = Duration::from_millis(20);
+/// Maximum gap in multicast during the switch. The emulator's clock counts instructions, so the machine's load has no
+/// effect on this time.
+const MAX_GAP: Duration = Duration::from_millis(500);
 
 #[test]
 fn policy_multicast_and_a_movable_address_work_over_wireguard() -> Result<()> {
@@ -38,7 +42,7 @@ fn policy_multicast_and_a_movable_address_work_over_wireguard() -> Result<()> {
             for &address in &server.addresses {
                 client.connects(server, address)?;
                 ensure!(client.delivers(server, address)?, "allowed UDP to {address} is lost");
-                ensure!(other.connects(server, address).is_err(), "forbidden TCP to {address} passes");
+                fails_as(other.connects(server, address), DROPPED)?;
                 ensure!(!other.delivers(server, address)?, "forbidden UDP to {address} passes");
             }
             drops_are_listed(cluster, name)?;
@@ -68,13 +72,22 @@ fn a_switch_duplicates_no_datagram(cluster: &Cluster, members: &[&Member]) -> Re
     let switch = thread::spawn(move || cli.run(ON));
     while !switch.is_finished() {
         for (member, stream) in members.iter().zip(&mut streams) {
-            stream.extend(member.send(0)?);
+            let at = Instant::now();
+            stream.extend(member.send(0)?.into_iter().map(|text| Sent { text, at }));
         }
         elapse(PAUSE);
     }
     switch.join().map_err(|_| anyhow!("the switch has panicked"))??;
     arrive_once(&send_all(members, 0)?, members, &[])?;
-    members.iter().try_for_each(|member| streams.iter().try_for_each(|stream| member.has_at_most_one_gap(stream)))
+
+    for member in members {
+        for stream in &streams {
+            let gap = member.only_gap(stream)?;
+            println!("gap in multicast: {gap:?}");
+            ensure!(gap < MAX_GAP, "multicast has paused for {gap:?}");
+        }
+    }
+    Ok(())
 }
 
 fn drops_are_listed(cluster: &Cluster, server: &str) -> Result<()> {

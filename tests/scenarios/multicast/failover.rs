@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Background, Cluster, run_with, setup_path};
+use pontoon_tests::refusal::{DROPPED, fails_as};
 use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 
@@ -139,7 +140,7 @@ fn keepalived_moves_its_address_within_two_seconds() -> Result<()> {
 
         app.fails_over(cluster, "on an enforced network")?;
         for address in MOVABLE {
-            ensure!(newcomer.connects(&app.backup.peer, address).is_err(), "{address} is open without a rule");
+            fails_as(newcomer.connects(&app.backup.peer, address), DROPPED)?;
         }
         app.heals(cluster)?;
         cluster.daemons().iter_mut().try_for_each(|daemon| daemon.kill9())?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::panic::Location;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::ifaddrs::getifaddrs;
@@ -30,6 +30,13 @@ pub(super) const BUFFER: usize = 64 << 20;
 
 /// Number of the next datagram.
 static NEXT: AtomicU32 = AtomicU32::new(0);
+
+/// A datagram with the time of its sending.
+#[derive(Clone)]
+pub(crate) struct Sent {
+    pub(crate) text: String,
+    pub(crate) at: Instant,
+}
 
 /// Sockets of a container for the groups of both families, and for both kinds of broadcast.
 pub(crate) struct Member {
@@ -81,13 +88,16 @@ impl Member {
         self.destinations.iter().map(send).collect()
     }
 
-    /// Checks that most datagrams of one sender have been read, and that the missing ones are consecutive.
-    pub(crate) fn has_at_most_one_gap(&self, sent: &[String]) -> Result<()> {
+    /// Returns the duration of the gap in one sender's datagrams. Fails if the missing datagrams are not consecutive, or
+    /// if half of the datagrams are missing.
+    pub(crate) fn only_gap(&self, sent: &[Sent]) -> Result<Duration> {
         let received = self.received.borrow();
-        let lost: Vec<_> = (0..sent.len()).filter(|index| !received.contains_key(&sent[*index])).collect();
+        let lost: Vec<_> = (0..sent.len()).filter(|index| !received.contains_key(&sent[*index].text)).collect();
         let is_one_gap = lost.windows(2).all(|pair| pair[0] + 1 == pair[1]);
         ensure!(is_one_gap && lost.len() * 2 < sent.len(), "{} lacks {lost:?} of {}", self.name, sent.len());
-        Ok(())
+
+        let ends = lost.first().zip(lost.last());
+        Ok(ends.map_or(Duration::ZERO, |(&first, &last)| sent[last].at - sent[first].at))
     }
 
     /// Checks the number of copies of these datagrams. A duplicate of any earlier datagram is an error too.

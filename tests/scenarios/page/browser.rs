@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, bail, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Project, run, setup_path};
+use pontoon_tests::refusal::fails_with;
 
 use crate::docker::on_engines;
 use crate::verdict::drop_incoming;
@@ -53,7 +54,7 @@ fn a_compose_project_is_live_searchable_and_accessible() -> Result<()> {
                 }
                 "refuse a connection" => {
                     cluster.cli(0).run("policy mode shop_default enforce")?;
-                    ensure!(cluster.engine(0).exec("shop-web-1", "nc -w 1 db 5432").is_err(), "the connection works");
+                    fails_with(cluster.engine(0).exec("shop-web-1", "nc -w 1 db 5432"), "timed out")?;
                 }
                 "stop db" => drop(cluster.engine(1).docker("stop -t 0 shop-db-1")?),
                 _ => bail!("unknown action"),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use pontoon_tests::lab::Cluster;
+use pontoon_tests::refusal::{DROPPED, fails_as};
 use pontoon_tests::{elapse, wait_for};
 
 use super::frames::{self, Tap};
@@ -132,8 +133,9 @@ fn a_removed_rule_stalls_busy_flows(cluster: &Cluster, web: &Member, servers: &[
     in_parallel(&flows, |flow| {
         loop {
             let is_late = removal.is_finished();
-            if flow.ask().is_err() {
-                return Ok(());
+            let answer = flow.ask();
+            if answer.is_err() {
+                return fails_as(answer, DROPPED);
             }
             ensure!(!is_late, "{flow:?} outlasts its rule");
             elapse(PAUSE * 10);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Attached, Cluster, Container, Options, run_with};
+use pontoon_tests::refusal::{DROPPED, fails_as};
 use pontoon_tests::wait_for;
 use rand::prelude::*;
 use serde_json::Value;
@@ -173,7 +174,7 @@ fn times_out(protocol: Protocol, to: SocketAddr) -> Result<()> {
     match Flow::open(protocol, to, SILENCE) {
         Ok(flow @ Flow::Udp(_)) => {
             (1..REQUESTS).try_for_each(|_| flow.send("forbidden"))?;
-            ensure!(flow.ask().is_err(), "a forbidden request gets an answer");
+            fails_as(flow.ask(), DROPPED)?;
         }
         result => {
             ensure!(matches!(&result, Err(error) if error.kind() == ErrorKind::TimedOut), "forbidden: {result:?}")

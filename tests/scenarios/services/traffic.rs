@@ -17,6 +17,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use nix::sys::socket::{Shutdown, shutdown};
 use parking_lot::Mutex;
 use pontoon_tests::lab::Netns;
+use pontoon_tests::refusal::{UNREACHABLE, fails_as};
 use pontoon_tests::{elapse, time_limit, wait_for};
 
 use super::SOON;
@@ -256,7 +257,7 @@ impl Target {
     pub(crate) fn is_closed(&self, server: &Server) -> Result<()> {
         let before = server.datagrams();
         let probe = |protocol, to| {
-            ensure!(self.request(protocol, to, PROBE_TIMEOUT).is_err(), "the server answers");
+            fails_as(self.request(protocol, to, PROBE_TIMEOUT), UNREACHABLE)?;
             ensure!(server.datagrams() == before, "a datagram has arrived");
             Ok(())
         };

@@ -16,6 +16,10 @@ use crate::wait_for;
 /// Interval between two packets, in seconds.
 const INTERVAL: &str = "0.01";
 
+/// Errors of a `ping` that has no route or no source address, and ends before its first packet.
+const CANNOT_SEND: [&str; 3] =
+    ["connect: Network is unreachable", "connect: No route to host", "connect: Cannot assign requested address"];
+
 /// Result of a ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PingReport {
@@ -54,6 +58,7 @@ impl Netns {
         let count = count.to_string();
         let output = self
             .command("ping")
+            .env("LC_ALL", "C")
             .args(["-n", "-q", "-i", INTERVAL, "-c", &count, "-W", "1", &address.to_string()])
             .output()
             .context("cannot run ping: is iputils-ping installed?")?;
@@ -77,10 +82,13 @@ impl Netns {
     ///
     /// # Errors
     ///
-    /// The address answers.
+    /// The address answers, or `ping` fails for another reason than a missing route or source address.
     pub fn cannot_reach(&self, address: IpAddr) -> Result<()> {
-        // Without a route or a source address, `ping` fails before the first packet.
-        let Ok(report) = self.ping(address, 5) else { return Ok(()) };
+        let report = match self.ping(address, 5) {
+            Err(error) if CANNOT_SEND.iter().any(|words| format!("{error:#}").contains(words)) => return Ok(()),
+            result => result?,
+        };
+
         ensure!(report.received == 0, "{} reaches {address}, which it must not", self.name());
         Ok(())
     }
@@ -202,6 +210,13 @@ mod tests {
     fn totals_with_errors_are_read() {
         let text = "5 packets transmitted, 0 received, +3 errors, 100% packet loss, time 4076ms";
         assert_eq!(PingReport::parse(text).unwrap(), PingReport { sent: 5, received: 0 });
+    }
+
+    #[test]
+    fn a_ping_that_does_not_start_proves_no_isolation() {
+        let missing = Netns::at("missing", "/nowhere".into());
+        let error = missing.cannot_reach([127, 0, 0, 1].into()).unwrap_err();
+        assert!(format!("{error:#}").contains("ping printed no totals"), "{error:#}");
     }
 
     #[test]
