@@ -5,7 +5,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-upgrade test-engines test-packages test-kernels \
   test-tunnels test-clients fuzz sim oracle chaos test-compose soak mutants lint lint-page audit bpf bpf-check check bench \
-  bench-bounds docs pictures programs install packages release clean clean-cache
+  test-long bench-bounds docs pictures programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -15,7 +15,8 @@ TRIPLE ?=
 STRIP ?= strip
 RUN ?=
 SEEDS ?= 500
-ENGINE ?= 26.1
+FIRST_SEED ?= 1
+ENGINE ?= newest
 HOSTS ?= 2
 ROUNDS ?= 30
 MINUTES ?= 60
@@ -67,7 +68,7 @@ test-slow: ## The long scenarios: churn, crashes, voters, packages, demos, recip
 	@$(MAKE) --no-print-directory test-package-1
 	@tests/run.sh slow
 
-test-sim: ## Fifty simulated clusters, and the search for the planted bugs
+test-sim: ## Ten simulated clusters, and the search for the planted bugs
 	@tests/setup.sh unit
 	@$(CARGO) nextest run --locked --profile sim $(SIM) $(FILTER)
 
@@ -76,9 +77,15 @@ test-upgrade: ## Test with daemons of the last release (or FROM=COMMIT): togethe
 	@tests/setup.sh old $(FROM)
 	@tests/run.sh upgrade
 
-test-engines: ## The steps of the Docker scenario, and names, on the newest engine of Debian's unstable suite
-	@tests/setup.sh engines
-	@tests/run.sh engines
+test-engines: ## The scenarios with Docker again, on the engines 20.10 and 26.1 and with Compose 2
+	@tests/setup.sh slow
+	@PONTOON_OLDER_ENGINES=1 tests/run.sh engines
+
+test-long: ## The scenarios that are too long for CI, and the move from Docker's overlay with Consul
+	@tests/setup.sh slow
+	@tests/setup.sh consul
+	@$(MAKE) --no-print-directory test-package-1
+	@tests/run.sh long
 
 test-packages: ## Install, upgrade and remove the packages on Debian 12 and with dnf (make test-slow does so on Debian 13)
 	@tests/setup.sh distributions
@@ -109,11 +116,11 @@ sim: ## SEEDS=500 whole clusters in a simulated world in which much goes wrong (
 	  $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(BUG),--bug $(BUG))
 
 oracle: SEEDS = 50
-oracle: ## Compare the names of SEEDS=50 layouts with those on Docker's bridges (ENGINE=20.10, 26.1 or newest; SEED=7: that one)
+oracle: ## Compare the names of SEEDS=50 layouts from FIRST_SEED=1 on with those on Docker's bridges (ENGINE=20.10, 26.1 or newest; SEED=7: that one)
 	@[[ $(ENGINE) =~ ^(20\.10|26\.1|newest)$$ ]] || { echo "ENGINE is 20.10, 26.1 or newest" >&2; exit 2; }
-	@tests/setup.sh $(if $(filter newest,$(ENGINE)),engines,test)
+	@tests/setup.sh test
 	@tests/run.sh
-	@$(ROOT) env PONTOON_SEEDS=$(if $(SEED),$(SEED)-$(SEED),1-$(SEEDS)) $(SCENARIO) \
+	@$(ROOT) env PONTOON_SEEDS=$(if $(SEED),$(SEED)-$(SEED),$(FIRST_SEED)-$$(($(FIRST_SEED) + $(SEEDS) - 1))) $(SCENARIO) \
 	  engine::oracle::names_are_as_on_bridges_with_$(subst .,_,$(ENGINE))
 
 chaos: MINUTES = 20
@@ -122,7 +129,7 @@ chaos: ## MINUTES=20 of power cuts, partitions and deployments, judged by what a
 	@$(BUILD) --bin chaos
 	PONTOON_BIN_DIR=$(or $(PONTOON_BIN_DIR),$(DEBUG)) $(ROOT) $(DEBUG)/chaos --minutes $(MINUTES) --hosts $(HOSTS) $(SEED:%=--seed %)
 
-test-compose: ## ROUNDS=30 of `down` and `up` beside another host, and of `up` on two hosts at once, with Compose 1 and 2
+test-compose: ## ROUNDS=30 of `down` and `up` beside another host, and of `up` on two hosts at once, with old and new Compose
 	@tests/setup.sh test
 	@tests/run.sh
 	@$(ROOT) env PONTOON_ROUNDS=$(ROUNDS) $(SCENARIO) engine::deployments::

@@ -7,9 +7,10 @@
 #   system      test           the rest of nextest's default filter (.config/nextest.toml)
 #   slow        test-slow      all others
 #   upgrade     test-upgrade   need the daemon of an earlier commit
-#   engines     test-engines   need the newest Docker Engine
+#   long        test-long      have `before_release` in their names
 #   packages    test-packages  need further distributions
 #   clients     test-clients   need foreign clients
+#   engines     test-engines   the scenarios with Docker that also work with the older engines
 #   fuzz        fuzz           the fuzz targets of `unit` and `system`
 #   timed       bench          the modules that call `bench_bound`
 #
@@ -25,14 +26,16 @@ declare -A groups=(
   [unit]="default() - ($clusters)"
   [system]="default() & ($clusters)"
   [upgrade]='binary(scenarios) & test(old_daemon)'
-  [engines]='binary(scenarios) & test(newest_engine)'
+  [long]='binary(scenarios) & test(before_release)'
   [packages]='binary(scenarios) & test(/on_debian_12|with_dnf/)'
   [clients]='binary(scenarios) & test(/^(clients|page::browser)::/)'
   [fuzz]='test(/::fuzz(_|::random)/)'
 )
 emulated='binary(scenarios) & test(/^(kernels|tunnels)::/)'
-groups[slow]="not (default() | (${groups[upgrade]}) | (${groups[engines]}) | (${groups[packages]}) | ($emulated))"
+groups[slow]="not (default() | (${groups[upgrade]}) | (${groups[long]}) | (${groups[packages]}) | ($emulated))"
 groups[slow]+=" - (${groups[clients]})"
+groups[engines]="(${groups[system]} | (${groups[slow]})) & binary(scenarios) - test(/newest_engine|::recipes::/)"
+groups[engines]+=' & test(/^(activation|docker)::|::(engines|reboot|replacement)::/)'
 # `paste` joins the names of the files, which are those of the modules.
 timed=$(grep -rl --include='*.rs' 'bench_bound(' tests/scenarios node/tests store/src | xargs basename -s .rs | paste -sd'|')
 groups[timed]="(${groups[system]} | (${groups[slow]})) & test(/(^|::)($timed)::/)"

@@ -129,11 +129,8 @@ fn an_interrupted_one_leaves_nothing() -> Result<()> {
     demo.ends_clean(130)
 }
 
-#[test]
-fn with_docker_it_loses_nothing() -> Result<()> {
-    let (_dir, path) = output("demo")?;
-    let mut demo = Demo::start_docker(&path, "")?;
-    demo.ends_clean(0)?;
+/// Checks the pings of the Docker demo, and the requests to its service.
+fn with_docker_it_lost_nothing(demo: &Demo) -> Result<()> {
     let printed = demo.printed()?;
     let count = |line: &str| line.trim().split_once(" web")?.0.parse::<u32>().ok();
     ensure!(printed.lines().filter_map(count).sum::<u32>() == 60, "a request has failed: {printed}");
@@ -143,7 +140,15 @@ fn with_docker_it_loses_nothing() -> Result<()> {
 }
 
 #[test]
-fn with_docker_an_interrupted_one_leaves_nothing() -> Result<()> {
+fn with_docker_it_ends_by_itself_before_release() -> Result<()> {
+    let (_dir, path) = output("demo")?;
+    let mut demo = Demo::start_docker(&path, "")?;
+    demo.ends_clean(0)?;
+    with_docker_it_lost_nothing(&demo)
+}
+
+#[test]
+fn with_docker_an_interrupted_one_leaves_nothing_before_release() -> Result<()> {
     let (_dir, path) = output("demo")?;
     let mut demo = Demo::start_docker(&path, "")?;
     demo.wait_printed("--name centos2")?;
@@ -167,11 +172,11 @@ fn with_docker_one_that_is_interrupted_at_its_terminal_leaves_nothing() -> Resul
 }
 
 #[test]
-fn with_docker_one_that_is_kept_can_be_looked_at() -> Result<()> {
+fn with_docker_a_kept_one_loses_nothing_and_can_be_looked_at() -> Result<()> {
     let (_dir, path) = output("demo")?;
     let mut demo = Demo::start_docker(&path, "1")?;
     demo.wait_printed("The hosts stay until")?;
-    demo.lost_nothing(10)?;
+    with_docker_it_lost_nothing(&demo)?;
     for (host, container) in [("h1", "centos1"), ("h2", "centos2")] {
         let enter = demo.folder().join(format!("on-{host}"));
         ensure!(demo.printed()?.contains(&enter.display().to_string()), "{}", demo.printed()?);

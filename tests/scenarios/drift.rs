@@ -79,7 +79,7 @@ fn a_neighbour() -> Result<()> {
 
 #[test]
 fn an_ipv6_neighbour() -> Result<()> {
-    drift(Environment::Ipv6Overlay, "an IPv6 neighbour", |cluster, field| {
+    drift(Environment::OccupiedGateway, "an IPv6 neighbour", |cluster, field| {
         let address = field.members[1].addresses().find(std::net::IpAddr::is_ipv6).context("no IPv6 address")?;
         field.members[0].container.netns.ip("-6 neigh flush all")?;
         cluster.overlay(0).ip(&format!("neigh del {address} dev {}", vxlan(cluster)?))
@@ -154,7 +154,7 @@ fn the_whole_namespace() -> Result<()> {
 
 #[test]
 fn the_whole_namespace_with_two_networks_on_one_container() -> Result<()> {
-    drift(Environment::TwoNetworks, "the overlay namespace", |cluster, _| cluster.overlay(0).remove())
+    drift(Environment::RoutedPool, "the overlay namespace", |cluster, _| cluster.overlay(0).remove())
 }
 
 /// Objects without Pontoon's mark are not changed.

@@ -8,24 +8,19 @@ use pontoon_tests::lab::{Attached, Cluster, Container, LAN_INTERFACE, Options, R
 use pontoon_tests::wait_for;
 use serde_json::Value;
 
-/// Special conditions of the hosts or the networks.
+/// Special conditions of the hosts or the networks. The conditions are independent, so one environment has several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Environment {
     /// No special conditions.
     Plain,
-    /// The first host uses 172.18.0.0/16, the usual subnet of the gateway bridge.
+    /// The first host uses 172.18.0.0/16, the usual subnet of the gateway bridge. Networks also have IPv6 subnets.
     OccupiedGateway,
-    /// The first host routes 10.0.0.0/8, the usual pool of the networks.
+    /// The first host routes 10.0.0.0/8, the usual pool of the networks. Daemons and VXLAN use IPv6, and every
+    /// container is on two networks.
     RoutedPool,
-    /// Every container is on two networks.
-    TwoNetworks,
-    /// Networks also have IPv6 subnets.
-    Ipv6Overlay,
-    /// Daemons and VXLAN use IPv6.
-    Ipv6Underlay,
 }
 
-use Environment::{Ipv6Overlay, Ipv6Underlay, OccupiedGateway, RoutedPool, TwoNetworks};
+use Environment::{OccupiedGateway, RoutedPool};
 
 /// Container with an attachment for every network, in the order of the networks.
 #[derive(Debug)]
@@ -61,13 +56,17 @@ impl Environment {
         })
     }
 
+    pub(crate) fn has_ipv6_subnets(self) -> bool {
+        self == OccupiedGateway
+    }
+
     pub(crate) fn options(self) -> Options {
         let init = match self {
             // Leaves a pool that is free: 100.64.0.0/16 (RFC 6598).
             RoutedPool => "--pool 10.0.0.0/8 --pool 100.64.0.0/16 --pool-prefix 24",
             _ => "",
         };
-        Options { underlay6: self == Ipv6Underlay, init: init.to_owned(), ..Options::default() }
+        Options { underlay6: self == RoutedPool, init: init.to_owned(), ..Options::default() }
     }
 
     pub(crate) fn prepare_hosts(self, cluster: &Cluster) -> Result<()> {
@@ -100,11 +99,11 @@ impl Environment {
 
     fn field(self, cluster: &Cluster) -> Result<Field> {
         let mut networks = vec!["my-overlay".to_owned()];
-        if self == TwoNetworks {
+        if self == RoutedPool {
             networks.push("second".to_owned());
         }
         for name in &networks {
-            let ipv6 = if self == Ipv6Overlay { "--ipv6" } else { "" };
+            let ipv6 = if self.has_ipv6_subnets() { "--ipv6" } else { "" };
             let answer = cluster.cli(1).run(&format!("network create {name} {ipv6}"))?;
             self.check_network(&answer["network"])?;
         }
@@ -122,7 +121,7 @@ impl Environment {
 
     fn check_network(self, network: &Value) -> Result<()> {
         let subnets = network["subnets"].as_array().context("no subnets")?;
-        ensure!(subnets.len() == if self == Ipv6Overlay { 2 } else { 1 }, "{network}");
+        ensure!(subnets.len() == if self.has_ipv6_subnets() { 2 } else { 1 }, "{network}");
         let first = subnets[0]["cidr"].as_str().unwrap_or_default();
         let expected = if self == RoutedPool { "100.64." } else { "10.0." };
         ensure!(first.starts_with(expected), "{first} is not of {expected}: {network}");

@@ -99,26 +99,11 @@ fn all_at_once() -> Result<()> {
 }
 
 #[test]
-fn with_the_gateway_bridges_subnet_occupied() -> Result<()> {
+fn with_ipv6_and_the_gateway_bridges_subnet_occupied() -> Result<()> {
     leader_kill(Environment::OccupiedGateway)
 }
 
 #[test]
-fn with_the_pool_routed_elsewhere() -> Result<()> {
+fn over_ipv6_with_two_networks_and_the_pool_routed_elsewhere() -> Result<()> {
     leader_kill(Environment::RoutedPool)
-}
-
-#[test]
-fn with_two_networks_on_one_container() -> Result<()> {
-    leader_kill(Environment::TwoNetworks)
-}
-
-#[test]
-fn with_ipv6() -> Result<()> {
-    leader_kill(Environment::Ipv6Overlay)
-}
-
-#[test]
-fn over_ipv6() -> Result<()> {
-    leader_kill(Environment::Ipv6Underlay)
 }

@@ -229,7 +229,8 @@ fn install(machines: &[Machine]) -> Result<IpAddr> {
 }
 
 /// Follows README.md on two hosts, then upgrades and removes the package while a container pings the other host.
-fn life_of_a_package(suite: &str) -> Result<()> {
+/// `afterwards` gets the first host with the package, and the second host without.
+fn life_of_a_package(suite: &str, afterwards: fn(&Lab, &[Machine]) -> Result<()>) -> Result<()> {
     let lab = Lab::new(2)?;
     let release = built("1")?;
     let machines = lab.hosts().iter().map(|host| Machine::boot(&lab, host, suite)).collect::<Result<Vec<_>>>()?;
@@ -251,20 +252,28 @@ fn life_of_a_package(suite: &str) -> Result<()> {
     ensure!(left.is_empty(), "{left}");
     let nodes = machines[0].run("pontoon node ls --quiet")?;
     ensure!(nodes.lines().count() == 1, "the other host is still in the cluster: {nodes}");
+    afterwards(&lab, &machines)
+}
+
+fn other_formats_and_bad_days(lab: &Lab, machines: &[Machine]) -> Result<()> {
     upgrade_during_join(&machines[0], &machines[1])?;
     try_rpm(&machines[1])?;
     try_tarball(&machines[1])?;
     bad_days(&machines[0])?;
     // Docker cannot remove a network that has a container.
-    let (left, network) =
-        (leftovers(&lab, &machines[0], 0)?, machines[0].run("docker network ls -qf name=my-overlay")?);
+    let (left, network) = (leftovers(lab, &machines[0], 0)?, machines[0].run("docker network ls -qf name=my-overlay")?);
     ensure!(left == network, "{left}");
     Ok(())
 }
 
 #[test]
 fn packages_work_on_debian_13() -> Result<()> {
-    life_of_a_package("trixie")
+    life_of_a_package("trixie", |_, _| Ok(()))
+}
+
+#[test]
+fn packages_survive_bad_days_on_debian_13_before_release() -> Result<()> {
+    life_of_a_package("trixie", other_formats_and_bad_days)
 }
 
 /// Installs Pontoon on two hosts as a section of docs/install.md says, and connects the hosts as README.md says. `build`
@@ -368,7 +377,7 @@ fn make_install_refuses_a_prefix_that_would_break_the_unit() -> Result<()> {
 /// `make test-packages` runs this test.
 #[test]
 fn packages_work_on_debian_12() -> Result<()> {
-    life_of_a_package("bookworm")
+    life_of_a_package("bookworm", other_formats_and_bad_days)
 }
 
 /// `make test-packages` runs this test.

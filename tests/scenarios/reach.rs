@@ -20,7 +20,7 @@ fn reach(environment: Environment) -> Result<()> {
             }
             member.container.netns.reaches(ROUTER.into(), COUNT)?;
             member.container.netns.reaches(OUTSIDE.into(), COUNT)?;
-            if environment == Environment::Ipv6Overlay {
+            if environment.has_ipv6_subnets() {
                 member.container.netns.reaches(ROUTER6.into(), COUNT)?;
                 member.container.netns.reaches(OUTSIDE6.into(), COUNT)?;
             }
@@ -56,28 +56,13 @@ fn plain() -> Result<()> {
 }
 
 #[test]
-fn with_the_gateway_bridges_subnet_occupied() -> Result<()> {
+fn with_ipv6_and_the_gateway_bridges_subnet_occupied() -> Result<()> {
     reach(Environment::OccupiedGateway)
 }
 
 #[test]
-fn with_the_pool_routed_elsewhere() -> Result<()> {
+fn over_ipv6_with_two_networks_and_the_pool_routed_elsewhere() -> Result<()> {
     reach(Environment::RoutedPool)
-}
-
-#[test]
-fn with_two_networks_on_one_container() -> Result<()> {
-    reach(Environment::TwoNetworks)
-}
-
-#[test]
-fn with_ipv6() -> Result<()> {
-    reach(Environment::Ipv6Overlay)
-}
-
-#[test]
-fn over_ipv6() -> Result<()> {
-    reach(Environment::Ipv6Underlay)
 }
 
 /// Checks that the interfaces are the same as with Docker's classic overlay: eth0 10.0.0.2/24 with MAC

@@ -80,28 +80,13 @@ fn plain() -> Result<()> {
 }
 
 #[test]
-fn with_the_gateway_bridges_subnet_occupied() -> Result<()> {
+fn with_ipv6_and_the_gateway_bridges_subnet_occupied() -> Result<()> {
     restart(Environment::OccupiedGateway)
 }
 
 #[test]
-fn with_the_pool_routed_elsewhere() -> Result<()> {
+fn over_ipv6_with_two_networks_and_the_pool_routed_elsewhere() -> Result<()> {
     restart(Environment::RoutedPool)
-}
-
-#[test]
-fn with_two_networks_on_one_container() -> Result<()> {
-    restart(Environment::TwoNetworks)
-}
-
-#[test]
-fn with_ipv6() -> Result<()> {
-    restart(Environment::Ipv6Overlay)
-}
-
-#[test]
-fn over_ipv6() -> Result<()> {
-    restart(Environment::Ipv6Underlay)
 }
 
 #[test]
@@ -111,10 +96,10 @@ fn all_killed_at_once() -> Result<()> {
 
 #[test]
 fn all_killed_at_once_with_ipv6() -> Result<()> {
-    blackout(Environment::Ipv6Overlay)
+    blackout(Environment::OccupiedGateway)
 }
 
 #[test]
 fn all_killed_at_once_with_two_networks_on_one_container() -> Result<()> {
-    blackout(Environment::TwoNetworks)
+    blackout(Environment::RoutedPool)
 }

@@ -12,8 +12,8 @@ use pontoon_tests::wait_for;
 
 use super::{CREATE, appears, on_engines};
 
-/// Total number of containers.
-const CONTAINERS: usize = 300;
+/// Number of containers between two kills.
+const KILL_EVERY: usize = 30;
 /// Number of containers at a time.
 const AT_A_TIME: usize = 8;
 /// VXLAN device of the network for probes between nodes.
@@ -81,10 +81,16 @@ fn is_explained(error: &str) -> bool {
 }
 
 /// Runs containers until the total number is reached.
-fn work(engines: [Docker; 2], next: &AtomicUsize, running: &Running, failures: &Mutex<Vec<String>>) -> Result<()> {
+fn work(
+    engines: [Docker; 2],
+    next: &AtomicUsize,
+    total: usize,
+    running: &Running,
+    failures: &Mutex<Vec<String>>,
+) -> Result<()> {
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        if number >= CONTAINERS {
+        if number >= total {
             return Ok(());
         }
         let failure = live(&engines[number % 2], &format!("c{number}"), running)?;
@@ -94,15 +100,15 @@ fn work(engines: [Docker; 2], next: &AtomicUsize, running: &Running, failures: &
     }
 }
 
-/// Kills and restarts a daemon and an engine after every tenth of the containers, on varying hosts.
-fn harm(cluster: &mut Cluster, next: &AtomicUsize) -> Result<()> {
-    for tenth in 1..10 {
+/// Kills and restarts a daemon and an engine after every [`KILL_EVERY`] containers, on varying hosts.
+fn harm(cluster: &mut Cluster, next: &AtomicUsize, total: usize) -> Result<()> {
+    for round in 1..total.div_ceil(KILL_EVERY) {
         wait_for("the containers to go on", Duration::from_secs(120), || {
             let started = next.load(Ordering::Relaxed);
-            ensure!(started >= CONTAINERS * tenth / 10, "{started} are begun");
+            ensure!(started >= round * KILL_EVERY, "{started} are begun");
             Ok(())
         })?;
-        let (daemon, engine) = (tenth % 2, tenth / 2 % 2);
+        let (daemon, engine) = (round % 2, round / 2 % 2);
         cluster.daemon(daemon).kill9()?;
         cluster.daemon(daemon).up()?;
         cluster.engine_mut(engine).kill9()?;
@@ -135,7 +141,16 @@ fn is_tidy(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn nothing_is_left_of_many_containers() -> Result<()> {
+fn nothing_is_left_of_100_containers() -> Result<()> {
+    nothing_is_left_of(100)
+}
+
+#[test]
+fn nothing_is_left_of_300_containers_before_release() -> Result<()> {
+    nothing_is_left_of(300)
+}
+
+fn nothing_is_left_of(total: usize) -> Result<()> {
     on_engines(&[EngineKind::Debian, EngineKind::Suite("trixie")], |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} churn"))?;
         appears(cluster, 1, "churn")?;
@@ -144,19 +159,19 @@ fn nothing_is_left_of_many_containers() -> Result<()> {
         let engines = || [0, 1].map(|host| Docker::clone(cluster.engine(host)));
         let workers: Vec<_> = (0..AT_A_TIME).map(|_| engines()).collect();
         thread::scope(|scope| {
-            let work = |engines| scope.spawn(|| work(engines, &next, &running, &failures));
+            let work = |engines| scope.spawn(|| work(engines, &next, total, &running, &failures));
             let workers: Vec<_> = workers.into_iter().map(work).collect();
-            let harm = harm(cluster, &next);
+            let harm = harm(cluster, &next, total);
             let worked = workers.into_iter().try_for_each(|worker| worker.join().ok().context("a worker panicked")?);
             harm.and(worked)
         })?;
-        println!("{CONTAINERS} containers in {:?}", begin.elapsed());
+        println!("{total} containers in {:?}", begin.elapsed());
         let failures = failures.into_inner()?;
         println!("{} could not start: {failures:#?}", failures.len());
         for failure in &failures {
             ensure!(is_explained(failure), "the user was told {failure:?}");
         }
-        ensure!(failures.len() < CONTAINERS / 3, "{} of {CONTAINERS} failed", failures.len());
+        ensure!(failures.len() < total / 3, "{} of {total} failed", failures.len());
         is_tidy(cluster)
     })
 }

@@ -307,7 +307,8 @@ fn two_hosts_with_the_distributions_engine() -> Result<()> {
 /// Runs [`twelve_steps`] with one unusual host.
 fn on_an_unusual_host(environment: Environment, expected: &Expected) -> Result<()> {
     let engines = vec![EngineKind::Debian, EngineKind::Suite("trixie")];
-    let options = Options { hosts: 2, engines, engines_start: EnginesStart::ByHand, ..environment.options() };
+    let options =
+        Options { hosts: 2, engines, engines_start: EnginesStart::ByHand, underlay6: false, ..environment.options() };
     run_with(options, |cluster| {
         environment.prepare_hosts(cluster)?;
         cluster.form()?;

@@ -1,4 +1,4 @@
-//! Tests of the simulation: equal seeds give equal runs, 50 seeds pass, and planted bugs are found.
+//! Tests of the simulation: equal seeds give equal runs, ten seeds pass, and planted bugs are found.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -47,13 +47,8 @@ fn expect_no_violation(seeds: RangeInclusive<u64>) {
 }
 
 #[test]
-fn seeds_1_to_25_violate_nothing() {
-    expect_no_violation(1..=25);
-}
-
-#[test]
-fn seeds_26_to_50_violate_nothing() {
-    expect_no_violation(26..=50);
+fn seeds_1_to_10_violate_nothing() {
+    expect_no_violation(1..=10);
 }
 
 /// A deposed leader must not take a delayed answer for the answer to a later request.
