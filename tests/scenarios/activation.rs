@@ -24,7 +24,7 @@ const SOON: Duration = Duration::from_secs(10);
 /// Runs a scenario on a host that is in a cluster. Each later start of the daemon waits for the first connection to
 /// `listen`.
 fn activated(listen: &str, name: &str, scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    let engines = vec![EngineKind::Debian];
+    let engines = vec![EngineKind::NEWEST];
     let options = Options { hosts: 1, engines, engines_start: EnginesStart::ByHand, ..Options::default() };
     run_with(options, |cluster| {
         cluster.form()?;

@@ -169,7 +169,7 @@ pub(crate) fn is_well(cluster: &Cluster, host: usize) -> Result<Diagnosis> {
 
 /// Runs a scenario in a cluster of two. The first host has an engine, the second host has a container on `my-overlay`.
 fn on_two(scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    let options = Options { hosts: 2, engines: vec![EngineKind::Suite("trixie")], ..Options::default() };
+    let options = Options { hosts: 2, engines: vec![EngineKind::NEWEST], ..Options::default() };
     run_with(options, |cluster| {
         cluster.form()?;
         cluster.cli(1).run("network create my-overlay --subnet 10.7.0.0/24")?;

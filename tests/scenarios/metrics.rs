@@ -202,7 +202,7 @@ fn watchers_are_counted() -> Result<()> {
 
 #[test]
 fn they_tell_whether_dockers_engine_answers() -> Result<()> {
-    let options = Options { engines: vec![EngineKind::Suite("trixie")], ..serving(1, LISTEN) };
+    let options = Options { engines: vec![EngineKind::NEWEST], ..serving(1, LISTEN) };
     run_with(options, |cluster| {
         cluster.form()?;
         let connected = |cluster: &Cluster, value| scrape(cluster, 0)?.is("pontoon_engine_connected", value);

@@ -151,7 +151,7 @@ fn nothing_is_left_of_300_containers_before_release() -> Result<()> {
 }
 
 fn nothing_is_left_of(total: usize) -> Result<()> {
-    on_engines(&[EngineKind::Debian, EngineKind::Suite("trixie")], |cluster| {
+    on_engines(&[EngineKind::NEWEST; 2], |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} churn"))?;
         appears(cluster, 1, "churn")?;
         let (next, running, failures) = (AtomicUsize::new(0), Running::default(), Mutex::new(Vec::new()));

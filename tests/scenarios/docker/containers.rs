@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{CREATE, Compose, SOON, appears, has, interface, loses_nothing, on_engines, run_on};
 
-const TWO: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
+const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 
 /// Returns the pending and active leases of a network.
 fn held(cluster: &Cluster, network: &str) -> Result<Vec<Value>> {
@@ -237,7 +237,7 @@ fn a_compose_project_on_both_hosts() -> Result<()> {
 
 #[test]
 fn one_of_an_engine_is_not_detached_behind_its_back() -> Result<()> {
-    on_engines(&[EngineKind::Debian], |cluster| {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} app"))?;
         appears(cluster, 0, "app")?;
         run_on(cluster, 0, "app", "c1", "-p 8080:80")?;

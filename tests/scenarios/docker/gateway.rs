@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use pontoon_tests::lab::{EngineKind, EnginesStart, OUTSIDE, Options, run_with};
 use pontoon_tests::wait_for;
 
-use super::{NEWEST, SOON, appears, reaches, run_on};
+use super::{SOON, appears, reaches, run_on};
 use crate::doctor::{fails, is_well};
 
 /// Docker 29 with nftables refuses bridges while the host does not forward. Older engines need an obstacle: an
@@ -40,10 +40,5 @@ fn without_the_bridge(engine: EngineKind) -> Result<()> {
 
 #[test]
 fn networks_and_names_are_synchronised_without_the_bridge() -> Result<()> {
-    without_the_bridge(EngineKind::Suite("trixie"))
-}
-
-#[test]
-fn without_the_bridge_on_the_newest_engine() -> Result<()> {
-    without_the_bridge(NEWEST)
+    without_the_bridge(EngineKind::NEWEST)
 }

@@ -7,7 +7,7 @@ use pontoon_tests::wait_for;
 use super::networks::problem;
 use super::{CREATE, SOON, appears, disappears, on_engines, run_on};
 
-const TWO: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
+const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 
 /// Creates `app` with the second host's engine, and `web` with the command line.
 fn two_networks(cluster: &Cluster) -> Result<()> {

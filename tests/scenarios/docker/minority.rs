@@ -132,7 +132,7 @@ fn containers_start_again(kinds: &[EngineKind]) -> Result<()> {
 }
 
 #[test]
-fn containers_start_again_on_the_distributions_engine() -> Result<()> {
+fn containers_start_again_on_the_oldest_engine_before_release() -> Result<()> {
     containers_start_again(&[EngineKind::Debian, EngineKind::Debian])
 }
 

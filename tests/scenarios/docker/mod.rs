@@ -35,8 +35,7 @@ use super::environment::Environment;
 /// Time limit for actions that involve the engine and the cluster.
 const SOON: Duration = Duration::from_secs(10);
 
-/// The newest engine of the distribution. `make test-engines` prepares the engine and runs its tests.
-pub(crate) const NEWEST: EngineKind = EngineKind::Suite("sid");
+pub(crate) const NEWEST: EngineKind = EngineKind::NEWEST;
 
 /// Runs a scenario on hosts with an engine each.
 pub(crate) fn on_engines(engines: &[EngineKind], scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
@@ -300,13 +299,13 @@ fn two_hosts_one_with_a_newer_engine() -> Result<()> {
 }
 
 #[test]
-fn two_hosts_with_the_distributions_engine() -> Result<()> {
+fn two_hosts_with_the_oldest_engine_before_release() -> Result<()> {
     on_engines(&[EngineKind::Debian, EngineKind::Debian], |cluster| twelve_steps(cluster, &USUAL))
 }
 
 /// Runs [`twelve_steps`] with one unusual host.
 fn on_an_unusual_host(environment: Environment, expected: &Expected) -> Result<()> {
-    let engines = vec![EngineKind::Debian, EngineKind::Suite("trixie")];
+    let engines = vec![NEWEST; 2];
     let options =
         Options { hosts: 2, engines, engines_start: EnginesStart::ByHand, underlay6: false, ..environment.options() };
     run_with(options, |cluster| {

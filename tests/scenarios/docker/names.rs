@@ -15,7 +15,7 @@ use pontoon_timing::bench_bound;
 
 use super::super::metrics::scrape;
 use super::restarts::TWO;
-use super::{CREATE, Compose, NEWEST, SOON, appears, on_engines, run_on};
+use super::{CREATE, Compose, SOON, appears, on_engines, run_on};
 
 /// Name server on the host itself, such as dnsmasq.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -72,11 +72,6 @@ fn resolves_outside(dns: &DnsClient, name: &str, resolver: &Resolver) -> Result<
 #[test]
 fn names_of_other_hosts_with_every_kind_of_resolver() -> Result<()> {
     on_engines(&TWO, every_kind_of_resolver)
-}
-
-#[test]
-fn names_with_the_newest_engine() -> Result<()> {
-    on_engines(&[NEWEST; 2], every_kind_of_resolver)
 }
 
 fn every_kind_of_resolver(cluster: &mut Cluster) -> Result<()> {
@@ -400,11 +395,6 @@ fn names_without_an_engine_and_of_both_families() -> Result<()> {
 #[test]
 fn names_follow_the_health_and_have_srv_records() -> Result<()> {
     on_engines(&TWO, health_and_srv)
-}
-
-#[test]
-fn health_and_srv_with_the_newest_engine() -> Result<()> {
-    on_engines(&[NEWEST; 2], health_and_srv)
 }
 
 fn health_and_srv(cluster: &mut Cluster) -> Result<()> {

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{CREATE, SOON, appears, has, interface, loses_nothing, on_engines, run_on};
 
-pub(super) const TWO: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
+pub(super) const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 
 /// Starts `c1` on the first host and `c2` on the second, and returns their addresses.
 pub(super) fn two_containers(cluster: &Cluster, more: &str) -> Result<[IpAddr; 2]> {
@@ -100,7 +100,7 @@ fn killed_during_request(cluster: &mut Cluster, host: usize, line: &str) -> Resu
 /// request.
 #[test]
 fn a_daemon_that_is_killed_while_its_engine_asks() -> Result<()> {
-    on_engines(&TWO, |cluster| {
+    on_engines(&[EngineKind::Debian, EngineKind::NEWEST], |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} app"))?;
         appears(cluster, 1, "app")?;
         let container = |host: usize| format!("run -d --net app --name c{host} {IMAGE}");
@@ -198,7 +198,7 @@ fn both_that_are_killed() -> Result<()> {
 /// The engine loses a container and cannot report the loss. The daemon finds the unused lease and releases the lease.
 #[test]
 fn an_engine_that_has_lost_its_containers() -> Result<()> {
-    on_engines(&[EngineKind::Debian], |cluster| {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} app"))?;
         appears(cluster, 0, "app")?;
         run_on(cluster, 0, "app", "c1", "")?;
@@ -222,7 +222,7 @@ fn an_engine_that_has_lost_its_containers() -> Result<()> {
 /// An engine requests an address and never creates the endpoint, like an engine that crashes in between.
 #[test]
 fn an_address_that_no_endpoint_comes_for_is_given_back() -> Result<()> {
-    on_engines(&[EngineKind::Suite("trixie")], |cluster| {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} --subnet 10.7.0.0/24 app"))?;
         run_on(cluster, 0, "app", "c1", "")?;
         placed(cluster, 1)?;

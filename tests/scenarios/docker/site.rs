@@ -21,7 +21,7 @@ fn subnets_and_the_way_out_fit_the_host() -> Result<()> {
         cluster.engine_mut(host).args_mut().push("--default-address-pool=base=10.0.1.0/24,size=26".to_owned());
         narrow(cluster, host)
     };
-    on_site(&[EngineKind::Debian], prepare, |cluster| {
+    on_site(&[EngineKind::NEWEST], prepare, |cluster| {
         ensure!(subnet(cluster, "n --wait")? == "10.0.2.0/24");
         run_on(cluster, 0, "n", "c1", "")?;
         ensure!(interface(cluster, 0, "c1", "eth1")?.contains("mtu 1400"));
@@ -41,7 +41,7 @@ fn containers_of_docker_from_the_snap_have_names() -> Result<()> {
         ensure!(cluster.engine(host).command("mount").args(["--make-rslave", "/run"]).status()?.success());
         Ok(())
     };
-    on_site(&[EngineKind::Debian; 2], confine, |cluster| {
+    on_site(&[EngineKind::NEWEST; 2], confine, |cluster| {
         subnet(cluster, "n --wait")?;
         run_on(cluster, 0, "n", "c1", "")?;
         run_on(cluster, 1, "n", "c2", "")?;
@@ -55,7 +55,7 @@ fn containers_of_docker_from_the_snap_have_names() -> Result<()> {
 
 #[test]
 fn refusals_speak_of_the_users_own_things() -> Result<()> {
-    on_engines(&[EngineKind::Suite("trixie")], |cluster| {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
         let (engine, cli) = (cluster.engine(0), cluster.cli(0));
         engine.refuses("network create -d pontoon half", &["ipam: {driver: pontoon}"])?;
         engine.docker("network create --ipam-driver pontoon half")?;

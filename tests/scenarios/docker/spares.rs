@@ -75,7 +75,7 @@ fn a_container_gets_the_address_of_a_spare_on_request() -> Result<()> {
 
 #[test]
 fn the_next_interface_waits_and_ends_with_the_last_container() -> Result<()> {
-    on_engines(&[EngineKind::Debian], |cluster| {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
         let waiting = |count: usize, mtu: u32| {
             wait_for("the waiting interfaces", SOON, || {
                 let links = cluster.hosts()[0].netns.run("ip", &["-o", "link", "show", "type", "veth"])?;

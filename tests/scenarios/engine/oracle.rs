@@ -133,15 +133,15 @@ fn compare(questions: &[Question], bridges: &Survey, pontoon: &Survey) -> Result
 
 #[test]
 fn names_are_as_on_bridges_with_20_10() -> Result<()> {
-    judge(EngineKind::Debian, 1..=2)
+    judge(EngineKind::Debian, 1..=1)
 }
 
 #[test]
 fn names_are_as_on_bridges_with_26_1() -> Result<()> {
-    judge(EngineKind::Suite("trixie"), 3..=4)
+    judge(EngineKind::Suite("trixie"), 3..=3)
 }
 
 #[test]
 fn names_are_as_on_bridges_with_newest_engine() -> Result<()> {
-    judge(EngineKind::Suite("sid"), 1..=10)
+    judge(EngineKind::NEWEST, 4..=5)
 }

@@ -6,16 +6,11 @@ use pontoon_tests::wait_for;
 
 use super::SOON;
 use super::groups::{GROUPS4, Member, PORTS, hear_each_other};
-use crate::docker::{NEWEST, appears, on_engines, run_on};
+use crate::docker::{appears, on_engines, run_on};
 
 #[test]
-fn groups_span_docker_20_and_26() -> Result<()> {
-    on_engines(&[EngineKind::Debian, EngineKind::Suite("trixie")], groups_span_the_hosts)
-}
-
-#[test]
-fn groups_span_hosts_with_the_newest_engine() -> Result<()> {
-    on_engines(&[NEWEST; 2], groups_span_the_hosts)
+fn groups_span_docker_hosts() -> Result<()> {
+    on_engines(&[EngineKind::NEWEST; 2], groups_span_the_hosts)
 }
 
 fn groups_span_the_hosts(cluster: &mut Cluster) -> Result<()> {

@@ -36,11 +36,11 @@ fn browse(cluster: &mut Cluster, story: &str, act: impl Fn(&mut Cluster, &str) -
 /// With `PONTOON_RECORD=1`, the test also saves the picture of the README.
 #[test]
 fn a_compose_project_is_live_searchable_and_accessible() -> Result<()> {
-    on_engines(&[EngineKind::Suite("trixie"); 2], |cluster| {
+    on_engines(&[EngineKind::NEWEST; 2], |cluster| {
         let service = |name: &str| format!("  {name}:\n    image: {IMAGE}\n");
         let web = service("web") + "    labels: { pontoon.service: web, pontoon.publish: '443:8443' }\n";
         for (host, other, line) in [(0, "cache", "up -d --scale web=2"), (1, "db", "up -d")] {
-            Project::new(ComposeVersion::Two, cluster.engine(host), "shop", &(service(other) + &web))?.run(line)?;
+            Project::new(ComposeVersion::Newest, cluster.engine(host), "shop", &(service(other) + &web))?.run(line)?;
         }
         browse(cluster, "compose", |cluster, action| {
             match action {

@@ -22,7 +22,7 @@ fn up(cluster: &Cluster, host: usize, network: &Value, services: &[(&str, Value)
     let network = json!({ "name": "app", "labels": network, "ipam": { "config": [{ "subnet": SUBNETS[0] }] } });
     fs::write(&more, json!({ "networks": { "default": network } }).to_string())?;
     let services: String = services.iter().map(line).collect();
-    Project::new(ComposeVersion::Two, cluster.engine(host), "shop", &services)?
+    Project::new(ComposeVersion::Newest, cluster.engine(host), "shop", &services)?
         .run(&format!("--file {} up -d", more.display()))?;
     appears(cluster, 1 - host, "app")
 }

@@ -14,11 +14,11 @@ use super::traffic::{PORT, Protocol, Server, Target};
 use super::{
     Member, OUTSIDER, PUBLISHED, SOON, addresses, create, declared, from_outside, has_state, items, mentions, shows,
 };
-use crate::docker::{NEWEST, on_engines, run_on};
+use crate::docker::{on_engines, run_on};
 use crate::events::has_events;
 
 /// Docker 20.10 and 26.1.
-pub(crate) const TWO: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
+pub(crate) const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 /// Options of `docker run` for a backend of `web`.
 const BACKEND: &str = "--restart always -l pontoon.service=web -l pontoon.publish=443:8080/tcp,443:8080/udp";
 
@@ -50,13 +50,8 @@ fn resolves(client: &Member, name: &str, expected: &[IpAddr]) -> Result<()> {
 }
 
 #[test]
-fn labels_are_enough_on_docker_20_and_26() -> Result<()> {
+fn labels_are_enough_for_a_service() -> Result<()> {
     on_engines(&TWO, labels_are_enough)
-}
-
-#[test]
-fn labels_are_enough_on_the_newest_engine() -> Result<()> {
-    on_engines(&[NEWEST; 2], labels_are_enough)
 }
 
 fn labels_are_enough(cluster: &mut Cluster) -> Result<()> {

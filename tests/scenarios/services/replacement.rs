@@ -49,12 +49,12 @@ fn project(cluster: &Cluster, host: usize, name: &str) -> Result<Project> {
         "healthcheck": { "test": ["CMD", "test", "-e", "/var/lib/nginx/pid"], "interval": "3s" },
         "labels": { "pontoon.service": "web", "pontoon.publish": "443:8080/tcp" },
     });
-    Project::new(ComposeVersion::Two, cluster.engine(host), "shop", &format!("  web: {web}\n"))
+    Project::new(ComposeVersion::Newest, cluster.engine(host), "shop", &format!("  web: {web}\n"))
 }
 
 #[test]
 fn no_request_fails_during_a_deployment_or_without_daemons() -> Result<()> {
-    on_engines(&[EngineKind::Debian, EngineKind::Suite("trixie"), EngineKind::Suite("trixie")], |cluster| {
+    on_engines(&[EngineKind::NEWEST; 3], |cluster| {
         unpack_nginx(cluster)?;
         let mut names = ["1-old", "2-old", "3-old"];
         for (host, name) in names.into_iter().enumerate() {

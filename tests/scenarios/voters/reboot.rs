@@ -77,7 +77,7 @@ fn reboot_under_load(cluster: &mut Cluster, host: usize) -> Result<()> {
 
 #[test]
 fn a_reboot_of_the_voters_host_fails_no_docker_run_on_the_other_host() -> Result<()> {
-    run_with(Options { engines: vec![EngineKind::Debian; 2], ..hosts(2) }, |cluster| {
+    run_with(Options { engines: vec![EngineKind::NEWEST; 2], ..hosts(2) }, |cluster| {
         cluster.form()?;
         cluster.cli(0).run("network create app")?;
         (0..2).try_for_each(|host| appears(cluster, host, "app"))?;

@@ -6,6 +6,7 @@ use std::process::{self, Command};
 
 use anyhow::{Context, Result, ensure};
 
+use super::engine::uses_older_engines;
 use super::{Docker, setup_path};
 
 /// Versions of Compose.
@@ -31,6 +32,7 @@ impl ComposeVersion {
         let (suite, words): (_, &[_]) = match self {
             Self::One => ("bookworm", &["usr/bin/python3", "usr/bin/docker-compose"]),
             Self::Two => ("trixie", &["usr/libexec/docker/cli-plugins/docker-compose"]),
+            Self::Newest if uses_older_engines() => return Self::Two.command(),
             Self::Newest if conda.exists() => return Ok(Command::new(through_own_root(&conda)?)),
             Self::Newest => ("sid", &["usr/libexec/docker/cli-plugins/docker-compose"]),
         };

@@ -71,6 +71,16 @@ impl EngineKind {
     /// The engine of Debian's unstable suite. A scenario uses an older engine only where the version matters.
     pub const NEWEST: Self = Self::Suite("sid");
 
+    /// Returns the engine for a host. `make test-engines` replaces the newest engine: with 20.10 on the first host, and
+    /// with 26.1 on the others.
+    fn on(self, host: &Host) -> Self {
+        if self != Self::NEWEST || !uses_older_engines() {
+            return self;
+        }
+
+        if host.name == "h1" { Self::Debian } else { Self::Suite("trixie") }
+    }
+
     /// Returns the engine's root folder. Checks that the folder has the engine.
     fn root(self) -> Result<PathBuf> {
         let root = match self {
@@ -81,6 +91,11 @@ impl EngineKind {
         ensure!(has_engine, "{} has no dockerd: run `tests/setup.sh test` first", root.display());
         Ok(root)
     }
+}
+
+/// Returns true in `make test-engines`.
+pub(super) fn uses_older_engines() -> bool {
+    env::var_os("PONTOON_OLDER_ENGINES").is_some()
 }
 
 /// Returns the path of a file or folder that `tests/setup.sh` has created for engines.
@@ -119,6 +134,7 @@ impl Engine {
     /// The engine or the image is not installed, or the engine's folder or the host's namespaces cannot be created.
     pub fn new(lab: &Lab, host: &Host, kind: EngineKind) -> Result<Self> {
         image()?;
+        let kind = kind.on(host);
         let namespaces = host.ensure_namespaces()?;
         let dir = lab.dir().join(format!("engine-{}", host.name));
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;

@@ -60,8 +60,8 @@ fn main() -> ExitCode {
     let seed = options.seed.unwrap_or_else(|| rand::random_range(0..1_000_000));
     let again = format!("make chaos MINUTES={} SEED={seed} HOSTS={}", options.minutes, options.hosts);
     println!("{again}");
-    // Docker 20.10 and 26.1 take turns as the engine of the first host.
-    let kinds = [EngineKind::Debian, EngineKind::Suite("trixie")].into_iter().cycle();
+    // Docker 20.10 and the newest engine take turns as the engine of the first host.
+    let kinds = [EngineKind::Debian, EngineKind::NEWEST].into_iter().cycle();
     let engines: Vec<_> = kinds.skip(usize::from(seed.is_multiple_of(2))).take(options.hosts.into()).collect();
     let record = Record::new();
     let result = run_with(Options { hosts: engines.len(), engines, ..Options::default() }, |cluster| {
