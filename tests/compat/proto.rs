@@ -6,13 +6,15 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
 use super::record::Facts;
 
 /// Files of the public API. The scenarios in `upgrade.rs` cover the messages between daemons and on disk.
-pub(crate) const PUBLIC: [&str; 6] = [
+pub(crate) const PUBLIC: [&str; 8] = [
     "pontoon/v1/services.proto",
     "pontoon/v1/admin.proto",
     "pontoon/v1/objects.proto",
     "pontoon/v1/watch.proto",
     "pontoon/v1/policy.proto",
     "pontoon/v1/addresses.proto",
+    "pontoon/v1/events.proto",
+    "pontoon/v1/why.proto",
 ];
 
 /// Returns the facts of the public files among `files`.

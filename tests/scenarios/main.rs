@@ -25,6 +25,7 @@ mod growth;
 mod habits;
 mod harm;
 mod joining;
+mod journal;
 mod kernels;
 mod lab;
 mod lagging;

@@ -334,7 +334,7 @@ fn read_files(archive: &Path) -> Result<()> {
 }
 
 /// Restarts a host's daemon with an empty data folder.
-fn leave_nothing(cluster: &mut Cluster, host: usize) -> Result<()> {
+pub(crate) fn leave_nothing(cluster: &mut Cluster, host: usize) -> Result<()> {
     cluster.daemon(host).term()?;
     fs::remove_dir_all(cluster.daemon(host).data_dir())?;
     cluster.daemon(host).up()
@@ -412,7 +412,7 @@ fn remove(object: &mut Value, names: &[&str]) {
 }
 
 /// Checks that `new` has all values of `old`. Later versions may add fields.
-fn has_all(new: &Value, old: &Value) -> Result<()> {
+pub(crate) fn has_all(new: &Value, old: &Value) -> Result<()> {
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => old.iter().try_for_each(|(name, old)| {
             let new = new.get(name).with_context(|| format!("{name} is missing"))?;
@@ -427,7 +427,7 @@ fn has_all(new: &Value, old: &Value) -> Result<()> {
 }
 
 /// Runs `tar` on the content of a folder.
-fn tar(options: &str, archive: &Path, folder: &Path) -> Result<()> {
+pub(crate) fn tar(options: &str, archive: &Path, folder: &Path) -> Result<()> {
     let mut command = Command::new("tar");
     let status = command.arg(options).arg(archive).arg("-C").arg(folder).arg(".").status().context("cannot run tar")?;
     ensure!(status.success(), "tar of {} failed", archive.display());

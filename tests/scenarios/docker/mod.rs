@@ -13,9 +13,9 @@ mod names;
 mod networks;
 mod recipes;
 mod refused;
-mod restarts;
+pub(crate) mod restarts;
 mod site;
-mod spares;
+pub(crate) mod spares;
 mod sync;
 mod written;
 
@@ -169,7 +169,7 @@ fn has(cluster: &Cluster, host: usize, container: &str, ifname: &str, words: &[&
 }
 
 /// Waits until a ping from a container gets an answer.
-fn reaches(cluster: &Cluster, host: usize, container: &str, to: impl Display) -> Result<()> {
+pub(crate) fn reaches(cluster: &Cluster, host: usize, container: &str, to: impl Display) -> Result<()> {
     wait_for("an answer", SOON, || cluster.engine(host).exec(container, &format!("ping -c 1 -W 1 {to}"))).map(drop)
 }
 

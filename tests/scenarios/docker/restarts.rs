@@ -34,7 +34,7 @@ pub(super) fn placed(cluster: &Cluster, count: usize) -> Result<()> {
     })
 }
 
-pub(super) fn address(cluster: &Cluster, host: usize, container: &str) -> Result<IpAddr> {
+pub(crate) fn address(cluster: &Cluster, host: usize, container: &str) -> Result<IpAddr> {
     let shown = interface(cluster, host, container, "eth0")?;
     let address = shown.split("inet ").nth(1).and_then(|rest| rest.split('/').next());
     Ok(address.with_context(|| format!("no address in {shown}"))?.parse()?)

@@ -4,7 +4,7 @@ use super::restarts::{TWO, address, placed, two_containers};
 use super::*;
 
 /// Waits until a host has this number of spares on the network `app`, and returns their addresses.
-fn spares(cluster: &Cluster, host: usize, count: usize) -> Result<Vec<IpAddr>> {
+pub(crate) fn spares(cluster: &Cluster, host: usize, count: usize) -> Result<Vec<IpAddr>> {
     wait_for(&format!("{count} spares"), SOON, || {
         let answer = cluster.cli(host).run("lease ls --state spare")?;
         let own = answer["leases"].as_array().into_iter().flatten();

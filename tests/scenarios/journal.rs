@@ -1,0 +1,141 @@
+//! Files of an old daemon that has started a container without a majority: only its journal knows the container.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, Options, run_with};
+use pontoon_tests::wait_for;
+use serde_json::{Value, json};
+
+use crate::docker::restarts::address;
+use crate::docker::spares::spares;
+use crate::docker::{appears, reaches, run_on};
+use crate::upgrade::{OLD, daemons, has_all, leave_nothing, restore, tar};
+
+/// Folder with an archive for each release. `make test-upgrade FROM=COMMIT RECORD=NAME` adds an archive. The keys in
+/// the archives belong to no other cluster.
+const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/journal");
+const SUBNET: &str = "10.0.0.0/24";
+const SOON: Duration = Duration::from_secs(20);
+
+#[test]
+fn a_container_in_the_journal_of_an_old_daemon_survives_the_upgrade() -> Result<()> {
+    run_with(Options { engines: vec![EngineKind::NEWEST; 2], ..daemons(2, OLD) }, |cluster| {
+        let files = cluster.file("files");
+        let used = write_files(cluster, &files)?;
+        if let Ok(name) = std::env::var("RECORD") {
+            tar("-cSJf", &Path::new(RECORDED).join(format!("{name}.tar.xz")), &files)?;
+        }
+
+        for host in [1, 0] {
+            cluster.daemon(host).options_mut().program = None;
+            cluster.daemon(host).up()?;
+        }
+        cluster.wait_all_ready()?;
+
+        reaches(cluster, 0, "client", "alone")?;
+        ensure!(address(cluster, 1, "alone")? == used, "the container has lost {used}");
+        Ok(())
+    })
+}
+
+#[test]
+fn recorded_journals_are_read() -> Result<()> {
+    for entry in fs::read_dir(RECORDED)? {
+        let archive = entry?.path();
+        read_files(&archive).with_context(|| archive.display().to_string())?;
+    }
+    Ok(())
+}
+
+/// Writes a backup and both data folders into `files`, and leaves the daemons stopped. Returns the address of the
+/// container that has started without a majority.
+fn write_files(cluster: &mut Cluster, files: &Path) -> Result<IpAddr> {
+    cluster.form()?;
+    let cli = cluster.cli(0);
+    cli.run(&format!("network create app --subnet {SUBNET}"))?;
+    cli.run("service create front --network app --select name=web")?;
+    cli.run("policy allow app --from name=client --to name=web --port 80")?;
+    for (host, name) in [(0, "client"), (1, "web")] {
+        appears(cluster, host, "app")?;
+        run_on(cluster, host, "app", name, "")?;
+    }
+
+    let spares = spares(cluster, 1, 3)?;
+    let objects = objects(cluster)?;
+    fs::create_dir(files)?;
+    cli.run(&format!("backup {}", files.join("backup").display()))?;
+
+    cluster.daemon(0).kill9()?;
+    run_on(cluster, 1, "app", "alone", "")?;
+    let used = address(cluster, 1, "alone")?;
+    cluster.daemon(1).term()?;
+
+    let expected = json!({ "objects": objects, "spares": spares, "used": used });
+    fs::write(files.join("expected.json"), expected.to_string())?;
+    for host in [0, 1] {
+        tar("-cSf", &files.join(format!("data-{host}.tar")), &cluster.daemon(host).data_dir())?;
+    }
+    Ok(used)
+}
+
+/// Checks that the current daemons continue from the data folders, and restore the backup.
+fn read_files(archive: &Path) -> Result<()> {
+    let daemon = DaemonOptions { plugin: true, ..DaemonOptions::default() };
+    run_with(Options { hosts: 2, daemon, ..Options::default() }, |cluster| {
+        let files = cluster.file("files");
+        fs::create_dir(&files)?;
+        tar("-xJf", archive, &files)?;
+        let expected: Value = serde_json::from_slice(&fs::read(files.join("expected.json"))?)?;
+
+        for host in [0, 1] {
+            cluster.daemon(host).term()?;
+            let folder = cluster.daemon(host).data_dir();
+            fs::remove_dir_all(&folder)?;
+            fs::create_dir(&folder)?;
+            tar("-xf", &files.join(format!("data-{host}.tar")), &folder)?;
+        }
+
+        cluster.daemon(1).up()?;
+        offers_an_unused_spare(cluster, &expected)?;
+
+        cluster.daemon(0).up()?;
+        cluster.wait_all_ready()?;
+        has_all(&objects(cluster)?, &expected["objects"]).context("the data folders")?;
+
+        cluster.daemon(1).term()?;
+        leave_nothing(cluster, 0)?;
+        restore(cluster, &files.join("backup"))?;
+        has_all(&objects(cluster)?, &expected["objects"]).context("the backup")
+    })
+}
+
+/// The used address is the first spare of the log. A daemon that has lost the journal would offer it again.
+fn offers_an_unused_spare(cluster: &mut Cluster, expected: &Value) -> Result<()> {
+    let plugin = cluster.daemon(1).plugin();
+    let request = json!({ "PoolID": SUBNET });
+    let answer = wait_for("an address", SOON, || plugin.request("IpamDriver.RequestAddress", &request))?;
+    let offered = answer["Address"].as_str().context("no address")?.trim_end_matches("/24");
+
+    let spares = expected["spares"].as_array().context("no spares")?;
+    ensure!(spares[0] == expected["used"], "the archive proves nothing: {expected}");
+    ensure!(spares[1..].contains(&json!(offered)), "{offered} is not an unused spare: {expected}");
+    Ok(())
+}
+
+/// Returns the network, its service and its rule.
+fn objects(cluster: &Cluster) -> Result<Value> {
+    let cli = cluster.cli(0);
+    let service = cli.run("service ls")?["services"][0]["service"].take();
+    let rule = cli.run("policy ls app")?["policies"][0]["rules"][0]["rule"].take();
+    ensure!(service.is_object() && rule.is_object(), "the service is {service}, and the rule is {rule}");
+
+    Ok(json!({
+        "network": cli.run("network inspect app")?["network"],
+        "service": service,
+        "rule": rule,
+    }))
+}
