@@ -38,6 +38,10 @@ impl fmt::Display for Object {
                 write!(f, "rules for {gateway} in FORWARD{}", if *complete { "" } else { " (incomplete)" })
             }
             Self::Flood(object) => object.fmt(f),
+            Self::LinkRoute(route) => {
+                let ifname = route.interface.as_ref().map_or("incomplete", |interface| &interface.ifname);
+                write!(f, "route of published ports to {} ({ifname})", route.subnet)
+            }
             Self::ReturnPath(object) => object.fmt(f),
             Self::Table(table) if table.place != Place::Overlay => {
                 write!(f, "{} {table} {}", table.family, table.place)
@@ -87,7 +91,7 @@ impl fmt::Display for Firewall {
 impl fmt::Display for DockerUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = if self.complete { "" } else { " (incomplete)" };
-        write!(f, "rules for {} in DOCKER-USER{state}", self.gateway)
+        write!(f, "rules for {} in FORWARD{state}", self.gateway)
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt;
 
 use pontoon_model::encryption::{Slot, Transport};
 use pontoon_model::id::{EndpointId, Vni};
+use pontoon_model::object::Sandbox;
 
 use super::desired::Desired;
 use super::object::{Address, Bridge, BridgeUse, Key, Object, Place, Route, Scope, SubnetRoute, Vxlan};
@@ -108,9 +109,21 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
         }
     }
     steps.sort_by_cached_key(|step| {
-        only_lowers_device_mtu(step) || removes_moved_entry(step, desired) || opens_host_link(step, desired)
+        only_lowers_device_mtu(step)
+            || removes_moved_entry(step, desired)
+            || opens_host_link(step, desired)
+            || removes_main_route(step, desired)
     });
     steps
+}
+
+/// Returns whether a step takes the subnet of a publishing link out of the host's main table. Such a step comes last, when
+/// the published connections have their own route.
+fn removes_main_route(step: &Step, desired: &Desired) -> bool {
+    let Step::Remove(old @ Object::SubnetRoute(route)) = step else { return false };
+    old.sandbox().is_some_and(Sandbox::is_host)
+        && desired.objects.contains_key(&Key::LinkRoute(route.subnet))
+        && !desired.objects.contains_key(&old.key())
 }
 
 /// Returns whether a step enables forwarding on a host link. Such a step comes last, when the interface exists.
@@ -274,6 +287,7 @@ impl Gone {
             | Object::DockerUser(_)
             | Object::DockerForward(_)
             | Object::ReturnPath(_)
+            | Object::LinkRoute(_)
             | Object::Guard(_)
             | Object::Table(_)
             | Object::Forwarding(_)
@@ -343,6 +357,7 @@ impl Gone {
             | Object::Firewall(_)
             | Object::DockerForward(_)
             | Object::ReturnPath(_)
+            | Object::LinkRoute(_)
             | Object::DockerUser(_)
             | Object::Accelerator(_)
             | Object::Shortcut(_) => false,

@@ -1,5 +1,7 @@
 //! Rules of the daemon's table in the host's namespace: filter of VXLAN packets, forwarding, and NAT.
 
+pub mod forward;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -14,6 +16,9 @@ pub const TITLE: &str = "firewall";
 /// Sets of the interfaces on which the daemon has switched forwarding on, by family.
 pub const OPENED: [(Family, Set); 2] =
     [(Family::V4, Set::new("opened4", &[Type::Ifname])), (Family::V6, Set::new("opened6", &[Type::Ifname]))];
+/// Empty set that the host's service table has while outside clients wait for Docker's start. The kernel keeps this
+/// record over a restart of the daemon, and forgets the table at a boot.
+pub const AWAITS_ENGINE: Set = Set::new("awaits_engine", &[Type::Port]);
 /// Sets that count the plain packets of encrypted networks for each member, and the counter for other hosts.
 pub const CLEAR: ([&str; 2], &str) = (["clear4", "clear6"], "clear_strangers");
 
@@ -128,7 +133,7 @@ impl Firewall {
     }
 
     /// Returns the chain for forwarded packets. NAT on this host would give a stranger's VXLAN packets the address of a
-    /// member. Our rules in Docker's chain skip Docker's isolation of its bridges, so only published ports stay open.
+    /// member. Our rules in `FORWARD` can skip Docker's isolation of its bridges, so only published ports stay open.
     /// Without egress and host links, no rule makes the kernel track connections.
     fn forwarded(&self) -> String {
         let (port, gateway) = (self.vxlan_port, &self.gateway);
@@ -185,7 +190,7 @@ fn clear(chain: &str, field: &str) -> String {
 }
 
 impl DockerUser {
-    /// Returns the rules, with a comment that marks them. An accept ends only Docker's chain: the daemon's own table
+    /// Returns the accepts, with a comment that marks them. An accept ends only Docker's chain: the daemon's own table
     /// still filters packets to the gateway bridge.
     pub fn rules(&self, mark: &str) -> [String; 2] {
         ["iifname", "oifname"].map(|key| format!("{key} \"{}\" accept comment \"{mark}\"", self.gateway))

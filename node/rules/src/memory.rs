@@ -199,7 +199,7 @@ impl Memory {
             Object::Neighbour(n) => self.objects.contains_key(&Key::Vxlan(n.vni, n.transport)),
             Object::Station(s) => self.objects.contains_key(&Key::Veth(true, s.endpoint)),
             Object::Namespace(_) | Object::Firewall(_) | Object::DockerUser(_) | Object::Forwarding(_) => true,
-            Object::DockerForward(_) | Object::ReturnPath(_) => true,
+            Object::DockerForward(_) | Object::ReturnPath(_) | Object::LinkRoute(_) => true,
         }
     }
 

@@ -34,7 +34,7 @@ pub enum Key {
     Namespace,
     /// The daemon's firewall table.
     Firewall,
-    /// The daemon's rules in Docker's chain.
+    /// The daemon's rules for the gateway bridge in the chain in which Docker drops forwarded packets.
     DockerUser,
     /// The daemon's rules for host links in the chain in which Docker drops forwarded packets.
     DockerForward,
@@ -60,6 +60,8 @@ pub enum Key {
     Route(Sandbox, Family, u32, String, Option<IpAddr>),
     /// The routing of replies with this mark.
     ReturnPath(Sandbox, Family, u32),
+    /// The routing of published connections to this subnet.
+    LinkRoute(IpNet),
     /// The route to another node inside the tunnels.
     TunnelRoute(IpAddr),
     /// A peer of a WireGuard device.
@@ -137,12 +139,13 @@ impl Firewall {
     }
 }
 
-/// The daemon's rules in Docker's `DOCKER-USER` chain, which accept the traffic of the gateway bridge.
+/// The daemon's rules that pass the traffic of some interfaces through `DOCKER-USER`, and then accept the traffic: see
+/// [`crate::firewall::forward`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerUser {
-    /// The gateway bridge.
+    /// The gateway bridge, or the pattern for the names of the host links.
     pub gateway: String,
-    /// True if each of the two rules exists exactly once.
+    /// True if each rule exists exactly once, in the right order.
     pub complete: bool,
 }
 
@@ -320,6 +323,30 @@ pub struct SubnetRoute {
     pub endpoint: Option<EndpointId>,
 }
 
+/// Routing of published connections into a host link: a route in the daemon's own routing table, and two rules. The
+/// host's other packets to the subnet keep their way, because a foreign network may have the same addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinkRoute {
+    /// Subnet of the link's network.
+    pub subnet: IpNet,
+    /// Interface of the link. `None`: the route, a rule or a sysctl is missing.
+    pub interface: Option<LinkInterface>,
+}
+
+impl LinkRoute {
+    /// Bit in the mark of the packets that take the route. Tailscale, wg-quick and kube-proxy use lower bits.
+    pub const MARK: u32 = 0x0200_0000;
+}
+
+/// The host's interface on a subnet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinkInterface {
+    /// Name.
+    pub ifname: String,
+    /// Address of the host in the subnet.
+    pub address: IpAddr,
+}
+
 /// A default route of a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
@@ -409,7 +436,7 @@ pub enum Object {
     Namespace(OurNamespace),
     Firewall(Box<Firewall>),
     DockerUser(DockerUser),
-    /// Rules that accept the traffic of the host links, at the end of the chain `FORWARD`.
+    /// Rules for the traffic of the host links in the chain `FORWARD`.
     DockerForward(DockerUser),
     /// The form of the guard table in earlier releases. Can be created, but is neither desired nor observed.
     Guard(Box<Guard>),
@@ -430,6 +457,7 @@ pub enum Object {
     WireGuardPeer(Box<WireGuardPeer>),
     TunnelRoute(TunnelRoute),
     ReturnPath(ReturnPath),
+    LinkRoute(LinkRoute),
     Flood(Flood),
 }
 
@@ -519,6 +547,7 @@ impl Object {
             Self::DockerUser(_) => Key::DockerUser,
             Self::DockerForward(_) => Key::DockerForward,
             Self::ReturnPath(r) => Key::ReturnPath(r.sandbox.clone(), r.family, r.mark),
+            Self::LinkRoute(route) => Key::LinkRoute(route.subnet),
             Self::Guard(_) => Key::Guard,
             Self::Table(table) => table.key(),
             Self::Bridge(b) => Key::Bridge(b.purpose),
@@ -551,7 +580,9 @@ impl Object {
             Self::WireGuardPeer(_) => Kind::Peer,
             Self::Forwarding(_) => Kind::Forwarding,
             Self::Address(_) => Kind::Address,
-            Self::SubnetRoute(_) | Self::Route(_) | Self::ReturnPath(_) | Self::TunnelRoute(_) => Kind::Route,
+            Self::SubnetRoute(_) | Self::Route(_) | Self::ReturnPath(_) | Self::LinkRoute(_) | Self::TunnelRoute(_) => {
+                Kind::Route
+            }
             Self::Fdb(_) | Self::Flood(_) => Kind::Fdb,
             Self::Neighbour(_) | Self::Station(_) => Kind::Neighbour,
             Self::Accelerator(_) | Self::Shortcut(_) => Kind::FastPath,
@@ -563,7 +594,7 @@ impl Object {
         let of = |endpoint: Option<EndpointId>| endpoint.map_or(Scope::Egress, Scope::Endpoint);
         match self {
             Self::Table(table) if matches!(table.family, nft::Family::Ip | nft::Family::Ip6) => Scope::Services,
-            Self::DockerForward(_) | Self::ReturnPath(_) => Scope::Services,
+            Self::DockerForward(_) | Self::ReturnPath(_) | Self::LinkRoute(_) => Scope::Services,
             Self::Namespace(_) | Self::Firewall(_) | Self::Guard(_) | Self::Table(_) => Scope::Node,
             Self::DockerUser(_) | Self::Forwarding(_) => Scope::Egress,
             Self::Bridge(Bridge { purpose: BridgeUse::Gateway, .. }) => Scope::Egress,

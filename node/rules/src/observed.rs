@@ -97,8 +97,10 @@ pub struct HostFacts {
     pub unpoliced: Option<String>,
     /// Number of frames that the guard table and the fast path have dropped, by kind.
     pub forged: BTreeMap<String, u64>,
-    /// True if Docker's chain `DOCKER-USER` exists.
+    /// True if Docker's chain `DOCKER-USER` exists, for IPv4 or for IPv6.
     pub docker_user: bool,
+    /// True if the daemon works with Docker, and the host's service table is missing or still waits for Docker.
+    pub awaits_engine: bool,
     /// Ability to use the fast path.
     pub fast_path: Support,
     /// Number of frames that the fast path has forwarded.

@@ -240,6 +240,7 @@ fn damage(object: &mut Object, how: u8) {
         Object::Flood(flood) => flood.vtep = Ipv4Addr::new(192, 0, 2, how).into(),
         Object::DockerForward(rules) => rules.complete = false,
         Object::ReturnPath(path) => path.gateway = None,
+        Object::LinkRoute(route) => route.interface = None,
         Object::Namespace(n) => n.mounted = false,
         Object::Firewall(f) => f.altered = Some("3 rules".into()),
         Object::DockerUser(d) => d.complete = false,

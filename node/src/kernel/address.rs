@@ -49,7 +49,7 @@ pub(super) struct SeenRoute {
     pub(super) advertised: bool,
 }
 
-fn family_of(address: IpAddr) -> AddressFamily {
+pub(super) fn family_of(address: IpAddr) -> AddressFamily {
     if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
 }
 
@@ -90,14 +90,13 @@ fn request(netlink: &Netlink, index: u32, address: IpNet) -> AddressAddRequest {
 }
 
 /// `ip address replace ADDRESS/PREFIX brd + dev NAME nodad proto 112`. IPv6 duplicate address detection is not
-/// necessary, because the cluster leases each address to a single container.
-pub(super) fn add(netlink: &mut Netlink, index: u32, address: IpNet) -> Result<(), Refusal> {
+/// necessary, because the cluster leases each address to a single container. `flags` are further flags.
+pub(super) fn add(netlink: &mut Netlink, index: u32, address: IpNet, mut flags: AddressFlags) -> Result<(), Refusal> {
     let mut request = request(netlink, index, address).replace();
     let attributes = &mut request.message_mut().attributes;
     attributes.push(AddressAttribute::Protocol(AddressProtocol::from(PROTOCOL)));
-    if address.addr().is_ipv6() {
-        attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
-    }
+    flags.set(AddressFlags::Nodad, address.addr().is_ipv6());
+    attributes.push(AddressAttribute::Flags(flags));
     netlink.run(request.execute())
 }
 

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::address::AddressFlags;
 use pontoon_rules::desired::vxlan_name;
 use pontoon_rules::diff::Step;
 use pontoon_rules::fast_path::{Accelerator, Shortcut};
+use pontoon_rules::firewall::forward::Passage;
 use pontoon_rules::multicast::Flood;
 use pontoon_rules::nft::Family;
-use pontoon_rules::object::{Address, Bridge, BridgeUse, Object, Place, Route, Station, SubnetRoute, Veth};
+use pontoon_rules::object::{Address, Bridge, BridgeUse, LinkRoute, Object, Place, Route, Station, SubnetRoute, Veth};
 use pontoon_rules::wireguard::device_name;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, Vni};
@@ -20,10 +22,9 @@ use super::error::{KernelError, Refusal};
 use super::link::{self, Link};
 use super::linux::Linux;
 use super::netns::{self, Namespace};
-use super::nft::{DOCKER_USER, FORWARD};
 use super::socket::Netlink;
 use super::wireguard::WireGuardSocket;
-use super::{Effect, address, neighbour, return_path, sysctl};
+use super::{Effect, address, link_route, neighbour, return_path, sysctl};
 
 mod links;
 mod tunnels;
@@ -96,9 +97,10 @@ impl<'a> Run<'a> {
         let result = match to {
             Object::Namespace(_) => self.linux.put_namespace(),
             Object::Firewall(firewall) => self.linux.write_firewall(firewall),
-            Object::DockerUser(rules) => self.linux.write_accepts(DOCKER_USER, Some(rules)),
-            Object::DockerForward(rules) => self.linux.write_accepts(FORWARD, Some(rules)),
+            Object::DockerUser(rules) => self.linux.write_passage(Passage::Gateway, Some(rules)),
+            Object::DockerForward(rules) => self.linux.write_passage(Passage::Links, Some(rules)),
             Object::ReturnPath(path) => return_path::put(open(&mut self.sandboxes, &path.sandbox)?, path),
+            Object::LinkRoute(route) => self.put_link_route(route),
             Object::Guard(guard) => self.linux.write_guard(guard),
             Object::Table(table) => self.linux.write_table(from, table),
             Object::Bridge(bridge) => self.put_bridge(from, bridge),
@@ -130,13 +132,16 @@ impl<'a> Run<'a> {
         let result = match object {
             Object::Namespace(_) => self.linux.remove_namespace(),
             Object::Firewall(_) => self.linux.remove_firewall(),
-            Object::DockerUser(_) => self.linux.write_accepts(DOCKER_USER, None),
-            Object::DockerForward(_) => self.linux.write_accepts(FORWARD, None),
+            Object::DockerUser(_) => self.linux.write_passage(Passage::Gateway, None),
+            Object::DockerForward(_) => self.linux.write_passage(Passage::Links, None),
             Object::ReturnPath(path) => match open(&mut self.sandboxes, &path.sandbox) {
                 Ok(namespace) => return_path::remove(&mut namespace.netlink, path),
                 // The container has ended during the pass.
                 Err(_) => return Ok(Effect::Unchanged),
             },
+            Object::LinkRoute(route) => {
+                link_route::remove(&mut self.linux.host, self.linux.names.group(), route.subnet)
+            }
             Object::Guard(_) => self.linux.remove_table(&Place::Overlay, Family::Bridge),
             Object::Table(table) => self.linux.remove_table(&table.place, table.family),
             Object::Bridge(Bridge { purpose: BridgeUse::Gateway, name, .. }) => {
@@ -256,7 +261,19 @@ impl<'a> Run<'a> {
         }
         let (netlink, index) = self.ours(&address.place, &address.ifname, address.endpoint)?;
         let failed = format!("set address {} of {} {}", address.address, address.ifname, address.place);
-        address::add(netlink, index, address.address).map_err(KernelError::netlink(failed))
+
+        // Only an exposed host has a route to the subnet of its link. A separate step adds that route.
+        let is_of_link = matches!(&address.place, Place::Sandbox(sandbox) if sandbox.is_host());
+        let flags = if is_of_link { AddressFlags::Noprefixroute } else { AddressFlags::empty() };
+        address::add(netlink, index, address.address, flags).map_err(KernelError::netlink(failed))
+    }
+
+    fn put_link_route(&mut self, route: &LinkRoute) -> Result<(), KernelError> {
+        let Some(interface) = &route.interface else { return Ok(()) };
+        let link = self.need(&Place::Host, &interface.ifname)?;
+
+        sysctl::check_reverse_path_by_mark(&link.name)?;
+        link_route::put(&mut self.linux.host, self.linux.names.group(), route.subnet, link.index, interface.address)
     }
 
     /// Adds a connected route. The kernel may have created the route already, with the address or when the interface

@@ -45,7 +45,9 @@ pub(super) fn gather(
     vtep: Option<IpAddr>,
 ) -> Result<HostFacts, KernelError> {
     let addresses = address::list(host).map_err(KernelError::netlink("list the host's addresses"))?;
-    let routes = address::list_all_routes(host, None).map_err(KernelError::netlink("list the host's routes"))?;
+    let mut routes = address::list_all_routes(host, None).map_err(KernelError::netlink("list the host's routes"))?;
+    // The routes of the published ports are ours.
+    routes.retain(|route| route.table != Some(names.group()));
     let (routes, elsewhere): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.table.is_none());
     // The host has an interface with a link-local address and route for each container of Docker.
     let routes: Vec<_> = routes.into_iter().filter(|route| !route.destination.is_some_and(is_on_link)).collect();

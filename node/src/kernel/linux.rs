@@ -29,7 +29,7 @@ use super::netns::{self, DIRECTORY, Namespace};
 use super::nft::{FlowCleaner, GuardSupport, SandboxTables, Shapes, Tables};
 use super::observe::{self, Observer, PeerEndpoints};
 use super::socket::Netlink;
-use super::{Effect, Kernel, sysctl, wireguard};
+use super::{Effect, Kernel, link_route, sysctl, wireguard};
 use crate::identity::TunnelFolder;
 
 /// Kernel of this host. [`Linux::open`] selects the network namespace of the calling thread. Call all other methods
@@ -49,6 +49,8 @@ pub struct Linux {
     guard_rules: Option<nft::Table>,
     /// True if the daemon's options allow the fast path.
     fast_path_allowed: bool,
+    /// True if the daemon's options name a socket of Docker.
+    works_with_docker: bool,
     /// The fast path, or the kernel's refusal. The first pass loads the programs.
     fast_path: Option<Result<FastPath, KernelError>>,
     /// Our own namespace. The open file keeps the namespace alive, even if its name is removed.
@@ -91,6 +93,7 @@ impl Linux {
             guard_support: None,
             guard_rules: None,
             fast_path_allowed: false,
+            works_with_docker: true,
             fast_path: None,
             overlay: None,
             bridge_sysctls_refused: false,
@@ -105,6 +108,12 @@ impl Linux {
     #[must_use]
     pub fn with_fast_path(self, allowed: bool) -> Self {
         Self { fast_path_allowed: allowed, ..self }
+    }
+
+    /// States whether the daemon works with Docker, as by default. Only then can published ports wait for Docker's start.
+    #[must_use]
+    pub fn with_docker(self, works_with_docker: bool) -> Self {
+        Self { works_with_docker, ..self }
     }
 
     /// Sets the folder with the private keys. Without the folder, the creation of a WireGuard device fails.
@@ -252,11 +261,12 @@ impl Linux {
 impl Kernel for Linux {
     fn facts(&mut self, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError> {
         self.opened.extend(self.host_tables.opened()?);
-        let docker_user = self.host_tables.has_docker_user(nft::Family::Ip)?;
+        let docker_user = self.host_tables.has_docker_user()?;
         let facts = facts::gather(&mut self.host, &self.names, self.opened.clone(), docker_user, vtep)?;
         self.adopt()?;
         let GuardSupport { unguarded, gap: guard_gap, unpoliced } = self.guard_support().clone();
         let mut facts = HostFacts { unguarded, guard_gap, unpoliced, forged: self.forged()?, ..facts };
+        facts.awaits_engine = self.works_with_docker && !self.host_tables.admits_clients()?;
         if self.fast_path_allowed {
             self.add_fast_path(&mut facts);
         }
@@ -280,6 +290,10 @@ impl Kernel for Linux {
             }
         }
         observer.host(&mut self.host)?;
+        let routes = link_route::list(&mut self.host, self.names.group());
+        for route in routes.map_err(KernelError::netlink("list the host's routing rules"))? {
+            observer.insert(Object::LinkRoute(route));
+        }
         for sandbox in desired.sandboxes.keys() {
             observer.sandbox(sandbox);
         }

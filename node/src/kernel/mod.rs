@@ -15,6 +15,7 @@ mod execute;
 mod facts;
 mod fast_path;
 mod link;
+mod link_route;
 mod linux;
 #[cfg(any(test, feature = "memory-kernel"))]
 pub mod memory;

@@ -16,10 +16,10 @@ use std::fs::File;
 use std::io;
 
 use pontoon_rules::desired::Extent;
+use pontoon_rules::firewall::AWAITS_ENGINE;
 use pontoon_rules::inputs::guard_table;
 use pontoon_rules::nft::{Elements, Family, Table};
 
-pub(super) use self::docker_user::{DOCKER_USER, FORWARD};
 pub use self::firewall::{ClearPackets, clear_packets};
 pub(super) use self::flows::FlowCleaner;
 use self::listing::{Listing, Shape, digest};
@@ -212,6 +212,11 @@ impl Tables {
 
     pub(super) fn has(&mut self, family: Family) -> Result<bool, KernelError> {
         Ok(self.listing(family)?.is_some())
+    }
+
+    /// Returns whether the host's service table exists, and no longer waits for Docker.
+    pub(super) fn admits_clients(&mut self) -> Result<bool, KernelError> {
+        Ok(self.listing(Family::Ip)?.is_some_and(|listing| !listing.sets.contains_key(AWAITS_ENGINE.name)))
     }
 
     /// Returns the script that deletes a table, if the table exists.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use ipnet::IpNet;
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoVxlan};
 use pontoon_rules::desired::{Desired, KernelNames, bridge_named, vxlan_named};
 use pontoon_rules::egress::host_of;
@@ -334,7 +335,8 @@ impl<'a> Observer<'a> {
     }
 
     /// Adds the desired routes to subnets on our interfaces. If a subnet has several routes, prefers the route that
-    /// equals the desired route.
+    /// equals the desired route. Also adds the unwanted route of a host link, which an exposure or an earlier release has
+    /// left.
     fn connected(&mut self, place: &Place, ours: &Interfaces, routes: &[address::SeenRoute]) {
         for route in routes.iter().filter(|route| route.gateway.is_none()) {
             let (Some(subnet), Some(index)) = (route.destination, route.index) else { continue };
@@ -348,10 +350,18 @@ impl<'a> Observer<'a> {
             });
             let wanted = self.desired.objects.get(&seen.key());
             let known = self.observed.objects.get(&seen.key());
-            if wanted.is_some() && known != wanted && route.metric == address::connected_metric(subnet) {
+            let is_of_interest = if wanted.is_some() { known != wanted } else { self.is_link_subnet(ifname, subnet) };
+            if is_of_interest && route.metric == address::connected_metric(subnet) {
                 self.insert(seen);
             }
         }
+    }
+
+    /// Returns whether an interface is a host link with an address in this subnet.
+    fn is_link_subnet(&self, ifname: &str, subnet: IpNet) -> bool {
+        let is_its_address =
+            |key: &Key| matches!(key, Key::Address(_, name, address) if name == ifname && address.trunc() == subnet);
+        self.names.is_host_link(ifname) && self.desired.objects.keys().any(is_its_address)
     }
 
     /// Adds the addresses on our interfaces that have our protocol number or are desired. All other addresses belong to

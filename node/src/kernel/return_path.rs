@@ -75,7 +75,8 @@ pub(super) fn list(netlink: &mut Netlink, sandbox: &Sandbox) -> Result<Vec<Retur
     Ok(paths.collect())
 }
 
-fn unless(errors: &[i32], result: Result<(), Refusal>) -> Result<(), Refusal> {
+/// Treats a refusal with one of these error numbers as success.
+pub(super) fn unless(errors: &[i32], result: Result<(), Refusal>) -> Result<(), Refusal> {
     result.or_else(|refusal| if errors.contains(&refusal.errno) { Ok(()) } else { Err(refusal) })
 }
 

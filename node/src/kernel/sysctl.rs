@@ -143,6 +143,22 @@ pub(super) fn loosen_reverse_path(ifname: &str) -> Result<(), KernelError> {
     fs::write(&path, "2").map_err(|source| KernelError::Sysctl { operation: "write", path, source })
 }
 
+/// Lets the replies of backends pass the reverse path filter of a host link: `sysctl -w
+/// net.ipv4.conf.NAME.src_valid_mark=1 net.ipv4.conf.NAME.rp_filter=2`. Marked replies then pass even the strict mode,
+/// which udev may set later. The few replies that cannot have the mark need the loose mode.
+pub(super) fn check_reverse_path_by_mark(ifname: &str) -> Result<(), KernelError> {
+    let conf = Path::new(ROOT).join("ipv4/conf").join(ifname);
+    write(&conf.join("src_valid_mark"), true)?;
+
+    let path = conf.join("rp_filter");
+    fs::write(&path, "2").map_err(|source| KernelError::Sysctl { operation: "write", path, source })
+}
+
+/// `sysctl net.ipv4.conf.NAME.src_valid_mark`
+pub(super) fn checks_reverse_path_by_mark(ifname: &str) -> bool {
+    matches!(read(&Path::new(ROOT).join("ipv4/conf").join(ifname).join("src_valid_mark")), Ok(Some(true)))
+}
+
 /// Makes connection tracking in the calling thread's namespace keep the translation of a TCP connection: after a segment
 /// beyond the window, for an hour after one side has closed, and for 23 idle days. Keeps values other than the defaults.
 pub(super) fn keep_tracked_connections() -> Result<(), KernelError> {

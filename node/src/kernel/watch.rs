@@ -175,7 +175,7 @@ fn open_all(names: KernelNames, overlay: Option<&File>) -> io::Result<(Vec<(Orig
 fn open(origin: Origin) -> io::Result<(Origin, OwnedFd)> {
     let with = |more: &[MulticastGroup]| GROUPS.iter().chain(more).map(|group| *group as u32).collect();
     let (protocol, groups): (_, Vec<u32>) = match origin {
-        Origin::Host => (NETLINK_ROUTE, with(&[Ipv4Netconf, Ipv6Netconf])),
+        Origin::Host => (NETLINK_ROUTE, with(&[Ipv4Netconf, Ipv6Netconf, Ipv4Rule, Ipv6Rule])),
         Origin::Overlay => (NETLINK_ROUTE, with(&[Neigh, Tc])),
         Origin::Sandboxes => (NETLINK_ROUTE, with(&[Ipv4Rule, Ipv6Rule])),
         Origin::Rules(_) | Origin::SandboxRules => (NETLINK_NETFILTER, vec![NFTABLES]),

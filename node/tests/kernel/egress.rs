@@ -53,7 +53,7 @@ fn a_container_reaches_the_outside_and_the_outside_not_the_container() {
 }
 
 #[test]
-fn docker_is_let_through_by_one_marked_pair_of_rules() {
+fn docker_is_let_through_by_marked_rules() {
     let lan = Lan::new();
     let one = Host::on(&lan, 1);
     // Docker allows forwarding on a host, but drops forwarded packets by default.
@@ -70,11 +70,11 @@ fn docker_is_let_through_by_one_marked_pair_of_rules() {
     one.settle(&cluster.state);
     assert!(c1.pings("192.168.140.1"), "the LAN, past Docker's FORWARD DROP");
     assert_eq!(one.netns.run("sysctl -n net.ipv4.conf.ens33.forwarding"), "1\n");
-    one.netns.run("nft flush chain ip filter DOCKER-USER");
+    one.netns.run("nft flush chain ip filter FORWARD && nft add rule ip filter FORWARD jump DOCKER-USER");
     one.settle(&cluster.state);
     assert!(c1.pings("192.168.140.1"));
     one.with(|kernel| kernel.remove_all().unwrap());
-    assert!(!one.netns.run("nft list chain ip filter DOCKER-USER").contains("pontoon"));
+    assert!(!one.netns.run("nft list table ip filter").contains("pontoon"));
     assert_eq!(
         one.netns.run("sysctl -n net.ipv4.ip_forward net.ipv4.conf.ens33.forwarding"),
         "1\n1\n",

@@ -41,6 +41,7 @@ impl Extent {
             | Key::Firewall
             | Key::DockerUser
             | Key::DockerForward
+            | Key::LinkRoute(_)
             | Key::Guard
             | Key::Forwarding(..) => true,
             Key::WireGuard(_) | Key::WireGuardPeer(..) | Key::TunnelRoute(_) => true,

@@ -33,7 +33,7 @@ impl KernelNames {
         format!("{}_services", self.table())
     }
 
-    /// Returns the comment that marks the daemon's rules in Docker's `DOCKER-USER` chain.
+    /// Returns the comment that marks the daemon's rules in the chains of iptables.
     pub fn mark(&self) -> String {
         format!("pontoon:{}", self.netns)
     }

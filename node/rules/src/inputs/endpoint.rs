@@ -54,6 +54,8 @@ struct Interface {
     policed: bool,
     /// True if the container needs the routes for multicast over IPv4.
     multicast: bool,
+    /// True if the main table has routes to the subnets. A host gets these routes only from `pontoon expose`.
+    has_subnet_routes: bool,
     egress: Option<Egress>,
 }
 
@@ -104,6 +106,7 @@ fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Op
         IpNet::new(*address, subnet.cidr.prefix_len()).ok()
     };
     let of_host = || Some(Placement { sandbox: Sandbox::host(), ifname: site.names.host_link(network.vni) });
+    let link = site.state.host_links.get(&(network.id, site.node.id));
     Interface {
         placement: if endpoint.is_host() { of_host() } else { endpoint.placement.clone() },
         prefixes: endpoint.addresses.iter().filter_map(prefix).collect(),
@@ -112,6 +115,7 @@ fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Op
         fast: site.fast,
         policed: network.is_policed(),
         multicast: multicast::has_routes(network, endpoint),
+        has_subnet_routes: !endpoint.is_host() || link.is_some_and(|link| link.exposure.is_some()),
         egress,
     }
 }
@@ -188,6 +192,9 @@ impl EndpointInputs {
         let Some(Placement { sandbox, ifname }) = placement else { return };
         for prefix in &interface.prefixes {
             part.add_address((Place::Sandbox(sandbox.clone()), ifname), *prefix, Some(id), mtu);
+        }
+        if !interface.has_subnet_routes {
+            part.objects.retain(|object| !matches!(object, Object::SubnetRoute(_)));
         }
         for subnet in multicast::ROUTES.into_iter().filter(|_| interface.multicast) {
             let (place, ifname) = (Place::Sandbox(sandbox.clone()), ifname.clone());

@@ -125,11 +125,12 @@ fn add_links(part: &mut Part, &Site { state, node, names, facts, .. }: &Site<'_>
         let ifname = names.host_link(network.vni);
         firewall.links = Some(names.host_links());
         firewall.inside.insert(ifname.clone());
-        if link.open.is_empty() && !routes(link) {
-            continue;
-        }
+        // The jumps to the administrator's filters must outlast the link's last port.
         if facts.docker_user {
             part.insert(Object::DockerForward(DockerUser { gateway: names.host_links(), complete: true }));
+        }
+        if link.open.is_empty() && !routes(link) {
+            continue;
         }
         for family in network.subnets.iter().map(|subnet| Family::of(subnet.cidr.addr())) {
             let uplinks = facts.openable.iter().filter(|(of, _)| *of == family).cloned();

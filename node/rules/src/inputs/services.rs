@@ -11,15 +11,19 @@ use pontoon_model::port::Port;
 use pontoon_model::service::Protocol;
 use pontoon_proto::v1::BackendState;
 
-use super::{Part, Site};
+use super::{MIN_MTU_V6, Part, Site};
 use crate::desired::Desired;
 use crate::diff::Step;
-use crate::object::{Object, Place, Scope};
+use crate::object::{LinkInterface, LinkRoute, Object, Place, Scope};
 use crate::observed::Forwarding6;
 use crate::services::client::{Client, Inbound, Ingress, Interface, Pools};
 use crate::services::host::{Host, Link};
 use crate::services::table::{MAX_BACKENDS, Pool, slots_for};
 use crate::services::{Candidates, ReturnPath, ServiceFacts, Translations};
+
+const AWAITS_ENGINE_NOTE: &str = "published ports and routed clients wait for Docker, because the firewall of this host \
+                                  may be incomplete before Docker's start: start Docker, or set docker = \"off\" in \
+                                  pontoon.toml and restart pontoond";
 
 /// Everything that the objects of the services depend on. Empty on a node without services.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -69,6 +73,7 @@ impl ServiceInputs {
         }
         inputs.clients = clients.into_values().collect();
         inputs.add_host(site, own, slots_for(most), host);
+        add_link_routes(site, ended, host);
         inputs
     }
 
@@ -103,8 +108,19 @@ impl ServiceInputs {
         slots: usize,
         part: &mut Part,
     ) {
-        let mut host =
-            Host { pattern: names.host_links(), links: Vec::new(), pools: &self.pools, ports: Vec::new(), slots };
+        // Many hosts add their filters only after Docker's start, because a port of `-p` is closed until then.
+        let has_engine =
+            || state.networks.keys().any(|network| state.engine_networks.contains_key(&(*network, node.id)));
+        let awaits_engine = facts.awaits_engine && own.containers.is_none() && has_engine();
+
+        let mut host = Host {
+            pattern: names.host_links(),
+            links: Vec::new(),
+            pools: &self.pools,
+            ports: Vec::new(),
+            slots,
+            awaits_engine,
+        };
         for link in state.links_on(node.id) {
             let Some((network, endpoint)) = state.networks.get(&link.network).zip(state.endpoints.get(&link.endpoint))
             else {
@@ -121,6 +137,9 @@ impl ServiceInputs {
         }
         if host.links.is_empty() {
             return;
+        }
+        if awaits_engine && (!host.ports.is_empty() || state.links_on(node.id).any(routes)) {
+            part.notes.push(AWAITS_ENGINE_NOTE.to_owned());
         }
         // An interface accepts IPv4 packets also without an IPv4 address.
         part.insert(Object::Table(Box::new(host.table(Family::V4, true))));
@@ -186,6 +205,21 @@ impl ServiceInputs {
             self.pools.values().flat_map(|pool| pool.addresses.iter().map(|own| (*own, pool.backends.clone())));
         let (ports, local) = (self.ports.clone(), self.local.clone());
         Translations { services: services.collect(), ports, local, ..Translations::default() }
+    }
+}
+
+/// Adds the routes of the links with published ports. An exposed link gets its routes too, so that the end of the exposure
+/// interrupts no connection.
+fn add_link_routes(Site { state, node, names, .. }: &Site<'_>, ended: &BTreeSet<EndpointId>, part: &mut Part) {
+    for link in state.links_on(node.id).filter(|link| !link.open.is_empty() && !ended.contains(&link.endpoint)) {
+        let Some(network) = state.networks.get(&link.network) else { continue };
+        let Some(endpoint) = state.endpoints.get(&link.endpoint) else { continue };
+
+        for &address in endpoint.addresses.iter().filter(|address| address.is_ipv4() || network.mtu >= MIN_MTU_V6) {
+            let Some(subnet) = network.subnets.iter().find(|subnet| subnet.cidr.contains(&address)) else { continue };
+            let interface = LinkInterface { ifname: names.host_link(network.vni), address };
+            part.insert(Object::LinkRoute(LinkRoute { subnet: subnet.cidr.trunc(), interface: Some(interface) }));
+        }
     }
 }
 

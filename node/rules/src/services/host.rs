@@ -1,5 +1,7 @@
 //! A host with links: its published ports, and the filter that keeps the links from opening their networks.
 
+mod steering;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -17,6 +19,7 @@ use pontoon_proto::HOST_DNS_PORT;
 use super::client::{Pools, pools_of};
 use super::table::{BUCKETS, Dialect, Pool};
 use crate::egress::overlaps;
+use crate::firewall::AWAITS_ENGINE;
 use crate::nft::{Set, Table, Type, Value};
 use crate::object::Place;
 use crate::observed::HostFacts;
@@ -32,7 +35,7 @@ pub fn wanted_ports(state: &State, me: NodeId) -> BTreeMap<NetworkId, BTreeSet<P
     wanted
 }
 
-/// Checks that the route of a new link takes no traffic from the host's other interfaces.
+/// Checks that the address and the route of a new link take no traffic from the host's other interfaces.
 ///
 /// # Errors
 /// When a subnet of the network overlaps a route of the host.
@@ -64,6 +67,8 @@ pub(crate) struct Host<'a> {
     /// Ports that the host serves.
     pub(crate) ports: Vec<(&'a PublishedPort, &'a Pool)>,
     pub(crate) slots: usize,
+    /// True if the host must not forward new connections into its links yet.
+    pub(crate) awaits_engine: bool,
 }
 
 /// Rules that single links add to the chains of these names.
@@ -97,13 +102,17 @@ impl Host<'_> {
         let translate = protocols.map(|of| {
             format!("\n        meta l4proto {of} dnat to {of} dport . meta priority map @{of}_backends : {of} dport map @{of}_targets")
         });
+        let subnets = self.subnets(family);
         // A local backend that stops loses its return path, and then replies through the gateway bridge.
-        let of_backends = format!("fib saddr oifname \"{}\"", self.pattern);
+        let of_backends = format!("{} saddr {subnets}", dialect.ip);
         let mut table = dialect.table(Place::Host, self.slots, &translate.concat(), &of_backends);
         let mut rules = LinkRules::default();
         self.links.iter().for_each(|link| rules.add(&dialect, link));
         table.rules += &(self.nat(&dialect, &rules) + &self.filter(&dialect, &rules));
         table.sets.extend(protocols.into_iter().flat_map(|protocol| port_maps(&dialect, protocol)));
+        table.rules += &steering::chains(dialect.ip, &self.pattern, &subnets);
+        table.sets.extend(protocols.map(steering::ports));
+        table.sets.extend(self.awaits_engine.then_some(AWAITS_ENGINE));
         let exposed = self.links.iter().filter(|link| link.exposure.is_some());
         for pool in exposed.flat_map(|link| pools_of(self.pools, link.network.id)) {
             let Some(address) = dialect.only(&pool.addresses).next() else { continue };
@@ -114,12 +123,27 @@ impl Host<'_> {
             let ([ports, backends, targets], port) =
                 (port_maps(&dialect, published.port.protocol), Value::Port(published.port.number));
             pool.add(&mut table, &dialect, [ports, backends], &port, None);
+            table.extend(&steering::ports(published.port.protocol), [[port.clone()]]);
             table.elements.insert(targets.element([port]), Some(Value::Port(published.target)));
         }
         table
     }
 
+    /// Returns the subnets of the links in one family, as a set in a rule.
+    fn subnets(&self, family: Family) -> String {
+        let all = self.links.iter().flat_map(|link| &link.network.subnets).map(|subnet| subnet.cidr);
+        let of_family = all.filter(|subnet| Family::of(subnet.addr()) == family).collect();
+        let subnets: Vec<String> = IpNet::aggregate(&of_family).iter().map(IpNet::to_string).collect();
+
+        // nft has no empty set. No backend has the unspecified address.
+        if subnets.is_empty() {
+            return if family == Family::V4 { "0.0.0.0" } else { "::" }.to_owned();
+        }
+        format!("{{ {} }}", subnets.join(", "))
+    }
+
     /// Returns the chains for new connections, which run after Docker's. A backend could not reply to a loopback address.
+    /// The kernel routes the host's own packet within the translation, so chain `own` marks the packet first.
     fn nat(&self, dialect: &Dialect, LinkRules { own, routed, .. }: &LinkRules) -> String {
         let (ip, links) = (dialect.ip, &self.pattern);
         let loopback = if dialect.family == Family::V4 { "127.0.0.0/8" } else { "::1" };
@@ -133,6 +157,7 @@ impl Host<'_> {
     chain own {{
         type nat hook output priority -90; policy accept;
         {ip} daddr vmap @services
+        {ip} daddr != {loopback} fib daddr type local jump steer
         {ip} daddr != {loopback} fib daddr type local goto published
     }}
     chain names {{
@@ -149,6 +174,8 @@ impl Host<'_> {
     /// Returns the chains that let only replies, published ports and the settings of `pontoon expose` through a link.
     fn filter(&self, dialect: &Dialect, LinkRules { input, from_link, transit, to_link, .. }: &LinkRules) -> String {
         let links = &self.pattern;
+        let admitted =
+            if self.awaits_engine { String::new() } else { format!("\n        ct status dnat accept{transit}") };
         let neighbours = match dialect.family {
             Family::V4 => "",
             Family::V6 => "\n        icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept",
@@ -164,8 +191,7 @@ impl Host<'_> {
         iifname "{links}" goto from_link{input}
     }}
     chain transit {{
-        ct state established,related accept
-        ct status dnat accept{transit}
+        ct state established,related accept{admitted}
         drop
     }}
     chain forward {{

@@ -99,7 +99,7 @@ fn a_description_names_the_damage() {
     let mut objects = want_on(&HostFacts { docker_user: true, ..facts() }).objects;
     let Some(Object::DockerUser(rules)) = objects.get_mut(&Key::DockerUser) else { panic!("rules") };
     rules.complete = false;
-    assert_eq!(rules.to_string(), "rules for pontoon_gw in DOCKER-USER (incomplete)");
+    assert_eq!(rules.to_string(), "rules for pontoon_gw in FORWARD (incomplete)");
     let Some(Object::Veth(veth)) = objects.get_mut(&Key::Veth(false, EndpointId(11))) else { panic!("a veth") };
     veth.peer.as_mut().unwrap().ipv6 = Ipv6::Obedient;
     assert!(veth.to_string().contains("accepting router advertisements"), "{veth}");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use pontoon_rules::desired::{Desired, Extent};
+use pontoon_rules::firewall::forward::Passage;
 use pontoon_rules::guard::{self, Guard};
 use pontoon_rules::nft::{Family, Table};
 use pontoon_rules::object::{DockerUser, Firewall, Key, Object, Place};
@@ -11,7 +12,7 @@ use pontoon_rules::observed::{Observed, SandboxState};
 
 use super::Linux;
 use crate::kernel::error::KernelError;
-use crate::kernel::nft::{DOCKER_USER, FORWARD, GuardSupport, Shapes, Tables};
+use crate::kernel::nft::{GuardSupport, Shapes, Tables};
 use crate::kernel::socket::Netlink;
 use crate::kernel::{netns, return_path, sysctl};
 
@@ -41,14 +42,12 @@ impl Linux {
         if let Some(Object::Table(table)) = desired.objects.get(&Key::Guard) {
             self.guard_rules = Some(table.without_elements());
         }
-        let (gateway, mark) = (&self.names.gateway, self.names.mark());
-        let rules = self.host_tables.observe_docker_user(DOCKER_USER, (gateway, &mark), &mut self.shapes)?;
+        let rules = self.host_tables.observe_passage(Passage::Gateway, &self.names, &mut self.shapes)?;
         let firewall = self.host_tables.observe_firewall(desired.firewall(), &mut self.shapes)?;
         self.opened.extend(self.host_tables.opened()?);
         let mut found = Vec::from_iter(rules.map(Object::DockerUser));
         found.extend(firewall.map(Box::new).map(Object::Firewall));
-        let rules =
-            self.host_tables.observe_docker_user(FORWARD, (&self.names.host_links(), &mark), &mut self.shapes)?;
+        let rules = self.host_tables.observe_passage(Passage::Links, &self.names, &mut self.shapes)?;
         found.extend(rules.map(Object::DockerForward));
         found.extend(self.observe_in(&Place::Host, [Family::Ip, Family::Ip6], desired)?);
         if self.overlay.is_some() {
@@ -114,12 +113,12 @@ impl Linux {
         Err(KernelError::Impossible("a host link needs the host's service table, which is missing".to_owned()))
     }
 
-    pub(in crate::kernel) fn write_accepts(
+    pub(in crate::kernel) fn write_passage(
         &mut self,
-        chain: &str,
+        passage: Passage,
         rules: Option<&DockerUser>,
     ) -> Result<(), KernelError> {
-        self.host_tables.write_docker_user(chain, rules, &self.names.mark())
+        self.host_tables.write_passage(passage, rules, &self.names)
     }
 
     pub(super) fn guard_support(&mut self) -> &GuardSupport {

@@ -1,80 +1,199 @@
-//! The daemon's rules in the chains in which Docker filters forwarded packets. A comment marks the rules.
+//! Reads and writes the daemon's rules in the table `filter` of iptables. A comment marks the rules.
+//! [`pontoon_rules::firewall::forward`] chooses the rules.
 
+use pontoon_rules::desired::KernelNames;
+use pontoon_rules::firewall::forward::{DOCKER_USER, ForwardRule, HostFilter, Passage};
 use pontoon_rules::nft::{Family, Table};
 use pontoon_rules::object::{DockerUser, Place};
 
-use super::listing::digest;
-use super::socket::{Answer, Get};
+use super::listing::{digest, nested};
+use super::socket::{Answer, Get, text};
 use super::{Shapes, Tables, failed};
 use crate::kernel::error::KernelError;
+use crate::kernel::socket::attributes;
 
-/// Chain for the rules of the gateway bridge, which come first there.
-pub(in crate::kernel) const DOCKER_USER: &str = "DOCKER-USER";
-/// Chain for the rules of the host links. These rules come last, so an administrator's filters in [`DOCKER_USER`] apply
-/// to published ports as they do to Docker's own.
-pub(in crate::kernel) const FORWARD: &str = "FORWARD";
+const FORWARD: &str = "FORWARD";
 const FAMILIES: [Family; 2] = [Family::Ip, Family::Ip6];
 
+// Attributes in linux/netfilter/nf_tables.h.
+const CHAIN_NAME: u16 = 3;
+const CHAIN_POLICY: u16 = 5;
+const RULE_CHAIN: u16 = 2;
+const RULE_HANDLE: u16 = 3;
+const RULE_EXPRESSIONS: u16 = 4;
+const RULE_USERDATA: u16 = 7;
+const EXPRESSION_NAME: u16 = 1;
+/// Path from an expression to the chain of its verdict.
+const JUMP_TARGET: [u16; 4] = [2, 2, 2, 2];
+
+/// The table `filter` of one family, as far as it concerns one passage.
+struct FilterListing {
+    filter: HostFilter,
+    has_forward_chain: bool,
+    /// Handle of Docker's jump to `DOCKER-USER`.
+    docker_jump: Option<u64>,
+    ours: Vec<Answer>,
+}
+
 impl Tables {
-    pub(in crate::kernel) fn has_docker_user(&mut self, family: Family) -> Result<bool, KernelError> {
-        let chains = self.socket.list(Get::Chain, family, "filter", None).map_err(failed("list Docker's chains"))?;
-        Ok(chains.iter().any(|chain| chain.text(3) == DOCKER_USER))
+    /// Returns whether a family has the chain `DOCKER-USER`.
+    pub(in crate::kernel) fn has_docker_user(&mut self) -> Result<bool, KernelError> {
+        for family in FAMILIES {
+            if self.filter_chains(family)?.iter().any(|chain| chain.text(CHAIN_NAME) == DOCKER_USER) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
-    /// Returns our rules in a chain. nft stores a comment in attribute 7, behind a type and a length.
-    fn marked(&mut self, family: Family, chain: &str, mark: &str) -> Result<Vec<Answer>, KernelError> {
+    fn filter_chains(&mut self, family: Family) -> Result<Vec<Answer>, KernelError> {
+        self.socket.list(Get::Chain, family, "filter", None).map_err(failed("list Docker's chains"))
+    }
+
+    fn filter_rules(&mut self, family: Family, chain: &str) -> Result<Vec<Answer>, KernelError> {
         let rules =
-            self.socket.list(Get::Rule, family, "filter", Some(chain)).map_err(failed("list Docker's chain"))?;
-        let is_ours = |rule: &Answer| rule.text(2) == chain && rule.text(7).get(2..) == Some(mark);
-        Ok(rules.into_iter().filter(is_ours).collect())
+            self.socket.list(Get::Rule, family, "filter", Some(chain)).map_err(failed("list Docker's rules"))?;
+        Ok(rules.into_iter().filter(|rule| rule.text(RULE_CHAIN) == chain).collect())
     }
 
-    /// Returns our rules, if the chain for IPv4 has any.
-    pub(in crate::kernel) fn observe_docker_user(
+    fn list_filter(
         &mut self,
-        chain: &'static str,
-        (gateway, mark): (&str, &str),
+        family: Family,
+        passage: Passage,
+        names: &KernelNames,
+    ) -> Result<FilterListing, KernelError> {
+        let mut rules = self.filter_rules(family, FORWARD)?;
+        let docker_jump = rules.iter().find(|rule| is_docker_jump(rule)).map(|rule| rule.number(RULE_HANDLE));
+
+        // Earlier releases have left the accepts of the gateway bridge in `DOCKER-USER`.
+        if passage == Passage::Gateway {
+            rules.extend(self.filter_rules(family, DOCKER_USER)?);
+        }
+        rules.retain(|rule| passage_of(rule, names) == Some(passage));
+
+        let chains = self.filter_chains(family)?;
+        let chain = |name: &str| chains.iter().find(|chain| chain.text(CHAIN_NAME) == name);
+        let filter = HostFilter {
+            family,
+            has_user_chain: chain(DOCKER_USER).is_some(),
+            has_docker_jump: docker_jump.is_some(),
+            drops_input: chain("INPUT").is_some_and(|input| input.bytes(CHAIN_POLICY) == libc::NF_DROP.to_be_bytes()),
+        };
+        Ok(FilterListing { filter, has_forward_chain: chain(FORWARD).is_some(), docker_jump, ours: rules })
+    }
+
+    /// Returns the rules of a passage, if a family has any.
+    pub(in crate::kernel) fn observe_passage(
+        &mut self,
+        passage: Passage,
+        names: &KernelNames,
         shapes: &mut Shapes,
     ) -> Result<Option<DockerUser>, KernelError> {
-        let mut found = DockerUser { gateway: gateway.to_owned(), complete: true };
-        let rules = format!("chain {chain} {{\n{}\n}}", found.rules(mark).join("\n"));
-        let sample = Table::new(Place::Host, Family::Ip, chain, Vec::new(), rules);
-        for family in FAMILIES {
-            let rules = self.marked(family, chain, mark)?;
-            if rules.is_empty() && family == Family::Ip {
-                return Ok(None);
-            }
-            let has = |wanted: &u64| rules.iter().any(|rule| digest([rule.bytes(2), rule.bytes(4)]) == *wanted);
-            let complete = rules.len() == 2 && shapes.of(&sample)?.iter().filter(|of| has(of)).count() == 2;
-            found.complete &= complete || !self.has_docker_user(family)?;
+        let listings = [self.list_filter(Family::Ip, passage, names)?, self.list_filter(Family::Ip6, passage, names)?];
+        if listings.iter().all(|listing| listing.ours.is_empty()) {
+            return Ok(None);
+        }
+
+        let gateway = match passage {
+            Passage::Gateway => names.gateway.clone(),
+            Passage::Links => names.host_links(),
+        };
+        let mut found = DockerUser { gateway, complete: true };
+
+        // The shape of the sample ends with the digests of its rules.
+        let shape = shapes.of(&sample(&found, &names.mark()))?;
+        let identify = |rule: &Answer| {
+            let seen = digest([rule.bytes(RULE_CHAIN), rule.bytes(RULE_EXPRESSIONS)]);
+            let mut known = shape.iter().rev().zip(ForwardRule::ALL.into_iter().rev());
+            known.find_map(|(digest, rule)| (*digest == seen).then_some(rule))
+        };
+
+        for listing in listings {
+            let rules: Option<Vec<ForwardRule>> = listing.ours.iter().map(identify).collect();
+            found.complete &= rules.is_some_and(|rules| listing.filter.is_satisfied_by(passage, &rules));
         }
         Ok(Some(found))
     }
 
-    /// Replaces or removes our rules in the chains of both families.
-    pub(in crate::kernel) fn write_docker_user(
+    /// Replaces or removes the rules of a passage in both families, in one transaction.
+    pub(in crate::kernel) fn write_passage(
         &mut self,
-        chain: &str,
+        passage: Passage,
         wanted: Option<&DockerUser>,
-        mark: &str,
+        names: &KernelNames,
     ) -> Result<(), KernelError> {
-        let (mut lines, verb) = (Vec::new(), if chain == FORWARD { "add" } else { "insert" });
+        let mut script = String::new();
         for family in FAMILIES {
-            let place = format!("rule {family} filter {chain}");
-            lines.extend(
-                self.marked(family, chain, mark)?
-                    .iter()
-                    .map(|rule| format!("delete {place} handle {}\n", rule.number(3))),
-            );
-            if self.has_docker_user(family)? {
-                lines
-                    .extend(wanted.iter().flat_map(|of| of.rules(mark)).map(|rule| format!("{verb} {place} {rule}\n")));
+            let listing = self.list_filter(family, passage, names)?;
+            for rule in &listing.ours {
+                let chain = rule.text(RULE_CHAIN);
+                script += &format!("delete rule {family} filter {chain} handle {}\n", rule.number(RULE_HANDLE));
+            }
+            if let Some(interfaces) = wanted {
+                script += &listing.additions(passage, interfaces, &names.mark());
             }
         }
-        if lines.is_empty() {
-            Ok(())
-        } else {
-            self.run(&format!("write our rules in {chain}"), &lines.concat()).map(drop)
+
+        if script.is_empty() {
+            return Ok(());
         }
+        self.run("write our rules in FORWARD", &script).map(drop)
     }
+}
+
+impl FilterListing {
+    /// Returns the script that adds the rules of a passage.
+    fn additions(&self, passage: Passage, interfaces: &DockerUser, mark: &str) -> String {
+        let chain = format!("{} filter {FORWARD}", self.filter.family);
+        let rules = self.filter.rules(passage);
+        let mut script = String::new();
+
+        // iptables creates a built-in chain only at its first use.
+        if !self.has_forward_chain && !rules.is_empty() {
+            script += &format!("add chain {chain} {{ type filter hook forward priority 0; }}\n");
+        }
+
+        // Each of these rules lands in front of the rule that was added before.
+        let insert = match self.docker_jump {
+            Some(handle) => format!("add rule {chain} position {handle}"),
+            None => format!("insert rule {chain}"),
+        };
+        for rule in rules.iter().rev().filter(|rule| !rule.comes_last(passage)) {
+            script += &format!("{insert} {}\n", rule.text(interfaces, mark));
+        }
+
+        for rule in rules.iter().filter(|rule| rule.comes_last(passage)) {
+            script += &format!("add rule {chain} {}\n", rule.text(interfaces, mark));
+        }
+        script
+    }
+}
+
+/// Returns a table with all rules that a passage can have.
+fn sample(interfaces: &DockerUser, mark: &str) -> Table {
+    let rules = ForwardRule::ALL.map(|rule| rule.text(interfaces, mark)).join("\n");
+    let chains = format!("chain {DOCKER_USER} {{\n}}\nchain {FORWARD} {{\n{rules}\n}}");
+    Table::new(Place::Host, Family::Ip, FORWARD, Vec::new(), chains)
+}
+
+/// Returns whether a rule jumps to `DOCKER-USER` without a condition.
+fn is_docker_jump(rule: &Answer) -> bool {
+    let mut expressions = attributes(rule.bytes(RULE_EXPRESSIONS)).map(|(_, expression)| expression);
+    let first = expressions
+        .find(|expression| nested(expression, &[EXPRESSION_NAME]).is_none_or(|name| text(name) != "counter"));
+    first.and_then(|expression| nested(expression, &JUMP_TARGET)).is_some_and(|chain| text(chain) == DOCKER_USER)
+}
+
+/// Returns the passage of a rule. `None`: the rule is foreign.
+fn passage_of(rule: &Answer, names: &KernelNames) -> Option<Passage> {
+    let has = |attribute, word: &str| rule.bytes(attribute).windows(word.len()).any(|part| part == word.as_bytes());
+
+    // nft keeps a comment beside the expressions. `iptables-restore` turns the comment into an expression.
+    let comment = format!("{}\0", names.mark());
+    if !has(RULE_USERDATA, &comment) && !has(RULE_EXPRESSIONS, &comment) {
+        return None;
+    }
+
+    let is_of_links = has(RULE_EXPRESSIONS, names.host_links().trim_end_matches('*'));
+    Some(if is_of_links { Passage::Links } else { Passage::Gateway })
 }

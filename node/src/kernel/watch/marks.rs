@@ -6,7 +6,7 @@ use std::io;
 use netlink_packet_core::{NetlinkBuffer, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage::{
-    self, DelAddress, DelLink, DelNeighbour, DelRoute, NewAddress, NewLink, NewNeighbour, NewRoute,
+    self, DelAddress, DelLink, DelNeighbour, DelRoute, DelRule, NewAddress, NewLink, NewNeighbour, NewRoute, NewRule,
 };
 use netlink_packet_route::link::InfoKind;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
@@ -139,6 +139,7 @@ impl Topology {
                         report(Mark::Host);
                     }
                 }
+                Some(NewRule(_) | DelRule(_)) => report(Mark::Host),
                 Some(NewAddress(message) | DelAddress(message)) => {
                     let is_routed = address::parse(message).is_some_and(|seen| !is_on_link(seen.address));
                     self.routed.extend(is_routed.then_some(index));
