@@ -16,6 +16,7 @@ mod routes;
 mod scopes;
 mod services;
 mod switching;
+mod why;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};

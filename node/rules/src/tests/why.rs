@@ -1,0 +1,355 @@
+//! Explanations of connections. Each test breaks one fact of a working connection, and checks the step that is blamed.
+
+use pontoon_model::id::{EndpointId, NetworkId};
+use pontoon_model::object::{Endpoint, EndpointState};
+use pontoon_model::policy::PolicyMode;
+use pontoon_model::service::Health;
+use pontoon_model::state::State;
+use pontoon_proto::v1::{EndFacts, EndQuestion, Level, PathTest, ProbeResult, Resolution, StepKind, WhyResponse};
+
+use super::services::add_service;
+use super::{BTreeMap, BTreeSet, endpoint, network, state};
+use crate::dns::{LocalNames, OwnFacts};
+use crate::hosts::Outage;
+use crate::services::ServiceFacts;
+use crate::why::{Gathered, Knowledge, MAX_WAYS, Question, Silence, WalkStep, Way, of_families, verdict, walk, ways};
+
+const NET: NetworkId = NetworkId(1);
+const WEB: EndpointId = EndpointId(2);
+const DB: EndpointId = EndpointId(4);
+
+/// The client `web` (10.0.1.4) on node1, the server `db` (10.0.1.6) on node2, and the answers of both nodes.
+struct Connection {
+    state: State,
+    /// The second word of the question.
+    to: &'static str,
+    client: Gathered,
+    server: Gathered,
+}
+
+impl Connection {
+    fn working() -> Self {
+        let shared = network(1, false, true);
+        let other = network(2, false, true);
+        let endpoints = vec![
+            Endpoint { name: "web".into(), ..endpoint(WEB.0, &shared, 1, WEB.0, None) },
+            Endpoint { name: "db".into(), ..endpoint(DB.0, &shared, 2, DB.0, None) },
+            Endpoint { name: "cache".into(), ..endpoint(6, &other, 2, 6, None) },
+        ];
+
+        let path = PathTest { largest: 1450, hears: true, port: 4789, opening: "open".into() };
+        let healthy = EndFacts { runs: true, knows_peer: true, path: Some(path), ..EndFacts::default() };
+        let answer = ProbeResult { round_trip_us: Some(250), error: String::new() };
+
+        Self {
+            state: state(vec![shared, other], endpoints),
+            to: "db:5432",
+            client: Ok(EndFacts { source: "10.0.1.4".into(), probes: vec![answer], ..healthy.clone() }),
+            server: Ok(EndFacts { source: "10.0.1.6".into(), listeners: vec!["0.0.0.0:5432".into()], ..healthy }),
+        }
+    }
+
+    /// Returns a connection whose probe gets no answer.
+    fn unanswered() -> Self {
+        let mut connection = Self::working();
+        connection.client().probes = vec![ProbeResult::default()];
+        connection
+    }
+
+    fn client(&mut self) -> &mut EndFacts {
+        self.client.as_mut().unwrap()
+    }
+
+    fn server(&mut self) -> &mut EndFacts {
+        self.server.as_mut().unwrap()
+    }
+
+    fn db(&mut self) -> &mut Endpoint {
+        self.state.endpoints.get_mut(&DB).unwrap()
+    }
+
+    fn set_policy(&mut self, mode: &str) {
+        self.state.networks.get_mut(&NET).unwrap().labels.insert(PolicyMode::LABEL.into(), mode.into());
+    }
+
+    fn question(&self) -> Question {
+        Question::parse("web", self.to).unwrap()
+    }
+
+    fn ways(&self) -> Result<(Vec<Vec<Way>>, usize), WalkStep> {
+        let mut state = self.state.clone();
+        state.reindex();
+
+        let known = Knowledge {
+            state: &state,
+            names: OwnFacts { local: &LocalNames::default(), rebound: &BTreeMap::new(), dead: &BTreeSet::new() },
+            services: &ServiceFacts::default(),
+            ended: &BTreeSet::new(),
+            holders: &[],
+        };
+        ways(&known, &self.question())
+    }
+
+    /// Returns the question for the client's node.
+    fn inquiry(&self) -> EndQuestion {
+        let (pairs, _) = self.ways().unwrap();
+        let [client, _] = pairs[0][0].questions(&self.question());
+        client
+    }
+
+    fn steps(&self) -> Vec<WalkStep> {
+        match self.ways() {
+            Ok((pairs, _)) => walk(&self.question(), &pairs[0][0], &[self.client.clone(), self.server.clone()]),
+            Err(step) => vec![step],
+        }
+    }
+
+    fn answer(&self) -> WhyResponse {
+        verdict(&self.question(), vec![self.steps()])
+    }
+
+    /// Returns the commands of all cures, as `NODE# COMMAND`.
+    fn commands(&self) -> Vec<String> {
+        let commands = self.answer().steps.into_iter().flat_map(|step| step.commands);
+        commands.map(|command| format!("{}# {}", command.node_name, command.line)).collect()
+    }
+
+    /// Asserts that the answer ends with this failure.
+    #[track_caller]
+    fn fails_at(&self, kind: StepKind, evidence: &str) {
+        let answer = self.answer();
+        let last = answer.steps.last().unwrap();
+
+        assert!(!answer.works && last.level() == Level::Failure && last.kind() == kind, "{answer:#?}");
+        assert!(answer.summary.contains(evidence) && !last.cure.is_empty(), "{answer:#?}");
+    }
+
+    /// Asserts that the connection works, with exactly this warning.
+    #[track_caller]
+    fn warns_at(&self, kind: StepKind, evidence: &str) {
+        let answer = self.answer();
+        let warned = answer.steps.iter().filter(|step| step.level() == Level::Warning).map(|step| step.kind());
+
+        assert!(answer.works && warned.eq([kind]) && answer.summary.contains(evidence), "{answer:#?}");
+    }
+}
+
+/// Change of one fact.
+type Fault = fn(&mut Connection);
+
+#[test]
+fn a_working_connection_passes_every_step_and_needs_no_tunnel_on_one_host() {
+    use StepKind::{Container, Host, Listener, Name, Network, Path, Policy, Probe, Receiver, Sender, Tunnel};
+    let passed = |answer: WhyResponse| {
+        Vec::from_iter(answer.steps.iter().filter(|step| step.level() == Level::Ok).map(|step| step.kind()))
+    };
+
+    let mut connection = Connection::working();
+    let all = [Name, Network, Host, Container, Policy, Sender, Tunnel, Path, Receiver, Listener, Probe];
+    assert_eq!(connection.answer().summary, "web reaches db:5432");
+    assert_eq!(passed(connection.answer()), all);
+
+    connection.db().node = super::ME;
+    assert_eq!(
+        passed(connection.answer()),
+        [Name, Network, Host, Container, Policy, Sender, Receiver, Listener, Probe]
+    );
+}
+
+#[test]
+fn an_indirect_finding_is_a_failure_only_if_the_probe_fails_too() {
+    let cases: [(Fault, _, _); 7] = [
+        (|c| c.server = Err(Silence::Outage(Outage::HostDown)), StepKind::Host, "node node2 is down"),
+        (|c| c.server = Err(Silence::Older), StepKind::Host, "node node2 has an older daemon"),
+        (|c| c.client().knows_peer = false, StepKind::Sender, "node1 has not learnt of db on node2"),
+        (|c| c.client().source = "172.18.0.2".into(), StepKind::Sender, "a route in web on node1 leads 10.0.1.6 away"),
+        (|c| c.server().path = Some(PathTest::default()), StepKind::Tunnel, "VXLAN packets from node1 to node2"),
+        (|c| c.server().failure = "no bridge".into(), StepKind::Receiver, "node2 lacks an object: no bridge"),
+        (|c| c.server().listeners.clear(), StepKind::Listener, "nothing listens on 5432/tcp in db on node2"),
+    ];
+
+    for (fault, kind, evidence) in cases {
+        let mut unanswered = Connection::unanswered();
+        fault(&mut unanswered);
+        unanswered.fails_at(kind, evidence);
+
+        let mut answered = Connection::working();
+        fault(&mut answered);
+        answered.warns_at(kind, evidence);
+    }
+}
+
+#[test]
+fn an_answered_probe_excuses_no_fault_of_a_name_or_of_a_container() {
+    let cases: [(Fault, _, _); 9] = [
+        (|c| c.to = "nobody", StepKind::Name, "is called \"nobody\""),
+        (|c| c.to = "localhost:80", StepKind::Name, "never leaves the client's own container"),
+        (|c| c.to = "db@node3", StepKind::Name, "db runs on node2, and not on node3"),
+        (|c| c.to = "cache", StepKind::Network, "cache is on network net2, and web on node1 is not"),
+        (|c| c.client().resolution = Some(Resolution::default()), StepKind::Name, "has no address for db"),
+        (|c| c.client = Err(Silence::Unexplained), StepKind::Host, "cannot test the connection: node node1"),
+        (|c| c.db().state = EndpointState::Stopped, StepKind::Container, "db on node2 does not run"),
+        (|c| c.client().runs = false, StepKind::Container, "web on node1 does not run"),
+        (|c| c.server().paused = true, StepKind::Container, "db on node2 is paused"),
+    ];
+
+    for (fault, kind, evidence) in cases {
+        let mut connection = Connection::working();
+        fault(&mut connection);
+        connection.fails_at(kind, evidence);
+    }
+}
+
+#[test]
+fn a_mistake_in_the_question_leads_to_the_corrected_question() {
+    for to in ["bd:5432", "db:5433"] {
+        let connection = Connection { to, ..Connection::unanswered() };
+        assert_eq!(connection.commands(), ["# pontoon why web db:5432"], "{to}");
+    }
+}
+
+#[test]
+fn a_name_that_leads_to_another_container_needs_its_network() {
+    let mut connection = Connection::working();
+    connection.client().resolution = Some(Resolution { addresses: vec!["10.0.1.6".into()] });
+    assert!(connection.answer().works);
+
+    connection.client().resolution = Some(Resolution { addresses: vec!["172.19.0.2".into()] });
+    connection.fails_at(StepKind::Name, "resolves db to 172.19.0.2");
+    assert_eq!(connection.commands(), ["# pontoon why web db.net1:5432"]);
+}
+
+#[test]
+fn only_a_host_that_hears_nothing_must_open_its_firewall() {
+    let mut connection = Connection::unanswered();
+    connection.client().path.as_mut().unwrap().hears = false;
+    connection.fails_at(StepKind::Tunnel, "from node2 to node1");
+    assert_eq!(connection.commands(), ["node1# open"]);
+
+    connection.server().path.as_mut().unwrap().hears = false;
+    connection.fails_at(StepKind::Tunnel, "between node1 and node2");
+    assert_eq!(connection.commands(), ["node1# open", "node2# open"]);
+}
+
+#[test]
+fn a_narrow_direction_fails_and_only_a_valid_mtu_is_advised() {
+    let mut connection = Connection::working();
+    connection.server().path.as_mut().unwrap().largest = 1449;
+    connection.fails_at(StepKind::Path, "packets of 1449 bytes");
+    assert_eq!(connection.commands(), ["# pontoon network set net1 --mtu 1449"]);
+
+    connection.client().path.as_mut().unwrap().largest = 60;
+    connection.fails_at(StepKind::Path, "packets of 60 bytes");
+    assert!(connection.commands().is_empty());
+}
+
+#[test]
+fn a_listener_counts_only_on_the_called_address() {
+    let mut connection = Connection::unanswered();
+    for open in ["0.0.0.0:5432", "[::]:5432", "10.0.1.6:5432", "[::ffff:10.0.1.6]:5432"] {
+        connection.server().listeners = vec![open.into()];
+        connection.fails_at(StepKind::Probe, "a connection to db on node2 fails: no answer");
+    }
+
+    for closed in ["127.0.0.1:5432", "[::1]:5432", "172.18.0.2:5432"] {
+        connection.server().listeners = vec![closed.into()];
+        connection.fails_at(StepKind::Listener, &format!("listens only on {closed}"));
+    }
+}
+
+#[test]
+fn a_datagram_needs_no_answer_but_must_not_be_refused() {
+    let mut connection = Connection { to: "db:5432/udp", ..Connection::unanswered() };
+    assert!(connection.answer().works);
+    assert_eq!(connection.answer().steps.last().unwrap().level(), Level::Unspecified);
+
+    connection.client().probes[0].error = "refused".into();
+    connection.fails_at(StepKind::Probe, "an empty datagram to db on node2 fails: refused");
+}
+
+#[test]
+fn a_connection_that_the_policy_refuses_is_not_probed() {
+    let mut connection = Connection::working();
+    connection.set_policy("audit");
+    connection.warns_at(StepKind::Policy, "no rule of network net1 (audit) allows");
+    assert_eq!(connection.inquiry().probed, ["10.0.1.6"]);
+
+    connection.set_policy("enforce");
+    connection.fails_at(StepKind::Policy, "no rule of network net1 (enforce) allows");
+    assert!(connection.inquiry().probed.is_empty());
+}
+
+#[test]
+fn a_service_is_probed_after_its_backend() {
+    let mut connection = Connection { to: "s1:5432", ..Connection::working() };
+    add_service(&mut connection.state, 1, &[DB.0]);
+    assert_eq!(connection.inquiry().probed, ["10.0.1.6", "10.0.1.103"]);
+
+    connection.client().probes.push(ProbeResult::default());
+    connection.fails_at(StepKind::Probe, "db on node2 answers, but a connection to its service fails");
+}
+
+#[test]
+fn an_unhealthy_server_is_reached_by_its_name_but_not_through_its_service() {
+    let mut connection = Connection::working();
+    add_service(&mut connection.state, 1, &[DB.0]);
+    connection.db().service.health = Some(Health::Unhealthy);
+    connection.warns_at(StepKind::Container, "db on node2 is unhealthy");
+
+    connection.to = "s1:5432";
+    connection.fails_at(StepKind::Service, "has no ready backend; db on node2: the health check fails");
+}
+
+#[test]
+fn a_drained_backend_is_resumed_by_its_name_and_node() {
+    let mut connection = Connection { to: "s1:5432", ..Connection::working() };
+    let container = connection.db().container_key();
+    add_service(&mut connection.state, 1, &[DB.0]).drained.push(container);
+
+    connection.fails_at(StepKind::Service, "service s1.net1 has no ready backend");
+    assert_eq!(connection.commands(), ["# pontoon service drain s1.net1 db --node node2 --undo"]);
+}
+
+#[test]
+fn the_tested_pairs_of_a_large_service_have_every_client() {
+    let mut connection = Connection::working();
+    let shared = connection.state.networks[&NET].clone();
+    for (alias, ids) in [("web", 10..28), ("db", 30..48)] {
+        // The fixture makes the endpoints with even ids active.
+        for id in ids.step_by(2) {
+            let replica = Endpoint { aliases: vec![alias.into()], ..endpoint(id, &shared, 3, id, None) };
+            connection.state.endpoints.insert(replica.id, replica);
+        }
+    }
+
+    let (pairs, all) = connection.ways().unwrap();
+    let tested: BTreeSet<_> = pairs.iter().flatten().flat_map(|way| &way.ends).map(|end| end.endpoint.id).collect();
+
+    assert_eq!(all, 100);
+    assert_eq!(pairs.len(), MAX_WAYS);
+    assert_eq!(tested.len(), 20, "ten clients and ten servers");
+}
+
+#[test]
+fn the_verdict_has_the_earliest_failure_and_counts_the_failed_pairs() {
+    let mut paused = Connection::working();
+    paused.server().paused = true;
+
+    let walks = vec![Connection::working().steps(), Connection::unanswered().steps(), paused.steps()];
+    let answer = verdict(&paused.question(), walks);
+
+    assert!(!answer.works);
+    assert_eq!(answer.summary, "web to db:5432 (2 of 3 pairs of containers): db on node2 is paused");
+}
+
+#[test]
+fn one_failed_address_family_is_a_warning() {
+    let good = Connection::working();
+    let bad = Connection::unanswered();
+    let answer =
+        |v4: &Connection, v6: &Connection| verdict(&good.question(), vec![of_families(vec![v4.steps(), v6.steps()])]);
+
+    assert!(answer(&good, &bad).summary.starts_with("web reaches db:5432, but IPv6 fails"));
+    assert!(answer(&bad, &good).summary.starts_with("web reaches db:5432, but IPv4 fails"));
+    assert!(!answer(&bad, &bad).works);
+}
