@@ -71,9 +71,10 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
     Ok(sections)
 }
 
-/// Keeps the frames of a lab's LAN away from iptables. The LAN stands for a switch, which costs the hosts nothing.
-pub(crate) fn only_switch(lan: &Netns) -> Result<()> {
-    lan.run("sysctl", &["--ignore", "--quiet", "net.bridge.bridge-nf-call-iptables=0"]).map(drop)
+/// Keeps the frames of a namespace's bridges away from iptables. A lab's LAN needs this setting, because the LAN stands
+/// for a switch, which costs the hosts nothing.
+pub(crate) fn only_switch(netns: &Netns) -> Result<()> {
+    netns.run("sysctl", &["--ignore", "--quiet", "net.bridge.bridge-nf-call-iptables=0"]).map(drop)
 }
 
 fn without_docker(bare: &Lab, bridged: &mut Cluster, fast: &mut Cluster) -> Result<[Group; 2]> {
@@ -151,6 +152,9 @@ fn by_hand(lab: &Lab) -> Result<Path> {
             netns.ip(&format!("link set {device} master br0 up"))?;
         }
         netns.ip("link set br0 up")?;
+
+        // Pontoon has the same setting in its namespace. Without the setting, only the baseline would pay for iptables.
+        only_switch(netns)?;
     }
     with_addresses("VXLAN by hand", ends)
 }
@@ -195,8 +199,10 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
         how: format!(
             "One thread has a socket at each end of a path, and sends and receives. The thread's processor time \
              covers the whole path on both hosts. VXLAN by hand: `ip` creates a VXLAN device and a bridge on hosts \
-             without any firewall rule. Pontoon's network is internal; on the hosts with NAT the network has egress, so \
-             these hosts track connections. Swarm and Pontoon share the two Docker hosts. The LAN of all paths is a \
+             without any firewall rule; as in Pontoon's namespace, `bridge-nf-call-iptables` is 0. \
+             Pontoon's network is internal; on the hosts with NAT the network has egress, so \
+             these hosts track connections. Swarm and Pontoon share the two Docker hosts, each with its default \
+             settings. The LAN of all paths is a \
              bridge that does not call iptables. Nanoseconds, medians of \
              {PROCESSOR_ROUNDS} rounds in turn. A ratio compares with the first path on the same kind of hosts, \
              and is the median of the ratios within the rounds."
