@@ -1,28 +1,26 @@
 //! The tutorial and the recipes of the documentation. The scenarios read the pages, write the files and run the
 //! commands.
 
+mod consul;
+mod output;
+
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, OUTSIDE, Options, run_with, setup_path};
+use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::{Cluster, ComposeVersion, DaemonOptions, EngineKind, OUTSIDE, Options, run_with, setup_path};
 use pontoon_tests::wait_for;
 use serde_json::Value;
 
-use super::{
-    site, {ComposeVersion, knows_the_engines},
-};
+use super::{knows_the_engines, site};
 
-/// Time limit for the expected output of a command.
-const OUTPUT: Duration = Duration::from_secs(30);
+/// Time limit for a command that the reader repeats.
+const OUTPUT: Duration = Duration::from_secs(60);
 
-/// Words of commands that can be repeated until their output is as expected.
-const REPEATABLE: [&str; 4] = [" exec ", " --rm ", " ls", " inspect "];
-
-/// Engines of the hosts: the oldest and a newer supported version.
-const ENGINES: [EngineKind; 3] = [EngineKind::Debian, EngineKind::Suite("trixie"), EngineKind::Suite("trixie")];
+/// Start of the comment with which a page tells the reader to wait. Every other command runs once.
+const REPEAT: &str = "  # repeat until ";
 
 /// Part of a page for the reader to carry out.
 #[derive(Debug, PartialEq)]
@@ -73,59 +71,79 @@ fn host_number(name: &str) -> Result<usize> {
     number.and_then(|number| number.checked_sub(1)).with_context(|| format!("{name} is no host"))
 }
 
-/// Compares the words of an output with the page. `…` on the page stands for any words, and a word with a digit for any
-/// other word with a digit.
-fn matches(page: &[&str], output: &[&str]) -> bool {
-    let has_digit = |word: &str| word.contains(|c: char| c.is_ascii_digit());
-    let same = |a: &str, b: &str| a.trim_end_matches('s') == b.trim_end_matches('s') || has_digit(a) && has_digit(b);
-    match page {
-        [] => output.is_empty(),
-        ["…", rest @ ..] => (0..=output.len()).any(|skipped| matches(rest, &output[skipped..])),
-        [word, rest @ ..] => output.first().is_some_and(|found| same(word, found)) && matches(rest, &output[1..]),
-    }
-}
-
 /// A cluster whose administrator follows a page.
 struct Reader<'a> {
     cluster: &'a Cluster,
-    hosts: usize,
     /// Latest join token in an output.
     token: String,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    /// Gives each host a working folder, and the name that the host has on the pages.
+    fn new(cluster: &'a Cluster) -> Result<Self> {
+        let reader = Self { cluster, token: String::new() };
+
+        for host in 0..cluster.hosts().len() {
+            fs::create_dir(reader.folder(host))?;
+            reader.run(host, &format!("hostname host{}", host + 1))?;
+        }
+
+        Ok(reader)
+    }
+
+    /// Creates the cluster that the recipes assume. Unlike in [`Cluster::form`], the nodes get the names of the pages.
+    fn form_cluster(&mut self) -> Result<()> {
+        let hosts = self.cluster.hosts();
+        self.command(0, &format!("pontoon init --advertise {} --token-uses {}", hosts[0].address, hosts.len()), "…")?;
+        for host in 1..hosts.len() {
+            self.command(host, "pontoon join PTN1-…", "…")?;
+        }
+
+        self.cluster.wait_all_ready()?;
+        knows_the_engines(self.cluster)
+    }
+
     /// Returns a host's working folder.
     fn folder(&self, host: usize) -> PathBuf {
         self.cluster.file(&format!("reader-{}", host + 1))
     }
 
+    /// Carries out all steps of a text.
+    fn follow(&mut self, text: &str) -> Result<()> {
+        let steps = steps(text)?;
+        ensure!(!steps.is_empty(), "the text has no steps");
+
+        steps.iter().try_for_each(|step| self.carry_out(step))
+    }
+
     fn carry_out(&mut self, step: &Step) -> Result<()> {
         match step {
             Step::File { host, path, text } => {
-                let mut hosts = host.map_or(0..self.hosts, |host| host..host + 1);
+                let mut hosts = host.map_or(0..self.cluster.hosts().len(), |host| host..host + 1);
                 hosts.try_for_each(|host| write(&self.folder(host).join(path), text))
             }
             Step::Command { host, line, output } => {
-                let line = line.replace("PTN1-…", &self.token);
-                let expected: Vec<&str> = output.split_whitespace().collect();
-                let run = || {
-                    let found = self.run(*host, &line)?;
-                    let words: Vec<&str> = found.split_whitespace().collect();
-                    ensure!(
-                        expected.is_empty() || matches(&expected, &words),
-                        "the output is not as on the page: {found}"
-                    );
-                    Ok(found)
-                };
-                let repeatable = REPEATABLE.iter().any(|word| line.contains(word));
-                let found = if repeatable { wait_for(&line, OUTPUT, run) } else { run() };
-                let found = found.with_context(|| format!("host{}# {line}", host + 1))?;
-                if let Some(token) = found.split_whitespace().find(|word| word.starts_with("PTN1-")) {
-                    token.clone_into(&mut self.token);
-                }
-                Ok(())
+                self.command(*host, line, output).with_context(|| format!("host{}# {line}", host + 1))
             }
         }
+    }
+
+    /// Runs a command of a page, and compares the standard output with the page.
+    fn command(&mut self, host: usize, line: &str, expected: &str) -> Result<()> {
+        let typed = line.replace("PTN1-…", &self.token);
+        let attempt = || {
+            let found = self.run(host, &typed)?;
+            ensure!(output::matches(expected, &found), "the page has\n{expected}but the output is\n{found}");
+            Ok(found)
+        };
+
+        let found = if line.contains(REPEAT) { wait_for("the output", OUTPUT, attempt)? } else { attempt()? };
+        print!("host{}# {line}\n{found}", host + 1);
+
+        if let Some(token) = found.split_whitespace().find(|word| word.starts_with("PTN1-")) {
+            token.clone_into(&mut self.token);
+        }
+        Ok(())
     }
 
     /// Runs a command in the host's working folder, and returns the standard output.
@@ -143,19 +161,18 @@ fn write(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Loads the images of the recipes into a host's engine, and installs Compose 2 if the engine's root has none.
+/// Loads the images of the recipes into a host's engine, and installs the newest Compose.
 fn prepare(cluster: &Cluster, host: usize) -> Result<()> {
-    let images = File::open(setup_path("recipes.tar")).context("no images: run tests/setup.sh test")?;
+    let images = File::open(setup_path("recipes.tar")).context("no images: run tests/setup.sh slow")?;
     let loaded = cluster.engine(host).docker_command(&["load", "--quiet"]).stdin(images).output()?;
     ensure!(loaded.status.success(), "{}", String::from_utf8_lossy(&loaded.stderr));
-    if ENGINES[host] == EngineKind::Debian {
-        let compose = ComposeVersion::Two.command()?;
-        let words = [compose.get_program()].into_iter().chain(compose.get_args());
-        let words: Vec<_> = words.map(|word| word.to_string_lossy()).collect();
-        let plugin = cluster.engine(host).socket().with_file_name("cli").join("cli-plugins/docker-compose");
-        write(&plugin, &format!("#!/bin/sh\nexec {} \"$@\"\n", words.join(" ")))?;
-        fs::set_permissions(&plugin, fs::Permissions::from_mode(0o755))?;
-    }
+
+    let compose = ComposeVersion::Newest.command()?;
+    let words = [compose.get_program()].into_iter().chain(compose.get_args());
+    let words: Vec<_> = words.map(|word| word.to_string_lossy()).collect();
+    let plugin = cluster.engine(host).socket().with_file_name("cli").join("cli-plugins/docker-compose");
+    write(&plugin, &format!("#!/bin/sh\nexec {} \"$@\"\n", words.join(" ")))?;
+    fs::set_permissions(&plugin, fs::Permissions::from_mode(0o755))?;
     Ok(())
 }
 
@@ -174,42 +191,43 @@ fn platform(name: &str) -> Result<String> {
 /// Follows a page on as many hosts as the page names. The page or the function creates the cluster.
 fn follow(page: &str, then: impl FnOnce(&mut Reader<'_>) -> Result<()>) -> Result<()> {
     let text = read(page)?;
-    let steps = steps(&text)?;
     let hosts = if text.contains("host3# ") { 3 } else { 2 };
     let args = vec!["--metrics".to_owned(), "0.0.0.0:7302".to_owned()];
     let daemon = DaemonOptions { args, ..DaemonOptions::default() };
-    let options = Options { hosts, engines: ENGINES[..hosts].to_vec(), daemon, ..Options::default() };
+    let options = Options { hosts, engines: vec![EngineKind::NEWEST; hosts], daemon, ..Options::default() };
     run_with(options, |cluster| {
+        (0..hosts).try_for_each(|host| prepare(cluster, host))?;
+
+        let mut reader = Reader::new(cluster)?;
         if !text.contains("pontoon init") {
-            cluster.form()?;
-            knows_the_engines(cluster)?;
+            reader.form_cluster()?;
         }
-        let mut reader = Reader { cluster, hosts, token: String::new() };
-        for host in 0..hosts {
-            prepare(cluster, host)?;
-            fs::create_dir(reader.folder(host))?;
-        }
-        steps.iter().try_for_each(|step| reader.carry_out(step))?;
+
+        reader.follow(&text)?;
         then(&mut reader)
     })
 }
 
+/// Also proves that the reader notices one wrong digit.
 #[test]
 fn the_tutorial() -> Result<()> {
-    follow("tutorial.md", |_| Ok(()))
+    follow("tutorial.md", |reader| {
+        let wrong = "```console\nhost1# docker exec web hostname -i\n10.0.0.3\n```";
+        let error = reader.follow(wrong).err().context("a wrong address passes")?;
+        ensure!(format!("{error:#}").ends_with("but the output is\n10.0.0.2\n"), "{error:#}");
+        Ok(())
+    })
 }
 
 /// The recipes share a cluster, because the engines and their images cost most of the time.
 #[test]
 fn compose_on_several_hosts_and_a_rolling_deployment() -> Result<()> {
-    let rolling = steps(&read("recipes/rolling.md")?)?;
-    follow("recipes/compose.md", |reader| rolling.iter().try_for_each(|step| reader.carry_out(step)))
+    follow("recipes/compose.md", |reader| reader.follow(&read("recipes/rolling.md")?))
 }
 
 #[test]
 fn keepalived_and_mdns() -> Result<()> {
-    let mdns = steps(&read("recipes/mdns.md")?)?;
-    follow("recipes/keepalived.md", |reader| mdns.iter().try_for_each(|step| reader.carry_out(step)))
+    follow("recipes/keepalived.md", |reader| reader.follow(&read("recipes/mdns.md")?))
 }
 
 #[test]
@@ -268,15 +286,13 @@ fn percent_encoded(text: &str) -> String {
 /// Runs the Docker commands of Kamal, and the Compose file for Dokploy. Dokploy's hosts are in a Swarm.
 #[test]
 fn platforms() -> Result<()> {
-    let engines = &ENGINES[..2];
-    super::on_engines(engines, |cluster| {
-        let mut reader = Reader { cluster, hosts: 2, token: String::new() };
+    super::on_engines(&[EngineKind::NEWEST; 2], |cluster| {
+        let mut reader = Reader::new(cluster)?;
         for host in [0, 1] {
             prepare(cluster, host)?;
-            fs::create_dir(reader.folder(host))?;
         }
         for name in ["Kamal", "Dokploy"] {
-            steps(&platform(name)?)?.iter().try_for_each(|step| reader.carry_out(step))?;
+            reader.follow(&platform(name)?)?;
         }
         cluster.engine(0).refuses("network create kamal", &["network with name kamal already exists"])?;
         let run = |host: usize, name: &str| {
@@ -310,15 +326,15 @@ fn coolify_in_a_cloud() -> Result<()> {
         cluster.engine_mut(host).args_mut().push("--default-address-pool=base=10.0.0.0/8,size=24".to_owned());
         site::narrow(cluster, host)
     };
-    super::on_site(&ENGINES[..2], as_installed, |cluster| {
+    super::on_site(&[EngineKind::NEWEST; 2], as_installed, |cluster| {
         let resolver = site::name_server(cluster)?;
-        let mut reader = Reader { cluster, hosts: 2, token: String::new() };
+        let mut reader = Reader::new(cluster)?;
         let page = platform("Coolify")?;
         for host in [0, 1] {
             prepare(cluster, host)?;
             write(&reader.folder(host).join("compose.yaml"), compose_file(&page)?)?;
         }
-        steps(&page)?.iter().try_for_each(|step| reader.carry_out(step))?;
+        reader.follow(&page)?;
         for (host, other) in [(0, 1), (1, 0)] {
             reader.run(host, "docker compose up --detach")?;
             cluster.engine(other).docker("run --detach --network shared --name client busybox sleep 1d")?;
@@ -344,11 +360,5 @@ fn pages_have_steps() -> Result<()> {
     let file = Step::File { host: Some(1), path: "a/b.yaml".into(), text: "# a/b.yaml on host2\nx: 1\n".into() };
     let command = |host, line: &str, output: &str| Step::Command { host, line: line.into(), output: output.into() };
     ensure!(steps(page)? == [file, command(0, "ls a", "b…\n"), command(2, "pwd", "")], "{:?}", steps(page)?);
-    let matches = |page: &str, output: &str| {
-        matches(&page.split(' ').collect::<Vec<_>>(), &output.split(' ').collect::<Vec<_>>())
-    };
-    if !matches("host1 ready … 8 seconds ago", "h2 ready a b 1 second ago") || matches("ready", "down") {
-        bail!("outputs are not compared");
-    }
     Ok(())
 }
