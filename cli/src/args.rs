@@ -64,7 +64,17 @@ impl Cli {
     ///
     /// A usage error, or the help that the user has requested.
     pub(crate) fn read(words: &[OsString]) -> Result<Self, clap::Error> {
-        let mut words = habits::joined(words);
+        match Self::read_with_habits(habits::joined(words)) {
+            // In `network create --internal on`, the last word can only be the name.
+            Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
+                let creates = |cli: &Self| matches!(cli.command, Command::Network(NetworkCommand::Create(_)));
+                Self::read_with_habits(words.to_vec()).ok().filter(creates).ok_or(error)
+            }
+            read => read,
+        }
+    }
+
+    fn read_with_habits(mut words: Vec<OsString>) -> Result<Self, clap::Error> {
         let cli = loop {
             match Self::help().try_get_matches_from(&words) {
                 Ok(matches) => break Self::from_arg_matches(&matches)?,
@@ -355,7 +365,7 @@ pub(crate) struct CreateArgs {
     /// Add an IPv6 subnet
     #[arg(long)]
     pub(crate) ipv6: bool,
-    /// Create the network even if a subnet overlaps a route of a node, Docker reserves the name, or no node can encrypt
+    /// Create the network even if a subnet overlaps a route of a node
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Wait until the container engine of every ready node has the network

@@ -15,6 +15,7 @@ use pontoon_proto::value::{switch, text, trimmed};
 use pontoon_proto::{DEFAULT_PEER_PORT, DEFAULT_TUNNEL_PORT, DEFAULT_VXLAN_PORT};
 use serde::Deserialize;
 use thiserror::Error;
+use tracing_subscriber::EnvFilter;
 
 use pontoon_rules::desired::KernelNames;
 use pontoon_rules::switching::TunnelOptions;
@@ -22,6 +23,12 @@ use value::{FromText, from_file};
 
 /// Default path of the configuration file. The file is optional.
 pub const DEFAULT_FILE: &str = "/etc/pontoon/pontoon.toml";
+
+/// Default filter of the log.
+const DEFAULT_LOG_LEVEL: &str = "info,openraft=error,netlink_proto=off";
+
+/// Cure for a wrong log level.
+const LOG_LEVEL_HINT: &str = "use error, warn, info, debug or trace, or directives such as info,pontoon_store=debug";
 
 /// Default port of the status page: the next port after [`DEFAULT_PEER_PORT`].
 const DEFAULT_PAGE_PORT: u16 = DEFAULT_PEER_PORT + 1;
@@ -309,14 +316,19 @@ pub enum ConfigError {
 }
 
 /// Reads the configuration file, and combines the file with the command line. Without `--config`, the function reads
-/// [`DEFAULT_FILE`] if this file exists.
+/// [`DEFAULT_FILE`] if this file exists. Warnings go to standard error, because the log does not exist yet.
 pub fn load(command_line: CommandLine) -> Result<Config, ConfigError> {
     let file = match &command_line.config {
         Some(path) => read_file(path)?,
         None if Path::new(DEFAULT_FILE).exists() => read_file(Path::new(DEFAULT_FILE))?,
         None => Options::default(),
     };
-    resolve(command_line.options, file)
+    let config = resolve(command_line.options, file)?;
+
+    for warning in warnings(&config) {
+        eprintln!("pontoond: warning: {warning}");
+    }
+    Ok(config)
 }
 
 fn read_file(path: &Path) -> Result<Options, ConfigError> {
@@ -329,7 +341,7 @@ fn read_file(path: &Path) -> Result<Options, ConfigError> {
 fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
     let config = Config {
         data_dir: given.data_dir.or(file.data_dir).map_or_else(|| "/var/lib/pontoon".into(), value::path),
-        socket: own_socket("socket", given.socket.or(file.socket), "/run/pontoon/pontoon.sock")?,
+        socket: socket_path(given.socket.or(file.socket), "/run/pontoon/pontoon.sock"),
         listen: given.listen.or(file.listen).unwrap_or_else(|| ([0u16; 8], DEFAULT_PEER_PORT).into()),
         vxlan_port: given.vxlan_port.or(file.vxlan_port).unwrap_or(DEFAULT_VXLAN_PORT),
         tunnel: TunnelOptions {
@@ -340,7 +352,7 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
         gateway_bridge: given.gateway_bridge.or(file.gateway_bridge).unwrap_or_else(|| "pontoon_gw".into()),
         egress_subnet: given.egress_subnet.or(file.egress_subnet),
         fast_path: given.fast_path.or(file.fast_path) != Some(Switch::Off),
-        docker: docker(given.docker.or(file.docker), given.docker_plugin.or(file.docker_plugin))?,
+        docker: docker(given.docker.or(file.docker), given.docker_plugin.or(file.docker_plugin)),
         page: page(given.page.or(file.page))?,
         metrics: metrics(given.metrics.or(file.metrics))?,
         log_format: given.log_format.or(file.log_format).unwrap_or_default(),
@@ -350,33 +362,47 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
     Ok(config)
 }
 
-/// Returns the path of a socket that the daemon opens. The path may be written as an address for clients.
-fn own_socket(option: &'static str, given: Option<PathBuf>, default: &str) -> Result<PathBuf, ConfigError> {
+/// Returns the path of a socket. The path may be written as an address for clients.
+fn socket_path(given: Option<PathBuf>, default: &str) -> PathBuf {
     let path = given.map_or_else(|| default.into(), value::path);
-    let Some(text) = path.to_str() else { return Ok(path) };
-    if switch(text).is_ok() || text.starts_with("~/") {
-        let why = "use an absolute path; the socket cannot be switched off, except with docker = \"off\" for Docker's";
-        return Err(ConfigError::Value { option, value: text.to_owned(), why });
-    }
-    Ok(text.strip_prefix("unix://").unwrap_or(text).into())
+    path.to_str().and_then(|text| text.strip_prefix("unix://")).map(PathBuf::from).unwrap_or(path)
 }
 
-fn docker(socket: Option<PathBuf>, plugin: Option<PathBuf>) -> Result<Option<DockerConfig>, ConfigError> {
-    let plugin = own_socket("docker-plugin", plugin, "/run/docker/plugins/pontoon.sock")?;
-    let socket = socket.map_or_else(|| DOCKER_SOCKET.into(), value::path);
-    let text = socket.to_string_lossy();
-    let socket = match (switch(&text), text.split_once("://")) {
-        (Ok(false), _) => return Ok(None),
-        (Ok(true), _) => DOCKER_SOCKET.into(),
-        (_, Some(("unix", path))) => path.into(),
-        // A word that names no file is a mistyped switch.
-        (_, None) if text.contains(['/', '.']) || socket.exists() => socket.clone(),
-        _ => {
-            let why = "use the path of a unix socket, such as /run/docker.sock, or off";
-            return Err(ConfigError::Value { option: "docker", value: text.into_owned(), why });
+fn docker(socket: Option<PathBuf>, plugin: Option<PathBuf>) -> Option<DockerConfig> {
+    let plugin = socket_path(plugin, "/run/docker/plugins/pontoon.sock");
+    let socket = socket_path(socket, DOCKER_SOCKET);
+
+    match switch(&socket.to_string_lossy()) {
+        Ok(on) => on.then(|| DockerConfig { socket: DOCKER_SOCKET.into(), plugin }),
+        Err(_) => Some(DockerConfig { socket, plugin }),
+    }
+}
+
+/// Returns a warning for each value that is probably a mistake. Releases have started with such values, so a refusal
+/// would stop the daemon at an upgrade.
+fn warnings(config: &Config) -> Vec<String> {
+    let mut warnings = Vec::new();
+
+    let plugin = config.docker.as_ref().map(|docker| ("docker-plugin", &docker.plugin));
+    for (option, path) in plugin.into_iter().chain([("socket", &config.socket)]) {
+        let text = path.to_string_lossy();
+        if switch(&text).is_ok() || text.starts_with("~/") {
+            warnings.push(format!("{option}: {text:?} counts as a path in the current folder: use an absolute path"));
         }
-    };
-    Ok(Some(DockerConfig { socket, plugin }))
+    }
+
+    if let Some(DockerConfig { socket, .. }) = &config.docker {
+        let text = socket.to_string_lossy();
+        let is_word = !text.contains(['/', '.']) && !socket.exists();
+        if is_word || text.contains("://") {
+            warnings.push(format!("docker: {text:?} is no unix socket: use a path such as {DOCKER_SOCKET}, or off"));
+        }
+    }
+
+    if value::log_level(&config.log_level).is_none() {
+        warnings.push(format!("log-level: {:?} has an unknown word: {LOG_LEVEL_HINT}", config.log_level));
+    }
+    warnings
 }
 
 fn page(given: Option<String>) -> Result<Option<PageConfig>, ConfigError> {
@@ -407,9 +433,12 @@ fn address(
 
 fn log_level(given: Option<String>) -> Result<String, ConfigError> {
     let given = given.filter(|text| !text.trim().is_empty());
-    let Some(value) = given else { return Ok("info,openraft=error,netlink_proto=off".into()) };
-    let why = "use error, warn, info, debug or trace, or directives such as info,pontoon_store=debug";
-    value::log_level(&value).ok_or(ConfigError::Value { option: "log-level", value, why })
+    let Some(value) = given else { return Ok(DEFAULT_LOG_LEVEL.into()) };
+
+    // The filter takes an unknown word for the only source to log. The default keeps the other sources.
+    let with_default = || EnvFilter::try_new(&value).is_ok().then(|| format!("{DEFAULT_LOG_LEVEL},{value}"));
+    let level = value::log_level(&value).or_else(with_default);
+    level.ok_or(ConfigError::Value { option: "log-level", value, why: LOG_LEVEL_HINT })
 }
 
 fn check(config: &Config) -> Result<(), ConfigError> {

@@ -130,16 +130,28 @@ fn values_out_of_range_are_refused_by_name() {
         ("page = '7301'", "page"),
         ("page = ''", "page"),
         ("metrics = '7302'", "metrics"),
+        ("log_level = 'openraft=loud'", "log-level"),
+    ];
+    for (text, option) in wrong {
+        let error = resolve(Options::default(), parse(text).unwrap()).unwrap_err().to_string();
+        assert!(error.starts_with(option), "{text}: {error}");
+    }
+}
+
+#[test]
+fn doubtful_values_that_releases_accepted_are_warnings() {
+    let warnings_of = |text| warnings(&resolve(Options::default(), parse(text).unwrap()).unwrap());
+    assert!(warnings_of("").is_empty());
+
+    for (text, option) in [
         ("docker = 'disabled'", "docker"),
         ("docker = 'tcp://127.0.0.1:2375'", "docker"),
         ("docker_plugin = 'off'", "docker-plugin"),
         ("socket = '~/x.sock'", "socket"),
         ("log_level = 'verbose'", "log-level"),
         ("log_level = 'inof,openraft=error'", "log-level"),
-        ("log_level = 'openraft=loud'", "log-level"),
-    ];
-    for (text, option) in wrong {
-        let error = resolve(Options::default(), parse(text).unwrap()).unwrap_err().to_string();
-        assert!(error.starts_with(option), "{text}: {error}");
+    ] {
+        let found = warnings_of(text);
+        assert!(found.len() == 1 && found[0].starts_with(option), "{text}: {found:?}");
     }
 }
