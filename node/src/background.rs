@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::daemon::Daemon;
+use crate::docker::foreign::ForeignSubnets;
 use crate::identity::{Membership, TunnelFolder};
 use crate::kernel::{self, KernelError, Linux};
 use crate::member::endpoints::attach;
@@ -89,11 +90,12 @@ pub(crate) fn start(
         ending.run_until_cancelled(recovered(&opened, membership.node)).await;
         run.run(ending).await
     });
-    let engine = daemon.engine.clone();
+    let foreign = ForeignSubnets::of(daemon);
+    let reporter = member.clone();
     let reports = report::Reports {
         member: member.clone(),
         passes: member.reconciler.status(),
-        engine: move |facts: &mut HostFacts| engine.describe(facts),
+        engine: move |facts: &mut HostFacts| foreign.describe(&reporter, facts),
         egress_subnet: daemon.config.egress_subnet,
         reported: None,
     };
@@ -123,6 +125,7 @@ pub(crate) fn start(
     ];
     if let Some(docker) = &daemon.config.docker {
         others.push(tokio::spawn(dns::run(member.clone(), daemon.names.clone(), tasks.task("names"))));
+        others.push(tokio::spawn(ForeignSubnets::of(daemon).follow(member.clone())));
         others.push(tokio::spawn(docker::run(docker::EngineSync {
             member: member.clone(),
             socket: docker.socket.clone(),

@@ -1,7 +1,9 @@
 //! Shared state of the daemon's services.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use parking_lot::RwLock;
 use pontoon_store::StoreSlot;
 use pontoon_store::rt::wall_clock;
@@ -38,6 +40,8 @@ pub struct Daemon {
     pub(crate) neighbours: NeighbourLimits,
     /// Facts about Docker that the cluster's state does not have.
     pub(crate) engine: Arc<EngineFacts>,
+    /// Subnets of the engine's networks of other drivers.
+    pub(crate) foreign_subnets: Arc<parking_lot::Mutex<BTreeSet<IpNet>>>,
     /// DNS names of containers.
     pub(crate) names: Arc<Resolver>,
     /// Data folder. The lock allows only one change of the cluster membership at a time.
@@ -59,6 +63,7 @@ impl Daemon {
             slot,
             stop,
             engine: Arc::default(),
+            foreign_subnets: Arc::default(),
             names: Arc::default(),
             data: Mutex::new(data),
             member: RwLock::new(None),

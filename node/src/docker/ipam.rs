@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
+use super::foreign::ForeignSubnets;
 use super::rebind::waiting;
 use super::wire::{PoolAddress, ReleasePool, RequestPool};
 use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
@@ -55,7 +56,7 @@ const COOLING_RETRY_DELAY: Duration = Duration::from_millis(500);
 const NAME_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Returns the subnet of a known network, or claims a subnet for a new network.
-pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Result<Value, DaemonError> {
+pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Result<IpNet, DaemonError> {
     let member = daemon.member()?;
     let cidr = (!request.pool.is_empty()).then(|| parse_cidr(&request.pool)).transpose()?;
     let ip_range = (!request.sub_pool.is_empty()).then(|| parse_cidr(&request.sub_pool)).transpose()?;
@@ -66,7 +67,7 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
     }
     // A restarted engine requests its existing subnets again.
     if let Some(cidr) = cidr.filter(|cidr| member.store().state().network_with_subnet(*cidr).is_some()) {
-        return Ok(pool(cidr));
+        return Ok(cidr);
     }
     // Restarted engines also request networks of earlier versions, with other options. Such networks are handled above.
     if let Some(unknown) = request.options.keys().find(|name| name.as_str() != CLUSTER_OPTION) {
@@ -80,11 +81,11 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
     match member.propose(Command::ClaimSubnet(wanted), None).await {
         Ok(Outcome::Claim(claim)) => {
             daemon.engine.networks.set_chosen(claim.cidr, cidr.is_none_or(is_size));
-            Ok(pool(claim.cidr))
+            Ok(claim.cidr)
         }
         Ok(other) => Err(DaemonError::unexpected(&other)),
         Err(error) => match cidr.filter(|_| error.is(Reason::SubnetOverlap)) {
-            Some(cidr) if becomes_a_network(&member, cidr).await => Ok(pool(cidr)),
+            Some(cidr) if becomes_a_network(&member, cidr).await => Ok(cidr),
             _ => Err(for_docker(error)),
         },
     }
@@ -112,7 +113,7 @@ pub(crate) async fn report_host(daemon: &Daemon, member: &Member) -> Result<(), 
         member.reconciler.pass_now().await?;
     }
     let mut facts = known();
-    let engine = daemon.engine.describe(&mut facts);
+    let engine = ForeignSubnets::of(daemon).describe(member, &mut facts);
     report::report(member, &facts, &engine, daemon.config.egress_subnet).await
 }
 
@@ -127,16 +128,22 @@ pub(super) async fn facts_now(member: &Member, names: KernelNames) -> Result<Hos
     })
 }
 
-fn pool(cidr: IpNet) -> Value {
+/// Returns the answer that grants an address.
+pub(super) fn address_in(cidr: IpNet, address: IpAddr) -> Value {
+    json!({ "Address": format!("{address}/{}", cidr.prefix_len()), "Data": {} })
+}
+
+/// Returns the answer that grants a subnet.
+pub(super) fn pool(cidr: IpNet) -> Value {
     json!({ "PoolID": cidr.to_string(), "Pool": cidr.to_string(), "Data": {} })
 }
 
 /// Returns the subnet of an existing network, given by id.
-async fn known_pool(member: &Member, id: &str, family: Family, cidr: Option<IpNet>) -> Result<Value, DaemonError> {
+async fn known_pool(member: &Member, id: &str, family: Family, cidr: Option<IpNet>) -> Result<IpNet, DaemonError> {
     let network = network_of_option(member, id).await?;
     let subnet = network.subnets.iter().find(|subnet| Family::of(subnet.cidr.addr()) == family);
     match subnet.filter(|subnet| cidr.is_none_or(|cidr| subnet.cidr == cidr)) {
-        Some(subnet) => Ok(pool(subnet.cidr)),
+        Some(subnet) => Ok(subnet.cidr),
         None => {
             let has: Vec<String> = network.subnets.iter().map(|subnet| subnet.cidr.to_string()).collect();
             let requested = cidr.map_or_else(|| format!("{family:?} subnet"), |cidr| format!("subnet {cidr}"));
@@ -214,7 +221,7 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
         // also reserves this address.
         Some(Owner::Claim) => wanted.map_or_else(|| first_host(cidr), Ok)?,
     };
-    Ok(json!({ "Address": format!("{address}/{}", cidr.prefix_len()), "Data": {} }))
+    Ok(address_in(cidr, address))
 }
 
 fn subnet_of(member: &Member, network: NetworkId, family: Family) -> Option<IpNet> {

@@ -62,11 +62,12 @@ pub(crate) async fn settings(socket: &Path) -> EngineSettings {
     timeout(ENGINE_TIMEOUT, request).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-/// Requests the engine's pools before this node enters a cluster, so that its first report has the pools. Returns the
-/// pools.
+/// Requests the engine's pools and subnets before this node enters a cluster, so that its first report has both.
+/// Returns the pools.
 pub(crate) async fn read_pools(daemon: &Daemon) -> Vec<IpNet> {
     let request = async { Engine::connect(&daemon.config.docker.as_ref()?.socket).await.ok()?.pools().await.ok() };
-    let pools = timeout(ENGINE_TIMEOUT, request).await.ok().flatten().unwrap_or_default();
+    let (pools, _) = tokio::join!(timeout(ENGINE_TIMEOUT, request), super::foreign::look(daemon));
+    let pools = pools.ok().flatten().unwrap_or_default();
     daemon.engine.pools.lock().clone_from(&pools);
     pools
 }

@@ -6,6 +6,7 @@
 //! - `rebind`: reuse of an endpoint by a restarted container, also without a majority
 //! - `engine`: client of the engine's API; `api` has the transport, and `listed` the objects
 //! - `observer`: follows the engine's events, and lists its networks and containers
+//! - `foreign`: the engine's other networks, which automatic subnets avoid
 //! - `revive`: containers that could not start without a majority
 //! - `leave`: cleanup in the engine when the node leaves its cluster
 //! - `look`: checks of the engine and of the plugin socket for `pontoon doctor`
@@ -17,6 +18,7 @@
 mod api;
 mod driver;
 mod engine;
+pub(crate) mod foreign;
 mod ipam;
 mod leave;
 mod listed;

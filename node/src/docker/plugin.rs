@@ -1,5 +1,7 @@
 //! Plugin socket for Docker's engine: HTTP and JSON over a unix socket.
 
+mod replay;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +23,7 @@ use tracing::{debug, warn};
 use super::{DRIVER, ipam, network};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
+use replay::Replay;
 
 /// Content type of all responses.
 const MEDIA_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";
@@ -34,15 +37,24 @@ const HANDLER_TIMEOUT: Duration = Duration::from_secs(9);
 /// Part of the errors for requests that may succeed later. The engine stores the error of a container's failed start.
 pub(super) const UNANSWERED: &str = "Pontoon cannot answer now: ";
 
+/// State that the handlers share.
+#[derive(Clone)]
+struct Driver {
+    daemon: Arc<Daemon>,
+    replay: Arc<Replay>,
+}
+
 /// Serves the plugin socket until `stop`.
 pub(crate) async fn serve(daemon: Arc<Daemon>, listener: UnixListener, stop: CancellationToken) -> io::Result<()> {
+    let driver = Driver { daemon, replay: Arc::default() };
+
     // Use a fallback handler, so that unknown paths also get a JSON response.
-    let router = Router::new().fallback(call).layer(DefaultBodyLimit::max(MAX_REQUEST)).with_state(daemon);
+    let router = Router::new().fallback(call).layer(DefaultBodyLimit::max(MAX_REQUEST)).with_state(driver);
     axum::serve(listener, router).with_graceful_shutdown(stop.cancelled_owned()).await
 }
 
 async fn call(
-    State(daemon): State<Arc<Daemon>>,
+    State(Driver { daemon, replay }): State<Driver>,
     verb: Method,
     address: Uri,
     body: Result<Bytes, BytesRejection>,
@@ -62,7 +74,7 @@ async fn call(
     // Run in a separate task, so that a closed connection cannot interrupt the work halfway.
     let called = method.clone();
     let work = tokio::spawn(async move {
-        let done = timeout(HANDLER_TIMEOUT, dispatch(&daemon, &called, &body)).await;
+        let done = timeout(HANDLER_TIMEOUT, dispatch(&daemon, &replay, &called, &body)).await;
         let done = done.unwrap_or(Err(CallError::Late));
         if done.as_ref().is_err_and(CallError::is_unanswered) {
             daemon.engine.silence.refused();
@@ -174,7 +186,6 @@ fn fixed(method: &str) -> Option<Value> {
         "Plugin.Activate" => json!({ "Implements": ["NetworkDriver", "IpamDriver"] }),
         // Local scope, because each engine stores its own networks. The containers still reach other hosts.
         "NetworkDriver.GetCapabilities" => json!({ "Scope": "local", "ConnectivityScope": "global" }),
-        "IpamDriver.GetCapabilities" => json!({ "RequiresMACAddress": false, "RequiresRequestReplay": true }),
         "IpamDriver.GetDefaultAddressSpaces" => {
             json!({ "LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER })
         }
@@ -186,7 +197,7 @@ fn fixed(method: &str) -> Option<Value> {
     Some(value)
 }
 
-async fn dispatch(daemon: &Daemon, method: &str, body: &[u8]) -> Result<Value, CallError> {
+async fn dispatch(daemon: &Daemon, replay: &Replay, method: &str, body: &[u8]) -> Result<Value, CallError> {
     if let Some(value) = fixed(method) {
         return Ok(value);
     }
@@ -194,11 +205,20 @@ async fn dispatch(daemon: &Daemon, method: &str, body: &[u8]) -> Result<Value, C
     daemon.settled().await;
     let done = |()| json!({});
     let value = match method {
-        "IpamDriver.RequestPool" => ipam::request_pool(daemon, read(method, body)?).await?,
+        // A daemon that fails to resume must not have asked for a replay, because the replay would fail.
+        "IpamDriver.GetCapabilities" => {
+            replay.begin();
+            json!({ "RequiresMACAddress": false, "RequiresRequestReplay": true })
+        }
+        "IpamDriver.RequestPool" => replay.request_pool(daemon, read(method, body)?).await?,
         "IpamDriver.ReleasePool" => ipam::release_pool(daemon, read(method, body)?).await.map(done)?,
-        "IpamDriver.RequestAddress" => ipam::request_address(daemon, read(method, body)?).await?,
+        "IpamDriver.RequestAddress" => replay.request_address(daemon, read(method, body)?).await?,
         "IpamDriver.ReleaseAddress" => ipam::release_address(daemon, read(method, body)?).await.map(done)?,
-        "NetworkDriver.CreateNetwork" => network::create_network(daemon, read(method, body)?).await.map(done)?,
+        "NetworkDriver.CreateNetwork" => {
+            let request = read(method, body)?;
+            replay.check_new(&request)?;
+            network::create_network(daemon, request).await.map(done)?
+        }
         "NetworkDriver.DeleteNetwork" => network::delete_network(daemon, read(method, body)?).await.map(done)?,
         "NetworkDriver.CreateEndpoint" => network::create_endpoint(daemon, read(method, body)?).await?,
         "NetworkDriver.DeleteEndpoint" | "NetworkDriver.Leave" => {

@@ -1,0 +1,119 @@
+//! Networks of the engine that do not belong to the cluster.
+//!
+//! Automatic subnets avoid these networks, because a container cannot join two networks that overlap. The host's routes
+//! do not show all of them: an overlay of Swarm or Consul, or a macvlan network, has no route.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use parking_lot::Mutex;
+use pontoon_proto::v1::RunningEngine;
+use pontoon_rules::dns::Observation;
+use pontoon_rules::engine::{SeenEngine, SeenNetwork};
+use pontoon_rules::observed::HostFacts;
+use pontoon_rules::scope::Mark;
+use pontoon_store::model::object::HostRoute;
+use pontoon_store::model::state::State;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::engine::Engine;
+use crate::daemon::Daemon;
+use crate::engine::EngineFacts;
+use crate::member::Member;
+
+/// Device under which a node reports these subnets. The space makes the route advisory, also for earlier versions.
+const DEVICE: &str = "Docker network";
+/// Maximum time for the engine's list. The answer to an inquiry must also have time for a report.
+const LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Lists the networks of other drivers now, and records their subnets. Returns `None` unless an engine runs or starts.
+pub(crate) async fn look(daemon: &Daemon) -> Option<RunningEngine> {
+    let socket = &daemon.config.docker.as_ref()?.socket;
+    let list = async { Engine::connect(socket).await?.networks().await };
+
+    // A starting engine accepts connections long before its first answer.
+    let Ok(listed) = timeout(LIST_TIMEOUT, list).await else { return Some(RunningEngine::default()) };
+    let (networks, _) = listed.ok()?;
+    *daemon.foreign_subnets.lock() = of_other_drivers(&networks);
+
+    let foreign = networks.into_iter().filter(|network| !network.ours);
+    Some(RunningEngine { foreign_networks: foreign.map(|network| network.name).collect() })
+}
+
+/// Source of the foreign subnets in the reports of this host.
+pub(crate) struct ForeignSubnets {
+    of_other_drivers: Arc<Mutex<BTreeSet<IpNet>>>,
+    observations: watch::Receiver<Option<Arc<Observation>>>,
+    engine: Arc<EngineFacts>,
+}
+
+impl ForeignSubnets {
+    pub(crate) fn of(daemon: &Daemon) -> Self {
+        Self {
+            of_other_drivers: daemon.foreign_subnets.clone(),
+            observations: daemon.names.observations(),
+            engine: daemon.engine.clone(),
+        }
+    }
+
+    /// Records the subnets whenever the sync loop sees a change, and causes a report of the host.
+    pub(crate) async fn follow(mut self, member: Arc<Member>) {
+        let mut networks = Vec::new();
+        self.observations.mark_changed();
+
+        while let Some(Ok(())) = member.unless_stopped(self.observations.changed()).await {
+            // A look at containers repeats an earlier list of networks, which can be older than the list of `look`.
+            let observed = self.observations.borrow_and_update().clone();
+            let Some(observed) = observed.filter(|observed| observed.seen.networks != networks) else { continue };
+            networks.clone_from(&observed.seen.networks);
+
+            let subnets = of_other_drivers(&networks);
+            if *self.of_other_drivers.lock() != subnets {
+                *self.of_other_drivers.lock() = subnets;
+                member.reconciler.mark(Mark::Host);
+            }
+        }
+    }
+
+    /// Adds the engine's foreign subnets and pools to the routes of the host. Returns name and version of the engine.
+    pub(crate) fn describe(&self, member: &Member, facts: &mut HostFacts) -> String {
+        let mut subnets = self.of_other_drivers.lock().clone();
+        let observed = self.observations.borrow().clone();
+        if let Some(observed) = observed {
+            subnets.extend(of_earlier_clusters(&member.store().state(), &observed.seen));
+        }
+
+        // The subnet of a bridge is a route already.
+        for route in &facts.routes {
+            subnets.remove(&route.destination);
+        }
+
+        facts
+            .routes
+            .extend(subnets.into_iter().map(|destination| HostRoute { destination, device: DEVICE.to_owned() }));
+        self.engine.describe(facts)
+    }
+}
+
+fn of_other_drivers(networks: &[SeenNetwork]) -> BTreeSet<IpNet> {
+    networks.iter().filter(|network| !network.ours).flat_map(subnets_of).collect()
+}
+
+/// Returns the subnets of Pontoon's networks that the cluster lacks, and that stay because they have containers.
+fn of_earlier_clusters(state: &State, seen: &SeenEngine) -> BTreeSet<IpNet> {
+    let attachments = seen.containers.iter().flat_map(|container| &container.attachments);
+    let used: BTreeSet<&String> = attachments.map(|attachment| &attachment.network).collect();
+
+    let networks = seen.networks.iter().filter(|network| network.ours && used.contains(&network.id));
+    networks.flat_map(subnets_of).filter(|subnet| state.network_with_subnet(*subnet).is_none()).collect()
+}
+
+fn subnets_of(network: &SeenNetwork) -> impl Iterator<Item = IpNet> {
+    let subnets = network.written.subnets.iter().flat_map(|written| written.subnet.parse::<IpNet>());
+
+    // The IPAM driver `null` lists 0.0.0.0/0.
+    subnets.filter(|subnet| !subnet.addr().is_unspecified()).map(|subnet| subnet.trunc())
+}
