@@ -82,14 +82,11 @@ fn a_network_that_cannot_work_is_refused_before_any_write() -> Result<()> {
         let cli = cluster.cli(0);
         let labels =
             |count, bytes| (0..count).map(|n| format!(" --label k{n}={}", "x".repeat(bytes))).collect::<String>();
-        let mut refused = vec![
-            ("host".to_owned(), "Docker reserves"),
-            ("n --label pontoon.allow-routers=maybe".to_owned(), "use on or off"),
+        let refused = [
             (format!("n{}", labels(70, 1000)), "bytes of labels"),
             (format!("n{}", labels(11, 100_000)), "1 MiB"),
             (format!("n --description {}", "x".repeat(1025)), "1024"),
         ];
-        refused.extend((!has_wireguard()).then(|| ("n --encrypted".to_owned(), "no node has WireGuard")));
         for (line, words) in refused {
             let start = Instant::now();
             let error = cli.refused(&format!("network create {line}"))?.text();
@@ -98,5 +95,28 @@ fn a_network_that_cannot_work_is_refused_before_any_write() -> Result<()> {
         }
         ensure!(cli.run("network ls")?["networks"] == json!([]));
         Ok(())
+    })
+}
+
+#[test]
+fn doubtful_commands_of_earlier_releases_work_with_a_warning() -> Result<()> {
+    on_hosts(1, |cluster| {
+        cluster.form()?;
+
+        let mut commands = vec![
+            ("create default --wait", "Docker reserves"),
+            ("create --internal on", "is the network's name"),
+            ("create n --label pontoon.allow-routers=maybe", "use on or off"),
+            ("set n --label pontoon.allow-routers=", "use on or off"),
+        ];
+        commands.extend((!has_wireguard()).then_some(("create sec --encrypted", "no node has WireGuard")));
+        for (line, words) in commands {
+            let output = cluster.cli(0).command(&format!("network {line}"))?.output()?;
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.status.success() && stderr.contains(words), "{line}: {}: {stderr}", output.status);
+        }
+
+        ensure!(cluster.cli(0).run("network inspect on")?["network"]["internal"] == true);
+        cluster.attached(0, "web", "default").map(drop)
     })
 }

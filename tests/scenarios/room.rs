@@ -18,7 +18,7 @@ const MB: u64 = 1_000_000;
 const SIZE: u64 = 1000 * MB;
 
 /// Separate disk for a daemon's data folder.
-struct Disk(PathBuf);
+pub(crate) struct Disk(PathBuf);
 
 impl Disk {
     /// Mounts a disk of the usual size. The daemon must not be in a cluster yet.
@@ -29,14 +29,18 @@ impl Disk {
     fn of_size(cluster: &mut Cluster, host: usize, bytes: u64) -> Result<Self> {
         let daemon = cluster.daemon(host);
         daemon.kill9()?;
-        let dir = daemon.data_dir();
+        let disk = Self::at(daemon.data_dir(), bytes)?;
+        daemon.up()?;
+        Ok(disk)
+    }
+
+    /// Mounts an empty disk over a folder.
+    pub(crate) fn at(dir: PathBuf, bytes: u64) -> Result<Self> {
         fs::create_dir_all(&dir)?;
         let size = format!("size={bytes},mode=0755");
         mount(Some("tmpfs"), &dir, Some("tmpfs"), MsFlags::empty(), Some(size.as_str()))
             .context("cannot mount a tmpfs")?;
-        let disk = Self(dir);
-        daemon.up()?;
-        Ok(disk)
+        Ok(Self(dir))
     }
 
     fn filler(&self) -> PathBuf {
@@ -44,7 +48,7 @@ impl Disk {
     }
 
     /// Fills the disk until about this many bytes are free. The filler only grows: the daemon would use any freed space.
-    fn leave(&self, bytes: u64) -> Result<()> {
+    pub(crate) fn leave(&self, bytes: u64) -> Result<()> {
         // The daemon writes at the same time, so the free space may shrink before the file is allocated.
         wait_for("the disk to be filled", SOON, || {
             let found = statvfs(&self.0)?;

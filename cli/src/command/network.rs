@@ -64,12 +64,21 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
     let waiting = format!("creating network {}", args.name);
     let kind = if args.wait { Kind::WORK } else { Kind::WRITE };
     let answer = session.call(kind, &waiting, session.networks().create_network(request)).await?;
+    output.warnings(&answer.warnings);
+    output.warnings(mistaken_name(&args.name).as_slice());
     check_encrypted(args.encrypted, answer.network.as_ref())?;
     if args.multicast && answer.network.as_ref().is_some_and(|network| !network.multicast) {
         let consequence = format!("network {} exists, but has no multicast; remove the network", args.name);
         return Err(Failure::ignored(consequence));
     }
     output.message(&answer, || line(answer.network.as_ref().map_or(&args.name, |network| &network.name)))
+}
+
+/// Returns a warning for a name that the user may have meant as the value of an option, as in `--internal on`.
+fn mistaken_name(name: &str) -> Option<String> {
+    let is_switch = name.len() > 1 && value::switch(name).is_ok();
+    is_switch
+        .then(|| format!("{name:?} is the network's name; to give an option this value, add a name to the command"))
 }
 
 /// Checks that the daemon has understood a request for encryption.
@@ -141,6 +150,7 @@ async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), F
     let kind = if args.encrypted.is_some() { Kind::WORK } else { Kind::WRITE };
     let waiting = format!("changing network {}", args.network);
     let answer = session.call(kind, &waiting, session.networks().configure_network(request)).await?;
+    output.warnings(&answer.warnings);
     if answer
         .network
         .as_ref()

@@ -18,6 +18,7 @@ use tonic::Status;
 
 use super::doctor::blocking;
 use crate::daemon::Daemon;
+use crate::docker;
 use crate::error::DaemonError;
 use crate::kernel;
 use crate::member::Member;
@@ -25,7 +26,9 @@ use crate::member::events::history::Topic;
 use crate::member::monitors::drops;
 
 /// Maximum time for a node's answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for a look at the engine and the report of this host.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of nodes that are asked at a time.
 pub(super) const MAX_CALLS: usize = 64;
 
@@ -106,10 +109,23 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
         answer.end = Some(super::why::end::facts(daemon, &member, end).await?);
     }
     answer.history = request.history.map(|query| member.events.history.lock().read(&[Topic::Host], &query));
+    if request.engine {
+        answer.engine = report_engine(daemon, &member).await;
+    }
     if request.holders {
         answer.holders = blocking(move || Ok(holders(&member))).await.unwrap_or_default();
     }
     Ok(answer)
+}
+
+/// Looks at the engine, and reports this host's newest routes and subnets. Returns the engine, if it runs or starts.
+pub(super) async fn report_engine(daemon: &Daemon, member: &Member) -> Option<v1::RunningEngine> {
+    let end = tokio::time::Instant::now() + REPORT_TIMEOUT;
+    let engine = docker::foreign::look(daemon).await;
+
+    // The task that reports the host shows a failure.
+    let _ = tokio::time::timeout_at(end, docker::report_host(daemon, member)).await;
+    engine
 }
 
 async fn catch_up(

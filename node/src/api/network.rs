@@ -1,8 +1,9 @@
 //! Networks and leases in the admin API.
 
+mod engines;
+
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_proto::v1::network_service_server::NetworkService;
@@ -10,25 +11,21 @@ use pontoon_proto::{v1, value};
 use pontoon_rules::engine::is_placeholder;
 use pontoon_rules::refusals;
 use pontoon_store::model::command::{Command, CreateNetwork, Outcome, WantedSubnet};
-use pontoon_store::model::id::{NetworkId, Vni};
-use pontoon_store::model::object::{Family, Labels, Lease, LeaseState, Network, NodeState};
+use pontoon_store::model::id::Vni;
+use pontoon_store::model::object::{Family, Labels, Lease, LeaseState, Network};
 use pontoon_store::model::rejection::{Reason, Rejection};
 use pontoon_store::model::state::State;
-use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
 use crate::api::access::origin;
-use crate::api::encryption;
 use crate::api::status::data_paths;
+use crate::api::{encryption, inquiry};
 use crate::daemon::Daemon;
-use crate::docker;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::member::objects;
 use crate::member::read::ReadExtent;
-
-/// Maximum time for the report of this host's newest routes, before the cluster chooses a subnet.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+use engines::RunningEngines;
 
 /// Network service of the admin API.
 #[derive(Debug)]
@@ -44,22 +41,27 @@ impl NetworkService for Networks {
         let (wait, mtu_auto) = (request.wait, request.mtu_auto && request.mtu == 0);
         let description = Some(request.description.clone()).filter(|text| !text.is_empty());
         let wanted = parse_create(request)?;
-        check_create(&member.store().state(), &wanted, description.as_deref()).map_err(DaemonError::from)?;
+        description.as_deref().map_or(Ok(()), Network::check_description).map_err(DaemonError::from)?;
         check_policy(&member, &wanted.labels)?;
-        if wanted.subnets.is_empty() {
-            // The task that reports the host shows a failure.
-            let _ = timeout_at(Instant::now() + REPORT_TIMEOUT, docker::report_host(&self.0, &member)).await;
+        let mut warnings = creation_warnings(&member.store().state(), &wanted);
+
+        // The reports come first, so that an automatic subnet avoids the newest routes and networks.
+        let engines = if wait { Some(RunningEngines::ask_all(&self.0, &member).await) } else { None };
+        if !wait && wanted.subnets.is_empty() {
+            inquiry::report_engine(&self.0, &member).await;
         }
+
         let mut network = expect_network(member.propose(Command::CreateNetwork(wanted), origin.as_ref()).await?)?;
         if mtu_auto || description.is_some() {
             let (network_id, mtu) = (network.id.0, mtu_auto.then_some(0));
             let more = v1::ConfigureNetwork { network: network_id, mtu, description, ..Default::default() };
             network = expect_network(member.propose(Command::ConfigureNetwork(more.into()), origin.as_ref()).await?)?;
         }
-        if wait {
-            wait_everywhere(&member, &network).await?;
+
+        if let Some(engines) = engines {
+            warnings.extend(engines.wait_for(&self.0, &member, &network).await?);
         }
-        Ok(Response::new(v1::CreateNetworkResponse { network: Some((&network).into()), warnings: Vec::new() }))
+        Ok(Response::new(v1::CreateNetworkResponse { network: Some((&network).into()), warnings }))
     }
 
     async fn list_networks(
@@ -106,7 +108,7 @@ impl NetworkService for Networks {
         request: Request<v1::ConfigureNetworkRequest>,
     ) -> Result<Response<v1::ConfigureNetworkResponse>, Status> {
         let (member, origin, request) = (self.0.member()?, origin(&request), request.into_inner());
-        refusals::check_labels(&request.set_labels).map_err(DaemonError::from)?;
+        let warnings = label_warnings(&request.set_labels);
         check_policy(&member, &request.set_labels)?;
         let write = async |end| {
             let v1::ConfigureNetworkRequest { network, mtu, set_labels, remove_labels, description, encrypted, .. } =
@@ -121,7 +123,7 @@ impl NetworkService for Networks {
         if request.encrypted.is_some() && !request.detach {
             network = encryption::switched(&member, &network).await?;
         }
-        Ok(Response::new(v1::ConfigureNetworkResponse { network: Some((&network).into()), warnings: Vec::new() }))
+        Ok(Response::new(v1::ConfigureNetworkResponse { network: Some((&network).into()), warnings }))
     }
 
     async fn remove_network(
@@ -180,15 +182,26 @@ fn check_policy(member: &Member, labels: &Labels) -> Result<(), DaemonError> {
     checked.map_err(|refused| DaemonError::new(ErrorKind::FeatureLevel, refused.message, refused.hint))
 }
 
-/// Refuses a network that cannot work, before the first of its writes.
-fn check_create(state: &State, wanted: &CreateNetwork, description: Option<&str>) -> Result<(), Rejection> {
-    description.map_or(Ok(()), Network::check_description)?;
-    if wanted.force {
-        return Ok(());
+/// Returns the reasons why a new network may be of no use. They are no refusals, because releases have accepted such
+/// networks.
+fn creation_warnings(state: &State, wanted: &CreateNetwork) -> Vec<String> {
+    let name = &wanted.name;
+    let mut warnings = label_warnings(&wanted.labels);
+
+    if refusals::check_name(name).is_err() {
+        warnings.push(format!(
+            "Docker reserves the name {name}, so only pontoon attach can use the network; use another name for Docker"
+        ));
     }
-    refusals::check_name(&wanted.name)?;
-    refusals::check_labels(&wanted.labels)?;
-    refusals::check_encryption(state, wanted.encrypted, "--encrypted=off")
+    if let Err(Rejection { hint, .. }) = refusals::check_encryption(state, wanted.encrypted, "--encrypted=off") {
+        warnings.push(format!("no node has WireGuard, so the encrypted network {name} refuses all containers; {hint}"));
+    }
+    warnings
+}
+
+fn label_warnings(labels: &Labels) -> Vec<String> {
+    let warning = |wrong: Rejection| format!("{}, and has no effect; {}", wrong.message, wrong.hint);
+    Vec::from_iter(refusals::check_labels(labels).err().map(warning))
 }
 
 /// Returns the network that contains an address. Subnets do not overlap.
@@ -267,37 +280,6 @@ fn parse_create(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, Daem
         encrypted: request.encrypted,
         multicast: request.multicast,
     })
-}
-
-/// Timeout for all engines to create a network.
-const ENGINES_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Waits until the engines of all ready nodes have a network. Nodes without an engine are ignored.
-async fn wait_everywhere(member: &Member, network: &Network) -> Result<(), DaemonError> {
-    let (end, mut applied) = (Instant::now() + ENGINES_TIMEOUT, member.store().applied());
-    loop {
-        let missing = without(&member.read(None, ReadExtent::Network(&network.name)).await.look(member), network.id);
-        if missing.is_empty() {
-            return Ok(());
-        }
-        if timeout_at(end, applied.changed()).await.is_err() {
-            let message = format!(
-                "network {} exists, but the engines of some nodes did not get the network within {} s: {}",
-                network.name,
-                ENGINES_TIMEOUT.as_secs(),
-                missing.join(", ")
-            );
-            let hint = "run pontoon status on these nodes to see the reason; the nodes keep trying";
-            return Err(DaemonError::new(ErrorKind::NotEverywhere, message, hint));
-        }
-    }
-}
-
-/// Returns the names of ready nodes whose engine lacks a network.
-fn without(state: &State, network: NetworkId) -> Vec<String> {
-    let with_engine = state.nodes.values().filter(|node| node.state == NodeState::Ready && node.engine.is_some());
-    let missing = with_engine.filter(|node| !state.engine_networks.contains_key(&(network, node.id)));
-    missing.map(|node| node.name.clone()).collect()
 }
 
 /// Parses the subnets, and assigns gateways and ranges to them by address family.

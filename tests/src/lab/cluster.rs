@@ -216,11 +216,20 @@ impl Cluster {
     ///
     /// The host is on, or the daemon or the engine does not start.
     pub fn boot(&mut self, host: usize) -> Result<()> {
+        self.boot_without_engine(host)?;
+        self.engines[host].start()
+    }
+
+    /// Boots a host as [`Cluster::boot`] does, but leaves the start of the engine to the caller.
+    ///
+    /// # Errors
+    ///
+    /// The host is on, or the daemon does not start.
+    pub fn boot_without_engine(&mut self, host: usize) -> Result<()> {
         let namespaces = self.lab.power_on(host)?;
         self.daemons[host].move_to(namespaces)?;
         self.engines[host].move_to(&self.lab, namespaces)?;
-        self.daemons[host].up()?;
-        self.engines[host].start()
+        self.daemons[host].up()
     }
 
     /// Returns the advertise address of a host's daemon.
