@@ -76,8 +76,10 @@ pub(crate) fn start(
 ) -> Result<Arc<Member>, KernelError> {
     let in_kernel = daemon.config.names();
     let folder = TunnelFolder::of(&daemon.config.data_dir);
-    let linux =
-        Linux::open(in_kernel.clone())?.with_fast_path(daemon.config.fast_path).with_tunnel_keys(folder.clone());
+    let linux = Linux::open(in_kernel.clone())?
+        .with_fast_path(daemon.config.fast_path)
+        .with_docker(daemon.config.docker.is_some())
+        .with_tunnel_keys(folder.clone());
     let stop = CancellationToken::new();
     let source = Arc::new(Source { store: store.clone(), node: membership.node, own: at_work.own.clone() });
     let tasks = &daemon.tasks;
