@@ -1,16 +1,113 @@
-//! Commands that open a port, in the terms of the host's own firewall. A packet must pass every table of nftables, so a
-//! rule of iptables opens nothing behind firewalld or another table.
+//! Commands that open a port or allow forwarding, in the terms of the host's own firewall.
+//!
+//! A packet must pass every table of nftables, so a rule of iptables opens nothing behind firewalld or another table.
+//! A rule of nft in a table of iptables does harm: `iptables-save` may then leave out the whole table.
 
 use pontoon_model::object::Family;
+use pontoon_proto::ShellCommand;
 
 /// Start of the command in `open_port`.
 const IPTABLES: &str = "iptables -I INPUT -p ";
 /// End of the command in `open_port`.
 const ACCEPT: &str = " -j ACCEPT";
+/// Start of the commands from `open_forwarding` for the IPv4 filter of iptables.
+const FORWARD: &str = "iptables -I FORWARD -i ";
 
 /// Returns the command of iptables that opens a port. [`HostFirewall::translate`] adapts the command.
 pub(super) fn open_port(protocol: &str, port: u16) -> String {
-    format!("{IPTABLES}{protocol} --dport {port}{ACCEPT}")
+    open_with_iptables(ShellCommand::new("iptables"), protocol, port).to_string()
+}
+
+fn open_with_iptables(iptables: ShellCommand, protocol: &str, port: u16) -> ShellCommand {
+    iptables.words("-I INPUT").option("-p", protocol).option("--dport", port).words("-j ACCEPT")
+}
+
+/// Returns the command that opens a port in one chain. `None`: no command can name the chain.
+fn open_in_chain(chain: &str, protocol: &str, port: u16) -> Option<ShellCommand> {
+    match iptables_for(chain, false) {
+        Some(iptables) => Some(open_with_iptables(iptables, protocol, port)),
+        None => Some(nft_insert(chain)?.value(protocol).option("dport", port).words("accept")),
+    }
+}
+
+/// Returns the commands that let a gateway bridge's packets, and the answers, through a chain.
+pub(super) fn open_forwarding(chain: &str, bridge: &str, has_legacy: bool) -> String {
+    if let Some(iptables) = iptables_for(chain, has_legacy) {
+        return forward_with_iptables(iptables, bridge);
+    }
+    let (Some(insert), Some(bridge)) = (nft_insert(chain), nft_interface(bridge)) else {
+        return "use the program that has created the chain".to_owned();
+    };
+
+    let requests = insert.clone().option("iifname", &bridge).words("accept");
+    let answers = insert.option("oifname", &bridge).words("ct state established,related accept");
+    format!("{requests}; {answers}")
+}
+
+/// Returns the commands that let a gateway bridge's packets, and the answers, through the chain `FORWARD`.
+pub(super) fn forward_with_iptables(iptables: ShellCommand, bridge: &str) -> String {
+    let insert = iptables.words("-I FORWARD");
+    let requests = insert.clone().option("-i", bridge).words("-j ACCEPT");
+    let answers = insert.option("-o", bridge).words("-m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT");
+    format!("{requests}; {answers}")
+}
+
+/// Replaces the commands for the IPv4 filter in a text with a rule of ufw, which survives a boot. ufw accepts the
+/// answers by itself. The commands for IPv6 stay, because ufw with `IPV6=no` writes no rule for IPv6.
+fn forward_with_ufw(text: &str) -> Option<String> {
+    let (_, rest) = text.split_once(FORWARD)?;
+    let (bridge, _) = rest.split_once(' ')?;
+
+    let iptables = forward_with_iptables(ShellCommand::new("iptables"), bridge);
+    let ufw = ShellCommand::new("ufw route allow in on").value(bridge);
+    Some(text.replace(&iptables, &ufw.to_string()))
+}
+
+/// Returns the start of a command for a chain that iptables keeps in nftables. `None`: another tool owns the chain.
+///
+/// `has_legacy`: the host also has tables of iptables-legacy, so the plain `iptables` may write to those tables.
+fn iptables_for(chain: &str, has_legacy: bool) -> Option<ShellCommand> {
+    let [family, table, "INPUT" | "FORWARD"] = parts(chain)? else { return None };
+    let program = match (family, has_legacy) {
+        ("ip", false) => "iptables",
+        ("ip", true) => "iptables-nft",
+        ("ip6", false) => "ip6tables",
+        ("ip6", true) => "ip6tables-nft",
+        _ => return None,
+    };
+
+    match table {
+        "filter" => Some(ShellCommand::new(program)),
+        "mangle" | "security" => Some(ShellCommand::new(program).option("-t", table)),
+        _ => None,
+    }
+}
+
+/// Returns the start of a command that inserts a rule into a chain. `None`: nft's language cannot name the chain.
+///
+/// nft joins its arguments and parses them again, so the shell's quotes do not protect a name such as `a;b`.
+fn nft_insert(chain: &str) -> Option<ShellCommand> {
+    let parts = parts(chain)?;
+    parts.into_iter().all(is_nft_identifier).then(|| ShellCommand::new("nft insert rule").args(parts))
+}
+
+/// Returns the name of an interface in nft's language, which has no escape for a double quote.
+fn nft_interface(name: &str) -> Option<String> {
+    // A name without an underscore may be a keyword, such as `gateway`.
+    if is_nft_identifier(name) && name.contains('_') {
+        return Some(name.to_owned());
+    }
+    (!name.contains('"')).then(|| format!("\"{name}\""))
+}
+
+fn is_nft_identifier(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphabetic() || "_.".contains(c))
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
+}
+
+/// Splits a chain into family, table and name. `None`: a name has a blank.
+fn parts(chain: &str) -> Option<[&str; 3]> {
+    Vec::from_iter(chain.split(' ')).try_into().ok()
 }
 
 /// Tool that manages the filter for the host's incoming packets.
@@ -28,27 +125,24 @@ pub enum HostFirewall {
 }
 
 impl HostFirewall {
-    /// Returns whether a text has a command from `open_port`.
+    /// Returns whether a text has a command that [`Self::translate`] may replace.
     pub fn is_needed_for(text: &str) -> bool {
-        text.contains(IPTABLES)
+        text.contains(IPTABLES) || text.contains(FORWARD)
     }
 
     /// Recognises the firewall by the host's chains: family, table and name, and true for a filter of incoming packets.
     pub fn of(chains: &[(String, bool)]) -> Self {
         let has = |part: &str| chains.iter().any(|(chain, _)| chain.contains(part));
-        // The names become part of a command for a shell.
-        let is_plain = |chain: &&String| chain.chars().all(|c| c.is_ascii_alphanumeric() || " _-.".contains(c));
         let inputs = chains
             .iter()
             .filter(|(chain, is_input)| *is_input && !chain.contains(" pontoon"))
             .map(|(chain, _)| chain)
-            .filter(is_plain);
-        let is_of_iptables = |chain: &&String| chain.starts_with("ip") && chain.ends_with(" INPUT");
+            .filter(|chain| nft_insert(chain).is_some());
         if has(" firewalld ") || has(" INPUT_ZONES") {
             Self::Firewalld
         } else if has(" ufw-user-input") {
             Self::Ufw
-        } else if inputs.clone().all(|chain| is_of_iptables(&chain)) {
+        } else if inputs.clone().all(|chain| iptables_for(chain, false).is_some()) {
             Self::Iptables
         } else {
             Self::Nftables(inputs.cloned().collect())
@@ -60,24 +154,36 @@ impl HostFirewall {
         self.translate(&open_port("udp", port), family)
     }
 
-    /// Replaces the command from `open_port` in a text. `family`: the family of the packets between the hosts.
+    /// Replaces the command from `open_port` or `open_forwarding` in a text. `family`: the family of the packets
+    /// between the hosts.
     pub fn translate(&self, text: &str, family: Family) -> String {
-        let Some((before, rest)) = text.split_once(IPTABLES) else { return text.to_owned() };
-        let Some((rule, after)) = rest.split_once(ACCEPT) else { return text.to_owned() };
-        let Some((protocol, port)) = rule.split_once(" --dport ") else { return text.to_owned() };
+        let translated = match self {
+            Self::Ufw if text.contains(FORWARD) => forward_with_ufw(text),
+            _ => self.translate_port(text, family),
+        };
+        translated.unwrap_or_else(|| text.to_owned())
+    }
+
+    fn translate_port(&self, text: &str, family: Family) -> Option<String> {
+        let (before, rest) = text.split_once(IPTABLES)?;
+        let (rule, after) = rest.split_once(ACCEPT)?;
+
+        // A quoted name in the text may look like the command. New quotes inside that name would end its quotes.
+        let (protocol @ ("tcp" | "udp"), port) = rule.split_once(" --dport ")? else { return None };
+        let port: u16 = port.parse().ok()?;
+
         let command = match self {
-            Self::Iptables if family == Family::V4 => return text.to_owned(),
-            Self::Iptables => format!("ip6tables -I INPUT -p {rule}{ACCEPT}"),
-            Self::Ufw => format!("ufw allow {port}/{protocol}"),
-            Self::Firewalld => {
-                format!("firewall-cmd --permanent --add-port={port}/{protocol} && firewall-cmd --reload")
-            }
+            Self::Iptables if family == Family::V4 => return None,
+            Self::Iptables => open_with_iptables(ShellCommand::new("ip6tables"), protocol, port),
+            Self::Ufw => ShellCommand::new("ufw allow").arg(format!("{port}/{protocol}")),
+            Self::Firewalld => ShellCommand::new("firewall-cmd --permanent")
+                .value(format!("--add-port={port}/{protocol}"))
+                .and(ShellCommand::new("firewall-cmd --reload")),
             Self::Nftables(chains) => {
-                let insert = |chain| format!("nft insert rule {chain} {protocol} dport {port} accept");
-                chains.iter().map(insert).collect::<Vec<_>>().join(" && ")
+                chains.iter().filter_map(|chain| open_in_chain(chain, protocol, port)).reduce(ShellCommand::and)?
             }
         };
-        format!("{before}{command}{after}")
+        Some(format!("{before}{command}{after}"))
     }
 }
 
@@ -106,10 +212,43 @@ mod tests {
                 Family::V4,
                 "nft insert rule inet filter input udp dport 4789 accept",
             ),
+            (
+                &[input, ("ip site INPUT", true)],
+                Family::V4,
+                "iptables -I INPUT -p udp --dport 4789 -j ACCEPT && nft insert rule ip site INPUT udp dport 4789 accept",
+            ),
         ] {
             let chains: Vec<_> = chains.iter().map(|(chain, is_input)| ((*chain).to_owned(), *is_input)).collect();
             let advice = HostFirewall::of(&chains).translate(&format!("run {} here", open_port("udp", 4789)), family);
             assert_eq!(advice, format!("run {command} here"));
+        }
+    }
+
+    #[test]
+    fn forwarding_is_opened_with_the_tool_that_owns_the_chain() {
+        for (chain, has_legacy, start) in [
+            ("ip filter FORWARD", false, "iptables -I FORWARD -i gw -j ACCEPT; iptables -I FORWARD -o gw"),
+            ("ip filter FORWARD", true, "iptables-nft -I FORWARD"),
+            ("ip6 filter FORWARD", false, "ip6tables -I FORWARD"),
+            ("ip mangle FORWARD", false, "iptables -t mangle -I FORWARD"),
+            ("inet filter FORWARD", false, "nft insert rule inet filter FORWARD iifname '\"gw\"' accept;"),
+            ("inet a;b forward", false, "use the program"),
+            ("inet a b forward", false, "use the program"),
+        ] {
+            let cure = open_forwarding(chain, "gw", has_legacy);
+            assert!(cure.starts_with(start), "{chain}: {cure}");
+        }
+
+        let cure = open_forwarding("ip filter FORWARD", "gw", false);
+        assert!(HostFirewall::is_needed_for(&cure));
+        assert_eq!(HostFirewall::Ufw.translate(&cure, Family::V4), "ufw route allow in on gw");
+    }
+
+    #[test]
+    fn a_name_that_looks_like_a_cure_keeps_its_quotes() {
+        for name in [open_port("$(x)", 1), open_forwarding("ip filter FORWARD", "$(x)", false)] {
+            let text = ShellCommand::new("pontoon expose").arg(name.replace('\'', "")).to_string();
+            assert_eq!(HostFirewall::Ufw.translate(&text, Family::V4), text);
         }
     }
 }

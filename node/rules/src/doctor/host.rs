@@ -5,8 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use pontoon_model::id::NodeId;
 use pontoon_model::object::Family;
 use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
 
 use super::cluster::{ClusterView, Greeting};
+use super::firewall::{forward_with_iptables, open_forwarding};
 use super::{Check, Finding, Offload, Severity};
 use crate::egress::{DOCKER_GATEWAY, lacking_ipv6};
 use crate::observed::{Forwarding6, HostFacts};
@@ -176,7 +178,8 @@ pub fn vxlan_port(
                 None => ("an unknown program".to_owned(), "stop that program".to_owned()),
             };
             let evidence = format!("{who} uses UDP port {port} on {}: VXLAN cannot use the port", holder.address);
-            Finding::failure(Check::Ports, evidence, format!("{what} (ss -ulpn 'sport = :{port}' lists it)"))
+            let list = ShellCommand::new("ss -ulpn").arg(format!("sport = :{port}"));
+            Finding::failure(Check::Ports, evidence, format!("{what} ({list} lists it)"))
         }
         None => Finding::ok(Check::Ports, format!("UDP port {port} is free for VXLAN")),
     };
@@ -187,7 +190,8 @@ pub fn vxlan_port(
             "VXLAN device {} of this host uses VNI {} and port {port}, but network {} needs both",
             device.name, device.vni, network.name
         );
-        let cure = format!("ip link del {}, or create the network again with another --vni", device.name);
+        let delete = ShellCommand::new("ip link del").value(&device.name);
+        let cure = format!("{delete}, or create the network again with another --vni");
         Some(Finding::failure(Check::Ports, evidence, cure).about(&device.name))
     });
     std::iter::once(finding.about(format!("{port}/udp"))).chain(taken).collect()
@@ -293,7 +297,8 @@ fn closed_chains(look: &HostLook, bridge: &str, family: Family) -> impl Iterator
              outside",
             chain.name
         );
-        let cure = format!("accept packets from {bridge} and the answers to them: {}", opening(&chain.name, bridge));
+        let opening = open_forwarding(&chain.name, bridge, look.legacy_filter.is_some());
+        let cure = format!("accept packets from {bridge} and the answers to them: {opening}");
         Finding::warning(Check::Forwarding, evidence, cure).about(&chain.name)
     })
 }
@@ -314,10 +319,8 @@ fn legacy_filter(look: &HostLook, bridge: &str, docker: bool) -> Option<Finding>
     }
     let evidence = "chain FORWARD of iptables-legacy, which nft does not show, drops forwarded packets, or may do so: \
                     containers may be unable to connect to the outside";
-    let cure = format!(
-        "accept packets from {bridge} and the answers to them: iptables-legacy -I FORWARD {opening}; iptables-legacy \
-         -I FORWARD -o {bridge} -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT"
-    );
+    let commands = forward_with_iptables(ShellCommand::new("iptables-legacy"), bridge);
+    let cure = format!("accept packets from {bridge} and the answers to them: {commands}");
     Some(Finding::warning(Check::Forwarding, evidence, cure).about("iptables-legacy"))
 }
 
@@ -340,10 +343,4 @@ fn forwards(facts: &HostFacts, docker: bool) -> String {
             format!("net.ipv4.ip_forward is 0, but enabled for {}, because containers need it", opened.join(", "))
         }
     }
-}
-
-/// Returns the commands that let a gateway bridge's packets through a chain.
-fn opening(chain: &str, bridge: &str) -> String {
-    let rule = |key: &str, state: &str| format!("nft insert rule {chain} {key} {bridge} {state}accept");
-    format!("{}; {}", rule("iifname", ""), rule("oifname", "ct state established,related "))
 }
