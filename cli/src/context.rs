@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use pontoon_proto::ContextFile;
+use pontoon_proto::ShellCommand;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -61,7 +62,8 @@ impl Context {
         let path = folder()?.join(name);
         if path.exists() {
             let message = format!("a context {name} already exists");
-            let hint = format!("use another name, or remove the existing context: pontoon context rm {name}");
+            let remove = ShellCommand::new("pontoon context rm").arg(name);
+            let hint = format!("use another name, or remove the existing context: {remove}");
             return Err(Failure::local("CONTEXT_EXISTS", message, hint));
         }
         let first = names()?.is_empty() && current()?.is_none();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::ShortName;
 use pontoon_proto::v1::admin_service_client::AdminServiceClient;
 use pontoon_proto::v1::{
@@ -64,11 +65,12 @@ async fn create(request: CreateAdminRequest, out: &Path, session: &Session, outp
         let request = RemoveAdminRequest { admin: answer.admin.unwrap_or_default().id.to_string() };
         let removed =
             session.call(Kind::WRITE, "removing the admin again", session.admins().remove_admin(request)).await;
+        let remove = ShellCommand::new("pontoon admin cert rm").arg(name);
         return Err(match removed {
             Ok(_) => failure,
             Err(error) => Failure {
                 hint: format!(
-                    "the new admin could not be removed again ({}): pontoon admin cert rm {name} removes the admin",
+                    "the new admin could not be removed again ({}): {remove} removes the admin",
                     error.message
                 ),
                 ..failure

@@ -1,5 +1,6 @@
 //! `pontoon ping`.
 
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{Level, PingRequest};
 
 use crate::args::{Global, PingArgs};
@@ -16,7 +17,8 @@ use crate::session::{Kind, Session};
 pub(crate) async fn ping(args: &PingArgs, global: &Global, output: &Output) -> Result<(), Failure> {
     let session = Session::open(global).await.map_err(|mut failure| {
         if failure.reason == "CONTEXT_NOT_FOUND" && global.context.iter().any(|name| name.parse::<u32>().is_ok()) {
-            failure.hint = format!("-c selects a context, and the count is fixed: pontoon ping {}", args.target);
+            let ping = ShellCommand::new("pontoon ping").arg(&args.target);
+            failure.hint = format!("-c selects a context, and the count is fixed: {ping}");
         }
         failure
     })?;

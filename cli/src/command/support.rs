@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::watch_response::Event;
 use pontoon_proto::v1::{ExamineRequest, ObjectKind, StatusRequest, WatchRequest};
 use serde::Serialize;
@@ -115,12 +116,14 @@ async fn collect(global: &Global, now: Timestamp) -> String {
         }
     };
     for line in HOST {
-        add(&mut text, line, &run(line).await);
+        add(&mut text, line, &run(line.split(' ')).await);
     }
     let netns = netns.unwrap_or_else(|| DEFAULT_NETNS.to_owned());
+    let enter = format!("--net=/run/netns/{netns}");
     for line in OVERLAY {
-        let line = format!("nsenter --net=/run/netns/{netns} {line}");
-        add(&mut text, &line, &run(&line).await);
+        let heading = ShellCommand::new("nsenter").value(&enter).words(line).to_string();
+        let words = ["nsenter", &enter].into_iter().chain(line.split(' '));
+        add(&mut text, &heading, &run(words).await);
     }
     text
 }
@@ -179,8 +182,7 @@ async fn objects(session: &Session) -> Result<String, Failure> {
 }
 
 /// Runs a program. Returns its output, or the reason why there is none.
-async fn run(line: &str) -> String {
-    let mut words = line.split(' ');
+async fn run<'a>(mut words: impl Iterator<Item = &'a str>) -> String {
     let mut program = Command::new(words.next().unwrap_or_default());
     program.args(words).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
     match timeout(PROGRAM_TIMEOUT, program.output()).await {

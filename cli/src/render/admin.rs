@@ -4,6 +4,7 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use pontoon_proto::ContextFile;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{Admin, Audited, Role};
 
 use super::{ago, has_passed, name, or_none, table, time};
@@ -14,9 +15,10 @@ pub(crate) fn made(admin: Option<&Admin>, file: &Path, now: Timestamp) -> String
     let admin = admin.cloned().unwrap_or_default();
     let (role, ends) = (name::<Role>(admin.role), ago(admin.until_ms, now));
     let file = file.display();
+    let add = ShellCommand::new("pontoon context add").arg("NAME").arg(&file);
     format!(
         "{0} may administer this cluster as {role}; the certificate ends {ends}. {file} contains a private key: give \
-         the file only to {0}, who then runs\n\n    pontoon context add NAME {file}\n",
+         the file only to {0}, who then runs\n\n    {add}\n",
         admin.name
     )
 }
@@ -55,7 +57,7 @@ pub(crate) fn added(context: &Context, used: bool) -> String {
     let next = if used {
         "Later commands use this context".to_owned()
     } else {
-        format!("To use this context: pontoon context use {name}")
+        format!("To use this context: {}", ShellCommand::new("pontoon context use").arg(name))
     };
     format!("Context {name}: cluster {cluster}, as {admin} ({role}). {next}.\n")
 }

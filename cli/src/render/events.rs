@@ -27,9 +27,14 @@ pub(crate) fn notes(answer: &StreamEventsResponse, since_ms: Option<u64>) -> Str
 /// Formats the hint for an empty answer: a misspelt name looks like a quiet time.
 pub(crate) fn unmatched(filter: &EventFilter) -> String {
     let EventFilter { nodes, networks, services, containers, .. } = filter;
-    let lists = [(nodes, "node ls"), (networks, "network ls"), (services, "service ls"), (containers, "ps --all")];
+    let lists = [
+        (nodes, "pontoon node ls"),
+        (networks, "pontoon network ls"),
+        (services, "pontoon service ls"),
+        (containers, "pontoon ps --all"),
+    ];
     let hint = |(names, list): (&Vec<String>, &str)| {
-        format!("note: no event matches {}; use a whole name of pontoon {list}\n", one_line(&names.join(", ")))
+        format!("note: no event matches {}; use a whole name of {list}\n", one_line(&names.join(", ")))
     };
     lists.into_iter().filter(|(names, _)| !names.is_empty()).map(hint).collect()
 }

@@ -1,7 +1,7 @@
 //! `pontoon policy`.
 
 use jiff::Timestamp;
-use pontoon_proto::shell_word;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{ListDropsResponse, Party, PolicyDrop, PolicyMode, PolicyRule, PolicyView, RuleView};
 
 use super::{NONE, ago, container, list as join, name, or_none, quoted, table};
@@ -67,15 +67,17 @@ pub(crate) fn suggestions(answer: &ListDropsResponse, daemon_option: Option<&str
 }
 
 fn suggestion(network: &str, rule: &PolicyRule, daemon_option: Option<&str>) -> String {
-    let ports = rule.ports.join(",");
-    let mut words: Vec<&str> = rule.from.iter().flat_map(|term| ["--from", term]).collect();
-    words.extend(rule.to.iter().flat_map(|term| ["--to", term]));
-    words.extend(["--port", &ports]);
-    words.extend(daemon_option);
-    if network.starts_with('-') {
-        words.extend(["--", network]);
-    } else {
-        words.insert(0, network);
+    let mut allow = ShellCommand::new("pontoon policy allow").arg(network);
+    for term in &rule.from {
+        allow = allow.option("--from", term);
     }
-    format!("pontoon policy allow {}\n", words.into_iter().map(shell_word).collect::<Vec<_>>().join(" "))
+    for term in &rule.to {
+        allow = allow.option("--to", term);
+    }
+    allow = allow.option("--port", rule.ports.join(","));
+    if let Some(option) = daemon_option {
+        allow = allow.value(option);
+    }
+
+    format!("{allow}\n")
 }

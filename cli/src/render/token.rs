@@ -1,6 +1,7 @@
 //! `pontoon token`.
 
 use jiff::Timestamp;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{Token, TokenRole};
 
 use super::{ago, has_passed, name, table};
@@ -50,7 +51,8 @@ pub(crate) fn made(join_token: &str, token: Option<&Token>, now: Timestamp) -> S
 /// Formats the instructions for joining with a token.
 pub(crate) fn invite(join_token: &str, uses: u32) -> String {
     let hosts = if uses == 1 { "another host".to_owned() } else { format!("up to {uses} hosts") };
-    format!("To add {hosts}, run this command there:\n\n    pontoon join {join_token}")
+    let join = ShellCommand::new("pontoon join").arg(join_token);
+    format!("To add {hosts}, run this command there:\n\n    {join}")
 }
 
 #[cfg(test)]

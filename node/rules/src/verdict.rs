@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use pontoon_model::id::RaftId;
 use pontoon_model::object::{Node, NodeState};
 use pontoon_model::voters;
+use pontoon_proto::ShellCommand;
 
 use super::doctor::{Check, ClusterView, Finding, Severity};
 use super::hosts::{Outage, Outages};
@@ -215,10 +216,13 @@ impl Reach<'_> {
             Outage::DaemonDown => Some(format!("start pontoond on {name} (systemctl status pontoond shows its state)")),
             Outage::DaemonHung => Some(format!("restart pontoond on {name}")),
             Outage::PortBlocked => Some(format!("allow TCP port {} between the hosts", node.advertise.port())),
-            Outage::DataLost => has_leader.then(|| format!("run pontoon join TOKEN --replace {name} on that host")),
+            Outage::DataLost => has_leader.then(|| {
+                format!("run {} on that host", ShellCommand::new("pontoon join TOKEN").option("--replace", name))
+            }),
             Outage::OtherNode => Some(format!("give {name} its address back, or give the other host another address")),
         });
-        let removal = format!("if {name} is lost for good, run pontoon node rm {name} --force");
+        let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
+        let removal = format!("if {name} is lost for good, run {remove}");
         let cures: Vec<String> =
             repair.into_iter().chain((has_leader && self.is_down(node)).then_some(removal)).collect();
         (!cures.is_empty()).then(|| cures.join("; "))

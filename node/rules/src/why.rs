@@ -47,8 +47,8 @@ impl WalkStep {
     }
 
     /// Adds a command for a node, or for any node.
-    fn run(mut self, node: &str, line: String) -> Self {
-        self.0.commands.push(v1::CureCommand { node_name: node.to_owned(), line });
+    fn run(mut self, node: &str, line: impl Into<String>) -> Self {
+        self.0.commands.push(v1::CureCommand { node_name: node.to_owned(), line: line.into() });
         self
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pontoon_proto::v1::address_service_server::AddressService;
-use pontoon_proto::{v1, value};
+use pontoon_proto::{ShellCommand, shell_word, v1, value};
 use pontoon_rules::movable::{MOVABLE_LABEL, declarations, selected};
 use pontoon_rules::multicast::hosts;
 use pontoon_rules::services::{Candidates, ServiceFacts};
@@ -150,7 +150,8 @@ fn problem(MovableAddress { name, selector, declared, .. }: &MovableAddress, vie
         ));
     }
     (view.selected.is_empty() && !declared).then(|| {
-        format!("movable address {name}: {selector} matches no container on network {network}; see pontoon network inspect {network}")
+        let inspect = ShellCommand::new("pontoon network inspect").arg(network);
+        format!("movable address {name}: {selector} matches no container on network {network}; see {inspect}")
     })
 }
 
@@ -181,7 +182,7 @@ fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a MovableAddress, Daemon
             )
         }),
         ref several => {
-            let names: Vec<String> = several.iter().map(|of| full_name(of)).collect();
+            let names: Vec<String> = several.iter().map(|of| shell_word(&full_name(of))).collect();
             let message = format!("{} networks have a movable address {wanted}", names.len());
             Err(DaemonError::new(Reason::InvalidName, message, format!("use {}", names.join(" or "))))
         }

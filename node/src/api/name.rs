@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pontoon_proto::v1;
 use pontoon_proto::v1::name_service_server::NameService;
+use pontoon_proto::{ShellCommand, v1};
 use pontoon_rules::dns::Directory;
 use pontoon_store::codec::lease_view;
 use pontoon_store::model::object::{Endpoint, Network};
@@ -76,7 +76,7 @@ fn unknown(state: &State, network: &Network, name: &str, stopped: Option<&Endpoi
     let (message, hint) = match (stopped, node) {
         (Some(endpoint), Some(node)) => (
             format!("container {} of node {} has the name {name:?}, but is stopped", endpoint.name, node.name),
-            format!("start the container: docker start {}", endpoint.name),
+            format!("start the container: {}", ShellCommand::new("docker start").arg(&endpoint.name)),
         ),
         _ if is_in_part => (
             format!(
@@ -89,9 +89,8 @@ fn unknown(state: &State, network: &Network, name: &str, stopped: Option<&Endpoi
         _ => (
             format!("no container on network {} has the name {name:?}", network.name),
             format!(
-                "pontoon network inspect {} lists the containers; Docker's resolver answers queries for all other \
-                 names",
-                network.name
+                "{} lists the containers; Docker's resolver answers queries for all other names",
+                ShellCommand::new("pontoon network inspect").arg(&network.name)
             ),
         ),
     };

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use pontoon_proto::v1;
 use pontoon_proto::v1::policy_service_server::PolicyService;
+use pontoon_proto::{ShellCommand, v1};
 use pontoon_rules::multicast::hosts;
 use pontoon_rules::policy::{Policy, merge_drops, suggestions, warnings};
 use pontoon_store::model::command::{Command, Outcome};
@@ -48,7 +48,7 @@ impl PolicyService for Policies {
                 .push(format!("after docker compose down, network {network} gets the mode of its file: {cure}"));
         }
         if answer.policy.iter().any(|policy| policy.mode() == v1::PolicyMode::Enforce && policy.rules.is_empty()) {
-            let cure = format!("see pontoon policy drops {network} --suggest");
+            let cure = format!("see {}", ShellCommand::new("pontoon policy drops").arg(network).words("--suggest"));
             answer.warnings.push(format!("network {network} has no rule, so no connection passes: {cure}"));
         }
         answer.warnings.extend(unsettled);
@@ -62,7 +62,7 @@ impl PolicyService for Policies {
         let Outcome::PolicyRule(created) = outcome else { return Err(DaemonError::unexpected(&outcome).into()) };
         let mut answer = view(&member, network, |rule| rule.id == created.id).await?;
         if answer.policy.iter().any(|policy| policy.mode() == v1::PolicyMode::Off) {
-            let cure = format!("run pontoon policy mode {network} enforce");
+            let cure = format!("run {}", ShellCommand::new("pontoon policy mode").arg(network).arg("enforce"));
             answer.warnings.push(format!("the policy of network {network} is off, so all connections pass: {cure}"));
         }
         answer.warnings.extend(unsettled);
@@ -156,9 +156,8 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
     let (mut warnings, name) = (answers.warnings, &network.name);
     warnings.extend(is_cut.then(|| TOO_MANY_DROPS.to_owned()));
     if !network.is_policed() {
-        warnings.push(format!(
-            "the policy of network {name} is off, and records nothing: run pontoon policy mode {name} audit"
-        ));
+        let audit = ShellCommand::new("pontoon policy mode").arg(name).arg("audit");
+        warnings.push(format!("the policy of network {name} is off, and records nothing: run {audit}"));
     }
     // The refusals need no majority, so the suggestions wait for no missing leader.
     let read = v1::ReadOptions { stale: member.store().live_leader().is_none() };

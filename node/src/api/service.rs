@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::v1::balancer_service_server::BalancerService;
-use pontoon_proto::{v1, value};
+use pontoon_proto::{ShellCommand, shell_word, v1, value};
 use pontoon_rules::services::{Backend, check_name, declarer};
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::object::{Endpoint, NodeState};
@@ -153,7 +153,7 @@ fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a VirtualService, Daemon
             )
         }),
         ref several => {
-            let names: Vec<String> = several.iter().map(|service| state.full_name(service)).collect();
+            let names: Vec<String> = several.iter().map(|service| shell_word(&state.full_name(service))).collect();
             let message = format!("{} networks have a service {name}", names.len());
             Err(DaemonError::new(Reason::InvalidName, message, format!("use {}", names.join(" or "))))
         }
@@ -186,10 +186,8 @@ fn removal(Viewer { state, .. }: &Viewer<'_>, request: &v1::RemoveServiceRequest
     let service = find(state, &request.service)?;
     if let Some(container) = declarer(state, service).filter(|_| service.declared) {
         let message = format!("the label pontoon.service of {container} declares service {}", service.name);
-        let hint = format!(
-            "remove the containers with this label first: see pontoon service inspect {}",
-            state.full_name(service)
-        );
+        let inspect = ShellCommand::new("pontoon service inspect").arg(state.full_name(service));
+        let hint = format!("remove the containers with this label first: see {inspect}");
         return Err(DaemonError::new(Reason::DeclaredByLabel, message, hint));
     }
     Ok(Command::RemoveService(RemoveService { network: service.network, service: service.id, declared: false }))
@@ -213,7 +211,8 @@ fn drain(viewer: &Viewer<'_>, request: &v1::DrainBackendRequest) -> Result<Comma
         }
         [] => {
             let place = node.map(|node| format!(" on node {}", node.name)).unwrap_or_default();
-            let hint = format!("pontoon service inspect {} lists the backends", state.full_name(service));
+            let inspect = ShellCommand::new("pontoon service inspect").arg(state.full_name(service));
+            let hint = format!("{inspect} lists the backends");
             Err(DaemonError::new(
                 Reason::EndpointNotFound,
                 format!("service {} has no backend {wanted:?}{place}", service.name),

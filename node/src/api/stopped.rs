@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 use pontoon_rules::doctor::{self, Check, Finding};
 use pontoon_store::model::object::Family;
 use prost::Message;
@@ -60,7 +60,8 @@ async fn of_peer_port(listen: SocketAddr) -> Finding {
     let port = listen.port();
     let address = if listen.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, port).into() } else { listen };
     let finding = if matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_))) {
-        let cure = format!("stop that program (ss -tlpn 'sport = :{port}' lists it), or set another port with listen");
+        let list = ShellCommand::new("ss -tlpn").arg(format!("sport = :{port}"));
+        let cure = format!("stop that program ({list} lists it), or set another port with listen");
         Finding::failure(Check::Ports, format!("another program uses TCP port {port}"), cure)
     } else {
         Finding::ok(Check::Ports, format!("TCP port {port} is free"))

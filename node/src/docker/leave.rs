@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use pontoon_proto::ShellCommand;
 use pontoon_rules::engine::{EngineStep, leaving, left_behind};
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -39,7 +40,7 @@ async fn remove_all(socket: &Path) -> Result<Vec<String>, EngineError> {
         let EngineStep::Remove { id, name, .. } = step else { continue };
         match engine.remove(&id, &name).await {
             Ok(()) => info!(name, "removed a network from the engine, because this node has left its cluster"),
-            Err(error) => left.push(format!("{error}; run docker network rm {name}")),
+            Err(error) => left.push(format!("{error}; run {}", ShellCommand::new("docker network rm").arg(&name))),
         }
     }
     for what in &left {

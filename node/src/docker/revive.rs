@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use pontoon_proto::ShellCommand;
 use pontoon_rules::engine::SeenContainer;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -71,7 +72,9 @@ async fn treat(sync: &EngineSync, engine: &Engine, container: &SeenContainer, cu
             Err(error) => error.to_string(),
         },
     };
-    let text = format!("container {name} does not run: {why}; run docker start {name}, or docker rm {name}");
+    let start = ShellCommand::new("docker start").arg(name);
+    let remove = ShellCommand::new("docker rm").arg(name);
+    let text = format!("container {name} does not run: {why}; run {start}, or {remove}");
     warn!("{text}");
     sync.member.undone.add_unstarted(&container.id, text);
 }

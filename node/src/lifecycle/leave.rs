@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::rejection::Reason;
@@ -48,8 +48,9 @@ pub async fn leave(
                 .nodes
                 .get(&member.node())
                 .map_or_else(|| member.node().to_string(), |n| n.name.clone());
+            let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
             warnings.push(format!(
-                "the cluster does not know that this node has left ({}): run pontoon node rm {name} --force on a \
+                "the cluster does not know that this node has left ({}): run {remove} on a \
                  member; if the majority is lost for good, run pontoon recover on a remaining member instead",
                 error.message
             ));

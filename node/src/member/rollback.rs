@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use pontoon_proto::ShellCommand;
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::state::State;
 use pontoon_store::{RollbackStatus, StoreStatus};
@@ -67,10 +68,8 @@ fn cure(state: &State, status: &StoreStatus) -> String {
     let is_me = |id: &RaftId| *id == status.raft_id;
     if status.members.keys().all(is_me) {
         let name = name(state, status.raft_id);
-        return format!(
-            "this node no longer knows the other members: run pontoon leave --force here, then pontoon join TOKEN \
-             --replace {name}"
-        );
+        let join = ShellCommand::new("pontoon join TOKEN").option("--replace", name);
+        return format!("this node no longer knows the other members: run pontoon leave --force here, then {join}");
     }
     if status.voters.iter().all(is_me) {
         return "this node is the only voter, so no other node can admit it again: pontoon recover --force on another \

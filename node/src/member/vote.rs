@@ -1,5 +1,6 @@
 //! Checks whether the cluster can spare the vote of a node.
 
+use pontoon_proto::ShellCommand;
 use pontoon_store::model::id::NodeId;
 
 use super::Member;
@@ -36,7 +37,9 @@ impl Member {
         let back = match needed.down.as_slice() {
             [] => "add a node first (pontoon join)".to_owned(),
             down => {
-                format!("bring back {0}, or remove it (pontoon node rm {0} --force); or add a node", down.join(", "))
+                let remove = |name| ShellCommand::new("pontoon node rm").arg(name).words("--force").to_string();
+                let removals: Vec<String> = down.iter().map(remove).collect();
+                format!("bring back {}, or remove it ({}); or add a node", down.join(", "), removals.join("; "))
             }
         };
         let hint = match going {

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use pontoon_model::object::{Family, Node};
 use pontoon_proto::DEFAULT_PEER_PORT;
+use pontoon_proto::ShellCommand;
 
 use super::cluster::ClusterView;
 use super::{Check, Finding};
@@ -40,12 +41,12 @@ pub fn addresses(place: &ClusterView<'_>, host: &[HostAddress]) -> Vec<Finding> 
     let translated = !one && !place.standstill.is_some_and(|standstill| standstill.unheard);
     if !translated {
         found.extend(problem(place, host, advertise, "address", |new| {
-            format!("pontoon node move --advertise {}", with_port(me, new))
+            ShellCommand::new("pontoon node move").option("--advertise", with_port(me, new))
         }));
     }
     if !one && !me.voter_only {
         found.extend(problem(place, host, me.data_addr, "data address", |new| {
-            format!("pontoon node move --data-addr {new}")
+            ShellCommand::new("pontoon node move").option("--data-addr", new)
         }));
     }
     found
@@ -57,7 +58,7 @@ fn problem(
     host: &[HostAddress],
     address: IpAddr,
     what: &str,
-    cure: impl Fn(&str) -> String,
+    cure: impl Fn(&str) -> ShellCommand,
 ) -> Option<Finding> {
     let has: Vec<&HostAddress> = host.iter().filter(|known| known.address.addr() == address).collect();
     if has.iter().any(|known| known.up) {
@@ -65,11 +66,12 @@ fn problem(
     }
     if let Some(down) = has.first() {
         let evidence = format!("this node's {what} {address} is on interface {}, which is down", down.interface);
-        return Some(Finding::failure(Check::Ports, evidence, format!("ip link set {} up", down.interface)));
+        let set_up = ShellCommand::new("ip link set").value(&down.interface).words("up");
+        return Some(Finding::failure(Check::Ports, evidence, set_up));
     }
     let evidence = format!("this node's {what} {address} is on no interface of this host");
     let cure = match candidates(place, host, address).as_slice() {
-        [new] => cure(&new.to_string()),
+        [new] => cure(&new.to_string()).to_string(),
         [] => {
             format!("add an address that the other nodes can reach to an interface of this host; then {}", cure("ADDR"))
         }

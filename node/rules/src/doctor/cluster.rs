@@ -7,6 +7,7 @@ use pontoon_model::id::{ClusterId, NodeId, RaftId};
 use pontoon_model::object::{Node, NodeState};
 use pontoon_model::state::State;
 use pontoon_model::voters;
+use pontoon_proto::ShellCommand;
 
 use super::firewall::open_port;
 use super::{Check, Finding, count};
@@ -188,9 +189,10 @@ fn peer(place: &ClusterView<'_>, node: &Node, greeting: &Result<Greeting, String
     let (name, address) = (&node.name, node.advertise);
     let finding = match greeting {
         Err(why) => {
+            let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
             let cure = format!(
                 "on {name}: start pontoond (systemctl status pontoond shows its state), and allow TCP port {} between \
-                 the hosts; if {name} is lost for good, run pontoon node rm {name} --force",
+                 the hosts; if {name} is lost for good, run {remove}",
                 address.port()
             );
             Finding::failure(Check::Peers, format!("node {name}: {why}"), cure)

@@ -6,6 +6,7 @@ use pontoon_model::id::NodeId;
 use pontoon_model::object::{Network, Node, NodeState};
 use pontoon_model::state::State;
 use pontoon_model::switch::Switch;
+use pontoon_proto::ShellCommand;
 
 use super::firewall::open_port;
 use super::{Check, Finding, count};
@@ -43,7 +44,8 @@ pub fn encryption(state: &State) -> Vec<Finding> {
     }
     let remote: Vec<&Node> = state.nodes.values().filter(|node| !node.is_direct()).collect();
     for network in state.networks.values().filter(|network| !network.encrypted) {
-        let (name, cure) = (&network.name, format!("run pontoon network set {} --encrypted on", network.name));
+        let name = &network.name;
+        let cure = format!("run {}", ShellCommand::new("pontoon network set").arg(name).words("--encrypted on"));
         let is_on = |node: &&Node| state.networks_of_node(node.id).contains(&network.id);
         if let Some(remote) = names(remote.iter().copied().filter(is_on)) {
             warn(format!("network {name} is plain, and plain VXLAN does not cross the NAT of node {remote}"), &cure);
@@ -57,10 +59,11 @@ pub fn encryption(state: &State) -> Vec<Finding> {
 /// Describes the switch of a network, or the key rotation.
 pub fn switch(state: &State, network: Option<&Network>, switch: &Switch) -> Finding {
     let (subject, command) = match network {
-        None => ("the rotation of tunnel keys".to_owned(), "node rotate-key".to_owned()),
+        None => ("the rotation of tunnel keys".to_owned(), ShellCommand::new("pontoon node rotate-key")),
         Some(Network { name, encrypted, .. }) => {
             let (goal, value) = if *encrypted { ("encrypted", "on") } else { ("plain", "off") };
-            (format!("the switch of network {name} to {goal}"), format!("network set {name} --encrypted {value}"))
+            let set = ShellCommand::new("pontoon network set").arg(name).option("--encrypted", value);
+            (format!("the switch of network {name} to {goal}"), set)
         }
     };
     let waiting = || switch.waiting.iter().filter_map(|id| state.nodes.get(id));
@@ -84,8 +87,8 @@ pub fn switch(state: &State, network: Option<&Network>, switch: &Switch) -> Find
         if in_clear { ", with the traffic in clear" } else { "" }
     );
     let cure = match names(needed.filter(|node| node.state == NodeState::Down)) {
-        Some(down) => format!("start pontoond on {down}, or run pontoon {command} --force {}", down.replace(' ', "")),
-        None => format!("run pontoon doctor there; to skip a node, run pontoon {command} --force NODE"),
+        Some(down) => format!("start pontoond on {down}, or run {}", command.option("--force", down.replace(' ', ""))),
+        None => format!("run pontoon doctor there; to skip a node, run {}", command.words("--force NODE")),
     };
     Finding::warning(Check::Encryption, evidence, cure)
 }
@@ -106,9 +109,10 @@ pub fn tunnel(state: &State, me: NodeId, other: NodeId, look: &TunnelLook) -> Op
         let cure = "both nodes are behind NAT: forward the tunnel ports to one node, and set --tunnel-addr there";
         return Some(Finding::warning(Check::Encryption, evidence, cure).about(name));
     }
+    let rotate = ShellCommand::new("pontoon node rotate-key").arg(name);
     let cure = format!(
         "allow UDP port {} on {name} and {} on this host ({}); run pontoon doctor on {name}, which checks the key there; \
-         if a clock was set back, WireGuard takes handshakes for replays: run pontoon node rotate-key {name}",
+         if a clock was set back, WireGuard takes handshakes for replays: run {rotate}",
         theirs.port_of(slot),
         mine.port_of(slot),
         open_port("udp", mine.port_of(slot))

@@ -3,6 +3,7 @@
 use pontoon_model::id::NodeId;
 use pontoon_model::object::Network;
 use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
 
 use super::host::ENABLE_FORWARDING;
 use super::{Check, Finding, count};
@@ -113,10 +114,9 @@ pub fn driver(
     }
     if path != PLUGIN_PATH && !plugin.configured {
         let evidence = format!("this daemon answers at {path}, but Docker looks for the driver at {PLUGIN_PATH}");
-        let cure = format!(
-            "remove --docker-plugin from pontoond's options, or tell Docker the path: echo unix://{path} \
-             >/etc/docker/plugins/pontoon.spec"
-        );
+        let write =
+            ShellCommand::new("echo").value(format!("unix://{path}")).words(">/etc/docker/plugins/pontoon.spec");
+        let cure = format!("remove --docker-plugin from pontoond's options, or tell Docker the path: {write}");
         return Finding::failure(Check::Driver, evidence, cure);
     }
     let mut evidence = format!("this daemon answers at {path}");

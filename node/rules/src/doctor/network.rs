@@ -3,6 +3,7 @@
 use ipnet::IpNet;
 use pontoon_model::object::{Endpoint, HostRoute, Network, NodeState};
 use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
 
 use super::cluster::ClusterView;
 use super::{Check, Finding, count};
@@ -57,8 +58,9 @@ fn too_large(state: &State, networks: &[&Network], node: &str, mtu: u32) -> Opti
          bytes for VXLAN): the node loses large packets",
         names.join(", ")
     );
+    let raise = ShellCommand::new("ip link set dev NAME").option("mtu", needed);
     let cure = format!(
-        "on {node}: raise the MTU of the interface with the data address to {} (ip link set dev NAME mtu {0}), if the \
+        "on {node}: raise the MTU of the interface with the data address to {} ({raise}), if the \
          network behind the interface supports this MTU; or {}",
         needed,
         lower_mtus(state, networks, mtu)
@@ -72,7 +74,7 @@ pub(super) fn lower_mtus(state: &State, networks: &[&Network], path: u32) -> Str
         (least, mtu) if least > mtu => {
             format!("keep network {} off these nodes (its least MTU is {least})", network.name)
         }
-        (_, mtu) => format!("run pontoon network set {} --mtu {mtu}", network.name),
+        (_, mtu) => format!("run {}", ShellCommand::new("pontoon network set").arg(&network.name).option("--mtu", mtu)),
     };
     networks.iter().map(command).collect::<Vec<_>>().join(", and ")
 }
@@ -156,18 +158,21 @@ fn overlap(node: &str, route: &HostRoute, hit: &[NetworkSubnet<'_>]) -> Option<F
 
 /// Returns the command that removes a route from its node. The route of a Docker network disappears with the network.
 fn without(node: &str, route: &HostRoute) -> String {
+    let delete = ShellCommand::new("ip route del").value(route.destination);
     match route.device.strip_prefix("br-") {
         // Docker names a bridge after the first digits of its network's id.
         Some(id) if id.len() == Endpoint::SHORT_ID && id.chars().all(|c| c.is_ascii_hexdigit()) => {
-            format!("remove the Docker network of this bridge on {node}: docker network rm {id}")
+            let remove = ShellCommand::new("docker network rm").arg(id);
+            format!("remove the Docker network of this bridge on {node}: {remove}")
         }
         _ if route.device == "docker0" => {
             format!("give Docker's default bridge on {node} another subnet: \"bip\" in /etc/docker/daemon.json")
         }
         _ if route.is_advisory() => {
-            format!("remove the route from {node}: ip route del {} {}", route.destination, route.device)
+            // Such a route has words like `table 100` in the place of a device.
+            format!("remove the route from {node}: {}", route.device.split(' ').fold(delete, ShellCommand::value))
         }
-        _ => format!("remove the route from {node}: ip route del {} dev {}", route.destination, route.device),
+        _ => format!("remove the route from {node}: {}", delete.option("dev", &route.device)),
     }
 }
 
@@ -181,8 +186,9 @@ fn shared_way_out(node: &str, bridge: &str, on: IpNet, hit: &[NetworkSubnet<'_>]
     );
     let again = if hit.len() == 1 { "create the network again" } else { "create the networks again" };
     let cure = if bridge == DOCKER_GATEWAY {
+        let remove = ShellCommand::new("docker network rm").arg(bridge);
         format!(
-            "{again} with another --subnet; or run docker network rm {bridge} when no container of {node} uses \
+            "{again} with another --subnet; or run {remove} when no container of {node} uses \
              {bridge}, and restart pontoond: pontoond creates the bridge again with a free subnet"
         )
     } else {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use pontoon_model::id::NodeId;
 use pontoon_model::object::{Network, Node, NodeState};
 use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
 
 use super::cluster::{ClusterView, Greeting};
 use super::network::lower_mtus;
@@ -84,10 +85,8 @@ fn path(place: &ClusterView<'_>, node: &Node, full: u32, answered: &BTreeSet<u32
         let evidence = format!(
             "node {name} does not answer echo requests at {address}: the largest packet size on the path is unknown"
         );
-        let cure = format!(
-            "allow ICMP between the hosts, and check whether they reach each other: ping -M do -s {} {address}",
-            full - header
-        );
+        let ping = ShellCommand::new("ping -M do").option("-s", full - header).arg(address);
+        let cure = format!("allow ICMP between the hosts, and check whether they reach each other: {ping}");
         return greeted.then(|| Finding::warning(Check::Mtu, evidence, cure));
     };
     if largest == full {

@@ -3,6 +3,7 @@
 use ipnet::IpNet;
 use pontoon_model::object::{HostRoute, Pool};
 use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
 
 use super::{Check, Finding, count};
 use crate::egress::DOCKER_GATEWAY;
@@ -33,7 +34,8 @@ pub fn pools(state: &State) -> Option<Finding> {
         None => format!("the pools ({names}) have no free subnet for a new network"),
     };
     let free = Pool::with_room(&[obstacles, ranges].concat()).map_or("CIDR".to_owned(), |pool| pool.cidr.to_string());
-    Some(Finding::warning(Check::Routes, evidence, format!("pontoon cluster set add-pool={free}")).about("pools"))
+    let add = ShellCommand::new("pontoon cluster set").arg(format!("add-pool={free}"));
+    Some(Finding::warning(Check::Routes, evidence, add).about("pools"))
 }
 
 /// Neighbour table of the host, for all network namespaces.
@@ -54,8 +56,8 @@ pub fn overflow(&NeighbourTable { family, limit, overflows }: &NeighbourTable) -
         count(usize::try_from(overflows).unwrap_or(usize::MAX), "time")
     );
     let (name, more) = (format!("net.{family}.neigh.default.gc_thresh"), limit.saturating_mul(2).max(65_536));
-    let cure =
-        format!("sysctl -w {name}3={more} {name}2={}, and write the settings to a file in /etc/sysctl.d", more / 4 * 3);
+    let raise = ShellCommand::new("sysctl -w").arg(format!("{name}3={more}")).arg(format!("{name}2={}", more / 4 * 3));
+    let cure = format!("{raise}, and write the settings to a file in /etc/sysctl.d");
     (overflows > 0).then(|| Finding::warning(Check::Kernel, evidence, cure).about("neighbours"))
 }
 
@@ -107,10 +109,10 @@ impl EngineSettings {
                 "{DOCKER_GATEWAY} has MTU {mtu}, but the way out of this host has MTU {wanted}: large transfers of \
                  containers may hang"
             );
-            let cure = format!(
-                "stop the containers that use {DOCKER_GATEWAY}, then: docker network rm {DOCKER_GATEWAY} && systemctl \
-                 restart pontoond"
-            );
+            let recreate = ShellCommand::new("docker network rm")
+                .arg(DOCKER_GATEWAY)
+                .and(ShellCommand::new("systemctl restart pontoond"));
+            let cure = format!("stop the containers that use {DOCKER_GATEWAY}, then: {recreate}");
             Finding::warning(Check::Mtu, evidence, cure).about(DOCKER_GATEWAY)
         });
         let half = self.half.iter().map(|name| {

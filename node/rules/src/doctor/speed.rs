@@ -1,6 +1,7 @@
 //! Checks of the speed of the containers' traffic: the fast path, and the offloads of the underlay's interface.
 
 use pontoon_model::object::Network;
+use pontoon_proto::ShellCommand;
 
 use super::{Check, Finding};
 use crate::fast_path::Obstacle;
@@ -48,8 +49,10 @@ pub fn offloads(interface: &str, features: &[Offload]) -> Vec<Finding> {
         let known = features.iter().filter(|feature| names.contains(&feature.name.as_str()));
         match known.max_by_key(|feature| (feature.on, feature.changeable)) {
             Some(Offload { name, on: true, .. }) => on.push(name.as_str()),
-            Some(Offload { name, changeable: true, .. }) => missing
-                .push(format!("{interface} has {name} off: {cost}; to switch on: ethtool -K {interface} {name} on")),
+            Some(Offload { name, changeable: true, .. }) => {
+                let enable = ShellCommand::new("ethtool -K").value(interface).value(name).words("on");
+                missing.push(format!("{interface} has {name} off: {cost}; to switch on: {enable}"));
+            }
             Some(Offload { name, .. }) => missing.push(format!("the driver of {interface} lacks {name}: {cost}")),
             None => {}
         }

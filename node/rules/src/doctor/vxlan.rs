@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use pontoon_model::id::NodeId;
 use pontoon_model::object::Node;
+use pontoon_proto::ShellCommand;
 
 use super::cluster::{ClusterView, Greeting};
 use super::firewall::open_port;
@@ -62,7 +63,7 @@ pub fn unreached(place: &ClusterView<'_>, silent: &BTreeSet<NodeId>, host: &[Hos
 /// Returns the command that most likely repairs the VXLAN path. `all`: true if no other node answers either.
 fn cure(me: &Node, other: &Node, all: bool, port: u16) -> String {
     let apart = |node: &Node| node.data_addr != node.advertise.ip();
-    let back = |address: IpAddr| format!("pontoon node move --data-addr {address}");
+    let back = |address: IpAddr| ShellCommand::new("pontoon node move").option("--data-addr", address).to_string();
     let opens = open_port("udp", port);
     let name = &other.name;
     match (apart(me), apart(other)) {

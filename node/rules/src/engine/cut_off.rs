@@ -1,5 +1,7 @@
 //! Stopped containers whose network was removed.
 
+use pontoon_proto::ShellCommand;
+
 use super::{EnginePlan, EngineStep, EngineView, SeenAttachment, SeenContainer, SeenNetwork};
 
 impl EngineView<'_> {
@@ -41,10 +43,12 @@ impl EngineView<'_> {
             });
             return;
         }
+        let disconnect = ShellCommand::new("docker network disconnect --force").arg(&net.name).arg(&container.name);
+        let connect = ShellCommand::new("docker network connect").arg(&net.name).arg(&container.name);
         plan.problems.push(format!(
             "container {} cannot start: its network {} was removed, and a network of the cluster now has the same \
-             name: connect the container to the new network (docker network disconnect --force {1} {0}; docker network \
-             connect {1} {0}, with its --ip and --alias), or remove the container",
+             name: connect the container to the new network ({disconnect}; {connect}, with its --ip and --alias), \
+             or remove the container",
             container.name, net.name
         ));
     }

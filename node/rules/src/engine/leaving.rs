@@ -1,5 +1,7 @@
 //! Networks of an engine whose node leaves the cluster.
 
+use pontoon_proto::ShellCommand;
+
 use super::{EnginePlan, EngineStep, SeenEngine, names_on};
 
 /// Removes the networks of Pontoon's driver, which no daemon serves any more. A network with containers stays, even if
@@ -12,11 +14,12 @@ pub fn leaving(seen: &SeenEngine) -> EnginePlan {
             plan.steps.push(EngineStep::remove(net));
             continue;
         }
-        let each =
-            containers.iter().map(|container| format!("docker network disconnect --force {} {container}", net.name));
+        let disconnect = ShellCommand::new("docker network disconnect --force").arg(&net.name);
+        let each = containers.iter().map(|container| disconnect.clone().arg(container).to_string());
+        let remove = ShellCommand::new("docker network rm").arg(&net.name);
         plan.problems.push(format!(
             "network {} stays in Docker, because {} on the network: remove these containers, or connect them to \
-             another network ({}), and then run docker network rm {0}",
+             another network ({}), and then run {remove}",
             net.name,
             are(&containers),
             each.collect::<Vec<_>>().join("; ")
@@ -28,12 +31,18 @@ pub fn leaving(seen: &SeenEngine) -> EnginePlan {
 /// Returns a hint for networks that remain in an engine that cannot be reached. `known`: names of these networks, if
 /// any are known.
 pub fn left_behind(known: &[String]) -> String {
-    let (which, what) = if known.is_empty() {
-        ("networks of the driver pontoon".to_owned(), "NAME (docker network ls --filter driver=pontoon)".to_owned())
+    let (which, remove) = if known.is_empty() {
+        (
+            "networks of the driver pontoon".to_owned(),
+            "docker network rm NAME (docker network ls --filter driver=pontoon)".to_owned(),
+        )
     } else {
-        (format!("networks of the cluster ({})", known.join(", ")), known.join(" "))
+        (
+            format!("networks of the cluster ({})", known.join(", ")),
+            ShellCommand::new("docker network rm").args(known).to_string(),
+        )
     };
-    format!("the {which} may still exist: when Docker runs again, remove them with docker network rm {what}")
+    format!("the {which} may still exist: when Docker runs again, remove them with {remove}")
 }
 
 fn are(names: &[String]) -> String {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::policy::{Peers, PolicyMode, PolicyRule};
 use pontoon_model::state::State;
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 
 use super::{ALLOW_LABEL, Policy, RuleOrigin, label, older_nodes};
 use crate::services::{describe, labelled, on_all_networks};
@@ -75,9 +75,11 @@ impl Policy<'_> {
 
     fn unmatched(&self, peers: &Peers) -> String {
         let name = &self.network.name;
+        let expose = ShellCommand::new("pontoon expose").arg(name);
+        let inspect = ShellCommand::new("pontoon network inspect").arg(name);
         match peers {
-            Peers::Host | Peers::Outside => format!("{peers} matches nothing until a host runs pontoon expose {name}"),
-            _ => format!("{peers} matches no container on network {name}; see pontoon network inspect {name}"),
+            Peers::Host | Peers::Outside => format!("{peers} matches nothing until a host runs {expose}"),
+            _ => format!("{peers} matches no container on network {name}; see {inspect}"),
         }
     }
 
@@ -98,7 +100,8 @@ pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<Stri
     for network in state.networks.values().filter(|network| network.is_policed() && is_wanted(network)) {
         let name = &network.name;
         found.extend(network.labels.get(label).filter(|text| PolicyMode::named(text).is_none()).map(|text| {
-            format!("label {label}={text} of network {name} counts as enforce: run pontoon policy mode {name} off, audit or enforce")
+            let set_off = ShellCommand::new("pontoon policy mode").arg(name).arg("off");
+            format!("label {label}={text} of network {name} counts as enforce: run {set_off}, audit or enforce")
         }));
         found.extend(older_nodes(state).map(|nodes| {
             format!(
@@ -113,9 +116,10 @@ pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<Stri
             on_all_networks(state, endpoint).filter_map(|of| state.networks.get(&of.network)).collect();
         let is_forgotten = networks.iter().all(|network| !network.labels.contains_key(label));
         found.extend(networks.iter().find(|network| is_forgotten && is_wanted(network)).map(|network| {
+            let enforce = ShellCommand::new("pontoon policy mode").arg(&network.name).arg("enforce");
             format!(
-                "network {0} has no policy, so the label {ALLOW_LABEL} of its containers has no effect: run pontoon policy \
-                 mode {0} enforce, or give the network the label {label}=enforce",
+                "network {0} has no policy, so the label {ALLOW_LABEL} of its containers has no effect: run {enforce}, \
+                 or give the network the label {label}=enforce",
                 network.name
             )
         }));
@@ -126,9 +130,7 @@ pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<Stri
 /// Returns a warning for each audited network. Compose keeps an existing network, whatever mode its file has by now.
 pub fn audited(state: &State) -> impl Iterator<Item = String> {
     state.networks.values().filter(|network| network.policy() == PolicyMode::Audit).map(|network| {
-        format!(
-            "network {0} is only audited, so all connections pass: end with pontoon policy mode {0} enforce",
-            network.name
-        )
+        let enforce = ShellCommand::new("pontoon policy mode").arg(&network.name).arg("enforce");
+        format!("network {0} is only audited, so all connections pass: end with {enforce}", network.name)
     })
 }

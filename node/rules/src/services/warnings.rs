@@ -8,6 +8,7 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::{PublishedPort, VirtualService};
+use pontoon_proto::ShellCommand;
 
 use super::table::MAX_BACKENDS;
 use super::{Backend, Candidates, ServiceFacts, declarations};
@@ -77,10 +78,13 @@ fn of_port(state: &State, service: &VirtualService, published: &PublishedPort) -
     let (port, nodes, most) = (published.port, &published.nodes, PublishedPort::MAX_HOSTS);
     let taken = state.links_of(service.network).filter(|link| link.taken.contains(&port));
     let taken = taken.filter_map(|link| state.nodes.get(&link.node)).map(|node| {
+        let list = ShellCommand::new("ss -lnp")
+            .value(format!("--{}", port.protocol))
+            .option("sport =", format!(":{}", port.number));
         format!(
-            "does not get port {port} on node {}: another program uses the port; end that program (ss -lnp --{} sport \
-             = :{} shows it), or publish another port",
-            node.name, port.protocol, port.number
+            "does not get port {port} on node {}: another program uses the port; end that program ({list} shows it), \
+             or publish another port",
+            node.name
         )
     });
     let count = match published.selected(state).count() {

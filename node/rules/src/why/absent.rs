@@ -4,7 +4,7 @@ use pontoon_model::object::{Endpoint, Network, Node};
 use pontoon_model::owner::Owner;
 use pontoon_model::port::Port;
 use pontoon_model::virtual_service::VirtualService;
-use pontoon_proto::shell_word;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{BackendState, StepKind};
 
 use super::ends::Found;
@@ -90,7 +90,7 @@ impl Knowledge<'_> {
         let node = self.state.node_named(&to.name).or_else(|| self.state.nodes.values().find(has_address))?;
         let (service, published) = self.state.published().find(|(_, published)| Some(published.port) == *port)?;
         let (name, port) = (self.state.full_name(service), published.port);
-        let inspect = format!("pontoon service inspect {}", shell_word(&name));
+        let inspect = ShellCommand::new("pontoon service inspect").arg(&name);
         let link = self.state.host_links.get(&(service.network, node.id));
         if link.is_none_or(|link| !link.open.contains(&port)) {
             let evidence = format!("node {} does not serve the published port {port} of service {name}", node.name);
@@ -106,13 +106,14 @@ impl Knowledge<'_> {
     }
 
     fn apart(&self, question: &Question, client: &Endpoint, network: &Network) -> WalkStep {
-        let (node, name, on) = (self.node(client), shell_word(&client.name), shell_word(&network.name));
+        let node = self.node(client);
         let command = match (client.owner(), client.sandbox()) {
-            (Owner::Attach, Some(at)) => {
-                format!("pontoon attach --network {on} --netns {} --name {name}", shell_word(&at.netns))
-            }
-            (Owner::Host, _) => format!("pontoon expose {on}"),
-            _ => format!("docker network connect {on} {name}"),
+            (Owner::Attach, Some(at)) => ShellCommand::new("pontoon attach")
+                .option("--network", &network.name)
+                .option("--netns", &at.netns)
+                .option("--name", &client.name),
+            (Owner::Host, _) => ShellCommand::new("pontoon expose").arg(&network.name),
+            _ => ShellCommand::new("docker network connect").arg(&network.name).arg(&client.name),
         };
         let evidence = format!("{} is on network {}, and {} on {node} is not", question.to, network.name, client.name);
         WalkStep::failure(StepKind::Network, evidence, "connect the client to that network, also in its compose file")
@@ -142,9 +143,8 @@ impl Knowledge<'_> {
                 failure(String::new(), "leave @NODE out").run("", Question { to, ..question.clone() }.command())
             }
             BackendState::Drained => {
-                let words = [&name, backend.name, node].map(shell_word);
-                failure(why, "resume the backend")
-                    .run("", format!("pontoon service drain {} {} --node {} --undo", words[0], words[1], words[2]))
+                let drain = ShellCommand::new("pontoon service drain").arg(&name).arg(backend.name);
+                failure(why, "resume the backend").run("", drain.option("--node", node).words("--undo"))
             }
             BackendState::Stopped => docker(failure(why, "start a backend"), "start", endpoint, node),
             BackendState::Unhealthy => {

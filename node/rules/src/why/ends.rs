@@ -8,7 +8,7 @@ use pontoon_model::object::{Endpoint, Family, Network};
 use pontoon_model::policy::{PolicyMode, Traffic};
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::VirtualService;
-use pontoon_proto::shell_word;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 
 use super::hosts::stopped;
@@ -192,9 +192,16 @@ impl<'a> Knowledge<'a> {
         let link = self.state.host_links.get(&(network.id, server.node)).filter(|_| server.is_host())?;
         let exposure = link.exposure.clone().unwrap_or_default();
         let port = question.port.filter(|port| !exposure.allow_in.contains(port) && !link.open.contains(port))?;
-        let ports = exposure.allow_in.iter().chain([&port]).map(|port| format!(" --allow-in {port}"));
-        let options: String = ports.chain(exposure.route_for.iter().map(|of| format!(" --route-for {of}"))).collect();
-        let (node, command) = (self.node(server), format!("pontoon expose {}{options}", shell_word(&network.name)));
+
+        let mut command = ShellCommand::new("pontoon expose").arg(&network.name);
+        for port in exposure.allow_in.iter().chain([&port]) {
+            command = command.option("--allow-in", port);
+        }
+        for subnet in &exposure.route_for {
+            command = command.option("--route-for", subnet);
+        }
+
+        let node = self.node(server);
         Some(
             WalkStep::failure(
                 StepKind::Policy,
@@ -228,9 +235,13 @@ impl<'a> Knowledge<'a> {
             ends[1].name
         );
         let cure = if question.port.is_some() { "add a rule" } else { "ask for TO:PORT, or add a rule for ping" };
-        let [on, from] = [&network.name, &from.selector()].map(|word| shell_word(word));
-        let to = Vec::from_iter(policy.server_terms(&to).iter().map(|term| shell_word(term))).join(" --to ");
+
+        let mut allow = ShellCommand::new("pontoon policy allow").arg(&network.name).option("--from", from.selector());
+        for term in policy.server_terms(&to) {
+            allow = allow.option("--to", term);
+        }
+
         let step = WalkStep::failure(StepKind::Policy, evidence, cure).tolerated(network.policy() == PolicyMode::Audit);
-        step.run("", format!("pontoon policy allow {on} --from {from} --to {to} --port {traffic}"))
+        step.run("", allow.option("--port", traffic))
     }
 }

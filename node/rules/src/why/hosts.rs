@@ -3,16 +3,16 @@
 use pontoon_model::object::Endpoint;
 use pontoon_model::owner::Owner;
 use pontoon_model::service::Health;
-use pontoon_proto::shell_word;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, StepKind};
 
 use super::{End, Gathered, Question, Silence, WalkStep, Way};
 use crate::hosts::Outage;
 
 /// Adds a command of Docker, if the container is Docker's.
-pub(super) fn docker(step: WalkStep, verb: &str, endpoint: &Endpoint, node: &str) -> WalkStep {
+pub(super) fn docker(step: WalkStep, verb: &'static str, endpoint: &Endpoint, node: &str) -> WalkStep {
     if endpoint.owner() == Owner::Engine {
-        step.run(node, format!("docker {verb} {}", shell_word(&endpoint.name)))
+        step.run(node, ShellCommand::new("docker").words(verb).arg(&endpoint.name))
     } else {
         step
     }
@@ -24,8 +24,9 @@ pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> WalkStep {
 }
 
 /// Returns the start of a command that runs in the network namespace of a container.
-pub(super) fn inside(end: &End) -> Option<String> {
-    Some(format!("nsenter --net={}", shell_word(&end.endpoint.sandbox().filter(|of| !of.is_host())?.netns)))
+pub(super) fn inside(end: &End) -> Option<ShellCommand> {
+    let sandbox = end.endpoint.sandbox().filter(|of| !of.is_host())?;
+    Some(ShellCommand::new("nsenter").value(format!("--net={}", sandbox.netns)))
 }
 
 /// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a reason.
@@ -115,7 +116,7 @@ pub(super) fn kernel(kind: StepKind, own: &End, peer: &End, facts: Option<&EndFa
         let step =
             WalkStep::failure(kind, evidence, "correct the route, and the program in the container that has set it");
         let command = inside(own).zip(own.endpoint.placement.as_ref()).map(|(inside, at)| {
-            format!("{inside} ip route replace {} dev {} src {}", peer.address, shell_word(&at.ifname), own.address)
+            inside.words("ip route replace").value(peer.address).option("dev", &at.ifname).option("src", own.address)
         });
         command.into_iter().fold(step, |step, command| step.run(node, command))
     } else {

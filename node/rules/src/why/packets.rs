@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use pontoon_model::encryption::Transport;
 use pontoon_model::port::Port;
 use pontoon_model::service::Protocol;
-use pontoon_proto::shell_word;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, PathTest, ProbeResult, StepKind};
 
 use super::hosts::inside;
@@ -47,7 +47,7 @@ pub(super) fn path(way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
         _ if largest >= network.mtu => WalkStep::ok(StepKind::Path, format!("packets of {largest} bytes arrive")),
         _ if largest < network.min_mtu() => WalkStep::failure(StepKind::Path, evidence, "raise the MTU of the path"),
         _ => WalkStep::failure(StepKind::Path, evidence, "large transfers stall: lower the network's MTU")
-            .run("", format!("pontoon network set {} --mtu {largest}", shell_word(&network.name))),
+            .run("", ShellCommand::new("pontoon network set").arg(&network.name).option("--mtu", largest)),
     }
 }
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use pontoon_model::port::Port;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::service::Protocol;
-use pontoon_proto::shell_word;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::value;
 
 /// Maximum length of a name with its network, node and port, in bytes.
@@ -95,8 +95,8 @@ impl Question {
     }
 
     /// Returns the command that asks this question.
-    pub(super) fn command(&self) -> String {
-        format!("pontoon why {} {}", shell_word(&self.from.to_string()), shell_word(&self.target()))
+    pub(super) fn command(&self) -> ShellCommand {
+        ShellCommand::new("pontoon why").arg(&self.from).arg(self.target())
     }
 }
 

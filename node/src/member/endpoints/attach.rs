@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use pontoon_proto::v1;
+use pontoon_proto::{ShellCommand, v1};
 use pontoon_rules::egress::host_of;
 use pontoon_rules::policy::check_enforceable;
 use pontoon_rules::refusals::check_port;
@@ -238,7 +238,7 @@ fn select(member: &Member, selection: &Selection) -> Result<Vec<Endpoint>, Daemo
             "container {} belongs to Docker: pontoond detaches only containers that pontoon attach has attached",
             endpoint.name
         );
-        let hint = format!("docker network disconnect {network} {}", endpoint.name);
+        let hint = ShellCommand::new("docker network disconnect").arg(network).arg(&endpoint.name);
         return Err(DaemonError::new(ErrorKind::OfEngine, message, hint));
     }
     if selected.is_empty() {
