@@ -6,6 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
+use nix::sys::prctl::set_dumpable;
+use nix::sys::resource::{Resource, setrlimit};
 use pontoon_node::config::{self, Arguments, manual, units};
 use pontoon_node::{RunError, api, log};
 
@@ -52,6 +54,7 @@ fn start() -> Result<(), String> {
         return print(format!("# The configuration is valid.\n{config}").as_bytes());
     }
     log::start(&config)?;
+    forbid_core_files();
     end_on_panic();
     pontoon_store::rt::origin();
     let runtime = runtime()?;
@@ -94,6 +97,14 @@ fn write_units(folder: &Path) -> Result<(), String> {
     files.iter().for_each(|file| println!("{}", file.display()));
     println!("Start the daemon: systemd-sysusers && systemctl daemon-reload && systemctl enable --now pontoond");
     Ok(())
+}
+
+/// Keeps the keys in memory off the disk when a panic or systemd's watchdog aborts the process.
+fn forbid_core_files() {
+    // The kernel ignores the limit if a program collects the core files (core(5)). The flag holds in that case, too.
+    if let Err(error) = setrlimit(Resource::RLIMIT_CORE, 0, 0).and(set_dumpable(false)) {
+        tracing::warn!(%error, "cannot forbid core files, which would contain keys: allow the calls prctl and prlimit64");
+    }
 }
 
 /// Ends the process on any panic, so that the supervisor restarts the process. Otherwise the other tasks would continue
