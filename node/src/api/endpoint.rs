@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pontoon_proto::v1::endpoint_service_server::EndpointService;
 use pontoon_proto::{v1, value};
+use pontoon_rules::desired::KernelNames;
 use pontoon_store::model::id::Mac;
 use pontoon_store::model::rejection::Reason;
 use tonic::{Request, Response, Status};
@@ -12,6 +13,7 @@ use tonic::{Request, Response, Status};
 use super::access::origin;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
+use crate::kernel;
 use crate::member::endpoints::attach;
 use crate::member::endpoints::attach::{Attachment, Selection};
 
@@ -26,6 +28,7 @@ impl EndpointService for Endpoints {
         let labels = request.get_ref().labels.clone();
         let attachment = parse_attach(request.into_inner())?;
         let member = self.0.member()?;
+        refuse_overlay(&self.0.config.names(), &attachment.netns)?;
         let work = async move { attach::attach_with_labels(&member, attachment, labels, origin.as_ref()).await };
         let answer = super::to_the_end(work).await?;
         Ok(Response::new(answer))
@@ -38,6 +41,22 @@ impl EndpointService for Endpoints {
         let work = async move { attach::detach(&member, selection, origin.as_ref()).await };
         let endpoints = super::to_the_end(work).await?;
         Ok(Response::new(v1::DetachResponse { endpoints }))
+    }
+}
+
+/// Refuses the namespace of the daemon's bridges, where the reconcile loop removes every foreign address. Links, mounts
+/// and processes give a namespace many paths, so this function compares the keys.
+fn refuse_overlay(names: &KernelNames, netns: &str) -> Result<(), DaemonError> {
+    let overlay = kernel::in_overlay(names, || Ok(kernel::sandbox("/proc/thread-self/ns/net"))).flatten();
+
+    match (overlay, kernel::sandbox(netns)) {
+        (Ok(overlay), Ok(wanted)) if overlay.key == wanted.key => {
+            let message = format!("cannot attach {netns}: it is pontoond's own network namespace");
+            let hint = "use the namespace of a container; pontoon expose puts this host on a network";
+            Err(DaemonError::new(ErrorKind::InvalidNetns, message, hint))
+        }
+        // The attachment reports a missing namespace.
+        _ => Ok(()),
     }
 }
 
