@@ -8,6 +8,7 @@ use pontoon_model::state::State;
 
 use crate::desired::{KernelNames, desired};
 pub use crate::dns as names;
+use crate::engine::{SeenAttachment, SeenEngine};
 use crate::nft::{Table, Type, Value};
 use crate::object::{Key, Object};
 use crate::observed::HostFacts;
@@ -92,4 +93,16 @@ impl fmt::Display for Guard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.table(true).unwrap_or_else(|| crate::guard::table(true)).fmt(f)
     }
+}
+
+/// Returns a note for each running container with the label `pontoon.service`, but without a network of Pontoon.
+/// [`crate::labels::engine_warnings`] covers all labels.
+pub fn without_network(seen: &SeenEngine) -> impl Iterator<Item = String> {
+    let is_ours = |on: &SeenAttachment| seen.networks.iter().any(|network| network.ours && network.name == on.name);
+    let labelled = seen.containers.iter().filter(|container| !container.idle && seen.labelled.contains(&container.id));
+
+    labelled.filter(move |container| !container.attachments.iter().any(is_ours)).map(|container| {
+        let cure = "connect the container to a network with the driver pontoon";
+        format!("label pontoon.service of container {} has no effect: {cure}", container.name)
+    })
 }

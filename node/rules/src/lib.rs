@@ -15,6 +15,7 @@
 //! - [`switching`]: tunnel keys of this node, and its confirmations in switches
 //! - [`guard`]: source addresses that each container may use
 //! - [`services`]: backends, published ports, and hosts on networks
+//! - [`labels`]: keys and syntax of Pontoon's labels, and labels without effect
 //! - [`policy`]: connections that the containers of a network may make
 //! - [`multicast`], [`movable`]: frames to all hosts, and addresses that pass between containers
 //! - [`engine`]: agreement between a container engine and the cluster
@@ -46,6 +47,7 @@ pub mod fixtures;
 pub mod guard;
 pub mod hosts;
 pub mod inputs;
+pub mod labels;
 mod local;
 #[cfg(any(test, feature = "memory-kernel"))]
 pub mod memory;

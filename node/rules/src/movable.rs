@@ -12,17 +12,28 @@ use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
 use pontoon_proto::value;
 
+use crate::labels::lists;
 use crate::services::{Backend, Candidates, Declarations, GRACE, labelled, on_all_networks};
 
 /// Label with the movable addresses that a container may take.
 pub const MOVABLE_LABEL: &str = "pontoon.movable";
 
-/// Returns each address of a label, or its error. Ignores the length of a prefix, which keepalived's settings have.
+/// Returns the addresses of a label, and an error for each malformed entry.
 pub(crate) fn parse(label: &str) -> impl Iterator<Item = Result<IpAddr, Rejection>> {
-    label.split([',', ';', ' ']).filter(|text| !text.is_empty()).map(|text| {
-        let address = value::address(text.split_once('/').map_or(text, |(address, _)| address));
+    lists::parse(label, parse_address).into_iter()
+}
+
+/// Parses an address of a label. Ignores a prefix length or a netmask, which keepalived's settings have.
+pub(crate) fn parse_address(text: &str) -> Result<IpAddr, Rejection> {
+    let is_netmask = |text: &str| text.parse().is_ok_and(|mask| ipnet::ip_mask_to_prefix(mask).is_ok());
+    let address = match value::trimmed(text).split_once('/') {
+        Some((address, suffix)) if suffix.parse::<u8>().is_ok() || is_netmask(suffix) => address,
+        _ => text,
+    };
+
+    value::address(address).ok_or_else(|| {
         let hint = "use addresses of the container's networks, such as 10.0.1.200";
-        address.ok_or_else(|| Rejection::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint))
+        Rejection::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint)
     })
 }
 

@@ -3,13 +3,13 @@
 use pontoon_model::encryption::{Encryption, NO_TUNNEL_HINT};
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::Labels;
-use pontoon_model::policy::PolicyMode;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_proto::value;
 
 use super::egress::DOCKER_GATEWAY;
 use super::guard::ALLOW_ROUTERS;
+pub use super::labels::cluster::idle_labels;
 use super::multicast::{self, MAX_HOSTS};
 
 /// Maximum number of running containers of one network on one host. A bridge has 1,023 ports (`BR_PORT_BITS` of
@@ -67,30 +67,6 @@ pub fn check_labels(labels: &Labels) -> Result<(), Rejection> {
     let Some(text) = labels.get(ALLOW_ROUTERS) else { return Ok(()) };
     value::switch(text).map(drop).map_err(|error| {
         Rejection::new(Reason::InvalidLabel, format!("label {ALLOW_ROUTERS} cannot be {text:?}"), error.to_string())
-    })
-}
-
-/// Returns the cure for the key of a network's label that only looks like a setting.
-fn misplaced(key: &str) -> Option<&'static str> {
-    match value::keyword(key).strip_prefix("pontoon")?.trim_start_matches(['.', '_', '-']) {
-        _ if key == PolicyMode::LABEL => None,
-        "multicast" => Some("create the network with -o multicast=true"),
-        "allow" | "movable" => Some("give the label to containers"),
-        other => (other.starts_with("pol") || other == "mode").then_some("use pontoon.policy, or pontoon policy mode"),
-    }
-}
-
-/// Returns a warning for each mistyped label of Pontoon. An engine tells a network's labels too late for a refusal.
-pub fn idle_labels(state: &State) -> impl Iterator<Item = String> {
-    let labels = state.networks.values().flat_map(|network| network.labels.iter().map(move |label| (network, label)));
-    labels.filter_map(|(network, (key, text))| {
-        if let Some(cure) = misplaced(key) {
-            return Some(format!("label {key} of network {} has no effect: {cure}", network.name));
-        }
-        let is_meant = value::keyword(key).replace('_', "-") == ALLOW_ROUTERS;
-        (is_meant && (key != ALLOW_ROUTERS || value::switch(text).is_err())).then(|| {
-            format!("label {key}={text} of network {} has no effect: use {ALLOW_ROUTERS}=true or false", network.name)
-        })
     })
 }
 

@@ -28,13 +28,14 @@ pub use self::flows::{Flow, Translations};
 pub use self::host::{check_routes, wanted_ports};
 pub use self::labels::{
     ContainerLabels, Declarations, PUBLISH_LABEL, SERVICE_LABEL, check_labels, declarations, declarer, reports,
-    without_network,
 };
 pub(crate) use self::labels::{GRACE, labelled, on_all_networks};
 pub use self::table::CALLED;
 pub(crate) use self::warnings::describe;
 pub use self::warnings::{Warning, check_name, warnings};
+pub use crate::compat::without_network;
 use crate::dns::{Fence, Observation};
+use crate::labels::limits;
 
 /// Facts of this node that take precedence over the cluster's state. The facts need no majority.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -86,7 +87,7 @@ pub fn running_containers(observed: &Observation) -> BTreeMap<String, RunningCon
             aliases: on.aliases.clone(),
             netns: inspected.netns.clone(),
             health: container.service.health,
-            labels: inspected.labels.clone(),
+            labels: limits::usable(&container.name, &inspected.labels),
             stopping: inspected.stopping,
         };
         Some((on.endpoint.clone(), running))

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use nix::sys::signal::Signal;
 use pontoon_rules::dns::Inspected;
 use pontoon_rules::engine::{Links, SeenAttachment, SeenContainer, SeenNetwork, is_name};
+use pontoon_rules::labels::{ContainerSettings, is_meant_for_pontoon};
 use pontoon_rules::services::ContainerLabels;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, EngineSpec, Family, Labels, WrittenSubnet};
@@ -187,6 +188,9 @@ pub(super) struct Config {
     pub(super) labels: Labels,
     #[serde(deserialize_with = "none_is_empty")]
     stop_signal: String,
+    /// The keys are ports such as `80/tcp`.
+    #[serde(deserialize_with = "none_is_empty")]
+    exposed_ports: BTreeMap<String, Value>,
 }
 
 /// Returns the number of a stop signal such as `SIGQUIT`, `quit`, `3` or `SIGRTMIN+3` (moby: sys/signal).
@@ -217,6 +221,8 @@ pub(super) struct HostConfig {
     pub(super) sysctls: Labels,
     #[serde(deserialize_with = "none_is_empty")]
     pub(super) restart_policy: Named,
+    #[serde(deserialize_with = "none_is_empty")]
+    network_mode: String,
 }
 
 /// Line of `GET /events`.
@@ -310,13 +316,43 @@ fn id_of(name: &str, networks: &[SeenNetwork]) -> String {
 }
 
 impl Inspection {
+    /// Returns the settings that may be without effect.
+    pub(super) fn settings(&self) -> ContainerSettings {
+        let endpoints = || self.network_settings.networks.values().flatten();
+        let labels = self.config.labels.iter().filter(|(key, _)| is_meant_for_pontoon(key));
+        let ports = self.config.exposed_ports.keys().filter(|port| !port.ends_with("/sctp"));
+        let options = endpoints().filter_map(|endpoint| endpoint.driver_opts.as_object()).flatten();
+        let lost_name = self.name.strip_prefix('/').filter(|name| !is_name(name)).map(str::to_owned);
+
+        ContainerSettings {
+            labels: labels.map(|(key, value)| (key.clone(), value.clone())).collect(),
+            network_mode: self.host_config.network_mode.clone(),
+            exposed_ports: ports.count(),
+            options: options.map(|(key, _)| key.clone()).collect(),
+            lost_names: endpoints().flat_map(|endpoint| self.lost_aliases(endpoint)).chain(lost_name).collect(),
+        }
+    }
+
+    fn given_aliases(&self, endpoint: &EndpointSettings) -> Vec<String> {
+        let further = endpoint.dns_names.iter().filter(|name| self.name.strip_prefix('/') != Some(name));
+        endpoint.aliases.iter().chain(further).cloned().collect()
+    }
+
+    fn lost_aliases(&self, endpoint: &EndpointSettings) -> Vec<String> {
+        let mut aliases = self.given_aliases(endpoint);
+        let kept = aliases_of(&self.id, aliases.clone());
+        let short_id = Endpoint::short_id(&self.id);
+
+        aliases.retain(|alias| !kept.contains(alias) && *alias != short_id && !alias.trim().is_empty());
+        aliases
+    }
+
     /// Adds the aliases and links to an endpoint of the container, and returns the endpoint's other facts. Returns `None`
     /// if the container no longer has the endpoint.
     pub(super) fn complete(&self, on: &mut SeenAttachment) -> Option<Inspected> {
         let mut all = self.network_settings.networks.values().flatten();
         let settings = all.find(|settings| settings.endpoint_id == on.endpoint)?;
-        let further = settings.dns_names.iter().filter(|name| self.name.strip_prefix('/') != Some(name));
-        on.aliases = aliases_of(&self.id, settings.aliases.iter().chain(further).cloned().collect());
+        on.aliases = aliases_of(&self.id, self.given_aliases(settings));
         on.links = links_of(&settings.links);
         let addresses = [(Family::V4, &settings.address), (Family::V6, &settings.address_ipv6)];
         let families = addresses.iter().filter(|(_, text)| !text.is_empty()).map(|(family, _)| *family).collect();

@@ -7,6 +7,7 @@
 //! - `engine`: client of the engine's API; `api` has the transport, and `listed` the objects
 //! - `observer`: follows the engine's events, and lists its networks and containers
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
+//! - `ignored`: settings of containers that have no effect
 //! - `revive`: containers that could not start without a majority
 //! - `leave`: cleanup in the engine when the node leaves its cluster
 //! - `look`: checks of the engine and of the plugin socket for `pontoon doctor`
@@ -19,6 +20,7 @@ mod api;
 mod driver;
 mod engine;
 pub(crate) mod foreign;
+mod ignored;
 mod ipam;
 mod leave;
 mod listed;

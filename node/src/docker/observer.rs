@@ -12,9 +12,10 @@ use futures::{Stream, StreamExt};
 use pontoon_rules::dns::Observation;
 use pontoon_rules::engine::is_name;
 use tokio::sync::{Mutex, Notify, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::engine::{CheckScope, Engine, EngineError};
+use super::ignored::IgnoredSettings;
 use super::listed::Event;
 use super::sync::EngineSync;
 use crate::engine::Starts;
@@ -23,6 +24,10 @@ use crate::engine::Starts;
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after an event to collect further events.
 pub(super) const DEBOUNCE: Duration = Duration::from_millis(15);
+/// Source of the warnings about the engine's settings without effect.
+const NOTES: &str = "engine";
+/// Delay of those warnings after a look. Containers that end within this time need no inspection.
+const NOTES_DELAY: Duration = Duration::from_secs(1);
 
 /// Result of the latest look.
 #[derive(Debug, Clone)]
@@ -81,8 +86,32 @@ impl<'a> Observer<'a> {
         Ok(())
     }
 
-    /// Looks at the engine after events, and every [`CHECK_INTERVAL`].
+    /// Keeps the looks and the warnings about the engine's settings current.
     pub(super) async fn follow(&self) -> Result<Infallible, EngineError> {
+        tokio::select! {
+            biased;
+            failure = self.keep_looking() => failure,
+            never = self.warn_of_ignored_settings() => Ok(never),
+        }
+    }
+
+    async fn warn_of_ignored_settings(&self) -> Infallible {
+        let mut looks = self.looks();
+        let mut ignored = IgnoredSettings::default();
+
+        loop {
+            sleep(NOTES_DELAY).await;
+            let observed = looks.borrow_and_update().observed.clone();
+            let warnings = ignored.warnings(self.engine, &observed).await;
+            self.sync.member.own.services.set_notes(NOTES, warnings);
+
+            // The sender lives as long as this observer.
+            let _ = looks.changed().await;
+        }
+    }
+
+    /// Looks at the engine after events, and every [`CHECK_INTERVAL`].
+    async fn keep_looking(&self) -> Result<Infallible, EngineError> {
         loop {
             let due = self.latest.borrow().complete + CHECK_INTERVAL;
             tokio::select! {
@@ -122,6 +151,13 @@ impl<'a> Observer<'a> {
                 Some((scope, event)) = unfinished.next() => self.happened.note(scope, &event),
             }
         }
+    }
+}
+
+impl Drop for Observer<'_> {
+    /// Ends the warnings about containers, which may have stopped with the engine.
+    fn drop(&mut self) {
+        self.sync.member.own.services.set_notes(NOTES, []);
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pontoon_rules::dns::Observation;
-use pontoon_rules::services::{ContainerLabels, ServiceFacts, running_containers, without_network};
+use pontoon_rules::services::{ContainerLabels, ServiceFacts, running_containers};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::{Network, Sandbox};
 use pontoon_store::model::port::Port;
@@ -64,7 +64,6 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
             _ = observed.changed() => {
                 let look = observed.borrow().clone().unwrap_or_default();
                 has_labels = concerns_pontoon(&look);
-                member.own.services.set_notes("networks", without_network(&look.seen));
             }
             () = changed(&mut applied) => {}
             () = member.own.services.changed.notified() => {}

@@ -6,7 +6,6 @@ use std::time::Duration;
 use pontoon_model::command::{BALANCING, Command};
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Labels};
-use pontoon_model::policy::PolicyMode;
 use pontoon_model::port::Port;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
@@ -19,7 +18,8 @@ use pontoon_proto::value::{keyword, trimmed};
 
 use super::warnings::describe;
 use super::{RunningContainer, Warning};
-use crate::engine::{SeenAttachment, SeenEngine};
+use crate::labels::keys::{KeyPlace, PREFIX};
+use crate::labels::{limits, lists};
 use crate::movable::{self, MOVABLE_LABEL};
 use crate::policy::{ALLOW_LABEL, label};
 
@@ -27,8 +27,6 @@ use crate::policy::{ALLOW_LABEL, label};
 pub const SERVICE_LABEL: &str = "pontoon.service";
 /// Label that publishes ports of the container's service.
 pub const PUBLISH_LABEL: &str = "pontoon.publish";
-/// Start of the keys of Pontoon's labels.
-const PREFIX: &str = "pontoon.";
 
 /// Time for which a declared address stays after its last container, so that a deployment keeps the address.
 pub(crate) const GRACE: Duration = Duration::from_secs(600);
@@ -50,14 +48,19 @@ impl ContainerLabels {
         effective.retain(|key, value| !key.starts_with(PREFIX) || !trimmed(value).is_empty());
         let inherited = effective.extract_if(.., |key, value| key.starts_with(PREFIX) && is_inherited(key, value));
         let inherited = inherited.map(|(key, _)| key).collect();
-        for key in [SERVICE_LABEL, PUBLISH_LABEL, MOVABLE_LABEL] {
-            effective
-                .entry(key.to_owned())
-                .and_modify(|value| *value = keyword(value).replace(['\r', '\n', '\t'], " "));
+
+        for (key, value) in &mut effective {
+            *value = match key.as_str() {
+                SERVICE_LABEL => keyword(value).replace(['\r', '\n', '\t'], " "),
+                PUBLISH_LABEL => lists::list_on_one_line(value, Port::with_target),
+                MOVABLE_LABEL => lists::list_on_one_line(value, movable::parse_address),
+                ALLOW_LABEL => lists::rules_on_one_line(value),
+                _ => continue,
+            };
         }
-        // A block of YAML has a rule on each line.
-        let as_line = |value: &mut String| *value = trimmed(value).replace('\n', ";").replace(['\r', '\t'], " ");
-        effective.entry(ALLOW_LABEL.to_owned()).and_modify(as_line);
+
+        // A label with nothing but comments is empty by now.
+        effective.retain(|key, value| !key.starts_with(PREFIX) || !value.is_empty());
         Self { effective, inherited }
     }
 
@@ -103,7 +106,8 @@ pub fn reports(
             |key: &str| key.starts_with(PREFIX) || used.get(&endpoint.network).is_some_and(|keys| keys.contains(key));
         let needed = labels.effective.iter().filter(|(key, _)| is_needed(key));
         let mut needed: Labels = needed.map(|(key, value)| (key.clone(), value.clone())).collect();
-        if let Err(refused) = Workload::check_labels(name, &needed).and_then(|()| check_level(state, name, &needed)) {
+        notes.extend(limits::cut_to_fit(name, &mut needed));
+        if let Err(refused) = check_level(state, name, &needed) {
             notes.insert(format!("{refused}, so no label of the container counts; {}", refused.hint));
             needed.clear();
         }
@@ -115,15 +119,6 @@ pub fn reports(
         }
     }
     (reports, notes)
-}
-
-/// Returns a note for each running container whose labels have no effect, because it has no network of Pontoon.
-pub fn without_network(seen: &SeenEngine) -> impl Iterator<Item = String> {
-    let is_ours = |on: &SeenAttachment| seen.networks.iter().any(|network| network.ours && network.name == on.name);
-    let labelled = seen.containers.iter().filter(|container| !container.idle && seen.labelled.contains(&container.id));
-    labelled.filter(move |container| !container.attachments.iter().any(is_ours)).map(|container| {
-format!("label {SERVICE_LABEL} of container {} has no effect: connect the container to a network with the driver pontoon", container.name)
-})
 }
 
 fn check_level(state: &State, container: &str, labels: &Labels) -> Result<(), Rejection> {
@@ -169,7 +164,7 @@ fn parse(labels: &Labels) -> Parsed<'_> {
                 refuse("only a service has published ports", "add the label pontoon.service=NAME");
             }
             PUBLISH_LABEL => {
-                for port in value.split([',', ';', ' ']).filter(|text| !text.is_empty()).map(Port::with_target) {
+                for port in lists::parse(value, Port::with_target) {
                     let nodes = Selector::default();
                     match port {
                         Ok((port, target)) => parsed.ports.push(PublishedPort { port, target, nodes, declared: true }),
@@ -179,8 +174,7 @@ fn parse(labels: &Labels) -> Parsed<'_> {
             }
             ALLOW_LABEL => label::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint)),
             MOVABLE_LABEL => movable::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint)),
-            PolicyMode::LABEL => refuse("only a network has a mode", "give the label to the network"),
-            _ => refuse("the key is unknown", "use pontoon.service, pontoon.publish, pontoon.allow or pontoon.movable"),
+            _ => refuse("the key is unknown for a container", &KeyPlace::Container.cure(key)),
         }
     }
     parsed

@@ -8,6 +8,10 @@ use pontoon_model::object::Labels;
 use pontoon_model::workload::Workload;
 
 use super::*;
+use crate::labels::keys::{KEYS, KeyKind, KeyPlace};
+use crate::labels::limits;
+use crate::movable::{self, MOVABLE_LABEL};
+use crate::policy::{ALLOW_LABEL, label};
 use crate::services::{ContainerLabels, PUBLISH_LABEL, SERVICE_LABEL, declarations};
 
 fn labels(service: &str, ports: &str) -> Labels {
@@ -53,7 +57,7 @@ fn the_older_label_keeps_a_port_until_its_container_is_gone() {
 #[test]
 fn a_malformed_label_is_named_and_the_rest_counts() {
     for (given, services, warning) in [
-        (labels("web", "http 80"), &["web 80:80/tcp"][..], "label pontoon.publish: \"http\" is no port"),
+        (labels("web", "http, 80"), &["web 80:80/tcp"][..], "label pontoon.publish: \"http\" is no port"),
         (labels("a.b", "80"), &[], "label pontoon.service: \"a.b\" cannot be"),
         (labels("web", "7300"), &["web"], "pontoond needs the port"),
         (labels("", "80"), &[], "add the label pontoon.service"),
@@ -105,4 +109,124 @@ fn a_label_outside_our_networks_is_named() {
     };
     let notes: Vec<_> = crate::services::without_network(&seen).collect();
     assert!(notes.len() == 1 && notes[0].contains("on-bridge"), "{notes:?}");
+}
+
+/// Returns the service with the ports that a value of `pontoon.publish` opens, and the warnings.
+fn publish(ports: &str) -> (String, String) {
+    let (mut world, network) = World::with_network();
+    run(&mut world, &network, "c1", labels("web", ports));
+
+    let (services, warnings) = lead(&mut world, 0);
+    (services.concat(), warnings)
+}
+
+/// Returns the value of a label as the cluster stores it.
+fn stored(key: &str, value: &str) -> String {
+    let mut labels = ContainerLabels::new([(key.into(), value.into())].into(), |_, _| false);
+    labels.effective.remove(key).unwrap_or_default()
+}
+
+#[test]
+fn a_malformed_entry_opens_no_port_and_cancels_no_other_entry() {
+    let with_spaces = ["7006: 5432", "7006 :5432", "7019 udp", "7020 - 7030", "7037 -> 7038", "127.0.0.1 22", "not 22"];
+    let torn = ["7006:\n5432", "7006\n:5432", "7019,udp", "7019;/udp", "7020-,7030", "7037\n->\n7038"];
+
+    for entry in with_spaces.into_iter().chain(torn) {
+        for separator in [",", "; ", "\n", "\r\n"] {
+            let (open, warnings) = publish(&["80", entry, "81"].join(separator));
+            assert_eq!(open, "web 80:80/tcp 81:81/tcp", "{entry:?}");
+            assert_eq!(warnings.matches("has no effect").count(), 1, "{entry:?}: {warnings}");
+        }
+    }
+}
+
+#[test]
+fn every_separator_works_and_a_comment_opens_no_port() {
+    let plain = ["80 81", "80\t81", "80, 81,", ";80;;81", "80\r\n\r\n81\r\n", "80,\n81/TCP"];
+    let commented = ["80\n# 22, 23\n81", "#22 23\n80 81", "80 # was 22; 23\n81", "80,81,#22,23", "// 22, 23\n80\n81"];
+
+    for list in plain.into_iter().chain(commented) {
+        assert_eq!(publish(list), ("web 80:80/tcp 81:81/tcp".into(), String::new()), "{list:?}");
+    }
+}
+
+#[test]
+fn a_malformed_entry_makes_no_address_movable() {
+    for (list, count) in [
+        ("10.0.1.7 - 10.0.1.9", 0),
+        ("10.0.1.7/10.0.1.9", 0),
+        ("10.0.1.7/24 brd 10.0.1.9", 0),
+        ("# 10.0.1.7, 10.0.1.8\n10.0.1.9", 1),
+        ("10.0.1.7/24 10.0.1.8/255.255.255.0\nfd00::1:0/64, fd00:1::, ::2", 5),
+    ] {
+        assert_eq!(movable::parse(&stored(MOVABLE_LABEL, list)).flatten().count(), count, "{list:?}");
+    }
+}
+
+#[test]
+fn a_comment_or_half_a_rule_allows_nothing() {
+    for (text, expected) in [
+        ("# db:80; any:all\nweb:80", "name=web"),
+        ("#db,cache:80\nweb:80 # not; any:all", "name=web"),
+        ("label=env=prod,\n  web:80", "label=env=prod name=web"),
+        ("db:80,\nweb:80", "name=web"),
+        ("label=room=hall #2, label=url=http://a#b:80", "label=room=hall #2 label=url=http://a#b"),
+    ] {
+        let rules = stored(ALLOW_LABEL, text);
+        let clients: Vec<_> = label::parse(&rules).flatten().map(|(clients, _)| clients.to_string()).collect();
+        assert_eq!(clients, [expected], "{text:?}");
+    }
+}
+
+#[test]
+fn too_many_labels_cost_only_the_surplus() {
+    let mut given = labels("web", "80");
+    given.extend((0..63).map(|number| (format!("key{number:02}"), String::new())));
+    given.insert("a-long-value".into(), "x".repeat(513));
+
+    let warnings = limits::cut_to_fit("c1", &mut given);
+
+    assert!(given.len() == 64 && given.contains_key(SERVICE_LABEL) && given.contains_key(PUBLISH_LABEL));
+    assert!(matches!(&warnings[..], [long, last] if long.contains("a-long-value") && last.contains("key62")));
+}
+
+#[test]
+fn a_wrong_key_gets_its_cure_and_a_foreign_key_gets_none() {
+    let network = KeyPlace::Network("a b");
+    for (place, key, cure) in [
+        (KeyPlace::Container, "Pontoon.Service", "write the label as pontoon.service=VALUE"),
+        (KeyPlace::Container, "ponton_allow", "write the label as pontoon.allow=VALUE"),
+        (KeyPlace::Container, "pontoon.allow-routers", "give the network the label pontoon.allow-routers"),
+        (network, "com.docker.pontoon.policy", "write the label as pontoon.policy=VALUE"),
+        (network, "pontoon.policy: enforce", "write the label as pontoon.policy=VALUE"),
+        (network, "pontoon.encrypt", "run pontoon network set 'a b' --encrypted on"),
+        (network, "pontoon.internal", "create the network in Docker with --internal"),
+        (network, "pontoon.firewall", "use one of pontoon.policy, pontoon.allow-routers"),
+        (KeyPlace::Other, "pontoon.publish", "give containers the label pontoon.publish"),
+    ] {
+        assert!(place.ignores(key), "{key}");
+        assert_eq!(place.cure(key), cure);
+    }
+
+    for key in ["pontoon.policy", "com.docker.pontoon.network", "com.docker.compose.service", "pontoon_version", ""] {
+        assert!(!network.ignores(key), "{key}");
+    }
+}
+
+#[test]
+fn the_manual_lists_every_label() {
+    let manual = include_str!("../../../../docs/labels.md");
+    let listed: Vec<&str> = manual.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
+    let labels = KEYS.iter().filter(|(_, kind)| !matches!(kind, KeyKind::NetworkFlag(_)));
+
+    assert_eq!(listed, labels.map(|&(key, _)| key).collect::<Vec<_>>());
+}
+
+proptest::proptest! {
+    #[test]
+    fn fuzz_a_commented_line_changes_no_label(comment in "[0-9a-zé:=,;#/ \t-]{0,30}") {
+        for (key, value) in [(PUBLISH_LABEL, "80"), (MOVABLE_LABEL, "10.0.1.7"), (ALLOW_LABEL, "web:80")] {
+            assert_eq!(stored(key, &format!("#{comment}\n{value} #{comment}")), value);
+        }
+    }
 }
