@@ -7,6 +7,10 @@ use pontoon_model::object::{Family, HostRoute, Sandbox};
 
 use super::object::{Key, Object};
 
+/// Device under which a node reports the subnets of its engine's other networks. The space makes the route advisory,
+/// also for earlier versions.
+pub const ENGINE_NETWORK: &str = "Docker network";
+
 /// State of a sandbox's namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SandboxState {

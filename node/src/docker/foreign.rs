@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use pontoon_proto::v1::RunningEngine;
 use pontoon_rules::dns::Observation;
 use pontoon_rules::engine::{SeenEngine, SeenNetwork};
-use pontoon_rules::observed::HostFacts;
+use pontoon_rules::observed::{ENGINE_NETWORK, HostFacts};
 use pontoon_rules::scope::Mark;
 use pontoon_store::model::object::HostRoute;
 use pontoon_store::model::state::State;
@@ -24,8 +24,6 @@ use crate::daemon::Daemon;
 use crate::engine::EngineFacts;
 use crate::member::Member;
 
-/// Device under which a node reports these subnets. The space makes the route advisory, also for earlier versions.
-const DEVICE: &str = "Docker network";
 /// Maximum time for the engine's list. The answer to an inquiry must also have time for a report.
 const LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -91,9 +89,9 @@ impl ForeignSubnets {
             subnets.remove(&route.destination);
         }
 
-        facts
-            .routes
-            .extend(subnets.into_iter().map(|destination| HostRoute { destination, device: DEVICE.to_owned() }));
+        facts.routes.extend(
+            subnets.into_iter().map(|destination| HostRoute { destination, device: ENGINE_NETWORK.to_owned() }),
+        );
         self.engine.describe(facts)
     }
 }

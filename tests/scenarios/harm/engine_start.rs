@@ -238,7 +238,10 @@ fn a_new_network_gives_way_to_the_networks_of_other_drivers() -> Result<()> {
         engine.docker(&format!("{CREATE} second"))?;
         let subnet = &engine.get("/networks/second")?["IPAM"]["Config"][0]["Subnet"];
         ensure!(subnet == "10.0.3.0/24", "{subnet}");
+
         create(cluster, 1, "explicit --subnet 10.0.2.0/24")?;
+        let findings = String::from_utf8(cluster.cli(1).command("doctor")?.output()?.stdout)?;
+        ensure!(findings.contains("has another network with the subnet 10.0.2.0/24"), "{findings}");
 
         let words = ["on h1", "another network of this name", "pontoon network rm old"];
         cluster.cli(1).refuses("network create old --wait", "NOT_EVERYWHERE", &words)?;

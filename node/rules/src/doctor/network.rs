@@ -8,7 +8,7 @@ use pontoon_proto::ShellCommand;
 use super::cluster::ClusterView;
 use super::{Check, Finding, count};
 use crate::egress::{DOCKER_GATEWAY, overlaps};
-use crate::observed::HostFacts;
+use crate::observed::{ENGINE_NETWORK, HostFacts};
 
 /// Checks whether the networks' packets fit through the underlay of this node and of all ready nodes.
 pub fn mtu(place: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
@@ -85,9 +85,12 @@ pub fn routes(place: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
         place.state.networks.values().flat_map(|n| n.subnets.iter().map(move |subnet| (n, subnet.cidr))).collect();
     let mine = place.name();
     let ready: Vec<_> = place.others().filter(|node| node.state == NodeState::Ready).collect();
-    // Only the state has the pools of this host's engine.
+    // Only the state has the pools and networks of this host's engine.
     let reported = place.state.nodes.get(&place.me).into_iter().flat_map(|own| &own.routes);
-    let routes = facts.routes.iter().chain(reported.filter(|route| route.device == HostRoute::ENGINE_POOL));
+    let routes = facts
+        .routes
+        .iter()
+        .chain(reported.filter(|route| matches!(&*route.device, HostRoute::ENGINE_POOL | ENGINE_NETWORK)));
     let routes = routes.map(|route| (mine.as_str(), route));
     let routes = routes.chain(ready.iter().flat_map(|n| n.routes.iter().map(|route| (n.name.as_str(), route))));
     let (mut found, mut looked) = (Vec::new(), 0_usize);
@@ -136,6 +139,10 @@ fn overlap(node: &str, route: &HostRoute, hit: &[NetworkSubnet<'_>]) -> Option<F
         HostRoute::NAME_SERVER => format!(
             "node {node} has the name server {}, which is in {networks}: containers there resolve no external name",
             destination.addr()
+        ),
+        ENGINE_NETWORK => format!(
+            "Docker on node {node} has another network with the subnet {destination}, which overlaps {networks}: no \
+             container can be on both"
         ),
         HostRoute::ENGINE_POOL => {
             cure += &format!(", or change \"default-address-pools\" in /etc/docker/daemon.json on {node}");
