@@ -1,6 +1,8 @@
 //! Tests for the rules of this repository. Each rule is a function from the repository's files to a list of violations.
 //! Another test for every rule checks that the rule finds a violation.
 
+#[path = "tidy/commands.rs"]
+mod commands;
 #[path = "tidy/crates.rs"]
 mod crates;
 #[path = "tidy/docs.rs"]

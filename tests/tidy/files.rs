@@ -65,6 +65,22 @@ pub(crate) fn code(text: &str) -> String {
     out
 }
 
+/// Returns the string literals of Rust code, with their quotes and escapes.
+pub(crate) fn strings(text: &str) -> Vec<&str> {
+    let mut found = Vec::new();
+    let mut rest = text;
+    let mut before = None;
+    while let Some(first) = rest.chars().next() {
+        let length = skipped(rest, before);
+        if length > 0 && matches!(first, '"' | 'r') {
+            found.push(&rest[..length]);
+        }
+        before = Some(first);
+        rest = &rest[length.max(first.len_utf8())..];
+    }
+    found
+}
+
 /// Returns the length of the comment, string or character literal at the start of `rest`. Returns 0 for other code.
 fn skipped(rest: &str, before: Option<char>) -> usize {
     if rest.starts_with("//") {

@@ -10,6 +10,7 @@ use pontoon_model::object::{Endpoint, Labels, Network};
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::value;
 
 use crate::labels::lists;
@@ -93,7 +94,8 @@ fn missing(
         _ if network.id != endpoint.network => Ok(None),
         Some(known) if known.selector.matches(&endpoint.name, &endpoint.aliases, labels) => Ok(None),
         Some(MovableAddress { name, selector, .. }) => Err(format!(
-            "movable address {name} selects {selector}; remove the label, or run pontoon address rm {address}"
+            "movable address {name} selects {selector}; remove the label, or run {}",
+            ShellCommand::new("pontoon address rm").arg(address)
         )),
         None => {
             let (name, selector) = (address.to_string(), Selector::default());

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use pontoon_proto::ShellCommand;
 use pontoon_rules::desired::KernelNames;
 use pontoon_rules::engine::{
     AddressRequest, is_cooling, is_kept_elsewhere, is_name, likeliest, may_have_again, name_decides, stands_for,
@@ -237,10 +238,9 @@ fn subnet_of(member: &Member, network: NetworkId, family: Family) -> Option<IpNe
 
 /// Returns the cure for a network with only one of the two drivers. `options`: further options of the command.
 pub(super) fn both_drivers(options: &str) -> String {
-    format!(
-        "docker network create -d {DRIVER} --ipam-driver {DRIVER} {options}NAME; in a compose file, give the network both \
-         `driver: {DRIVER}` and `ipam: {{driver: {DRIVER}}}`"
-    )
+    let create = ShellCommand::new("docker network create").option("-d", DRIVER).option("--ipam-driver", DRIVER);
+    let create = options.split_whitespace().fold(create, ShellCommand::value).arg("NAME");
+    format!("{create}; in a compose file, give the network both `driver: {DRIVER}` and `ipam: {{driver: {DRIVER}}}`")
 }
 
 fn no_pool(cidr: IpNet) -> DaemonError {

@@ -14,6 +14,7 @@ use pontoon_model::virtual_service::{
     CreateService, PublishPorts, PublishedPort, RemoveService, UnpublishPorts, VirtualService,
 };
 use pontoon_model::workload::Workload;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, trimmed};
 
 use super::warnings::describe;
@@ -240,9 +241,9 @@ pub fn declarations(state: &State) -> Declarations {
             }
             Some(other) => {
                 let (name, selector) = (state.full_name(other), &other.selector);
+                let remove = ShellCommand::new("pontoon service rm").arg(&name);
                 let text = format!(
-                    "label {SERVICE_LABEL} has no effect: service {name} selects {selector}; change the label, or run \
-                     pontoon service rm {name}"
+                    "label {SERVICE_LABEL} has no effect: service {name} selects {selector}; change the label, or run {remove}"
                 );
                 found.warn(state, endpoint, service, &text);
             }
@@ -297,7 +298,7 @@ impl Declarations {
                         format!("connect the container to the network of {name}")
                     }
                     Some(older) => format!("change the label of {}", describe(state, older.endpoint)),
-                    None => format!("run pontoon publish rm {name} {}", published.port),
+                    None => format!("run {}", ShellCommand::new("pontoon publish rm").arg(&name).arg(published.port)),
                 };
                 let text = format!(
                     "label {PUBLISH_LABEL}={} has no effect: service {name} publishes {published}; use another port, or {cure}",
