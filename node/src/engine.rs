@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use parking_lot::Mutex;
+use pontoon_rules::engine::Removal;
+use pontoon_store::model::command::CreateNetwork;
 use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::object::HostRoute;
+use pontoon_store::model::object::{HostRoute, Network};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
@@ -162,13 +164,37 @@ impl Starts {
 #[derive(Debug, Default)]
 pub(crate) struct NetworkChanges {
     /// Network that this daemon creates in the engine, until the cluster knows the engine's id of the network.
-    creating: watch::Sender<Option<NetworkId>>,
+    creating: watch::Sender<Option<Network>>,
     /// Engine ids of networks whose removal the engine has announced, with the time, and true once the driver has answered.
     removed: Mutex<BTreeMap<String, (Instant, bool)>>,
     /// Networks that a user has created as copies of networks of the cluster, by engine id, until the cluster knows.
     adopted: Mutex<BTreeMap<String, NetworkId>>,
     /// Subnets that the cluster has chosen for new networks of the engine, until the engine releases them.
     chosen: Mutex<BTreeSet<IpNet>>,
+    /// Requests for networks by engine id, until the cluster has accepted the name.
+    pub(crate) requests: Mutex<BTreeMap<String, NetworkRequest>>,
+    /// Networks of the cluster whose copy a user has removed, until the engine has a copy again.
+    pub(crate) vacancies: Mutex<BTreeMap<NetworkId, Vacancy>>,
+    /// Locked during a test for a running prune. Two tests at once would take each other for a prune.
+    pub(crate) prune_test: tokio::sync::Mutex<()>,
+}
+
+/// Request of the engine for a network whose name and labels are still unknown.
+#[derive(Debug, Clone)]
+pub(crate) struct NetworkRequest {
+    /// Settings, without the subnets that the cluster has chosen.
+    pub(crate) settings: CreateNetwork,
+    /// Network of the cluster that has a requested subnet or the requested VNI. The request must have its name.
+    pub(crate) original: Option<NetworkId>,
+}
+
+/// Removal of the engine's copy of a network.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Vacancy {
+    /// Time of the removal.
+    pub(crate) since: Instant,
+    /// Cause.
+    pub(crate) removal: Removal,
 }
 
 impl NetworkChanges {
@@ -206,9 +232,15 @@ impl NetworkChanges {
         self.adopted.lock().get(copy).copied()
     }
 
-    /// Forgets a copy: the cluster knows the copy, or the copy is gone.
+    /// Records that the engine's copy of a network is removed now.
+    pub(crate) fn vacate(&self, network: NetworkId, removal: Removal) {
+        self.vacancies.lock().insert(network, Vacancy { since: Instant::now(), removal });
+    }
+
+    /// Forgets a new network of the engine and its request: the cluster knows the network, or the network is gone.
     pub(crate) fn end_adoption(&self, copy: &str) {
         self.adopted.lock().remove(copy);
+        self.requests.lock().remove(copy);
     }
 
     /// Records whether the cluster has chosen the subnet of a new network. Otherwise the user has given the subnet.
@@ -227,14 +259,15 @@ impl NetworkChanges {
     }
 
     /// Records that this daemon creates a network in the engine, until the returned guard is dropped.
-    pub(crate) fn begin_creating(&self, network: NetworkId) -> CreatingNetwork<'_> {
+    pub(crate) fn begin_creating(&self, network: Network) -> CreatingNetwork<'_> {
         self.creating.send_replace(Some(network));
         CreatingNetwork(self)
     }
 
-    /// Returns whether this daemon is creating a network in the engine.
-    pub(crate) fn is_creating(&self, network: NetworkId) -> bool {
-        *self.creating.borrow() == Some(network)
+    /// Returns the network with a subnet that this daemon is creating in the engine. The cluster may have removed the
+    /// network meanwhile.
+    pub(crate) fn creating(&self, cidr: IpNet) -> Option<Network> {
+        self.creating.borrow().clone().filter(|network| network.subnets.iter().any(|subnet| subnet.cidr == cidr))
     }
 
     /// Waits until the current creation of a network has ended, if any.
@@ -267,11 +300,12 @@ mod tests {
     fn a_request_waits_for_the_current_creation_only() {
         let networks = NetworkChanges::default();
         assert_eq!(networks.wait_created().now_or_never(), Some(()));
-        let first = networks.begin_creating(NetworkId(1));
+        let network = pontoon_rules::fixtures::small_state().networks.values().next().unwrap().clone();
+        let first = networks.begin_creating(network.clone());
         let mut request = Box::pin(networks.wait_created());
         assert_eq!(request.as_mut().now_or_never(), None);
         drop(first);
-        let _second = networks.begin_creating(NetworkId(2));
+        let _second = networks.begin_creating(network);
         assert_eq!(request.now_or_never(), Some(()));
     }
 

@@ -14,12 +14,15 @@ use pontoon_model::object::{
 use pontoon_model::owner::Owner;
 use pontoon_model::service::HealthAndPorts;
 use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
 
 use super::egress;
 use super::observed::HostFacts;
 
 mod cut_off;
 mod leaving;
+mod recreation;
+mod removal;
 mod requests;
 mod twins;
 mod waiting;
@@ -28,6 +31,8 @@ mod waiting;
 mod tests;
 
 pub use leaving::{leaving, left_behind};
+pub use recreation::{Amendment, Creation};
+pub use removal::{Removal, absence, is_of_compose, survives_prune};
 pub use requests::{
     AddressRequest, Chosen, chosen, is_cooling, is_left_over, is_unused, may_have_again, waits_for_name,
 };
@@ -359,7 +364,7 @@ impl EngineView<'_> {
         if in_the_way().any(|net| !net.ours) {
             plan.problems.push(format!(
                 "the engine has a network {} that does not belong to the cluster and blocks the cluster's network of \
-                 the same name: remove or rename one of the two networks",
+                 the same name: remove one of the two networks",
                 network.name
             ));
         } else if self.seen.needs_ipv4 && network.subnets.iter().all(|subnet| subnet.cidr.addr().is_ipv6()) {
@@ -400,9 +405,10 @@ impl EngineView<'_> {
             };
             plan.problems.push(format!(
                 "network {} in the engine {owner}, but has the containers {}: remove the containers or connect them to \
-                 another network, and then run docker network rm {0}",
+                 another network, and then run {}",
                 net.name,
-                names.join(", ")
+                names.join(", "),
+                ShellCommand::new("docker network rm").arg(&net.name)
             ));
         }
     }

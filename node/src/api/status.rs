@@ -119,8 +119,18 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
             failed_steps: plane.first_pass_done.then_some(plane.failures.len()),
             warnings: response.warnings.len() + warnings::of_tasks(&response.tasks).count(),
         };
-        verdict::verdict(reach, &condition)
+        with_refused_network(member, verdict::verdict(reach, &condition))
     })
+}
+
+/// Turns a verdict into a failure if the cluster refuses a network that Docker has reported as created.
+fn with_refused_network(member: &Member, verdict: Finding) -> Finding {
+    match member.undone.refused.lock().values().next() {
+        Some(refused) if verdict.level != Severity::Failure => {
+            Finding::failure(Check::Status, refused.error.message.clone(), refused.error.hint.clone())
+        }
+        _ => verdict,
+    }
 }
 
 fn describe_store(member: &Member, state: &State, status: &StoreStatus, response: &mut v1::StatusResponse) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::{Stream, stream};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use ipnet::IpNet;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pontoon_rules::dns::{NetworkKind, Observation};
@@ -359,6 +359,19 @@ impl Engine {
             result => result.map(drop).map_err(|error| failed(format!("create {DOCKER_GATEWAY}"))(error.source)),
         }
     }
+}
+
+/// Returns whether the engine at a socket is running a prune.
+///
+/// The engine tells a driver no cause of a removal. But the engine refuses a second prune with 409, before it reads the
+/// filters, and without a lock (moby: `NetworksPrune`). This request removes nothing: the engine rejects the unknown
+/// filter, and no network has the label.
+pub(super) async fn is_pruning(socket: &Path) -> bool {
+    let filters = json!({ "pontoon-test": ["true"], "label": [format!("{NETWORK_LABEL}=none")] });
+    let path = format!("/networks/prune?filters={}", encoded(&filters.to_string()));
+
+    let answer = Api::new(socket).call(Method::POST, &path, None).await;
+    matches!(answer, Err(ApiError::Refused { status: StatusCode::CONFLICT, .. }))
 }
 
 fn encoded(text: &str) -> String {

@@ -70,6 +70,10 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
     if let Some(cidr) = cidr.filter(|cidr| member.store().state().network_with_subnet(*cidr).is_some()) {
         return Ok(cidr);
     }
+    // The cluster can remove a network while this daemon creates its copy. A claim would block the successor.
+    if let Some(cidr) = cidr.filter(|cidr| daemon.engine.networks.creating(*cidr).is_some()) {
+        return Ok(cidr);
+    }
     // Restarted engines also request networks of earlier versions, with other options. Such networks are handled above.
     if let Some(unknown) = request.options.keys().find(|name| name.as_str() != CLUSTER_OPTION) {
         let message = format!("the IPAM driver {DRIVER} has no option {unknown:?}");
@@ -395,6 +399,9 @@ pub(super) async fn wait_named(member: &Member, network: NetworkId) -> Result<Ne
             }
         }
         if timeout_at(end, applied.changed()).await.is_err() {
+            if let Some(refusal) = member.undone.refusal_of(network) {
+                return Err(refusal);
+            }
             let message = format!(
                 "the engine has not reported the name of network {network} within {} s",
                 NAME_TIMEOUT.as_secs()

@@ -14,7 +14,7 @@
 //! - `sync`: loop that keeps the engine in sync with the cluster; `pontoon_rules::engine` decides
 //!
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
-//! responds.
+//! responds. The test for a running prune takes no lock, and has a short timeout.
 
 mod api;
 mod driver;

@@ -4,29 +4,35 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, switch, trimmed};
-use pontoon_rules::engine::{Chosen, chosen, gone, is_copy, is_idle, is_unused};
+use pontoon_rules::engine::{
+    Chosen, Creation, Removal, chosen, gone, is_idle, is_of_compose, is_unused, survives_prune,
+};
 use pontoon_rules::multicast;
 use pontoon_rules::refusals::{check_encryption, check_port};
 use pontoon_rules::scope::Mark;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateEndpoint, CreateNetwork, EngineRef, Outcome, WantedSubnet};
 use pontoon_store::model::id::{Mac, NetworkId, Vni};
-use pontoon_store::model::object::{Endpoint, EngineNetwork, Network};
+use pontoon_store::model::object::{Endpoint, EngineNetwork, EngineSpec, Labels, Network};
 use pontoon_store::model::rejection::Reason;
+use pontoon_store::rt::wall_clock;
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
+use super::engine::is_pruning;
 use super::ipam::{both_drivers, hold_reserved, network_of_option, wait_named};
 use super::rebind::{rebind, waiting};
 use super::wire::{self, Interface, InterfaceName, IpamData};
 use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
 use crate::daemon::Daemon;
-use crate::engine::CLUSTER_TIMEOUT;
+use crate::engine::{CLUSTER_TIMEOUT, NetworkRequest};
 use crate::error::DaemonError;
 use crate::member::endpoints::attach;
+use crate::member::read::ReadExtent;
 use crate::member::{Member, WRITE_DEADLINE};
 use crate::reconcile::PassReport;
 
@@ -34,6 +40,8 @@ use crate::reconcile::PassReport;
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for the sync loop to create a removed network again.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for the engine to tell whether a prune is running.
+const PRUNE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Option with the user's `-o` options.
 const GENERIC: &str = "com.docker.network.generic";
 /// Option for the user's `--internal`.
@@ -52,7 +60,8 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
         let network = network_of_option(&member, &option_text(id)).await?;
         check_same(&request, &network)?;
         if switch_of(options, "encrypted")? == Some(true) && !network.encrypted {
-            let hint = format!("run pontoon network set {} --encrypted on", network.name);
+            let encrypt = ShellCommand::new("pontoon network set").arg(&network.name).option("--encrypted", "on");
+            let hint = format!("run {encrypt}");
             return Err(DaemonError::new(
                 Reason::EncryptionRequired,
                 format!("network {} is plain", network.name),
@@ -64,16 +73,79 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
         }
         return report_made(&member, &network, request.network_id).await;
     }
-    if is_made_here(daemon, &member, &request) {
-        // The sync loop reports the engine's id. The engine need not wait for that write.
-        return Ok(());
+
+    let wanted = wanted_network(&member, &request, options);
+    let created = match copy_in_progress(daemon, &request) {
+        Some(network) => accept_copy(daemon, &member, &request.network_id, &network, wanted.ok()),
+        None => create_for_user(daemon, &member, &request.network_id, wanted?).await,
+    };
+    created.inspect_err(|_| daemon.engine.networks.end_adoption(&request.network_id))
+}
+
+/// Returns the network that this daemon is creating in the engine, if the request fits that network.
+fn copy_in_progress(daemon: &Daemon, request: &wire::CreateNetwork) -> Option<Network> {
+    let first = parse_cidr(&request.subnets().next()?.pool).ok()?;
+    let network = daemon.engine.networks.creating(first)?;
+
+    (check_same(request, &network).is_ok() && is_internal(request) == network.internal).then_some(network)
+}
+
+/// Answers the request that this daemon's own copy causes. The sync loop reports the engine's id afterwards.
+fn accept_copy(
+    daemon: &Daemon,
+    member: &Member,
+    id: &str,
+    network: &Network,
+    wanted: Option<CreateNetwork>,
+) -> Result<(), DaemonError> {
+    if !member.store().state().networks.contains_key(&network.id) {
+        let message = format!("network {} with this subnet was removed a moment ago", network.name);
+        return Err(DaemonError::new(Reason::NetworkNotFound, message, "try again"));
     }
-    let wanted = wanted_network(&member, &request, options)?;
-    if let Some(original) = original_of(&member, &wanted).await {
-        // The sync loop compares the names, and reports the engine's id.
-        daemon.engine.networks.adopt(&request.network_id, original);
-        return Ok(());
+
+    // A user's request at the same moment looks alike. The sync loop learns the id of its own copy, and compares the
+    // settings of any other network.
+    if let Some(settings) = wanted {
+        let networks = &daemon.engine.networks;
+        networks.requests.lock().insert(id.to_owned(), NetworkRequest { settings, original: Some(network.id) });
+        networks.adopt(id, network.id);
     }
+    Ok(())
+}
+
+/// Begins a user's network. The sync loop completes the creation, when the engine tells the name and the labels.
+async fn create_for_user(
+    daemon: &Daemon,
+    member: &Member,
+    id: &str,
+    mut wanted: CreateNetwork,
+) -> Result<(), DaemonError> {
+    let networks = &daemon.engine.networks;
+    let mut settings = wanted.clone();
+    settings.subnets.retain(|subnet| !networks.is_chosen(subnet.cidr));
+
+    let original = original_of(daemon, member, &settings).await;
+    if let Some(original) = &original {
+        // Refuse now, while Docker can still show the error as the result of the creation.
+        let creation = Creation { request: &settings, labels: &Labels::new(), written: &EngineSpec::default() };
+        creation.amend(&member.store().state(), original)?;
+    }
+    let original = original.map(|original| original.id);
+    networks.requests.lock().insert(id.to_owned(), NetworkRequest { settings, original });
+
+    if let Some(original) = original {
+        // Only the chosen subnets need a placeholder. The original has everything else.
+        wanted.subnets.retain(|subnet| networks.is_chosen(subnet.cidr));
+        if wanted.subnets.is_empty() {
+            networks.adopt(id, original);
+            return Ok(());
+        }
+        wanted.ipv6 = wanted.subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv6());
+        wanted.no_ipv4 = wanted.subnets.iter().all(|subnet| subnet.cidr.addr().is_ipv6());
+        wanted.vni = None;
+        wanted.reservations.clear();
+    }
+
     check_encryption(
         &member.store().state(),
         wanted.encrypted,
@@ -84,24 +156,25 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
     Ok(())
 }
 
-/// Returns the network that another engine has created with the same subnets and settings, if this engine lacks it.
-async fn original_of(member: &Member, wanted: &CreateNetwork) -> Option<NetworkId> {
+/// Returns the network that an engine has created with a requested subnet or the requested VNI, if this engine lacks it.
+async fn original_of(daemon: &Daemon, member: &Member, wanted: &CreateNetwork) -> Option<Network> {
     let original = {
         let state = member.store().state();
-        let original = state.network_with_subnet(wanted.subnets.first()?.cidr)?;
-        let is_missing = !state.engine_networks.contains_key(&(original.id, member.node()));
-        (is_missing && original.engine.is_some() && is_copy(wanted, original)).then_some(original.id)?
+        let by_subnet = wanted.subnets.iter().find_map(|subnet| state.network_with_subnet(subnet.cidr));
+        let original = by_subnet.or_else(|| state.networks.values().find(|network| Some(network.vni) == wanted.vni))?;
+
+        // A late report of the containers can bring a removed copy back into the state.
+        let copy = state.engine_networks.get(&(original.id, member.node()));
+        let is_missing = copy.is_none_or(|copy| daemon.engine.networks.is_removed(&copy.id));
+        (is_missing && original.engine.is_some()).then_some(original.id)?
     };
-    wait_named(member, original).await.ok().filter(|named| *named == original)
+
+    wait_named(member, original).await.ok().filter(|named| *named == original)?;
+    member.store().state().networks.get(&original).cloned()
 }
 
-/// Returns whether a request belongs to the network that this daemon is creating in the engine.
-fn is_made_here(daemon: &Daemon, member: &Member, request: &wire::CreateNetwork) -> bool {
-    let state = member.store().state();
-    let first = request.subnets().next().and_then(|data| parse_cidr(&data.pool).ok());
-    let network = first.and_then(|first| state.network_with_subnet(first));
-    network
-        .is_some_and(|network| daemon.engine.networks.is_creating(network.id) && check_same(request, network).is_ok())
+fn is_internal(request: &wire::CreateNetwork) -> bool {
+    request.options.get(INTERNAL).and_then(Value::as_bool).unwrap_or(false)
 }
 
 /// Returns the network with an id of the engine. The engine may use a new network before the sync loop has reported the id.
@@ -178,7 +251,7 @@ fn wanted_network(
         subnets: request.subnets().map(wanted_subnet).collect::<Result<_, _>>()?,
         mtu: number("mtu")?.map_or_else(|| number(DRIVER_MTU), |mtu| Ok(Some(mtu)))?,
         vni: vni.transpose()?,
-        internal: request.options.get(INTERNAL).and_then(Value::as_bool).unwrap_or(false),
+        internal: is_internal(request),
         encrypted: switch_of(options, "encrypted")?,
         multicast: switch_of(options, "multicast")?.unwrap_or(false),
         ipv6: !request.ipv6_data.is_empty(),
@@ -224,7 +297,8 @@ fn number_of(name: &str, value: &Value) -> Result<u32, DaemonError> {
 ///
 /// A network that an engine created is removed from the cluster too. If the network is in use, or was created by
 /// `pontoon network create`, the network stays in the cluster, and the sync loop creates the network in the engine
-/// again. The answer waits for that copy, so that the user's next command finds the network.
+/// again. The answer waits for that copy, so that the user's next command finds the network. A network of Compose
+/// returns later, because Compose may be about to create the network with other settings.
 pub(super) async fn delete_network(daemon: &Daemon, request: wire::NetworkRef) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
     let id = request.network_id;
@@ -242,21 +316,15 @@ pub(super) async fn delete_network(daemon: &Daemon, request: wire::NetworkRef) -
     Ok(())
 }
 
-/// Reports the removal of the engine's network with this id. Returns the network if the cluster keeps the network.
+/// Reports the removal of the engine's network with this id. Returns the network if the engine gets it back at once.
 async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Option<NetworkId>, DaemonError> {
     let Some(network) = network_of_engine(daemon, member, id).await else { return Ok(None) };
+    let removal = cause_of_removal(daemon).await;
+    daemon.engine.networks.vacate(network.id, removal);
+
     if network.engine.is_some() {
-        match remove_network(member, network.id).await {
-            Ok(()) => return Ok(None),
-            Err(error) if error.is(Reason::NetworkNotFound) => return Ok(None),
-            Err(error) if error.is(Reason::NetworkInUse) => {
-                warn!(
-                    network = network.name,
-                    error = %error.message,
-                    "the engine has removed a network that is in use; pontoond creates the network there again"
-                );
-            }
-            Err(error) => return Err(error),
+        if remove_from_cluster(member, &network, removal).await? {
+            return Ok(None);
         }
     } else {
         info!(
@@ -266,9 +334,56 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
         );
     }
     member.propose(gone(network.id, member.node()), None).await?;
+    if is_of_compose(&network) {
+        // Compose has waited for this answer, so its time for the creation begins now.
+        daemon.engine.networks.vacate(network.id, removal);
+        return Ok(None);
+    }
+
     let latest = format!("network {} was removed from Docker, and created there again", network.name);
     member.count_repair("docker-network", latest);
     Ok(Some(network.id))
+}
+
+async fn cause_of_removal(daemon: &Daemon) -> Removal {
+    // An engine that is still starting answers no request.
+    let Some(docker) = daemon.config.docker.as_ref().filter(|_| !daemon.engine.version().is_empty()) else {
+        return Removal::Named;
+    };
+
+    let test = async {
+        let _alone = daemon.engine.networks.prune_test.lock().await;
+        is_pruning(&docker.socket).await
+    };
+    if timeout(PRUNE_TIMEOUT, test).await == Ok(true) { Removal::Pruned } else { Removal::Named }
+}
+
+/// Removes a network of an engine from the cluster, unless the network is needed. Returns whether the network is gone.
+async fn remove_from_cluster(member: &Member, network: &Network, removal: Removal) -> Result<bool, DaemonError> {
+    if removal == Removal::Pruned {
+        // An observer lacks the leases of a network without its own containers.
+        let basis = member.read(None, ReadExtent::Network(&network.name)).await;
+        if survives_prune(&basis.look(member), member.node(), network, wall_clock()) {
+            info!(network = network.name, "a pruned network stays, because another host has used it recently");
+            return Ok(false);
+        }
+    }
+
+    match remove_network(member, network.id).await {
+        Err(error) if error.is(Reason::NetworkInUse) => {
+            info!(network = network.name, reason = %error.message, "a network that the engine has removed stays");
+            // Docker answers the next creation with "already exists", and never asks the driver.
+            if removal == Removal::Named && !is_of_compose(network) {
+                let DaemonError { message, hint, .. } = error;
+                member
+                    .undone
+                    .add(format!("Docker got a removed network back, with its old settings: {message}; {hint}"));
+            }
+            Ok(false)
+        }
+        Err(error) if !error.is(Reason::NetworkNotFound) => Err(error),
+        _ => Ok(true),
+    }
 }
 
 /// Removes a network from the cluster. If only stopped containers use the network, waits a moment: the sync loops may
@@ -313,7 +428,8 @@ pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoi
 
 async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
     let wire::CreateEndpoint { network_id, endpoint_id, interface, .. } = request;
-    let network = network_of_engine(daemon, member, &network_id).await.ok_or_else(|| unknown_network(&network_id))?.id;
+    let network =
+        network_of_engine(daemon, member, &network_id).await.ok_or_else(|| unknown_network(member, &network_id))?.id;
     let addresses = [&interface.address, &interface.address_ipv6].into_iter().filter(|address| !address.is_empty());
     let requested = addresses.map(|address| parse_address(address)).collect::<Result<Vec<IpAddr>, _>>()?;
     let mac = (!interface.mac_address.is_empty()).then(|| parse_mac(&interface.mac_address)).transpose()?;
@@ -375,7 +491,11 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
     Ok(json!({ "Interface": Interface { address, address_ipv6, mac_address } }))
 }
 
-fn unknown_network(id: &str) -> DaemonError {
+fn unknown_network(member: &Member, id: &str) -> DaemonError {
+    if let Some(refused) = member.undone.refused.lock().get(id) {
+        return refused.error.clone();
+    }
+
     let message = format!("this cluster has no network with the engine's id {}", Endpoint::short_id(id));
     let hint = "see pontoon network ls; if the engine still lists the network, remove the network from the engine and \
                 create it again";

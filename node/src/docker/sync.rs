@@ -2,6 +2,7 @@
 
 mod networks;
 mod orphans;
+mod recreation;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -232,15 +233,18 @@ impl Passes<'_> {
         let (Look { observed, complete }, member) = (self.looks.borrow_and_update().clone(), &self.sync.member);
         let mut seen = observed.seen.clone();
         networks::correct(self.sync, &mut seen);
+        recreation::forget_outdated(self.sync, &seen);
         let (state, me, now) = (member.view(), member.node(), wall_clock());
         let mut planned =
             if member.store().is_known_in(&state) { plan(&state, me, &seen) } else { EnginePlan::default() };
         let delay = |step: &EngineStep| match step {
-            EngineStep::Create(network) => withheld(&state, me, network, now),
+            EngineStep::Create(network) => {
+                withheld(&state, me, network, now).max(recreation::remaining_absence(self.sync, network, &seen))
+            }
             _ => None,
         };
         self.withheld_until = planned.steps.iter().filter_map(delay).min().map(|delay| Instant::now() + delay);
-        planned.steps.retain(|step| delay(step).is_none());
+        planned.steps.retain(|step| delay(step).is_none() && !recreation::is_refused(self.sync, step));
         (planned, complete)
     }
 
@@ -254,7 +258,8 @@ impl Passes<'_> {
                 continue;
             }
             done = true;
-            match execute(self.sync, self.engine, &step).await {
+            let observed = self.looks.borrow().observed.clone();
+            match execute(self.sync, self.engine, &observed.seen, &step).await {
                 Ok(()) => self.failed_steps.succeeded(&input),
                 Err(error) => {
                     warn!(%step, %error, "failed");
@@ -331,12 +336,14 @@ async fn propose(sync: &EngineSync, command: Command) -> Result<(), DaemonError>
     sync.member.propose(command, None).await.map(drop)
 }
 
-async fn execute(sync: &EngineSync, engine: &Engine, step: &EngineStep) -> Result<(), SyncError> {
+async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &EngineStep) -> Result<(), SyncError> {
     match step {
         EngineStep::Name { network, id, name, labels, written } => {
             let (network, written) = (*network, written.clone());
             let named = Command::NameNetwork { network, name: name.clone(), labels: labels.clone(), written };
-            networks::name(sync, engine, (network, id, name, labels), named).await
+            // The user may have removed the network since the plan.
+            let Some(new) = seen.networks.iter().find(|listed| listed.id == *id) else { return Ok(()) };
+            networks::name(sync, engine, network, new, named).await
         }
         EngineStep::Create(network) => networks::create(sync, engine, network).await,
         EngineStep::Remove { id, name, .. } => networks::remove(sync, engine, id, name).await,
@@ -351,7 +358,7 @@ async fn execute(sync: &EngineSync, engine: &Engine, step: &EngineStep) -> Resul
             sync.member.count_repair("docker-container", latest);
             Ok(())
         }
-        EngineStep::Report(known) => Ok(propose(sync, Command::ReportEngineNetwork(known.clone())).await?),
+        EngineStep::Report(known) => recreation::report_copy(sync, seen, known).await,
         EngineStep::Spares(network) => Ok(sync.member.create_spares(*network).await?),
         EngineStep::Forget { endpoint, epoch, .. } => {
             let end = Instant::now() + WRITE_DEADLINE;

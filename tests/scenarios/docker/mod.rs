@@ -23,11 +23,12 @@ use std::fmt::Display;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, EngineKind, EnginesStart, IMAGE, OUTSIDE, Options, ROUTER, run_with, setup_path};
+use pontoon_tests::lab::{
+    Cluster, ComposeVersion, EngineKind, EnginesStart, IMAGE, OUTSIDE, Options, ROUTER, run_with,
+};
 use pontoon_tests::wait_for;
 
 use super::environment::Environment;
@@ -121,31 +122,6 @@ impl Compose {
     /// Runs Compose 1 against a host's engine and returns the messages.
     fn run(&self, cluster: &Cluster, host: usize, args: &[&str]) -> Result<String> {
         compose(cluster, host, ComposeVersion::One, &self.file, args)
-    }
-}
-
-/// Versions of Compose, from Debian 12 and 13.
-#[derive(Debug, Clone, Copy)]
-enum ComposeVersion {
-    One,
-    Two,
-}
-
-impl ComposeVersion {
-    /// Returns the command, with the libraries of its root folder. The paths lead through this process's root, so that
-    /// they are also valid in the root folder of an engine.
-    fn command(self) -> Result<Command> {
-        let (suite, words): (_, &[_]) = match self {
-            Self::One => ("bookworm", &["usr/bin/python3", "usr/bin/docker-compose"]),
-            Self::Two => ("trixie", &["usr/libexec/docker/cli-plugins/docker-compose"]),
-        };
-        let root = setup_path(suite).canonicalize().context("no root folder: run tests/setup.sh test")?;
-        let root = PathBuf::from(format!("/proc/{}/root{}", std::process::id(), root.display()));
-        let libraries = root.join("usr/lib/x86_64-linux-gnu");
-        let mut command = Command::new(libraries.join("ld-linux-x86-64.so.2"));
-        command.arg("--library-path").arg(libraries).args(words.iter().map(|word| root.join(word)));
-        command.env("PYTHONHOME", root.join("usr")).env("PYTHONDONTWRITEBYTECODE", "1");
-        Ok(command)
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{CREATE, SOON, appears, disappears, on_engines, run_on};
 
-const TWO: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Debian];
+const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 
 /// Returns the ids and names of the cluster's networks.
 fn listed(cluster: &Cluster, host: usize) -> Result<Vec<(String, String)>> {
@@ -71,6 +71,8 @@ fn one_that_an_engine_removes_goes_everywhere_unless_it_is_used() -> Result<()> 
         })?;
         let before = cluster.engine(0).docker("network inspect -f {{.Id}} app")?;
         cluster.engine(0).docker("network rm app")?;
+        let warnings = cluster.status(0)?["warnings"].to_string();
+        ensure!(warnings.contains("with its old settings") && warnings.contains("c1 on node h2"), "{warnings}");
         appears(cluster, 0, "app")?;
         ensure!(cluster.engine(0).docker("network inspect -f {{.Id}} app")? != before);
         run_on(cluster, 0, "app", "c2", "")?;
@@ -83,7 +85,7 @@ fn one_that_an_engine_removes_goes_everywhere_unless_it_is_used() -> Result<()> 
             ensure!(answer["endpoints"].as_array().is_none_or(Vec::is_empty), "{answer}");
             Ok(())
         })?;
-        cluster.engine(1).docker("network prune -f")?;
+        cluster.engine(1).docker("network rm app")?;
         disappears(cluster, 0, "app")?;
         wait_for("the cluster to have no network", SOON, || {
             ensure!(listed(cluster, 0)?.is_empty(), "{:?}", listed(cluster, 0)?);
@@ -93,10 +95,10 @@ fn one_that_an_engine_removes_goes_everywhere_unless_it_is_used() -> Result<()> 
 }
 
 /// An engine's stopped containers refer to a network by id. A network that the daemon creates again has a new id, so
-/// the daemon must connect the containers again.
+/// the daemon must connect the containers again. Old engines keep other settings of a stopped container.
 #[test]
 fn one_that_is_removed_under_containers_that_do_not_run_has_them_again() -> Result<()> {
-    on_engines(&[EngineKind::Debian, EngineKind::Suite("trixie")], |cluster| {
+    on_engines(&[EngineKind::Debian, EngineKind::NEWEST], |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} --subnet 10.7.0.0/24 app"))?;
         for (host, last) in [(0, 50), (1, 51)] {
             appears(cluster, host, "app")?;
@@ -161,7 +163,7 @@ fn one_that_is_removed_while_the_engine_is_looked_at_does_not_come_back() -> Res
 /// The engine may ask to remove a network before the daemon has reported the removal of the last container.
 #[test]
 fn one_whose_last_container_has_just_gone_is_removed() -> Result<()> {
-    on_engines(&[EngineKind::Debian, EngineKind::Suite("trixie")], |cluster| {
+    on_engines(&TWO, |cluster| {
         for host in [0, 1, 0, 1] {
             let engine = cluster.engine(host);
             engine.docker(&format!("{CREATE} app"))?;
@@ -183,7 +185,7 @@ fn one_whose_last_container_has_just_gone_is_removed() -> Result<()> {
 /// cluster's network `web`.
 #[test]
 fn a_container_of_a_removed_local_network_is_reported() -> Result<()> {
-    on_engines(&[EngineKind::Debian], |cluster| {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
         let engine = cluster.engine(0);
         engine.docker("network create web")?;
         run_on(cluster, 0, "web", "c1", "")?;
@@ -220,9 +222,10 @@ fn one_that_the_command_makes_survives_prune() -> Result<()> {
     })
 }
 
+/// Engines before version 25 can create two networks with one name.
 #[test]
 fn two_engines_that_make_one_name_at_once_end_with_one_network() -> Result<()> {
-    on_engines(&TWO, |cluster| {
+    on_engines(&[EngineKind::Debian, EngineKind::NEWEST], |cluster| {
         for round in 0..5 {
             let name = format!("twin{round}");
             let make = |host: usize| {
@@ -238,7 +241,7 @@ fn two_engines_that_make_one_name_at_once_end_with_one_network() -> Result<()> {
                 }
                 Ok(())
             })?;
-            wait_for("both engines to have one network", SOON, || {
+            wait_for("both engines to have one network", SOON * 6, || {
                 let networks = listed(cluster, 0)?;
                 let own: Vec<_> = networks.iter().filter(|(_, listed)| *listed == name).collect();
                 ensure!(own.len() == 1 && networks.len() == round + 1, "{networks:?}");
@@ -260,7 +263,7 @@ fn a_local_network_of_the_same_name_is_reported_and_left_alone() -> Result<()> {
         let own = cluster.engine(1).docker("network inspect -f {{.Id}} web")?;
         cluster.cli(0).run("network create web")?;
         appears(cluster, 0, "web")?;
-        problem(cluster, 1, &["web", "does not belong to the cluster", "remove or rename"])?;
+        problem(cluster, 1, &["web", "does not belong to the cluster", "remove one of the two"])?;
         ensure!(cluster.engine(1).docker("network inspect -f {{.Id}} web")? == own);
         cluster.engine(1).docker("network rm web")?;
         appears(cluster, 1, "web")

@@ -5,17 +5,19 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, IMAGE};
+use pontoon_tests::lab::{Cluster, EngineKind, IMAGE};
 use pontoon_tests::{elapse, wait_for};
 use serde_json::{Value, json};
 
 use super::names::{address, dns_client, resolves};
-use super::restarts::{TWO, placed};
+use super::restarts::placed;
 use super::{CREATE, SOON, appears, disappears, on_engines, run_on};
+
+const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 
 #[test]
 fn a_port_with_an_unknown_protocol_stops_nothing() -> Result<()> {
-    on_engines(&[TWO[1]], |cluster| {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
         let odd = json!({ "Image": IMAGE, "ExposedPorts": { "8080/http": {} } });
         cluster.engine(0).api("POST /containers/create?name=odd", &odd)?;
         cluster.engine(0).docker("start odd")?;
@@ -26,20 +28,21 @@ fn a_port_with_an_unknown_protocol_stops_nothing() -> Result<()> {
     })
 }
 
+/// The test reads the requests from the log of Docker 26.1.
 #[test]
 fn the_engine_is_checked_also_while_the_cluster_has_writes() -> Result<()> {
-    on_engines(&[TWO[1]], |cluster| {
+    on_engines(&[EngineKind::Suite("trixie")], |cluster| {
         cluster.engine_mut(0).stop()?;
         cluster.engine_mut(0).args_mut().push("--debug".into());
         cluster.engine_mut(0).start()?;
         cluster.cli(0).run("network create app --wait")?;
-        elapse(SOON / 5);
+        elapse(Duration::from_secs(2));
         let lists =
             || Ok::<_, anyhow::Error>(fs::read_to_string(cluster.engine(0).log())?.matches("GET /networks").count());
         let before = lists()?;
-        wait_for("a check without an event", SOON * 4, || {
+        wait_for("a check without an event", SOON * 12, || {
             cluster.cli(0).run("token create")?;
-            elapse(SOON / 5);
+            elapse(Duration::from_secs(2));
             ensure!(lists()? > before);
             Ok(())
         })
@@ -58,7 +61,7 @@ fn a_moved_container_waits_for_its_address() -> Result<()> {
         thread::scope(|scope| {
             // The request for the address comes before the report of the removal.
             let start = scope.spawn(|| new.api("POST /containers/db/start", &Value::Null));
-            elapse(SOON / 30);
+            elapse(Duration::from_millis(300));
             old.api("DELETE /containers/db", &Value::Null)?;
             start.join().ok().context("the client panicked")?.map(drop)
         })
@@ -94,7 +97,7 @@ fn a_network_goes_although_another_host_removes_its_container_a_moment_later() -
         let (first, second) = (cluster.engine(0), cluster.engine(1));
         thread::scope(|scope| {
             let removal = scope.spawn(|| first.api("DELETE /networks/app", &Value::Null));
-            elapse(SOON / 50);
+            elapse(Duration::from_millis(200));
             second.api("DELETE /containers/c1", &Value::Null)?;
             removal.join().ok().context("the client panicked")?
         })?;
@@ -102,31 +105,36 @@ fn a_network_goes_although_another_host_removes_its_container_a_moment_later() -
     })
 }
 
-/// Creates a network on both engines. The label keeps the first network from the second engine.
-fn create_on_both(cluster: &Cluster, name: &str, config: &Value) -> Result<()> {
-    let (ipam, labels) =
-        (json!({ "Driver": "pontoon", "Config": config }), json!({ "com.docker.compose.project": "p" }));
+/// Creates a network as Compose does, and starts the container `{name}{host}` there.
+fn deploy(cluster: &Cluster, host: usize, name: &str, config: &Value) -> Result<()> {
+    let ipam = json!({ "Driver": "pontoon", "Config": config });
+    let labels = json!({ "com.docker.compose.project": "p" });
     let network = json!({ "Name": name, "Driver": "pontoon", "IPAM": ipam, "Labels": labels });
-    cluster.engine(0).api("POST /networks/create", &network)?;
-    wait_for("the name", SOON, || cluster.cli(1).run(&format!("network inspect {name}")))?;
-    cluster.engine(1).api("POST /networks/create", &network).map(drop)
+
+    cluster.engine(host).api("POST /networks/create", &network)?;
+    run_on(cluster, host, name, &format!("{name}{host}"), "--restart always")
+}
+
+/// Creates a network on both engines. The second engine removes its copy first, so that the name is free.
+fn deploy_on_both(cluster: &Cluster, name: &str, config: &Value) -> Result<()> {
+    deploy(cluster, 0, name, config)?;
+    appears(cluster, 1, name)?;
+    cluster.engine(1).api(&format!("DELETE /networks/{name}"), &Value::Null)?;
+    deploy(cluster, 1, name, config)
 }
 
 /// The report of the container's removal races with the report of the network's removal.
 #[test]
-fn a_removed_network_that_two_hosts_created_is_back_when_the_command_ends() -> Result<()> {
+fn a_removed_network_that_two_hosts_created_can_be_created_again_at_once() -> Result<()> {
     on_engines(&TWO, |cluster| {
+        deploy_on_both(cluster, "app", &json!([]))?;
         for round in 0..4 {
-            let name = format!("n{round}");
-            create_on_both(cluster, &name, &json!([]))?;
-            [1, 0].into_iter().try_for_each(|host| run_on(cluster, host, &name, &format!("{name}h{host}"), ""))?;
-            let engine = cluster.engine(1);
-            engine.api(&format!("DELETE /containers/{name}h1?force=true"), &Value::Null)?;
+            cluster.engine(1).api("DELETE /containers/app1?force=true", &Value::Null)?;
             elapse(Duration::from_millis(round * 10));
-            engine.api(&format!("DELETE /networks/{name}"), &Value::Null)?;
-            engine.get(&format!("/networks/{name}")).with_context(|| format!("round {round}"))?;
+            cluster.engine(1).api("DELETE /networks/app", &Value::Null)?;
+            deploy(cluster, 1, "app", &json!([])).with_context(|| format!("round {round}"))?;
         }
-        Ok(())
+        super::reaches(cluster, 1, "app1", "app0")
     })
 }
 
@@ -134,10 +142,7 @@ fn a_removed_network_that_two_hosts_created_is_back_when_the_command_ends() -> R
 fn equal_networks_of_two_hosts_are_one_network() -> Result<()> {
     on_engines(&TWO, |cluster| {
         for (name, config) in [("given", json!([{ "Subnet": "10.7.0.0/24" }])), ("chosen", json!([]))] {
-            create_on_both(cluster, name, &config)?;
-            [1, 0]
-                .into_iter()
-                .try_for_each(|host| run_on(cluster, host, name, &format!("{name}{host}"), "--restart always"))?;
+            deploy_on_both(cluster, name, &config)?;
             let (there, dns) =
                 (address(cluster, 1, name, &format!("{name}1"))?, dns_client(cluster, 0, &format!("{name}0"))?);
             resolves(&dns, &format!("{name}1"), &[there], SOON)?;
@@ -153,6 +158,6 @@ fn equal_networks_of_two_hosts_are_one_network() -> Result<()> {
         let subnet = |host: usize| {
             Ok::<_, anyhow::Error>(cluster.engine(host).get("/networks/chosen")?["IPAM"]["Config"][0]["Subnet"].clone())
         };
-        wait_for("equal subnets", SOON * 2, || (subnet(0)? == subnet(1)?).then_some(()).context("they differ"))
+        wait_for("equal subnets", SOON * 6, || (subnet(0)? == subnet(1)?).then_some(()).context("they differ"))
     })
 }

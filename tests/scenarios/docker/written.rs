@@ -3,12 +3,12 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use pontoon_tests::lab::{Cluster, EngineKind, IMAGE};
+use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE};
 use pontoon_tests::wait_for;
 
-use super::{CREATE, ComposeVersion, SOON, appears, compose, disappears, on_engines, run_on};
+use super::{CREATE, SOON, appears, compose, disappears, on_engines, run_on};
 
-const TWO: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Debian];
+const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 
 /// Returns the network settings that tools such as Compose compare.
 fn shown(cluster: &Cluster, host: usize, network: &str) -> Result<String> {
@@ -51,17 +51,16 @@ fn names_and_labels(cluster: &Cluster) -> Result<()> {
         Ok(())
     })?;
     // An unknown option is rejected; the error names the option.
-    let refused = cluster.engine(0).docker(&format!("{CREATE} --ipam-opt foo=bar odd"));
-    ensure!(refused.is_err_and(|error| error.to_string().contains("foo")), "--ipam-opt foo=bar was accepted");
+    cluster.engine(0).refuses(&format!("{CREATE} --ipam-opt foo=bar odd"), &["has no option", "foo"])?;
     Ok(())
 }
 
-/// Runs projects that define the same network on both hosts.
+/// Runs projects that define the same network on both hosts. Compose 1 compares the options with its file.
 fn projects_that_bring_their_network(cluster: &Cluster) -> Result<()> {
-    use ComposeVersion::{One, Two};
+    use ComposeVersion::{Newest, One};
     let with = |number: u8| format!(", config: [{{subnet: 10.{number}.0.0/24}}]");
     for (network, config, versions) in
-        [("back", with(51), [One, One]), ("front", String::new(), [Two, Two]), ("side", with(52), [One, Two])]
+        [("back", with(51), [One, One]), ("front", String::new(), [Newest, Newest]), ("side", with(52), [One, Newest])]
     {
         let file = cluster.file(&format!("{network}.yaml"));
         let services = format!("  web:\n    image: {IMAGE}\n    networks: [{network}]\n");

@@ -13,8 +13,10 @@ use crate::docker::appears;
 
 /// Number of rounds without `PONTOON_ROUNDS`.
 const ROUNDS: usize = 2;
+/// Engines of the Debian releases that have Compose 1 and 2.
+const OLD_ENGINES: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
 /// Time limit for a container to be known on the other host.
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_secs(60);
 /// Time limit for a deployment to work again after a failed round.
 const RECOVERY: Duration = Duration::from_secs(60);
 
@@ -74,10 +76,9 @@ fn up_at_once(cluster: &Cluster, version: ComposeVersion, rounds: usize) -> Resu
     Ok(failures)
 }
 
-fn deploy(version: ComposeVersion) -> Result<()> {
+fn deploy(version: ComposeVersion, engines: [EngineKind; 2]) -> Result<()> {
     let rounds = env::var("PONTOON_ROUNDS").map_or(Ok(ROUNDS), |rounds| rounds.parse())?;
-    let engines = vec![EngineKind::Debian, EngineKind::Suite("trixie")];
-    run_with(Options { hosts: 2, engines, ..Options::default() }, |cluster| {
+    run_with(Options { hosts: 2, engines: engines.to_vec(), ..Options::default() }, |cluster| {
         cluster.form()?;
         let mut failures = down_and_up(cluster, version, rounds)?;
         failures.extend(up_at_once(cluster, version, rounds)?);
@@ -87,11 +88,16 @@ fn deploy(version: ComposeVersion) -> Result<()> {
 }
 
 #[test]
-fn compose_1_works_beside_another_host_and_on_both_at_once() -> Result<()> {
-    deploy(ComposeVersion::One)
+fn compose_works_beside_another_host_and_on_both_at_once() -> Result<()> {
+    deploy(ComposeVersion::Newest, [EngineKind::NEWEST; 2])
 }
 
 #[test]
-fn compose_2_works_beside_another_host_and_on_both_at_once() -> Result<()> {
-    deploy(ComposeVersion::Two)
+fn compose_1_works_beside_another_host_and_on_both_at_once_before_release() -> Result<()> {
+    deploy(ComposeVersion::One, OLD_ENGINES)
+}
+
+#[test]
+fn compose_2_works_beside_another_host_and_on_both_at_once_before_release() -> Result<()> {
+    deploy(ComposeVersion::Two, OLD_ENGINES)
 }

@@ -1,1 +1,245 @@
 //! A removed network stays removed, and its successor gets its own settings.
+//!
+//! `PONTOON_ROUNDS` sets the number of rounds of the race; `make test-compose` sets the variable.
+
+use std::time::Duration;
+use std::{env, fs};
+
+use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Project};
+use pontoon_tests::wait_for;
+use serde_json::{Value, json};
+
+use crate::docker::{appears, on_engines};
+use crate::services::{items, mentions, shows};
+
+/// Number of rounds without `PONTOON_ROUNDS`.
+const ROUNDS: usize = 6;
+/// Time after which a wait gives up.
+const PATIENCE: Duration = Duration::from_secs(60);
+const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
+
+/// Creates a network through the API, which is fast enough for the race. Returns the engine's id.
+fn create(cluster: &Cluster, host: usize, name: &str, mut settings: Value) -> Result<Value> {
+    settings["Name"] = name.into();
+    settings["Driver"] = "pontoon".into();
+    settings["IPAM"]["Driver"] = "pontoon".into();
+    Ok(cluster.engine(host).api("POST /networks/create", &settings)?["Id"].clone())
+}
+
+fn remove(cluster: &Cluster, host: usize, name: &str) -> Result<()> {
+    cluster.engine(host).api(&format!("DELETE /networks/{name}"), &Value::Null).map(drop)
+}
+
+/// Waits until a host knows a network of the cluster, and returns the network.
+fn known(cluster: &Cluster, host: usize, name: &str) -> Result<Value> {
+    let answer =
+        wait_for("the network's name", PATIENCE, || cluster.cli(host).run(&format!("network inspect {name}")))?;
+    Ok(answer["network"].clone())
+}
+
+/// Waits until the cluster has exactly these networks.
+fn has_only(cluster: &Cluster, names: &[&str]) -> Result<()> {
+    shows(cluster, 0, "network ls", |answer| {
+        items(&answer["networks"]).filter_map(|view| view["network"]["name"].as_str()).eq(names.iter().copied())
+    })
+}
+
+#[test]
+fn create_remove_and_create_ends_with_the_last_network() -> Result<()> {
+    let rounds = env::var("PONTOON_ROUNDS").map_or(Ok(ROUNDS), |rounds| rounds.parse())?;
+
+    on_engines(&TWO, |cluster| {
+        for round in 0..rounds {
+            replace_by_internal(cluster, round).with_context(|| format!("round {round}"))?;
+        }
+
+        // The copy of `last` comes after all earlier work of the second host.
+        create(cluster, 0, "last", json!({}))?;
+        appears(cluster, 1, "last")?;
+        has_only(cluster, &["last"])
+    })
+}
+
+/// The rounds vary the host, the subnet, and the progress of the other host's copy at the time of the removal.
+fn replace_by_internal(cluster: &Cluster, round: usize) -> Result<()> {
+    let name = format!("n{round}");
+    let host = round % 2;
+    let other = 1 - host;
+    let subnets = if round % 4 < 2 { json!([]) } else { json!([{ "Subnet": "10.7.0.0/24" }]) };
+
+    if round.is_multiple_of(3) {
+        cluster.engine(other).pause()?;
+    }
+    create(cluster, host, &name, json!({ "IPAM": { "Config": subnets } }))?;
+    if round % 3 < 2 {
+        known(cluster, other, &name)?;
+    }
+    remove(cluster, host, &name)?;
+    cluster.engine(other).resume()?;
+    let id = create(cluster, host, &name, json!({ "IPAM": { "Config": subnets }, "Internal": true }))?;
+
+    let path = format!("/networks/{name}");
+    let network = known(cluster, host, &name)?;
+    ensure!(network["internal"] == true, "the old network has the name: {network}");
+    wait_for("the copy", PATIENCE, || {
+        let copy = cluster.engine(other).get(&path)?;
+        ensure!(copy["Internal"] == true, "{copy}");
+        Ok(())
+    })?;
+    ensure!(cluster.engine(host).get(&path)?["Id"] == id, "the user's network was replaced");
+
+    remove(cluster, host, &name)?;
+    wait_for("the copy to be gone", PATIENCE, || {
+        let listed = cluster.engine(other).get("/networks")?;
+        ensure!(items(&listed).all(|network| network["Driver"] != "pontoon"), "{listed}");
+        Ok(())
+    })
+}
+
+/// A project with the container `c0` on the first host, and `c1` on the second host.
+struct Shop<'a> {
+    cluster: &'a Cluster,
+    version: ComposeVersion,
+    /// Definition of the network `shop_default`.
+    network: Value,
+}
+
+impl<'a> Shop<'a> {
+    fn start(cluster: &'a Cluster, version: ComposeVersion, network: Value) -> Result<Self> {
+        let shop = Self { cluster, version, network };
+        shop.run(0, "up -d")?;
+        appears(cluster, 1, "shop_default")?;
+        shop.run(1, "up -d")?;
+        shop.ping_shows(" 0% packet loss")?;
+        Ok(shop)
+    }
+
+    fn run(&self, host: usize, line: &str) -> Result<()> {
+        let file = self.cluster.file("network.yaml");
+        fs::write(&file, json!({ "networks": { "default": self.network } }).to_string())?;
+
+        let services = format!("  web: {{image: {IMAGE}, container_name: c{host}}}\n");
+        let project = Project::new(self.version, self.cluster.engine(host), "shop", &services)?;
+        project.run(&format!("--file {} {line}", file.display()))
+    }
+
+    /// Waits for a result of a ping from `c0` to `c1`.
+    fn ping_shows(&self, result: &str) -> Result<()> {
+        wait_for(result, PATIENCE, || {
+            let output = self.cluster.engine(0).docker_args(&["exec", "c0", "sh", "-c", "ping -c1 -W1 c1; true"])?;
+            ensure!(output.contains(result), "{output}");
+            Ok(())
+        })
+    }
+
+    fn is_enforced(&self) -> Result<()> {
+        let network = known(self.cluster, 1, "shop_default")?;
+        ensure!(network["labels"]["pontoon.policy"] == "enforce", "the network is open: {network}");
+        self.ping_shows("100% packet loss")
+    }
+
+    fn refuses_internal(&self) -> Result<()> {
+        let error = self.run(0, "up -d").err().context("Compose reports a success")?.to_string();
+        ensure!(error.contains("cannot change: internal") && error.contains("docker compose down"), "{error}");
+        Ok(())
+    }
+
+    /// Follows the cure of the refusal.
+    fn becomes_internal(&self) -> Result<()> {
+        self.run(1, "down")?;
+        self.run(0, "down")?;
+        self.run(0, "up -d")?;
+
+        ensure!(known(self.cluster, 1, "shop_default")?["internal"] == true);
+        ensure!(self.cluster.engine(0).exec("c0", "ip route")?.lines().count() == 1, "c0 has not just one route");
+        shows(self.cluster, 0, "status", |status| status["verdict"]["level"] != "failure")
+    }
+}
+
+#[test]
+fn a_changed_compose_file_changes_a_shared_network_or_fails() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        let mut shop = Shop::start(cluster, ComposeVersion::Newest, json!({}))?;
+
+        shop.network = json!({ "labels": { "pontoon.policy": "enforce" }, "driver_opts": { "mtu": "1400" } });
+        shop.run(0, "up -d")?;
+        shop.is_enforced()?;
+        ensure!(known(cluster, 1, "shop_default")?["mtu"] == 1400);
+
+        // The second host still has the old file.
+        shop.network = json!({});
+        shop.run(1, "down")?;
+        shop.run(1, "up -d")?;
+        shop.is_enforced()?;
+        shows(cluster, 1, "status", |status| mentions(&status["warnings"], &["pontoon policy mode shop_default off"]))?;
+        cluster.cli(1).run("policy mode shop_default off")?;
+        shop.ping_shows(" 0% packet loss")?;
+
+        shop.network = json!({ "internal": true });
+        shop.refuses_internal()?;
+        let verdict = cluster.status(0)?["verdict"].clone();
+        ensure!(verdict["level"] == "failure" && verdict.to_string().contains("cannot change: internal"), "{verdict}");
+
+        shop.network = json!({});
+        shop.run(0, "down")?;
+        shop.run(0, "up -d")?;
+        shop.ping_shows(" 0% packet loss")?;
+
+        shop.network = json!({ "internal": true });
+        shop.run(0, "down")?;
+        shop.refuses_internal()?;
+        shop.becomes_internal()
+    })
+}
+
+/// Compose 2.26 compares no settings. A given subnet or VNI lets the driver recognise the network before its name.
+#[test]
+fn down_and_up_of_an_older_compose_changes_a_network_with_a_given_subnet_or_fails() -> Result<()> {
+    on_engines(&[EngineKind::Suite("trixie"), EngineKind::NEWEST], |cluster| {
+        let ipam = json!({ "config": [{ "subnet": "10.7.0.0/24" }] });
+        let partly_given = json!({ "ipam": ipam, "enable_ipv6": true, "driver_opts": { "vni": "77" } });
+
+        for network in [partly_given, json!({ "ipam": ipam })] {
+            let mut shop = Shop::start(cluster, ComposeVersion::Two, network)?;
+
+            shop.network["labels"] = json!({ "pontoon.policy": "enforce" });
+            shop.run(0, "down")?;
+            shop.run(0, "up -d")?;
+            shop.is_enforced()?;
+
+            shop.network["internal"] = true.into();
+            shop.run(0, "down")?;
+            shop.refuses_internal()?;
+
+            shop.run(1, "down")?;
+            has_only(cluster, &[])?;
+        }
+        Ok(())
+    })
+}
+
+/// The test for a running prune relies on the engine's behaviour, so the oldest and the newest engine take turns.
+#[test]
+fn a_prune_keeps_the_idle_network_of_another_host() -> Result<()> {
+    on_engines(&[EngineKind::Debian, EngineKind::NEWEST], |cluster| {
+        for host in [0, 1] {
+            let name = format!("jobs{host}");
+            create(cluster, host, &name, json!({}))?;
+            create(cluster, host, &format!("unused{host}"), json!({}))?;
+            appears(cluster, 1 - host, &name)?;
+            cluster.engine(1 - host).docker(&format!("run --rm --net {name} {IMAGE} true"))?;
+
+            cluster.engine(host).docker("network prune -f")?;
+            has_only(cluster, &[&name])?;
+            appears(cluster, host, &name)?;
+
+            // A removal by name needs no grace period. Its test for a prune removes nothing.
+            cluster.engine(host).docker("network create bystander")?;
+            remove(cluster, host, &name)?;
+            has_only(cluster, &[])?;
+            cluster.engine(host).get("/networks/bystander")?;
+        }
+        Ok(())
+    })
+}

@@ -3,6 +3,7 @@
 mod leftovers;
 mod links;
 mod random;
+mod recreation;
 mod reports;
 mod requests;
 mod sim;

@@ -1,7 +1,7 @@
 //! Networks that several engines create at the same time, as in a deployment on all hosts at once.
 //!
 //! The engine tells the name of a network only after the creation, when the network already has a subnet of its own. If
-//! the cluster has a network with this name and equal settings, the engine's network becomes its copy. The engine keeps
+//! the cluster has a network with this name and fitting settings, the engine's network becomes its copy. The engine keeps
 //! the subnet of the creation as the id of its pool, so a *placeholder* keeps that subnet from other networks: a
 //! provisional network that no engine has. Its name is the start of the engine's id of the copy.
 
@@ -14,7 +14,7 @@ use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
 /// Label that Compose gives to its networks.
-const COMPOSE_LABEL: &str = "com.docker.compose.project";
+pub(super) const COMPOSE_LABEL: &str = "com.docker.compose.project";
 /// Maximum time for which the other engines do not get a new network of Compose.
 const WITHHELD: Duration = Duration::from_secs(5);
 

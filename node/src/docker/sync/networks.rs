@@ -1,13 +1,13 @@
 //! Steps of the sync loop that create, name and remove networks.
 
-use pontoon_rules::engine::{SeenEngine, gone, is_twin};
+use pontoon_rules::engine::{SeenEngine, SeenNetwork};
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::object::{Labels, Network};
+use pontoon_store::model::object::Network;
 use pontoon_store::model::rejection::Reason;
 use tracing::{info, warn};
 
-use super::{EngineSync, SyncError, propose};
+use super::{EngineSync, SyncError, recreation};
 use crate::docker::engine::{Engine, request};
 use crate::docker::network::{by_engine, report_made};
 use crate::error::DaemonError;
@@ -32,10 +32,19 @@ pub(super) fn correct(sync: &EngineSync, seen: &mut SeenEngine) {
 
 /// Creates a network of the cluster in the engine, and reports the engine's id of the network.
 pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network) -> Result<(), SyncError> {
-    let _creating = sync.facts.networks.begin_creating(network.id);
+    let _creating = sync.facts.networks.begin_creating(network.clone());
     let request = request(&sync.member.store().state(), network);
     info!(network = network.name, "creating a network of the cluster in the engine");
-    match report_made(&sync.member, network, engine.create(request).await?).await {
+
+    let id = match engine.create(request).await {
+        // The driver refuses the copy of a network that the cluster has removed meanwhile.
+        Err(_) if !sync.member.store().state().networks.contains_key(&network.id) => return Ok(()),
+        created => created?,
+    };
+    sync.facts.networks.end_adoption(&id);
+    sync.facts.networks.vacancies.lock().remove(&network.id);
+
+    match report_made(&sync.member, network, id).await {
         // The cluster has removed the network meanwhile. The next round removes the network from the engine.
         Err(error) if error.is(Reason::NetworkNotFound) => Ok(()),
         reported => Ok(reported?),
@@ -59,54 +68,48 @@ pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &
     Ok(())
 }
 
-/// Reports the name of a network that the engine has created. If the cluster has an equal network with the name, the
-/// engine's network becomes its copy. Otherwise a network with an unacceptable name is removed from the engine, and the
-/// user is notified.
+/// Reports the name of a network that the engine has created. A network with an unacceptable name is removed from the
+/// engine, and the user is notified.
 pub(super) async fn name(
     sync: &EngineSync,
     engine: &Engine,
-    (network, id, name, labels): (NetworkId, &str, &str, &Labels),
+    provisional: NetworkId,
+    new: &SeenNetwork,
     command: Command,
 ) -> Result<(), SyncError> {
-    let error = match sync.member.propose(command, Some(&by_engine())).await {
-        Err(error) if is_lost(&error) => error,
-        result => return Ok(result.map(drop)?),
+    let why = if has_foreign_original(sync, new) {
+        "another network had its subnet or its VNI; use other values".to_owned()
+    } else {
+        match sync.member.propose(command, Some(&by_engine())).await {
+            Err(error) if error.is(Reason::NetworkNameTaken) => {
+                return recreation::join_namesake(sync, engine, provisional, new).await;
+            }
+            Err(error) if is_lost(&error) => format!("{}; {}", error.message, error.hint),
+            Err(error) => return Err(error.into()),
+            Ok(_) => {
+                sync.facts.networks.end_adoption(&new.id);
+                return Ok(());
+            }
+        }
     };
-    match twin(sync, network, name, labels) {
-        Some((twin, false)) => {
-            info!(name, "another host has created an equal network at the same time; the engine's network is its copy");
-            sync.facts.networks.adopt(id, twin);
-            propose(sync, gone(network, sync.member.node())).await?;
-        }
-        // Engines before version 25 can create two networks with one name.
-        Some((_, true)) => {
-            info!(name, "removing a network from the engine, because the engine already has a copy of the network");
-            engine.remove(id, name).await?;
-        }
-        None => {
-            warn!(name, error = %error.message, "removing a network from the engine, because the cluster cannot accept its name");
-            engine.remove(id, name).await?;
-            warn_removed(sync, name, &format!("{}; {}", error.message, error.hint));
-        }
-    }
+
+    warn!(name = new.name, why, "removing a network from the engine, because the cluster cannot accept the network");
+    engine.remove(&new.id, &new.name).await?;
+    warn_removed(sync, &new.name, &why);
     Ok(())
 }
 
-/// Returns the cluster's network with the name and the settings of a new network, and whether the engine has a copy.
-fn twin(sync: &EngineSync, new: NetworkId, name: &str, labels: &Labels) -> Option<(NetworkId, bool)> {
-    let state = sync.member.store().state();
-    let (new, existing) = (state.networks.get(&new)?, state.network_named(name)?);
-    let is_chosen = new.subnets.iter().all(|subnet| sync.facts.networks.is_chosen(subnet.cidr));
-    // A late report of the containers can bring a removed copy back into the state.
-    let copy = state.engine_networks.get(&(existing.id, sync.member.node()));
-    let has_copy = copy.is_some_and(|copy| !sync.facts.networks.is_removed(&copy.id));
-    (is_chosen && is_twin(new, labels, existing)).then_some((existing.id, has_copy))
+/// Returns whether a new network relies on a subnet or the VNI of a network with another name.
+fn has_foreign_original(sync: &EngineSync, new: &SeenNetwork) -> bool {
+    let original = sync.facts.networks.requests.lock().get(&new.id).and_then(|request| request.original);
+    let namesake = sync.member.store().state().network_named(&new.name).map(|network| network.id);
+
+    original.is_some() && original != namesake
 }
 
-/// Returns whether the cluster can never accept the network, for example because the name is taken.
+/// Returns whether the cluster can never accept the network.
 fn is_lost(error: &DaemonError) -> bool {
-    let lasting = [Reason::NetworkNameTaken, Reason::InvalidName, Reason::InvalidLabel, Reason::TooLarge];
-    lasting.into_iter().any(|reason| error.is(reason))
+    [Reason::InvalidName, Reason::InvalidLabel, Reason::TooLarge].into_iter().any(|reason| error.is(reason))
 }
 
 /// Tells the user about a removed network that Docker had reported as created.

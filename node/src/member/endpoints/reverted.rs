@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use pontoon_store::model::id::NetworkId;
+
+use crate::error::DaemonError;
 
 /// Time for which `pontoon status` shows a warning.
 const WARNING_AGE: Duration = Duration::from_secs(3600);
@@ -16,9 +19,28 @@ pub(crate) struct RevertedChanges {
     changes: Mutex<VecDeque<(Instant, String)>>,
     /// Warnings about containers that could not start, by container id.
     unstarted: Mutex<BTreeMap<String, String>>,
+    /// Networks of the engine that the cluster refuses, by engine id.
+    pub(crate) refused: Mutex<BTreeMap<String, RefusedNetwork>>,
+}
+
+/// Network of the engine with settings that the cluster's network of the same name cannot get. No container starts there.
+#[derive(Debug, Clone)]
+pub(crate) struct RefusedNetwork {
+    /// The cluster's network with the name.
+    pub(crate) existing: NetworkId,
+    /// Provisional network for the engine's network, if the engine has got a subnet of its own.
+    pub(crate) provisional: Option<NetworkId>,
+    /// Reason and cure.
+    pub(crate) error: DaemonError,
 }
 
 impl RevertedChanges {
+    /// Returns the reason why a provisional network gets no name, if the cluster refuses the network.
+    pub(crate) fn refusal_of(&self, provisional: NetworkId) -> Option<DaemonError> {
+        let refused = self.refused.lock();
+        refused.values().find(|network| network.provisional == Some(provisional)).map(|network| network.error.clone())
+    }
+
     /// Adds the warning about a container that could not start.
     pub(crate) fn add_unstarted(&self, container: &str, text: String) {
         self.unstarted.lock().insert(container.to_owned(), text);
@@ -39,9 +61,12 @@ impl RevertedChanges {
         }
     }
 
-    /// Returns the warnings of the last hour, oldest first.
+    /// Returns the warnings of the last hour, oldest first, and the refused networks.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.warnings_at(Instant::now())
+        let mut warnings = self.warnings_at(Instant::now());
+        let text = |network: &RefusedNetwork| format!("{}; {}", network.error.message, network.error.hint);
+        warnings.extend(self.refused.lock().values().map(text));
+        warnings
     }
 
     fn warnings_at(&self, now: Instant) -> Vec<String> {

@@ -1,0 +1,63 @@
+//! Networks that a user removes from one engine while other hosts need them.
+
+use std::time::Duration;
+
+use pontoon_model::id::NodeId;
+use pontoon_model::object::Network;
+use pontoon_model::state::State;
+use pontoon_model::time::Timestamp;
+
+use super::SeenEngine;
+use super::twins::COMPOSE_LABEL;
+
+/// Label by which a recent Compose finds a changed network. Compose then removes the network, and creates it at once.
+const HASH_LABEL: &str = "com.docker.compose.config-hash";
+/// Time for Compose to create a network after its own removal. Not a round number: the copy must not return just when
+/// a script runs `up` after a `sleep`.
+const RECREATION_TIME: Duration = Duration::from_secs(13);
+/// Time for a user to edit a file between `down` and `up`. An older Compose accepts any network with the right name.
+const EDITING_TIME: Duration = Duration::from_secs(15 * 60);
+/// Time after another host's last use in which a prune keeps a network. Covers a daily job that starts late.
+const PRUNE_GRACE: Duration = Duration::from_secs(25 * 60 * 60);
+
+/// Cause of a network's removal from an engine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Removal {
+    /// A user or Compose has named the network.
+    Named,
+    /// The engine was running a prune.
+    Pruned,
+}
+
+/// Returns whether Compose has created a network.
+pub fn is_of_compose(network: &Network) -> bool {
+    network.labels.contains_key(COMPOSE_LABEL)
+}
+
+/// Returns how long an engine stays without a removed network that the cluster keeps.
+///
+/// Compose takes "already exists" for a success. Its new settings reach the driver only while the name is free.
+pub fn absence(network: &Network, removal: Removal, seen: &SeenEngine) -> Duration {
+    if !is_of_compose(network) {
+        return Duration::ZERO;
+    }
+
+    let mut attachments = seen.containers.iter().flat_map(|container| &container.attachments);
+    let is_needed = attachments.any(|attachment| attachment.name == network.name);
+
+    // Compose may be at work also during a prune, for example a long prune of images.
+    if removal == Removal::Pruned || is_needed || network.labels.contains_key(HASH_LABEL) {
+        RECREATION_TIME
+    } else {
+        EDITING_TIME
+    }
+}
+
+/// Returns whether a prune on node `me` keeps a network, because another node has created or used it recently.
+pub fn survives_prune(state: &State, me: NodeId, network: &Network, now: Timestamp) -> bool {
+    let counts = |node: NodeId, time: Timestamp| node != me && now.since(time) < PRUNE_GRACE;
+    let mut holders = state.leases_of_network(network.id).flat_map(|lease| &lease.previous);
+
+    network.engine.is_some_and(|creator| counts(creator, network.created))
+        || holders.any(|holder| counts(holder.node, holder.to))
+}

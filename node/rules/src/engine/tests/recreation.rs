@@ -1,0 +1,100 @@
+//! Tests of networks that a user removes from one engine, and creates again.
+
+use super::*;
+
+fn label(key: &str, value: &str) -> Labels {
+    [(key.to_owned(), value.to_owned())].into()
+}
+
+fn amend(world: &World, existing: &Network, request: &CreateNetwork, labels: &Labels) -> Result<Amendment, Rejection> {
+    Creation { request, labels, written: &EngineSpec::default() }.amend(&world.state, existing)
+}
+
+#[test]
+fn a_creation_with_another_fixed_setting_is_refused() {
+    let mut world = World::new();
+    let existing = world.network("app");
+    let other = world.network("other");
+    let subnets = vec![WantedSubnet { cidr: other.subnets[0].cidr, gateway: None, ip_range: None }];
+    let plain = CreateNetwork::default;
+
+    assert_eq!(amend(&world, &existing, &plain(), &Labels::new()), Ok(Amendment::default()));
+    for (request, setting) in [
+        (CreateNetwork { internal: true, ..plain() }, "internal"),
+        (CreateNetwork { multicast: true, ..plain() }, "multicast"),
+        (CreateNetwork { ipv6: true, no_ipv4: true, ..plain() }, "IPv4, IPv6"),
+        (CreateNetwork { vni: Some(other.vni), ..plain() }, "vni"),
+        (CreateNetwork { subnets, ..plain() }, "subnet"),
+    ] {
+        let refusal = amend(&world, &existing, &request, &Labels::new()).unwrap_err();
+        assert!(refusal.message.ends_with(&format!("cannot change: {setting}")), "{refusal}");
+    }
+}
+
+#[test]
+fn a_creation_adds_protection_and_takes_none_away() {
+    let mut world = World::new();
+    let plain = world.network("app");
+    let request = CreateNetwork::default();
+
+    for (key, weak, strong) in [
+        ("pontoon.policy", "off", "audit"),
+        ("pontoon.policy", "audit", "enforce"),
+        ("pontoon.allow-routers", "true", "false"),
+    ] {
+        let with = |value| Network { labels: label(key, value), ..plain.clone() };
+
+        let stronger = amend(&world, &with(weak), &request, &label(key, strong)).unwrap();
+        assert_eq!((stronger.change.unwrap().set_labels, stronger.warnings.len()), (label(key, strong), 0));
+
+        let weaker = amend(&world, &with(strong), &request, &label(key, weak)).unwrap();
+        assert_eq!(weaker.change, None);
+        assert!(weaker.warnings[0].ends_with(weak), "{:?}", weaker.warnings);
+    }
+}
+
+#[test]
+fn a_creation_begins_an_encryption_or_fails_and_ends_none() {
+    let mut world = World::new();
+    let plain = world.network("app");
+    let request = |encrypted| CreateNetwork { encrypted: Some(encrypted), ..CreateNetwork::default() };
+
+    let without_wireguard = amend(&world, &plain, &request(true), &Labels::new());
+    assert_eq!(without_wireguard.unwrap_err().reason, Reason::NoTunnel);
+
+    // No node of this state lacks WireGuard.
+    world.state = State::empty();
+    let begun = amend(&world, &plain, &request(true), &Labels::new()).unwrap();
+    assert_eq!(begun.change.unwrap().encrypted, Some(true));
+
+    let kept = amend(&world, &Network { encrypted: true, ..plain }, &request(false), &Labels::new()).unwrap();
+    assert_eq!((kept.change, kept.warnings.len()), (None, 1));
+}
+
+#[test]
+fn only_a_network_of_compose_leaves_its_name_free() {
+    let mut network = World::new().network("app");
+    let seconds = |network: &Network| {
+        [Removal::Named, Removal::Pruned].map(|removal| absence(network, removal, &SeenEngine::default()).as_secs())
+    };
+    assert_eq!(seconds(&network), [0, 0]);
+
+    network.labels.extend(label("com.docker.compose.project", "shop"));
+    assert_eq!(seconds(&network), [900, 13]);
+
+    network.labels.extend(label("com.docker.compose.config-hash", "1f"));
+    assert_eq!(seconds(&network), [13, 13]);
+}
+
+#[test]
+fn a_prune_keeps_the_network_of_another_host_for_a_day() {
+    let mut world = World::new();
+    let network = Network { engine: Some(world.other), ..world.network("app") };
+    let survives = |node, hours: u64| {
+        survives_prune(&world.state, node, &network, network.created + Duration::from_secs(hours * 3600))
+    };
+
+    assert!(survives(world.me, 24));
+    assert!(!survives(world.me, 25));
+    assert!(!survives(world.other, 0));
+}
