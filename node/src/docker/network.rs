@@ -146,11 +146,11 @@ async fn create_for_user(
         wanted.reservations.clear();
     }
 
-    check_encryption(
-        &member.store().state(),
-        wanted.encrypted,
-        "-o encrypted=false, or `encrypted: \"false\"` in driver_opts",
-    )?;
+    // Docker shows no warning of a driver. The start of a container fails with the reason.
+    if let Err(lack) = check_encryption(&member.store().state(), wanted.encrypted, "-o encrypted=false") {
+        warn!("no node has WireGuard, so the new encrypted network refuses all containers; {}", lack.hint);
+    }
+
     let made = member.propose(Command::CreateNetwork(wanted), None).await?;
     info!(network = ?made, "an engine has created a network");
     Ok(())

@@ -8,14 +8,7 @@ use super::*;
 #[test]
 fn swarms_option_encrypts_a_network_or_refuses_its_containers() -> Result<()> {
     on_engines(&[EngineKind::Debian], |cluster| {
-        if has_wireguard() {
-            cluster.engine(0).docker(&format!("{CREATE} -o encrypted n"))?;
-        } else {
-            cluster
-                .engine(0)
-                .refuses(&format!("{CREATE} -o encrypted n"), &["no node has WireGuard", "driver_opts"])?;
-            cluster.cli(0).run("network create n --encrypted --force --wait")?;
-        }
+        cluster.engine(0).docker(&format!("{CREATE} -o encrypted n"))?;
         match run_on(cluster, 0, "n", "c1", "") {
             Ok(_) => cluster.overlay(0).ip("link show vxe65536")?,
             Err(error) => ensure!(!has_wireguard() && format!("{error:#}").contains("no WireGuard"), "{error:#}"),

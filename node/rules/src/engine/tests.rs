@@ -309,7 +309,7 @@ fn a_foreign_network_of_the_same_name_is_a_problem_and_stays() {
     assert_eq!(plan.steps, [EngineStep::Create(db)], "the others are made all the same");
     let [problem] = plan.problems.as_slice() else { panic!("{:?}", plan.problems) };
     assert!(
-        ["web", "does not belong to the cluster", "remove or rename"].iter().all(|words| problem.contains(words)),
+        ["web", "does not belong to the cluster", "remove one of the two"].iter().all(|words| problem.contains(words)),
         "{problem}"
     );
 }
