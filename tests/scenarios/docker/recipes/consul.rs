@@ -1,9 +1,11 @@
 //! The move from Docker's overlay with Consul, as docs/coming-from.md describes it. `tests/setup.sh consul` fetches the
 //! programs.
 
+use std::{fs, process};
+
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{
-    Background, Cluster, EngineKind, EnginesStart, OUTSIDE, Options, Transfer, run_with, setup_path,
+    Background, Cluster, EngineKind, EnginesStart, OUTSIDE, Options, Transfer, program, run_with, setup_path,
 };
 use pontoon_tests::wait_for;
 
@@ -38,6 +40,7 @@ fn running_containers_move_from_the_overlay_before_release() -> Result<()> {
         transfer.advances()?;
 
         let mut reader = Reader::new(cluster)?;
+        use_own_libraries(cluster)?;
         reader.form_cluster()?;
         reader.follow(connect)?;
         transfer.advances().context("the connection over the old network has not survived")?;
@@ -80,6 +83,15 @@ fn start_old_network(cluster: &mut Cluster) -> Result<()> {
     }
 
     wait_for("the overlay", OUTPUT, || cluster.engine(1).exec("client", "ping -c 1 -W 1 web")).map(drop)
+}
+
+/// Replaces the `pontoon` of [`Cluster::shell`] by a script that runs the program with the mounts of the test. The C
+/// library of Debian 11 is too old for a program that was built on a newer system.
+fn use_own_libraries(cluster: &Cluster) -> Result<()> {
+    let enter = format!("nsenter --target {} --mount", process::id());
+    let script = format!("#!/bin/sh\nexec {enter} -- '{}' \"$@\"\n", program("pontoon")?.display());
+
+    fs::write(cluster.file("bin/pontoon"), script).context("cannot replace pontoon")
 }
 
 fn start_times(cluster: &Cluster) -> Result<Vec<String>> {
