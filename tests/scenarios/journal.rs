@@ -97,6 +97,8 @@ fn read_files(archive: &Path) -> Result<()> {
             fs::remove_dir_all(&folder)?;
             fs::create_dir(&folder)?;
             tar("-xf", &files.join(format!("data-{host}.tar")), &folder)?;
+            // The folder stands for the original. With this file, the daemon would see a copy and distrust the journal.
+            fs::remove_file(folder.join("store/marker.id"))?;
         }
 
         cluster.daemon(1).up()?;
