@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pontoon_node::kernel::has_wireguard;
 use pontoon_tests::lab::Cli;
-use pontoon_tests::time_limit;
+use pontoon_timing::bench_bound;
 use serde_json::json;
 
 use crate::site::{on_hosts, subnet};
@@ -91,7 +91,7 @@ fn a_network_that_cannot_work_is_refused_before_any_write() -> Result<()> {
             let start = Instant::now();
             let error = cli.refused(&format!("network create {line}"))?.text();
             ensure!(error.contains(words), "no {words:?} in {error:.500}");
-            ensure!(start.elapsed() < time_limit(Duration::from_secs(5)), "{words}: the refusal waits for a timeout");
+            bench_bound(start.elapsed(), Duration::from_secs(5));
         }
         ensure!(cli.run("network ls")?["networks"] == json!([]));
         Ok(())

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, OUTSIDE, OUTSIDE6, Options, run_with};
+use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 
 use super::restarts::TWO;
@@ -11,11 +12,6 @@ use crate::doctor::is_well;
 #[test]
 fn containers_reach_the_outside() -> Result<()> {
     on_engines(&TWO, both_bridges)
-}
-
-#[test]
-fn containers_of_the_newest_engine_reach_the_outside() -> Result<()> {
-    on_engines(&[NEWEST; 2], both_bridges)
 }
 
 fn both_bridges(cluster: &mut Cluster) -> Result<()> {
@@ -35,7 +31,7 @@ fn through_our_bridge(cluster: &Cluster, host: usize) -> Result<()> {
     let (engine, netns) = (cluster.engine(host), &cluster.hosts()[host].netns);
     let is_closed = || {
         wait_for("the gateway bridge to go", SOON, || {
-            ensure!(netns.ip("link show pontoon_gw").is_err(), "the bridge exists");
+            fails_with(netns.ip("link show pontoon_gw"), "does not exist")?;
             Ok(())
         })
     };
@@ -56,7 +52,7 @@ fn through_our_bridge(cluster: &Cluster, host: usize) -> Result<()> {
     reaches(cluster, host, "c1", OUTSIDE6)?;
     run_on(cluster, host, "local", "private", "--ip6 fd00:b::9")?;
     wait_for("the private container", SOON, || netns.reaches("fd00:b::9".parse()?, 1))?;
-    engine.refuses("exec c1 ping -c 1 -W 1 fd00:b::9", &[])?;
+    fails_with(engine.exec("c1", "ping -c 1 -W 1 fd00:b::9"), "100% packet loss")?;
     engine.docker("network connect local c1")?;
     let route = engine.exec("c1", &format!("ip route get {OUTSIDE6}"))?;
     ensure!(route.contains("via fd00:b::1"), "{route}");

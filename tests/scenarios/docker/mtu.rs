@@ -1,13 +1,14 @@
 //! MTU and encryption of networks with Docker's containers.
 
 use pontoon_node::kernel::has_wireguard;
+use pontoon_tests::refusal::fails_with;
 
 use super::*;
 
 /// The kernel of the test machine decides which half runs.
 #[test]
 fn swarms_option_encrypts_a_network_or_refuses_its_containers() -> Result<()> {
-    on_engines(&[EngineKind::Debian], |cluster| {
+    on_engines(&[NEWEST], |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} -o encrypted n"))?;
         match run_on(cluster, 0, "n", "c1", "") {
             Ok(_) => cluster.overlay(0).ip("link show vxe65536")?,
@@ -15,14 +16,14 @@ fn swarms_option_encrypts_a_network_or_refuses_its_containers() -> Result<()> {
         }
         let network = &cluster.cli(0).run("network inspect n")?["network"];
         ensure!(network["encrypted"] == true && network["mtu"] == 1390, "{network}");
-        ensure!(cluster.overlay(0).ip("link show vx65536").is_err());
+        fails_with(cluster.overlay(0).ip("link show vx65536"), "does not exist")?;
         Ok(())
     })
 }
 
 #[test]
 fn running_containers_follow_their_network() -> Result<()> {
-    on_engines(&[EngineKind::Debian], |cluster| {
+    on_engines(&[NEWEST], |cluster| {
         let (engine, probing) = (cluster.engine(0), "net.ipv4.tcp_mtu_probing");
         engine.docker(&format!("{CREATE} -o mtu=1400 --label old=1 n"))?;
         run_on(cluster, 0, "n", "c1", "")?;

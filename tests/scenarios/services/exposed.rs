@@ -8,6 +8,7 @@ use hickory_proto::op::Message;
 use hickory_proto::rr::RecordType;
 use pontoon_tests::lab::dns::question;
 use pontoon_tests::lab::{Cluster, Netns, OUTSIDE, OUTSIDE6, Options, run_with};
+use pontoon_tests::refusal::{UNREACHABLE, fails_as};
 use pontoon_tests::wait_for;
 use serde_json::json;
 
@@ -67,7 +68,7 @@ fn the_host_reaches_containers_by_name_and_nothing_else_gets_in() -> Result<()> 
             let found = resolve(&host, link[0], name)?;
             ensure!(found == *expected, "{name} has {found:?}");
         }
-        ensure!(resolve(cluster.router(), link[0], "web").is_err(), "the LAN can read the network's names");
+        fails_as(resolve(cluster.router(), link[0], "web"), UNREACHABLE)?;
         shows(cluster, 1, "expose", |answer| mentions(&answer["exposures"], &["h1", "app.pontoon.internal"]))?;
         is_well(cluster, 0)?;
 

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Options, run_with};
+use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 use serde_json::json;
 
@@ -97,7 +98,7 @@ fn an_observer_joins_with_a_taken_port(cluster: &Cluster, entry: &Target) -> Res
     entry.leads_to(&["own"])?;
     drop(own);
     entry.leads_to(&BOTH)?;
-    ensure!(Server::start(host, "late", PUBLISHED).is_err(), "a server can bind the published port");
+    fails_with(Server::start(host, "late", PUBLISHED), "already in use")?;
     shows(cluster, 2, "service inspect web", |answer| {
         answer["service"]["ports"][0]["open_on"] == json!(["h1", "h2", "h3"]) && answer["warnings"] == json!([])
     })
