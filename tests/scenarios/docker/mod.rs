@@ -115,13 +115,13 @@ impl Compose {
         let file = cluster.file("compose.yaml");
         let services = format!("  web:\n    image: {IMAGE}\n    networks: [front]\n");
         let networks = format!("  front:\n    external: true\n    name: {network}\n");
-        fs::write(&file, format!("version: '3.5'\nservices:\n{services}networks:\n{networks}"))?;
+        fs::write(&file, format!("services:\n{services}networks:\n{networks}"))?;
         Ok(Self { file })
     }
 
-    /// Runs Compose 1 against a host's engine and returns the messages.
+    /// Runs Compose against a host's engine and returns the messages.
     fn run(&self, cluster: &Cluster, host: usize, args: &[&str]) -> Result<String> {
-        compose(cluster, host, ComposeVersion::One, &self.file, args)
+        compose(cluster, host, ComposeVersion::Newest, &self.file, args)
     }
 }
 

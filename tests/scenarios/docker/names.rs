@@ -228,7 +228,7 @@ fn a_service_that_is_scaled_over_two_hosts() -> Result<()> {
             compose.run(cluster, host, &["up", "-d", "--scale", scale])?;
         }
         let mut addresses = Vec::new();
-        for (host, container) in [(0, "shop_web_1"), (0, "shop_web_2"), (1, "shop_web_1")] {
+        for (host, container) in [(0, "shop-web-1"), (0, "shop-web-2"), (1, "shop-web-1")] {
             addresses.push(address(cluster, host, "my-overlay", container)?);
         }
         addresses.sort();
@@ -241,8 +241,8 @@ fn a_service_that_is_scaled_over_two_hosts() -> Result<()> {
                 ensure!(firsts.len() == 3, "the first is always one of {firsts:?}");
             }
         }
-        let stopped = address(cluster, 0, "my-overlay", "shop_web_2")?;
-        cluster.engine(0).docker("stop shop_web_2")?;
+        let stopped = address(cluster, 0, "my-overlay", "shop-web-2")?;
+        cluster.engine(0).docker("stop shop-web-2")?;
         addresses.retain(|address| *address != stopped);
         for dns in clients {
             resolves(&dns?, "web", &addresses, Duration::from_secs(1))?;
