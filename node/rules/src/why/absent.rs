@@ -46,8 +46,8 @@ impl Knowledge<'_> {
                 )
             }
             Some((distance @ 1..=2, name)) if distance * 2 <= called.name.len() => {
-                WalkStep::failure(StepKind::Name, evidence, format!("use the name {name}"))
-                    .run("", with(called.renamed(&name)).command())
+                let cure = format!("use the name {name} (a container with network_mode service:X has the names of X)");
+                WalkStep::failure(StepKind::Name, evidence, cure).run("", with(called.renamed(&name)).command())
             }
             _ if self.state.node_named(&called.name).is_some() => WalkStep::failure(
                 StepKind::Name,
