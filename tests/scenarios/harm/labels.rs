@@ -52,8 +52,8 @@ fn a_malformed_entry_or_a_comment_opens_nothing() -> Result<()> {
         ensure!(items(ports).count() == 2 && mentions(ports, &["9000/tcp"]), "{ports}");
         warns(cluster, &[&["7006: 8080"], &["7019 udp"], &["7020 - 7030"], &["enforse", "counts as enforce"]])?;
 
-        let friend = Member::attach(cluster, 0, "friend", "app", "")?;
-        let stranger = Member::attach(cluster, 0, "stranger", "app", "")?;
+        let friend = start(cluster, "friend", &[])?;
+        let stranger = start(cluster, "stranger", &[])?;
         friend.to(&web.addresses).only(Protocol::Tcp).leads_to(&["web"])?;
         stranger.to(&web.addresses).is_closed(&web.server)
     })
@@ -69,7 +69,7 @@ fn a_bad_label_cancels_only_itself() -> Result<()> {
         from_outside(cluster, 0, 9000).only(Protocol::Tcp).leads_to(&["web"])?;
         warns(cluster, &[&["pontoon.allow", "container web", "512 bytes"], &["pontoon.movable", "not an address"]])?;
 
-        let neighbour = Member::attach(cluster, 0, "neighbour", "app", "")?;
+        let neighbour = start(cluster, "neighbour", &[])?;
         neighbour.to(&web.addresses).is_closed(&web.server)
     })
 }
@@ -87,7 +87,6 @@ fn each_setting_without_effect_is_named() -> Result<()> {
         run_on(cluster, 0, &network, "vrrp", "-l Pontoon.Service=db -l pontoon.publish:80 --expose 1-65")?;
         run_on(cluster, 0, "container:vrrp", "db", "-l pontoon.allow=client:8080")?;
         run_on(cluster, 0, "none", "alone", "-l pontoon.movable=10.0.0.9")?;
-        let client = Member::attach(cluster, 0, "client", "app", "--label pontoon_allow=any:80")?;
 
         let remove_from_network = "network set app --label pontoon.encrypted-";
         let remove_from_node = "node label h1 pontoon.publish-";
@@ -105,17 +104,17 @@ fn each_setting_without_effect_is_named() -> Result<()> {
                 &["container vrrp exposes 65 ports"],
                 &["label pontoon.allow of container db", "move the label to vrrp"],
                 &["label pontoon.movable of container alone", "network mode none"],
-                &["label pontoon_allow of container client"],
             ],
         )?;
 
         // The cures work, and end the warnings.
         engine.docker("rm -f db vrrp alone")?;
         let vrrp = start(cluster, "vrrp", &["pontoon.allow=client:8080"])?;
+        let client = start(cluster, "client", &[])?;
         client.to(&vrrp.addresses).only(Protocol::Tcp).leads_to(&["vrrp"])?;
 
         engine.docker("network rm plain")?;
-        for command in [remove_from_network, remove_from_node, "detach --name client"] {
+        for command in [remove_from_network, remove_from_node] {
             cluster.cli(0).run(command)?;
         }
         shows(cluster, 0, "status", |status| {

@@ -230,3 +230,12 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn a_mistyped_label_of_an_attached_container_is_named() {
+    let (mut world, network) = World::with_network();
+    run(&mut world, &network, "c1", [("Pontoon.Allow".into(), "any:80".into())].into());
+
+    let warnings: Vec<String> = crate::refusals::idle_labels(&world.state).collect();
+    assert!(matches!(&warnings[..], [only] if only.starts_with("label Pontoon.Allow of container c1")), "{warnings:?}");
+}
