@@ -98,7 +98,7 @@ fn an_observer_joins_with_a_taken_port(cluster: &Cluster, entry: &Target) -> Res
     entry.leads_to(&["own"])?;
     drop(own);
     entry.leads_to(&BOTH)?;
-    fails_with(Server::start(host, "late", PUBLISHED), "already in use")?;
+    fails_with(Server::start(host, "late", PUBLISHED).map(drop), "already in use")?;
     shows(cluster, 2, "service inspect web", |answer| {
         answer["service"]["ports"][0]["open_on"] == json!(["h1", "h2", "h3"]) && answer["warnings"] == json!([])
     })
