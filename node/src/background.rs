@@ -63,6 +63,11 @@ impl StateSource for Source {
     }
 }
 
+/// Opens the host's kernel with the daemon's options.
+fn open_kernel(Daemon { config, .. }: &Daemon) -> Result<Linux, KernelError> {
+    Ok(Linux::open(config.names())?.with_fast_path(config.fast_path).with_docker(config.docker.is_some()))
+}
+
 /// Starts a member with all its background tasks.
 ///
 /// # Errors
@@ -76,10 +81,7 @@ pub(crate) fn start(
 ) -> Result<Arc<Member>, KernelError> {
     let in_kernel = daemon.config.names();
     let folder = TunnelFolder::of(&daemon.config.data_dir);
-    let linux = Linux::open(in_kernel.clone())?
-        .with_fast_path(daemon.config.fast_path)
-        .with_docker(daemon.config.docker.is_some())
-        .with_tunnel_keys(folder.clone());
+    let linux = open_kernel(daemon)?.with_tunnel_keys(folder.clone());
     let stop = CancellationToken::new();
     let source = Arc::new(Source { store: store.clone(), node: membership.node, own: at_work.own.clone() });
     let tasks = &daemon.tasks;

@@ -36,7 +36,7 @@ pub fn facts_now(names: &KernelNames, before: &HostFacts, vtep: Option<IpAddr>) 
 }
 
 /// Collects facts about the calling thread's host. `opened`: interfaces on which we enabled forwarding. `vtep`: data
-/// address, to find the underlay's interface.
+/// address, to find the underlay's interface. Omits the daemon's own routing table.
 pub(super) fn gather(
     host: &mut Netlink,
     names: &KernelNames,
@@ -46,7 +46,6 @@ pub(super) fn gather(
 ) -> Result<HostFacts, KernelError> {
     let addresses = address::list(host).map_err(KernelError::netlink("list the host's addresses"))?;
     let mut routes = address::list_all_routes(host, None).map_err(KernelError::netlink("list the host's routes"))?;
-    // The routes of the published ports are ours.
     routes.retain(|route| route.table != Some(names.group()));
     let (routes, elsewhere): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.table.is_none());
     // The host has an interface with a link-local address and route for each container of Docker.
