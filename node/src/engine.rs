@@ -61,6 +61,9 @@ impl EngineFacts {
     /// Sets name and version of the engine. Empty: the engine is unreachable.
     pub(crate) fn set_version(&self, version: &str) {
         version.clone_into(&mut self.version.lock());
+
+        // A restarted engine requests all its subnets again, and some of them become claims.
+        self.networks.in_use.lock().clear();
     }
 }
 
@@ -169,8 +172,10 @@ pub(crate) struct NetworkChanges {
     removed: Mutex<BTreeMap<String, (Instant, bool)>>,
     /// Networks that a user has created as copies of networks of the cluster, by engine id, until the cluster knows.
     adopted: Mutex<BTreeMap<String, NetworkId>>,
-    /// Subnets that the cluster has chosen for new networks of the engine, until the engine releases them.
+    /// Subnets that the cluster has chosen for new networks of the engine, until the creation ends.
     chosen: Mutex<BTreeSet<IpNet>>,
+    /// Subnets of the networks that the connected engine has created, once for each network, until their release.
+    in_use: Mutex<Vec<IpNet>>,
     /// Requests for networks by engine id, until the cluster has accepted the name.
     pub(crate) requests: Mutex<BTreeMap<String, NetworkRequest>>,
     /// Networks of the cluster whose copy a user has removed, until the engine has a copy again.
@@ -251,6 +256,23 @@ impl NetworkChanges {
         } else {
             chosen.remove(&subnet)
         };
+    }
+
+    /// Records that the engine has created a network with a subnet.
+    pub(crate) fn begin_use(&self, subnet: IpNet) {
+        self.set_chosen(subnet, false);
+        self.in_use.lock().push(subnet);
+    }
+
+    /// Records the release of a subnet. Returns whether the release belongs to a network or a copy, and not to a claim.
+    pub(crate) fn end_use(&self, subnet: IpNet) -> bool {
+        let mut in_use = self.in_use.lock();
+        let Some(position) = in_use.iter().position(|used| *used == subnet) else {
+            return self.creating(subnet).is_some();
+        };
+
+        in_use.swap_remove(position);
+        true
     }
 
     /// Returns whether the cluster has chosen the subnet of a new network.

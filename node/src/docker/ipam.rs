@@ -177,6 +177,12 @@ pub(super) async fn network_of_option(member: &Member, id: &str) -> Result<Netwo
 pub(super) async fn release_pool(daemon: &Daemon, request: ReleasePool) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
     let cidr = parse_cidr(&request.pool_id)?;
+
+    // The engine can release the subnet of a removed network after a successor has claimed the same subnet.
+    if daemon.engine.networks.end_use(cidr) && !daemon.engine.version().is_empty() {
+        return Ok(());
+    }
+
     daemon.engine.networks.set_chosen(cidr, false);
     if member.store().state().network_with_subnet(cidr).is_some() {
         return Ok(());

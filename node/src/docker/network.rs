@@ -79,7 +79,12 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
         Some(network) => accept_copy(daemon, &member, &request.network_id, &network, wanted.ok()),
         None => create_for_user(daemon, &member, &request.network_id, wanted?).await,
     };
-    created.inspect_err(|_| daemon.engine.networks.end_adoption(&request.network_id))
+    created.inspect_err(|_| daemon.engine.networks.end_adoption(&request.network_id))?;
+
+    for subnet in request.subnets().flat_map(|data| parse_cidr(&data.pool)) {
+        daemon.engine.networks.begin_use(subnet);
+    }
+    Ok(())
 }
 
 /// Returns the network that this daemon is creating in the engine, if the request fits that network.
