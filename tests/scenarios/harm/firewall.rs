@@ -143,6 +143,26 @@ fn docker_user_filters_published_ports_without_dockers_jump() -> Result<()> {
     })
 }
 
+/// A rate limit would count a second passage, and could close the port.
+#[test]
+fn a_packet_passes_docker_user_once() -> Result<()> {
+    run_with(Options { hosts: 1, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        let _backend = publish(cluster, 0)?;
+        let host = cluster.hosts()[0].netns.clone();
+
+        let chain = [
+            "-N DOCKER-USER",
+            "-A DOCKER-USER -m mark --mark 7 -j DROP",
+            "-A DOCKER-USER -j MARK --set-mark 7",
+            "-I FORWARD -j DOCKER-USER",
+        ];
+        while_dead(cluster, || iptables(&host, &chain))?;
+
+        from_outside(cluster, 0, PUBLISHED).leads_to(&["web"])
+    })
+}
+
 #[test]
 fn a_firewall_that_closes_ipv6_closes_published_ports_too() -> Result<()> {
     run_with(Options { hosts: 1, ..Options::default() }, |cluster| {

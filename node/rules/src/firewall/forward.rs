@@ -1,7 +1,7 @@
 //! The daemon's rules in the chain `FORWARD` of iptables, for the gateway bridge and for the host links.
 //!
-//! Two jumps lead to the administrator's filters in `DOCKER-USER`. Docker's own jump is not enough. That jump is missing
-//! before Docker's start, and for IPv6 before Docker 27. Docker also deletes the jump for a moment to move it to the top.
+//! Two jumps lead to the administrator's filters in `DOCKER-USER` while Docker's own jump is missing: before Docker's
+//! start, and for IPv6 before Docker 27. Beside Docker's jump, they would make a rate limit count each packet twice.
 //!
 //! Two accepts undo the policy `DROP` that Docker sets. Without Docker's jump, the policy is the administrator's, and
 //! the daemon adds no accept.
@@ -67,6 +67,8 @@ pub struct HostFilter {
     pub has_user_chain: bool,
     /// True if `FORWARD` has Docker's jump to `DOCKER-USER`.
     pub has_docker_jump: bool,
+    /// True if `FORWARD` already has an accept of the passage.
+    pub has_accepts: bool,
     /// True if `INPUT` has the policy `DROP`, which Docker never sets.
     pub drops_input: bool,
 }
@@ -77,20 +79,17 @@ impl HostFilter {
         // Docker serves `-p` over IPv6 through a proxy, which a closed `INPUT` protects. An administrator who relies on
         // that protection has no filters for IPv6 in `DOCKER-USER`.
         let is_closed = passage == Passage::Links && self.family == Family::Ip6 && self.drops_input;
+
+        // Docker deletes its jump for a moment to move it to the top, and traffic must continue.
+        let accepts = self.has_docker_jump || self.has_user_chain && self.has_accepts;
+
         let is_needed = |rule: &ForwardRule| match rule {
-            ForwardRule::FilterOutbound | ForwardRule::FilterInbound => self.has_user_chain,
-            ForwardRule::AcceptOutbound => self.has_docker_jump,
-            ForwardRule::AcceptInbound => self.has_docker_jump && !is_closed,
+            ForwardRule::FilterOutbound | ForwardRule::FilterInbound => self.has_user_chain && !self.has_docker_jump,
+            ForwardRule::AcceptOutbound => accepts,
+            ForwardRule::AcceptInbound => accepts && !is_closed,
         };
 
         ForwardRule::ALL.into_iter().filter(is_needed).collect()
-    }
-
-    /// Returns whether the rules in the kernel may stay. The accepts outlast Docker's jump, because traffic must continue
-    /// while Docker moves the jump.
-    pub fn is_satisfied_by(self, passage: Passage, found: &[ForwardRule]) -> bool {
-        let with_jump = Self { has_docker_jump: self.has_user_chain, ..self };
-        found == self.rules(passage) || found == with_jump.rules(passage)
     }
 }
 
@@ -98,8 +97,13 @@ impl HostFilter {
 mod tests {
     use super::*;
 
-    const DOCKERS: HostFilter =
-        HostFilter { family: Family::Ip, has_user_chain: true, has_docker_jump: true, drops_input: true };
+    const DOCKERS: HostFilter = HostFilter {
+        family: Family::Ip,
+        has_user_chain: true,
+        has_docker_jump: true,
+        has_accepts: false,
+        drops_input: true,
+    };
 
     #[test]
     fn accepts_wait_for_dockers_jump_and_outlast_it() {
@@ -108,19 +112,19 @@ mod tests {
 
         for passage in [Passage::Gateway, Passage::Links] {
             assert_eq!(without_jump.rules(passage), jumps);
-            assert!(without_jump.is_satisfied_by(passage, &ForwardRule::ALL));
-            assert!(!DOCKERS.is_satisfied_by(passage, jumps));
-            assert!(!DOCKERS.is_satisfied_by(passage, accepts));
+            assert_eq!(DOCKERS.rules(passage), accepts);
+            assert_eq!(HostFilter { has_accepts: true, ..without_jump }.rules(passage), ForwardRule::ALL);
         }
     }
 
     #[test]
     fn a_closed_input_closes_only_the_way_in_over_ipv6() {
         let ipv6 = HostFilter { family: Family::Ip6, ..DOCKERS };
+        let both = [ForwardRule::AcceptOutbound, ForwardRule::AcceptInbound];
 
         assert!(!ipv6.rules(Passage::Links).contains(&ForwardRule::AcceptInbound));
-        assert_eq!(ipv6.rules(Passage::Gateway), ForwardRule::ALL);
-        assert_eq!(DOCKERS.rules(Passage::Links), ForwardRule::ALL);
-        assert_eq!(HostFilter { drops_input: false, ..ipv6 }.rules(Passage::Links), ForwardRule::ALL);
+        assert_eq!(ipv6.rules(Passage::Gateway), both);
+        assert_eq!(DOCKERS.rules(Passage::Links), both);
+        assert_eq!(HostFilter { drops_input: false, ..ipv6 }.rules(Passage::Links), both);
     }
 }

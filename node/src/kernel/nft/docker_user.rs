@@ -77,6 +77,7 @@ impl Tables {
             family,
             has_user_chain: chain(DOCKER_USER).is_some(),
             has_docker_jump: docker_jump.is_some(),
+            has_accepts: rules.iter().any(is_forward_accept),
             drops_input: chain("INPUT").is_some_and(|input| input.bytes(CHAIN_POLICY) == libc::NF_DROP.to_be_bytes()),
         };
         Ok(FilterListing { filter, has_forward_chain: chain(FORWARD).is_some(), docker_jump, ours: rules })
@@ -110,7 +111,7 @@ impl Tables {
 
         for listing in listings {
             let rules: Option<Vec<ForwardRule>> = listing.ours.iter().map(identify).collect();
-            found.complete &= rules.is_some_and(|rules| listing.filter.is_satisfied_by(passage, &rules));
+            found.complete &= rules == Some(listing.filter.rules(passage));
         }
         Ok(Some(found))
     }
@@ -184,16 +185,23 @@ fn is_docker_jump(rule: &Answer) -> bool {
     first.and_then(|expression| nested(expression, &JUMP_TARGET)).is_some_and(|chain| text(chain) == DOCKER_USER)
 }
 
+/// Returns whether one of the daemon's rules is an accept in `FORWARD`. Its other rules there are jumps.
+fn is_forward_accept(rule: &Answer) -> bool {
+    rule.text(RULE_CHAIN) == FORWARD && !mentions(rule, RULE_EXPRESSIONS, DOCKER_USER)
+}
+
+fn mentions(rule: &Answer, attribute: u16, word: &str) -> bool {
+    rule.bytes(attribute).windows(word.len()).any(|part| part == word.as_bytes())
+}
+
 /// Returns the passage of a rule. `None`: the rule is foreign.
 fn passage_of(rule: &Answer, names: &KernelNames) -> Option<Passage> {
-    let has = |attribute, word: &str| rule.bytes(attribute).windows(word.len()).any(|part| part == word.as_bytes());
-
     // nft keeps a comment beside the expressions. `iptables-restore` turns the comment into an expression.
     let comment = format!("{}\0", names.mark());
-    if !has(RULE_USERDATA, &comment) && !has(RULE_EXPRESSIONS, &comment) {
+    if !mentions(rule, RULE_USERDATA, &comment) && !mentions(rule, RULE_EXPRESSIONS, &comment) {
         return None;
     }
 
-    let is_of_links = has(RULE_EXPRESSIONS, names.host_links().trim_end_matches('*'));
+    let is_of_links = mentions(rule, RULE_EXPRESSIONS, names.host_links().trim_end_matches('*'));
     Some(if is_of_links { Passage::Links } else { Passage::Gateway })
 }
