@@ -1,5 +1,7 @@
 //! Values of labels with several entries. A malformed entry has no effect at all: `7006: 5432` must not open port 5432.
 
+use std::net::IpAddr;
+
 use pontoon_model::rejection::Rejection;
 use pontoon_proto::value::{keyword, trimmed};
 
@@ -49,9 +51,15 @@ fn belong_together(before: &str, after: &str) -> bool {
     // Two colons can begin or end an IPv6 address.
     let is_unfinished = before.ends_with([':', '-', '>']) && !before.ends_with("::");
     let is_target = after.starts_with(':') && !after.starts_with("::") || after.starts_with("->");
-    let is_protocol = after.starts_with('/') || after == "udp";
+    let is_protocol = after.starts_with('/') || ["udp", "sctp"].contains(&after);
 
-    is_comment || is_unfinished || is_target || is_protocol
+    // The writer of `127.0.0.1,80` wants the port on one address only.
+    let is_address = |piece: &str| piece.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    let is_port = after.split([':', '/']).next().is_some_and(|number| number.parse::<u16>().is_ok())
+        && !after.split(' ').any(is_address);
+    let is_bound_port = is_port && (is_address(before) || before == "localhost");
+
+    is_comment || is_unfinished || is_target || is_protocol || is_bound_port
 }
 
 /// Returns a list as the cluster stores it: on one line, in lower case, and without comments.

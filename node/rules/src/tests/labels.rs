@@ -129,7 +129,16 @@ fn stored(key: &str, value: &str) -> String {
 #[test]
 fn a_malformed_entry_opens_no_port_and_cancels_no_other_entry() {
     let with_spaces = ["7006: 5432", "7006 :5432", "7019 udp", "7020 - 7030", "7037 -> 7038", "127.0.0.1 22", "not 22"];
-    let torn = ["7006:\n5432", "7006\n:5432", "7019,udp", "7019;/udp", "7020-,7030", "7037\n->\n7038"];
+    let torn = [
+        "7006:\n5432",
+        "7006\n:5432",
+        "7019,udp",
+        "7024,sctp",
+        "127.0.0.1,7027:80",
+        "7019;/udp",
+        "7020-,7030",
+        "7037\n->\n7038",
+    ];
 
     for entry in with_spaces.into_iter().chain(torn) {
         for separator in [",", "; ", "\n", "\r\n"] {
