@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use parking_lot::Mutex;
-use pontoon_rules::engine::Removal;
+use pontoon_rules::engine::{Removal, is_of_older_compose};
 use pontoon_store::model::command::CreateNetwork;
-use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::object::{HostRoute, Network};
+use pontoon_store::model::state::State;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
@@ -240,6 +241,22 @@ impl NetworkChanges {
     /// Records that the engine's copy of a network is removed now.
     pub(crate) fn vacate(&self, network: NetworkId, removal: Removal) {
         self.vacancies.lock().insert(network, Vacancy { since: Instant::now(), removal });
+    }
+
+    /// Returns a warning for each network that stays out of the engine for minutes.
+    pub(crate) fn vacancy_warnings(&self, state: &State, me: NodeId) -> Vec<String> {
+        let vacancies = self.vacancies.lock();
+        let missing = vacancies.keys().filter(|id| !state.engine_networks.contains_key(&(**id, me)));
+        let networks = missing.filter_map(|id| state.networks.get(id));
+        let warning = |network: &Network| {
+            format!(
+                "network {} is missing in Docker since its removal there, although the cluster still uses it; run docker \
+                 compose up for its project, or wait for its return",
+                network.name
+            )
+        };
+
+        networks.filter(|network| is_of_older_compose(network)).map(warning).collect()
     }
 
     /// Forgets a new network of the engine and its request: the cluster knows the network, or the network is gone.

@@ -32,7 +32,7 @@ mod tests;
 
 pub use leaving::{leaving, left_behind};
 pub use recreation::{Amendment, Creation};
-pub use removal::{Removal, absence, is_of_compose, survives_prune};
+pub use removal::{Removal, absence, is_of_compose, is_of_older_compose, survives_prune};
 pub use requests::{
     AddressRequest, Chosen, chosen, is_cooling, is_left_over, is_unused, may_have_again, waits_for_name,
 };

@@ -102,6 +102,8 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     let other_clusters = compared.other_clusters.into_iter();
     warnings.extend(other_clusters.filter_map(|(id, cluster)| Some(clock::rejoin_advice(named(&id)?, cluster))));
     warnings.extend(member.undone.warnings());
+    warnings
+        .extend(limited(daemon.engine.networks.vacancy_warnings(state, member.node()).into_iter(), "removed networks"));
     warnings.extend(limited(member.own.services.notes().into_iter(), "services"));
     warnings.extend(daemon.neighbours.tables().iter().filter_map(overflow).map(Finding::warning_text));
     warnings.extend(of_this_host(state, &member.reconciler.status().borrow()));

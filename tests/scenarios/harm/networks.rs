@@ -205,6 +205,9 @@ fn down_and_up_of_an_older_compose_changes_a_network_with_a_given_subnet_or_fail
 
             shop.network["labels"] = json!({ "pontoon.policy": "enforce" });
             shop.run(0, "down")?;
+            shows(cluster, 0, "status", |status| {
+                mentions(&status["warnings"], &["shop_default is missing in Docker"])
+            })?;
             shop.run(0, "up -d")?;
             shop.is_enforced()?;
 
@@ -216,6 +219,22 @@ fn down_and_up_of_an_older_compose_changes_a_network_with_a_given_subnet_or_fail
             has_only(cluster, &[])?;
         }
         Ok(())
+    })
+}
+
+#[test]
+fn status_tells_that_the_network_of_an_older_compose_is_back_unchanged() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        let shop = Shop::start(cluster, ComposeVersion::Two, json!({}))?;
+        shop.run(0, "down")?;
+
+        // A container that needs the network ends the long absence.
+        cluster.engine(0).docker(&format!("create --net shop_default {IMAGE}"))?;
+        wait_for("the network's return", PATIENCE, || cluster.engine(0).get("/networks/shop_default"))?;
+
+        shows(cluster, 0, "status", |status| {
+            mentions(&status["warnings"], &["shop_default back with its old settings"])
+        })
     })
 }
 

@@ -34,6 +34,11 @@ pub fn is_of_compose(network: &Network) -> bool {
     network.labels.contains_key(COMPOSE_LABEL)
 }
 
+/// Returns whether a network belongs to an older Compose, which accepts any existing network with the right name.
+pub fn is_of_older_compose(network: &Network) -> bool {
+    is_of_compose(network) && !network.labels.contains_key(HASH_LABEL)
+}
+
 /// Returns how long an engine stays without a removed network that the cluster keeps.
 ///
 /// Compose takes "already exists" for a success. Its new settings reach the driver only while the name is free.
@@ -46,7 +51,7 @@ pub fn absence(network: &Network, removal: Removal, seen: &SeenEngine) -> Durati
     let is_needed = attachments.any(|attachment| attachment.name == network.name);
 
     // Compose may be at work also during a prune, for example a long prune of images.
-    if removal == Removal::Pruned || is_needed || network.labels.contains_key(HASH_LABEL) {
+    if removal == Removal::Pruned || is_needed || !is_of_older_compose(network) {
         RECREATION_TIME
     } else {
         EDITING_TIME

@@ -1,6 +1,6 @@
 //! Steps of the sync loop that create, name and remove networks.
 
-use pontoon_rules::engine::{SeenEngine, SeenNetwork};
+use pontoon_rules::engine::{Removal, SeenEngine, SeenNetwork, is_of_older_compose};
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Network;
@@ -42,7 +42,15 @@ pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network
         created => created?,
     };
     sync.facts.networks.end_adoption(&id);
-    sync.facts.networks.vacancies.lock().remove(&network.id);
+
+    let vacancy = sync.facts.networks.vacancies.lock().remove(&network.id);
+    if vacancy.is_some_and(|vacancy| vacancy.removal == Removal::Named) && is_of_older_compose(network) {
+        sync.member.undone.add(format!(
+            "Docker got the removed network {} back with its old settings, because the cluster still uses it; if you have \
+             changed the network in the compose file, run docker compose down directly before docker compose up",
+            network.name
+        ));
+    }
 
     match report_made(&sync.member, network, id).await {
         // The cluster has removed the network meanwhile. The next round removes the network from the engine.
