@@ -128,10 +128,11 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
 
     let peer = serve::bind_peer(config.listen).await?;
     let address = peer.local_addr().unwrap_or(config.listen);
-    let admin = serve::bind_admin(&config.socket)?;
-    let plugin = config.docker.as_ref().map(|docker| serve::bind_plugin(&docker.plugin)).transpose()?;
     let page = http::page::open(config.page).await?;
     let metrics = http::metrics::open(config.metrics).await?;
+    let plugin = config.docker.as_ref().map(|docker| serve::bind_plugin(&docker.plugin)).transpose()?;
+    // Scripts wait for the admin socket, and then expect the other listeners.
+    let admin = serve::bind_admin(&config.socket)?;
     let config = Config { listen: address, ..config };
     announce(&config);
 
