@@ -216,7 +216,7 @@ async fn dispatch(daemon: &Daemon, replay: &Replay, method: &str, body: &[u8]) -
         "IpamDriver.ReleaseAddress" => ipam::release_address(daemon, read(method, body)?).await.map(done)?,
         "NetworkDriver.CreateNetwork" => {
             let request = read(method, body)?;
-            replay.check_new(&request)?;
+            replay.check_new(daemon, &request)?;
             network::create_network(daemon, request).await.map(done)?
         }
         "NetworkDriver.DeleteNetwork" => network::delete_network(daemon, read(method, body)?).await.map(done)?,

@@ -82,10 +82,8 @@ impl Replay {
     pub(super) async fn request_address(&self, daemon: &Daemon, request: PoolAddress) -> Result<Value, DaemonError> {
         let subnet = parse_cidr(&request.pool_id)?;
         let refusal = self.refusals.lock().get(&subnet).cloned();
-        let is_known =
-            daemon.try_member().is_some_and(|member| member.store().state().network_with_subnet(subnet).is_some());
 
-        match refusal.filter(|_| self.may_last(daemon) && !is_known) {
+        match refusal.filter(|_| self.may_last(daemon) && !has_network(daemon, subnet)) {
             None => ipam::request_address(daemon, request).await,
             Some(refusal) if request.address.is_empty() => Err(refusal),
             Some(_) => Ok(ipam::address_in(subnet, parse_address(&request.address)?)),
@@ -93,8 +91,15 @@ impl Replay {
     }
 
     /// Returns the deferred refusal of a new network's subnet, if any.
-    pub(super) fn check_new(&self, request: &CreateNetwork) -> Result<(), DaemonError> {
-        let mut subnets = request.subnets().flat_map(|data| parse_cidr(&data.pool));
-        subnets.find_map(|subnet| self.refusals.lock().remove(&subnet)).map_or(Ok(()), Err)
+    pub(super) fn check_new(&self, daemon: &Daemon, request: &CreateNetwork) -> Result<(), DaemonError> {
+        let subnets = request.subnets().flat_map(|data| parse_cidr(&data.pool));
+        // The copy of a cluster's network needs no claim, so an earlier refusal of its subnet says nothing.
+        let mut new = subnets.filter(|subnet| !has_network(daemon, *subnet));
+
+        new.find_map(|subnet| self.refusals.lock().remove(&subnet)).map_or(Ok(()), Err)
     }
+}
+
+fn has_network(daemon: &Daemon, subnet: IpNet) -> bool {
+    daemon.try_member().is_some_and(|member| member.store().state().network_with_subnet(subnet).is_some())
 }
