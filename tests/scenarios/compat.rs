@@ -15,11 +15,12 @@ mod record;
 mod source;
 
 use std::path::Path;
+use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
 use pontoon_tests::lab::{Cluster, DaemonOptions, Options, run_with};
-use pontoon_tests::socket;
+use pontoon_tests::{socket, wait_for};
 use prost::Message;
 use prost_types::FileDescriptorProto;
 use tonic_reflection::pb::v1::ServerReflectionRequest;
@@ -77,6 +78,7 @@ fn served(cli: &str, daemon: &'static str) -> Result<Vec<Interface>> {
         let mut session = json::Session::new(cluster, cli)?;
         session.run(json::FORMING)?;
         cluster.wait_all_ready()?;
+        wait_probed(cluster)?;
         session.run(json::USING)?;
         interfaces.push(("docker", plugin::options(cluster, &driver)?));
         let mut routes = pages(cluster)?;
@@ -88,6 +90,17 @@ fn served(cli: &str, daemon: &'static str) -> Result<Vec<Interface>> {
         Ok(())
     })?;
     Ok(interfaces)
+}
+
+/// Waits until the first host has probed the second host. Some fields exist only afterwards.
+fn wait_probed(cluster: &Cluster) -> Result<()> {
+    wait_for("the first probe", Duration::from_secs(30), || {
+        let answer = cluster.cli(0).run("node ls")?;
+        let nodes = answer["nodes"].as_array().context("no nodes")?;
+
+        ensure!(nodes.iter().any(|node| node["round_trip_us"].is_number()), "{answer}");
+        Ok(())
+    })
 }
 
 /// Returns the head and the body of an answer of the first host.

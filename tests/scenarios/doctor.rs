@@ -185,7 +185,8 @@ fn a_cluster_in_good_health() -> Result<()> {
         first.has("cluster", "ok", "", &["node h1", "2 nodes"])?;
         // Only one of the two nodes votes: a warning, not a failure.
         first.has("quorum", "warning", "", &["the only voter", "none may fail"])?;
-        first.has("engine", "ok", "", &["Docker 26.1", "/run/docker.sock"])?;
+        let version = cluster.engine(0).version()?;
+        first.has("engine", "ok", "", &[&format!("Docker {version}"), "/run/docker.sock"])?;
         first.has("driver", "ok", "", &["/run/docker/plugins/pontoon.sock", "1 network of the driver pontoon"])?;
         first.has("kernel", "ok", "", &["network namespaces, bridge, VXLAN, veth, nftables, DNS redirect work"])?;
         first.has("ports", "ok", "7300/tcp", &["192.168.140.200:7300"])?;

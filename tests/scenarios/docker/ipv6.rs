@@ -1,7 +1,7 @@
 //! IPv6 between containers and the outside.
 
 use anyhow::{Result, ensure};
-use pontoon_tests::lab::{Cluster, OUTSIDE, OUTSIDE6, Options, run_with};
+use pontoon_tests::lab::{Cluster, EngineKind, OUTSIDE, OUTSIDE6, Options, run_with};
 use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 
@@ -111,7 +111,7 @@ fn a_network_without_ipv4_needs_no_engine() -> Result<()> {
 
 #[test]
 fn an_old_engine_is_told_of_a_network_without_ipv4() -> Result<()> {
-    on_engines(&TWO, |cluster| {
+    on_engines(&[EngineKind::Debian, EngineKind::Suite("trixie")], |cluster| {
         cluster.cli(0).run("network create six --ipv4=false --ipv6")?;
         cluster.cli(0).run("network create later --wait")?;
         for host in [0, 1] {
