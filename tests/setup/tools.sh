@@ -37,13 +37,14 @@ conda_program() {
 
 # The programs of an earlier commit of Pontoon, without optimisation, so that the build is short.
 old_programs() {
-  local tree=$1.tree
+  local tree=$1.tree built=$target/old-build
   say "building the programs of commit ${2::7} into ${1%/*}, once (some minutes)"
   mkdir "$1" "$tree"
-  git -C "$root" archive "$2" | tar -x -C "$tree"
-  (cd "$tree" && CARGO_INCREMENTAL=0 cargo build --locked --quiet --target-dir target --package pontoon-node --package pontoon-cli \
+  # The commits share their compiled dependencies. With new times on the files, cargo builds each commit's own crates.
+  git -C "$root" archive "$2" | tar -x --touch -C "$tree"
+  (cd "$tree" && CARGO_INCREMENTAL=0 cargo build --locked --quiet --target-dir "$built" --package pontoon-node --package pontoon-cli \
     --config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false --config 'profile.dev.strip="symbols"')
-  mv "$tree"/target/debug/{pontoond,pontoon} "$1"
+  mv "$built"/debug/{pontoond,pontoon} "$1"
   rm -rf "$tree"
 }
 
