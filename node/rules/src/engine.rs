@@ -20,6 +20,7 @@ use super::egress;
 use super::observed::HostFacts;
 
 mod cut_off;
+mod health;
 mod leaving;
 mod recreation;
 mod removal;
@@ -30,6 +31,7 @@ mod waiting;
 #[cfg(test)]
 mod tests;
 
+pub use health::keep_health;
 pub use leaving::{leaving, left_behind};
 pub use recreation::{Amendment, Creation};
 pub use removal::{Removal, absence, is_of_compose, is_of_older_compose, survives_prune};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use pontoon_rules::dns::Observation;
-use pontoon_rules::engine::is_name;
+use pontoon_rules::engine::{is_name, keep_health};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -78,6 +78,11 @@ impl<'a> Observer<'a> {
         };
         let mut observed = self.engine.observe_after(&before.observed, &scope, &reported).await?;
         self.happened.mark_stopping(&mut observed);
+
+        // Unlike this observer, the resolver also has the last look of the previous connection.
+        let last = self.sync.resolver.observations().borrow().clone().unwrap_or_default();
+        keep_health(&mut observed.seen, &last.seen, &member.store().state(), member.node());
+
         let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, known), ..observed });
         self.sync.resolver.observed(observed.clone());
         member.undone.keep_unstarted(|id| observed.seen.containers.iter().any(|c| c.id == id && c.stopped));

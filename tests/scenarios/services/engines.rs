@@ -17,7 +17,6 @@ use super::{
 use crate::docker::{on_engines, run_on};
 use crate::events::has_events;
 
-/// Docker 20.10 and 26.1.
 pub(crate) const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 /// Options of `docker run` for a backend of `web`.
 const BACKEND: &str = "--restart always -l pontoon.service=web -l pontoon.publish=443:8080/tcp,443:8080/udp";
@@ -149,6 +148,35 @@ fn docker0_stays_outside(cluster: &Cluster, remote: &Member) -> Result<()> {
     let local = cluster.engine(0).netns("base")?;
     Target::new(&local, &remote.addresses[..1], PORT).is_closed(&remote.server)?;
     Target::new(&local, &[host.address.into()], PUBLISHED).leads_to(&["w1", "w2"])
+}
+
+#[test]
+fn a_healthy_backend_stays_ready_when_the_newest_engine_restarts_with_live_restore() -> Result<()> {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
+        cluster.engine_mut(0).stop()?;
+        cluster.engine_mut(0).args_mut().push("--live-restore".into());
+        cluster.engine_mut(0).start()?;
+        cluster.cli(0).run("network create app --wait")?;
+
+        // With the file /wait, the next result is as far away as after a long interval.
+        let check = "while [ -e /wait ]; do sleep 1; done; [ ! -e /sick ]";
+        let run = "run -d --name w1 --net app -l pontoon.service=web --health-interval 300ms --health-timeout 1h";
+        cluster.engine(0).docker_args(&Vec::from_iter(run.split(' ').chain(["--health-cmd", check, IMAGE])))?;
+        has_state(cluster, 0, "w1", "ready")?;
+        cluster.engine(0).exec("w1", "touch /wait")?;
+
+        cluster.engine_mut(0).stop()?;
+        cluster.engine_mut(0).start()?;
+        ensure!(cluster.engine(0).docker("inspect -f {{.State.Health.Status}} w1")? == "starting");
+
+        // A new backend proves that the daemon has looked at the engine again.
+        run_on(cluster, 0, "app", "w2", "-l pontoon.service=web")?;
+        has_state(cluster, 0, "w2", "ready")?;
+        has_state(cluster, 0, "w1", "ready")?;
+
+        cluster.engine(0).exec("w1", "mv /wait /sick")?;
+        has_state(cluster, 0, "w1", "unhealthy")
+    })
 }
 
 /// The first of two hosts is the only voter.

@@ -1,0 +1,77 @@
+//! Health of containers that outlive their engine.
+
+use pontoon_model::id::NodeId;
+use pontoon_model::service::Health;
+use pontoon_model::state::State;
+
+use super::{SeenContainer, SeenEngine};
+
+/// Keeps containers healthy that were healthy in their present run. `before` is the previous look at the engine.
+///
+/// After a restart with `--live-restore`, Docker lists each container as `starting` until its next check (moby:
+/// `initHealthMonitor`). Docker does not store the results of the checks, so only Pontoon knows the earlier health.
+pub fn keep_health(seen: &mut SeenEngine, before: &SeenEngine, state: &State, me: NodeId) {
+    let starting = seen.containers.iter_mut().filter(|container| container.service.health == Some(Health::Starting));
+
+    for container in starting {
+        if last_health(container, before, state, me) == Some(Health::Healthy) {
+            container.service.health = Some(Health::Healthy);
+        }
+    }
+}
+
+/// Returns the last known health in the container's present run. Each run has endpoints with new ids.
+fn last_health(container: &SeenContainer, before: &SeenEngine, state: &State, me: NodeId) -> Option<Health> {
+    let earlier = before.containers.iter().find(|earlier| earlier.id == container.id);
+    let same_run = earlier.filter(|earlier| endpoints(earlier).any(|old| endpoints(container).any(|new| new == old)));
+    if let Some(earlier) = same_run {
+        return earlier.service.health;
+    }
+
+    // The daemon may have restarted too.
+    endpoints(container).find_map(|id| state.endpoint_of_engine(me, id))?.service.health
+}
+
+fn endpoints(container: &SeenContainer) -> impl Iterator<Item = &str> {
+    container.attachments.iter().map(|attachment| attachment.endpoint.as_str()).filter(|id| !id.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_model::id::EndpointId;
+    use pontoon_model::service::Health::{Healthy, Starting, Unhealthy};
+
+    use super::*;
+    use crate::engine::SeenAttachment;
+    use crate::fixtures::small_state;
+
+    fn look(endpoint: &str, health: Health) -> SeenEngine {
+        let attachment = SeenAttachment { endpoint: endpoint.to_owned(), ..SeenAttachment::default() };
+        let mut container = SeenContainer { attachments: vec![attachment], ..SeenContainer::default() };
+        container.service.health = Some(health);
+
+        SeenEngine { containers: vec![container], ..SeenEngine::default() }
+    }
+
+    #[test]
+    fn a_container_stays_healthy_only_within_its_run() {
+        let mut state = small_state();
+        let reported = state.endpoints.get_mut(&EndpointId(11)).unwrap();
+        reported.engine_id = Some("reported".to_owned());
+        reported.service.health = Some(Healthy);
+        let me = reported.node;
+        state.reindex();
+
+        for (before, mut now, expected) in [
+            (look("a", Healthy), look("a", Starting), Healthy),
+            (look("a", Healthy), look("a", Unhealthy), Unhealthy),
+            (look("a", Healthy), look("b", Starting), Starting),
+            (look("", Healthy), look("", Starting), Starting),
+            (SeenEngine::default(), look("reported", Starting), Healthy),
+            (look("reported", Unhealthy), look("reported", Starting), Starting),
+        ] {
+            keep_health(&mut now, &before, &state, me);
+            assert_eq!(now.containers[0].service.health, Some(expected), "{before:?}");
+        }
+    }
+}
