@@ -218,6 +218,9 @@ impl Engine {
             _ => self.containers(networks).await?,
         };
         let (wanted, known, mut inspected) = (with_names(&seen), attachments(before), BTreeMap::new());
+        let known_ports: BTreeMap<_, _> =
+            before.seen.containers.iter().map(|old| (&old.id, &old.service.ports)).collect();
+
         for container in &mut seen.containers {
             let mut inspection = None;
             for on in container.attachments.iter_mut().filter(|on| !on.endpoint.is_empty()) {
@@ -238,6 +241,14 @@ impl Engine {
                     Some(facts) => drop(inspected.insert(on.endpoint.clone(), facts)),
                     None => drop(seen.unanswered.insert(on.endpoint.clone())),
                 }
+            }
+
+            // The engine lists no ports for a container that has only internal networks.
+            if container.service.ports.is_empty() {
+                container.service.ports = match inspection.flatten() {
+                    Some(found) => found.exposed_ports(),
+                    None => known_ports.get(&container.id).copied().cloned().unwrap_or_default(),
+                };
             }
         }
         Ok(Observation { seen, inspected, kinds, internal_has_gateway: !self.has_api(44) })

@@ -1,7 +1,7 @@
 //! Objects of the engine's API. Only the fields that Pontoon needs are read, and keywords are plain text: an unusual value
 //! of one container must not make the whole list unreadable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nix::sys::signal::Signal;
@@ -11,7 +11,7 @@ use pontoon_rules::labels::{ContainerSettings, is_meant_for_pontoon};
 use pontoon_rules::services::ContainerLabels;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, EngineSpec, Family, Labels, WrittenSubnet};
-use pontoon_store::model::service::{Health, HealthAndPorts};
+use pontoon_store::model::service::{Health, HealthAndPorts, Protocol};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -333,6 +333,16 @@ impl Inspection {
         }
     }
 
+    /// Returns the ports that the image and the user expose.
+    pub(super) fn exposed_ports(&self) -> BTreeSet<(Protocol, u16)> {
+        let ports = self.config.exposed_ports.keys().filter_map(|port| {
+            let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
+            Some(Port { private_port: number.parse().ok()?, protocol: protocol.to_owned(), ..Port::default() })
+        });
+
+        exposed(&ports.collect::<Vec<_>>())
+    }
+
     fn given_aliases(&self, endpoint: &EndpointSettings) -> Vec<String> {
         let further = endpoint.dns_names.iter().filter(|name| self.name.strip_prefix('/') != Some(name));
         endpoint.aliases.iter().chain(further).cloned().collect()
@@ -406,7 +416,6 @@ fn is_alias(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_store::model::service::Protocol;
     use serde_json::json;
 
     use super::*;

@@ -434,6 +434,27 @@ fn health_and_srv(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_container_on_an_internal_network_has_srv_records() -> Result<()> {
+    on_engines(&TWO[..1], |cluster| {
+        cluster.cli(0).run("network create app --internal --wait")?;
+        run_on(cluster, 0, "app", "web", "--expose 80")?;
+        let web = address(cluster, 0, "app", "web")?;
+        let dns = dns_client(cluster, 0, "web")?;
+
+        // A new network makes the daemon list all containers again, without an inspection.
+        for network in ["second", "third"] {
+            cluster.cli(0).run(&format!("network create {network} --wait"))?;
+            wait_for("the record", SOON, || {
+                let found = services(&dns, "web")?;
+                ensure!(found == [(web, 80)].into(), "{found:?}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })
+}
+
 /// Returns the addresses and ports behind the SRV records of a name.
 fn services(dns: &DnsClient, name: &str) -> Result<BTreeSet<(IpAddr, u16)>> {
     let mut found = BTreeSet::new();
