@@ -94,7 +94,7 @@ groups:
           summary: "{{ $labels.instance }} drops plain packets of encrypted networks"
           description: "pontoon node inspect shows the sender."
 
-      # Two hosts always have one warning, about their only voter. That warning does not count.
+      # The metric counts 1 for a cluster that tolerates no loss of a voter, such as two hosts.
       - alert: PontoonWarnings
         expr: |
           pontoon_warnings

@@ -69,7 +69,7 @@ impl Diagnosis {
     }
 }
 
-/// Waits until a host's daemon reports this problem, and no other except the quorum warning of a two-node cluster.
+/// Waits until a host's daemon reports this problem, and no other except a warning about the quorum.
 pub(crate) fn finds(
     cluster: &Cluster,
     host: usize,
@@ -157,7 +157,7 @@ fn the_suggested_command_reconnects_an_isolated_host() -> Result<()> {
     })
 }
 
-/// Waits until a host's daemon reports no problem except the quorum warning of a two-node cluster.
+/// Waits until a host's daemon reports no problem except a warning about the quorum.
 pub(crate) fn is_well(cluster: &Cluster, host: usize) -> Result<Diagnosis> {
     wait_for("all to be well", SOON, || {
         let found = Diagnosis::of(cluster, host)?;
@@ -183,8 +183,7 @@ fn a_cluster_in_good_health() -> Result<()> {
     on_two(|cluster| {
         let first = is_well(cluster, 0)?;
         first.has("cluster", "ok", "", &["node h1", "2 nodes"])?;
-        // Only one of the two nodes votes: a warning, not a failure.
-        first.has("quorum", "warning", "", &["the only voter", "none may fail"])?;
+        first.has("quorum", "ok", "", &["the only voter", "none may fail"])?;
         let version = cluster.engine(0).version()?;
         first.has("engine", "ok", "", &[&format!("Docker {version}"), "/run/docker.sock"])?;
         first.has("driver", "ok", "", &["/run/docker/plugins/pontoon.sock", "1 network of the driver pontoon"])?;

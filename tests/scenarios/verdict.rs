@@ -109,7 +109,7 @@ fn a_node_is_ready_when_init_and_join_return() -> Result<()> {
         ensure!(status.starts_with("ok: the only node is ready\n"), "{status}");
         cluster.join(1, 0)?;
         let status = text(cluster, 1, "status")?;
-        ensure!(status.starts_with("warning: the cluster accepts changes"), "{status}");
+        ensure!(status.starts_with("ok: both nodes are ready"), "{status}");
         cluster.cli(0).run("node rm h2 --force")?;
         shows(cluster, 1, "status", &["failure: this node was removed from the cluster"]).map(drop)
     })
@@ -190,7 +190,8 @@ fn a_dead_host_is_told_from_a_dead_daemon() -> Result<()> {
 
         // With a leader, the state says whom to test.
         cluster.daemon(0).up()?;
-        all_agree(cluster, 1, "warning: the cluster accepts changes, but tolerates no loss of a voter")?;
+        all_agree(cluster, 1, "ok: both nodes are ready; h1 has the only vote")?;
+        scrape(cluster, 1)?.is("pontoon_warnings", 1.0).context("the released alert rules subtract 1")?;
         cluster.daemon(1).kill9()?;
         shows(cluster, 0, "status", &["warning: 1 of 2 nodes are ready", "start pontoond on h2"])?;
         ensure!(!text(cluster, 0, "network inspect n")?.contains("node down"), "the container still runs");

@@ -60,8 +60,15 @@ pub fn verdict(reach: &Reach<'_>, condition: &Condition) -> Finding {
     match (nodes.len(), condition.warnings) {
         (all, _) if ready < all => warning(format!("{ready} of {all} nodes are ready")),
         (1, 0) => Finding::ok(Check::Status, "the only node is ready"),
+        (_, 0) if reach.place.is_pair() => {
+            let voter = nodes.values().find(|node| reach.place.voters.contains(&node.raft_id));
+            let name = voter.map_or("one node", |node| &node.name);
+            Finding::ok(Check::Status, format!("both nodes are ready; {name} has the only vote"))
+        }
         (all, 0) => Finding::ok(Check::Status, format!("all {all} nodes are ready")),
-        (_, 1) if reach.is_fragile() => warning("the cluster accepts changes, but tolerates no loss of a voter".into()),
+        (_, 1) if reach.needs_voters() => {
+            warning("the cluster accepts changes, but tolerates no loss of a voter".into())
+        }
         (_, 1) => warning("the cluster accepts changes, but has 1 problem".into()),
         (_, problems) => warning(format!("the cluster accepts changes, but has {problems} problems")),
     }
@@ -143,6 +150,11 @@ impl Reach<'_> {
     /// Returns whether the loss of one more voter stops the changes of a cluster with several nodes.
     pub fn is_fragile(&self) -> bool {
         self.place.state.nodes.len() > 1 && self.place.leader.is_some() && self.tolerated() == 0
+    }
+
+    /// Returns whether the cluster [is fragile](Self::is_fragile), although its size would allow more voters.
+    pub fn needs_voters(&self) -> bool {
+        self.is_fragile() && !self.place.is_pair()
     }
 
     fn lost_voters(&self) -> impl Iterator<Item = &Node> {

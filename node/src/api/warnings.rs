@@ -70,7 +70,7 @@ fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<String> {
         ];
     }
     let mut warnings = Vec::new();
-    if reach.is_fragile() {
+    if reach.needs_voters() {
         let text =
             "the cluster rejects changes after the loss of one more voter (running containers keep their network)";
         warnings.push(text.into());

@@ -49,6 +49,11 @@ impl<'a> ClusterView<'a> {
         self.state.nodes.get(&self.me).map_or_else(|| format!("id {}", self.me), |node| node.name.clone())
     }
 
+    /// Returns whether the cluster has two nodes and one voter. No setting lets two nodes tolerate the loss of a voter.
+    pub(crate) fn is_pair(&self) -> bool {
+        self.state.nodes.len() == 2 && self.voters.len() == 1
+    }
+
     /// Returns whether a check applies to this node. A node that only votes has neither networks nor an engine.
     pub fn concerns(&self, check: Check) -> bool {
         use Check::{Driver, Encryption, Engine, Forwarding, Kernel, Mtu, Routes, Speed};
@@ -138,7 +143,7 @@ pub fn quorum(place: &ClusterView<'_>, answer: Option<&str>) -> Finding {
     let tolerated = voters::tolerated_losses(voters, down.len());
     let more = if tolerated == 0 { "none".to_owned() } else { format!("{tolerated} more") };
     let evidence = format!("{needed} must agree, and {verb}; {more} may fail");
-    if tolerated > 0 || place.state.nodes.len() < 2 {
+    if tolerated > 0 || place.state.nodes.len() < 2 || place.is_pair() {
         return Finding::ok(Check::Quorum, evidence);
     }
     let cure = if down.is_empty() {

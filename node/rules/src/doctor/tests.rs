@@ -100,7 +100,8 @@ fn majorities() {
     // nodes, the node that is down (0: none), voters, level, required majority, tolerated failures
     let cases = [
         (1, 0, 1, Severity::Ok, "the only voter must", "none may fail"),
-        (2, 0, 1, Severity::Warning, "the only voter must", "none may fail"),
+        (2, 0, 1, Severity::Ok, "the only voter must", "none may fail"),
+        (3, 0, 1, Severity::Warning, "the only voter must", "none may fail"),
         (3, 0, 3, Severity::Ok, "2 of 3 voters must", "1 more may fail"),
         (3, 3, 3, Severity::Warning, "2 of 3 voters must", "none may fail"),
         (4, 4, 3, Severity::Ok, "2 of 3 voters must", "1 more may fail"),

@@ -143,7 +143,12 @@ impl Board {
         let missing = status.members.iter().find(|m| m.node.as_ref().is_some_and(|node| node.id == status.node_id));
         let help = "Log entries that this node has lacked for a while; 0 if its replica follows the cluster";
         self.gauge("pontoon_missing_entries", help, missing.map_or(0, |member| member.missing));
-        self.gauge("pontoon_warnings", "Warnings in pontoon status", status.warnings.len() as u64);
+
+        // The released alert rules expect this count for two hosts, and would miss the first real warning without it.
+        let is_pair = status.members.len() == 2 && status.quorum == 1 && status.leader != 0;
+        let help = "Warnings in pontoon status, plus 1 for the only voter of two hosts";
+        self.gauge("pontoon_warnings", help, status.warnings.len() as u64 + u64::from(is_pair));
+
         let levels = by_state::<v1::Level>(status.verdict.iter().map(|verdict| verdict.level));
         let levels = levels.into_iter().map(|(level, count)| (vec![("level", level)], count));
         self.gauges("pontoon_verdict", "1 for the level of the first line of pontoon status", levels);
