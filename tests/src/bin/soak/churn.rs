@@ -26,7 +26,7 @@ const WATCHERS: usize = 8;
 /// after 10,000 entries, and purges the log down to 1,000.
 const WARM_WRITES: u64 = 12_000;
 /// Number of writes before the networks and containers begin. A label fills the log at a fraction of the cost.
-pub(crate) const LABELS_ALONE: u64 = WARM_WRITES - 1_000;
+const LABELS_ALONE: u64 = WARM_WRITES - 1_000;
 /// Timeout for the warm-up, with room for daemons without optimisation on a busy machine.
 const WARM_UP: Duration = Duration::from_secs(900);
 
@@ -35,6 +35,8 @@ const WARM_UP: Duration = Duration::from_secs(900);
 pub(crate) struct Shared {
     /// All nodes.
     pub(crate) nodes: Vec<Node>,
+    /// Number of writes before the networks and containers begin.
+    pub(crate) labels_alone: u64,
     /// True while the clients write without pauses.
     pub(crate) unpaced: AtomicBool,
     /// True if the clients must stop.
@@ -81,9 +83,10 @@ impl Left {
 
 impl Churn {
     /// Starts the clients.
-    pub(crate) fn start(cluster: &Cluster, nodes: Vec<Node>, runtime: &Runtime) -> Result<Self> {
+    pub(crate) fn start(cluster: &Cluster, nodes: Vec<Node>, warms_up: bool, runtime: &Runtime) -> Result<Self> {
         let shared = Arc::new(Shared {
             nodes,
+            labels_alone: if warms_up { LABELS_ALONE } else { 0 },
             unpaced: AtomicBool::new(true),
             stop: AtomicBool::new(false),
             written: AtomicU64::new(0),
@@ -100,6 +103,7 @@ impl Churn {
 
     /// Waits until all bounded buffers of the daemons are full, so that memory no longer grows. Returns the duration.
     pub(crate) fn warm_up(&mut self, runtime: &Runtime) -> Result<Duration> {
+        println!("getting warm: what the daemons keep within bounds is filled");
         let start = Instant::now();
         let nodes = self.shared.nodes.clone();
         let first = runtime.block_on(watcher::first_index(&nodes))?;

@@ -119,6 +119,16 @@ pub(crate) fn judge(courses: &[Course], length: Duration) -> Vec<String> {
     wrong
 }
 
+/// Returns the violations that also count while the bounded buffers still fill.
+pub(crate) fn judge_cold(courses: &[Course], length: Duration) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for course in courses {
+        wrong.extend(OF_EACH.iter().filter_map(|limit| course.excess(limit)));
+        wrong.extend(course.standstill(length));
+    }
+    wrong
+}
+
 impl Course {
     /// Returns the samples from quarter `from` of the measurement until the start of quarter `to`. Quarters count from
     /// 0.
@@ -158,11 +168,15 @@ impl Course {
         let unbroken = self.is_unbroken();
         let judged = [OF_A_PROCESS].into_iter().filter(|_| unbroken).chain(OF_EACH);
         let mut wrong: Vec<String> = judged.flat_map(|limit| self.judge_one(length, &limit)).collect();
-        let mut written = self.part(length, 3, 4).map(|sample| sample.entries);
-        if written.next() == written.last() {
-            wrong.push(format!("{node}: nothing was written in the last quarter, so nothing is proved"));
-        }
+        wrong.extend(self.standstill(length));
         wrong
+    }
+
+    fn standstill(&self, length: Duration) -> Option<String> {
+        let mut written = self.part(length, 3, 4).map(|sample| sample.entries);
+        let stands_still = written.next() == written.last();
+
+        stands_still.then(|| format!("{}: nothing was written in the last quarter, so nothing is proved", self.node))
     }
 
     fn judge_one(&self, length: Duration, limit: &Limit) -> Vec<String> {
@@ -178,12 +192,18 @@ impl Course {
                  are allowed"
             ));
         }
-        let greatest = self.greatest(quantity);
-        if greatest > limit.most {
-            let [greatest, most] = [greatest, limit.most].map(|value| quantity.show(value));
-            wrong.push(format!("{node}: {name} has been {greatest}; {most} is the bound"));
-        }
+        wrong.extend(self.excess(limit));
         wrong
+    }
+
+    fn excess(&self, limit: &Limit) -> Option<String> {
+        let quantity = &limit.quantity;
+        let greatest = self.greatest(quantity);
+
+        (greatest > limit.most).then(|| {
+            let bound = quantity.show(limit.most);
+            format!("{}: {} has been {}; {bound} is the bound", self.node, quantity.name, quantity.show(greatest))
+        })
     }
 }
 

@@ -56,12 +56,14 @@ struct CommandLine {
     /// Write without pauses instead of disrupting daemons, and fail on any election
     #[arg(long)]
     full_load: bool,
+    /// Omit the warm-up of some minutes, and so check the upper bounds but not the growth
+    #[arg(long)]
+    cold: bool,
 }
 
 /// Prints an error on one line at the end, after the long logs of the daemons.
 fn main() -> ExitCode {
-    let CommandLine { minutes, full_load } = CommandLine::parse();
-    match run(Duration::from_secs(60) * minutes, full_load) {
+    match run(&CommandLine::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("soak: {error:#}");
@@ -70,22 +72,24 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(length: Duration, full_load: bool) -> Result<()> {
+fn run(options: &CommandLine) -> Result<()> {
     let runtime = Runtime::new().context("cannot start the clients' runtime")?;
     run_with(Options { hosts: HOSTS, ..Options::default() }, |cluster| {
         cluster.form()?;
-        soak(cluster, length, full_load, &runtime)
+        soak(cluster, options, &runtime)
     })
 }
 
-fn soak(cluster: &mut Cluster, length: Duration, full_load: bool, runtime: &Runtime) -> Result<()> {
+fn soak(cluster: &mut Cluster, options: &CommandLine, runtime: &Runtime) -> Result<()> {
+    let CommandLine { minutes, full_load, cold } = *options;
+    let length = Duration::from_secs(60) * minutes;
+
     let mut harm = Harm::prepare(cluster)?;
     let bare = Kernel::look(cluster)?;
     let nodes = client::connect(cluster, runtime)?;
-    let mut churn = Churn::start(cluster, nodes.clone(), runtime)?;
-    println!("getting warm: what the daemons keep within bounds is filled");
-    let warm_up = churn.warm_up(runtime)?;
-    println!("warm after {warm_up:.0?}; now it counts, for {length:?}");
+    let mut churn = Churn::start(cluster, nodes.clone(), !cold, runtime)?;
+    let warm_up = if cold { Duration::ZERO } else { churn.warm_up(runtime)? };
+    println!("after a warm-up of {warm_up:.0?}, it counts for {length:?}");
     let mut courses = begin(&nodes);
     churn.shared.unpaced.store(full_load, Ordering::Relaxed);
     let first_term = cluster.raft_term(cluster.leader()?)?;
@@ -109,11 +113,12 @@ fn soak(cluster: &mut Cluster, length: Duration, full_load: bool, runtime: &Runt
     cluster.wait_same_state()?;
     runtime.block_on(left.clear())?;
     println!("idle for {:?}: the log must not grow", idle::LENGTH);
-    let mut wrong = judge::judge(&courses, length);
+    let mut wrong = if cold { judge::judge_cold(&courses, length) } else { judge::judge(&courses, length) };
     wrong.extend(idle::watch(&nodes, runtime)?);
     wrong.extend(bare.is_again(cluster).err().map(|error| format!("{error:#}")));
     ensure!(wrong.is_empty(), "it does not stay flat:\n  {}", wrong.join("\n  "));
-    println!("Flat. All that was acknowledged was on every node, and nothing of it is left in the kernel.");
+    let result = if cold { "Within the bounds" } else { "Flat" };
+    println!("{result}. All that was acknowledged was on every node, and nothing of it is left in the kernel.");
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Interval;
 use tonic::Code;
 
-use crate::churn::{LABELS_ALONE, Shared};
+use crate::churn::Shared;
 use crate::client::{Node, Tries, answer, paced};
 
 /// Number of containers per node on a network.
@@ -70,7 +70,7 @@ impl Slot {
     /// Creates and removes networks until the clients must stop. Returns the slot in its final state.
     pub(crate) async fn work(mut self) -> Result<Self> {
         let mut tick = paced(PACE);
-        while self.shared.written.load(Ordering::Relaxed) < LABELS_ALONE && self.goes_on(&mut tick).await {}
+        while self.shared.written.load(Ordering::Relaxed) < self.shared.labels_alone && self.goes_on(&mut tick).await {}
         for generation in 0_u64.. {
             if !self.live(generation, &mut tick).await? {
                 break;
