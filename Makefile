@@ -31,6 +31,10 @@ CARGO := tests/cargo.sh
 ROOT := tests/as-root.sh
 # The same features as in the tests, so that all targets share one build: `--examples` makes cargo count dev-dependencies.
 BUILD := $(CARGO) build --locked --workspace --examples --bin pontoond --bin pontoon
+# .ci/run builds once. Its tests must not wait for cargo's lock, which the lints hold meanwhile.
+ifdef PONTOON_BUILT
+BUILD := true
+endif
 # Runs a scenario without the time limits of nextest.
 SCENARIO = $$(jq -r '."rust-binaries"."pontoon-tests::scenarios"."binary-path"' $(TARGET)/nextest/binaries.json) --nocapture
 export PATH := $(abspath $(TARGET))/tools/bin:$(PATH):/usr/sbin:/sbin
@@ -134,10 +138,10 @@ test-compose: ## ROUNDS=30 of `down` and `up` beside another host, and of `up` o
 	@tests/run.sh
 	@$(ROOT) env PONTOON_ROUNDS=$(ROUNDS) $(SCENARIO) engine::deployments:: harm::networks::create_remove
 
-soak: ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must stay flat, and nothing acknowledged be lost (FULL_LOAD=1: no faults, and no election)
+soak: ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must stay flat, and nothing acknowledged be lost (FULL_LOAD=1: no faults, and no election; COLD=1: no warm-up, and only upper bounds)
 	@tests/setup.sh demo
 	@$(BUILD) --bin soak
-	PONTOON_BIN_DIR=$(DEBUG) $(ROOT) $(DEBUG)/soak --minutes $(MINUTES) $(if $(FULL_LOAD),--full-load)
+	PONTOON_BIN_DIR=$(DEBUG) $(ROOT) $(DEBUG)/soak --minutes $(MINUTES) $(if $(FULL_LOAD),--full-load) $(if $(COLD),--cold)
 
 mutants: ## Plant bugs in the pure crates, and check that the unit tests catch them (ARGS="--file alloc.rs")
 	@tests/setup.sh mutants

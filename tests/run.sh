@@ -40,11 +40,13 @@ groups[engines]+=' & test(/^(activation|docker)::|::(engines|reboot|replacement)
 timed=$(grep -rl --include='*.rs' 'bench_bound(' tests/scenarios node/tests store/src | xargs basename -s .rs | paste -sd'|')
 groups[timed]="(${groups[system]} | (${groups[slow]})) & test(/(^|::)($timed)::/)"
 
-# With these two files, nextest needs no cargo, and root builds nothing.
+# With these two files, nextest needs no cargo, and root builds nothing. .ci/run sets PONTOON_BUILT after its build.
 mkdir -p "$target/nextest"
 write() { "${@:2}" >"$target/nextest/$1.$$" && mv "$target/nextest/$1.$$" "$target/nextest/$1"; }
-write binaries.json tests/cargo.sh nextest list --locked --workspace --list-type binaries-only --message-format json
-write cargo.json cargo metadata --locked --format-version 1 --filter-platform host-tuple
+if [[ -z ${PONTOON_BUILT:-} ]]; then
+  write binaries.json tests/cargo.sh nextest list --locked --workspace --list-type binaries-only --message-format json
+  write cargo.json cargo metadata --locked --format-version 1 --filter-platform host-tuple
+fi
 
 results=()
 for group in "$@"; do

@@ -58,7 +58,7 @@ fn built(number: &str) -> Result<PathBuf> {
 
 /// Checks the package against Debian's rules.
 #[test]
-fn lintian_finds_no_errors() -> Result<()> {
+fn lintian_finds_no_errors_before_release() -> Result<()> {
     let release = built("1")?;
     let packages = fs::read_dir(&release)?.filter_map(|file| Some(file.ok()?.path()));
     let package = packages.filter(|path| path.extension().is_some_and(|end| end == "deb"));
