@@ -31,7 +31,7 @@ mod waiting;
 #[cfg(test)]
 mod tests;
 
-pub use health::keep_health;
+pub use health::has_lost_health;
 pub use leaving::{leaving, left_behind};
 pub use recreation::{Amendment, Creation};
 pub use removal::{Removal, absence, is_of_compose, is_of_older_compose, survives_prune};

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use pontoon_rules::dns::Inspected;
 use pontoon_rules::engine::{Links, SeenAttachment, SeenContainer, SeenNetwork, is_name};
@@ -211,6 +212,31 @@ pub(super) struct ContainerState {
     pub(super) running: bool,
     /// Reason why the latest start has failed; empty after a successful start.
     pub(super) error: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) health: HealthChecks,
+}
+
+/// Latest health checks of a container.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct HealthChecks {
+    #[serde(deserialize_with = "readable")]
+    log: Vec<HealthCheck>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct HealthCheck {
+    end: String,
+    exit_code: i64,
+}
+
+impl HealthChecks {
+    /// Returns whether the last check has failed, and has ended after `time`.
+    pub(super) fn has_failed_since(&self, time: Timestamp) -> bool {
+        let failed = self.log.last().filter(|check| check.exit_code != 0);
+        failed.is_some_and(|check| check.end.parse::<Timestamp>().is_ok_and(|end| end > time))
+    }
 }
 
 /// Settings of a container on its host.
@@ -337,7 +363,11 @@ impl Inspection {
     pub(super) fn exposed_ports(&self) -> BTreeSet<(Protocol, u16)> {
         let ports = self.config.exposed_ports.keys().filter_map(|port| {
             let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
-            Some(Port { private_port: number.parse().ok()?, protocol: protocol.to_owned(), ..Port::default() })
+            Some(Port {
+                private_port: number.parse().ok()?,
+                protocol: protocol.to_ascii_lowercase(),
+                ..Port::default()
+            })
         });
 
         exposed(&ports.collect::<Vec<_>>())
@@ -455,11 +485,20 @@ mod tests {
     fn a_container_with_unknown_keywords_is_readable() {
         let ports = json!([
             { "PrivatePort": 8080, "Type": "0" },
+            { "PrivatePort": 0, "Type": "tcp" },
             { "PrivatePort": -1, "Type": "tcp" },
             { "PrivatePort": 80, "Type": "tcp" },
         ]);
         let odd = seen(json!({ "State": "hibernating", "Ports": ports, "Names": null, "Mounts": [{ "Type": "new" }] }));
         assert_eq!((odd.idle, odd.service.ports), (false, [(Protocol::Tcp, 80)].into()));
+    }
+
+    #[test]
+    fn an_exposed_port_may_have_capitals_or_no_protocol() {
+        let found = json!({ "Config": { "ExposedPorts": { "53/UDP": {}, "80": {}, "9/sctp": {} } } });
+        let ports = serde_json::from_value::<Inspection>(found).unwrap().exposed_ports();
+
+        assert_eq!(ports, [(Protocol::Tcp, 80), (Protocol::Udp, 53)].into());
     }
 
     #[test]

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
+use jiff::Timestamp;
 use pontoon_rules::dns::Observation;
-use pontoon_rules::engine::{is_name, keep_health};
+use pontoon_rules::engine::{SeenEngine, has_lost_health, is_name};
+use pontoon_store::model::service::Health;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -46,13 +48,22 @@ pub(super) struct Observer<'a> {
     /// Locked during a look, so that an older result never replaces a newer result.
     looking: Mutex<()>,
     happened: EngineEvents,
+    /// Begin of the connection. The engine's log of health checks before this time can be outdated.
+    connected: Timestamp,
 }
 
 impl<'a> Observer<'a> {
     /// Creates an observer, and takes the first look.
     pub(super) async fn new(sync: &'a EngineSync, engine: &'a Engine) -> Result<Self, EngineError> {
         let latest = watch::Sender::new(Look { observed: Arc::default(), complete: Instant::now() });
-        let observer = Self { sync, engine, latest, looking: Mutex::new(()), happened: EngineEvents::default() };
+        let observer = Self {
+            sync,
+            engine,
+            latest,
+            looking: Mutex::new(()),
+            happened: EngineEvents::default(),
+            connected: Timestamp::now(),
+        };
         observer.look(CheckScope::Everything).await?;
         Ok(observer)
     }
@@ -78,17 +89,32 @@ impl<'a> Observer<'a> {
         };
         let mut observed = self.engine.observe_after(&before.observed, &scope, &reported).await?;
         self.happened.mark_stopping(&mut observed);
-
-        // Unlike this observer, the resolver also has the last look of the previous connection.
-        let last = self.sync.resolver.observations().borrow().clone().unwrap_or_default();
-        keep_health(&mut observed.seen, &last.seen, &member.store().state(), member.node());
-
+        self.keep_health(&mut observed.seen).await;
         let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, known), ..observed });
         self.sync.resolver.observed(observed.clone());
         member.undone.keep_unstarted(|id| observed.seen.containers.iter().any(|c| c.id == id && c.stopped));
         let complete = if scope == CheckScope::Everything { begun } else { before.complete };
         self.latest.send_replace(Look { observed, complete });
         Ok(())
+    }
+
+    /// Keeps containers healthy through a restart of the engine, until a check fails.
+    async fn keep_health(&self, seen: &mut SeenEngine) {
+        let member = &self.sync.member;
+        // Unlike this observer, the resolver also has the last look of the previous connection.
+        let last = self.sync.resolver.observations().borrow().clone().unwrap_or_default();
+
+        for container in &mut seen.containers {
+            if !has_lost_health(container, &last.seen, &member.store().state(), member.node()) {
+                continue;
+            }
+
+            // Within the start period, failed checks show only in the log. After an error, the next look asks again.
+            let inspection = self.engine.inspect(&container.id).await.ok().flatten();
+            if !inspection.is_some_and(|found| found.state.health.has_failed_since(self.connected)) {
+                container.service.health = Some(Health::Healthy);
+            }
+        }
     }
 
     /// Keeps the looks and the warnings about the engine's settings current.

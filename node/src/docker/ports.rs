@@ -20,7 +20,8 @@ pub(super) fn exposed(ports: &[Port]) -> BTreeSet<(Protocol, u16)> {
         "udp" => Some((Protocol::Udp, port.private_port)),
         _ => None,
     };
-    let sorted: BTreeSet<_> = ports.iter().filter_map(inside).collect();
+    // The engine lists a port that it cannot parse as 0.
+    let sorted: BTreeSet<_> = ports.iter().filter(|port| port.private_port != 0).filter_map(inside).collect();
     sorted.into_iter().take(HealthAndPorts::MAX_PORTS).collect()
 }
 

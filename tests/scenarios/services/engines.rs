@@ -160,7 +160,8 @@ fn a_healthy_backend_stays_ready_when_the_newest_engine_restarts_with_live_resto
 
         // With the file /wait, the next result is as far away as after a long interval.
         let check = "while [ -e /wait ]; do sleep 1; done; [ ! -e /sick ]";
-        let run = "run -d --name w1 --net app -l pontoon.service=web --health-interval 300ms --health-timeout 1h";
+        let run = "run -d --name w1 --net app -l pontoon.service=web --health-interval 300ms --health-timeout 1h \
+                   --health-start-period 1h --health-start-interval 300ms";
         cluster.engine(0).docker_args(&Vec::from_iter(run.split(' ').chain(["--health-cmd", check, IMAGE])))?;
         has_state(cluster, 0, "w1", "ready")?;
         cluster.engine(0).exec("w1", "touch /wait")?;
@@ -174,8 +175,15 @@ fn a_healthy_backend_stays_ready_when_the_newest_engine_restarts_with_live_resto
         has_state(cluster, 0, "w2", "ready")?;
         has_state(cluster, 0, "w1", "ready")?;
 
+        // Docker counts no failure in the start period, and sends no event. A new network causes the next look.
         cluster.engine(0).exec("w1", "mv /wait /sick")?;
-        has_state(cluster, 0, "w1", "unhealthy")
+        wait_for("a failed check", SOON, || {
+            let health = &cluster.engine(0).get("/containers/w1/json")?["State"]["Health"];
+            ensure!(items(&health["Log"]).any(|check| check["ExitCode"] == 1), "{health}");
+            Ok(())
+        })?;
+        cluster.cli(0).run("network create other --wait")?;
+        has_state(cluster, 0, "w1", "starting")
     })
 }
 

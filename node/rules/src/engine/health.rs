@@ -6,18 +6,14 @@ use pontoon_model::state::State;
 
 use super::{SeenContainer, SeenEngine};
 
-/// Keeps containers healthy that were healthy in their present run. `before` is the previous look at the engine.
+/// Returns whether the engine has forgotten that a container was healthy in its present run. `before` is the previous
+/// look at the engine.
 ///
 /// After a restart with `--live-restore`, Docker lists each container as `starting` until its next check (moby:
 /// `initHealthMonitor`). Docker does not store the results of the checks, so only Pontoon knows the earlier health.
-pub fn keep_health(seen: &mut SeenEngine, before: &SeenEngine, state: &State, me: NodeId) {
-    let starting = seen.containers.iter_mut().filter(|container| container.service.health == Some(Health::Starting));
-
-    for container in starting {
-        if last_health(container, before, state, me) == Some(Health::Healthy) {
-            container.service.health = Some(Health::Healthy);
-        }
-    }
+pub fn has_lost_health(container: &SeenContainer, before: &SeenEngine, state: &State, me: NodeId) -> bool {
+    container.service.health == Some(Health::Starting)
+        && last_health(container, before, state, me) == Some(Health::Healthy)
 }
 
 /// Returns the last known health in the container's present run. Each run has endpoints with new ids.
@@ -62,16 +58,15 @@ mod tests {
         let me = reported.node;
         state.reindex();
 
-        for (before, mut now, expected) in [
-            (look("a", Healthy), look("a", Starting), Healthy),
-            (look("a", Healthy), look("a", Unhealthy), Unhealthy),
-            (look("a", Healthy), look("b", Starting), Starting),
-            (look("", Healthy), look("", Starting), Starting),
-            (SeenEngine::default(), look("reported", Starting), Healthy),
-            (look("reported", Unhealthy), look("reported", Starting), Starting),
+        for (before, now, expected) in [
+            (look("a", Healthy), look("a", Starting), true),
+            (look("a", Healthy), look("a", Unhealthy), false),
+            (look("a", Healthy), look("b", Starting), false),
+            (look("", Healthy), look("", Starting), false),
+            (SeenEngine::default(), look("reported", Starting), true),
+            (look("reported", Unhealthy), look("reported", Starting), false),
         ] {
-            keep_health(&mut now, &before, &state, me);
-            assert_eq!(now.containers[0].service.health, Some(expected), "{before:?}");
+            assert_eq!(has_lost_health(&now.containers[0], &before, &state, me), expected, "{before:?}");
         }
     }
 }
