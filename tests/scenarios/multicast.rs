@@ -21,6 +21,8 @@ use crate::tunnels::VNI;
 
 /// Time limit for a change to take effect on all hosts.
 const SOON: Duration = Duration::from_secs(15);
+/// Maximum age of a counter. An idle daemon reads some counters only in its periodic pass.
+const COUNTER_AGE: Duration = Duration::from_secs(30);
 /// Time for a single packet to arrive, if a loss is expected or leads to another try.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 /// Addresses of the movable address `db`.
@@ -50,7 +52,7 @@ fn is_held_by(cluster: &Cluster, holder: &str) -> Result<()> {
 
 /// Waits until a host's counter has reached a value.
 fn counts(cluster: &Cluster, host: usize, sample: &str, at_least: usize) -> Result<()> {
-    wait_for(&format!("{sample} to reach {at_least}"), SOON, || {
+    wait_for(&format!("{sample} to reach {at_least}"), COUNTER_AGE + SOON, || {
         let value = scrape(cluster, host)?.get(sample)?;
         ensure!(value >= at_least as f64, "the value is {value}");
         Ok(())

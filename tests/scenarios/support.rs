@@ -61,7 +61,7 @@ fn a_bundle_has_everything_but_secrets() -> Result<()> {
 
         let text = bundle(cluster)?;
         let overlay = format!("/run/netns/{} bridge fdb", cluster.daemon(0).overlay().name());
-        for part in ["pontoond starts", "\"name\":\"c1\"", "the cluster accepts changes", &overlay] {
+        for part in ["pontoond starts", "\"name\":\"c1\"", "ok: both nodes are ready", &overlay] {
             ensure!(text.contains(part), "the bundle lacks {part:?}:\n{text}");
         }
         let text = text.to_lowercase();
