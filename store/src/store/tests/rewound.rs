@@ -33,8 +33,9 @@ async fn a_voter_whose_folder_was_put_back_says_so_and_does_not_vote() {
             daemons[0].create(&format!("after-{number}")).await.unwrap();
         }
         until("the third has all", || daemons[2].networks().len() == 15).await;
-        // A follower may apply an entry before the leader has the follower's confirmation.
-        let applied = Some(daemons[2].store().status().applied_index);
+        // A follower may apply an entry before the leader has the follower's confirmation. The index in the status
+        // can be a whole batch behind the state.
+        let applied = Some(daemons[2].store().state().applied_index);
         let is_confirmed = |daemon: &Daemon| daemon.store().status().members[&id].matched_index >= applied;
         until("the leader has the confirmation", || daemons[..2].iter().any(is_confirmed)).await;
         daemons[2].kill().await;
@@ -44,7 +45,8 @@ async fn a_voter_whose_folder_was_put_back_says_so_and_does_not_vote() {
         }
         daemons[2].restart(id).await;
         let store = daemons[2].store();
-        until("it says that its folder is older", || matches!(store.standing(), RollbackStatus::Rewound { .. })).await;
+        let what = format!("it says that its folder is older (reboot: {reboot})");
+        until(&what, || matches!(store.standing(), RollbackStatus::Rewound { .. })).await;
         let RollbackStatus::Rewound { reason } = store.standing() else { panic!("{:?}", store.standing()) };
         assert!(reason.contains("this data folder is older than the entries that this node has confirmed"), "{reason}");
         until("another member knows it", || {
