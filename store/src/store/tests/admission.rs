@@ -8,7 +8,7 @@ use pontoon_timing::bench_bound;
 use super::*;
 use crate::AdmitError;
 use crate::raft::channel::Channels;
-use crate::store::write::propose::was_not_sent;
+use crate::store::write::propose::{PROBE_TIME, was_not_sent};
 
 /// Maximum time for any answer of the daemon.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -103,15 +103,19 @@ async fn a_write_that_no_leader_can_have_got_is_not_unknown() {
     let mut daemons = three().await;
     let first = leader(&daemons);
     let last = (first + 1) % 3;
-    for gone in [first, (first + 2) % 3] {
+    // The leader goes last, so that the remaining node cannot win an election in between.
+    for gone in [(first + 2) % 3, first] {
         daemons[gone].kill().await;
     }
     // The process at the leader's address closes each connection late. The deadline passes before the close.
     let listener = TcpListener::bind(daemons[first].address).await.unwrap();
+    // Other calls can queue on the same channel, so no connection lasts long after the last attempt has begun.
+    let last_close = Instant::now() + DEADLINE - PROBE_TIME * 9 / 10;
     let hangs_up = tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
-                let _ = tokio::time::timeout(Duration::from_millis(300), stream.read_to_end(&mut Vec::new())).await;
+                let close = last_close.min(Instant::now() + Duration::from_millis(300));
+                let _ = tokio::time::timeout_at(close, stream.read_to_end(&mut Vec::new())).await;
             });
         }
     });

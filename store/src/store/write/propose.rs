@@ -28,7 +28,7 @@ use crate::rt::{now, sleep, timeout, timeout_at};
 use crate::store::{DiskLevel, Part, ReplicationStall, Store};
 
 /// Time reserved before the deadline for finding the missing voters.
-const PROBE_TIME: Duration = Duration::from_millis(500);
+pub(crate) const PROBE_TIME: Duration = Duration::from_millis(500);
 /// Delay before the next attempt to reach the leader.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
