@@ -322,9 +322,10 @@ async fn an_observer_that_is_too_far_behind_begins_anew() {
     daemons[0].store().propose(Command::RemoveNetwork { network }, DEADLINE).await.unwrap();
     daemons[0].create("meanwhile").await.unwrap();
     // A restarted member cannot send the changes from before its restart. The observer must therefore fetch the whole
-    // state.
+    // state. Without the flush, the member would apply the entries again, and have their changes.
     for daemon in &mut daemons[..3] {
-        let id = daemon.vanish().await;
+        daemon.store().read_barrier(PATIENCE).await.unwrap();
+        let id = daemon.flush_and_kill().await;
         daemon.restart(id).await;
         daemon.store().read_barrier(PATIENCE).await.unwrap();
     }

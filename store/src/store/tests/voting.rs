@@ -1,5 +1,6 @@
 //! Replacement, promotion and demotion of voters, and handover of leadership.
 
+use futures::FutureExt;
 use pontoon_timing::bench_bound;
 
 use crate::model::command::ConfigureCluster;
@@ -36,7 +37,9 @@ async fn leadership_is_handed_over_without_an_election() {
         let start = Instant::now();
         first.resign().await;
         took.push(start.elapsed());
-        assert!(!first.status().is_leader);
+        // Raft announces the new leader a moment before the full status.
+        let has_resigned = first.in_raft().unwrap().raft.wait_leader(|leader| leader != Some(first.id().0));
+        assert_eq!(has_resigned.now_or_never(), Some(true));
         until("all know the new leader", || {
             daemons.iter().all(|daemon| daemon.store().status().leader.is_some_and(|id| id != first.id()))
         })
