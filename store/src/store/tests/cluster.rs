@@ -383,6 +383,7 @@ async fn no_acknowledged_write_is_lost_while_leaders_die() {
         let lost: Vec<_> = acknowledged.iter().filter(|name| !present.contains(name)).collect();
         assert!(lost.is_empty(), "{} lacks {lost:?}", daemon.name);
     }
-    let hash = daemons[0].store().status().state_hash;
-    until("the same everywhere", || daemons.iter().all(|daemon| daemon.store().status().state_hash == hash)).await;
+    // The leader may still write an entry, such as the return of a node.
+    let hash = |daemon: &Daemon| daemon.store().status().state_hash;
+    until("the same everywhere", || daemons[1..].iter().all(|daemon| hash(daemon) == hash(&daemons[0]))).await;
 }

@@ -1,5 +1,7 @@
 //! Authentication of the two ends of a connection.
 
+use std::collections::BTreeSet;
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -118,7 +120,10 @@ async fn a_call_needs_a_certificate_of_the_cluster_for_the_node_that_calls() {
         assert!(message.contains(text), "{text}: {message}");
         if text.starts_with("the certificate ") {
             let clocks = message.split("the clocks: ").nth(1).unwrap_or_default();
-            assert_eq!(clocks.matches(&now.to_string()[..16]).count(), 2, "both clocks: {message}");
+            // The next minute may have begun meanwhile.
+            let minutes = BTreeSet::from([now, wall_clock()].map(|time| time.to_string()[..16].to_owned()));
+            let count: usize = minutes.iter().map(|minute| clocks.matches(minute.as_str()).count()).sum();
+            assert_eq!(count, 2, "both clocks: {message}");
         }
     }
     read_index(&channels(me, &other.key), leader, &leader.peer()).await.unwrap();
@@ -158,7 +163,8 @@ async fn a_newer_member_is_trusted_if_a_known_member_confirms_its_key() {
     let sponsor = daemons.iter().find(|daemon| daemon.address != leader.address).unwrap();
     let newcomer = Daemon::start(4).await;
     let admitted = admit(&newcomer.key, sponsor.address, &newcomer.admission(), DEADLINE).await.unwrap();
-    assert_eq!(admitted.members.len(), 3);
+    // The leader may add the newcomer as a learner before the sponsor answers.
+    assert_eq!(admitted.members.keys().filter(|id| **id != admitted.raft_id).count(), 3);
     newcomer.key.certify(admitted.certificate).unwrap();
     let only = |daemon: &Daemon| [(daemon.store().id(), daemon.peer())].into();
     let options = |members| StoreOptions { members, ..newcomer.options(admitted.raft_id) };

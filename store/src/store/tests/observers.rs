@@ -121,6 +121,8 @@ async fn an_observer_reads_and_writes_like_any_node() {
     })
     .await;
     assert_eq!(lead.state().nodes[&node].state, NodeState::Ready);
+    // The observer counts every member as a voter until an answer has a committed membership.
+    until("the observer knows the voters", || fourth.store().status().voters.len() == 3).await;
     let known = fourth.store().status();
     assert_eq!((known.leader, known.voters.len(), known.state_hash), (Some(lead.id()), 3, None));
 }

@@ -13,7 +13,9 @@ fn named(name: &str) -> Command {
 }
 
 fn last_index(daemon: &Daemon) -> LogIndex {
-    daemon.store().raft_status().last_index
+    // Raft can answer a write before its status has the entry.
+    let status = daemon.store().status();
+    status.last_index.max(status.applied_index)
 }
 
 fn rejection(result: Result<Outcome, ProposeError>) -> Rejection {

@@ -83,6 +83,8 @@ async fn a_voter_that_is_gone_is_replaced_and_comes_back_without_a_vote() {
     until("it is back", || lead.state().nodes[&node].state == NodeState::Ready).await;
     let back = daemons[gone].store();
     back.read_barrier(DEADLINE).await.unwrap();
+    // The membership in the status can be behind the state.
+    assert!(back.wait_voting(id, false, PATIENCE).await);
     assert!(!back.status().voters.contains(&id) && lead.outlook().is_empty());
 }
 
@@ -93,7 +95,9 @@ async fn a_leader_that_is_demoted_hands_over_and_votes_no_more() {
     let (lead, other, fourth) = (daemons[first].store(), daemons[(first + 1) % 3].store(), daemons[3].store());
     until("there are three voters", || other.status().voters.len() == 3).await;
     vote(&fourth, &lead, Voting::Demoted).await;
-    assert!(other.wait_voting(lead.id(), false, PATIENCE).await && !lead.status().is_leader);
+    assert!(other.wait_voting(lead.id(), false, PATIENCE).await);
+    // The others can complete the change before the old leader hears of the new leader.
+    assert!(lead.wait_voting(lead.id(), false, PATIENCE).await && !lead.status().is_leader);
     let status = other.status();
     assert!(status.voters.len() == 3 && status.voters.contains(&fourth.id()), "{status:?}");
     until("it is to be an observer", || lead.0.role.borrow().is_some()).await;
