@@ -318,7 +318,7 @@ fn only_a_reboot_moves_the_vote(machines: &[Machine]) -> Result<()> {
     ensure!(!log.contains("systemctl does not say"), "{log}");
     // A reboot ends the first process of the host's namespaces, and no process starts again.
     machines[0].run("docker rm --force web; systemctl reboot")?;
-    wait_for("the end of the host", README_LIMIT, || machines[0].run("true").err().context("the host runs"))?;
+    wait_for("the end of the host", README_LIMIT, || machines[0].has_ended().then_some(()).context("the host runs"))?;
     ensure!(votes(1)?, "the vote has not moved");
     machines[1].run("docker network create -d pontoon --ipam-driver pontoon meanwhile").map(drop)
 }

@@ -51,8 +51,6 @@ fn two_voters_that_are_gone_are_replaced() -> Result<()> {
         let next = containers.iter().cycle().skip(1);
         let ways = containers.iter().zip(next).map(|((from, _), (_, to))| cluster.pinger(from, to));
         let ways = ways.collect::<Result<Vec<_>>>()?;
-        let settings = cluster.cli(0).run("cluster set replace-after=5s")?;
-        ensure!(settings["cluster"]["replace_after_ms"] == 5000, "{settings}");
 
         let voting = voters(cluster, 0)?;
         let votes = |host: &usize| voting.contains(&cluster.hosts()[*host].name);
@@ -76,6 +74,11 @@ fn two_voters_that_are_gone_are_replaced() -> Result<()> {
                 );
                 Ok(())
             })?;
+
+            // The warning ends with the replacement, so the delay stays long until the test has seen the warning.
+            let settings = cluster.cli(cluster.leader()?).run("cluster set replace-after=5s")?;
+            ensure!(settings["cluster"]["replace_after_ms"] == 5000, "{settings}");
+
             let replaced =
                 |voters: &BTreeSet<String>| voters.len() == 5 && names.iter().all(|name| !voters.contains(name));
             wait_voters(cluster, spare, "both to be replaced", replaced)?;

@@ -107,6 +107,12 @@ impl Machine {
         execute(command.stdin(Stdio::null()))
     }
 
+    /// Returns whether the host has shut down. A command cannot tell: systemd stops all processes for a moment, and
+    /// `nsenter` then stops itself for good.
+    pub fn has_ended(&self) -> bool {
+        !self.path("").exists()
+    }
+
     /// Returns the path of a file on the host, as seen by the test.
     pub fn path(&self, inside: impl AsRef<Path>) -> PathBuf {
         let inside = inside.as_ref();
