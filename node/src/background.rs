@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pontoon_rules::observed::HostFacts;
@@ -19,6 +20,8 @@ use crate::daemon::Daemon;
 use crate::docker::foreign::ForeignSubnets;
 use crate::identity::{Membership, TunnelFolder};
 use crate::kernel::{self, KernelError, Linux};
+use crate::member::containers::reporter::Reporter;
+use crate::member::containers::{announcer, sharing};
 use crate::member::endpoints::attach;
 use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::monitors::switching::Switching;
@@ -38,6 +41,8 @@ struct Source {
     store: Store,
     node: NodeId,
     own: Arc<LocalEndpoints>,
+    /// Revision of the tables at the latest look at the state.
+    revision: AtomicU64,
 }
 
 impl StateSource for Source {
@@ -50,6 +55,11 @@ impl StateSource for Source {
     }
 
     fn unaffected_until(&self, index: LogIndex) -> Option<LogIndex> {
+        // The store finds this node's networks in the replica, which lacks the containers without a report.
+        let containers = &self.own.containers;
+        if containers.revision() != self.revision.load(Ordering::Relaxed) || !containers.overlaid().is_empty() {
+            return None;
+        }
         self.store.unaffected_until(self.node, index)
     }
 
@@ -58,6 +68,7 @@ impl StateSource for Source {
     }
 
     fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
+        self.revision.store(self.own.containers.revision(), Ordering::Relaxed);
         let view = self.own.view(&self.store);
         look(&view, &view.ended())
     }
@@ -83,10 +94,12 @@ pub(crate) fn start(
     let folder = TunnelFolder::of(&daemon.config.data_dir);
     let linux = open_kernel(daemon)?.with_tunnel_keys(folder.clone());
     let stop = CancellationToken::new();
-    let source = Arc::new(Source { store: store.clone(), node: membership.node, own: at_work.own.clone() });
+    let own = at_work.own.clone();
+    let changes = own.containers.changes();
+    let source = Arc::new(Source { store: store.clone(), node: membership.node, own, revision: AtomicU64::new(0) });
     let tasks = &daemon.tasks;
     let (reconciler, run) =
-        reconcile::new(linux, in_kernel.clone(), source, store.applied(), Arc::default(), tasks.task("reconcile"));
+        reconcile::new(linux, in_kernel.clone(), source, changes, Arc::default(), tasks.task("reconcile"));
     let run = run.not_before(at_work.reached.max(folder.confirmed(membership.cluster)));
     let member = Arc::new(Member::new(membership, store, at_work, reconciler.clone(), stop.clone()));
     let (opened, ending) = (member.store().clone(), stop.clone());
@@ -127,20 +140,36 @@ pub(crate) fn start(
         tokio::spawn(events::run(member.clone(), daemon.names.observations())),
         tokio::spawn(services::run(member.clone(), daemon.names.clone(), in_kernel.clone(), tasks.task("services"))),
     ];
-    if let Some(docker) = &daemon.config.docker {
-        others.push(tokio::spawn(dns::run(member.clone(), daemon.names.clone(), tasks.task("names"))));
-        others.push(tokio::spawn(ForeignSubnets::of(daemon).follow(member.clone())));
-        others.push(tokio::spawn(docker::run(docker::EngineSync {
-            member: member.clone(),
-            socket: docker.socket.clone(),
-            names: in_kernel,
-            facts: daemon.engine.clone(),
-            resolver: daemon.names.clone(),
-            task: tasks.task("docker"),
-        })));
-    }
+    others.extend(spawn_for_containers(daemon, &member));
     member.set_background(Background { reconcile, others });
     Ok(member)
+}
+
+/// Starts the tasks for the view and for the container engine.
+fn spawn_for_containers(daemon: &Daemon, member: &Arc<Member>) -> Vec<JoinHandle<()>> {
+    let forwarder = member.clone();
+    let mut spawned = vec![
+        tokio::spawn(async move { forwarder.unless_stopped(forwarder.forward_changes()).await.unwrap_or_default() }),
+        spawn_periodic(member, daemon.tasks.task("containers"), Reporter::new(member.clone())),
+        tokio::spawn(sharing::run(member.clone(), daemon.slot.clone())),
+        tokio::spawn(announcer::run(member.clone(), daemon.config.names())),
+    ];
+
+    let Some(docker) = &daemon.config.docker else { return spawned };
+    let sync = docker::EngineSync {
+        member: member.clone(),
+        socket: docker.socket.clone(),
+        names: daemon.config.names(),
+        facts: daemon.engine.clone(),
+        resolver: daemon.names.clone(),
+        task: daemon.tasks.task("docker"),
+    };
+    spawned.extend([
+        tokio::spawn(dns::run(member.clone(), daemon.names.clone(), daemon.tasks.task("names"))),
+        tokio::spawn(ForeignSubnets::of(daemon).follow(member.clone())),
+        tokio::spawn(docker::run(sync)),
+    ]);
+    spawned
 }
 
 /// Waits until the replica is new enough for the first pass, or until the timeouts.

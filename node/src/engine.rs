@@ -39,6 +39,8 @@ pub(crate) struct EngineFacts {
     pub(crate) networks: NetworkChanges,
     /// Whether the cluster answers the engine's requests.
     pub(crate) silence: Silence,
+    /// Locked for writing during the creation of the table, which must not miss a start or a stop through the log.
+    pub(crate) migration: tokio::sync::RwLock<()>,
     version: Mutex<String>,
     /// Ranges from which the engine takes the subnets of its own networks.
     pub(crate) pools: Mutex<Vec<IpNet>>,
@@ -123,6 +125,11 @@ impl Starts {
         Some(Fresh { name, is_recent: fresh.values().any(|(_, since)| now.duration_since(*since) < FRESH_AGE) })
     }
 
+    /// Returns the names of the created containers that have not started, by id.
+    pub(crate) fn never_started(&self) -> BTreeMap<String, String> {
+        self.facts.lock().fresh.iter().map(|(id, (name, _))| (id.clone(), name.clone())).collect()
+    }
+
     /// Returns whether a container was created and has not started yet.
     pub(crate) fn is_fresh(&self, id: &str) -> bool {
         self.facts.lock().fresh.contains_key(id)
@@ -177,6 +184,8 @@ pub(crate) struct NetworkChanges {
     chosen: Mutex<BTreeSet<IpNet>>,
     /// Subnets of the networks that the connected engine has created, once for each network, until their release.
     in_use: Mutex<Vec<IpNet>>,
+    /// Pools that the engine has got without a majority, until their release.
+    pub(crate) handles: Mutex<BTreeSet<IpNet>>,
     /// Requests for networks by engine id, until the cluster has accepted the name.
     pub(crate) requests: Mutex<BTreeMap<String, NetworkRequest>>,
     /// Networks of the cluster whose copy a user has removed, until the engine has a copy again.
@@ -192,6 +201,8 @@ pub(crate) struct NetworkRequest {
     pub(crate) settings: CreateNetwork,
     /// Network of the cluster that has a requested subnet or the requested VNI. The request must have its name.
     pub(crate) original: Option<NetworkId>,
+    /// First addresses of the pools that the engine has got without a majority.
+    pub(crate) handles: BTreeSet<IpAddr>,
 }
 
 /// Removal of the engine's copy of a network.
@@ -221,6 +232,17 @@ impl NetworkChanges {
     /// Returns whether the engine has announced the removal of a network within [`REMOVAL_TIMEOUT`].
     pub(crate) fn is_removed(&self, network: &str) -> bool {
         self.removed.lock().get(network).is_some_and(|(since, _)| since.elapsed() < REMOVAL_TIMEOUT)
+    }
+
+    /// Returns whether the engine of node `me` has a network.
+    pub(crate) fn has_copy(&self, state: &State, me: NodeId, network: NetworkId) -> bool {
+        // A late report of the containers can bring a removed copy back into the state.
+        state.engine_networks.get(&(network, me)).is_some_and(|copy| !self.is_removed(&copy.id))
+    }
+
+    /// Returns the handles of a new network of the engine.
+    pub(crate) fn handles_of(&self, copy: &str) -> BTreeSet<IpAddr> {
+        self.requests.lock().get(copy).map(|request| request.handles.clone()).unwrap_or_default()
     }
 
     /// Returns whether the driver has handled the removal of a network.

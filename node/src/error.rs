@@ -50,6 +50,11 @@ impl DaemonError {
         matches!(self.kind, ErrorKind::NoQuorum | ErrorKind::UnknownOutcome | ErrorKind::NotHeard)
     }
 
+    /// Returns whether the log takes no writes now: the cluster did not answer, or the leader's disk is full.
+    pub(crate) fn is_unwritten(&self) -> bool {
+        self.is_unanswered() || self.is(ErrorKind::DiskFull)
+    }
+
     /// Returns whether a retry can succeed without any change: there was no answer, or no answer in time.
     pub fn is_transient(&self) -> bool {
         matches!(self.kind.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Aborted)

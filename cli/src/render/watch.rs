@@ -131,6 +131,11 @@ fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
             let ends = format!("from {} to {}", list(&rule.from), list(&rule.to));
             line("rule", &rule.id.to_string(), format!("{ends} on network {network}, ports: {ports}"))
         }
+        Some(Kind::Block(block)) => {
+            let network = names.of(ObjectKind::Network, block.network);
+            let details = format!("{} unused addresses of network {network}", block.addresses.len());
+            line("block", &names.of(ObjectKind::Node, block.node), details)
+        }
         Some(Kind::MovableAddress(found)) => {
             let (network, selector) = (names.of(ObjectKind::Network, found.network), address::selector(found));
             line("address", &found.name, format!("{} of network {network}, for {selector}", list(&found.addresses)))
@@ -156,7 +161,9 @@ fn deleted(index: u64, key: &ObjectKey, names: &mut Names) -> String {
         ObjectKind::Lease => line(&key.address, format!("of network {}", names.of(ObjectKind::Network, key.network))),
         ObjectKind::Claim => line(&key.cidr, String::new()),
         ObjectKind::Token => line(&format!("{:016x}", key.id), String::new()),
-        ObjectKind::EngineNetwork | ObjectKind::HostLink => line("-", place(key.network, key.node, names)),
+        ObjectKind::EngineNetwork | ObjectKind::HostLink | ObjectKind::Block => {
+            line("-", place(key.network, key.node, names))
+        }
         ObjectKind::Workload => line(&names.last(ObjectKind::Endpoint, key.id), String::new()),
         kind => line(&names.last(kind, key.id), String::new()),
     }

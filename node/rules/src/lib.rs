@@ -19,6 +19,8 @@
 //! - [`policy`]: connections that the containers of a network may make
 //! - [`multicast`], [`movable`]: frames to all hosts, and addresses that pass between containers
 //! - [`engine`]: agreement between a container engine and the cluster
+//! - [`table`]: containers and addresses of this node's engine
+//! - [`announcement`]: frames that tell containers of a new MAC
 //! - [`probe`]: network for probes between nodes
 //! - [`hosts`]: outages of other hosts, and the hosts to test
 //! - [`path_mtu`]: largest packet size between two nodes
@@ -30,6 +32,7 @@
 //! - [`events`]: changes, by name
 //! - [`verdict`]: one line on whether this node works
 
+pub mod announcement;
 mod compat;
 mod describe;
 pub mod desired;
@@ -67,6 +70,7 @@ pub mod refusals;
 pub mod scope;
 pub mod services;
 pub mod switching;
+pub mod table;
 #[cfg(test)]
 mod tests;
 pub mod verdict;

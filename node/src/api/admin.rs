@@ -68,7 +68,7 @@ impl AdminService for Admins {
         let limit = if limit == 0 { DEFAULT_AUDIT_LIMIT } else { limit as usize };
         let member = self.0.member()?;
         let freshness = member.read(read, ReadExtent::Audit).await;
-        let state = freshness.look(&member);
+        let state = freshness.replica(&member);
         let mut audit: Vec<v1::Audited> = state.audit.values().rev().take(limit).map(Into::into).collect();
         audit.reverse();
         Ok(Response::new(v1::ListAuditResponse { audit, freshness: Some(freshness.of(&state)) }))

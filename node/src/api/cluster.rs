@@ -106,7 +106,7 @@ impl ClusterService for Cluster {
         let (member, stale) = (self.0.member()?, request.get_ref().stale);
         let basis = member.read(Some(v1::ReadOptions { stale }), ReadExtent::Everything).await;
         let (file, freshness) = {
-            let state = basis.look(&member);
+            let state = basis.replica(&member);
             (backup::write(&state), basis.of(&state))
         };
         if !freshness.linearizable && (!stale || member.store().observes()) {

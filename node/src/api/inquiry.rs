@@ -22,6 +22,7 @@ use crate::docker;
 use crate::error::DaemonError;
 use crate::kernel;
 use crate::member::Member;
+use crate::member::containers::sharing;
 use crate::member::events::history::Topic;
 use crate::member::monitors::drops;
 
@@ -98,6 +99,12 @@ pub(crate) fn serve(daemon: &Arc<Daemon>) {
 
 async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::InquireResponse, DaemonError> {
     let (member, mut answer) = (daemon.member()?, v1::InquireResponse::default());
+    for rows in request.unreported {
+        sharing::receive(&member, rows)?;
+    }
+    if request.report_of > 0 {
+        sharing::finish_report(&member, NetworkId(request.report_of)).await?;
+    }
     if request.index > 0 {
         catch_up(daemon, &member, LogIndex(request.index), &mut answer).await?;
     }

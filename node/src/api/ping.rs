@@ -110,7 +110,7 @@ async fn from_node(
     response: &mut v1::PingResponse,
 ) -> Result<(), DaemonError> {
     let (own, has_vxlan) = {
-        let state = member.store().state();
+        let state = member.state();
         let Some(own) = state.nodes.get(&member.node()) else { return Ok(()) };
         let only_votes = own.voter_only || node.voter_only;
         (own.data_addr, !only_votes && pontoon_rules::probe::vni(&state, member.node()).is_some())

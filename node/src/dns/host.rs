@@ -46,7 +46,7 @@ pub(crate) struct Zone {
 
 /// Returns a zone for each network on which this host is exposed.
 pub(crate) fn zones(member: &Member, names: &KernelNames) -> Vec<Zone> {
-    let state = member.store().state();
+    let state = member.state();
     let zones = state.links_on(member.node()).filter(|link| link.exposure.is_some()).filter_map(|link| {
         let (network, address) =
             (state.networks.get(&link.network)?, *state.endpoints.get(&link.endpoint)?.addresses.first()?);
@@ -182,7 +182,7 @@ impl Listener {
         inside.into_iter().for_each(|name| query.redirect(name));
         let services = self.member.own.services.facts();
         let found = self.resolver.with_facts(&self.member, |own, ended| {
-            let state = self.member.store().state();
+            let state = self.member.state();
             let directory = Directory::of_network(&state, state.networks.get(&self.zone.network)?, ended);
             find(&query, &directory.with(own).with_services(&services), &self.round_robin)
         });

@@ -246,7 +246,7 @@ impl ServedContainers {
     /// Follows the cluster's state and the engine.
     async fn keep_up(&mut self, task: Task) {
         let (member, names) = (self.member.clone(), self.names.clone());
-        let (mut applied, mut observed) = (member.store().applied(), names.observed.subscribe());
+        let (mut applied, mut observed) = (member.changes(), names.observed.subscribe());
         let (mut look, mut sweep) = (look_after(Vec::new()), Some(Instant::now() + Program::HOLD));
         let (mut is_news, mut only_retries) = (true, false);
         loop {
@@ -297,13 +297,23 @@ impl ServedContainers {
         }
     }
 
-    /// Sets the fence of each container.
+    /// Sets the fence of each container. With a table, no container needs a fence: a reused address gets a new MAC.
     fn fence(&mut self) {
+        let has_table = self.member.has_table();
+        if has_table {
+            self.fences = Fences::default();
+            if self.member.own.services.fences().is_empty() {
+                return;
+            }
+        }
+
         // The service tables of a host outlive its daemon, so each outage counts.
         let (mut fences, away) = (Vec::new(), self.member.outages().into_keys().collect());
         self.names.with_facts(&self.member, |own, _| {
             let state = self.member.store().state();
-            self.fences.note(&state, self.member.node(), OwnFacts { dead: &away, ..own }, self.begun.elapsed());
+            if !has_table {
+                self.fences.note(&state, self.member.node(), OwnFacts { dead: &away, ..own }, self.begun.elapsed());
+            }
             for (netns, container) in &mut self.containers {
                 let fence = self.fences.around(&state, own, &container.endpoints());
                 fences.extend((!fence.fenced.is_empty()).then(|| fence.clone()));

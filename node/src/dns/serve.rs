@@ -128,7 +128,7 @@ impl ContainerDns {
         let (mut found, mut service, mut is_known) = self.find(&query, &endpoints);
         if !is_known && let Some(name) = query.name() {
             // An unknown name with a dot is external, unless the name ends with `.NETWORK`.
-            let has_network = || aliases(&self.member.store().state(), &endpoints, name).len() > endpoints.len();
+            let has_network = || aliases(&self.member.state(), &endpoints, name).len() > endpoints.len();
             if found.is_some() || !name.contains('.') || has_network() {
                 self.names.wait_known(&self.netns, &endpoints, since + REPORT_TIMEOUT).await;
                 (found, service, is_known) = self.find(&query, &endpoints);
@@ -165,7 +165,7 @@ impl ContainerDns {
     ) -> (Option<Vec<RData>>, Option<(ServiceId, EndpointId)>, bool) {
         let services = self.member.own.services.facts();
         self.names.with_facts(&self.member, |own, ended| {
-            let (state, is_known) = (self.member.store().state(), own.local.knows(&self.netns, endpoints));
+            let (state, is_known) = (self.member.state(), own.local.knows(&self.netns, endpoints));
             let directory = Directory::of_container(&state, endpoints, ended).with(own).with_services(&services);
             let directory = if is_known { directory.asked_in(&self.netns) } else { directory };
             let service = query.name().and_then(|name| directory.service(name)).and_then(|(service, tasks)| {

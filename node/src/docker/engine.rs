@@ -385,7 +385,7 @@ pub(super) async fn is_pruning(socket: &Path) -> bool {
     matches!(answer, Err(ApiError::Refused { status: StatusCode::CONFLICT, .. }))
 }
 
-fn encoded(text: &str) -> String {
+pub(super) fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 

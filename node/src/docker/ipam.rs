@@ -9,31 +9,27 @@ use std::time::Duration;
 use ipnet::IpNet;
 use pontoon_proto::ShellCommand;
 use pontoon_rules::desired::KernelNames;
-use pontoon_rules::engine::{
-    AddressRequest, is_cooling, is_kept_elsewhere, is_name, likeliest, may_have_again, name_decides, stands_for,
-    waits_for_name,
-};
+use pontoon_rules::engine::{is_name, stands_for};
 use pontoon_rules::observed::HostFacts;
-use pontoon_rules::refusals::check_port;
-use pontoon_store::model::command::{ClaimSubnet, Command, HoldAddress, Outcome};
+use pontoon_rules::table::Event;
+use pontoon_store::model::command::{ClaimSubnet, Command, Outcome};
 use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::object::{Family, LeaseState, Network};
+use pontoon_store::model::object::{Family, Network};
 use pontoon_store::model::pools::is_size;
 use pontoon_store::model::rejection::Reason;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tracing::debug;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
 use super::foreign::ForeignSubnets;
-use super::rebind::waiting;
+use super::start::Starting;
 use super::wire::{PoolAddress, ReleasePool, RequestPool};
-use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
+use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, handles, legacy};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
+use crate::member::Member;
 use crate::member::monitors::report;
-use crate::member::{Member, WRITE_DEADLINE};
 
 /// Option with the purpose of a requested address.
 const ADDRESS_TYPE: &str = "RequestAddressType";
@@ -41,17 +37,8 @@ const ADDRESS_TYPE: &str = "RequestAddressType";
 const GATEWAY: &str = "com.docker.network.gateway";
 /// Option with the name of the container, since engine version 29.
 const CONTAINER_NAME: &str = "com.docker.network.endpoint.name";
-/// Maximum time to wait for a cooling address. A released address is usually free again after about six seconds.
-const COOLING_TIMEOUT: Duration = Duration::from_millis(6_500);
-/// Maximum time to wait for the address of a stopped container on another host. The user may have removed the container a
-/// moment ago, and that host has yet to report the removal.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum time for such a release and the cooling afterwards. A handler has 9 s.
-const MOVE_TIMEOUT: Duration = Duration::from_millis(8_400);
 /// Maximum time from another engine's claim of a subnet to the creation of its network.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay before another request for a cooling address.
-const COOLING_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum time to wait for the name of a new network. An engine reports the name about 20 ms after creating the
 /// network.
 const NAME_TIMEOUT: Duration = Duration::from_secs(4);
@@ -67,8 +54,11 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
         return known_pool(&member, id, family, cidr).await;
     }
     // A restarted engine requests its existing subnets again.
-    if let Some(cidr) = cidr.filter(|cidr| member.store().state().network_with_subnet(*cidr).is_some()) {
+    if let Some(cidr) = cidr.filter(|cidr| member.state().network_with_subnet(*cidr).is_some()) {
         return Ok(cidr);
+    }
+    if let Some(handle) = cidr.filter(|cidr| handles::contains(daemon, &member, *cidr)) {
+        return Ok(handle);
     }
     // The cluster can remove a network while this daemon creates its copy. A claim would block the successor.
     if let Some(cidr) = cidr.filter(|cidr| daemon.engine.networks.creating(*cidr).is_some()) {
@@ -79,10 +69,23 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
         let message = format!("the IPAM driver {DRIVER} has no option {unknown:?}");
         return Err(DaemonError::new(Reason::InvalidName, message, "omit --ipam-opt"));
     }
+
+    let handle = || cidr.is_none_or(is_size).then(|| handles::create(daemon, &member, family)).flatten();
+    if let Some(handle) = daemon.engine.silence.lasts().then(handle).flatten() {
+        return Ok(handle);
+    }
+    match claim(daemon, &member, ClaimSubnet { node: member.node(), family, cidr, ip_range }).await {
+        Err(error) if error.is_unwritten() => handle().inspect(|_| daemon.engine.silence.begin()).ok_or(error),
+        claimed => claimed,
+    }
+}
+
+async fn claim(daemon: &Daemon, member: &Member, wanted: ClaimSubnet) -> Result<IpNet, DaemonError> {
     // Report the current routes first. The engine would reject a subnet that overlaps a route, and request another
     // subnet.
-    report_host(daemon, &member).await?;
-    let wanted = ClaimSubnet { node: member.node(), family, cidr, ip_range };
+    report_host(daemon, member).await?;
+
+    let cidr = wanted.cidr;
     match member.propose(Command::ClaimSubnet(wanted), None).await {
         Ok(Outcome::Claim(claim)) => {
             daemon.engine.networks.set_chosen(claim.cidr, cidr.is_none_or(is_size));
@@ -90,7 +93,7 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
         }
         Ok(other) => Err(DaemonError::unexpected(&other)),
         Err(error) => match cidr.filter(|_| error.is(Reason::SubnetOverlap)) {
-            Some(cidr) if becomes_a_network(&member, cidr).await => Ok(cidr),
+            Some(cidr) if becomes_a_network(member, cidr).await => Ok(cidr),
             _ => Err(for_docker(error)),
         },
     }
@@ -105,9 +108,9 @@ fn for_docker(error: DaemonError) -> DaemonError {
 /// Returns whether a network has a subnet. Waits while the subnet is claimed: another engine may be creating the network
 /// that this engine is about to create.
 async fn becomes_a_network(member: &Member, cidr: IpNet) -> bool {
-    let is_claimed = || member.store().state().claims.contains_key(&cidr);
-    let _ = timeout(CLAIM_TIMEOUT, member.store().applied().wait_for(|_| !is_claimed())).await;
-    member.store().state().network_with_subnet(cidr).is_some()
+    let is_claimed = || member.state().claims.contains_key(&cidr);
+    let _ = timeout(CLAIM_TIMEOUT, member.changes().wait_for(|_| !is_claimed())).await;
+    member.state().network_with_subnet(cidr).is_some()
 }
 
 /// Reports the current routes, name servers and pools of this host, before the cluster chooses a subnet.
@@ -125,7 +128,7 @@ pub(crate) async fn report_host(daemon: &Daemon, member: &Member) -> Result<(), 
 /// Returns the current facts about the host, also before the first pass of the reconcile loop.
 pub(super) async fn facts_now(member: &Member, names: KernelNames) -> Result<HostFacts, DaemonError> {
     let before = member.reconciler.status().borrow().facts.clone();
-    let vtep = member.store().state().nodes.get(&member.node()).map(|node| node.data_addr);
+    let vtep = member.state().nodes.get(&member.node()).map(|node| node.data_addr);
     let look = tokio::task::spawn_blocking(move || kernel::facts_now(&names, &before, vtep));
     look.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())).map_err(|error| {
         let message = format!("cannot list the routes of this host: {error}");
@@ -161,7 +164,7 @@ async fn known_pool(member: &Member, id: &str, family: Family, cidr: Option<IpNe
 /// Returns the network with the id from an option. Refreshes the local state if the network is unknown.
 pub(super) async fn network_of_option(member: &Member, id: &str) -> Result<Network, DaemonError> {
     // Never look up by name: another network may have this id as its name.
-    let known = || Some(member.store().state().networks.get(&NetworkId(id.parse().ok()?))?.clone());
+    let known = || Some(member.state().networks.get(&NetworkId(id.parse().ok()?))?.clone());
     if let Some(network) = known() {
         return Ok(network);
     }
@@ -178,16 +181,19 @@ pub(super) async fn release_pool(daemon: &Daemon, request: ReleasePool) -> Resul
     let Some(member) = daemon.try_member() else { return Ok(()) };
     let cidr = parse_cidr(&request.pool_id)?;
 
+    daemon.engine.networks.handles.lock().remove(&cidr);
+
     // The engine can release the subnet of a removed network after a successor has claimed the same subnet.
     if daemon.engine.networks.end_use(cidr) && !daemon.engine.version().is_empty() {
         return Ok(());
     }
 
     daemon.engine.networks.set_chosen(cidr, false);
-    if member.store().state().network_with_subnet(cidr).is_some() {
+    if member.state().network_with_subnet(cidr).is_some() {
         return Ok(());
     }
-    member.propose(Command::ReleaseClaim { node: member.node(), cidr }, None).await.map(drop)
+    let release = member.propose(Command::ReleaseClaim { node: member.node(), cidr }, None);
+    daemon.engine.silence.unless(release).await.map(drop)
 }
 
 /// Owner of a pool.
@@ -197,7 +203,7 @@ enum Owner {
 }
 
 fn owner(member: &Member, cidr: IpNet) -> Option<Owner> {
-    let state = member.store().state();
+    let state = member.state();
     let network = state.network_with_subnet(cidr).map(|network| Owner::Network(network.id));
     network.or_else(|| state.claims.contains_key(&cidr).then_some(Owner::Claim))
 }
@@ -210,17 +216,24 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
     // A network can have an IPv4 and an IPv6 subnet. The address must be in the requested subnet.
     let wanted = wanted.map(|wanted| inside(cidr, wanted)).transpose()?;
     let is_gateway = request.options.get(ADDRESS_TYPE).is_some_and(|kind| kind == GATEWAY);
-    if owner(&member, cidr).is_none() {
-        member.refresh().await?;
-    }
-    let address = match owner(&member, cidr) {
+    let owner = match owner(&member, cidr) {
+        Some(owner) => Some(owner),
+        None if !handles::contains(daemon, &member, cidr) => member.refresh().await.map(|()| owner(&member, cidr))?,
+        None if is_gateway => Some(Owner::Claim),
+        None => Some(Owner::Network(handles::wait_network(daemon, &member, cidr).await?)),
+    };
+
+    let address = match owner {
         None => return Err(no_pool(cidr)),
         Some(Owner::Network(id)) if is_gateway => gateway(&member, id, cidr, wanted)?,
         Some(Owner::Network(id)) => {
             let name = request.options.get(CONTAINER_NAME).map(String::as_str).filter(|name| is_name(name));
             let (network, family) = (wait_named(&member, id).await?, Family::of(cidr.addr()));
             cidr = subnet_of(&member, network, family).ok_or_else(|| no_pool(cidr))?;
-            hold(daemon, &member, network, family, wanted, name).await?
+            match member.has_table() {
+                true => Starting { daemon, member: &member, network }.address(family, wanted, name).await?,
+                false => legacy::hold(daemon, &member, network, family, wanted, name).await?,
+            }
         }
         // Only a container needs any address. No request of the network driver has made the claim a network.
         Some(Owner::Claim) if wanted.is_none() && !is_gateway => {
@@ -236,7 +249,7 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
 }
 
 fn subnet_of(member: &Member, network: NetworkId, family: Family) -> Option<IpNet> {
-    let state = member.store().state();
+    let state = member.state();
     state
         .networks
         .get(&network)?
@@ -272,7 +285,7 @@ fn inside(cidr: IpNet, wanted: IpAddr) -> Result<IpAddr, DaemonError> {
 }
 
 fn gateway(member: &Member, id: NetworkId, cidr: IpNet, wanted: Option<IpAddr>) -> Result<IpAddr, DaemonError> {
-    let state = member.store().state();
+    let state = member.state();
     let network = state.networks.get(&id).ok_or_else(|| no_pool(cidr))?;
     let subnet = network.subnets.iter().find(|subnet| subnet.cidr == cidr).ok_or_else(|| no_pool(cidr))?;
     match wanted {
@@ -287,109 +300,12 @@ fn gateway(member: &Member, id: NetworkId, cidr: IpNet, wanted: Option<IpAddr>) 
     }
 }
 
-async fn hold(
-    daemon: &Daemon,
-    member: &Member,
-    network: NetworkId,
-    family: Family,
-    address: Option<IpAddr>,
-    name: Option<&str>,
-) -> Result<IpAddr, DaemonError> {
-    let starts = &daemon.engine.starts;
-    // A restarted engine requests the addresses of its running containers again.
-    if address.is_none() {
-        check_port(&member.view(), network, member.node())?;
-    }
-    let needs_name = name.is_none() && name_decides(&member.store().state(), member.node(), network, address);
-    let fresh = if needs_name { starts.wait_fresh().await } else { starts.fresh() };
-    let has_fresh = fresh.as_ref().is_some_and(|fresh| fresh.is_recent);
-    let request = AddressRequest { network, family, address, name, has_fresh };
-    if let Some(had) = waiting(member, starts, |waiting| waiting.address_for(request)) {
-        starts.hand(network, had);
-        return Ok(had);
-    }
-    let stopped = || address.is_none().then(|| likeliest(&member.store().state(), member.node(), network)).flatten();
-    let fresh = fresh.map(|fresh| fresh.name);
-    let name = name.map(str::to_owned).or(fresh).or_else(stopped).unwrap_or_default();
-    if let Some(own) = address.filter(|address| may_have_again(&member.view(), member.node(), network, *address, &name))
-    {
-        return Ok(own);
-    }
-    // An engine creates the endpoints of a network one after the other (moby: `networkLocker`), so no other request
-    // chooses the same spare.
-    let spare = || {
-        let spare = waiting(member, starts, |waiting| waiting.spare_address(request, &name));
-        spare.inspect(|spare| starts.hand(network, *spare))
-    };
-    // A container gets its last address again, as long as the cluster answers.
-    let had_address = member.store().state().has_released(network, member.node(), &name);
-    if (!had_address || daemon.engine.silence.lasts())
-        && let Some(spare) = spare()
-    {
-        return Ok(spare);
-    }
-    debug!(%network, ?address, name, "an engine requests an address");
-    let wanted = HoldAddress { network, node: member.node(), family, address, name: name.clone() };
-    match hold_once_cooled(member, wanted, daemon.engine.silence.timeout(WRITE_DEADLINE)).await {
-        Ok(Outcome::Lease(lease)) => Ok(lease.address),
-        Ok(other) => Err(DaemonError::unexpected(&other)),
-        Err(error) if error.is_unanswered() => {
-            daemon.engine.silence.begin();
-            spare().ok_or(error)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// Holds the addresses that are reserved for the starting container. The engine may have got such an address from the
-/// endpoint of a removed container, and that endpoint has ended since.
-pub(super) async fn hold_reserved(
-    daemon: &Daemon,
-    member: &Member,
-    network: NetworkId,
-    addresses: &[IpAddr],
-) -> Result<(), DaemonError> {
-    for &address in addresses {
-        if waits_for_name(&member.store().state(), network, address) {
-            hold(daemon, member, network, Family::of(address), Some(address), None).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Holds an address. Waits for a cooling address if the address was requested, or if the network has no free address.
-/// Waits a moment for the release of a requested address on another host. The alternative would be an error, and the user
-/// would run the command again.
-async fn hold_once_cooled(member: &Member, wanted: HoldAddress, timeout: Duration) -> Result<Outcome, DaemonError> {
-    let (begun, mut end) = (Instant::now(), Instant::now() + COOLING_TIMEOUT);
-    let is_elsewhere = |address| is_kept_elsewhere(&member.store().state(), member.node(), wanted.network, address);
-    loop {
-        let (requested, command) = ((wanted.network, wanted.address.as_slice()), Command::HoldAddress(wanted.clone()));
-        let held = member.propose_with_addresses(Instant::now() + timeout, requested, command, None).await;
-        let waits = match &held {
-            Err(error) if error.is(Reason::NetworkFull) => is_cooling(&member.store().state(), wanted.network, None),
-            Err(error) if error.is(Reason::AddressTaken) && wanted.address.is_some_and(is_elsewhere) => {
-                end = begun + MOVE_TIMEOUT;
-                begun.elapsed() < RELEASE_TIMEOUT
-            }
-            Err(error) if error.is(Reason::AddressTaken) => {
-                is_cooling(&member.store().state(), wanted.network, wanted.address)
-            }
-            _ => false,
-        };
-        if !waits || Instant::now() >= end {
-            return held;
-        }
-        sleep(COOLING_RETRY_DELAY).await;
-    }
-}
-
 /// Waits until a network has its final name. Until then no endpoint gets an address, because another network may get
 /// the name first. Returns the network, or the equal network that got the name.
 pub(super) async fn wait_named(member: &Member, network: NetworkId) -> Result<NetworkId, DaemonError> {
-    let (end, mut applied) = (Instant::now() + NAME_TIMEOUT, member.store().applied());
+    let (end, mut applied) = (Instant::now() + NAME_TIMEOUT, member.changes());
     let named = || {
-        let state = member.store().state();
+        let state = member.state();
         let network = state.networks.get(&network)?;
         Some(if network.provisional { stands_for(&state, network).map(|twin| twin.id) } else { Some(network.id) })
     };
@@ -423,17 +339,15 @@ pub(super) async fn wait_named(member: &Member, network: NetworkId) -> Result<Ne
 pub(super) async fn release_address(daemon: &Daemon, request: PoolAddress) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
     let (cidr, address) = (parse_cidr(&request.pool_id)?, parse_address(&request.address)?);
-    let held = {
-        let state = member.store().state();
-        let network = state.network_with_subnet(cidr).map(|network| stands_for(&state, network).unwrap_or(network).id);
-        network.inspect(|network| daemon.engine.starts.take_back(*network, address));
-        let lease = network.and_then(|network| state.leases.get(&(network, address)));
-        let lease = lease.filter(|lease| lease.state == LeaseState::Pending && lease.held_for() == Some(member.node()));
-        lease.map(|lease| (lease.network, lease.epoch))
-    };
-    let Some((network, epoch)) = held else { return Ok(()) };
-    match member.propose(Command::ReleaseAddress { network, address, epoch }, None).await {
-        Err(error) if !error.is(Reason::EpochMismatch) => Err(error),
-        _ => Ok(()),
+    let network = handles::network(&member, cidr).or_else(|| {
+        let state = member.state();
+        let network = state.network_with_subnet(cidr).map(|network| stands_for(&state, network).unwrap_or(network))?;
+        (!network.provisional).then_some(network.id)
+    });
+
+    match network {
+        None => Ok(()),
+        Some(network) if member.has_table() => member.record(network, Event::Declined(address)).await.map(drop),
+        Some(network) => legacy::release(daemon, &member, network, address).await,
     }
 }

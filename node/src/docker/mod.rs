@@ -2,8 +2,10 @@
 //! that the engine, too, has all networks of the cluster.
 //!
 //! - `plugin`, `wire`: plugin socket and its messages
-//! - `network`, `ipam`: the two halves of the driver; `driver` has the shared checks
-//! - `rebind`: reuse of an endpoint by a restarted container, also without a majority
+//! - `network`, `endpoint`, `ipam`: the calls of the driver; `driver` has the shared checks
+//! - `start`: addresses for a container; `starter` finds its name, and `patience` waits for a cooling address
+//! - `handles`: pools for a network that Compose creates again without a majority
+//! - `legacy`: starts and stops in a cluster with a node of an earlier release
 //! - `engine`: client of the engine's API; `api` has the transport, and `listed` the objects
 //! - `observer`: follows the engine's events, and lists its networks and containers
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
@@ -14,23 +16,28 @@
 //! - `sync`: loop that keeps the engine in sync with the cluster; `pontoon_rules::engine` decides
 //!
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
-//! responds. The test for a running prune takes no lock, and has a short timeout.
+//! responds. The test for a running prune and `starter` are the exceptions, and have short timeouts.
 
 mod api;
 mod driver;
+mod endpoint;
 mod engine;
 pub(crate) mod foreign;
+mod handles;
 mod ignored;
 mod ipam;
 mod leave;
+mod legacy;
 mod listed;
 mod look;
 mod network;
 mod observer;
+mod patience;
 mod plugin;
 mod ports;
-mod rebind;
 mod revive;
+mod start;
+mod starter;
 mod sync;
 mod wire;
 

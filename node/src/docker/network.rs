@@ -1,40 +1,34 @@
-//! Network half of the driver: networks and endpoints.
+//! Network half of the driver: networks.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, switch, trimmed};
-use pontoon_rules::engine::{
-    Chosen, Creation, Removal, chosen, gone, is_idle, is_of_compose, is_unused, survives_prune,
-};
-use pontoon_rules::multicast;
-use pontoon_rules::refusals::{check_encryption, check_port};
-use pontoon_rules::scope::Mark;
+use pontoon_rules::engine::{Creation, Removal, is_idle, is_of_compose, is_unused, survives_prune};
+use pontoon_rules::refusals::check_encryption;
 use pontoon_store::model::admin::Origin;
-use pontoon_store::model::command::{Command, CreateEndpoint, CreateNetwork, EngineRef, Outcome, WantedSubnet};
-use pontoon_store::model::id::{Mac, NetworkId, Vni};
+use pontoon_store::model::command::{Command, CreateNetwork, EngineRef, WantedSubnet};
+use pontoon_store::model::id::{NetworkId, Vni};
 use pontoon_store::model::object::{Endpoint, EngineNetwork, EngineSpec, Labels, Network};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::rt::wall_clock;
-use serde_json::{Map, Value, json};
-use tokio::time::{Instant, timeout};
+use serde_json::{Map, Value};
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
 use super::engine::is_pruning;
-use super::ipam::{both_drivers, hold_reserved, network_of_option, wait_named};
-use super::rebind::{rebind, waiting};
-use super::wire::{self, Interface, InterfaceName, IpamData};
+use super::ipam::{both_drivers, network_of_option, wait_named};
+use super::wire::{self, IpamData};
 use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
 use crate::daemon::Daemon;
 use crate::engine::{CLUSTER_TIMEOUT, NetworkRequest};
 use crate::error::DaemonError;
-use crate::member::endpoints::attach;
+use crate::member::Member;
+use crate::member::containers::sharing::all_have_reported;
 use crate::member::read::ReadExtent;
-use crate::member::{Member, WRITE_DEADLINE};
-use crate::reconcile::PassReport;
 
 /// Maximum time to report a removed container to the cluster.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,8 +40,6 @@ const PRUNE_TIMEOUT: Duration = Duration::from_secs(2);
 const GENERIC: &str = "com.docker.network.generic";
 /// Option for the user's `--internal`.
 const INTERNAL: &str = "com.docker.network.internal";
-/// Option with the name of an interface. A plugin cannot set the name (moby: daemon/libnetwork/drivers/remote).
-const IFNAME: &str = "com.docker.network.endpoint.ifname";
 
 /// Creates a network in the cluster, or adds an existing network of the cluster to the engine.
 pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork) -> Result<(), DaemonError> {
@@ -103,7 +95,7 @@ fn accept_copy(
     network: &Network,
     wanted: Option<CreateNetwork>,
 ) -> Result<(), DaemonError> {
-    if !member.store().state().networks.contains_key(&network.id) {
+    if !member.state().networks.contains_key(&network.id) {
         let message = format!("network {} with this subnet was removed a moment ago", network.name);
         return Err(DaemonError::new(Reason::NetworkNotFound, message, "try again"));
     }
@@ -112,7 +104,8 @@ fn accept_copy(
     // settings of any other network.
     if let Some(settings) = wanted {
         let networks = &daemon.engine.networks;
-        networks.requests.lock().insert(id.to_owned(), NetworkRequest { settings, original: Some(network.id) });
+        let request = NetworkRequest { settings, original: Some(network.id), handles: BTreeSet::new() };
+        networks.requests.lock().insert(id.to_owned(), request);
         networks.adopt(id, network.id);
     }
     Ok(())
@@ -128,15 +121,21 @@ async fn create_for_user(
     let networks = &daemon.engine.networks;
     let mut settings = wanted.clone();
     settings.subnets.retain(|subnet| !networks.is_chosen(subnet.cidr));
+    let handles = settings.subnets.extract_if(.., |subnet| networks.handles.lock().contains(&subnet.cidr));
+    let handles: BTreeSet<IpAddr> = handles.map(|handle| handle.cidr.addr()).collect();
 
     let original = original_of(daemon, member, &settings).await;
     if let Some(original) = &original {
         // Refuse now, while Docker can still show the error as the result of the creation.
         let creation = Creation { request: &settings, labels: &Labels::new(), written: &EngineSpec::default() };
-        creation.amend(&member.store().state(), original)?;
+        creation.amend(&member.state(), original)?;
     }
     let original = original.map(|original| original.id);
-    networks.requests.lock().insert(id.to_owned(), NetworkRequest { settings, original });
+    let has_handles = !handles.is_empty();
+    networks.requests.lock().insert(id.to_owned(), NetworkRequest { settings, original, handles });
+    if has_handles {
+        return Ok(());
+    }
 
     if let Some(original) = original {
         // Only the chosen subnets need a placeholder. The original has everything else.
@@ -152,7 +151,7 @@ async fn create_for_user(
     }
 
     // Docker shows no warning of a driver. The start of a container fails with the reason.
-    if let Err(lack) = check_encryption(&member.store().state(), wanted.encrypted, "-o encrypted=false") {
+    if let Err(lack) = check_encryption(&member.state(), wanted.encrypted, "-o encrypted=false") {
         warn!("no node has WireGuard, so the new encrypted network refuses all containers; {}", lack.hint);
     }
 
@@ -164,18 +163,16 @@ async fn create_for_user(
 /// Returns the network that an engine has created with a requested subnet or the requested VNI, if this engine lacks it.
 async fn original_of(daemon: &Daemon, member: &Member, wanted: &CreateNetwork) -> Option<Network> {
     let original = {
-        let state = member.store().state();
+        let state = member.state();
         let by_subnet = wanted.subnets.iter().find_map(|subnet| state.network_with_subnet(subnet.cidr));
         let original = by_subnet.or_else(|| state.networks.values().find(|network| Some(network.vni) == wanted.vni))?;
 
-        // A late report of the containers can bring a removed copy back into the state.
-        let copy = state.engine_networks.get(&(original.id, member.node()));
-        let is_missing = copy.is_none_or(|copy| daemon.engine.networks.is_removed(&copy.id));
+        let is_missing = !daemon.engine.networks.has_copy(&state, member.node(), original.id);
         (is_missing && original.engine.is_some()).then_some(original.id)?
     };
 
     wait_named(member, original).await.ok().filter(|named| *named == original)?;
-    member.store().state().networks.get(&original).cloned()
+    member.state().networks.get(&original).cloned()
 }
 
 fn is_internal(request: &wire::CreateNetwork) -> bool {
@@ -183,10 +180,10 @@ fn is_internal(request: &wire::CreateNetwork) -> bool {
 }
 
 /// Returns the network with an id of the engine. The engine may use a new network before the sync loop has reported the id.
-async fn network_of_engine(daemon: &Daemon, member: &Member, id: &str) -> Option<Network> {
-    let known = || member.store().state().network_of_engine(member.node(), id).cloned();
+pub(super) async fn network_of_engine(daemon: &Daemon, member: &Member, id: &str) -> Option<Network> {
+    let known = || member.state().network_of_engine(member.node(), id).cloned();
     if daemon.engine.networks.adopted(id).is_some() {
-        let _ = timeout(CLUSTER_TIMEOUT, member.store().applied().wait_for(|_| known().is_some())).await;
+        let _ = timeout(CLUSTER_TIMEOUT, member.changes().wait_for(|_| known().is_some())).await;
     } else if known().is_none() {
         let _ = timeout(CLUSTER_TIMEOUT, daemon.engine.networks.wait_created()).await;
     }
@@ -201,7 +198,7 @@ pub(super) async fn report_made(member: &Member, network: &Network, id: String) 
         return Err(DaemonError::new(Reason::InvalidName, message, "set NetworkID to the id of the network"));
     }
     let known = EngineNetwork { network: network.id, node: member.node(), id, containers: Vec::new() };
-    member.propose(Command::ReportEngineNetwork(known), None).await.map(drop)
+    member.record_copy(known, BTreeSet::new()).await
 }
 
 /// Returns an error unless the request uses Pontoon's IPAM driver. Another IPAM driver would assign addresses that the
@@ -312,11 +309,11 @@ pub(super) async fn delete_network(daemon: &Daemon, request: wire::NetworkRef) -
     daemon.engine.networks.end_removal(&id);
     if let Some(network) = stays?.filter(|_| !daemon.engine.version().is_empty()) {
         let is_settled = || {
-            let state = member.store().state();
+            let state = member.state();
             let copy = state.engine_networks.get(&(network, member.node()));
             copy.is_some_and(|copy| copy.id != id) || !state.networks.contains_key(&network)
         };
-        let _ = timeout(RETURN_TIMEOUT, member.store().applied().wait_for(|_| is_settled())).await;
+        let _ = timeout(RETURN_TIMEOUT, member.changes().wait_for(|_| is_settled())).await;
     }
     Ok(())
 }
@@ -328,8 +325,11 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
     daemon.engine.networks.vacate(network.id, removal);
 
     if network.engine.is_some() {
-        if remove_from_cluster(member, &network, removal).await? {
-            return Ok(None);
+        match daemon.engine.silence.unless(remove_from_cluster(daemon, member, &network, removal)).await {
+            Ok(true) => return Ok(None),
+            Ok(false) => {}
+            Err(error) if error.is_unwritten() && member.has_table() => keep(member, &network, removal, &error),
+            Err(error) => return Err(error),
         }
     } else {
         info!(
@@ -338,7 +338,7 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
              pontoon network rm removes the network everywhere"
         );
     }
-    member.propose(gone(network.id, member.node()), None).await?;
+    member.forget_copy(network.id).await?;
     if is_of_compose(&network) {
         // Compose has waited for this answer, so its time for the creation begins now.
         daemon.engine.networks.vacate(network.id, removal);
@@ -364,7 +364,22 @@ async fn cause_of_removal(daemon: &Daemon) -> Removal {
 }
 
 /// Removes a network of an engine from the cluster, unless the network is needed. Returns whether the network is gone.
-async fn remove_from_cluster(member: &Member, network: &Network, removal: Removal) -> Result<bool, DaemonError> {
+async fn remove_from_cluster(
+    daemon: &Daemon,
+    member: &Member,
+    network: &Network,
+    removal: Removal,
+) -> Result<bool, DaemonError> {
+    // A removal without an answer could take effect much later, under the containers of the next deployment.
+    member.refresh().await?;
+
+    // A silent host may have taken the project over, and both hosts must then share the network.
+    let is_routine = is_of_compose(network) || removal == Removal::Pruned;
+    if !all_have_reported(member, &daemon.slot, network.id).await && is_routine {
+        info!(network = network.name, "a removed network stays, because a host that may use it does not answer");
+        return Ok(false);
+    }
+
     if removal == Removal::Pruned {
         // An observer lacks the leases of a network without its own containers.
         let basis = member.read(None, ReadExtent::Network(&network.name)).await;
@@ -376,14 +391,7 @@ async fn remove_from_cluster(member: &Member, network: &Network, removal: Remova
 
     match remove_network(member, network.id).await {
         Err(error) if error.is(Reason::NetworkInUse) => {
-            info!(network = network.name, reason = %error.message, "a network that the engine has removed stays");
-            // Docker answers the next creation with "already exists", and never asks the driver.
-            if removal == Removal::Named && !is_of_compose(network) {
-                let DaemonError { message, hint, .. } = error;
-                member
-                    .undone
-                    .add(format!("Docker got a removed network back, with its old settings: {message}; {hint}"));
-            }
+            keep(member, network, removal, &error);
             Ok(false)
         }
         Err(error) if !error.is(Reason::NetworkNotFound) => Err(error),
@@ -391,209 +399,29 @@ async fn remove_from_cluster(member: &Member, network: &Network, removal: Remova
     }
 }
 
+/// Tells why the cluster keeps a network that the engine has removed.
+fn keep(member: &Member, network: &Network, removal: Removal, DaemonError { message, hint, .. }: &DaemonError) {
+    info!(network = network.name, reason = %message, "a network that the engine has removed stays");
+
+    // Docker answers the next creation with "already exists", and never asks the driver.
+    if removal == Removal::Named && !is_of_compose(network) {
+        member.undone.add(format!("Docker got a removed network back, with its old settings: {message}; {hint}"));
+    }
+}
+
 /// Removes a network from the cluster. If only stopped containers use the network, waits a moment: the sync loops may
 /// still have to report their removal.
 async fn remove_network(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
     let command = Command::RemoveNetwork { network };
-    let remove = async || member.propose(command.clone(), Some(&by_engine())).await.map(drop);
+    let remove = async || member.propose(command.clone(), Some(&Origin::engine())).await.map(drop);
     match remove().await {
         Err(error) if error.is(Reason::NetworkInUse) => {
-            let mut applied = member.store().applied();
+            let mut applied = member.changes();
             let unused = applied.wait_for(|_| is_unused(&member.store().state(), network));
-            let is_idle = is_idle(&member.store().state(), network);
+            let is_idle = is_idle(&member.state(), network);
             let is_unused = is_idle && matches!(timeout(REMOVAL_TIMEOUT, unused).await, Ok(Ok(_)));
             if is_unused { remove().await } else { Err(error) }
         }
         result => result,
-    }
-}
-
-/// Returns the origin of commands that a user of the engine has caused.
-pub(super) fn by_engine() -> Origin {
-    Origin { who: "docker".to_owned(), from: "this host's engine".to_owned() }
-}
-
-/// Creates an endpoint with the addresses that the engine requested before. After an error, the engine forgets the
-/// endpoint. If the cluster still creates the endpoint later, pontoond removes the endpoint.
-pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
-    let member = daemon.member()?;
-    if let Some(name) = request.options.get(IFNAME) {
-        let warning = format!(
-            "a container asks for the interface name {name}, but gets a name such as eth0: Docker lets no plugin name an \
-             interface; omit the option {IFNAME}, or interface_name in a compose file"
-        );
-        warn!("{warning}");
-        member.undone.add(warning);
-    }
-    let creating = member.own.begin_creating(&request.endpoint_id);
-    let interface = make_endpoint(daemon, &member, request).await?;
-    creating.created();
-    Ok(interface)
-}
-
-async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
-    let wire::CreateEndpoint { network_id, endpoint_id, interface, .. } = request;
-    let network =
-        network_of_engine(daemon, member, &network_id).await.ok_or_else(|| unknown_network(member, &network_id))?.id;
-    let addresses = [&interface.address, &interface.address_ipv6].into_iter().filter(|address| !address.is_empty());
-    let requested = addresses.map(|address| parse_address(address)).collect::<Result<Vec<IpAddr>, _>>()?;
-    let mac = (!interface.mac_address.is_empty()).then(|| parse_mac(&interface.mac_address)).transpose()?;
-    let has_addresses =
-        |e: &Endpoint| e.network == network && requested.iter().all(|address| e.addresses.contains(address));
-    let known = member.view().endpoint_of_engine(member.node(), &endpoint_id).cloned();
-    let known = known.filter(|known| known.is_up() && has_addresses(known));
-    if known.is_none() {
-        check_port(&member.view(), network, member.node())?;
-    }
-    // A spare or a stopped container of this node may have these addresses.
-    let find =
-        || waiting(member, &daemon.engine.starts, |waiting| waiting.with_addresses(network, &requested).cloned());
-    let had = if known.is_none() { find() } else { None };
-    let found_spare = had.as_ref().is_some_and(Endpoint::is_spare);
-    let had = match had {
-        Some(had) => match rebind((member, &daemon.engine.silence), &had, &endpoint_id, mac).await {
-            // The endpoint has ended. A new endpoint on this node may use the cooling addresses at once.
-            Err(error) if error.is(Reason::EndpointNotFound) => None,
-            rebound => Some(rebound?),
-        },
-        None => None,
-    };
-    let endpoint = match known.or(had) {
-        Some(known) => known,
-        None => {
-            hold_reserved(daemon, member, network, &requested).await?;
-            let wanted = CreateEndpoint {
-                network,
-                node: member.node(),
-                name: Endpoint::short_id(&endpoint_id),
-                container_id: None,
-                aliases: Vec::new(),
-                mac,
-                addresses: requested.clone(),
-                sandbox: None,
-                ifname: None,
-                engine_id: Some(endpoint_id),
-            };
-            let (end, command) = (Instant::now() + WRITE_DEADLINE, Command::CreateEndpoint(wanted));
-            match member.propose_with_addresses(end, (network, &requested), command, None).await? {
-                Outcome::Endpoint(endpoint) => endpoint,
-                other => return Err(DaemonError::unexpected(&other)),
-            }
-        }
-    };
-    requested.iter().for_each(|address| daemon.engine.starts.take_back(network, *address));
-    // Create the interface while the engine stores the endpoint.
-    let reconciler = &member.reconciler;
-    let pass = match found_spare {
-        true => reconciler.begin_pass_after_spare(&endpoint).await,
-        false => reconciler.begin_pass_over(vec![Mark::Endpoint(endpoint.id)]).await,
-    };
-    if let Ok(pass) = pass {
-        member.own.makes_interface(endpoint.id, pass);
-    }
-    let Chosen { address, address_ipv6, mac: mac_address } =
-        chosen(&member.store().state(), &endpoint, &requested, mac);
-    Ok(json!({ "Interface": Interface { address, address_ipv6, mac_address } }))
-}
-
-fn unknown_network(member: &Member, id: &str) -> DaemonError {
-    if let Some(refused) = member.undone.refused.lock().get(id) {
-        return refused.error.clone();
-    }
-
-    let message = format!("this cluster has no network with the engine's id {}", Endpoint::short_id(id));
-    let hint = "see pontoon network ls; if the engine still lists the network, remove the network from the engine and \
-                create it again";
-    DaemonError::new(Reason::NetworkNotFound, message, hint)
-}
-
-fn parse_mac(text: &str) -> Result<Mac, DaemonError> {
-    let wrong = |_| {
-        DaemonError::new(
-            Reason::InvalidAddress,
-            format!("{text:?} is not a MAC address"),
-            "use a MAC address such as 02:42:0a:00:00:02",
-        )
-    };
-    text.parse().map_err(wrong)
-}
-
-/// Returns the name of the interface that the engine moves into the container. Waits until the interface exists.
-pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<Value, DaemonError> {
-    let member = daemon.member()?;
-    let endpoint = known_endpoint(&member, &request)?.filter(Endpoint::is_up).ok_or_else(|| {
-        let message = format!("there is no endpoint {:?}", Endpoint::short_id(&request.endpoint_id));
-        DaemonError::new(Reason::EndpointNotFound, message, "create the endpoint first")
-    })?;
-    let begun = match member.own.take_pass(endpoint.id) {
-        Some(pass) => pass.report().await.ok(),
-        None => None,
-    };
-    // The pass may have begun before the local state contained the endpoint.
-    let is_made = |report: &Arc<PassReport>| {
-        report.index >= endpoint.epoch.index() && attach::made(&member, &endpoint, report).is_ok()
-    };
-    if !begun.as_ref().is_some_and(is_made) {
-        attach::made(&member, &endpoint, &*member.reconciler.pass_for([endpoint.id]).await?)?;
-    }
-    let routes = multicast_routes(&member, &endpoint, &request.sandbox_key);
-    // Register the container's network namespace now: the container may send DNS queries before the cluster knows the
-    // namespace.
-    member.own.joins(endpoint.id, &request.endpoint_id, request.sandbox_key);
-    let internal = member.store().state().networks.get(&endpoint.network).is_some_and(|network| network.internal);
-    let name = InterfaceName { src_name: daemon.config.names().offer(endpoint.id), dst_prefix: "eth" };
-    Ok(json!({ "InterfaceName": name, "Gateway": "", "StaticRoutes": routes, "DisableGatewayService": internal }))
-}
-
-/// Returns the routes that a program needs if it joins a group as its first act. The engine fails on a route that exists,
-/// so the reconcile loop adds the routes of further networks.
-fn multicast_routes(member: &Member, endpoint: &Endpoint, netns: &str) -> Vec<Value> {
-    let view = member.view();
-    let has_routes = |of: &Endpoint| view.networks.get(&of.network).is_some_and(|on| multicast::has_routes(on, of));
-    if !has_routes(endpoint) {
-        return Vec::new();
-    }
-    let joined = member.own.joined(&view);
-    let is_inside =
-        |of: &Endpoint| joined.get(&of.id).or(of.sandbox().map(|at| &at.netns)).is_some_and(|at| at == netns);
-    let is_first =
-        !view.endpoints_of_node(member.node()).any(|of| of.id != endpoint.id && has_routes(of) && is_inside(of));
-    // The type 1 is a route without a next hop.
-    multicast::ROUTES.iter().filter(|_| is_first).map(|route| json!({ "Destination": route, "RouteType": 1 })).collect()
-}
-
-/// Removes the interface of an endpoint and ends the leases. The engine makes this call twice: when the container
-/// leaves, and when the endpoint is deleted. Between the calls, the interface must not be created again.
-pub(super) async fn end_endpoint(daemon: &Daemon, request: wire::EndpointRef) -> Result<(), DaemonError> {
-    let Some(member) = daemon.try_member() else { return Ok(()) };
-    member.own.ended_in_engine(&request.endpoint_id);
-    let Some(endpoint) = known_endpoint(&member, &request)?.filter(Endpoint::is_up) else { return Ok(()) };
-    member.own.leaves(endpoint.id);
-    // If the endpoint was reused without a majority, only the journal has the reuse. Remove the journal entry, so that
-    // the endpoint is stopped again.
-    member.own.journal.settle(endpoint.id, &request.endpoint_id).await?;
-    let endpoints = [(endpoint.id, endpoint.epoch)];
-    if member.own.is_left(endpoint.id, endpoint.epoch) {
-        return Ok(member.reconciler.pass_for([endpoint.id]).await.map(drop)?);
-    }
-    let (by, origin) = (Instant::now() + CLUSTER_TIMEOUT, by_engine());
-    match daemon.engine.silence.unless(attach::end_until(by, &member, &endpoints, Some(&origin))).await {
-        // A container must be able to stop without a majority.
-        Err(error) if error.is_unanswered() => attach::end_later(&member, &endpoints).await,
-        result => result,
-    }
-}
-
-/// Returns the endpoint of a request; `None` if the endpoint does not exist.
-fn known_endpoint(member: &Member, request: &wire::EndpointRef) -> Result<Option<Endpoint>, DaemonError> {
-    let state = member.view();
-    let endpoint = state.endpoint_of_engine(member.node(), &request.endpoint_id).cloned();
-    let network = state.network_of_engine(member.node(), &request.network_id);
-    match (&endpoint, network) {
-        (Some(endpoint), Some(network)) if endpoint.network != network.id => {
-            let message = format!("endpoint {} is not on network {}", endpoint.name, network.name);
-            Err(DaemonError::new(Reason::EndpointNotFound, message, "use the network of the endpoint"))
-        }
-        _ => Ok(endpoint),
     }
 }

@@ -78,12 +78,12 @@ impl<'a> Observer<'a> {
         let _looking = self.looking.lock().await;
         let (begun, before, member) = (Instant::now(), self.latest.borrow().clone(), &self.sync.member);
         let known = {
-            let state = member.store().state();
+            let state = member.state();
             let here = state.engine_networks.values().filter(|known| known.node == member.node());
             here.map(|known| known.id.clone()).collect()
         };
         let reported = |id: &str| {
-            let state = member.store().state();
+            let state = member.state();
             let found = state.workloads.values().find(|workload| workload.container_id.as_deref() == Some(id));
             found.map(|workload| workload.labels.clone()).unwrap_or_default()
         };
@@ -105,7 +105,7 @@ impl<'a> Observer<'a> {
         let last = self.sync.resolver.observations().borrow().clone().unwrap_or_default();
 
         for container in &mut seen.containers {
-            if !has_lost_health(container, &last.seen, &member.store().state(), member.node()) {
+            if !has_lost_health(container, &last.seen, &member.state(), member.node()) {
                 continue;
             }
 
@@ -166,7 +166,7 @@ impl<'a> Observer<'a> {
                 event = events.next() => {
                     let Some(event) = event else { return };
                     note(starts, &event);
-                    if self.happened.note_signal(&event) && !self.sync.member.store().state().services.is_empty() {
+                    if self.happened.note_signal(&event) && !self.sync.member.state().services.is_empty() {
                         self.happened.note(CheckScope::default(), &event);
                     }
                     let Some(scope) = look_for(&event, |container| starts.is_fresh(container)) else { continue };

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::{DRIVER, ipam, network};
+use super::{DRIVER, endpoint, ipam, network};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use replay::Replay;
@@ -220,11 +220,11 @@ async fn dispatch(daemon: &Daemon, replay: &Replay, method: &str, body: &[u8]) -
             network::create_network(daemon, request).await.map(done)?
         }
         "NetworkDriver.DeleteNetwork" => network::delete_network(daemon, read(method, body)?).await.map(done)?,
-        "NetworkDriver.CreateEndpoint" => network::create_endpoint(daemon, read(method, body)?).await?,
+        "NetworkDriver.CreateEndpoint" => endpoint::create_endpoint(daemon, read(method, body)?).await?,
         "NetworkDriver.DeleteEndpoint" | "NetworkDriver.Leave" => {
-            network::end_endpoint(daemon, read(method, body)?).await.map(done)?
+            endpoint::end_endpoint(daemon, read(method, body)?).await.map(done)?
         }
-        "NetworkDriver.Join" => network::join(daemon, read(method, body)?).await?,
+        "NetworkDriver.Join" => endpoint::join(daemon, read(method, body)?).await?,
         _ => return Err(CallError::Unknown),
     };
     Ok(value)

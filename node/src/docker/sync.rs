@@ -15,8 +15,10 @@ use pontoon_rules::desired::KernelNames;
 use pontoon_rules::egress::DOCKER_GATEWAY;
 use pontoon_rules::engine::{EnginePlan, EngineStep, SeenEngine, gateway_subnet, plan, withheld};
 use pontoon_rules::scope::Mark;
-use pontoon_store::model::command::{Command, PlaceEndpoint};
-use pontoon_store::model::id::NetworkId;
+use pontoon_rules::table::Event;
+use pontoon_store::model::admin::Origin;
+use pontoon_store::model::command::{BLOCKS, Command, PlaceEndpoint};
+use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
 use pontoon_store::model::object::{Endpoint, Placement, Sandbox};
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::Task;
@@ -26,9 +28,9 @@ use tracing::{info, warn};
 
 use super::engine::{CheckScope, Engine, EngineError};
 use super::ipam::facts_now;
-use super::network::by_engine;
+use super::legacy::{self, rebind};
 use super::observer::{CHECK_INTERVAL, DEBOUNCE, Look, Observer};
-use super::{rebind, revive};
+use super::revive;
 use crate::backoff::Backoff;
 use crate::dns::Resolver;
 use crate::engine::EngineFacts;
@@ -101,15 +103,16 @@ pub(crate) async fn run(sync: EngineSync) {
             sleep(RETRY_DELAY).await;
         }
     };
-    member.unless_stopped::<((), ())>(async { tokio::join!(forever, sync.facts.silence.watch(&member)) }).await;
+    let all = async { tokio::join!(forever, sync.facts.silence.watch(&member), legacy::migrate(&member, &sync.facts)) };
+    member.unless_stopped::<((), (), ())>(all).await;
 }
 
 /// Returns whether this node only votes. Waits until the local state contains the node.
 async fn only_votes(sync: &EngineSync) -> bool {
-    let mut applied = sync.member.store().applied();
+    let mut applied = sync.member.changes();
     loop {
         applied.borrow_and_update();
-        if let Some(node) = sync.member.store().state().nodes.get(&sync.member.node()) {
+        if let Some(node) = sync.member.state().nodes.get(&sync.member.node()) {
             return node.voter_only;
         }
         if applied.changed().await.is_err() {
@@ -173,7 +176,7 @@ impl Passes<'_> {
     /// Runs a pass after each look at the engine, and after each change of the cluster's state.
     async fn run(&mut self) -> Result<Infallible, SyncError> {
         let (sync, mut bridge) = (self.sync, Some(Backoff::new(RETRY_DELAY, CHECK_INTERVAL)));
-        let mut applied = sync.member.store().applied();
+        let mut applied = sync.member.changes();
         loop {
             applied.borrow_and_update();
             sync.task.begin();
@@ -245,6 +248,7 @@ impl Passes<'_> {
         };
         self.withheld_until = planned.steps.iter().filter_map(delay).min().map(|delay| Instant::now() + delay);
         planned.steps.retain(|step| delay(step).is_none() && !recreation::is_refused(self.sync, step));
+        planned.steps.retain(|step| !matches!(step, EngineStep::Spares(_)) || !state.has_level(BLOCKS));
         (planned, complete)
     }
 
@@ -283,7 +287,7 @@ fn changed_by(step: &EngineStep) -> CheckScope {
 
 /// Returns the newest network that has its name.
 fn newest_network(member: &Member) -> Option<NetworkId> {
-    member.store().state().networks.values().rev().find(|network| !network.provisional).map(|network| network.id)
+    member.state().networks.values().rev().find(|network| !network.provisional).map(|network| network.id)
 }
 
 /// Reports to the cluster which containers have started without a majority.
@@ -315,7 +319,7 @@ async fn ensure_bridge(
             return Ok(());
         }
         let facts = facts_now(&sync.member, sync.names.clone()).await?;
-        let subnet = gateway_subnet(&sync.member.store().state(), &facts);
+        let subnet = gateway_subnet(&sync.member.state(), &facts);
         Ok::<(), SyncError>(engine.ensure_gateway_bridge(&facts, subnet).await?)
     };
     let Err(error) = created.await else {
@@ -332,8 +336,9 @@ fn input(of: &impl fmt::Debug) -> String {
     format!("{of:?}")
 }
 
+/// Writes through the log. Fails at once without a majority, so that the steps for containers do not wait.
 async fn propose(sync: &EngineSync, command: Command) -> Result<(), DaemonError> {
-    sync.member.propose(command, None).await.map(drop)
+    sync.facts.silence.unless(sync.member.propose(command, None)).await.map(drop)
 }
 
 async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &EngineStep) -> Result<(), SyncError> {
@@ -360,10 +365,7 @@ async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &E
         }
         EngineStep::Report(known) => recreation::report_copy(sync, seen, known).await,
         EngineStep::Spares(network) => Ok(sync.member.create_spares(*network).await?),
-        EngineStep::Forget { endpoint, epoch, .. } => {
-            let end = Instant::now() + WRITE_DEADLINE;
-            Ok(sync.member.give_back(end, (*endpoint, *epoch), Some(&by_engine())).await?)
-        }
+        EngineStep::Forget { endpoint, epoch, .. } => Ok(forget(sync, *endpoint, *epoch).await?),
         // The cluster does not know yet that the endpoint is in use again. `report` must report the reuse first.
         EngineStep::Place { endpoint, .. } if sync.member.view().is_rebound(endpoint.id) => Ok(()),
         EngineStep::Place { endpoint, name, container_id, aliases, ports, service } => {
@@ -382,9 +384,25 @@ async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &E
                 ports: ports.clone(),
                 service: service.clone(),
             };
-            Ok(propose(sync, Command::PlaceEndpoint(placed)).await?)
+            if !sync.member.has_table() {
+                return Ok(propose(sync, Command::PlaceEndpoint(placed)).await?);
+            }
+            let event = Event::Placed(endpoint.engine_id.clone().unwrap_or_default(), Box::new(placed));
+            Ok(sync.member.record(endpoint.network, event).await.map(drop)?)
         }
     }
+}
+
+/// Releases the addresses of a stopped container.
+async fn forget(sync: &EngineSync, endpoint: EndpointId, epoch: Epoch) -> Result<(), DaemonError> {
+    let member = &sync.member;
+    let _no_migration = sync.facts.migration.read().await;
+    if !member.has_table() {
+        return member.give_back(Instant::now() + WRITE_DEADLINE, (endpoint, epoch), Some(&Origin::engine())).await;
+    }
+
+    let Some(network) = member.state().endpoints.get(&endpoint).map(|known| known.network) else { return Ok(()) };
+    member.record(network, Event::Removed(endpoint)).await.map(drop)
 }
 
 /// Returns the sandbox and name of an endpoint's interface; `None` if the engine has not moved the interface yet.

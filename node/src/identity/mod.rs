@@ -11,7 +11,8 @@
 //! lock           held while a daemon uses the folder
 //! store/         replicated store
 //! store.old-N/   store from before a recovery, kept for inspection; pontoond never reads it
-//! journal        changes to the endpoints of this node that the cluster does not know yet
+//! table/         containers and unused addresses of this node's engine
+//! journal        starts that the cluster does not know yet, while this node has no table
 //! ```
 
 mod error;
@@ -60,12 +61,15 @@ const OLD_STORE: &str = "store.old-";
 /// Folder of the tunnel keys.
 const TUNNEL: &str = "tunnel";
 
+/// Folder of the table of containers.
+const TABLE: &str = "table";
+
 /// Name of the journal file.
 const JOURNAL: &str = "journal";
 
 /// Version of the data folder's format. A newer format is refused. Each release with a new feature level needs a new
 /// number: an older daemon would ignore the fields that it does not know, and would send an encrypted network in clear.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 
 /// Ids and role of this daemon in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -221,6 +225,11 @@ impl DataDir {
     /// Returns the folder of the replicated store.
     pub fn store_path(&self) -> PathBuf {
         self.path.join(STORE)
+    }
+
+    /// Returns the folder of the table of containers.
+    pub(crate) fn table_path(&self) -> PathBuf {
+        self.path.join(TABLE)
     }
 
     /// Returns the path of the journal.
@@ -388,12 +397,13 @@ impl DataDir {
         self.write(Record { unclean: false, ..self.record.clone() })
     }
 
-    /// Removes store, journal, cluster key and tunnel keys when no membership needs them, as after an unfinished join.
+    /// Removes store, table, journal, cluster key and tunnel keys when no membership needs them, as after an unfinished join.
     pub fn remove_store(&self) -> Result<(), DataDirError> {
         remove_if_there(&self.path.join(CLUSTER_KEY))?;
         self.remove_recovered()?;
         remove_folder(&self.path.join(TUNNEL))?;
         remove_folder(&self.store_path())?;
+        remove_folder(&self.table_path())?;
         remove_if_there(&self.journal_path())
     }
 

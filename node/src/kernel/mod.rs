@@ -55,6 +55,7 @@ pub use placed::{enable_mtu_probing, placed};
 pub(crate) use ports::listeners;
 pub use privileges::check_privileges;
 pub(crate) use probe::probe_both_ways;
+pub(crate) use probe::send_frames;
 pub use probe::{ProbeRequest, answer_probes, probe};
 pub use wireguard::{has_wireguard, tunnel_sessions};
 

@@ -89,11 +89,7 @@ impl AsRawFd for ProbeSocket {
 
 impl ProbeSocket {
     fn open(names: &KernelNames, vni: Vni, mac: Mac) -> Result<Self, KernelError> {
-        let path = PathBuf::from(DIRECTORY).join(&names.netns);
-        let namespace = netns::open(&path)?;
-        let socket = netns::run_in(&namespace, || bound(&bridge_name(vni))).and_then(|opened| opened);
-        let socket = socket.map_err(failed("open a packet socket in", &path))?;
-        Ok(Self { socket, mac })
+        Ok(Self { socket: with_bridge(names, vni, Ok)?, mac })
     }
 
     /// Sends a probe, padded to `size` bytes behind the Ethernet header.
@@ -117,6 +113,20 @@ impl ProbeSocket {
 
 fn is_full(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::ENOBUFS)
+}
+
+/// Sends whole Ethernet frames to the ports of a network's bridge.
+pub(crate) fn send_frames(names: &KernelNames, vni: Vni, frames: &[Vec<u8>]) -> Result<(), KernelError> {
+    with_bridge(names, vni, |socket| frames.iter().try_for_each(|frame| socket.send(frame).map(drop)))
+}
+
+/// Calls `work` with a packet socket on a network's bridge.
+fn with_bridge<T>(names: &KernelNames, vni: Vni, work: impl FnOnce(Socket) -> io::Result<T>) -> Result<T, KernelError> {
+    let path = PathBuf::from(DIRECTORY).join(&names.netns);
+    let namespace = netns::open(&path)?;
+    let socket = netns::run_in(&namespace, || bound(&bridge_name(vni))).and_then(|opened| opened);
+
+    socket.and_then(work).map_err(failed("use a packet socket in", &path))
 }
 
 /// Opens a packet socket on an interface in the calling thread's namespace.

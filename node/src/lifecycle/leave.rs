@@ -146,7 +146,7 @@ fn is_removed(member: &Member) -> bool {
 }
 
 fn has_endpoints(member: &Member) -> bool {
-    member.store().state().endpoints_of_node(member.node()).any(|endpoint| !endpoint.is_host())
+    member.state().endpoints_of_node(member.node()).any(|endpoint| !endpoint.is_host())
 }
 
 /// Returns the message for a removed node that is still in the Raft membership.

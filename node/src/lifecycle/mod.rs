@@ -32,6 +32,7 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::identity::last_vote::RuntimeRecord;
 use crate::identity::{DataDir, DataDirError, Membership};
 use crate::kernel::{self, Linux};
+use crate::member::containers::Containers;
 use crate::member::endpoints::journal::Journal;
 use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::{CarriedState, Member};
@@ -142,7 +143,8 @@ fn enter(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Result<Arc<M
         journal.forget_rebound()?;
     }
     daemon.neighbours.raise();
-    let own = Arc::new(LocalEndpoints::new(journal));
+    let containers = Containers::open(&data.table_path(), membership.cluster, membership.node, store.may_be_older())?;
+    let own = Arc::new(LocalEndpoints::new(journal, containers));
     let at_work = CarriedState { own, undone: Arc::default(), events: Arc::default(), reached: data.reached() };
     let member = background::start(daemon, membership, store, at_work)?;
     daemon.set_member(Some(member.clone()));

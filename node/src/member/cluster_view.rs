@@ -13,7 +13,7 @@ use crate::host;
 /// Calls a function with a member's view of the cluster.
 pub(crate) fn with_place<T>(member: &Member, call: impl FnOnce(&ClusterView<'_>) -> T) -> T {
     let status = member.store().status();
-    let state = member.store().state();
+    let state = member.state();
     let apart = rollback::apart(&state, &status).into_iter().map(|apart| (apart.evidence, apart.cure));
     let apart: Vec<(String, String)> = apart.collect();
     call(&ClusterView { apart: &apart, ..place(member, &state, &status) })

@@ -48,7 +48,7 @@ impl Events {
 /// Records events until the member stops. `observed`: the looks at the engine.
 pub(crate) async fn run(member: Arc<Member>, mut observed: watch::Receiver<Option<Arc<Observation>>>) {
     let record = async {
-        let (mut applied, mut recorder) = (member.store().applied(), Recorder::default());
+        let (mut applied, mut recorder) = (member.changes(), Recorder::default());
         while !member.store().is_known_in(&member.store().state()) {
             changed(&mut applied).await;
         }
@@ -79,6 +79,8 @@ struct Recorder {
     index: LogIndex,
     facts: ServiceFacts,
     stopped: BTreeSet<EndpointId>,
+    /// Objects in which the view differed from the replica at the previous look.
+    overlaid: BTreeSet<ObjectKey>,
 }
 
 impl Recorder {
@@ -90,8 +92,11 @@ impl Recorder {
         let paths = &paths(member, self.tracker.has_broken_paths());
         let state = &member.view();
         let stopped = state.stopped();
+        let mut overlaid = std::mem::replace(&mut self.overlaid, member.own.containers.overlaid());
+        overlaid.extend(&self.overlaid);
         let changed = store.changes_after(self.index, usize::MAX).ok().map(|(batches, _)| {
-            let keys = batches.iter().flat_map(|batch| &batch.objects).map(|(key, _)| *key).filter(is_tracked);
+            let keys =
+                batches.iter().flat_map(|batch| &batch.objects).map(|(key, _)| *key).chain(overlaid).filter(is_tracked);
             let own = (has_engine_news || stopped != self.stopped).then(|| state.endpoints_of_node(me));
             keys.chain(own.into_iter().flatten().map(|endpoint| ObjectKey::Endpoint(endpoint.id))).collect()
         });

@@ -1,6 +1,7 @@
 //! Cluster member of this daemon: the store, the reconcile loop and the other background tasks.
 
 pub(crate) mod cluster_view;
+pub(crate) mod containers;
 pub mod endpoints;
 pub(crate) mod events;
 pub(crate) mod leader;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use pontoon_proto::v1;
 use pontoon_store::StateGuard;
@@ -10,6 +11,7 @@ use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::level::{BALANCING, POLICIES};
 use pontoon_store::model::state::State;
 
+use crate::member::containers::view::ViewState;
 use crate::member::{Member, READ_DEADLINE};
 
 /// Reason for incomplete answers on an observer.
@@ -73,6 +75,8 @@ pub enum ReadState<'a> {
     Own(StateGuard<'a>),
     /// The objects from a member.
     Fetched(&'a State),
+    /// The local state, with containers that the log lacks.
+    Overlaid(Arc<State>),
 }
 
 impl Deref for ReadState<'_> {
@@ -82,6 +86,7 @@ impl Deref for ReadState<'_> {
         match self {
             Self::Own(state) => state,
             Self::Fetched(state) => state,
+            Self::Overlaid(state) => state,
         }
     }
 }
@@ -89,6 +94,17 @@ impl Deref for ReadState<'_> {
 impl ReadBasis {
     /// Returns the state to answer from.
     pub fn look<'a>(&'a self, member: &'a Member) -> ReadState<'a> {
+        if let Some(fetched) = &self.fetched {
+            return ReadState::Fetched(fetched);
+        }
+        match member.state() {
+            ViewState::Shared(replica) => ReadState::Own(replica),
+            ViewState::Own(view) => ReadState::Overlaid(view),
+        }
+    }
+
+    /// Returns the state as the log has it, for a backup and for the audit log.
+    pub(crate) fn replica<'a>(&'a self, member: &'a Member) -> ReadState<'a> {
         self.fetched.as_deref().map_or_else(|| ReadState::Own(member.store().state()), ReadState::Fetched)
     }
 

@@ -29,14 +29,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) type Round = Option<BTreeMap<Port, bool>>;
 
 pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sender<Round>) {
-    let (mut applied, mut observed) = (member.store().applied(), resolver.observations());
+    let (mut applied, mut observed) = (member.changes(), resolver.observations());
     let (mut ports, mut starting, mut was_needed, mut has_labels) =
         (Ports::default(), Starting::default(), true, false);
     observed.mark_changed();
     loop {
         applied.borrow_and_update();
         let (is_needed, has_objects) = {
-            let state = member.store().state();
+            let state = member.state();
             let has_objects = !state.services.is_empty()
                 || !state.host_links.is_empty()
                 || !state.movables.is_empty()
@@ -46,7 +46,7 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
         };
         if is_needed || std::mem::replace(&mut was_needed, false) {
             was_needed = is_needed;
-            let held = ports.hold(&member.store().state(), member.node());
+            let held = ports.hold(&member.state(), member.node());
             let taken: BTreeSet<Port> = held.iter().filter(|(_, is_held)| !**is_held).map(|(port, _)| *port).collect();
             let containers = observed.borrow().as_deref().map(running_containers);
             let (node, dead, fences) = (Some(member.node()), member.dead_hosts(), member.own.services.fences());

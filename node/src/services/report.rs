@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pontoon_rules::desired::KernelNames;
 use pontoon_rules::services::{check_routes, reports, wanted_ports};
+use pontoon_rules::table::Event;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::host_link::ReportPorts;
 use pontoon_store::model::id::NetworkId;
@@ -51,11 +52,15 @@ impl Reports {
 
     async fn workloads(&self) -> Result<(), DaemonError> {
         let (member, facts) = (&self.member, self.member.own.services.facts());
-        let due = facts.containers.as_ref().map(|running| reports(&member.store().state(), member.node(), running));
+        let due = facts.containers.as_ref().map(|running| reports(&member.state(), member.node(), running));
         let (workloads, notes) = due.unwrap_or_default();
         member.own.services.set_notes("labels", notes);
         for workload in workloads {
-            match member.propose(Command::ReportWorkload(workload), None).await {
+            let written = match member.has_table() {
+                true => member.record(workload.network, Event::Labelled(workload)).await.map(drop),
+                false => member.propose(Command::ReportWorkload(workload), None).await.map(drop),
+            };
+            match written {
                 Err(error) if !error.is_over() => return Err(error),
                 _ => {}
             }

@@ -25,6 +25,13 @@ pub struct Origin {
     pub from: String,
 }
 
+impl Origin {
+    /// Returns the author of the changes that a user of a node's engine has caused.
+    pub fn engine() -> Self {
+        Self { who: "docker".to_owned(), from: "this host's engine".to_owned() }
+    }
+}
+
 /// An entry of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Audited {
@@ -67,7 +74,12 @@ impl Changing<'_> {
         let Some(Origin { who, from }) = origin.filter(|_| self.state.has_level(level)) else { return };
         let Some(what) = command.with_action(|action| action.audit(outcome)) else { return };
         let origin = Origin { who: cut(who), from: cut(from) };
-        self.put(Audited { index: self.entry_index, time: self.now, node: request.node, origin, what });
+        self.add_to_audit(request.node, origin, what);
+    }
+
+    /// Adds the audit log's entry for the present log entry.
+    pub(crate) fn add_to_audit(&mut self, node: NodeId, origin: Origin, what: String) {
+        self.put(Audited { index: self.entry_index, time: self.now, node, origin, what });
         let more = self.state.audit.len().saturating_sub(Audited::MAX_ENTRIES);
         self.delete_all(|state| state.audit.keys().copied().take(more).map(ObjectKey::Audited).collect());
     }

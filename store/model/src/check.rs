@@ -29,6 +29,7 @@ impl State {
         self.check_sandboxes(&mut found);
         self.check_leases(&mut found);
         self.check_engines(&mut found);
+        self.check_blocks(&mut found);
         self.check_services(&mut found);
         self.check_policies(&mut found);
         for (id, token) in &self.tokens {
@@ -171,6 +172,23 @@ impl State {
 }
 
 impl State {
+    fn check_blocks(&self, found: &mut Violations) {
+        found.unique("address of a block", self.blocks.values().flat_map(|block| &block.addresses));
+        for block in self.blocks.values() {
+            let what = format!("the block of node {} on network {}", block.node, block.network);
+            let has_network = self.networks.contains_key(&block.network);
+            found.unless(has_network != block.removed.is_some(), || format!("{what} is wrong about its network"));
+            found.unless(self.nodes.contains_key(&block.node), || format!("{what} is of no node"));
+            found.unless(block.recalled.is_subset(&block.addresses), || format!("{what} lacks a recalled address"));
+
+            for lease in block.addresses.iter().filter_map(|address| self.leases.get(&(block.network, *address))) {
+                let is_for_a_name = lease.state == LeaseState::Reserved && lease.reserved_for.is_some();
+                let is_unused = is_for_a_name || matches!(lease.state, LeaseState::Cooling { .. });
+                found.unless(is_unused, || format!("{what} has {}, which is in use", lease.address));
+            }
+        }
+    }
+
     fn check_services(&self, found: &mut Violations) {
         found.unique("service name", self.services.values().map(|service| (service.network, &service.name)));
         found.unique("service address", self.services.values().flat_map(|service| &service.addresses));

@@ -17,6 +17,7 @@ pub use super::apply::network::{ConfigureNetwork, CreateNetwork, EngineRef, Want
 pub use super::apply::node::{AdmitNode, MoveNode, ReportNode};
 pub use super::apply::stopped::RebindEndpoint;
 pub use super::apply::token::CreateToken;
+use super::block::{GrantAddress, RecallAddress};
 use super::codec::error::CodecError;
 use super::codec::field::{Field, decode, field};
 use super::hash::TokenHash;
@@ -29,6 +30,7 @@ use super::object::{
 };
 use super::policy::{CreateRule, PolicyRule, RemoveRules, SetPolicyMode};
 use super::rejection::Rejection;
+use super::report::ReportContainers;
 use super::time::Timestamp;
 use super::virtual_service::{
     CreateService, DrainBackend, PublishPorts, RemoveService, UnpublishPorts, VirtualService,
@@ -184,6 +186,12 @@ commands! {
     CreateMovable(CreateMovable),
     /// Removes a movable address.
     RemoveMovable(RemoveMovable),
+    /// Records the changes of a node's containers on a network, and refills the node's block.
+    ReportContainers(ReportContainers),
+    /// Adds one address to a node's block.
+    GrantAddress(GrantAddress),
+    /// Asks a node to return an address of its block.
+    RecallAddress(RecallAddress),
     ;
     /// Creates the cluster and its first node.
     FoundCluster { cluster: Box<Cluster>, node: AdmitNode, sealed_key: Vec<u8> },

@@ -185,10 +185,13 @@ impl State {
         self.nodes.values().filter(|node| !node.voter_only && node.tunnel.is_none())
     }
 
-    /// Returns the nodes with an endpoint on a network. Stopped containers count, because a node can start such a
-    /// container without a majority.
+    /// Returns the nodes with an endpoint on a network. Stopped containers and blocks count, because their nodes can
+    /// start containers without a majority. The block of a node without WireGuard does not prevent an encryption.
     pub fn nodes_of_network(&self, network: NetworkId) -> BTreeSet<NodeId> {
-        self.endpoints_of_network(network).map(|endpoint| endpoint.node).collect()
+        let has_tunnel = |id: &NodeId| self.nodes.get(id).is_some_and(|node| node.tunnel.is_some());
+        let holders = self.block_holders(network).filter(has_tunnel);
+
+        self.endpoints_of_network(network).map(|endpoint| endpoint.node).chain(holders).collect()
     }
 
     /// Returns the switches in progress, each with its network. The key rotation has no network.

@@ -2,7 +2,8 @@
 
 use std::convert::Infallible;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
 use std::str::FromStr;
 
 use thiserror::Error;
@@ -52,8 +53,19 @@ index_id! {
     NetworkId
 }
 index_id! {
-    /// Id of an endpoint: the log index of the creation.
+    /// Id of an endpoint: the log index of the creation, or a number that its node has drawn.
     EndpointId
+}
+
+impl EndpointId {
+    /// Ids that nodes draw at random. No log grows that long. In base 62, these ids have eight digits and begin with one
+    /// of G to Z, so they fit into the name of an interface, and never look like a hexadecimal index.
+    pub const DRAWN: Range<u64> = 16 * 62_u64.pow(7)..36 * 62_u64.pow(7);
+
+    /// Returns the id for a random number.
+    pub fn drawn(random: u64) -> Self {
+        Self(Self::DRAWN.start + random % (Self::DRAWN.end - Self::DRAWN.start))
+    }
 }
 
 index_id! {
@@ -188,6 +200,22 @@ impl Mac {
     pub fn of_ipv4(address: Ipv4Addr) -> Self {
         let [a, b, c, d] = address.octets();
         Self([0x02, 0x42, a, b, c, d])
+    }
+
+    /// Returns the usual MAC of an endpoint: 02:42, and the last four bytes of its first address. A network with IPv4 has
+    /// its IPv4 subnet first.
+    pub fn usual(addresses: &[IpAddr]) -> Self {
+        let [.., a, b, c, d] = addresses.first().map_or([0; 16], |address| match address {
+            IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
+            IpAddr::V6(address) => address.octets(),
+        });
+        Self::of_ipv4([a, b, c, d].into())
+    }
+
+    /// Returns the MAC for a random number. No usual MAC and no device of Pontoon has its first byte.
+    pub fn drawn(random: u64) -> Self {
+        let [.., a, b, c, d, e] = random.to_be_bytes();
+        Self([0x12, a, b, c, d, e])
     }
 
     /// Returns the bytes.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use super::block::Block;
 use super::id::{EndpointId, Mac, NetworkId, NodeId};
 use super::object::{Endpoint, Family, Lease, LeaseState};
 use super::state::State;
@@ -30,6 +31,8 @@ pub(crate) struct Index {
     cooling: BTreeSet<(Timestamp, NetworkId, IpAddr)>,
     /// Addresses that are not available.
     busy: Runs<(NetworkId, Family)>,
+    /// Addresses of all blocks. Such an address can also be cooling or reserved.
+    in_blocks: Runs<(NetworkId, Family)>,
 }
 
 impl Index {
@@ -38,7 +41,35 @@ impl Index {
         let mut index = Self::default();
         state.endpoints.values().for_each(|endpoint| index.add_endpoint(endpoint));
         state.leases.values().for_each(|lease| index.add_lease(lease, state.clock));
+        state.blocks.values().for_each(|block| index.add_block(block));
         index
+    }
+
+    pub(super) fn add_block(&mut self, block: &Block) {
+        for &address in &block.addresses {
+            self.in_blocks.insert((block.network, Family::of(address)), number(address));
+        }
+    }
+
+    pub(super) fn remove_block(&mut self, block: &Block) {
+        for &address in &block.addresses {
+            self.in_blocks.remove((block.network, Family::of(address)), number(address));
+        }
+    }
+
+    pub(super) fn is_in_block(&self, network: NetworkId, address: IpAddr) -> bool {
+        self.in_blocks.run((network, Family::of(address)), number(address)).is_some()
+    }
+
+    /// Returns the number of the lowest address from `first` that is neither busy nor in a block.
+    pub(super) fn next_free(&self, network: NetworkId, family: Family, mut first: u128) -> Option<u128> {
+        loop {
+            let unleased = self.busy.free((network, family), first)?;
+            first = self.in_blocks.free((network, family), unleased)?;
+            if first == unleased {
+                return Some(first);
+            }
+        }
     }
 
     pub(super) fn add_endpoint(&mut self, endpoint: &Endpoint) {
@@ -190,11 +221,14 @@ impl Index {
         last: u128,
         now: Timestamp,
     ) -> Option<IpAddr> {
-        let free = self.busy.free((network, family), first).filter(|free| *free <= last);
+        let free = self.next_free(network, family, first).filter(|free| *free <= last);
         let cooled = || {
             let mut cooled = self.cooling.iter().take_while(|(until, ..)| *until <= now);
             let fits = |of: NetworkId, found: IpAddr| {
-                of == network && Family::of(found) == family && (first..=last).contains(&number(found))
+                of == network
+                    && Family::of(found) == family
+                    && (first..=last).contains(&number(found))
+                    && !self.is_in_block(of, found)
             };
             cooled.find(|(_, of, found)| fits(*of, *found)).map(|&(.., found)| found)
         };

@@ -40,6 +40,7 @@ impl State {
         endpoints
             .chain(leases)
             .chain(engines)
+            .chain(self.blocks_of(network).map(|block| ObjectKey::Block(block.network, block.node)))
             .chain(workloads.map(|(&(network, id), _)| ObjectKey::Workload(network, id)))
             .chain(self.rules_of(network).map(|rule| ObjectKey::PolicyRule(rule.network, rule.id)))
             .chain(self.movables_of(network).map(|of| ObjectKey::MovableAddress(of.network, of.id)))

@@ -184,6 +184,15 @@ macro_rules! kinds {
                 Some(v1::Object { object: Some(object) })
             }
 
+            /// Returns a copy of an object. `None`: the object does not exist, or watchers never get it.
+            pub(crate) fn object(&self, key: ObjectKey) -> Option<WatchedObject> {
+                match key {
+                    ObjectKey::Cluster => self.cluster.clone().map(Into::into),
+                    $(ObjectKey::$kind($($part),+) => self.$table.get(&($($part),+)).cloned().map(Into::into),)*
+                    ObjectKey::SealedKey | ObjectKey::Answer(..) => None,
+                }
+            }
+
             /// Encodes an object for the disk. `None`: the object does not exist.
             pub fn object_bytes(&self, key: &ObjectKey) -> Option<Vec<u8>> {
                 match *key {

@@ -2,7 +2,7 @@
 
 /// Highest feature level of this version. A command kind from a later version has a higher level, and is proposed only
 /// once every member reports that level.
-pub const FEATURE_LEVEL: u32 = 15;
+pub const FEATURE_LEVEL: u32 = 16;
 
 /// Lowest feature level with container engines.
 pub const ENGINES: u32 = 2;
@@ -64,3 +64,6 @@ pub const BALANCING: u32 = 14;
 
 /// Lowest feature level with policies, multicast and movable addresses.
 pub const POLICIES: u32 = 15;
+
+/// Lowest feature level with blocks of addresses, and with reports of containers.
+pub const BLOCKS: u32 = 16;

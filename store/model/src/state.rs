@@ -10,6 +10,7 @@ use prost::Message;
 
 use super::admin::Admin;
 use super::audit::Audited;
+use super::block::Block;
 use super::codec::error::{CodecError, required};
 use super::codec::field::{Field, decode};
 use super::codec::key;
@@ -62,6 +63,8 @@ pub struct State {
     pub rules: BTreeMap<(NetworkId, RuleId), PolicyRule>,
     /// Movable addresses.
     pub movables: BTreeMap<(NetworkId, MovableId), MovableAddress>,
+    /// Unused addresses of nodes.
+    pub blocks: BTreeMap<(NetworkId, NodeId), Block>,
     /// Encrypted key of the authority that issues the nodes' certificates; empty without an authority.
     pub sealed_key: Vec<u8>,
     /// Answers to recent requests, by requesting node (node 0 while a cluster is founded). A retried request gets the
@@ -90,6 +93,7 @@ kinds! {
     HostLink(network: NetworkId, node: NodeId) in host_links, tag 15;
     PolicyRule(network: NetworkId, id: RuleId) in rules, tag 16;
     MovableAddress(network: NetworkId, id: MovableId) in movables, tag 17;
+    Block(network: NetworkId, node: NodeId) in blocks, tag 18;
 }
 
 /// Latest answers to a node, from one run of the node's daemon.
@@ -218,9 +222,19 @@ impl State {
         })
     }
 
+    /// Returns the endpoint of a network that has this MAC.
+    pub fn endpoint_with_mac(&self, network: NetworkId, mac: Mac) -> Option<&Endpoint> {
+        self.endpoints.get(&self.index.with_mac(network, mac)?)
+    }
+
+    /// Returns the endpoint of a network that has this address.
+    pub fn endpoint_with_address(&self, network: NetworkId, address: IpAddr) -> Option<&Endpoint> {
+        self.endpoints.get(&self.leases.get(&(network, address))?.endpoint?)
+    }
+
     /// Returns the endpoint of a stopped container on a node that has this MAC.
     pub fn stopped_with_mac(&self, network: NetworkId, node: NodeId, mac: Mac) -> Option<&Endpoint> {
-        let holder = self.endpoints.get(&self.index.with_mac(network, mac)?)?;
+        let holder = self.endpoint_with_mac(network, mac)?;
         (holder.node == node && !holder.is_up()).then_some(holder)
     }
 

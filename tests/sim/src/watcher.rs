@@ -191,6 +191,7 @@ fn key_of(object: &v1::Object) -> Key {
         Some(Object::VirtualService(service)) => key(ObjectKind::VirtualService, service.id, service.network, 0),
         Some(Object::Workload(workload)) => key(ObjectKind::Workload, workload.endpoint, workload.network, 0),
         Some(Object::HostLink(link)) => key(ObjectKind::HostLink, 0, link.network, link.node),
+        Some(Object::Block(block)) => key(ObjectKind::Block, 0, block.network, block.node),
         Some(Object::PolicyRule(rule)) => key(ObjectKind::PolicyRule, rule.id, rule.network, 0),
         Some(Object::MovableAddress(of)) => key(ObjectKind::MovableAddress, of.id, of.network, 0),
     }

@@ -60,13 +60,13 @@ impl KernelNames {
     /// Returns the name of the bridge port for an endpoint: on the gateway bridge if `egress` is true, otherwise on the
     /// overlay bridge.
     pub fn port(&self, egress: bool, endpoint: EndpointId) -> String {
-        if egress { format!("{}{:x}", self.port_prefix(), endpoint.0) } else { format!("v{:x}", endpoint.0) }
+        if egress { format!("{}{}", self.port_prefix(), digits(endpoint)) } else { format!("v{}", digits(endpoint)) }
     }
 
     /// Returns the temporary name of a container's overlay interface. The interface has this name in the host's
     /// namespace, until the engine moves the interface into the container.
     pub fn offer(&self, endpoint: EndpointId) -> String {
-        format!("{}{:x}o", self.port_prefix(), endpoint.0)
+        format!("{}{}o", self.port_prefix(), digits(endpoint))
     }
 
     /// Returns the name of the host's own interface on a network.
@@ -87,9 +87,28 @@ impl KernelNames {
     /// Returns the endpoint to which an interface name belongs.
     pub fn endpoint_of_port(&self, egress: bool, name: &str) -> Option<EndpointId> {
         let prefix = if egress { self.port_prefix() } else { "v".into() };
-        let number = u64::from_str_radix(name.strip_prefix(&prefix)?, 16).ok()?;
+        let digits = name.strip_prefix(&prefix)?;
+        let number = u64::from_str_radix(digits, 16).ok().or_else(|| parse_base_62(digits))?;
         (self.port(egress, EndpointId(number)) == name).then_some(EndpointId(number))
     }
+}
+
+/// Digits of the ids in [`EndpointId::DRAWN`]. An interface's name has no room for their hexadecimal digits.
+const BASE_62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+
+/// Returns an endpoint's id as a part of an interface's name.
+fn digits(EndpointId(id): EndpointId) -> String {
+    if !EndpointId::DRAWN.contains(&id) {
+        return format!("{id:x}");
+    }
+    (0..8).rev().map(|place| char::from(BASE_62[(id / 62_u64.pow(place) % 62) as usize])).collect()
+}
+
+fn parse_base_62(digits: &str) -> Option<u64> {
+    digits.bytes().try_fold(0_u64, |number, digit| {
+        let value = BASE_62.iter().position(|known| *known == digit)?;
+        number.checked_mul(62)?.checked_add(value as u64)
+    })
 }
 
 /// Returns the name of a network's bridge.

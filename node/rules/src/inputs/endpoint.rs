@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use pontoon_model::encryption::Transport;
 use pontoon_model::id::{EndpointId, Mac, Vni};
+use pontoon_model::level::BLOCKS;
 use pontoon_model::object::{Endpoint, Family, Network, Placement, Sandbox};
 
 use super::access::Access;
@@ -59,8 +60,9 @@ struct Interface {
     egress: Option<Egress>,
 }
 
-/// Returns the inputs of all endpoints on the networks of this node. Stopped endpoints count too: their nodes may start
-/// them again, and without a majority this node would not learn of the start.
+/// Returns the inputs of all endpoints on the networks of this node. ARP gets no answer for a stopped container, so a
+/// connection fails as on a bridge. Below [`BLOCKS`], a stopped endpoint keeps its entries: without a majority, this node
+/// would not learn of its start.
 pub(super) fn inputs(
     site: &Site<'_>,
     egress: Vec<Egress>,
@@ -88,7 +90,7 @@ pub(super) fn inputs(
         let can_send = wireguard::vtep(site.node, sending).is_some();
         for endpoint in state.endpoints_of_network(network.id) {
             let vtep = || state.nodes.get(&endpoint.node).and_then(|node| wireguard::vtep(node, sending));
-            let is_remote = can_send && endpoint.node != me;
+            let is_remote = can_send && endpoint.node != me && (endpoint.is_up() || !state.has_level(BLOCKS));
             add(endpoint, network.vni, if is_remote { Location::Remote(sending, vtep()) } else { Location::Nowhere });
         }
     }

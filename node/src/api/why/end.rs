@@ -42,7 +42,7 @@ pub(in crate::api) async fn facts(
         return Ok(v1::EndFacts::default());
     };
     let (knows_peer, failure) = {
-        let (state, status) = (member.store().state(), member.reconciler.status());
+        let (state, status) = (member.state(), member.reconciler.status());
         let host = &status.borrow().facts;
         let closed = host.unpoliced.as_ref().and_then(|_| check_enforceable(&state, &network, host).err());
         let failure = report.problem_of(id, network.vni, false).or_else(|| report.tunnel_problem(&state, &endpoint));
@@ -120,7 +120,7 @@ enum Carrier {
 
 impl PathPlan {
     fn of(member: &Member, network: &Network, peer: EndpointId) -> Option<Self> {
-        let (state, me) = (member.store().state(), member.node());
+        let (state, me) = (member.state(), member.node());
         let (peer, cluster) = (state.endpoints.get(&peer).filter(|peer| peer.node != me)?, state.cluster.as_ref()?);
         let (carrier, port) = match tunnel_to(&state, me, &Target::Container(peer, network, None)) {
             Some(way) => (Carrier::Tunnel(way), wireguard::own(&state, me)?.port_of(cluster.rotations.slots().sending)),

@@ -1,6 +1,7 @@
 //! Steps of the sync loop that create, name and remove networks.
 
 use pontoon_rules::engine::{Removal, SeenEngine, SeenNetwork, is_of_older_compose};
+use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Network;
@@ -9,7 +10,7 @@ use tracing::{info, warn};
 
 use super::{EngineSync, SyncError, recreation};
 use crate::docker::engine::{Engine, request};
-use crate::docker::network::{by_engine, report_made};
+use crate::docker::network::report_made;
 use crate::error::DaemonError;
 
 /// Adds the driver's knowledge to the engine's list, which can be older.
@@ -17,11 +18,17 @@ use crate::error::DaemonError;
 /// A network whose removal the engine has announced is left out. A network with reported containers stays: the sync loop
 /// must first report that the containers are gone.
 pub(super) fn correct(sync: &EngineSync, seen: &mut SeenEngine) {
-    let (state, me, changes) = (sync.member.store().state(), sync.member.node(), &sync.facts.networks);
+    let (state, me, changes) = (sync.member.state(), sync.member.node(), &sync.facts.networks);
     let known = |id: &str| state.engine_networks.values().find(|known| known.node == me && known.id == id);
     seen.networks
         .retain(|net| !changes.is_removed(&net.id) || known(&net.id).is_some_and(|on| !on.containers.is_empty()));
     for net in &mut seen.networks {
+        if !changes.handles_of(&net.id).is_empty()
+            && let Some(namesake) = state.network_named(&net.name)
+        {
+            changes.adopt(&net.id, namesake.id);
+        }
+
         let Some(network) = changes.adopted(&net.id) else { continue };
         (net.made_for, net.cluster) = (Some(network), Some(sync.member.cluster()));
         if known(&net.id).is_some_and(|known| known.network == network) {
@@ -33,12 +40,12 @@ pub(super) fn correct(sync: &EngineSync, seen: &mut SeenEngine) {
 /// Creates a network of the cluster in the engine, and reports the engine's id of the network.
 pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network) -> Result<(), SyncError> {
     let _creating = sync.facts.networks.begin_creating(network.clone());
-    let request = request(&sync.member.store().state(), network);
+    let request = request(&sync.member.state(), network);
     info!(network = network.name, "creating a network of the cluster in the engine");
 
     let id = match engine.create(request).await {
         // The driver refuses the copy of a network that the cluster has removed meanwhile.
-        Err(_) if !sync.member.store().state().networks.contains_key(&network.id) => return Ok(()),
+        Err(_) if !sync.member.state().networks.contains_key(&network.id) => return Ok(()),
         created => created?,
     };
     sync.facts.networks.end_adoption(&id);
@@ -62,14 +69,19 @@ pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network
 /// Removes a network that the cluster does not know from the engine.
 pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &str) -> Result<(), SyncError> {
     // The local state may be outdated: the cluster may already know the network.
-    sync.member.refresh().await?;
-    if sync.member.store().state().network_of_engine(sync.member.node(), id).is_some() {
+    sync.facts.silence.unless(sync.member.refresh()).await?;
+    if sync.member.state().network_of_engine(sync.member.node(), id).is_some() {
         return Ok(());
     }
     info!(name, "removing a network with our driver from the engine, because the cluster does not have the network");
     let adopted = sync.facts.networks.adopted(id);
+    let has_handles = !sync.facts.networks.handles_of(id).is_empty();
     engine.remove(id, name).await?;
-    let other = adopted.and_then(|network| Some(sync.member.store().state().networks.get(&network)?.name.clone()));
+    if has_handles && adopted.is_none() {
+        warn_removed(sync, name, "the cluster could not record a new network at that time; create the network again");
+    }
+
+    let other = adopted.and_then(|network| Some(sync.member.state().networks.get(&network)?.name.clone()));
     if let Some(other) = other.filter(|other| other != name) {
         warn_removed(sync, name, &format!("network {other} has the same subnet; use another subnet"));
     }
@@ -88,7 +100,7 @@ pub(super) async fn name(
     let why = if has_foreign_original(sync, new) {
         "another network had its subnet or its VNI; use other values".to_owned()
     } else {
-        match sync.member.propose(command, Some(&by_engine())).await {
+        match sync.member.propose(command, Some(&Origin::engine())).await {
             Err(error) if error.is(Reason::NetworkNameTaken) => {
                 return recreation::join_namesake(sync, engine, provisional, new).await;
             }
@@ -110,7 +122,7 @@ pub(super) async fn name(
 /// Returns whether a new network relies on a subnet or the VNI of a network with another name.
 fn has_foreign_original(sync: &EngineSync, new: &SeenNetwork) -> bool {
     let original = sync.facts.networks.requests.lock().get(&new.id).and_then(|request| request.original);
-    let namesake = sync.member.store().state().network_named(&new.name).map(|network| network.id);
+    let namesake = sync.member.state().network_named(&new.name).map(|network| network.id);
 
     original.is_some() && original != namesake
 }
@@ -123,6 +135,6 @@ fn is_lost(error: &DaemonError) -> bool {
 /// Tells the user about a removed network that Docker had reported as created.
 fn warn_removed(sync: &EngineSync, name: &str, why: &str) {
     let me = sync.member.node();
-    let host = sync.member.store().state().nodes.get(&me).map_or_else(|| me.to_string(), |node| node.name.clone());
+    let host = sync.member.state().nodes.get(&me).map_or_else(|| me.to_string(), |node| node.name.clone());
     sync.member.undone.add(format!("network {name:?}, created with Docker on {host}, was removed there: {why}"));
 }

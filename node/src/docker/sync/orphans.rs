@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pontoon_rules::engine::{Orphan, gone, stands_for};
+use pontoon_rules::engine::{Orphan, stands_for};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
@@ -98,14 +98,14 @@ fn grace(own: &LocalEndpoints, orphan: &Orphan) -> Duration {
 
 /// Returns whether the driver has answered the engine's removal of its copy of a network.
 fn was_removed(sync: &EngineSync, network: NetworkId) -> bool {
-    let state = sync.member.store().state();
+    let state = sync.member.state();
     let copy = state.engine_networks.get(&(network, sync.member.node()));
     copy.is_some_and(|copy| sync.facts.networks.has_removed(&copy.id))
 }
 
 /// Returns whether the engine's copy of a network has the subnets of a placeholder.
 fn has_twin(sync: &EngineSync, network: NetworkId) -> bool {
-    let state = sync.member.store().state();
+    let state = sync.member.state();
     let mut own = state.networks.values().filter(|other| other.engine == Some(sync.member.node()));
     own.any(|other| stands_for(&state, other).is_some_and(|twin| twin.id == network))
 }
@@ -113,6 +113,11 @@ fn has_twin(sync: &EngineSync, network: NetworkId) -> bool {
 /// Removes and counts an orphan.
 async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
     match orphan {
+        Orphan::Endpoint(_, _, engine_id) | Orphan::Unstarted(_, _, engine_id) if sync.member.has_table() => {
+            let endpoint = sync.member.state().endpoint_of_engine(sync.member.node(), engine_id).cloned();
+            let Some(endpoint) = endpoint.filter(|endpoint| endpoint.is_up()) else { return Ok(()) };
+            sync.member.record_stop(&endpoint).await?;
+        }
         Orphan::Endpoint(id, epoch, engine_id) | Orphan::Unstarted(id, epoch, engine_id) => {
             match sync.member.own.journal.rebound().get(id) {
                 Some(known) if known == engine_id => sync.member.own.journal.settle(*id, engine_id).await?,
@@ -136,8 +141,8 @@ async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
 /// Reports that the engine has no copy of a network, so that the next pass creates one. A loss counts as a repair.
 async fn forget_copy(sync: &EngineSync, network: NetworkId) -> Result<(), SyncError> {
     let is_loss = !has_twin(sync, network) && !was_removed(sync, network);
-    propose(sync, gone(network, sync.member.node())).await?;
-    let name = sync.member.store().state().networks.get(&network).map(|network| network.name.clone());
+    sync.member.forget_copy(network).await?;
+    let name = sync.member.state().networks.get(&network).map(|network| network.name.clone());
     if let Some(name) = name.filter(|_| is_loss) {
         let latest = format!("Docker had lost network {name}; pontoond creates the network there again");
         sync.member.count_repair("docker-network", latest);
@@ -147,18 +152,15 @@ async fn forget_copy(sync: &EngineSync, network: NetworkId) -> Result<(), SyncEr
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use pontoon_store::model::id::{EndpointId, Epoch};
 
     use super::*;
-    use crate::member::endpoints::journal::Journal;
 
     /// A container may need more than 20 s to publish its ports.
     #[test]
     fn a_container_that_starts_slowly_keeps_its_endpoint_until_the_engine_ends_it() {
         let dir = tempfile::tempdir().unwrap();
-        let own = LocalEndpoints::new(Arc::new(Journal::open(&dir.path().join("journal")).unwrap()));
+        let own = LocalEndpoints::empty(dir.path());
         let orphan = Orphan::Endpoint(EndpointId(1), Epoch(1), "e1".to_owned());
         let usual = grace(&own, &orphan);
         own.joins(EndpointId(1), "e1", String::new());

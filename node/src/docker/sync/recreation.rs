@@ -6,6 +6,8 @@
 use std::time::Duration;
 
 use pontoon_rules::engine::{Creation, EngineStep, Removal, SeenEngine, SeenNetwork, absence, gone};
+use pontoon_rules::services::ContainerLabels;
+use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork, WantedSubnet};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{EngineNetwork, Network, Subnet};
@@ -14,13 +16,12 @@ use tracing::{info, warn};
 
 use super::{EngineSync, SyncError, propose};
 use crate::docker::engine::Engine;
-use crate::docker::network::by_engine;
 use crate::error::DaemonError;
 use crate::member::endpoints::reverted::RefusedNetwork;
 
 /// Forgets the refusals and the vacancies of networks that are gone.
 pub(super) fn forget_outdated(sync: &EngineSync, seen: &SeenEngine) {
-    let state = sync.member.store().state();
+    let state = sync.member.state();
     let mut refused = sync.member.undone.refused.lock();
 
     // Compose removes a refused network for its next attempt, and then needs a free name again.
@@ -58,7 +59,7 @@ pub(super) async fn join_namesake(
 ) -> Result<(), SyncError> {
     // The leader can know the namesake before this node does.
     sync.member.refresh().await?;
-    let Some(existing) = sync.member.store().state().network_named(&new.name).cloned() else { return Ok(()) };
+    let Some(existing) = sync.member.state().network_named(&new.name).cloned() else { return Ok(()) };
     let Some(request) = request_of(sync, new).or_else(|| assumed_request(sync, provisional)) else { return Ok(()) };
 
     if let Err(error) = amend(sync, &request, new, &existing).await {
@@ -70,7 +71,7 @@ pub(super) async fn join_namesake(
     }
 
     // Engines before version 25 can create two networks with one name.
-    if has_copy(sync, existing.id) {
+    if sync.facts.networks.has_copy(&sync.member.state(), sync.member.node(), existing.id) {
         info!(name = new.name, "removing a network from the engine, because the engine already has a copy");
         return Ok(engine.remove(&new.id, &new.name).await?);
     }
@@ -82,7 +83,7 @@ pub(super) async fn join_namesake(
 
 /// Reports a copy and its containers. Containers can start after the first report, so a user's settings come before it.
 pub(super) async fn report_copy(sync: &EngineSync, seen: &SeenEngine, copy: &EngineNetwork) -> Result<(), SyncError> {
-    let existing = sync.member.store().state().networks.get(&copy.network).cloned();
+    let existing = sync.member.state().networks.get(&copy.network).cloned();
 
     if let Some(existing) = existing
         && let Some(new) = seen.networks.iter().find(|listed| listed.id == copy.id)
@@ -94,7 +95,7 @@ pub(super) async fn report_copy(sync: &EngineSync, seen: &SeenEngine, copy: &Eng
         sync.facts.networks.vacancies.lock().remove(&existing.id);
     }
 
-    Ok(propose(sync, Command::ReportEngineNetwork(copy.clone())).await?)
+    Ok(sync.member.record_copy(copy.clone(), sync.facts.networks.handles_of(&copy.id)).await?)
 }
 
 /// Gives the existing network the settings of the new network.
@@ -105,10 +106,18 @@ async fn amend(
     existing: &Network,
 ) -> Result<(), DaemonError> {
     let creation = Creation { request, labels: &new.labels, written: &new.written };
-    let amendment = creation.amend(&sync.member.store().state(), existing)?;
+    let amendment = creation.amend(&sync.member.state(), existing)?;
 
     if let Some(change) = amendment.change {
-        sync.member.propose(Command::ConfigureNetwork(change), Some(&by_engine())).await?;
+        // Two versions of Compose write different labels. Such a difference must not keep a host from taking over.
+        let has_effect =
+            change.mtu.is_some() || change.encrypted.is_some() || ContainerLabels::concern_pontoon(&change.set_labels);
+
+        let origin = Origin::engine();
+        match sync.facts.silence.unless(sync.member.propose(Command::ConfigureNetwork(change), Some(&origin))).await {
+            Err(error) if has_effect || !error.is_unwritten() => return Err(error),
+            _ => {}
+        }
     }
     for warning in amendment.warnings {
         sync.member.undone.add(warning);
@@ -118,7 +127,7 @@ async fn amend(
 
 /// Records a refusal. Returns the error instead if a retry can succeed.
 fn refuse(sync: &EngineSync, new: &SeenNetwork, mut refused: RefusedNetwork) -> Result<(), SyncError> {
-    if refused.error.is_transient() {
+    if refused.error.is_transient() || refused.error.is_unwritten() {
         return Err(refused.error.into());
     }
 
@@ -131,19 +140,11 @@ fn refuse(sync: &EngineSync, new: &SeenNetwork, mut refused: RefusedNetwork) -> 
 /// Repeats a user's removal of a network, whose containers may have gone since. Returns whether the network is gone.
 async fn complete_removal(sync: &EngineSync, network: NetworkId) -> bool {
     let vacancy = sync.facts.networks.vacancies.lock().get(&network).copied();
-    let is_of_engine = sync.member.store().state().networks.get(&network).is_some_and(|found| found.engine.is_some());
+    let is_of_engine = sync.member.state().networks.get(&network).is_some_and(|found| found.engine.is_some());
 
     is_of_engine
         && vacancy.is_some_and(|vacancy| vacancy.removal == Removal::Named)
-        && sync.member.propose(Command::RemoveNetwork { network }, Some(&by_engine())).await.is_ok()
-}
-
-fn has_copy(sync: &EngineSync, network: NetworkId) -> bool {
-    let state = sync.member.store().state();
-    let copy = state.engine_networks.get(&(network, sync.member.node()));
-
-    // A late report of the containers can bring a removed copy back into the state.
-    copy.is_some_and(|copy| !sync.facts.networks.is_removed(&copy.id))
+        && sync.member.propose(Command::RemoveNetwork { network }, Some(&Origin::engine())).await.is_ok()
 }
 
 fn request_of(sync: &EngineSync, new: &SeenNetwork) -> Option<CreateNetwork> {
@@ -152,7 +153,7 @@ fn request_of(sync: &EngineSync, new: &SeenNetwork) -> Option<CreateNetwork> {
 
 /// Replaces a request that a restart of pontoond has lost. The subnets count as the user's, so the network is refused.
 fn assumed_request(sync: &EngineSync, provisional: NetworkId) -> Option<CreateNetwork> {
-    let state = sync.member.store().state();
+    let state = sync.member.state();
     let network = state.networks.get(&provisional)?;
     let wanted = |subnet: &Subnet| WantedSubnet { cidr: subnet.cidr, gateway: None, ip_range: None };
     let is_ipv6 = |subnet: &Subnet| subnet.cidr.addr().is_ipv6();

@@ -356,6 +356,12 @@ impl Periodic for Collector {
 /// Ends endpoints of this node whose namespace is gone, whose attach never finished, or whose earlier ending failed.
 /// Returns their number.
 async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Result<u64, DaemonError> {
+    let in_table = |endpoint: &Endpoint| endpoint.owner() == Owner::Engine && member.has_table();
+    let stopped: Vec<Endpoint> = garbage(member, vanished).into_iter().filter(in_table).collect();
+    for endpoint in &stopped {
+        member.record_stop(endpoint).await?;
+    }
+
     let mut endpoints = member.own.left_over(&member.view());
     if !endpoints.is_empty() {
         tracing::info!(
@@ -383,7 +389,7 @@ async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Re
         let collector = Origin { who: "pontoond".to_owned(), from: "namespace gone, or never finished".to_owned() };
         end(member, &endpoints, Some(&collector)).await?;
     }
-    Ok(endpoints.len() as u64)
+    Ok((stopped.len() + endpoints.len()) as u64)
 }
 
 fn garbage(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Vec<Endpoint> {

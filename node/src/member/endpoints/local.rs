@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_rules::engine::GivenUp;
+use pontoon_store::Store;
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
 use pontoon_store::model::object::{Endpoint, Sandbox};
 use pontoon_store::model::state::State;
-use pontoon_store::{StateGuard, Store};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::journal::Journal;
 use super::services::OwnServices;
 use crate::error::{DaemonError, ErrorKind};
+use crate::member::containers::Containers;
+use crate::member::containers::view::ViewState;
 use crate::reconcile::PendingPass;
 
 /// Time for which ended endpoints of the engine are remembered. Later, the sync loop still removes such endpoints, but
@@ -28,7 +30,9 @@ const PASS_AGE: Duration = Duration::from_secs(1);
 /// Facts about this node's endpoints that the cluster's state does not have yet. Survives a change of the node's role.
 #[derive(Debug)]
 pub(crate) struct LocalEndpoints {
-    /// Facts that survive a restart of the daemon.
+    /// The containers of the engine.
+    pub(crate) containers: Containers,
+    /// Starts without a majority, while the node has no table.
     pub(crate) journal: Arc<Journal>,
     pub(crate) services: OwnServices,
     facts: Mutex<Facts>,
@@ -69,8 +73,9 @@ struct Ending {
 
 impl LocalEndpoints {
     /// Creates the facts from the journal of the previous run.
-    pub(crate) fn new(journal: Arc<Journal>) -> Self {
+    pub(crate) fn new(journal: Arc<Journal>, containers: Containers) -> Self {
         Self {
+            containers,
             journal,
             services: OwnServices::default(),
             facts: Mutex::default(),
@@ -80,11 +85,19 @@ impl LocalEndpoints {
         }
     }
 
+    /// Creates the facts of a new node with this data folder.
+    #[cfg(test)]
+    pub(crate) fn empty(folder: &std::path::Path) -> Self {
+        let node = pontoon_store::model::id::NodeId(1);
+        let containers = Containers::open(&folder.join("table"), "1".repeat(32).parse().unwrap(), node, false).unwrap();
+        Self::new(Arc::new(Journal::open(&folder.join("journal")).unwrap()), containers)
+    }
+
     /// Returns the cluster's state with the facts about this node's endpoints.
     pub(crate) fn view<'a>(&self, store: &'a Store) -> View<'a> {
         // Read the endings before the state. Otherwise an endpoint that ends in between would appear as running.
         let (ending, given_up) = (self.ending(), self.journal.given_up());
-        let (state, rebound) = with_rebound(store.state(), self.journal.rebound(), &mut self.copy.lock());
+        let (state, rebound) = with_rebound(self.containers.view(store), self.journal.rebound(), &mut self.copy.lock());
         View { state, rebound, ending, given_up, vanished: BTreeMap::new() }
     }
 
@@ -303,13 +316,6 @@ pub(crate) struct View<'a> {
     vanished: BTreeMap<EndpointId, String>,
 }
 
-enum ViewState<'a> {
-    /// The cluster's state, without changes.
-    Shared(StateGuard<'a>),
-    /// A copy with rebound endpoints.
-    Own(Arc<State>),
-}
-
 /// A state with rebound endpoints.
 #[derive(Debug)]
 struct StateCopy {
@@ -322,10 +328,7 @@ impl Deref for View<'_> {
     type Target = State;
 
     fn deref(&self) -> &State {
-        match &self.state {
-            ViewState::Shared(state) => state,
-            ViewState::Own(state) => state,
-        }
+        &self.state
     }
 }
 
@@ -369,7 +372,7 @@ impl View<'_> {
 
 /// Adds rebound endpoints to a state. Returns the ids of those that the cluster does not know yet.
 fn with_rebound<'a>(
-    state: StateGuard<'a>,
+    state: ViewState<'a>,
     mut rebound: BTreeMap<EndpointId, String>,
     copy: &mut Option<StateCopy>,
 ) -> (ViewState<'a>, BTreeSet<EndpointId>) {
@@ -379,7 +382,7 @@ fn with_rebound<'a>(
     copy.take_if(|copy| copy.rebound != rebound || version(&copy.state) != version(&state));
     let unknown: BTreeSet<EndpointId> = rebound.keys().copied().collect();
     if unknown.is_empty() {
-        return (ViewState::Shared(state), unknown);
+        return (state, unknown);
     }
     let copy = copy.get_or_insert_with(|| {
         let changed =
@@ -404,8 +407,8 @@ mod tests {
 
     fn own() -> (tempfile::TempDir, LocalEndpoints) {
         let dir = tempfile::tempdir().unwrap();
-        let journal = Journal::open(&dir.path().join("journal")).unwrap();
-        (dir, LocalEndpoints::new(Arc::new(journal)))
+        let own = LocalEndpoints::empty(dir.path());
+        (dir, own)
     }
 
     /// Returns a view of a state with these endpoints, of which some are rebound.

@@ -4,7 +4,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pontoon_store::model::admin::Origin;
-use pontoon_store::model::command::{Command, Outcome};
+use pontoon_store::model::block::RecallAddress;
+use pontoon_store::model::command::{BLOCKS, Command, Outcome};
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::spare::MAX_SPARES;
@@ -36,8 +37,8 @@ impl Member {
         Ok(())
     }
 
-    /// Proposes a command that requests addresses of a network, like [`Self::propose_until`]. If a spare has one of the
-    /// addresses, recalls the spare and tries again.
+    /// Proposes a command that requests addresses of a network, like [`Self::propose_until`]. If a block or a spare has
+    /// one of the addresses, recalls the address and tries again.
     pub(crate) async fn propose_with_addresses(
         &self,
         end: Instant,
@@ -48,11 +49,16 @@ impl Member {
         let mut recalled_until = None;
         loop {
             let answer = self.propose_until(end, command.clone(), origin).await;
-            if !answer.as_ref().is_err_and(|error| error.is(Reason::AddressTaken)) {
+
+            // The nodes return their unused addresses by themselves when a network fills.
+            let is_full = answer.as_ref().is_err_and(|error| error.is(Reason::NetworkFull));
+            let expects_returns = is_full && self.store().state().block_holders(network).next().is_some();
+            if !expects_returns && !answer.as_ref().is_err_and(|error| error.is(Reason::AddressTaken)) {
                 return answer;
             }
+
             match recalled_until {
-                None if self.recall(end, network, addresses).await => {
+                None if expects_returns || self.recall(end, network, addresses).await => {
                     recalled_until = Some(Instant::now() + RECALL_TIMEOUT);
                 }
                 Some(until) if Instant::now() < until => sleep(RETRY_DELAY).await,
@@ -91,10 +97,16 @@ impl Member {
         }
     }
 
-    /// Recalls the spares with these addresses. Returns whether there were any.
+    /// Recalls these addresses from blocks and spares. Returns whether there were any.
     async fn recall(&self, end: Instant, network: NetworkId, addresses: &[IpAddr]) -> bool {
         let mut found = false;
         for &address in addresses {
+            if self.store().state().has_level(BLOCKS) {
+                let recall = Command::RecallAddress(RecallAddress { network, address });
+                found |= self.propose_until(end, recall, None).await.is_ok();
+                continue;
+            }
+
             let recalled = self.propose_until(end, Command::RecallSpare { network, address }, None).await;
             let Ok(Outcome::Endpoint(spare)) = recalled else { continue };
             found = true;

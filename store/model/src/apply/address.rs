@@ -130,6 +130,15 @@ impl Changing<'_> {
             };
             return refuse(Reason::InvalidAddress, why, "ask for a host address of the network, or for none");
         }
+        if let Some(block) = self.state.block_with(network.id, requested) {
+            let node = &self.node(block.node)?.name;
+            let why = format!("{node} keeps it for its next container, and has not given it back");
+            return refuse(
+                Reason::AddressTaken,
+                why,
+                "ask for another one, or for none; or start pontoond on that node",
+            );
+        }
         let Some(lease) = self.state.leases.get(&(network.id, requested)) else { return Ok(()) };
         let node = lease.node.and_then(|node| self.state.nodes.get(&node));
         let node = node.map_or("a removed node", |node| &node.name);
@@ -194,7 +203,9 @@ impl Changing<'_> {
         let state = &self.state;
         let free = |address: &IpAddr| {
             let lease = state.leases.get(&(network.id, *address));
-            subnet.cidr.contains(address) && lease.is_none_or(|lease| self.may_have(requester, lease))
+            subnet.cidr.contains(address)
+                && !state.index.is_in_block(network.id, *address)
+                && lease.is_none_or(|lease| self.may_have(requester, lease))
         };
         if let Some(reserved) = state.index.reserved(network.id, requester.name).find(free) {
             return Ok(reserved);
@@ -222,6 +233,7 @@ impl Changing<'_> {
     fn longest_cooled(&self, network: &Network, subnet: &Subnet) -> Option<IpAddr> {
         let leases = self.state.leases.range(handed_out_keys(network, subnet)).map(|(_, lease)| lease);
         let cooled = leases.filter(|l| matches!(l.state, LeaseState::Cooling { .. }) && self.is_settled(l));
+        let cooled = cooled.filter(|lease| !self.state.index.is_in_block(network.id, lease.address));
         cooled.min_by_key(|lease| (lease.since, lease.address)).map(|lease| lease.address)
     }
 
@@ -249,12 +261,19 @@ impl Changing<'_> {
         if spare > 0 {
             counts.push_str(&format!(", {spare} spare on nodes that have not given them back"));
         }
+        let holders = self.state.block_holders(network.id).filter_map(|id| self.state.nodes.get(&id));
+        let holders = list(holders.map(|node| node.name.clone()));
+        if !holders.is_empty() {
+            counts.push_str(&format!("; {holders} must give unused addresses back"));
+        }
         let range = subnet.ip_range.unwrap_or(subnet.cidr);
         let hint = if cooling > 0 {
             format!(
                 "try again in {} s, when the next one has cooled, or use a larger network",
                 seconds(next.since(self.now))
             )
+        } else if !holders.is_empty() {
+            format!("start pontoond on {holders}, or use a larger network")
         } else if stopped > 0 {
             "remove stopped containers (docker container prune), or use a larger network".to_owned()
         } else {

@@ -25,7 +25,7 @@ fn require_tunnels<'a>(action: &str, nodes: impl IntoIterator<Item = &'a Node>) 
 }
 
 /// Checks that a node can have a container on a network.
-pub(super) fn check_transport(network: &Network, node: &Node) -> Result<(), Rejection> {
+pub(crate) fn check_transport(network: &Network, node: &Node) -> Result<(), Rejection> {
     if !network.needs_tunnel() {
         return Ok(());
     }

@@ -201,7 +201,7 @@ impl Changing<'_> {
     }
 
     /// Checks that no endpoint on this network and node, other than `me`, has the name.
-    pub(super) fn check_name_free(
+    pub(crate) fn check_name_free(
         &self,
         network: &Network,
         node: &Node,
@@ -260,7 +260,7 @@ impl Changing<'_> {
     }
 
     /// Removes an endpoint, releases the leases and passes the egress interface to another endpoint of the sandbox.
-    pub(super) fn end_endpoint(&mut self, endpoint: &Endpoint) {
+    pub(crate) fn end_endpoint(&mut self, endpoint: &Endpoint) {
         // Read the endpoint again: the removal of another endpoint may have passed an egress interface to this
         // endpoint.
         let Some(endpoint) = self.state.endpoints.get(&endpoint.id).cloned() else { return };
@@ -305,7 +305,7 @@ impl Changing<'_> {
     }
 
     /// Checks the name, the id and the aliases of a container.
-    pub(super) fn check_texts(
+    pub(crate) fn check_texts(
         &self,
         container: &str,
         container_id: Option<&str>,
@@ -334,7 +334,7 @@ fn no_sandbox(container: &str) -> Rejection {
 }
 
 /// Checks the network namespace of a container.
-pub(super) fn check_sandbox(container: &str, sandbox: &Sandbox) -> Result<(), Rejection> {
+pub(crate) fn check_sandbox(container: &str, sandbox: &Sandbox) -> Result<(), Rejection> {
     name::check_text("namespace", &sandbox.netns, MAX_NETNS)?;
     name::check_text("sandbox key", &sandbox.key, MAX_SANDBOX_KEY)?;
     if sandbox.netns.is_empty() || sandbox.key.is_empty() { Err(no_sandbox(container)) } else { Ok(()) }

@@ -19,6 +19,7 @@ use crate::object::{
 use crate::pools::is_size;
 use crate::rejection::{Reason, Rejection};
 use crate::service::HealthAndPorts;
+use crate::state::State;
 use crate::{audit, name};
 
 /// Maximum length of an id that an engine gives to an object, in bytes: engines use 64 hexadecimal digits.
@@ -139,6 +140,19 @@ impl Action for EngineNetwork {
             change.drop_engine_networks(|other| other.network == gone && other.node == node);
             return Ok(Outcome::Done);
         }
+        self.check(change, network)?;
+        if change.state.engine_networks.get(&(self.network, node)) != Some(self) {
+            change.put(self.clone());
+            change.rename_stopped(self);
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+impl EngineNetwork {
+    /// Checks the report of a network that the engine has.
+    pub(crate) fn check(&self, change: &Changing<'_>, network: &Network) -> Result<(), Rejection> {
+        let node = self.node;
         // Only the creating engine can report a network without a final name.
         if network.engine != Some(node) {
             check_named(network)?;
@@ -160,11 +174,7 @@ impl Action for EngineNetwork {
             change.check_name("container", &container.name, name::MAX_CONTAINER_NAME)?;
             check_engine_id("container", &container.id)?;
         }
-        if change.state.engine_networks.get(&(self.network, node)) != Some(self) {
-            change.put(self.clone());
-            change.rename_stopped(self);
-        }
-        Ok(Outcome::Done)
+        Ok(())
     }
 }
 
@@ -191,28 +201,52 @@ impl Action for HoldAddress {
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
-        let network = change.network(self.network)?.clone();
-        let node = change.working_node(self.node)?.id;
-        check_named(&network)?;
-        check_transport(&network, change.node(node)?)?;
-        if !self.name.is_empty() {
-            change.check_name("container", &self.name, name::MAX_CONTAINER_NAME)?;
-        }
-        let known = self.address.and_then(|address| change.state.leases.get(&(network.id, address)));
+        self.check(change)?;
+        let known = self.address.and_then(|address| change.state.leases.get(&(self.network, address)));
         if let Some(lease) = known.filter(|lease| is_repeated(lease, self)) {
             return Ok(Outcome::Lease(lease.clone()));
         }
-        let requester = Requester { node, name: &self.name, engine: self.address.is_some() };
-        let address = match self.address {
-            Some(address) => {
-                change.check_requested(requester, &network, address)?;
-                address
-            }
-            None => change.choose_address(requester, &network, subnet_of(&network, self.family)?)?,
-        };
-        let lease = change.pending_lease(network.id, address, node, &self.name);
+        let lease = change.pending_lease(self.network, self.choose(change)?, self.node, &self.name);
         change.put(lease.clone());
         Ok(Outcome::Lease(lease))
+    }
+}
+
+impl HoldAddress {
+    /// Checks that the node can have a container of this name on the network.
+    pub(crate) fn check(&self, change: &Changing<'_>) -> Result<(), Rejection> {
+        change.state.check_usable(self.network, self.node)?;
+        if !self.name.is_empty() {
+            change.check_name("container", &self.name, name::MAX_CONTAINER_NAME)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the requested address if the container may have it, or else chooses an address.
+    pub(crate) fn choose(&self, change: &Changing<'_>) -> Result<IpAddr, Rejection> {
+        let network = change.network(self.network)?;
+        let requester = Requester { node: self.node, name: &self.name, engine: self.address.is_some() };
+
+        match self.address {
+            Some(address) => change.check_requested(requester, network, address).map(|()| address),
+            None => change.choose_address(requester, network, subnet_of(network, self.family)?),
+        }
+    }
+}
+
+impl State {
+    /// Checks that a node can have containers on a network.
+    ///
+    /// # Errors
+    ///
+    /// The network is gone or has no name yet, the node only votes, or the node cannot encrypt.
+    pub fn check_usable(&self, network: NetworkId, node: NodeId) -> Result<(), Rejection> {
+        let trial = Changing::trial(self);
+        let network = trial.network(network)?;
+        let node = trial.working_node(node)?;
+
+        check_named(network)?;
+        check_transport(network, node)
     }
 }
 
@@ -296,7 +330,7 @@ impl Action for PlaceEndpoint {
         change.check_texts(&self.name, Some(&self.container_id), &self.aliases)?;
         check_sandbox(&self.name, &self.sandbox)?;
         name::check_ifname(&self.ifname)?;
-        check_ports(self)?;
+        check_ports(&self.name, &self.ports, &self.service)?;
         let handed = change.handed_over(&endpoint, self);
         let handed_id = handed.as_ref().map(|handed| handed.id);
         let holder = change.state.endpoint_named(endpoint.network, endpoint.node, &self.name).map(|holder| holder.id);
@@ -361,10 +395,11 @@ impl Changing<'_> {
         Err(Rejection::new(Reason::IfnameTaken, message, "look at the container's interfaces again"))
     }
 
-    /// Removes the claims, network reports, unnamed networks and held addresses of a removed node's engine.
+    /// Removes the claims, blocks, network reports, unnamed networks and held addresses of a removed node's engine.
     pub(super) fn end_engine(&mut self, node: NodeId) {
         self.drop_claims(|claim| claim.node == node);
         self.drop_engine_networks(|known| known.node == node);
+        self.drop_blocks_of_node(node);
         let unnamed = self.state.networks.values().filter(|net| net.provisional && net.engine == Some(node));
         for network in unnamed.map(|network| network.id).collect::<Vec<_>>() {
             // Only the removed engine could report the network's name. The removal cannot fail, because a network
@@ -411,18 +446,18 @@ pub(crate) fn check_named(network: &Network) -> Result<(), Rejection> {
     ))
 }
 
-fn check_ports(placed: &PlaceEndpoint) -> Result<(), Rejection> {
-    let published = ("publishes", placed.ports.len(), Endpoint::MAX_PORTS);
-    for (verb, count, most) in [published, ("exposes", placed.service.ports.len(), HealthAndPorts::MAX_PORTS)] {
+pub(crate) fn check_ports(container: &str, ports: &[String], service: &HealthAndPorts) -> Result<(), Rejection> {
+    let published = ("publishes", ports.len(), Endpoint::MAX_PORTS);
+    for (verb, count, most) in [published, ("exposes", service.ports.len(), HealthAndPorts::MAX_PORTS)] {
         if count > most {
-            let message = format!("container {} {verb} {count} ports", placed.name);
+            let message = format!("container {container} {verb} {count} ports");
             return Err(Rejection::new(Reason::TooLarge, message, format!("report {most} at most")));
         }
     }
-    placed.ports.iter().try_for_each(|port| name::check_text("port", port, MAX_PORT))
+    ports.iter().try_for_each(|port| name::check_text("port", port, MAX_PORT))
 }
 
 /// Checks an id that an engine has given to an object.
-pub(super) fn check_engine_id(what: &str, id: &str) -> Result<(), Rejection> {
+pub(crate) fn check_engine_id(what: &str, id: &str) -> Result<(), Rejection> {
     name::check(&format!("{what} of an engine"), id, MAX_ENGINE_ID)
 }

@@ -22,12 +22,7 @@ impl Changing<'_> {
             let engine_of = (wanted.owner() == Owner::Engine).then_some(wanted.node);
             return self.check_mac(&wanted.name, network, mac, engine_of).map(|()| mac);
         }
-        // The last four bytes of the first address. A network with IPv4 has its IPv4 subnet first.
-        let [.., a, b, c, d] = addresses.first().map_or([0; 16], |address| match address {
-            IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
-            IpAddr::V6(address) => address.octets(),
-        });
-        let usual = Mac::of_ipv4([a, b, c, d].into());
+        let usual = Mac::usual(addresses);
         // A user may have chosen the usual MAC for another container. The alternatives differ in the second byte.
         let [first, second, rest @ ..] = usual.bytes();
         let others = (1..=u8::MAX).filter_map(|step| {
@@ -56,7 +51,7 @@ impl Changing<'_> {
         Err(self.mac_taken(&container, network, mac))
     }
 
-    fn mac_taken(&self, container: &str, network: &Network, mac: Mac) -> Rejection {
+    pub(crate) fn mac_taken(&self, container: &str, network: &Network, mac: Mac) -> Rejection {
         let holder = self.state.index.with_mac(network.id, mac).and_then(|id| self.state.endpoints.get(&id));
         let holder = holder.map_or("another container".to_owned(), |endpoint| {
             let node = self.state.nodes.get(&endpoint.node).map_or("?", |node| &node.name);

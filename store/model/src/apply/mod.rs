@@ -172,7 +172,7 @@ pub(crate) struct Changing<'a> {
     pub(crate) now: Timestamp,
     /// Log index that every ready node had applied some seconds ago: [`Entry::settled`].
     settled: LogIndex,
-    changes: BTreeSet<ObjectKey>,
+    pub(crate) changes: BTreeSet<ObjectKey>,
 }
 
 /// The state that a command runs on.
@@ -195,7 +195,18 @@ impl Deref for Target<'_> {
 }
 
 impl<'a> Changing<'a> {
-    fn of(state: &'a mut State, entry_index: LogIndex) -> Self {
+    /// Returns the context for checks on a state.
+    pub(crate) fn trial(state: &'a State) -> Self {
+        Self {
+            state: Target::Trial(state),
+            entry_index: state.applied_index + 1,
+            now: state.clock,
+            settled: LogIndex::ZERO,
+            changes: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn of(state: &'a mut State, entry_index: LogIndex) -> Self {
         let now = state.clock;
         Self { state: Target::Real(state), entry_index, now, settled: LogIndex::ZERO, changes: BTreeSet::new() }
     }
@@ -255,7 +266,7 @@ impl Changing<'_> {
         self.make(|state| state.sessions.remove(&node));
     }
 
-    fn node(&self, id: NodeId) -> Result<&Node, Rejection> {
+    pub(crate) fn node(&self, id: NodeId) -> Result<&Node, Rejection> {
         let missing =
             || Rejection::new(Reason::NodeNotFound, format!("there is no node {id}"), "see `pontoon node ls`");
         self.state.nodes.get(&id).ok_or_else(missing)

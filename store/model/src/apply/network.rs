@@ -293,6 +293,7 @@ impl Action for RemoveNetwork {
             change.drop_lease(id, address);
         }
         change.drop_engine_networks(|known| known.network == id);
+        change.end_blocks(&network);
         change.delete(ObjectKey::Network(id));
         Ok(Outcome::Network(network))
     }
@@ -358,6 +359,7 @@ impl Changing<'_> {
 
     fn choose_vni(&self, wanted: &CreateNetwork) -> Result<Vni, Rejection> {
         if let Some(vni) = wanted.vni {
+            self.check_not_waiting(Reason::VniTaken, &format!("VNI {vni}"), |removed| removed.vni == vni)?;
             return match self.state.networks.values().find(|network| network.vni == vni) {
                 Some(other) => Err(Rejection::new(
                     Reason::VniTaken,
@@ -367,7 +369,7 @@ impl Changing<'_> {
                 None => Ok(vni),
             };
         }
-        let used: BTreeSet<Vni> = self.state.networks.values().map(|network| network.vni).collect();
+        let used: BTreeSet<Vni> = self.state.networks_on_hosts().map(|network| network.vni).collect();
         let exhausted = || {
             let message = format!("no free VNI for {} from {} to {}", wanted.shown(), Vni::FIRST_FREE, Vni::MAX);
             Rejection::new(Reason::VniExhausted, message, "give one with --vni, or remove a network")

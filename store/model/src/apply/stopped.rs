@@ -104,7 +104,7 @@ impl Action for RebindEndpoint {
 
 impl Changing<'_> {
     /// Writes an endpoint, and updates the endpoint's leases to match.
-    pub(super) fn put_with_leases(&mut self, endpoint: Endpoint) {
+    pub(crate) fn put_with_leases(&mut self, endpoint: Endpoint) {
         let state = endpoint.state.of_leases();
         for &address in &endpoint.addresses {
             if let Some(mut lease) = self.state.leases.get(&(endpoint.network, address)).cloned() {

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use super::{Changing, list};
 use crate::command::{ClaimSubnet, CreateNetwork, WantedSubnet};
 use crate::level::SITES;
-use crate::object::{Claim, Family, HostRoute, Node, NodeState, Subnet};
+use crate::object::{Claim, Family, HostRoute, Network, Node, NodeState, Subnet};
 use crate::pools::{self, is_size};
 use crate::rejection::{Reason, Rejection};
 use crate::subnet::{checked, overlap};
@@ -98,6 +98,8 @@ impl Changing<'_> {
                 ));
             }
         }
+        let overlaps = |removed: &Network| removed.subnets.iter().any(|subnet| overlap(subnet.cidr, cidr));
+        self.check_not_waiting(Reason::SubnetOverlap, &cidr.to_string(), overlaps)?;
         let in_the_way = |claim: &&Claim| overlap(claim.cidr, cidr) && !wanted.may_have(claim, cidr);
         if let Some(claim) = self.claims().find(in_the_way) {
             let node = self.state.nodes.get(&claim.node).map_or("?", |node| &node.name);
@@ -164,7 +166,7 @@ impl Changing<'_> {
 
     /// Returns a free prefix of the pools. With `force`, the prefix may overlap a route if no other prefix is free.
     fn free_prefix(&self, wanted: &CreateNetwork, pools: &[(IpNet, u8)]) -> Result<IpNet, Rejection> {
-        let networks = self.state.networks.values().flat_map(|network| network.subnets.iter().map(|s| s.cidr));
+        let networks = self.state.networks_on_hosts().flat_map(|network| network.subnets.iter().map(|s| s.cidr));
         let networks = networks.chain(self.claims().map(|claim| claim.cidr));
         let taken: Vec<IpNet> = networks.chain(self.node_addresses().map(|(_, a)| IpNet::from(a))).collect();
         let routed: Vec<IpNet> = self.occupied().map(|occupied| occupied.cidr).chain(taken.clone()).collect();

@@ -192,6 +192,9 @@ field!(Arc<Labels> as Labels, Infallible, |labels| Labels::clone(labels), |label
 field!(BTreeSet<NodeId> as Vec<u64>, Infallible, |ids| ids.iter().map(|id| id.0).collect(), |ids| {
     Ok(ids.into_iter().map(NodeId).collect())
 });
+field!(BTreeSet<IpAddr> as Vec<String>, Invalid, |set| set.iter().map(IpAddr::encode).collect(), |texts| {
+    texts.into_iter().map(IpAddr::decode).collect()
+});
 field!(
     BTreeMap<NodeId, u32> as BTreeMap<u64, u32>, Infallible,
     |map| map.iter().map(|(id, value)| (id.0, *value)).collect(),

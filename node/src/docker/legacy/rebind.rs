@@ -36,10 +36,12 @@ pub(super) async fn rebind(
 ) -> Result<Endpoint, DaemonError> {
     let mac = mac.filter(|mac| *mac != endpoint.mac);
     let end = Instant::now() + silence.timeout(CLUSTER_TIMEOUT);
+    let network = endpoint.network;
     let mut endpoint = endpoint.clone();
     // A new MAC address needs a majority, because another node may use the same address. A data folder that may be
-    // outdated also needs a majority: this node may have given up the endpoint.
-    let needs_majority = || mac.is_some() || member.store().may_be_older();
+    // outdated also needs a majority: this node may have given up the endpoint. The same holds after a lost table.
+    let has_lost_table = || member.store().state().report_count(network, member.node()) > 0;
+    let needs_majority = || mac.is_some() || member.store().may_be_older() || has_lost_table();
     let first = propose(member, &endpoint, engine_id, mac, end);
     let is_given_up = is_given_up(&member.own.journal.given_up(), endpoint.id, endpoint.epoch);
     let mut answer = if needs_majority() || is_given_up { first.await } else { silence.unless(first).await };
@@ -89,7 +91,7 @@ async fn propose(
 }
 
 /// Reports to the cluster which endpoints were reused without a majority.
-pub(super) async fn report(member: &Member) -> Result<(), DaemonError> {
+pub(in crate::docker) async fn report(member: &Member) -> Result<(), DaemonError> {
     if member.own.journal.rebound().is_empty() {
         return Ok(());
     }

@@ -1,0 +1,214 @@
+//! The table of a node: the containers of its engine, and the addresses that it may give to them
+//! (docs/decisions/ownership.md). [`Table::step`] makes every change. The caller writes the table to disk before it acts
+//! on the answer.
+//!
+//! ```text
+//!                Requested           Started            Placed
+//!   log ──> free ────────> offered ─────────> pending ─────────> active
+//!    ^       │ ^              ^                                    │ Stopped
+//!    │       │ │              └── Requested ── stopped <───────────┘
+//!    └───────┘ └───────────────── Removed ────────┘
+//!    Returning
+//! ```
+//!
+//! - `stock`: unused addresses, and their timers
+//! - `request`: the address for a starting container
+//! - `rows`: the life of a container
+//! - `follow`: news from the log
+//! - `report`: news for the log
+
+mod follow;
+mod report;
+mod request;
+mod rows;
+mod stock;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use pontoon_model::command::PlaceEndpoint;
+use pontoon_model::id::{EndpointId, NetworkId, NodeId};
+use pontoon_model::object::{Endpoint, EngineNetwork, Network};
+use pontoon_model::rejection::{Reason, Rejection};
+use pontoon_model::report::Row;
+use pontoon_model::state::State;
+use pontoon_model::time::Timestamp;
+use pontoon_model::workload::Workload;
+
+use self::request::Offer;
+pub use self::request::{Request, restartable};
+pub use self::rows::Start;
+pub use self::stock::Stock;
+
+/// The containers and the addresses of a node. Copies share their unchanged parts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Table {
+    /// Containers and addresses on each network.
+    pub holdings: BTreeMap<NetworkId, Arc<Holding>>,
+    /// Warnings about running containers that have lost their endpoints. The caller takes the warnings.
+    pub losses: Vec<String>,
+}
+
+/// The containers and the addresses of a node on one network.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Holding {
+    /// Unused addresses, and the progress of the reports.
+    pub stock: Stock,
+    rows: BTreeMap<EndpointId, Arc<Row>>,
+    /// The network in the engine.
+    copy: Option<Arc<EngineNetwork>>,
+    /// Addresses that the engine has got for starting containers. Not on disk: a start repeats a lost request.
+    offers: BTreeMap<IpAddr, Offer>,
+}
+
+/// Everything outside the table that a decision depends on.
+#[derive(Debug, Clone, Copy)]
+pub struct Context<'a> {
+    /// The node's replica. After a crash, the replica can be older than the table.
+    pub replica: &'a State,
+    /// The node.
+    pub me: NodeId,
+    /// Time of the node's host.
+    pub now: Timestamp,
+    /// A random number, new for each step.
+    pub random: u64,
+    /// True if the kernel of another host may lack the latest entries of the log.
+    pub has_absent_hosts: bool,
+}
+
+/// Something that has happened on one network.
+#[derive(Debug, Clone)]
+pub enum Event {
+    /// The replica has changed.
+    Replicated,
+    /// The engine needs an address for a container.
+    Requested(Request),
+    /// The engine does not need an address after all.
+    Declined(IpAddr),
+    /// The engine creates an endpoint.
+    Started(Start),
+    /// The engine has told the container of the endpoint with this engine id.
+    Placed(String, Box<PlaceEndpoint>),
+    /// A container has other labels, or has got its stop signal.
+    Labelled(Workload),
+    /// The endpoint with this engine id has ended.
+    Stopped(String),
+    /// A stopped container no longer needs its addresses.
+    Removed(EndpointId),
+    /// The engine has this copy of the network. A new copy comes with its [`Stock::handles`].
+    Copied(EngineNetwork, BTreeSet<IpAddr>),
+    /// The log answers, so the node can return addresses.
+    Returning,
+    /// The log takes no report, so the other nodes get the rows directly.
+    Shared,
+}
+
+/// Result of an event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    /// Nothing further.
+    Done,
+    /// The container gets this address.
+    Address(IpAddr),
+    /// The node must first get this address, or any address.
+    Lacks(Option<IpAddr>),
+    /// The container gets this endpoint.
+    Endpoint(Box<Endpoint>),
+}
+
+/// A holding during one event.
+struct Step<'a> {
+    holding: &'a mut Holding,
+    network: &'a Network,
+    context: Context<'a>,
+}
+
+impl Table {
+    /// Handles an event on a network.
+    ///
+    /// # Errors
+    ///
+    /// The log would refuse the result. The event then has no effect.
+    pub fn step(&mut self, context: Context<'_>, network: NetworkId, event: Event) -> Result<Answer, Rejection> {
+        self.follow(context, network);
+        match &event {
+            Event::Replicated => return Ok(Answer::Done),
+            Event::Requested(_) => context.replica.check_usable(network, context.me)?,
+            Event::Started(start) => self.check_new(network, &start.engine_id)?,
+            _ => {}
+        }
+
+        let Some((known, network)) = self.holdings.get_mut(&network).zip(context.replica.networks.get(&network)) else {
+            let message = format!("there is no network {network}");
+            return Err(Rejection::new(Reason::NetworkNotFound, message, "see `pontoon network ls`"));
+        };
+
+        let mut holding = Holding::clone(known);
+        let answer = Step { holding: &mut holding, network, context }.handle(event)?;
+        *known = Arc::new(holding);
+        Ok(answer)
+    }
+
+    /// Returns the network whose copy has a pool with this first address.
+    pub fn network_with_handle(&self, handle: IpAddr) -> Option<NetworkId> {
+        self.holdings.iter().find(|(_, holding)| holding.stock.handles.contains(&handle)).map(|(id, _)| *id)
+    }
+
+    /// Checks that no other network has an endpoint with this engine id.
+    fn check_new(&self, network: NetworkId, engine_id: &str) -> Result<(), Rejection> {
+        let mut others = self.holdings.iter().filter(|(id, _)| **id != network);
+        let is_known = others.any(|(_, holding)| holding.row_of_engine(engine_id).is_some());
+
+        if is_known { Err(rows::made_twice(engine_id)) } else { Ok(()) }
+    }
+}
+
+impl Holding {
+    /// Returns the row of an endpoint.
+    pub fn row(&self, endpoint: EndpointId) -> Option<&Row> {
+        self.rows.get(&endpoint).map(Arc::as_ref)
+    }
+
+    /// Returns the rows, sorted by endpoint.
+    pub fn rows(&self) -> impl Iterator<Item = &Row> {
+        self.rows.values().map(Arc::as_ref)
+    }
+
+    fn find(&self, is_wanted: impl Fn(&Endpoint) -> bool) -> Option<&Row> {
+        self.rows().find(|row| is_wanted(&row.endpoint))
+    }
+
+    fn row_of_engine(&self, engine_id: &str) -> Option<&Row> {
+        self.find(|endpoint| endpoint.engine_id.as_deref() == Some(engine_id))
+    }
+
+    fn row_with(&self, address: IpAddr) -> Option<&Row> {
+        self.find(|endpoint| endpoint.addresses.contains(&address))
+    }
+
+    fn insert(&mut self, row: Row) {
+        self.rows.insert(row.endpoint.id, Arc::new(row));
+    }
+}
+
+impl Step<'_> {
+    fn handle(&mut self, event: Event) -> Result<Answer, Rejection> {
+        match event {
+            Event::Requested(request) => return self.request(&request),
+            Event::Started(start) => return self.start(start),
+            Event::Replicated => {}
+            Event::Declined(address) => drop(self.holding.offers.remove(&address)),
+            Event::Placed(engine_id, placed) => self.place(&engine_id, *placed)?,
+            Event::Labelled(workload) => self.label(workload)?,
+            Event::Stopped(engine_id) => self.stop(&engine_id),
+            Event::Removed(endpoint) => self.remove_stopped(endpoint),
+            Event::Copied(copy, handles) => self.set_copy(copy, handles)?,
+            Event::Returning => self.return_addresses(),
+            Event::Shared => self.holding.stock.is_shared = true,
+        }
+        Ok(Answer::Done)
+    }
+}

@@ -1,0 +1,152 @@
+//! News from the log: granted and returned addresses, and removed networks. The log has the last word on each address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use pontoon_model::id::NetworkId;
+use pontoon_model::object::Endpoint;
+use pontoon_model::rejection::Reason;
+use pontoon_model::report::Row;
+
+use super::rows::without_name;
+use super::stock::Timer;
+use super::{Context, Holding, Step, Table};
+
+impl Table {
+    /// Creates a table from a replica that has every acknowledged write. `may_have_ended`: whether the node has asked the
+    /// log to end an endpoint, and has got no answer.
+    pub fn from_replica(context: Context<'_>, may_have_ended: impl Fn(&Endpoint) -> bool) -> Self {
+        let mut table = Self::default();
+        for network in context.replica.networks.keys() {
+            table.follow(context, *network);
+        }
+
+        for holding in table.holdings.values_mut() {
+            Arc::make_mut(holding).rows.retain(|_, row| !may_have_ended(&row.endpoint));
+        }
+        table
+    }
+
+    pub(super) fn follow(&mut self, context: Context<'_>, id: NetworkId) {
+        let Context { replica, me, now, .. } = context;
+        let known = self.holdings.get(&id);
+        let mut holding = known.map(|known| Holding::clone(known)).unwrap_or_default();
+        holding.offers.retain(|_, offer| !Timer::Offer.is_over(offer.since, now));
+
+        // The containers of a removed node keep their network until `pontoon leave`.
+        if holding.is_known_to(context) {
+            let Some(network) = replica.networks.get(&id).filter(|network| !network.provisional) else {
+                let why = "the network was removed; create the network and the container again";
+                self.losses.extend(holding.rows().filter_map(|row| loss(&row.endpoint, why)));
+                self.holdings.remove(&id);
+                return;
+            };
+
+            let is_outdated = known.is_none() || holding.is_reverted(replica.report_count(id, me));
+            let mut step = Step { holding: &mut holding, network, context };
+            if is_outdated {
+                step.import();
+            }
+            self.losses.extend(step.drop_misfits());
+            step.follow_block();
+
+            if known.is_none_or(|known| known.stock != holding.stock) {
+                holding.stock.index = replica.applied_index.0;
+            }
+        } else if known.is_none() {
+            return;
+        }
+
+        if known.is_none_or(|known| **known != holding) {
+            self.holdings.insert(id, Arc::new(holding));
+        }
+    }
+}
+
+impl Holding {
+    /// Returns whether the replica has the node, and everything that this holding has learned from the log.
+    pub(super) fn is_known_to(&self, context: Context<'_>) -> bool {
+        context.replica.applied_index.0 >= self.stock.index && context.replica.nodes.contains_key(&context.me)
+    }
+
+    /// Returns whether the table went back in time. A node records the number of its reports before it sends the next one.
+    pub(super) fn is_reverted(&self, reports_in_log: u64) -> bool {
+        reports_in_log > self.stock.reports + 1
+    }
+}
+
+impl Step<'_> {
+    /// Adds the replica's rows. The comparison with the engine later ends the rows without a container.
+    fn import(&mut self) {
+        let Context { replica, me, .. } = self.context;
+        let network = self.network.id;
+        self.holding.offers.clear();
+        self.holding.stock.returned.clear();
+
+        for endpoint in replica.reported_endpoints(network, me).filter(|endpoint| !endpoint.is_spare()) {
+            let is_rival = |own: &Endpoint| {
+                own.name == endpoint.name
+                    || own.mac == endpoint.mac
+                    || own.engine_id == endpoint.engine_id
+                    || own.addresses.iter().any(|address| endpoint.addresses.contains(address))
+            };
+
+            // A container that has started since the reversal is newer than the replica's row.
+            if self.holding.find(|own| own.is_up() && own.created > endpoint.created && is_rival(own)).is_none() {
+                self.holding.rows.retain(|_, row| !is_rival(&row.endpoint));
+                self.holding.insert(Row { endpoint: endpoint.clone(), workload: replica.workload(endpoint).cloned() });
+            }
+        }
+
+        let copy = replica.engine_networks.get(&(network, me));
+        self.holding.copy = self.holding.copy.take().or_else(|| copy.cloned().map(Arc::new));
+    }
+
+    /// Removes the rows that the log would refuse. Returns the warnings.
+    fn drop_misfits(&mut self) -> Vec<String> {
+        let replica = self.context.replica;
+        let unreported: Vec<Arc<Row>> = self.holding.rows.values().filter(|row| !row.is_in(replica)).cloned().collect();
+        let mut losses = Vec::new();
+
+        for row in unreported {
+            let Err(refusal) = replica.check_rights(&row.endpoint) else { continue };
+
+            // `pontoon attach` has taken the name meanwhile.
+            let can_give_way = refusal.reason == Reason::EndpointNameTaken && row.endpoint.is_named();
+            if !can_give_way || self.put(without_name(&row)).is_err() {
+                self.remove(row.endpoint.id);
+                losses.extend(loss(&row.endpoint, &format!("{}; {}", refusal.message, refusal.hint)));
+            }
+        }
+        losses
+    }
+
+    fn follow_block(&mut self) {
+        let Context { replica, me, now, .. } = self.context;
+        let block = replica.block(self.network.id, me);
+        let may_use = |address: &IpAddr| replica.may_use(block.network, me, *address);
+        let used: BTreeSet<IpAddr> = self.holding.rows().flat_map(|row| &row.endpoint.addresses).copied().collect();
+
+        self.holding.offers.retain(|address, _| may_use(address));
+        let stock = &mut self.holding.stock;
+        stock.free.retain(|free| may_use(&free.address) && !used.contains(&free.address));
+        stock.chosen.retain(may_use);
+        stock.returned.retain(may_use);
+
+        let free: BTreeSet<IpAddr> = stock.free.iter().map(|free| free.address).collect();
+        for address in block.addresses.difference(&free) {
+            if !used.contains(address) && !stock.returned.contains(address) {
+                stock.add_granted(*address, now);
+            }
+        }
+
+        stock.is_shared &= stock.reports == block.reports;
+        stock.reports = block.reports;
+    }
+}
+
+/// Returns the warning about a lost endpoint, if its container runs.
+fn loss(endpoint: &Endpoint, why: &str) -> Option<String> {
+    endpoint.is_up().then(|| format!("container {} has lost a network: {why}", endpoint.name))
+}

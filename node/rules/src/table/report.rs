@@ -1,0 +1,117 @@
+//! News for the log. A report is the difference between the table and the replica, so the table needs no queue.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use pontoon_model::id::{EndpointId, NetworkId, NodeId};
+use pontoon_model::object::EngineNetwork;
+use pontoon_model::owner::Owner;
+use pontoon_model::report::{ReportContainers, Row};
+use pontoon_model::state::State;
+
+use super::{Context, Holding, Table};
+
+/// A block that lacks less than this part of its size waits for the next report of a container.
+const REFILL_DIVISOR: usize = 8;
+
+impl Table {
+    /// Returns the containers and the copies that a replica lacks, as a report for each network.
+    pub fn unreported(&self, replica: &State, node: NodeId) -> Vec<ReportContainers> {
+        if !replica.nodes.contains_key(&node) {
+            return Vec::new();
+        }
+
+        let mut known = BTreeMap::<NetworkId, Vec<EndpointId>>::new();
+        for endpoint in replica.endpoints_of_node(node).filter(|endpoint| endpoint.owner() == Owner::Engine) {
+            known.entry(endpoint.network).or_default().push(endpoint.id);
+        }
+
+        let mut reports = Vec::new();
+        for (&network, holding) in self.holdings.iter().filter(|(network, _)| replica.networks.contains_key(network)) {
+            let report = holding.difference(replica, network, node, known.remove(&network).unwrap_or_default());
+            if !report.is_empty() && !holding.is_reverted(report.base) {
+                reports.push(report);
+            }
+        }
+        reports
+    }
+
+    /// Returns the next command for a network, if the log needs one. The table must have followed the replica.
+    pub fn next_report(&self, context: Context<'_>, id: NetworkId) -> Option<ReportContainers> {
+        let Context { replica, me, .. } = context;
+        let block = replica.blocks.get(&(id, me));
+        let Some(holding) = self.holdings.get(&id) else {
+            // The node no longer uses a removed network.
+            return block?.removed.is_some().then(|| ReportContainers::empty(id, me, 0));
+        };
+        let network = replica.networks.get(&id)?;
+        if !holding.is_known_to(context) || holding.stock.reports != replica.report_count(id, me) {
+            return None;
+        }
+
+        let known = replica.reported_endpoints(id, me).map(|endpoint| endpoint.id).collect();
+        let mut report = holding.difference(replica, id, me, known);
+        report.returned.extend(&holding.stock.returned);
+        report.cut_to_fit();
+
+        let held = block.map_or(0, |block| block.addresses.len());
+        let needs_refill = || replica.refill(network, me).len() * REFILL_DIVISOR > held;
+        (!report.is_empty() || holding.stock.is_shared || needs_refill()).then_some(report)
+    }
+
+    /// Returns whether [`super::Event::Returning`] would return an address.
+    pub fn has_returns(&self, context: Context<'_>, id: NetworkId) -> bool {
+        let found = self.holdings.get(&id).zip(context.replica.networks.get(&id));
+        found.is_some_and(|(holding, network)| !holding.due_for_return(context, network).is_empty())
+    }
+}
+
+impl Holding {
+    /// `known`: the node's endpoints on this network in the replica.
+    fn difference(
+        &self,
+        replica: &State,
+        network: NetworkId,
+        node: NodeId,
+        known: Vec<EndpointId>,
+    ) -> ReportContainers {
+        ReportContainers {
+            rows: self.rows().filter(|row| !row.is_in(replica)).cloned().collect(),
+            removed: known.into_iter().filter(|id| !self.rows.contains_key(id)).collect(),
+            copy: self.changed_copy(replica.engine_networks.get(&(network, node))),
+            ..ReportContainers::empty(network, node, replica.report_count(network, node))
+        }
+    }
+
+    /// Returns the changes of the rows and of the copy since an earlier holding, for the disk and for other nodes.
+    pub fn changes_since(&self, old: &Self, network: NetworkId, node: NodeId) -> ReportContainers {
+        let changed = self.rows.iter().filter(|(id, row)| old.rows.get(id) != Some(row));
+
+        ReportContainers {
+            rows: changed.map(|(_, row)| Row::clone(row)).collect(),
+            removed: old.rows.keys().copied().filter(|id| !self.rows.contains_key(id)).collect(),
+            copy: self.changed_copy(old.copy.as_deref()),
+            ..ReportContainers::empty(network, node, self.stock.reports)
+        }
+    }
+
+    /// Repeats the changes of [`Self::changes_since`].
+    pub fn apply(&mut self, changes: ReportContainers) {
+        for id in &changes.removed {
+            self.rows.remove(id);
+        }
+        changes.rows.into_iter().for_each(|row| self.insert(row));
+
+        if let Some(copy) = changes.copy {
+            self.copy = Some(Arc::new(copy)).filter(|copy| !copy.id.is_empty());
+        }
+        self.stock.reports = changes.base;
+    }
+
+    fn changed_copy(&self, old: Option<&EngineNetwork>) -> Option<EngineNetwork> {
+        match self.copy.as_deref() {
+            Some(copy) => (Some(copy) != old).then(|| copy.clone()),
+            None => old.map(|old| EngineNetwork { id: String::new(), containers: Vec::new(), ..*old }),
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! The life of a container in the table.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use pontoon_model::command::PlaceEndpoint;
+use pontoon_model::id::{EndpointId, Epoch, Mac};
+use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Placement};
+use pontoon_model::rejection::{Reason, Rejection};
+use pontoon_model::report::Row;
+use pontoon_model::service::HealthAndPorts;
+use pontoon_model::workload::Workload;
+
+use super::request::Basis;
+use super::stock::{FreeAddress, LastHolder};
+use super::{Answer, Step};
+
+/// An endpoint that an engine creates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Start {
+    /// The engine's id of the endpoint.
+    pub engine_id: String,
+    /// One address from each subnet, in the order of the subnets.
+    pub addresses: Vec<IpAddr>,
+    /// MAC that the user has chosen.
+    pub mac: Option<Mac>,
+}
+
+impl Step<'_> {
+    pub(super) fn start(&mut self, start: Start) -> Result<Answer, Rejection> {
+        let addresses = &start.addresses;
+        if let Some(address) = addresses.iter().find(|address| !self.holding.offers.contains_key(address)) {
+            return Ok(Answer::Lacks(Some(*address)));
+        }
+        if addresses.len() != self.network.subnets.len() || !addresses.is_sorted_by(|a, b| a.is_ipv4() && b.is_ipv6()) {
+            let message = format!("a container cannot have {addresses:?} of network {}", self.network.name);
+            return Err(Rejection::new(Reason::InvalidAddress, message, "ask for one address of each family at most"));
+        }
+
+        let is_successor = addresses.iter().all(|address| self.holding.offers[address].basis != Basis::Any);
+        let mut row = match self.holding.find(|own| is_successor && own.addresses == *addresses).cloned() {
+            Some(Row { endpoint, workload }) => Row { endpoint: endpoint.rebound(start.engine_id.clone()), workload },
+            None => self.new_row(&start, is_successor),
+        };
+        if self.holding.row_of_engine(&start.engine_id).is_some_and(|other| other.endpoint.id != row.endpoint.id) {
+            return Err(made_twice(&start.engine_id));
+        }
+
+        row.endpoint.mac = start.mac.unwrap_or(row.endpoint.mac);
+        self.take_mac(&row.endpoint)?;
+        addresses.iter().for_each(|address| self.take_address(*address));
+
+        let answer = Answer::Endpoint(Box::new(row.endpoint.clone()));
+        self.put(row).map(|()| answer)
+    }
+
+    /// Returns the row for a new container. The stopped containers with its addresses lose their rows.
+    fn new_row(&mut self, start: &Start, is_successor: bool) -> Row {
+        for address in &start.addresses {
+            let holder = self.holding.row_with(*address).map(|row| row.endpoint.id);
+            holder.into_iter().for_each(|holder| self.remove(holder));
+        }
+
+        let mut endpoint = Endpoint {
+            id: EndpointId::drawn(self.context.random),
+            network: self.network.id,
+            node: self.context.me,
+            name: Endpoint::short_id(&start.engine_id),
+            container_id: None,
+            aliases: Vec::new(),
+            mac: Mac::usual(&start.addresses),
+            addresses: start.addresses.clone(),
+            state: EndpointState::Pending,
+            placement: None,
+            egress: None,
+            created: self.context.now,
+            epoch: Epoch::at(self.context.replica.applied_index),
+            engine_id: Some(start.engine_id.clone()),
+            ports: Vec::new(),
+            service: HealthAndPorts::default(),
+        };
+        if !self.may_have_usual_mac(&endpoint, is_successor) {
+            endpoint.mac = Mac::drawn(self.context.random);
+        }
+        Row { endpoint, workload: None }
+    }
+
+    /// Kernels forward frames and grant rights by the MAC. With the usual MAC, a host that has missed the end of an
+    /// address's last holder would give the new container the traffic and the rights of that holder.
+    fn may_have_usual_mac(&self, new: &Endpoint, is_successor: bool) -> bool {
+        let replica = self.context.replica;
+        if replica.check_own_mac(new).is_err() || self.holding.find(|other| other.mac == new.mac).is_some() {
+            return false;
+        }
+
+        let Some(free) = new.addresses.first().and_then(|address| self.holding.stock.get(*address)) else {
+            return true;
+        };
+        let is_forgotten = free.is_settled(self.context.now)
+            && !self.context.has_absent_hosts
+            && replica.endpoint_with_address(new.network, free.address).is_none();
+        is_forgotten || free.last.as_ref().is_none_or(|last| is_successor && last.had_usual_mac)
+    }
+
+    /// Frees the MAC of a starting container. A stopped container with the MAC is usually the same container.
+    fn take_mac(&mut self, new: &Endpoint) -> Result<(), Rejection> {
+        self.context.replica.check_own_mac(new)?;
+        let holder = self.holding.find(|other| other.mac == new.mac && other.id != new.id);
+        let Some(mut holder) = holder.cloned() else { return Ok(()) };
+
+        if holder.endpoint.is_up() {
+            let holder = format!("{} on node {}", holder.endpoint.name, self.node_name());
+            let network = &self.network.name;
+            let message = format!("this container cannot have MAC {} on network {network}: {holder} has it", new.mac);
+            return Err(Rejection::new(Reason::MacTaken, message, "use another MAC, or none to have one chosen"));
+        }
+
+        holder.endpoint.mac = Mac::drawn(self.context.random);
+        self.put(holder)
+    }
+
+    fn take_address(&mut self, address: IpAddr) {
+        let stock = &mut self.holding.stock;
+        stock.free.retain(|free| free.address != address);
+
+        if self.holding.offers.remove(&address).is_some_and(|offer| offer.basis == Basis::Chosen) {
+            stock.chosen.insert(address);
+        } else {
+            stock.chosen.remove(&address);
+        }
+    }
+
+    pub(super) fn place(&mut self, engine_id: &str, placed: PlaceEndpoint) -> Result<(), Rejection> {
+        // The container can have stopped since the look at the engine.
+        let Some(row) = self.holding.row_of_engine(engine_id).filter(|row| row.endpoint.is_up()).cloned() else {
+            return Ok(());
+        };
+        let endpoint = Endpoint {
+            state: EndpointState::Active,
+            name: placed.name,
+            container_id: Some(placed.container_id),
+            aliases: placed.aliases,
+            placement: Some(Placement { sandbox: placed.sandbox, ifname: placed.ifname }),
+            ports: placed.ports,
+            service: placed.service,
+            ..row.endpoint
+        };
+
+        // A container that has started with a new address leaves its old row, and keeps its labels.
+        let mut workload = row.workload.filter(|workload| workload.container_id == endpoint.container_id);
+        if let Some(old) = self.holding.find(|old| !old.is_up() && old.container_id == endpoint.container_id).cloned() {
+            self.remove(old.endpoint.id);
+            workload = old.workload.map(|old| Workload::of(&endpoint, old.labels, false)).filter(|new| !new.is_empty());
+        }
+
+        // An engine gives a name to one container at a time, so the other container was renamed or removed.
+        if let Some(other) = self.holding.find(|other| other.name == endpoint.name && other.id != endpoint.id) {
+            self.put(without_name(other))?;
+        }
+        self.put(Row { endpoint, workload })
+    }
+
+    pub(super) fn label(&mut self, workload: Workload) -> Result<(), Rejection> {
+        let row = self.holding.row(workload.endpoint).filter(|row| row.endpoint.container_id == workload.container_id);
+        let Some(endpoint) = row.map(|row| row.endpoint.clone()) else { return Ok(()) };
+
+        self.put(Row { endpoint, workload: Some(workload).filter(|workload| !workload.is_empty()) })
+    }
+
+    pub(super) fn stop(&mut self, engine_id: &str) {
+        let Some(Row { endpoint, workload }) = self.holding.row_of_engine(engine_id).cloned() else { return };
+
+        // No later start could claim the row of an unknown container.
+        if endpoint.container_id.is_none() {
+            return self.remove(endpoint.id);
+        }
+        let endpoint = Endpoint { state: EndpointState::Stopped, ..endpoint.unplaced() };
+        self.holding.insert(Row { endpoint, workload });
+    }
+
+    pub(super) fn remove_stopped(&mut self, id: EndpointId) {
+        if self.holding.row(id).is_some_and(|row| !row.endpoint.is_up()) {
+            self.remove(id);
+        }
+    }
+
+    /// Removes a row, and frees its addresses.
+    pub(super) fn remove(&mut self, id: EndpointId) {
+        let Some(row) = self.holding.rows.remove(&id) else { return };
+        let Endpoint { name, mac, addresses, .. } = &row.endpoint;
+        let last = LastHolder { name: name.clone(), had_usual_mac: *mac == Mac::usual(addresses) };
+
+        for &address in addresses {
+            self.holding.stock.free.push(FreeAddress { address, since: self.context.now.0, last: Some(last.clone()) });
+        }
+    }
+
+    pub(super) fn set_copy(&mut self, copy: EngineNetwork, handles: BTreeSet<IpAddr>) -> Result<(), Rejection> {
+        self.context.replica.check_copy(&copy)?;
+        if self.holding.copy.as_ref().is_none_or(|old| old.id != copy.id) {
+            self.holding.stock.handles = handles;
+        }
+
+        // The new name of a stopped container shows only in this list.
+        let stopped: Vec<Row> = self.holding.rows().filter(|row| !row.endpoint.is_up()).cloned().collect();
+        for mut row in stopped {
+            let listed = copy.containers.iter().find(|listed| Some(&listed.id) == row.endpoint.container_id.as_ref());
+            if let Some(listed) = listed.filter(|listed| self.holding.find(|own| own.name == listed.name).is_none()) {
+                row.endpoint.name.clone_from(&listed.name);
+                self.holding.insert(row);
+            }
+        }
+
+        self.holding.copy = Some(Arc::new(copy)).filter(|copy| !copy.id.is_empty());
+        Ok(())
+    }
+
+    /// Adds or replaces a row, if the log can store the row.
+    pub(super) fn put(&mut self, row: Row) -> Result<(), Rejection> {
+        let Endpoint { id, name, .. } = &row.endpoint;
+        self.context.replica.check_row(&row)?;
+
+        if self.holding.find(|other| other.name == *name && other.id != *id).is_some() {
+            let message = format!("there is a container {name} on network {} and this node already", self.network.name);
+            return Err(Rejection::new(Reason::EndpointNameTaken, message, "rename one of the two containers"));
+        }
+        self.holding.insert(row);
+        Ok(())
+    }
+}
+
+/// Returns a row with the name that an endpoint has before the engine tells its container.
+pub(super) fn without_name(row: &Row) -> Row {
+    let mut row = row.clone();
+    row.endpoint.name = Endpoint::short_id(row.endpoint.engine_id.as_deref().unwrap_or_default());
+    row
+}
+
+pub(super) fn made_twice(engine_id: &str) -> Rejection {
+    let message = format!("endpoint {engine_id} of the engine is there already");
+    Rejection::new(Reason::AlreadyAttached, message, "make each endpoint once")
+}

@@ -1,0 +1,124 @@
+//! The unused addresses of a node on one network, and the timers of the table.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use pontoon_model::object::{Lease, Network};
+use pontoon_model::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{Context, Holding, Step};
+
+/// Every period that a decision of the table depends on.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Timer {
+    /// From the engine's request for an address until the engine has given the container up.
+    Offer,
+    /// From the release of an address until no cached DNS answer has the address.
+    Settling,
+    /// From the arrival of an address until its return as surplus. The request that has caused a grant needs this time.
+    Surplus,
+    /// From the release of an address that a user has chosen until its return. Covers `docker compose down` and `up`.
+    Chosen,
+}
+
+impl Timer {
+    /// Returns whether the period is over. A clock that was set back ends the period, and does not lengthen it.
+    pub(super) fn is_over(self, since: u64, now: Timestamp) -> bool {
+        let period = match self {
+            Self::Offer => Duration::from_secs(20),
+            Self::Settling => Lease::SETTLING,
+            Self::Surplus => Duration::from_secs(1),
+            Self::Chosen => Lease::COOLING,
+        };
+        Duration::from_millis(now.0.abs_diff(since)) >= period
+    }
+}
+
+/// The unused addresses of a node on one network, and the progress of its reports. The names of the fields are on disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stock {
+    /// Log index of the latest change from the log. An older replica can still show a returned address, and is ignored.
+    pub index: u64,
+    /// Number of reports that the log had taken at that index.
+    pub reports: u64,
+    /// True if other nodes may have got the rows directly. Only the next report makes them drop these rows.
+    pub is_shared: bool,
+    /// First addresses of the pools that stand for the network's subnets in the engine's copy.
+    pub handles: BTreeSet<IpAddr>,
+    /// Addresses for containers. The first address has been free longest.
+    pub(super) free: Vec<FreeAddress>,
+    /// Addresses, free or used, that a user has chosen. Other containers get them only as a last resort.
+    pub(super) chosen: BTreeSet<IpAddr>,
+    /// Addresses that the log may have taken back already.
+    pub(super) returned: BTreeSet<IpAddr>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FreeAddress {
+    pub(super) address: IpAddr,
+    /// Time of the grant or of the release.
+    pub(super) since: u64,
+    /// `None`: no container has had the address since the grant.
+    pub(super) last: Option<LastHolder>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LastHolder {
+    pub(super) name: String,
+    pub(super) had_usual_mac: bool,
+}
+
+impl FreeAddress {
+    pub(super) fn is_settled(&self, now: Timestamp) -> bool {
+        self.last.is_none() || Timer::Settling.is_over(self.since, now)
+    }
+
+    pub(super) fn was_of(&self, name: Option<&str>) -> bool {
+        self.last.as_ref().is_some_and(|last| Some(last.name.as_str()) == name)
+    }
+}
+
+impl Stock {
+    pub(super) fn get(&self, address: IpAddr) -> Option<&FreeAddress> {
+        self.free.iter().find(|free| free.address == address)
+    }
+
+    /// Adds an address from the log. The address has been free longer than those that containers have released.
+    pub(super) fn add_granted(&mut self, address: IpAddr, now: Timestamp) {
+        let position = self.free.partition_point(|free| free.last.is_none());
+        self.free.insert(position, FreeAddress { address, since: now.0, last: None });
+    }
+}
+
+impl Holding {
+    /// Returns the addresses that are recalled, chosen and long unused, or beyond the node's share.
+    pub(super) fn due_for_return(&self, context: Context<'_>, network: &Network) -> BTreeSet<IpAddr> {
+        let Context { replica, me, now, .. } = context;
+        let Some(block) = replica.blocks.get(&(network.id, me)) else { return BTreeSet::new() };
+
+        let is_chosen = |free: &FreeAddress| self.stock.chosen.contains(&free.address);
+        let idle = || self.stock.free.iter().filter(|free| !self.offers.contains_key(&free.address));
+        let is_due = |free: &&FreeAddress| {
+            block.recalled.contains(&free.address) || is_chosen(free) && Timer::Chosen.is_over(free.since, now)
+        };
+        let mut due: BTreeSet<IpAddr> = idle().filter(is_due).map(|free| free.address).collect();
+
+        for subnet in &network.subnets {
+            let newest_first = idle().rev().filter(|free| subnet.cidr.contains(&free.address));
+            let old_enough = newest_first.filter(|free| Timer::Surplus.is_over(free.since, now));
+            due.extend(old_enough.take(replica.surplus(network.id, subnet, me)).map(|free| free.address));
+        }
+        due
+    }
+}
+
+impl Step<'_> {
+    pub(super) fn return_addresses(&mut self) {
+        let due = self.holding.due_for_return(self.context, self.network);
+
+        self.holding.stock.free.retain(|free| !due.contains(&free.address));
+        self.holding.stock.returned.extend(due);
+    }
+}

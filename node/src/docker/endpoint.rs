@@ -1,0 +1,183 @@
+//! The driver's calls for endpoints.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use pontoon_rules::engine::{Chosen, chosen};
+use pontoon_rules::multicast;
+use pontoon_rules::refusals::check_port;
+use pontoon_rules::scope::Mark;
+use pontoon_rules::table::Start;
+use pontoon_store::model::id::{Mac, NetworkId};
+use pontoon_store::model::object::Endpoint;
+use pontoon_store::model::rejection::Reason;
+use serde_json::{Value, json};
+use tracing::warn;
+
+use super::driver::parse_address;
+use super::legacy;
+use super::network::network_of_engine;
+use super::start::Starting;
+use super::wire::{self, Interface, InterfaceName};
+use crate::daemon::Daemon;
+use crate::error::DaemonError;
+use crate::member::Member;
+use crate::member::endpoints::attach;
+use crate::reconcile::PassReport;
+
+/// Option with the name of an interface. A plugin cannot set the name (moby: daemon/libnetwork/drivers/remote).
+const IFNAME: &str = "com.docker.network.endpoint.ifname";
+
+/// Creates an endpoint with the addresses that the engine requested before. After an error, the engine forgets the
+/// endpoint. If the cluster still creates the endpoint later, pontoond removes the endpoint.
+pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
+    let member = daemon.member()?;
+    if let Some(name) = request.options.get(IFNAME) {
+        let warning = format!(
+            "a container asks for the interface name {name}, but gets a name such as eth0: Docker lets no plugin name an \
+             interface; omit the option {IFNAME}, or interface_name in a compose file"
+        );
+        warn!("{warning}");
+        member.undone.add(warning);
+    }
+    let creating = member.own.begin_creating(&request.endpoint_id);
+    let interface = make_endpoint(daemon, &member, request).await?;
+    creating.created();
+    Ok(interface)
+}
+
+async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
+    let wire::CreateEndpoint { network_id, endpoint_id, interface, .. } = request;
+    let network =
+        network_of_engine(daemon, member, &network_id).await.ok_or_else(|| unknown_network(member, &network_id))?.id;
+    let addresses = [&interface.address, &interface.address_ipv6].into_iter().filter(|address| !address.is_empty());
+    let requested = addresses.map(|address| parse_address(address)).collect::<Result<Vec<IpAddr>, _>>()?;
+    let mac = (!interface.mac_address.is_empty()).then(|| parse_mac(&interface.mac_address)).transpose()?;
+    let has_addresses =
+        |e: &Endpoint| e.network == network && requested.iter().all(|address| e.addresses.contains(address));
+    let known = member.view().endpoint_of_engine(member.node(), &endpoint_id).cloned();
+    let known = known.filter(|known| known.is_up() && has_addresses(known));
+
+    let wanted = Start { engine_id: endpoint_id, addresses: requested.clone(), mac };
+    let endpoint = match known {
+        Some(known) => known,
+        None => start(daemon, member, network, wanted).await?,
+    };
+
+    // Create the interface while the engine stores the endpoint.
+    if let Ok(pass) = member.reconciler.begin_pass_over(vec![Mark::Endpoint(endpoint.id)]).await {
+        member.own.makes_interface(endpoint.id, pass);
+    }
+    let Chosen { address, address_ipv6, mac: mac_address } = chosen(&member.state(), &endpoint, &requested, mac);
+    Ok(json!({ "Interface": Interface { address, address_ipv6, mac_address } }))
+}
+
+async fn start(daemon: &Daemon, member: &Member, network: NetworkId, wanted: Start) -> Result<Endpoint, DaemonError> {
+    check_port(&member.view(), network, member.node())?;
+
+    let _no_migration = daemon.engine.migration.read().await;
+    match member.has_table() {
+        true => Starting { daemon, member, network }.endpoint(wanted).await,
+        false => legacy::start(daemon, member, network, wanted).await,
+    }
+}
+
+fn unknown_network(member: &Member, id: &str) -> DaemonError {
+    if let Some(refused) = member.undone.refused.lock().get(id) {
+        return refused.error.clone();
+    }
+
+    let message = format!("this cluster has no network with the engine's id {}", Endpoint::short_id(id));
+    let hint = "see pontoon network ls; if the engine still lists the network, remove the network from the engine and \
+                create it again";
+    DaemonError::new(Reason::NetworkNotFound, message, hint)
+}
+
+fn parse_mac(text: &str) -> Result<Mac, DaemonError> {
+    let wrong = |_| {
+        DaemonError::new(
+            Reason::InvalidAddress,
+            format!("{text:?} is not a MAC address"),
+            "use a MAC address such as 02:42:0a:00:00:02",
+        )
+    };
+    text.parse().map_err(wrong)
+}
+
+/// Returns the name of the interface that the engine moves into the container. Waits until the interface exists.
+pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<Value, DaemonError> {
+    let member = daemon.member()?;
+    let endpoint = known_endpoint(&member, &request)?.filter(Endpoint::is_up).ok_or_else(|| {
+        let message = format!("there is no endpoint {:?}", Endpoint::short_id(&request.endpoint_id));
+        DaemonError::new(Reason::EndpointNotFound, message, "create the endpoint first")
+    })?;
+    let begun = match member.own.take_pass(endpoint.id) {
+        Some(pass) => pass.report().await.ok(),
+        None => None,
+    };
+    // Without a table, the pass may have begun before the local state contained the endpoint.
+    let is_made = |report: &Arc<PassReport>| {
+        let has_endpoint = member.has_table() || report.index >= endpoint.epoch.index();
+        has_endpoint && attach::made(&member, &endpoint, report).is_ok()
+    };
+    if !begun.as_ref().is_some_and(is_made) {
+        attach::made(&member, &endpoint, &*member.reconciler.pass_for([endpoint.id]).await?)?;
+    }
+    member.wait_reported(&endpoint).await;
+
+    let routes = multicast_routes(&member, &endpoint, &request.sandbox_key);
+    // Register the container's network namespace now: the container may send DNS queries before the cluster knows the
+    // namespace.
+    member.own.joins(endpoint.id, &request.endpoint_id, request.sandbox_key);
+    let internal = member.state().networks.get(&endpoint.network).is_some_and(|network| network.internal);
+    let name = InterfaceName { src_name: daemon.config.names().offer(endpoint.id), dst_prefix: "eth" };
+    Ok(json!({ "InterfaceName": name, "Gateway": "", "StaticRoutes": routes, "DisableGatewayService": internal }))
+}
+
+/// Returns the routes that a program needs if it joins a group as its first act. The engine fails on a route that exists,
+/// so the reconcile loop adds the routes of further networks.
+fn multicast_routes(member: &Member, endpoint: &Endpoint, netns: &str) -> Vec<Value> {
+    let view = member.view();
+    let has_routes = |of: &Endpoint| view.networks.get(&of.network).is_some_and(|on| multicast::has_routes(on, of));
+    if !has_routes(endpoint) {
+        return Vec::new();
+    }
+    let joined = member.own.joined(&view);
+    let is_inside =
+        |of: &Endpoint| joined.get(&of.id).or(of.sandbox().map(|at| &at.netns)).is_some_and(|at| at == netns);
+    let is_first =
+        !view.endpoints_of_node(member.node()).any(|of| of.id != endpoint.id && has_routes(of) && is_inside(of));
+    // The type 1 is a route without a next hop.
+    multicast::ROUTES.iter().filter(|_| is_first).map(|route| json!({ "Destination": route, "RouteType": 1 })).collect()
+}
+
+/// Removes the interface of an endpoint, and records the stop. The engine makes this call twice: when the container
+/// leaves, and when the endpoint is deleted. Between the calls, the interface must not be created again.
+pub(super) async fn end_endpoint(daemon: &Daemon, request: wire::EndpointRef) -> Result<(), DaemonError> {
+    let Some(member) = daemon.try_member() else { return Ok(()) };
+    member.own.ended_in_engine(&request.endpoint_id);
+    let Some(endpoint) = known_endpoint(&member, &request)?.filter(Endpoint::is_up) else { return Ok(()) };
+    member.own.leaves(endpoint.id);
+
+    let _no_migration = daemon.engine.migration.read().await;
+    if !member.has_table() {
+        return legacy::stop(daemon, &member, &endpoint).await;
+    }
+    member.record_stop(&endpoint).await?;
+    member.wait_reported(&endpoint).await;
+    Ok(())
+}
+
+/// Returns the endpoint of a request; `None` if the endpoint does not exist.
+fn known_endpoint(member: &Member, request: &wire::EndpointRef) -> Result<Option<Endpoint>, DaemonError> {
+    let state = member.view();
+    let endpoint = state.endpoint_of_engine(member.node(), &request.endpoint_id).cloned();
+    let network = state.network_of_engine(member.node(), &request.network_id);
+    match (&endpoint, network) {
+        (Some(endpoint), Some(network)) if endpoint.network != network.id => {
+            let message = format!("endpoint {} is not on network {}", endpoint.name, network.name);
+            Err(DaemonError::new(Reason::EndpointNotFound, message, "use the network of the endpoint"))
+        }
+        _ => Ok(endpoint),
+    }
+}

@@ -1,0 +1,64 @@
+//! Pools for a network that Compose creates again without a majority.
+//!
+//! An engine requests a subnet first, and tells the network's name last. Without a majority, the engine gets a *handle*:
+//! a subnet that no container uses. Once the name is known, the handle stands for the subnet of the cluster's network.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
+
+use ipnet::IpNet;
+use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::object::Family;
+use tokio::time::timeout;
+
+use crate::daemon::Daemon;
+use crate::error::{DaemonError, ErrorKind};
+use crate::member::Member;
+
+/// Maximum time for the sync loop to find the network of a handle.
+const NAME_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Returns a new handle; `None` if the engine has all networks of the cluster, so that it creates a new network.
+pub(super) fn create(daemon: &Daemon, member: &Member, family: Family) -> Option<IpNet> {
+    let state = member.state();
+    let mut named = state.networks.values().filter(|network| !network.provisional);
+    if !member.has_table() || named.all(|network| daemon.engine.networks.has_copy(&state, member.node(), network.id)) {
+        return None;
+    }
+
+    // No host routes 240.0.0.0/5 (RFC 1112) or 100::/64 (RFC 6666).
+    let number = rand::random_range(0..1_u32 << 19) << 8;
+    let handle = match family {
+        Family::V4 => IpNet::new_assert(Ipv4Addr::from_bits(240 << 24 | number).into(), 24),
+        Family::V6 => IpNet::new_assert(Ipv6Addr::from_bits(0x100 << 112 | u128::from(number)).into(), 120),
+    };
+    daemon.engine.networks.handles.lock().insert(handle);
+    Some(handle)
+}
+
+/// Returns whether a pool is a handle.
+pub(super) fn contains(daemon: &Daemon, member: &Member, pool: IpNet) -> bool {
+    network(member, pool).is_some() || daemon.engine.networks.handles.lock().contains(&pool)
+}
+
+/// Returns the network that a handle stands for.
+pub(super) fn network(member: &Member, handle: IpNet) -> Option<NetworkId> {
+    member.table()?.network_with_handle(handle.addr())
+}
+
+/// Returns the network that a handle stands for. The engine can start a container before it has told the name.
+pub(super) async fn wait_network(daemon: &Daemon, member: &Member, handle: IpNet) -> Result<NetworkId, DaemonError> {
+    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| network(member, handle).is_some())).await;
+
+    network(member, handle).ok_or_else(|| {
+        let requests = daemon.engine.networks.requests.lock().clone();
+        let copy = requests.iter().find(|(_, request)| request.handles.contains(&handle.addr()));
+        let refusal = copy.and_then(|(id, _)| Some(member.undone.refused.lock().get(id)?.error.clone()));
+
+        refusal.unwrap_or_else(|| {
+            let message = "the network is new or has new settings, and such a change needs a majority";
+            let hint = "use the old name and settings, or create the network again when pontoon status shows a leader";
+            DaemonError::new(ErrorKind::NoQuorum, message, hint)
+        })
+    })
+}

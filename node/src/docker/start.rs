@@ -1,0 +1,150 @@
+//! The addresses and the endpoint of a starting container. The table answers; the log only adds a missing address.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use pontoon_rules::engine::may_have_again;
+use pontoon_rules::refusals::check_port;
+use pontoon_rules::table::{Answer, Event, Request, Start};
+use pontoon_store::model::block::GrantAddress;
+use pontoon_store::model::command::{Command, HoldAddress};
+use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::object::{Endpoint, Family};
+use pontoon_store::model::rejection::Reason;
+use tokio::time::{Instant, sleep};
+
+use super::patience::Patience;
+use super::starter;
+use crate::daemon::Daemon;
+use crate::error::DaemonError;
+use crate::member::{Member, WRITE_DEADLINE};
+
+/// Delay before a second grant. The node may just be returning the address of the first grant.
+const REGRANT_DELAY: Duration = Duration::from_millis(25);
+
+/// The start of a container on one network.
+pub(super) struct Starting<'a> {
+    pub(super) daemon: &'a Daemon,
+    pub(super) member: &'a Member,
+    pub(super) network: NetworkId,
+}
+
+impl Starting<'_> {
+    /// Answers the engine's request for an address. Engines before version 29 tell no name.
+    pub(super) async fn address(
+        &self,
+        family: Family,
+        address: Option<IpAddr>,
+        name: Option<&str>,
+    ) -> Result<IpAddr, DaemonError> {
+        let Self { daemon, member, network } = *self;
+        let name = match name {
+            Some(name) => Some(name.to_owned()),
+            None => starter::name(daemon, member, network, address).await,
+        };
+
+        // A restarted engine requests the reserved addresses, and those of its running containers, again.
+        let known_name = name.as_deref().unwrap_or_default();
+        match address {
+            Some(own) if may_have_again(&member.state(), member.node(), network, own, known_name) => return Ok(own),
+            Some(_) => {}
+            None => check_port(&member.state(), network, member.node())?,
+        }
+        self.acquire(Request { family, address, name, is_last_resort: false }).await
+    }
+
+    /// Creates the endpoint. The engine can have left out the address of a family.
+    pub(super) async fn endpoint(&self, mut start: Start) -> Result<Endpoint, DaemonError> {
+        let Self { daemon, member, network } = *self;
+        self.end_vanished_holders(&start.addresses).await?;
+
+        let subnets = member.state().networks.get(&network).map(|known| known.subnets.clone()).unwrap_or_default();
+        for family in subnets.iter().map(|subnet| Family::of(subnet.cidr.addr())) {
+            if start.addresses.iter().all(|address| Family::of(*address) != family) {
+                start.addresses.push(self.address(family, None, None).await?);
+            }
+        }
+        start.addresses.sort();
+
+        loop {
+            match member.record(network, Event::Started(start.clone())).await? {
+                Answer::Endpoint(endpoint) => return Ok(*endpoint),
+                // The request was before a restart of the daemon, or has passed for that of a restarted engine.
+                Answer::Lacks(address @ Some(missing)) => {
+                    let name = starter::name(daemon, member, network, address).await;
+                    self.acquire(Request { family: Family::of(missing), address, name, is_last_resort: false }).await?;
+                }
+                other => return Err(unexpected(&other)),
+            }
+        }
+    }
+
+    /// Frees the addresses of containers that ran when the host went down. The collector may come too late.
+    async fn end_vanished_holders(&self, addresses: &[IpAddr]) -> Result<(), DaemonError> {
+        for &address in addresses {
+            let holder = self.member.state().endpoint_with_address(self.network, address).cloned();
+            let is_own = |holder: &Endpoint| holder.is_up() && holder.is_reported_by(self.network, self.member.node());
+
+            if let Some(holder) = holder.filter(is_own)
+                && self.member.reconciler.pass_for([holder.id]).await?.vanished.contains_key(&holder.id)
+            {
+                self.member.record_stop(&holder).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an address that the table now offers to the container.
+    async fn acquire(&self, mut request: Request) -> Result<IpAddr, DaemonError> {
+        let Self { daemon, member, network } = *self;
+        let mut patience = Patience::new();
+        let mut has_asked = false;
+        request.is_last_resort = daemon.engine.silence.lasts();
+
+        loop {
+            let address = match member.record(network, Event::Requested(request.clone())).await? {
+                Answer::Address(address) => return Ok(address),
+                Answer::Lacks(address) => address,
+                other => return Err(unexpected(&other)),
+            };
+            if std::mem::replace(&mut has_asked, true) {
+                sleep(REGRANT_DELAY).await;
+            }
+
+            let name = request.name.clone().unwrap_or_default();
+            let wanted = HoldAddress { network, node: member.node(), family: request.family, address, name };
+            let Err(refusal) = self.grant(&wanted).await else { continue };
+
+            // In a full network, only a restarted container may take the address of a stopped one.
+            let is_restart = refusal.is(Reason::NetworkFull) && daemon.engine.starts.fresh().is_none();
+            if refusal.is_unwritten() || is_restart {
+                let last_resort = Event::Requested(Request { is_last_resort: true, ..request.clone() });
+                if let Answer::Address(address) = member.record(network, last_resort).await? {
+                    return Ok(address);
+                }
+            }
+            patience.wait(member, &wanted, refusal).await?;
+        }
+    }
+
+    /// Asks the log for one more address.
+    async fn grant(&self, wanted: &HoldAddress) -> Result<(), DaemonError> {
+        let silence = &self.daemon.engine.silence;
+        let end = Instant::now() + silence.timeout(WRITE_DEADLINE);
+        let command = Command::GrantAddress(GrantAddress { request: wanted.clone() });
+
+        match self.member.propose_with_addresses(end, (self.network, wanted.address.as_slice()), command, None).await {
+            Err(error) if error.is_unanswered() => {
+                silence.begin();
+                let lack = wanted.address.map_or("an unused address".to_owned(), |address| address.to_string());
+                let message = format!("this host lacks {lack}, and needs a majority to get it: {}", error.message);
+                Err(DaemonError { message, ..error })
+            }
+            result => result.map(drop),
+        }
+    }
+}
+
+fn unexpected(answer: &Answer) -> DaemonError {
+    DaemonError::bug(format!("the table of containers returned an unexpected answer: {answer:?}"))
+}

@@ -1,0 +1,232 @@
+//! The containers of this node's engine. [`pontoon_rules::table`] decides; these modules have the disk and the network.
+//!
+//! - `file`: the table on disk
+//! - `view`: the replica with the rows that the log lacks
+//! - `reporter`: carries the table's changes into the log
+//! - `sharing`: carries them to the other nodes, while the log takes no report
+//! - `announcer`: tells containers of new MACs
+
+pub(crate) mod announcer;
+mod file;
+pub(crate) mod reporter;
+pub(crate) mod sharing;
+pub(crate) mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_rules::engine::is_given_up;
+use pontoon_rules::table::{Answer, Context, Event, Table};
+use pontoon_store::model::command::Command;
+use pontoon_store::model::id::{ClusterId, NetworkId, NodeId};
+use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::model::object::{Endpoint, EngineNetwork, NodeState};
+use pontoon_store::rt::{wall_clock, watch};
+use tokio::time::timeout;
+use tracing::warn;
+
+use self::file::TableFile;
+use self::view::{ViewCache, ViewState};
+use super::Member;
+use crate::error::{DaemonError, ErrorKind};
+
+/// Maximum time for which the engine waits for a report. Usually [`sharing`] ends the wait sooner.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The containers of this node's engine. Survives a change of the node's role.
+#[derive(Debug)]
+pub(crate) struct Containers {
+    node: NodeId,
+    /// Locked from a decision until its result is on disk and visible.
+    file: Arc<tokio::sync::Mutex<TableFile>>,
+    tables: Mutex<Tables>,
+    cache: Mutex<ViewCache>,
+    /// Index of the replica. Also notifies of each change of the tables.
+    changes: watch::Sender<LogIndex>,
+}
+
+/// The tables that the view has besides the replica.
+#[derive(Debug, Default)]
+struct Tables {
+    /// `None`: the cluster has an older node, or the table was lost. Each start then goes through the log.
+    own: Option<Arc<Table>>,
+    /// Rows that other nodes have sent directly.
+    peers: BTreeMap<NodeId, Table>,
+    /// Number of changes.
+    revision: u64,
+}
+
+impl Containers {
+    /// Reads the table in a folder. `is_outdated`: the data folder may be an old copy, whose table has returned addresses.
+    pub(crate) fn open(
+        folder: &Path,
+        cluster: ClusterId,
+        node: NodeId,
+        is_outdated: bool,
+    ) -> Result<Self, DaemonError> {
+        let mut file = TableFile::new(folder, cluster, node);
+        let own = if is_outdated { file.remove().map(|()| None) } else { file.read() };
+        let own = own.map_err(|error| file.error("read", &error))?.map(Arc::new);
+
+        Ok(Self {
+            node,
+            file: Arc::new(tokio::sync::Mutex::new(file)),
+            tables: Mutex::new(Tables { own, ..Tables::default() }),
+            cache: Mutex::default(),
+            changes: watch::channel(LogIndex::ZERO).0,
+        })
+    }
+
+    /// Returns a receiver that wakes at each change of the view.
+    pub(crate) fn changes(&self) -> watch::Receiver<LogIndex> {
+        self.changes.subscribe()
+    }
+
+    /// Returns a number that grows with each change of the view that is no change of the replica.
+    pub(crate) fn revision(&self) -> u64 {
+        self.tables.lock().revision
+    }
+
+    /// Changes the tables. `change` returns whether readers can see a difference.
+    fn publish(&self, change: impl FnOnce(&mut Tables) -> bool) {
+        let mut tables = self.tables.lock();
+        if change(&mut tables) {
+            tables.revision += 1;
+            drop(tables);
+            self.changes.send_modify(|_| {});
+        }
+    }
+}
+
+impl Member {
+    /// Returns the view: the replica with the containers that the log lacks. The rules of [`pontoon_store::Store::state`]
+    /// apply.
+    pub(crate) fn state(&self) -> ViewState<'_> {
+        self.own.containers.view(&self.store)
+    }
+
+    /// Returns a receiver that wakes at each change of [`Self::state`].
+    pub(crate) fn changes(&self) -> watch::Receiver<LogIndex> {
+        self.own.containers.changes()
+    }
+
+    /// Passes the changes of the replica on to [`Self::changes`].
+    pub(crate) async fn forward_changes(&self) {
+        let mut applied = self.store.applied();
+        loop {
+            let index = *applied.borrow_and_update();
+            self.own.containers.changes.send_replace(index);
+
+            if applied.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns this node's table, if the node has one.
+    pub(crate) fn table(&self) -> Option<Arc<Table>> {
+        self.own.containers.tables.lock().own.clone()
+    }
+
+    /// Returns whether this node starts and stops containers without the log.
+    pub(crate) fn has_table(&self) -> bool {
+        self.table().is_some()
+    }
+
+    /// Creates the table from the log.
+    pub(crate) async fn create_table(&self) -> Result<(), DaemonError> {
+        self.refresh().await?;
+
+        let given_up = self.own.journal.given_up();
+        let may_have_ended = |endpoint: &Endpoint| is_given_up(&given_up, endpoint.id, endpoint.epoch);
+        self.change_table(|table, context| *table = Table::from_replica(context, may_have_ended)).await
+    }
+
+    /// Gives an event to the table. Returns when the result is on disk and in the view.
+    pub(crate) async fn record(&self, network: NetworkId, event: Event) -> Result<Answer, DaemonError> {
+        if !self.has_table() {
+            return Err(DaemonError::bug("this node has no table of containers yet"));
+        }
+        Ok(self.change_table(|table, context| table.step(context, network, event)).await??)
+    }
+
+    /// Records the engine's copy of a network. The copy of a network without its final name is known to the log only.
+    pub(crate) async fn record_copy(&self, copy: EngineNetwork, handles: BTreeSet<IpAddr>) -> Result<(), DaemonError> {
+        let is_named = self.store.state().networks.get(&copy.network).is_some_and(|network| !network.provisional);
+
+        if is_named && self.has_table() {
+            self.record(copy.network, Event::Copied(copy, handles)).await.map(drop)
+        } else {
+            self.propose(Command::ReportEngineNetwork(copy), None).await.map(drop)
+        }
+    }
+
+    /// Records that the engine no longer has a network.
+    pub(crate) async fn forget_copy(&self, network: NetworkId) -> Result<(), DaemonError> {
+        let gone = EngineNetwork { network, node: self.node, id: String::new(), containers: Vec::new() };
+        self.record_copy(gone, BTreeSet::new()).await
+    }
+
+    /// Records the end of an engine's endpoint, and removes its interface.
+    pub(crate) async fn record_stop(&self, endpoint: &Endpoint) -> Result<(), DaemonError> {
+        self.record(endpoint.network, Event::Stopped(endpoint.engine_id.clone().unwrap_or_default())).await?;
+
+        let pass = self.reconciler.pass_for([endpoint.id]).await?;
+        let Some(problem) = pass.not_removed.get(&endpoint.id) else { return Ok(()) };
+        let message = format!("cannot remove the interface of endpoint {}: {problem}", endpoint.id);
+        Err(DaemonError::new(ErrorKind::Kernel, message, "see pontoon status"))
+    }
+
+    /// Waits until the log has an endpoint's row, so that a user's next command on another host finds the change. Returns
+    /// at once while the log takes no reports.
+    pub(crate) async fn wait_reported(&self, endpoint: &Endpoint) {
+        let is_over = || {
+            let Some(holding) = self.table().and_then(|table| table.holdings.get(&endpoint.network).cloned()) else {
+                return true;
+            };
+            let replica = self.store.state();
+            let is_gone = !replica.endpoints.contains_key(&endpoint.id);
+            holding.stock.is_shared || holding.row(endpoint.id).map_or(is_gone, |row| row.is_in(&replica))
+        };
+        let _ = timeout(REPORT_TIMEOUT, self.changes().wait_for(|_| is_over())).await;
+    }
+
+    fn with_context<R>(&self, decide: impl FnOnce(Context<'_>) -> R) -> R {
+        let is_cut_off = self.store.live_leader().is_none() || !self.outages().is_empty();
+        let replica = &*self.store.state();
+        let has_absent_hosts = is_cut_off || replica.nodes.values().any(|node| node.state == NodeState::Down);
+
+        decide(Context { replica, me: self.node, now: wall_clock(), random: rand::random(), has_absent_hosts })
+    }
+
+    async fn change_table<R>(&self, change: impl FnOnce(&mut Table, Context<'_>) -> R) -> Result<R, DaemonError> {
+        let mut file = self.own.containers.file.clone().lock_owned().await;
+        let old = self.table();
+        let mut new = old.as_deref().cloned().unwrap_or_default();
+        let result = self.with_context(|context| change(&mut new, context));
+        if old.as_deref() == Some(&new) {
+            return Ok(result);
+        }
+
+        for loss in new.losses.drain(..) {
+            warn!("{loss}");
+            self.undone.add(loss);
+        }
+
+        // The thread also publishes the table, so that a cancelled request cannot leave the memory behind the disk.
+        let own = self.own.clone();
+        let write = tokio::task::spawn_blocking(move || {
+            let is_visible = file.write(old.as_deref(), &new).map_err(|error| file.error("write", &error))?;
+            own.containers.publish(|tables| {
+                tables.own = Some(Arc::new(new));
+                is_visible
+            });
+            Ok(())
+        });
+        write.await.unwrap_or_else(|error| Err(DaemonError::bug(error.to_string()))).map(|()| result)
+    }
+}

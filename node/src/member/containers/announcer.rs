@@ -1,0 +1,38 @@
+//! Sends the frames of [`pontoon_rules::announcement`].
+
+use std::sync::Arc;
+
+use pontoon_rules::announcement::UnusualMacs;
+use pontoon_rules::desired::KernelNames;
+use tokio::task::spawn_blocking;
+use tracing::debug;
+
+use crate::kernel;
+use crate::member::Member;
+
+/// Follows the passes of the reconcile loop, until the member stops.
+pub(crate) async fn run(member: Arc<Member>, names: KernelNames) {
+    member.unless_stopped(announce(&member, &names)).await;
+}
+
+async fn announce(member: &Member, names: &KernelNames) {
+    let mut status = member.reconciler.status();
+    let mut macs = UnusualMacs::default();
+    let mut seen = 0;
+
+    while let Ok(passes) = status.wait_for(|status| status.passes != seen).await.map(|status| status.passes) {
+        seen = passes;
+        let frames = macs.follow(&member.state(), member.node());
+
+        // The VXLAN device must no longer answer with the old MAC.
+        if frames.is_empty() || member.reconciler.pass_for([]).await.is_err() {
+            continue;
+        }
+        for (vni, frames) in frames {
+            let names = names.clone();
+            if let Ok(Err(error)) = spawn_blocking(move || kernel::send_frames(&names, vni, &frames)).await {
+                debug!(%vni, %error, "cannot announce a new MAC; the network's last container may have stopped");
+            }
+        }
+    }
+}

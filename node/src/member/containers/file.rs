@@ -1,0 +1,288 @@
+//! The table on disk: two files, which take turns. Their space is written ahead, so a full disk stops no container.
+//!
+//! ```text
+//! file   = generation (8 bytes), frame with the whole table, frames with changes, unused space
+//! frame  = length (4 bytes), checksum (4 bytes), Frame
+//! ```
+//!
+//! The checksum covers the generation, so the frames of a file's earlier turns count as unused space. The file with the
+//! higher generation and a complete first frame has the table. All numbers are little-endian.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use pontoon_proto::v1;
+use pontoon_rules::table::{Holding, Table};
+use pontoon_store::model::id::{ClusterId, NodeId};
+use pontoon_store::model::report::ReportContainers;
+use prost::Message;
+
+use crate::error::{DaemonError, ErrorKind};
+
+/// Minimum size of a file, in bytes: enough for some hundred containers.
+const MIN_SIZE: u64 = 256 << 10;
+
+/// Changes of the table that take effect together.
+#[derive(Clone, PartialEq, Message)]
+struct Frame {
+    #[prost(string, tag = "1")]
+    cluster: String,
+    #[prost(message, repeated, tag = "2")]
+    changed: Vec<ChangedHolding>,
+    /// Networks that have left the table.
+    #[prost(uint64, repeated, tag = "3")]
+    removed: Vec<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ChangedHolding {
+    #[prost(message, required, tag = "1")]
+    containers: v1::ReportContainers,
+    /// [`pontoon_rules::table::Stock`] as JSON; empty if unchanged.
+    #[prost(bytes = "vec", tag = "2")]
+    stock: Vec<u8>,
+}
+
+/// The files of a table.
+#[derive(Debug)]
+pub(super) struct TableFile {
+    folder: PathBuf,
+    cluster: ClusterId,
+    node: NodeId,
+    generation: u64,
+    /// `None`: the next write begins a generation. No frame ever follows a frame that may be incomplete.
+    open: Option<OpenFile>,
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    file: File,
+    used: u64,
+    size: u64,
+}
+
+impl TableFile {
+    pub(super) fn new(folder: &Path, cluster: ClusterId, node: NodeId) -> Self {
+        Self { folder: folder.to_owned(), cluster, node, generation: 0, open: None }
+    }
+
+    /// Returns the table; `None` if a file is missing, or if neither file has a table.
+    pub(super) fn read(&mut self) -> io::Result<Option<Table>> {
+        // The missing file may have been the newer one.
+        if !self.path(0).try_exists()? || !self.path(1).try_exists()? {
+            return self.remove().map(|()| None);
+        }
+
+        let files = [fs::read(self.path(0))?, fs::read(self.path(1))?];
+        let newest = files.iter().filter_map(|bytes| frames(bytes)).max_by_key(|(generation, _)| *generation);
+        let Some((generation, frames)) = newest else { return self.remove().map(|()| None) };
+        self.generation = generation;
+
+        let mut table = Table::default();
+        for frame in frames {
+            self.replay(&mut table, Frame::decode(frame)?)?;
+        }
+        Ok(Some(table))
+    }
+
+    fn replay(&self, table: &mut Table, frame: Frame) -> io::Result<()> {
+        table.holdings.retain(|network, _| !frame.removed.contains(&network.0));
+
+        for changed in frame.changed {
+            let containers = ReportContainers::try_from(changed.containers).map_err(io::Error::other)?;
+            let holding = Arc::make_mut(table.holdings.entry(containers.network).or_default());
+            holding.apply(containers);
+            if !changed.stock.is_empty() {
+                holding.stock = serde_json::from_slice(&changed.stock)?;
+            }
+
+            // After `pontoon recover`, the indexes of the old log mean nothing.
+            if frame.cluster != self.cluster.to_string() {
+                holding.stock.index = 0;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a table and syncs it. `old`: the table on disk. Returns whether the tables differ on disk.
+    pub(super) fn write(&mut self, old: Option<&Table>, new: &Table) -> io::Result<bool> {
+        if let Some(old) = old {
+            let changes = self.changes(old, new)?;
+            if changes.changed.is_empty() && changes.removed.is_empty() {
+                return Ok(false);
+            }
+
+            let bytes = framed(self.generation, &changes);
+            if let Some(open) = self.open.take().filter(|open| open.used + bytes.len() as u64 <= open.size) {
+                open.file.write_all_at(&bytes, open.used)?;
+                open.file.sync_data()?;
+                self.open = Some(OpenFile { used: open.used + bytes.len() as u64, ..open });
+                return Ok(true);
+            }
+        }
+        self.begin_generation(new).map(|()| true)
+    }
+
+    fn begin_generation(&mut self, table: &Table) -> io::Result<()> {
+        let generation = self.generation + 1;
+        let whole = framed(generation, &self.changes(&Table::default(), table)?);
+        let mut bytes = [&generation.to_le_bytes()[..], &whole].concat();
+        let used = bytes.len() as u64;
+
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+        self.allocate(self.generation, used)?;
+        let file = self.allocate(generation, used)?;
+        let size = file.metadata()?.len().max(used);
+
+        // After a damaged first frame, a generation comes twice. The zeros end the frames of its first turn.
+        bytes.resize(size as usize, 0);
+        file.write_all_at(&bytes, 0)?;
+        file.sync_all()?;
+        self.folder.ancestors().take(2).try_for_each(|folder| File::open(folder)?.sync_all())?;
+
+        self.generation = generation;
+        self.open = Some(OpenFile { file, used, size });
+        Ok(())
+    }
+
+    /// Opens the file of a generation, with room for a table of four times the present size.
+    fn allocate(&self, generation: u64, used: u64) -> io::Result<File> {
+        let file =
+            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(self.path(generation))?;
+        let size = file.metadata()?.len();
+        let missing = MIN_SIZE.max(4 * used).saturating_sub(size);
+
+        // On a full disk, the present space may be enough.
+        let _ = file.write_all_at(&vec![0; missing as usize], size);
+        Ok(file)
+    }
+
+    fn changes(&self, old: &Table, new: &Table) -> io::Result<Frame> {
+        let removed = old.holdings.keys().filter(|id| !new.holdings.contains_key(id)).map(|id| id.0).collect();
+        let empty = Arc::<Holding>::default();
+        let mut changed = Vec::new();
+
+        for (network, holding) in new.holdings.iter().filter(|(id, holding)| old.holdings.get(id) != Some(holding)) {
+            let before = old.holdings.get(network).unwrap_or(&empty);
+            let containers = holding.changes_since(before, *network, self.node);
+            let stock = if holding.stock == before.stock { Vec::new() } else { serde_json::to_vec(&holding.stock)? };
+
+            if !containers.is_empty() || !stock.is_empty() {
+                changed.push(ChangedHolding { containers: (&containers).into(), stock });
+            }
+        }
+        Ok(Frame { cluster: self.cluster.to_string(), changed, removed })
+    }
+
+    pub(super) fn remove(&self) -> io::Result<()> {
+        if self.folder.try_exists()? { fs::remove_dir_all(&self.folder) } else { Ok(()) }
+    }
+
+    pub(super) fn error(&self, verb: &str, error: &io::Error) -> DaemonError {
+        let message = format!("cannot {verb} the table of containers in {}: {error}", self.folder.display());
+        DaemonError::new(ErrorKind::DataDir, message, "check that the disk works and has free space")
+    }
+
+    fn path(&self, generation: u64) -> PathBuf {
+        self.folder.join(if generation.is_multiple_of(2) { "even" } else { "odd" })
+    }
+}
+
+fn checksum(generation: u64, bytes: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&generation.to_le_bytes()), bytes)
+}
+
+fn framed(generation: u64, frame: &Frame) -> Vec<u8> {
+    let bytes = frame.encode_to_vec();
+    [&(bytes.len() as u32).to_le_bytes()[..], &checksum(generation, &bytes).to_le_bytes(), &bytes].concat()
+}
+
+/// Returns the generation of a file, and its complete frames; `None` without any.
+fn frames(file: &[u8]) -> Option<(u64, Vec<&[u8]>)> {
+    let (generation, mut rest) = file.split_first_chunk()?;
+    let generation = u64::from_le_bytes(*generation);
+
+    let next = || {
+        let (length, after_length) = rest.split_first_chunk()?;
+        let (sum, after_sum) = after_length.split_first_chunk()?;
+        let (frame, after_frame) = after_sum.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        rest = after_frame;
+        (!frame.is_empty() && checksum(generation, frame) == u32::from_le_bytes(*sum)).then_some(frame)
+    };
+    let frames: Vec<&[u8]> = std::iter::from_fn(next).collect();
+    (!frames.is_empty()).then_some((generation, frames))
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_store::model::report::Row;
+
+    use super::*;
+
+    fn files(folder: &tempfile::TempDir) -> TableFile {
+        TableFile::new(&folder.path().join("table"), "1".repeat(32).parse().unwrap(), NodeId(2))
+    }
+
+    /// Returns a table with one large row, which differs for each version.
+    fn table(version: u64) -> Table {
+        let mut endpoint = pontoon_rules::fixtures::small_state().endpoints.pop_first().unwrap().1;
+        endpoint.id.0 = version + 1;
+        endpoint.aliases = vec!["x".repeat(20_000)];
+
+        let network = endpoint.network;
+        let rows = vec![Row { endpoint, workload: None }];
+        let mut holding = Holding::default();
+        holding.apply(ReportContainers { rows, ..ReportContainers::empty(network, NodeId(2), version) });
+        holding.stock.index = version + 7;
+        Table { holdings: [(network, Arc::new(holding))].into(), losses: Vec::new() }
+    }
+
+    #[test]
+    fn each_write_is_read_again_and_the_files_do_not_grow() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut file = files(&folder);
+        assert_eq!(file.read().unwrap(), None);
+        file.write(None, &table(0)).unwrap();
+
+        for version in 1..40 {
+            file.write(Some(&table(version - 1)), &table(version)).unwrap();
+            assert_eq!(files(&folder).read().unwrap(), Some(table(version)));
+        }
+        assert!(file.generation > 2);
+        assert_eq!([0, 1].map(|turn| fs::metadata(file.path(turn)).unwrap().len()), [MIN_SIZE; 2]);
+
+        file.write(Some(&table(39)), &Table::default()).unwrap();
+        assert_eq!(files(&folder).read().unwrap(), Some(Table::default()));
+    }
+
+    #[test]
+    fn an_incomplete_write_leaves_the_table_before_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut file = files(&folder);
+        file.write(None, &table(0)).unwrap();
+
+        // The first write appends a frame, and the second write begins a generation.
+        for version in [1, 2] {
+            file.write(Some(&table(0)), &table(version)).unwrap();
+            let open = file.open.unwrap();
+            open.file.write_all_at(&[0; 100], open.used - 100).unwrap();
+
+            file = files(&folder);
+            assert_eq!(file.read().unwrap(), Some(table(0)));
+        }
+    }
+
+    #[test]
+    fn the_older_file_alone_is_no_table() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut file = files(&folder);
+        file.write(None, &table(0)).unwrap();
+        file.write(None, &table(1)).unwrap();
+
+        fs::remove_file(file.path(file.generation)).unwrap();
+        assert_eq!(files(&folder).read().unwrap(), None);
+    }
+}

@@ -1,0 +1,130 @@
+//! Carries the changes of the table into the log, and the changes of this node's blocks into the table.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_rules::table::{Event, Table};
+use pontoon_store::model::command::Command;
+use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::model::state::ObjectKey;
+use pontoon_store::rt::watch;
+use tokio::time::Instant;
+
+use super::view::changed_keys;
+use crate::error::{DaemonError, ErrorKind};
+use crate::member::Member;
+use crate::periodic::{PERIOD, Periodic, changed};
+
+/// Time from a change to the next look at all networks. A surplus address is due for its return by then.
+const REVIEW_DELAY: Duration = Duration::from_millis(1200);
+
+/// The task that reports this node's containers.
+pub(crate) struct Reporter {
+    member: Arc<Member>,
+    changes: watch::Receiver<LogIndex>,
+    /// Index of the replica at the previous run.
+    index: LogIndex,
+    /// The table at the previous run.
+    table: Arc<Table>,
+    /// Time of the next look at all networks.
+    review: Instant,
+}
+
+impl Periodic for Reporter {
+    const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+    async fn run(&mut self) -> Result<Duration, DaemonError> {
+        self.changes.borrow_and_update();
+        let networks = self.due_networks();
+
+        let mut result = Ok(());
+        for network in networks {
+            let reported = report(&self.member, network).await;
+            let stops_all = reported.as_ref().is_err_and(DaemonError::is_unwritten);
+            result = result.and(reported);
+            if stops_all {
+                break;
+            }
+        }
+
+        result.inspect_err(|_| self.review = Instant::now())?;
+        Ok(self.review.saturating_duration_since(Instant::now()))
+    }
+
+    async fn wake(&mut self) {
+        changed(&mut self.changes).await;
+    }
+
+    async fn input_changed(&mut self) {
+        changed(&mut self.changes).await;
+    }
+}
+
+impl Reporter {
+    pub(crate) fn new(member: Arc<Member>) -> Self {
+        let changes = member.changes();
+        Self { member, changes, index: LogIndex::ZERO, table: Arc::default(), review: Instant::now() }
+    }
+
+    /// Returns the networks that have changed since the previous run, or all networks.
+    fn due_networks(&mut self) -> BTreeSet<NetworkId> {
+        let now = Instant::now();
+        let is_review = self.review <= now;
+        if is_review {
+            self.review = now + PERIOD;
+            self.member.own.containers.drop_unused_copy();
+            super::sharing::forget_reported(&self.member);
+        }
+
+        let Some(table) = self.member.table() else { return BTreeSet::new() };
+        let replica = self.member.store().state();
+        let keys = changed_keys(self.member.store(), self.index, &replica);
+        let changed = table.holdings.iter().filter(|(id, holding)| self.table.holdings.get(id) != Some(holding));
+
+        let mut networks: BTreeSet<NetworkId> = changed.map(|(id, _)| *id).collect();
+        networks.extend(keys.iter().flatten().filter_map(ObjectKey::network));
+        if networks.iter().any(|network| replica.blocks.contains_key(&(*network, self.member.node()))) {
+            self.review = self.review.min(now + REVIEW_DELAY);
+        }
+        if is_review || keys.is_none() {
+            let blocks = replica.blocks.keys().map(|(network, _)| network);
+            networks.extend(table.holdings.keys().chain(replica.networks.keys()).chain(blocks));
+        }
+
+        self.index = replica.applied_index;
+        self.table = table;
+        networks
+    }
+}
+
+/// Makes the next report on a network. A refusal usually means that the replica is behind.
+async fn report(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
+    match try_report(member, network).await {
+        Err(error) if matches!(error.kind, ErrorKind::Refused(_)) => {
+            member.refresh().await?;
+            try_report(member, network).await
+        }
+        result => result,
+    }
+}
+
+async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
+    member.record(network, Event::Replicated).await?;
+    let Some(table) = member.table() else { return Ok(()) };
+
+    if let Some(report) = member.with_context(|context| table.next_report(context, network)) {
+        // An interface must be gone before another node gets its address or its VNI.
+        if !report.returned.is_empty() || !table.holdings.contains_key(&network) {
+            member.reconciler.pass_for([]).await?;
+        }
+        return member.propose(Command::ReportContainers(report), None).await.map(drop);
+    }
+
+    // A return cannot be undone, and a node without a majority needs all its addresses.
+    if member.with_context(|context| table.has_returns(context, network)) && member.refresh().await.is_ok() {
+        member.record(network, Event::Returning).await?;
+    }
+    Ok(())
+}

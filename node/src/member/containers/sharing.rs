@@ -1,0 +1,159 @@
+//! Gives this node's rows directly to the other nodes, while the log takes no report.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use pontoon_proto::v1;
+use pontoon_rules::table::{Event, Holding};
+use pontoon_store::StoreSlot;
+use pontoon_store::model::id::{NetworkId, NodeId};
+use pontoon_store::model::object::NodeState;
+use pontoon_store::model::report::ReportContainers;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::view::ViewState;
+use crate::error::{DaemonError, ErrorKind};
+use crate::member::Member;
+use crate::periodic::changed;
+
+/// Time without a new report in the log after which the rows go to the other nodes.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// Interval of the repetitions. A receiver keeps the rows only in memory.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// Delay after a change, to collect further changes.
+const COALESCE_DELAY: Duration = Duration::from_millis(10);
+/// Maximum time for another node's answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs until the member stops.
+pub(crate) async fn run(member: Arc<Member>, slot: StoreSlot) {
+    member.unless_stopped(async { tokio::join!(mark_overdue(&member), keep_sending(&member, &slot)) }).await;
+}
+
+/// Returns the networks with rows that the replica lacks, each with its number of reports.
+fn unreported(member: &Member) -> BTreeMap<NetworkId, u64> {
+    if matches!(member.state(), ViewState::Shared(_)) {
+        return BTreeMap::new();
+    }
+
+    let reports = member.table().unwrap_or_default().unreported(&member.store().state(), member.node());
+    reports.iter().map(|report| (report.network, report.base)).collect()
+}
+
+async fn mark_overdue(member: &Member) {
+    let mut changes = member.changes();
+    loop {
+        let before = unreported(member);
+        if !before.is_empty() {
+            sleep(PATIENCE).await;
+        }
+
+        for (network, _) in unreported(member).iter().filter(|(network, count)| before.get(network) == Some(count)) {
+            if let Err(error) = member.record(*network, Event::Shared).await {
+                warn!(%network, %error, "cannot give this node's containers to the other nodes");
+            }
+        }
+        changed(&mut changes).await;
+    }
+}
+
+async fn keep_sending(member: &Member, slot: &StoreSlot) {
+    let mut changes = member.changes();
+    loop {
+        let calls = requests(member).into_iter().map(|(node, request)| slot.inquire(node, request, ANSWER_TIMEOUT));
+        // The next round makes up for a failure.
+        join_all(calls).await;
+
+        if member.table().is_some_and(|table| table.holdings.values().any(|holding| holding.stock.is_shared)) {
+            let _ = timeout(REPEAT_INTERVAL, changed(&mut changes)).await;
+            sleep(COALESCE_DELAY).await;
+        } else {
+            changed(&mut changes).await;
+        }
+    }
+}
+
+/// Returns the rows for each node that can have containers on a shared network.
+fn requests(member: &Member) -> BTreeMap<NodeId, v1::InquireRequest> {
+    let table = member.table().unwrap_or_default();
+    let mut requests = BTreeMap::<NodeId, v1::InquireRequest>::new();
+
+    for (&network, holding) in table.holdings.iter().filter(|(_, holding)| holding.stock.is_shared) {
+        let rows = v1::ReportContainers::from(&holding.changes_since(&Holding::default(), network, member.node()));
+        let dead = member.dead_hosts();
+        let replica = member.store().state();
+
+        let mut nodes = replica.nodes_of_network(network);
+        nodes.extend(replica.block_holders(network));
+        for node in nodes.difference(&dead).filter(|node| **node != member.node()) {
+            requests.entry(*node).or_default().unreported.push(rows.clone());
+        }
+    }
+    requests
+}
+
+/// Adds the rows of another node to the view, until the log has that node's next report.
+pub(crate) fn receive(member: &Member, rows: v1::ReportContainers) -> Result<(), DaemonError> {
+    let mut rows = ReportContainers::try_from(rows).map_err(|error| DaemonError::bug(error.to_string()))?;
+    let ReportContainers { network, node, .. } = rows;
+    if node == member.node() {
+        return Ok(());
+    }
+
+    // A sender whose disk went back in time can use an address that it has returned.
+    {
+        let replica = member.store().state();
+        let is_current = replica.report_count(network, node) >= rows.base;
+        rows.rows.retain(|row| !is_current || replica.check_rights(&row.endpoint).is_ok());
+    }
+
+    let mut holding = Holding::default();
+    holding.apply(rows);
+    let holding = Arc::new(holding);
+    member.own.containers.publish(|tables| {
+        tables.peers.entry(node).or_default().holdings.insert(network, holding.clone()) != Some(holding)
+    });
+    Ok(())
+}
+
+/// Frees the rows of other nodes that the view no longer uses.
+pub(super) fn forget_reported(member: &Member) {
+    let replica = member.store().state();
+
+    member.own.containers.tables.lock().peers.retain(|node, table| {
+        table.holdings.retain(|network, holding| {
+            replica.networks.contains_key(network) && replica.report_count(*network, *node) <= holding.stock.reports
+        });
+        replica.nodes.contains_key(node) && !table.holdings.is_empty()
+    });
+}
+
+/// Waits until the log has this node's containers on a network.
+pub(crate) async fn finish_report(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
+    let mut changes = member.changes();
+    let reported = changes.wait_for(|_| !unreported(member).contains_key(&network));
+
+    timeout(ANSWER_TIMEOUT, reported).await.map(drop).map_err(|_| {
+        DaemonError::new(ErrorKind::NoQuorum, "the cluster lacks this node's latest containers", "see pontoon status")
+    })
+}
+
+/// Returns whether every node with a block has confirmed that the log has its containers on a network.
+pub(crate) async fn all_have_reported(member: &Member, slot: &StoreSlot, network: NetworkId) -> bool {
+    let holders: BTreeSet<NodeId> = member.store().state().block_holders(network).collect();
+    if !holders.is_disjoint(&member.dead_hosts()) {
+        return false;
+    }
+
+    // No call reaches a node behind NAT. While the leader hears such a node, its reports arrive.
+    let is_heard = |id: &NodeId| {
+        member.store().state().nodes.get(id).is_some_and(|node| node.behind_nat && node.state == NodeState::Ready)
+    };
+    let request = v1::InquireRequest { report_of: network.0, ..v1::InquireRequest::default() };
+    let asked = holders.into_iter().filter(|node| !is_heard(node));
+    let calls: Vec<_> = asked.map(|node| slot.inquire(node, request.clone(), ANSWER_TIMEOUT)).collect();
+    join_all(calls).await.iter().all(Result::is_ok)
+}

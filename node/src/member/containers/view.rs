@@ -1,0 +1,141 @@
+//! The view: the replica with the rows that the log lacks. While the log has all rows, the view is the replica itself.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use pontoon_store::model::id::NodeId;
+use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::model::report::ReportContainers;
+use pontoon_store::model::state::{ObjectKey, State};
+use pontoon_store::{StateGuard, Store};
+
+use super::{Containers, Tables};
+
+/// The state of a view.
+pub(crate) enum ViewState<'a> {
+    /// The replica, without changes.
+    Shared(StateGuard<'a>),
+    /// A changed copy.
+    Own(Arc<State>),
+}
+
+impl Deref for ViewState<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        match self {
+            Self::Shared(state) => state,
+            Self::Own(state) => state,
+        }
+    }
+}
+
+/// The latest view. Many readers follow each change.
+#[derive(Debug, Default)]
+pub(super) struct ViewCache {
+    version: Option<Version>,
+    /// True if the view differs from the replica.
+    differs: bool,
+    /// The latest view that has differed. The next one needs only the changes since.
+    copy: Option<Arc<State>>,
+    /// Objects of the copy that do not come from the replica.
+    overlaid: BTreeSet<ObjectKey>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Version {
+    revision: u64,
+    index: LogIndex,
+    /// An observer can get or forget the objects of a network without a new index.
+    leases: usize,
+    observes: bool,
+}
+
+impl Containers {
+    /// Returns the view on a store's replica.
+    pub(crate) fn view<'a>(&self, store: &'a Store) -> ViewState<'a> {
+        // The tables are read after the replica, so they are never older than the reports in the replica.
+        let replica = store.state();
+        let mut cache = self.cache.lock();
+        let tables = self.tables.lock();
+
+        let version = Version {
+            revision: tables.revision,
+            index: replica.applied_index,
+            leases: replica.leases.len(),
+            observes: store.observes(),
+        };
+        let before = cache.version.replace(version);
+        if before != Some(version) {
+            let reports = tables.unreported(&replica, self.node);
+            drop(tables);
+
+            // The change log of an observer does not explain all its changes.
+            cache.copy.take_if(|_| version.observes || before.is_some_and(|before| before.observes));
+            cache.update(store, &replica, &reports);
+        }
+
+        match &cache.copy {
+            Some(copy) if cache.differs => ViewState::Own(copy.clone()),
+            _ => ViewState::Shared(replica),
+        }
+    }
+
+    /// Returns the objects in which the latest view differs from the replica.
+    pub(crate) fn overlaid(&self) -> BTreeSet<ObjectKey> {
+        let cache = self.cache.lock();
+        if cache.differs { cache.overlaid.clone() } else { BTreeSet::new() }
+    }
+
+    /// Frees the copy of the replica, unless the view needs the copy now.
+    pub(super) fn drop_unused_copy(&self) {
+        let mut cache = self.cache.lock();
+        if !cache.differs {
+            cache.copy = None;
+        }
+    }
+}
+
+impl Tables {
+    /// Returns the rows that a replica lacks. This node's rows come last, and so win a conflict.
+    fn unreported(&self, replica: &State, me: NodeId) -> Vec<ReportContainers> {
+        let mut reports = Vec::new();
+        for (node, table) in &self.peers {
+            let is_news = |report: &ReportContainers| report.base <= table.holdings[&report.network].stock.reports;
+            reports.extend(table.unreported(replica, *node).into_iter().filter(is_news));
+        }
+
+        reports.extend(self.own.iter().flat_map(|table| table.unreported(replica, me)));
+        reports
+    }
+}
+
+impl ViewCache {
+    fn update(&mut self, store: &Store, replica: &State, reports: &[ReportContainers]) {
+        self.differs = !reports.is_empty();
+        if !self.differs {
+            return;
+        }
+
+        let overlaid = mem::take(&mut self.overlaid);
+        let changed = self.copy.as_ref().and_then(|copy| changed_keys(store, copy.applied_index, replica));
+        let mut copy = self.copy.take().filter(|_| changed.is_some()).map(Arc::unwrap_or_clone).unwrap_or_default();
+        match changed {
+            Some(changed) => copy.copy_from(replica, changed.into_iter().chain(overlaid)),
+            None => copy.copy_from(replica, replica.objects()),
+        }
+
+        self.overlaid = reports.iter().flat_map(|report| copy.lay_over(report)).collect();
+        self.copy = Some(Arc::new(copy));
+    }
+}
+
+/// Returns the objects that have changed in a store's replica after an index; `None` if the store cannot tell.
+pub(super) fn changed_keys(store: &Store, index: LogIndex, replica: &State) -> Option<Vec<ObjectKey>> {
+    let (batches, reached) = store.changes_after(index, usize::MAX).ok()?;
+    let keys = batches.iter().flat_map(|batch| &batch.objects).map(|(key, _)| *key);
+
+    (reached == replica.applied_index).then(|| keys.collect())
+}

@@ -1,0 +1,206 @@
+//! Blocks: unused addresses that only one node may give to its containers (docs/decisions/ownership.md).
+
+mod share;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use pontoon_proto::{ShellCommand, v1};
+
+use crate::apply::Changing;
+use crate::codec::field::message;
+use crate::command::{Action, HoldAddress, Outcome, ReleaseAddress};
+use crate::id::{NetworkId, NodeId};
+use crate::index::Index;
+use crate::kind::{Interest, Kind};
+use crate::level::BLOCKS;
+use crate::object::{Labels, Network, NodeState};
+use crate::rejection::{Reason, Rejection};
+use crate::state::{ObjectKey, State};
+use crate::time::Timestamp;
+
+/// Unused addresses of a network that only one node may give to its containers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Block {
+    /// Network.
+    pub network: NetworkId,
+    /// Node.
+    pub node: NodeId,
+    /// Number of the node's reports on this network. An empty block stays, so that no number comes twice.
+    pub reports: u64,
+    /// Addresses. Containers that the node has not reported yet can have some of them.
+    pub addresses: BTreeSet<IpAddr>,
+    /// Addresses that the node is asked to return.
+    pub recalled: BTreeSet<IpAddr>,
+    /// The network, if it was removed while the node was down. Its subnets and its VNI wait for the node.
+    pub removed: Option<Network>,
+}
+
+message!(Block = v1::Block, "block" { network, node, reports, addresses, recalled, removed });
+
+impl Block {
+    fn empty(network: NetworkId, node: NodeId) -> Self {
+        Self { network, node, reports: 0, addresses: BTreeSet::new(), recalled: BTreeSet::new(), removed: None }
+    }
+}
+
+impl Kind for Block {
+    type Key = (NetworkId, NodeId);
+
+    fn key(&self) -> Self::Key {
+        (self.network, self.node)
+    }
+
+    fn concerns((network, node): Self::Key, _: Option<&Self>, of: Interest<'_>) -> bool {
+        node == of.node || of.networks.contains(&network)
+    }
+
+    fn network((network, _): Self::Key) -> Option<NetworkId> {
+        Some(network)
+    }
+
+    fn index(&self, index: &mut Index, _: Timestamp) {
+        index.add_block(self);
+    }
+
+    fn unindex(&self, index: &mut Index) {
+        index.remove_block(self);
+    }
+}
+
+impl State {
+    /// Returns a copy of a node's block, or an empty block.
+    pub fn block(&self, network: NetworkId, node: NodeId) -> Block {
+        self.blocks.get(&(network, node)).cloned().unwrap_or_else(|| Block::empty(network, node))
+    }
+
+    /// Returns the blocks of a network, sorted by node.
+    pub fn blocks_of(&self, network: NetworkId) -> impl Iterator<Item = &Block> {
+        self.blocks.range((network, NodeId(0))..=(network, NodeId(u64::MAX))).map(|(_, block)| block)
+    }
+
+    /// Returns the nodes that can start a new container on a network without a majority.
+    pub fn block_holders(&self, network: NetworkId) -> impl Iterator<Item = NodeId> {
+        self.blocks_of(network).filter(|block| !block.addresses.is_empty()).map(|block| block.node)
+    }
+
+    /// Returns the block that has an address.
+    pub fn block_with(&self, network: NetworkId, address: IpAddr) -> Option<&Block> {
+        self.blocks_of(network).find(|block| block.addresses.contains(&address))
+    }
+
+    /// Returns the addresses that are reserved for a container's name.
+    pub fn reserved_for(&self, network: NetworkId, name: &str) -> impl Iterator<Item = IpAddr> {
+        self.index.reserved(network, name)
+    }
+
+    /// Returns the networks of the cluster, and the removed networks that a host may still use.
+    pub(crate) fn networks_on_hosts(&self) -> impl Iterator<Item = &Network> {
+        self.networks.values().chain(self.blocks.values().filter_map(|block| block.removed.as_ref()))
+    }
+}
+
+/// Arguments of [`crate::command::Command::GrantAddress`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GrantAddress {
+    /// The request of the node's engine.
+    pub request: HoldAddress,
+}
+
+message!(GrantAddress = v1::GrantAddress, "grant_address" { request });
+
+impl Action for GrantAddress {
+    fn feature_level(&self) -> u32 {
+        BLOCKS
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let HoldAddress { network, node, address, .. } = self.request;
+        self.request.check(change)?;
+
+        let mut block = change.state.block(network, node);
+        if address.is_some_and(|address| block.addresses.contains(&address)) {
+            return Ok(Outcome::Done);
+        }
+
+        // The node can have got the address for this container just before the feature level rose.
+        let address = self.request.choose(change)?;
+        if let Some(held) = change.state.leases.get(&(network, address)).filter(|lease| lease.held_for().is_some()) {
+            ReleaseAddress { network, address, epoch: held.epoch }.apply(change)?;
+        }
+
+        block.addresses.insert(address);
+        change.put(block);
+        Ok(Outcome::Done)
+    }
+}
+
+/// Arguments of [`crate::command::Command::RecallAddress`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecallAddress {
+    /// Network.
+    pub network: NetworkId,
+    /// Address.
+    pub address: IpAddr,
+}
+
+message!(RecallAddress = v1::RecallAddress, "recall_address" { network, address });
+
+impl Action for RecallAddress {
+    fn feature_level(&self) -> u32 {
+        BLOCKS
+    }
+
+    /// Only marks the address: its node may have given the address to a container.
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let Self { network, address } = *self;
+        let Some(mut block) = change.state.block_with(network, address).cloned() else {
+            let message = format!("no node keeps {address} of network {network} for its next container");
+            return Err(Rejection::new(Reason::EndpointNotFound, message, "see `pontoon lease inspect`"));
+        };
+
+        block.recalled.insert(address);
+        change.put(block);
+        Ok(Outcome::Done)
+    }
+}
+
+impl Changing<'_> {
+    /// Ends the blocks of a removed network. A node that is down may have containers there, so its block keeps the network.
+    pub(crate) fn end_blocks(&mut self, network: &Network) {
+        for block in self.state.blocks_of(network.id).cloned().collect::<Vec<_>>() {
+            let is_down = self.node(block.node).is_ok_and(|node| node.state == NodeState::Down);
+
+            if is_down && !block.addresses.is_empty() {
+                let removed = Network { labels: Labels::new(), written: None, switch: None, ..network.clone() };
+                self.put(Block { removed: Some(removed), ..Block::empty(network.id, block.node) });
+            } else {
+                self.delete(ObjectKey::Block(network.id, block.node));
+            }
+        }
+    }
+
+    pub(crate) fn drop_blocks_of_node(&mut self, node: NodeId) {
+        self.delete_all(|state| {
+            let blocks = state.blocks.values().filter(|block| block.node == node);
+            blocks.map(|block| ObjectKey::Block(block.network, node)).collect()
+        });
+    }
+
+    /// Refuses `what`, a subnet or a VNI, if `has_it` is true for a removed network that waits for a node.
+    pub(crate) fn check_not_waiting(
+        &self,
+        reason: Reason,
+        what: &str,
+        has_it: impl Fn(&Network) -> bool,
+    ) -> Result<(), Rejection> {
+        let mut waiting = self.state.blocks.values().filter_map(|block| Some((block.node, block.removed.as_ref()?)));
+        let Some((node, removed)) = waiting.find(|(_, removed)| has_it(removed)) else { return Ok(()) };
+
+        let node = &self.node(node)?.name;
+        let message = format!("{what} waits for node {node}, which may still use the removed network {}", removed.name);
+        let remove = ShellCommand::new("pontoon node rm").arg(node).words("--force");
+        let hint = format!("use another one, or start pontoond on {node}; if the host is lost for good, run {remove}");
+        Err(Rejection::new(reason, message, hint))
+    }
+}

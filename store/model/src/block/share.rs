@@ -1,0 +1,122 @@
+//! The size of a block, and the choice of its addresses.
+
+use std::iter::successors;
+use std::net::IpAddr;
+
+use crate::id::{NetworkId, NodeId};
+use crate::object::{Family, LeaseState, Network, Subnet};
+use crate::owner::Owner;
+use crate::state::State;
+use crate::subnet::{address, handed_out};
+
+/// Number of addresses that a block gets from a subnet with enough room.
+const FULL_BLOCK: usize = 56;
+/// Maximum number of nodes in a cluster in which hosts without a container get blocks.
+const SMALL_CLUSTER: usize = 7;
+/// Maximum number of addresses at the start of a range that blocks get last, because users choose them for `--ip`.
+const LOW_ADDRESSES: u128 = 127;
+/// Number of nodes whose first container gets one of the lowest addresses, as on Docker's own networks.
+const LOW_STARTERS: usize = 2;
+
+/// A node's part of the unused addresses of a subnet.
+struct Share {
+    /// Number of addresses that the node's block should have.
+    target: usize,
+    /// Number of addresses in the node's block.
+    held: usize,
+    /// Number of unused addresses outside all blocks.
+    common: usize,
+}
+
+impl State {
+    /// Returns the addresses that the next report adds to a node's block.
+    pub fn refill(&self, network: &Network, node: NodeId) -> Vec<IpAddr> {
+        let is_first = self.report_count(network.id, node) == 0;
+        let mut added = Vec::new();
+
+        for subnet in &network.subnets {
+            let share = self.share(network.id, subnet, node);
+            let missing = share.target.saturating_sub(share.held);
+
+            let low = self.low_address(network.id, subnet, node).filter(|_| is_first);
+            let high = self.grantable(network.id, subnet).filter(|address| Some(*address) != low);
+            added.extend(low.into_iter().chain(high).take(missing));
+        }
+        added
+    }
+
+    /// Returns the number of a subnet's addresses that a node should return. While the subnet has room, a block may grow
+    /// to twice its size, so that the removal of a container causes no further write.
+    pub fn surplus(&self, network: NetworkId, subnet: &Subnet, node: NodeId) -> usize {
+        let Share { target, held, common } = self.share(network, subnet, node);
+        let has_room = common > target;
+
+        if has_room && held <= 2 * target { 0 } else { held.saturating_sub(target) }
+    }
+
+    fn share(&self, network: NetworkId, subnet: &Subnet, node: NodeId) -> Share {
+        let range = subnet.ip_range.unwrap_or(subnet.cidr);
+        let mut held = 0;
+        let mut in_blocks = 0;
+        for block in self.blocks_of(network) {
+            let count = block.addresses.iter().filter(|address| range.contains(*address)).count();
+            in_blocks += count;
+            held += if block.node == node { count } else { 0 };
+        }
+
+        let Some(sharers) = self.sharers(network, node) else { return Share { target: 0, held, common: 0 } };
+        let leases = self.leases_of_network(network).filter(|lease| range.contains(&lease.address));
+        let taken = leases.filter(|lease| !matches!(lease.state, LeaseState::Cooling { .. })).count();
+        let unused = (subnet.size().min(1 << 24) as usize).saturating_sub(taken);
+
+        // A quarter stays outside the blocks, for the nodes that still work while a holder is down.
+        let target = (unused * 3 / 4 / sharers).min(FULL_BLOCK);
+        Share { target, held, common: unused.saturating_sub(in_blocks) }
+    }
+
+    /// Returns the number of nodes that share a network's addresses; `None` if this node gets no share.
+    fn sharers(&self, network: NetworkId, node: NodeId) -> Option<usize> {
+        self.check_usable(network, node).ok()?;
+
+        let hosts = self.hosts().take(SMALL_CLUSTER + 1).count();
+        if hosts <= SMALL_CLUSTER {
+            // The block outlasts a `docker compose down`, which removes the network from the engine.
+            let key = (network, node);
+            return (self.engine_networks.contains_key(&key) || self.blocks.contains_key(&key)).then_some(hosts);
+        }
+
+        self.endpoints_of_node(node).find(|own| own.network == network && own.owner() == Owner::Engine)?;
+        Some(self.block_holders(network).filter(|holder| *holder != node).count() + 1)
+    }
+
+    /// Returns the nodes that can run containers, oldest first.
+    fn hosts(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.values().filter(|node| !node.voter_only).map(|node| node.id)
+    }
+
+    /// Returns the address for the first container of one of the oldest nodes. The order of their reports has no effect.
+    fn low_address(&self, network: NetworkId, subnet: &Subnet, node: NodeId) -> Option<IpAddr> {
+        let rank = self.hosts().take(LOW_STARTERS).position(|host| host == node)?;
+        let family = Family::of(subnet.cidr.addr());
+        let (first, last) = handed_out(subnet);
+
+        let number = (first..=last).filter(|number| address(family, *number) != subnet.gateway).nth(rank)?;
+        (self.index.next_free(network, family, number) == Some(number)).then(|| address(family, number))
+    }
+
+    /// Returns the free addresses for blocks: from the middle of the range upwards, and then downwards. No block gets the
+    /// round and the last addresses of a /24, which users choose by hand.
+    fn grantable(&self, network: NetworkId, subnet: &Subnet) -> impl Iterator<Item = IpAddr> {
+        let family = Family::of(subnet.cidr.addr());
+        let (first, last) = handed_out(subnet);
+        let middle = first + last.saturating_sub(first).div_ceil(2).min(LOW_ADDRESSES);
+        let next_free = move |from: u128| self.index.next_free(network, family, from);
+
+        let upper = successors(next_free(middle), move |number| next_free(number.checked_add(1)?));
+        let upper = upper.take_while(move |number| *number <= last);
+        let lower = (first..middle).rev().filter(move |number| next_free(*number) == Some(*number));
+
+        let is_popular = |number: &u128| matches!(number % 256, 0 | 50 | 100 | 150 | 200 | 250..);
+        upper.chain(lower).filter(move |number| !is_popular(number)).map(move |number| address(family, number))
+    }
+}

@@ -1,0 +1,134 @@
+//! Checks of a report. A node makes the same checks before a change enters its table, so one row blocks no other row.
+
+use std::net::IpAddr;
+
+use super::{ReportContainers, Row};
+use crate::apply::Changing;
+use crate::apply::endpoint::check_sandbox;
+use crate::apply::engine::{check_engine_id, check_named, check_ports};
+use crate::name;
+use crate::object::{Endpoint, EngineNetwork, Subnet};
+use crate::rejection::{Reason, Rejection};
+use crate::state::State;
+use crate::workload::Workload;
+
+impl State {
+    /// Checks the texts and the sizes of a row.
+    ///
+    /// # Errors
+    ///
+    /// The log would refuse the row, whatever other containers there are.
+    pub fn check_row(&self, row: &Row) -> Result<(), Rejection> {
+        let endpoint = &row.endpoint;
+        let name = &endpoint.name;
+
+        Changing::trial(self).check_texts(name, endpoint.container_id.as_deref(), &endpoint.aliases)?;
+        check_engine_id("endpoint", endpoint.engine_id.as_deref().unwrap_or_default())?;
+        check_ports(name, &endpoint.ports, &endpoint.service)?;
+        if let Some(placement) = &endpoint.placement {
+            check_sandbox(name, &placement.sandbox)?;
+            name::check_ifname(&placement.ifname)?;
+        }
+        row.workload.iter().try_for_each(|workload| Workload::check_labels(name, &workload.labels))
+    }
+
+    /// Checks a network in a node's engine.
+    ///
+    /// # Errors
+    ///
+    /// The log would refuse the copy.
+    pub fn check_copy(&self, copy: &EngineNetwork) -> Result<(), Rejection> {
+        let trial = Changing::trial(self);
+        let network = trial.network(copy.network)?;
+
+        if copy.id.is_empty() { Ok(()) } else { copy.check(&trial, network) }
+    }
+
+    /// Checks that only endpoints of the same report have the MAC of an endpoint.
+    ///
+    /// # Errors
+    ///
+    /// Another endpoint has the MAC.
+    pub fn check_own_mac(&self, endpoint: &Endpoint) -> Result<(), Rejection> {
+        let holder = self.endpoint_with_mac(endpoint.network, endpoint.mac);
+        if holder.is_none_or(|holder| holder.is_reported_by(endpoint.network, endpoint.node)) {
+            return Ok(());
+        }
+
+        let trial = Changing::trial(self);
+        Err(trial.mac_taken("this container", trial.network(endpoint.network)?, endpoint.mac))
+    }
+
+    /// Checks that an endpoint takes nothing from the endpoints outside its report.
+    ///
+    /// # Errors
+    ///
+    /// An address, the MAC, the name or an id is not the node's to give.
+    pub fn check_rights(&self, endpoint: &Endpoint) -> Result<(), Rejection> {
+        let Endpoint { network, node, .. } = *endpoint;
+        let is_foreign = |other: &Endpoint| !other.is_reported_by(network, node);
+
+        if let Some(address) = endpoint.addresses.iter().find(|address| !self.may_use(network, node, **address)) {
+            let message = format!("its host no longer has the address {address}");
+            return Err(Rejection::new(Reason::AddressTaken, message, "restart the container"));
+        }
+        self.check_own_mac(endpoint)?;
+
+        let by_id = self.endpoints.get(&endpoint.id);
+        let by_engine_id = endpoint.engine_id.as_ref().and_then(|id| self.endpoint_of_engine(node, id));
+        if by_id.into_iter().chain(by_engine_id).any(is_foreign)
+            || by_id.is_some_and(|known| known.addresses != endpoint.addresses)
+        {
+            let message = format!("another endpoint has an id of endpoint {}", endpoint.id);
+            return Err(Rejection::new(Reason::AlreadyAttached, message, "restart the container"));
+        }
+
+        if self.endpoint_named(network, node, &endpoint.name).is_some_and(is_foreign) {
+            let trial = Changing::trial(self);
+            trial.check_name_free(trial.network(network)?, trial.node(node)?, &endpoint.name, None)?;
+        }
+        Ok(())
+    }
+}
+
+impl Changing<'_> {
+    pub(super) fn check_report(&self, report: &ReportContainers) -> Result<(), Rejection> {
+        let network = self.network(report.network)?;
+        let node = self.working_node(report.node)?;
+        check_named(network)?;
+
+        let count = self.state.report_count(network.id, node.id);
+        if count != report.base {
+            let message = format!("node {} has made {count} reports, not {}", node.name, report.base);
+            return Err(Rejection::new(Reason::EpochMismatch, message, "report the changes since the latest report"));
+        }
+
+        let removed = report.removed.iter().filter_map(|id| self.state.endpoints.get(id));
+        let mut endpoints = report.rows.iter().map(|row| &row.endpoint).chain(removed);
+        let is_sound = endpoints.all(|endpoint| endpoint.is_reported_by(network.id, node.id))
+            && report.rows.is_sorted_by(|one, next| one.endpoint.id < next.endpoint.id)
+            && report.rows.iter().all(|row| is_consistent(row, &network.subnets))
+            && report.copy.iter().all(|copy| copy.network == network.id && copy.node == node.id);
+        if !is_sound {
+            let message = format!("the report of node {} on network {} contradicts itself", node.name, network.name);
+            return Err(Rejection::new(Reason::InvalidName, message, "please report this"));
+        }
+
+        for row in &report.rows {
+            self.state.check_row(row)?;
+            self.state.check_rights(&row.endpoint)?;
+        }
+        report.copy.iter().try_for_each(|copy| self.state.check_copy(copy))
+    }
+}
+
+fn is_consistent(Row { endpoint, workload }: &Row, subnets: &[Subnet]) -> bool {
+    let is_inside = |(subnet, address): (&Subnet, &IpAddr)| subnet.cidr.contains(address);
+
+    subnets.len() == endpoint.addresses.len()
+        && subnets.iter().zip(&endpoint.addresses).all(is_inside)
+        && !endpoint.is_spare()
+        && endpoint.egress.is_none()
+        && (endpoint.is_up() || !endpoint.is_placed())
+        && workload.iter().all(|workload| workload.network == endpoint.network && workload.endpoint == endpoint.id)
+}

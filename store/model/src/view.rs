@@ -1,0 +1,26 @@
+//! A view: a copy of a replica with reports that the log has not taken yet. No command runs on a view.
+
+use std::collections::BTreeSet;
+
+use crate::apply::Changing;
+use crate::report::ReportContainers;
+use crate::state::{ObjectKey, State};
+
+impl State {
+    /// Makes some objects equal to those of a replica, and takes its index. The audit log stays out: it can be larger than
+    /// all other objects together.
+    pub fn copy_from(&mut self, replica: &Self, keys: impl IntoIterator<Item = ObjectKey>) {
+        let keys: BTreeSet<ObjectKey> = keys.into_iter().filter(|key| !matches!(key, ObjectKey::Audited(_))).collect();
+        let objects = keys.iter().filter_map(|key| replica.object(*key)).collect();
+
+        self.observe(replica.applied_index, replica.clock, objects, keys);
+    }
+
+    /// Applies a report without the checks of the log: the replica can be older than the node's block. Returns the keys
+    /// of the changed objects.
+    pub fn lay_over(&mut self, report: &ReportContainers) -> BTreeSet<ObjectKey> {
+        let mut change = Changing::of(self, self.applied_index);
+        change.put_containers(report);
+        change.changes
+    }
+}
