@@ -102,9 +102,9 @@ pub(crate) fn start(
         reconcile::new(linux, in_kernel.clone(), source, changes, Arc::default(), tasks.task("reconcile"));
     let run = run.not_before(at_work.reached.max(folder.confirmed(membership.cluster)));
     let member = Arc::new(Member::new(membership, store, at_work, reconciler.clone(), stop.clone()));
-    let (opened, ending) = (member.store().clone(), stop.clone());
+    let (opened, ending) = (member.clone(), stop.clone());
     let reconcile = tokio::spawn(async move {
-        ending.run_until_cancelled(recovered(&opened, membership.node)).await;
+        ending.run_until_cancelled(recovered(opened)).await;
         run.run(ending).await
     });
     let foreign = ForeignSubnets::of(daemon);
@@ -158,6 +158,7 @@ fn spawn_for_containers(daemon: &Daemon, member: &Arc<Member>) -> Vec<JoinHandle
     let Some(docker) = &daemon.config.docker else { return spawned };
     let sync = docker::EngineSync {
         member: member.clone(),
+        slot: daemon.slot.clone(),
         socket: docker.socket.clone(),
         names: daemon.config.names(),
         facts: daemon.engine.clone(),
@@ -173,9 +174,10 @@ fn spawn_for_containers(daemon: &Daemon, member: &Arc<Member>) -> Vec<JoinHandle
 }
 
 /// Waits until the replica is new enough for the first pass, or until the timeouts.
-async fn recovered(store: &Store, me: NodeId) {
+async fn recovered(member: Arc<Member>) {
+    let store = member.store();
     store.recovered(RECOVERY_TIMEOUT).await;
-    if may_have_missed_a_switch(&store.state(), me) {
+    if may_have_missed_a_switch(&member.state(), member.node()) {
         // Without a majority, containers must still get their networks.
         let _ = store.read_barrier(RECOVERY_TIMEOUT).await;
     }

@@ -1,4 +1,4 @@
-//! Files of an old daemon that has started a container without a majority: only its journal knows the container.
+//! Files of an old daemon that has started a container without a majority: only its journal or its table knows the container.
 
 use std::fs;
 use std::net::IpAddr;
@@ -6,14 +6,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, Options, run_with};
+use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, Options, Pinger, run_with};
 use pontoon_tests::wait_for;
 use serde_json::{Value, json};
 
+use crate::docker::blocks::{FULL_BLOCK, spares};
 use crate::docker::restarts::address;
-use crate::docker::spares::spares;
 use crate::docker::{appears, reaches, run_on};
-use crate::upgrade::{OLD, daemons, has_all, leave_nothing, restore, tar};
+use crate::upgrade::{OLD, daemons, has_all, leave_nothing, replace, restore, tar};
 
 /// Folder with an archive for each release. `make test-upgrade FROM=COMMIT RECORD=NAME` adds an archive. The keys in
 /// the archives belong to no other cluster.
@@ -51,6 +51,51 @@ fn recorded_journals_are_read() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn containers_start_beside_an_old_daemon_and_lose_nothing_at_its_upgrade() -> Result<()> {
+    run_with(Options { engines: vec![EngineKind::NEWEST; 2], ..daemons(2, OLD) }, |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run(&format!("network create app --subnet {SUBNET}"))?;
+        (0..2).try_for_each(|host| appears(cluster, host, "app"))?;
+        run_on(cluster, 0, "app", "client", "")?;
+        run_on(cluster, 1, "app", "web", "")?;
+        reaches(cluster, 0, "client", "web")?;
+        let client = cluster.engine(0).netns("client")?;
+        let pinger = Pinger::start(&client, address(cluster, 1, "web")?, cluster.file("ping"))?;
+
+        replace(cluster, 1, None)?;
+        run_on(cluster, 1, "app", "db", "")?;
+        run_on(cluster, 1, "app", "fixed", "--ip 10.0.0.9")?;
+        reaches(cluster, 0, "client", "db")?;
+        unused_addresses(cluster)?;
+        let db = address(cluster, 1, "db")?;
+
+        cluster.daemon(0).term()?;
+        cluster.engine(1).docker("restart -t 0 fixed")?;
+        cluster.engine(1).docker("stop -t 0 db")?;
+        run_on(cluster, 1, "app", "alone", "")?;
+
+        cluster.daemon(0).options_mut().program = None;
+        cluster.daemon(0).up()?;
+        wait_for("the block", SOON, || {
+            let unused = cluster.cli(1).run("lease ls --state spare --node h2")?;
+            ensure!(unused["leases"].as_array().is_some_and(|leases| leases.len() >= FULL_BLOCK), "{unused}");
+            Ok(())
+        })?;
+
+        cluster.engine(1).docker("start db")?;
+        ensure!(address(cluster, 1, "db")? == db, "the stopped container has lost {db}");
+        ["db", "fixed", "alone"].into_iter().try_for_each(|name| reaches(cluster, 0, "client", name))?;
+        pinger.lost_nothing(20).map(drop)
+    })
+}
+
+/// Waits until the second host has its spares or its block, and returns the addresses.
+fn unused_addresses(cluster: &Cluster) -> Result<Vec<IpAddr>> {
+    let has_blocks = cluster.status(1)?["cluster"]["feature_level"].as_u64() >= Some(16);
+    spares(cluster, 1, if has_blocks { FULL_BLOCK } else { 3 })
+}
+
 /// Writes a backup and both data folders into `files`, and leaves the daemons stopped. Returns the address of the
 /// container that has started without a majority.
 fn write_files(cluster: &mut Cluster, files: &Path) -> Result<IpAddr> {
@@ -64,7 +109,7 @@ fn write_files(cluster: &mut Cluster, files: &Path) -> Result<IpAddr> {
         run_on(cluster, host, "app", name, "")?;
     }
 
-    let spares = spares(cluster, 1, 3)?;
+    let spares = unused_addresses(cluster)?;
     let objects = objects(cluster)?;
     fs::create_dir(files)?;
     cli.run(&format!("backup {}", files.join("backup").display()))?;

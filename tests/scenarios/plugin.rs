@@ -216,25 +216,25 @@ fn an_address_that_is_taken_stays_with_the_one_that_has_it() -> Result<()> {
         // A container on the other host makes that host track the network's endpoints.
         cluster.attached(1, "watcher", "web")?;
         let first = web.start(plugin, "first")?;
-        ensure!(first == "10.7.0.3/24", "{first}");
+        ensure!(first == "10.7.0.2/24", "{first}");
         // `docker run --ip` and a restarted engine send the same request. The daemon must accept the request, and
         // refuse the second endpoint.
-        let answer = plugin.request("IpamDriver.RequestAddress", &web.address("10.7.0.3"))?;
-        ensure!(answer["Address"] == "10.7.0.3/24", "{answer}");
+        let answer = plugin.request("IpamDriver.RequestAddress", &web.address("10.7.0.2"))?;
+        ensure!(answer["Address"] == "10.7.0.2/24", "{answer}");
         let second = web.create_endpoint("second", &first);
-        plugin.refuses("NetworkDriver.CreateEndpoint", &second, &["10.7.0.3", "first", "h1"])?;
-        plugin.request("IpamDriver.ReleaseAddress", &web.address("10.7.0.3"))?;
-        let lease = cluster.cli(0).run("lease inspect 10.7.0.3")?["lease"]["lease"].clone();
+        plugin.refuses("NetworkDriver.CreateEndpoint", &second, &["10.7.0.2", "first", "h1"])?;
+        plugin.request("IpamDriver.ReleaseAddress", &web.address("10.7.0.2"))?;
+        let lease = cluster.cli(0).run("lease inspect 10.7.0.2")?["lease"]["lease"].clone();
         ensure!(lease["state"] == "pending" && lease["name"] == "first", "{lease}");
         // The address of a container on the other host is refused at once.
-        plugin.refuses("IpamDriver.RequestAddress", &web.address("10.7.0.2"), &["10.7.0.2", "watcher", "h2"])?;
-        let third = web.create_endpoint("third", "10.7.0.2/24");
-        plugin.refuses("NetworkDriver.CreateEndpoint", &third, &["10.7.0.2", "watcher", "h2"])?;
+        plugin.refuses("IpamDriver.RequestAddress", &web.address("10.7.0.3"), &["10.7.0.3", "watcher", "h2"])?;
+        let third = web.create_endpoint("third", "10.7.0.3/24");
+        plugin.refuses("NetworkDriver.CreateEndpoint", &third, &["10.7.0.3", "watcher", "h2"])?;
 
         let entry = |there: bool| {
             wait_for("the other host to know", SOON, || {
                 let shown = cluster.overlay(1).run("bridge", &["fdb", "show"])?;
-                ensure!(shown.contains("02:42:0a:07:00:03") == there, "{shown}");
+                ensure!(shown.contains("02:42:0a:07:00:02") == there, "{shown}");
                 Ok(())
             })
         };
@@ -262,16 +262,15 @@ fn sixty_four_ask_for_an_address_at_once() -> Result<()> {
             addresses.push(text.with_context(|| format!("no address: {answer}"))?.parse::<IpAddr>()?);
         }
         addresses.sort();
-        let lowest: Vec<IpAddr> = (2..66).map(|last| [10, 7, 0, last].into()).collect();
-        ensure!(addresses == lowest, "{addresses:?}");
-        ensure!(in_use(cluster)?.len() == 64, "{:?}", in_use(cluster)?);
+        addresses.dedup();
+        ensure!(addresses.len() == 64, "{addresses:?}");
 
-        // No container takes the addresses. Only an engine can confirm that no container is about to start. Without an
-        // engine, the daemon holds the addresses, even after a restart. With an engine, the daemon releases the
-        // addresses after 30 s.
+        // The addresses stay with this host, also after a restart between the engine's two requests.
         cluster.daemon(0).kill9()?;
         cluster.daemon(0).up()?;
-        ensure!(in_use(cluster)?.len() == 64, "{:?}", in_use(cluster)?);
+        let last = format!("{}/24", addresses[63]);
+        plugin.request("NetworkDriver.CreateEndpoint", &web.create_endpoint("late", &last))?;
+        plugin.request("NetworkDriver.DeleteEndpoint", &web.of_endpoint("late"))?;
         for address in addresses {
             plugin.request("IpamDriver.ReleaseAddress", &web.address(&address.to_string()))?;
         }
@@ -292,8 +291,8 @@ fn a_client_that_hangs_up() -> Result<()> {
         // Disconnects before the answer: the daemon completes a request that was read.
         wait_for("the address to be held", SOON, || {
             plugin.open(&head)?.write_all(body.as_bytes())?;
-            let used = in_use(cluster)?;
-            ensure!(used == ["pending \"10.7.0.9\""], "{used:?}");
+            let held = cluster.cli(0).run("lease ls --state spare")?.to_string();
+            ensure!(held.contains("\"10.7.0.9\""), "{held}");
             Ok(())
         })?;
         plugin.request("IpamDriver.ReleaseAddress", &web.address("10.7.0.9"))?;
@@ -457,7 +456,7 @@ fn an_endpoint_on_both_families() -> Result<()> {
             ),
             (
                 json!({ "Address": "10.7.0.9/24", "MacAddress": "02:42:0a:07:00:63" }),
-                json!({ "AddressIPv6": "fd00:7::3/64" }),
+                json!({ "AddressIPv6": "fd00:7::80/64" }),
             ),
             (
                 json!({ "Address": "10.7.0.8/24", "AddressIPv6": "fd00:7::8/64" }),

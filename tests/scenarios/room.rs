@@ -1,79 +1,15 @@
 //! Full disks: a node still answers reads, reports the full disk, and restarts.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use nix::fcntl::{FallocateFlags, fallocate};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sys::statvfs::statvfs;
-use pontoon_tests::lab::{Cluster, Options, run_with};
+use pontoon_tests::lab::{Cluster, Disk, Options, run_with};
 use pontoon_tests::wait_for;
 
 const SOON: Duration = Duration::from_secs(20);
 const MB: u64 = 1_000_000;
-/// Size of a daemon's disk, in bytes.
-const SIZE: u64 = 1000 * MB;
-
-/// Separate disk for a daemon's data folder.
-pub(crate) struct Disk(PathBuf);
-
-impl Disk {
-    /// Mounts a disk of the usual size. The daemon must not be in a cluster yet.
-    fn under(cluster: &mut Cluster, host: usize) -> Result<Self> {
-        Self::of_size(cluster, host, SIZE)
-    }
-
-    fn of_size(cluster: &mut Cluster, host: usize, bytes: u64) -> Result<Self> {
-        let daemon = cluster.daemon(host);
-        daemon.kill9()?;
-        let disk = Self::at(daemon.data_dir(), bytes)?;
-        daemon.up()?;
-        Ok(disk)
-    }
-
-    /// Mounts an empty disk over a folder.
-    pub(crate) fn at(dir: PathBuf, bytes: u64) -> Result<Self> {
-        fs::create_dir_all(&dir)?;
-        let size = format!("size={bytes},mode=0755");
-        mount(Some("tmpfs"), &dir, Some("tmpfs"), MsFlags::empty(), Some(size.as_str()))
-            .context("cannot mount a tmpfs")?;
-        Ok(Self(dir))
-    }
-
-    fn filler(&self) -> PathBuf {
-        self.0.join("of-somebody-else")
-    }
-
-    /// Fills the disk until about this many bytes are free. The filler only grows: the daemon would use any freed space.
-    pub(crate) fn leave(&self, bytes: u64) -> Result<()> {
-        // The daemon writes at the same time, so the free space may shrink before the file is allocated.
-        wait_for("the disk to be filled", SOON, || {
-            let found = statvfs(&self.0)?;
-            let free = found.blocks_available() * found.fragment_size();
-            let filler = File::options().create(true).append(true).open(self.filler())?;
-            let size = i64::try_from(filler.metadata()?.len() + free.saturating_sub(bytes))?;
-            fallocate(filler, FallocateFlags::empty(), 0, size).context("cannot fill the disk")
-        })
-    }
-
-    fn empty(&self) -> Result<()> {
-        if Path::exists(&self.filler()) {
-            fs::remove_file(self.filler())?;
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        if let Err(error) = umount2(&self.0, MntFlags::MNT_DETACH) {
-            eprintln!("cannot unmount {}: {error}", self.0.display());
-        }
-    }
-}
 
 fn warns(cluster: &Cluster, host: usize, text: &str) -> Result<()> {
     wait_for("a warning", SOON, || {

@@ -37,7 +37,7 @@ pub(crate) fn daemons(hosts: usize, program: &'static str) -> Options {
 }
 
 /// Restarts a host's daemon with another program on the same data folder. `None`: the current program.
-fn replace(cluster: &mut Cluster, host: usize, program: Option<&'static str>) -> Result<()> {
+pub(crate) fn replace(cluster: &mut Cluster, host: usize, program: Option<&'static str>) -> Result<()> {
     may_go_on(cluster)?;
     cluster.daemon(host).term()?;
     cluster.daemon(host).options_mut().program = program;

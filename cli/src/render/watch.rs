@@ -132,9 +132,7 @@ fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
             line("rule", &rule.id.to_string(), format!("{ends} on network {network}, ports: {ports}"))
         }
         Some(Kind::Block(block)) => {
-            let network = names.of(ObjectKind::Network, block.network);
-            let details = format!("{} unused addresses of network {network}", block.addresses.len());
-            line("block", &names.of(ObjectKind::Node, block.node), details)
+            line("block", "-", format!("{} unused {}", block.addresses.len(), place(block.network, block.node, names)))
         }
         Some(Kind::MovableAddress(found)) => {
             let (network, selector) = (names.of(ObjectKind::Network, found.network), address::selector(found));

@@ -137,7 +137,10 @@ impl Table {
         match &event {
             Event::Replicated => return Ok(Answer::Done),
             Event::Requested(_) => context.replica.check_usable(network, context.me)?,
-            Event::Started(start) => self.check_new(network, &start.engine_id)?,
+            Event::Started(start) => {
+                context.replica.check_usable(network, context.me)?;
+                self.check_new(network, &start.engine_id)?;
+            }
             _ => {}
         }
 

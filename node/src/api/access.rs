@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn only_admins_watch_admin_objects() {
-        let all: Vec<i32> = (1..=15).collect();
+        let all: Vec<i32> = (1..=16).collect();
         assert_eq!(kinds(Vec::new(), Role::Admin).unwrap(), [&all[..9], &all[10..]].concat(), "but for what was done");
         let seen = kinds(Vec::new(), Role::Viewer).unwrap();
         assert_eq!(seen, [&all[..7], &all[10..]].concat());

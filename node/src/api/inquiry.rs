@@ -22,7 +22,7 @@ use crate::docker;
 use crate::error::DaemonError;
 use crate::kernel;
 use crate::member::Member;
-use crate::member::containers::sharing;
+use crate::member::containers::{removal, sharing};
 use crate::member::events::history::Topic;
 use crate::member::monitors::drops;
 
@@ -103,7 +103,7 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
         sharing::receive(&member, rows)?;
     }
     if request.report_of > 0 {
-        sharing::finish_report(&member, NetworkId(request.report_of)).await?;
+        removal::finish_report(&member, NetworkId(request.report_of)).await?;
     }
     if request.index > 0 {
         catch_up(daemon, &member, LogIndex(request.index), &mut answer).await?;

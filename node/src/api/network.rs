@@ -11,7 +11,7 @@ use pontoon_proto::{v1, value};
 use pontoon_rules::engine::is_placeholder;
 use pontoon_rules::refusals;
 use pontoon_store::model::command::{Command, CreateNetwork, Outcome, WantedSubnet};
-use pontoon_store::model::id::{Epoch, Vni};
+use pontoon_store::model::id::Vni;
 use pontoon_store::model::object::{Family, Labels, Lease, LeaseState, Network};
 use pontoon_store::model::rejection::{Reason, Rejection};
 use pontoon_store::model::state::State;
@@ -23,6 +23,7 @@ use crate::api::{encryption, inquiry};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
+use crate::member::containers::removal;
 use crate::member::objects;
 use crate::member::read::ReadExtent;
 use engines::RunningEngines;
@@ -133,7 +134,8 @@ impl NetworkService for Networks {
         let (member, origin, wanted) = (self.0.member()?, origin(&request), request.into_inner().network);
         let write = async |end| {
             let network = objects::find_network(&member.store().state(), &wanted)?.id;
-            member.propose_until(end, Command::RemoveNetwork { network }, origin.as_ref()).await
+            let silent = removal::silent_holders(&member, &self.0.slot, network).await;
+            member.propose_until(end, removal::command(network, silent), origin.as_ref()).await
         };
         let network = expect_network(member.write_named(&wanted, write).await?)?;
         Ok(Response::new(v1::RemoveNetworkResponse { network: Some((&network).into()) }))
@@ -235,35 +237,12 @@ fn select_leases(state: &State, request: &v1::ListLeasesRequest) -> Result<Vec<v
         v1::LeaseState::Unspecified => !matches!(lease.state(), v1::LeaseState::Free | v1::LeaseState::Spare),
         wanted => lease.state() == wanted,
     };
-    let unused = if wanted == v1::LeaseState::Spare { unused_leases(state) } else { Vec::new() };
+    let unused = if wanted == v1::LeaseState::Spare { objects::unused_leases(state) } else { Vec::new() };
     let leases = state.leases.values().chain(&unused);
     let leases = leases.filter(|lease| network.is_none_or(|id| lease.network == id));
     let leases = leases.filter(|lease| node.is_none_or(|id| lease.node == Some(id)));
     let views = leases.map(|lease| objects::lease(state, lease));
     Ok(views.filter(|view| view.lease.as_ref().is_some_and(has_state)).collect())
-}
-
-/// Returns the unused addresses of all blocks as spare leases, sorted by network and address.
-fn unused_leases(state: &State) -> Vec<Lease> {
-    let mut leases = Vec::new();
-    for block in state.blocks.values() {
-        let is_unused = |address: &&IpAddr| state.endpoint_with_address(block.network, **address).is_none();
-        leases.extend(block.addresses.iter().filter(is_unused).map(|address| Lease {
-            network: block.network,
-            address: *address,
-            epoch: Epoch(0),
-            state: LeaseState::Spare,
-            endpoint: None,
-            node: Some(block.node),
-            name: Lease::SPARE.to_owned(),
-            since: state.clock,
-            reserved_for: None,
-            previous: Vec::new(),
-        }));
-    }
-
-    leases.sort_by_key(|lease| (lease.network, lease.address));
-    leases
 }
 
 /// Parses an address in a request. The error names the field and the value, and gives an example.

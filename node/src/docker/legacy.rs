@@ -15,7 +15,7 @@ use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Family};
 use pontoon_store::model::rejection::Reason;
 use tokio::time::{Instant, sleep};
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use self::rebind::{rebind, waiting};
 use super::patience::Patience;
@@ -25,6 +25,8 @@ use crate::error::DaemonError;
 use crate::member::endpoints::attach;
 use crate::member::{Member, WRITE_DEADLINE};
 
+/// Source of the warning about a missing table.
+const NOTES: &str = "table";
 /// Delay before another attempt to create the table.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -38,12 +40,17 @@ pub(super) async fn migrate(member: &Member, engine: &EngineFacts) {
 
     while !member.has_table() {
         match try_to_migrate(member, engine).await {
-            Ok(true) => return info!("this node now starts and stops containers without the cluster"),
-            Err(error) if !error.is_unanswered() => warn!(%error, "new containers still need a majority"),
-            _ => {}
+            Ok(true) => info!("this node now starts and stops containers without the cluster"),
+            Ok(false) => sleep(RETRY_DELAY).await,
+            Err(DaemonError { message, hint, .. }) => {
+                let note =
+                    format!("this host has no table of containers, so each start needs a majority: {message}; {hint}");
+                member.own.services.set_notes(NOTES, [note]);
+                sleep(RETRY_DELAY).await;
+            }
         }
-        sleep(RETRY_DELAY).await;
     }
+    member.own.services.set_notes(NOTES, []);
 }
 
 async fn try_to_migrate(member: &Member, engine: &EngineFacts) -> Result<bool, DaemonError> {

@@ -10,7 +10,7 @@ use pontoon_rules::engine::{Creation, Removal, is_idle, is_of_compose, is_unused
 use pontoon_rules::refusals::check_encryption;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork, EngineRef, WantedSubnet};
-use pontoon_store::model::id::{NetworkId, Vni};
+use pontoon_store::model::id::{NetworkId, NodeId, Vni};
 use pontoon_store::model::object::{Endpoint, EngineNetwork, EngineSpec, Labels, Network};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::rt::wall_clock;
@@ -27,7 +27,7 @@ use crate::daemon::Daemon;
 use crate::engine::{CLUSTER_TIMEOUT, NetworkRequest};
 use crate::error::DaemonError;
 use crate::member::Member;
-use crate::member::containers::sharing::all_have_reported;
+use crate::member::containers::removal::{self, silent_holders};
 use crate::member::read::ReadExtent;
 
 /// Maximum time to report a removed container to the cluster.
@@ -375,7 +375,8 @@ async fn remove_from_cluster(
 
     // A silent host may have taken the project over, and both hosts must then share the network.
     let is_routine = is_of_compose(network) || removal == Removal::Pruned;
-    if !all_have_reported(member, &daemon.slot, network.id).await && is_routine {
+    let silent = silent_holders(member, &daemon.slot, network.id).await;
+    if !silent.is_empty() && is_routine {
         info!(network = network.name, "a removed network stays, because a host that may use it does not answer");
         return Ok(false);
     }
@@ -389,7 +390,7 @@ async fn remove_from_cluster(
         }
     }
 
-    match remove_network(member, network.id).await {
+    match remove_network(member, network.id, silent).await {
         Err(error) if error.is(Reason::NetworkInUse) => {
             keep(member, network, removal, &error);
             Ok(false)
@@ -411,8 +412,8 @@ fn keep(member: &Member, network: &Network, removal: Removal, DaemonError { mess
 
 /// Removes a network from the cluster. If only stopped containers use the network, waits a moment: the sync loops may
 /// still have to report their removal.
-async fn remove_network(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
-    let command = Command::RemoveNetwork { network };
+async fn remove_network(member: &Member, network: NetworkId, silent: BTreeSet<NodeId>) -> Result<(), DaemonError> {
+    let command = removal::command(network, silent);
     let remove = async || member.propose(command.clone(), Some(&Origin::engine())).await.map(drop);
     match remove().await {
         Err(error) if error.is(Reason::NetworkInUse) => {

@@ -34,7 +34,7 @@ const OVERTAKER_DELAY: Duration = Duration::from_millis(4);
 /// Names of containers, by id.
 type Candidates = BTreeMap<String, String>;
 
-/// Returns the name of the starting container; `None` if several containers can be starting.
+/// Returns the name of the starting container; `None` if unknown, and empty for one of several new containers.
 pub(super) async fn name(
     daemon: &Daemon,
     member: &Member,
@@ -63,7 +63,7 @@ pub(super) async fn name(
     }
 
     let (_, name) = candidates.pop_first()?;
-    (candidates.is_empty() && !name.is_empty()).then_some(name)
+    if candidates.is_empty() { Some(name) } else { (!may_be_restart).then(String::new) }
 }
 
 /// Returns the candidates whose inspection gets no answer.

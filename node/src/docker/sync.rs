@@ -16,6 +16,7 @@ use pontoon_rules::egress::DOCKER_GATEWAY;
 use pontoon_rules::engine::{EnginePlan, EngineStep, SeenEngine, gateway_subnet, plan, withheld};
 use pontoon_rules::scope::Mark;
 use pontoon_rules::table::Event;
+use pontoon_store::StoreSlot;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{BLOCKS, Command, PlaceEndpoint};
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
@@ -51,6 +52,8 @@ const MAX_ROUNDS: usize = 4;
 pub(crate) struct EngineSync {
     /// Member that the loop works for.
     pub(crate) member: Arc<Member>,
+    /// Way to the other nodes.
+    pub(crate) slot: StoreSlot,
     /// Socket of the engine's API.
     pub(crate) socket: PathBuf,
     /// Names of this daemon's objects in the kernel.

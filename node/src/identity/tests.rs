@@ -155,9 +155,9 @@ fn a_folder_in_use_is_refused() {
 fn a_newer_format_is_refused_before_anything_else_is_read() {
     let dir = tempfile::tempdir().unwrap();
     drop(DataDir::open(dir.path()).unwrap());
-    fs::write(dir.path().join("identity.json"), r#"{"format": 4, "something": "new"}"#).unwrap();
+    fs::write(dir.path().join("identity.json"), r#"{"format": 5, "something": "new"}"#).unwrap();
     let error = DataDir::open(dir.path()).unwrap_err();
-    assert!(error.to_string().contains("has format 4, but this pontoond supports only format 3"), "{error}");
+    assert!(error.to_string().contains("has format 5, but this pontoond supports only format 4"), "{error}");
 }
 
 #[test]

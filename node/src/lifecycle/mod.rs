@@ -143,7 +143,7 @@ fn enter(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Result<Arc<M
         journal.forget_rebound()?;
     }
     daemon.neighbours.raise();
-    let containers = Containers::open(&data.table_path(), membership.cluster, membership.node, store.may_be_older())?;
+    let containers = Containers::open(&data.table_path(), membership.cluster, membership.node)?;
     let own = Arc::new(LocalEndpoints::new(journal, containers));
     let at_work = CarriedState { own, undone: Arc::default(), events: Arc::default(), reached: data.reached() };
     let member = background::start(daemon, membership, store, at_work)?;

@@ -4,10 +4,12 @@
 //! - `view`: the replica with the rows that the log lacks
 //! - `reporter`: carries the table's changes into the log
 //! - `sharing`: carries them to the other nodes, while the log takes no report
+//! - `removal`: finishes the reports before a network's removal
 //! - `announcer`: tells containers of new MACs
 
 pub(crate) mod announcer;
 mod file;
+pub(crate) mod removal;
 pub(crate) mod reporter;
 pub(crate) mod sharing;
 pub(crate) mod view;
@@ -61,16 +63,10 @@ struct Tables {
 }
 
 impl Containers {
-    /// Reads the table in a folder. `is_outdated`: the data folder may be an old copy, whose table has returned addresses.
-    pub(crate) fn open(
-        folder: &Path,
-        cluster: ClusterId,
-        node: NodeId,
-        is_outdated: bool,
-    ) -> Result<Self, DaemonError> {
+    /// Reads the table in a folder.
+    pub(crate) fn open(folder: &Path, cluster: ClusterId, node: NodeId) -> Result<Self, DaemonError> {
         let mut file = TableFile::new(folder, cluster, node);
-        let own = if is_outdated { file.remove().map(|()| None) } else { file.read() };
-        let own = own.map_err(|error| file.error("read", &error))?.map(Arc::new);
+        let own = file.read().map_err(|error| file.error("read", &error))?.map(Arc::new);
 
         Ok(Self {
             node,
@@ -150,6 +146,11 @@ impl Member {
     pub(crate) async fn record(&self, network: NetworkId, event: Event) -> Result<Answer, DaemonError> {
         if !self.has_table() {
             return Err(DaemonError::bug("this node has no table of containers yet"));
+        }
+
+        // The table of an old copy of the data folder can have addresses that this node has returned since.
+        if matches!(event, Event::Requested(_)) && self.store.may_be_older() {
+            self.refresh().await?;
         }
         Ok(self.change_table(|table, context| table.step(context, network, event)).await??)
     }

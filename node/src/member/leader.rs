@@ -66,7 +66,7 @@ impl Member {
         status.leader = status.leader.filter(|_| contact.answered);
         let (members, outages) = (&status.members.keys().copied().collect(), &self.outages());
         let older = &rollback::older(&status);
-        let state = self.store.state();
+        let state = self.state();
         let place = ClusterView { older, ..cluster_view::place(self, &state, &status) };
         call(&Reach { place, members, missing: &contact.missing, outages }, &status)
     }

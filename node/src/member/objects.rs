@@ -1,9 +1,11 @@
 //! Converts objects of the state to API messages, and finds objects by name or id.
 
+use std::net::IpAddr;
+
 use pontoon_proto::v1;
 use pontoon_store::codec::lease_view;
-use pontoon_store::model::id::NodeId;
-use pontoon_store::model::object::{Endpoint, Lease, Network, Node};
+use pontoon_store::model::id::{Epoch, NodeId};
+use pontoon_store::model::object::{Endpoint, Lease, LeaseState, Network, Node};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
 
@@ -79,4 +81,27 @@ pub(crate) fn leases_with_dead_hosts(member: &Member, views: Vec<v1::LeaseView>)
         .into_iter()
         .map(|view| v1::LeaseView { node_down: view.lease.as_ref().is_some_and(is_dead), ..view })
         .collect()
+}
+
+/// Returns the unused addresses of all blocks as spare leases, sorted by network and address.
+pub(crate) fn unused_leases(state: &State) -> Vec<Lease> {
+    let mut leases = Vec::new();
+    for block in state.blocks.values() {
+        let is_unused = |address: &&IpAddr| state.endpoint_with_address(block.network, **address).is_none();
+        leases.extend(block.addresses.iter().filter(is_unused).map(|address| Lease {
+            network: block.network,
+            address: *address,
+            epoch: Epoch(0),
+            state: LeaseState::Spare,
+            endpoint: None,
+            node: Some(block.node),
+            name: Lease::SPARE.to_owned(),
+            since: state.clock,
+            reserved_for: None,
+            previous: Vec::new(),
+        }));
+    }
+
+    leases.sort_by_key(|lease| (lease.network, lease.address));
+    leases
 }

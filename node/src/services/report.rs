@@ -34,8 +34,12 @@ impl Periodic for Reports {
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         let Some(held) = self.rounds.borrow_and_update().clone() else { return Ok(PERIOD) };
         self.workloads().await?;
-        self.declarer.run(&self.member).await?;
-        self.links(&held).await?;
+
+        // Without a leader, these writes would only delay the labels of the next container.
+        if self.member.store().live_leader().is_some() {
+            self.declarer.run(&self.member).await?;
+            self.links(&held).await?;
+        }
         Ok(PERIOD)
     }
 

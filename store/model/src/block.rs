@@ -8,13 +8,14 @@ use std::net::IpAddr;
 use pontoon_proto::{ShellCommand, v1};
 
 use crate::apply::Changing;
+use crate::audit;
 use crate::codec::field::message;
-use crate::command::{Action, HoldAddress, Outcome, ReleaseAddress};
+use crate::command::{Action, HoldAddress, Outcome, ReleaseAddress, RemoveNetwork};
 use crate::id::{NetworkId, NodeId};
 use crate::index::Index;
 use crate::kind::{Interest, Kind};
 use crate::level::BLOCKS;
-use crate::object::{Labels, Network, NodeState};
+use crate::object::{Labels, Network};
 use crate::rejection::{Reason, Rejection};
 use crate::state::{ObjectKey, State};
 use crate::time::Timestamp;
@@ -32,7 +33,7 @@ pub struct Block {
     pub addresses: BTreeSet<IpAddr>,
     /// Addresses that the node is asked to return.
     pub recalled: BTreeSet<IpAddr>,
-    /// The network, if it was removed while the node was down. Its subnets and its VNI wait for the node.
+    /// The network, if it was removed while the node was silent. Its subnets and its VNI wait for the node.
     pub removed: Option<Network>,
 }
 
@@ -165,26 +166,42 @@ impl Action for RecallAddress {
     }
 }
 
-impl Changing<'_> {
-    /// Ends the blocks of a removed network. A node that is down may have containers there, so its block keeps the network.
-    pub(crate) fn end_blocks(&mut self, network: &Network) {
-        for block in self.state.blocks_of(network.id).cloned().collect::<Vec<_>>() {
-            let is_down = self.node(block.node).is_ok_and(|node| node.state == NodeState::Down);
+/// Arguments of [`crate::command::Command::RetireNetwork`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RetireNetwork {
+    /// Network.
+    pub network: NetworkId,
+    /// Nodes with a block that have not confirmed their reports. The network's subnets and its VNI wait for these nodes.
+    pub silent: BTreeSet<NodeId>,
+}
 
-            if is_down && !block.addresses.is_empty() {
-                let removed = Network { labels: Labels::new(), written: None, switch: None, ..network.clone() };
-                self.put(Block { removed: Some(removed), ..Block::empty(network.id, block.node) });
-            } else {
-                self.delete(ObjectKey::Block(network.id, block.node));
-            }
-        }
+message!(RetireNetwork = v1::RetireNetwork { network, silent });
+
+impl Action for RetireNetwork {
+    fn feature_level(&self) -> u32 {
+        BLOCKS
     }
 
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        audit::did("removed", outcome)
+    }
+
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let network = change.network(self.network)?.clone();
+        let removed = Network { labels: Labels::new(), written: None, switch: None, ..network };
+        let holders: BTreeSet<NodeId> = change.state.block_holders(self.network).collect();
+        let outcome = RemoveNetwork { network: self.network }.apply(change)?;
+
+        for &node in holders.intersection(&self.silent) {
+            change.put(Block { removed: Some(removed.clone()), ..Block::empty(self.network, node) });
+        }
+        Ok(outcome)
+    }
+}
+
+impl Changing<'_> {
     pub(crate) fn drop_blocks_of_node(&mut self, node: NodeId) {
-        self.delete_all(|state| {
-            let blocks = state.blocks.values().filter(|block| block.node == node);
-            blocks.map(|block| ObjectKey::Block(block.network, node)).collect()
-        });
+        self.delete_all(|state| state.index.blocks_of_node(node).map(|of| ObjectKey::Block(of, node)).collect());
     }
 
     /// Refuses `what`, a subnet or a VNI, if `has_it` is true for a removed network that waits for a node.

@@ -17,7 +17,7 @@ pub use super::apply::network::{ConfigureNetwork, CreateNetwork, EngineRef, Want
 pub use super::apply::node::{AdmitNode, MoveNode, ReportNode};
 pub use super::apply::stopped::RebindEndpoint;
 pub use super::apply::token::CreateToken;
-use super::block::{GrantAddress, RecallAddress};
+use super::block::{GrantAddress, RecallAddress, RetireNetwork};
 use super::codec::error::CodecError;
 use super::codec::field::{Field, decode, field};
 use super::hash::TokenHash;
@@ -192,6 +192,8 @@ commands! {
     GrantAddress(GrantAddress),
     /// Asks a node to return an address of its block.
     RecallAddress(RecallAddress),
+    /// Removes a network that silent nodes may still use.
+    RetireNetwork(RetireNetwork),
     ;
     /// Creates the cluster and its first node.
     FoundCluster { cluster: Box<Cluster>, node: AdmitNode, sealed_key: Vec<u8> },

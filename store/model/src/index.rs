@@ -33,6 +33,7 @@ pub(crate) struct Index {
     busy: Runs<(NetworkId, Family)>,
     /// Addresses of all blocks. Such an address can also be cooling or reserved.
     in_blocks: Runs<(NetworkId, Family)>,
+    blocks: BTreeSet<(NodeId, NetworkId)>,
 }
 
 impl Index {
@@ -46,15 +47,22 @@ impl Index {
     }
 
     pub(super) fn add_block(&mut self, block: &Block) {
+        self.blocks.insert((block.node, block.network));
         for &address in &block.addresses {
             self.in_blocks.insert((block.network, Family::of(address)), number(address));
         }
     }
 
     pub(super) fn remove_block(&mut self, block: &Block) {
+        self.blocks.remove(&(block.node, block.network));
         for &address in &block.addresses {
             self.in_blocks.remove((block.network, Family::of(address)), number(address));
         }
+    }
+
+    /// Returns the networks on which a node has a block.
+    pub(super) fn blocks_of_node(&self, node: NodeId) -> impl Iterator<Item = NetworkId> {
+        self.blocks.range((node, NetworkId(0))..=(node, NetworkId(u64::MAX))).map(|&(_, network)| network)
     }
 
     pub(super) fn is_in_block(&self, network: NetworkId, address: IpAddr) -> bool {

@@ -15,9 +15,9 @@ use super::object::{Lease, LeaseState};
 use super::state::{ObjectKey, State};
 
 impl State {
-    /// Returns the networks that a node has endpoints on. All objects of these networks concern the node.
+    /// Returns the networks on which a node has endpoints or a block. All objects of these networks concern the node.
     pub fn networks_of_node(&self, node: NodeId) -> BTreeSet<NetworkId> {
-        self.endpoints_of_node(node).map(|endpoint| endpoint.network).collect()
+        self.endpoints_of_node(node).map(|endpoint| endpoint.network).chain(self.shared_networks(node)).collect()
     }
 
     /// Returns whether a change may affect the kernel of a node with endpoints on `networks`. Unlike [`Self::concerns`],

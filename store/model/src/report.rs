@@ -150,7 +150,10 @@ impl Action for ReportContainers {
         }
 
         change.put(block.clone());
-        block.addresses.extend(change.state.refill(&network, self.node));
+
+        // The node takes a returned address that is still in its block for one that it has yet to return.
+        let refill = change.state.refill(&network, self.node);
+        block.addresses.extend(refill.into_iter().filter(|address| !self.returned.contains(address)));
         block.reports += 1;
         change.put(block);
         Ok(Outcome::Done)

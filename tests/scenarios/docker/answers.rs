@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use hickory_proto::rr::RecordType;
+use pontoon_tests::elapse;
 use pontoon_tests::lab::dns::{DnsClient, Resolver};
 use pontoon_tests::lab::{Cluster, EngineKind, ROUTER};
-use pontoon_tests::{elapse, wait_for};
 
 use super::names::{address, dns_client, resolves};
 use super::restarts::{TWO, placed};
@@ -70,19 +70,17 @@ fn without_a_majority_a_name_leads_to_its_own_container() -> Result<()> {
         }
         let [db, cache] = ["db", "cache"].map(|name| address(cluster, 1, "app", name));
         let (db, cache) = (db?, cache?);
-        ensure!(cache == old, "the containers have not swapped their addresses");
+        ensure!(db == old, "db had {old}, and has {db}");
         for (name, expected) in [("db", db), ("my-db", db), ("cache", cache), ("my-cache", cache)] {
             ensure!(dns.addresses(name)? == [expected], "{name} is {:?}", dns.addresses(name)?);
         }
-        ensure!(dns.name_of(old)? == ["cache.app."], "{:?}", dns.name_of(old)?);
-        // The other host still has this address as that of `db`.
-        let _server = cluster.engine(1).netns("cache")?.enter(|| Ok(TcpListener::bind("0.0.0.0:80")?))?;
-        ensure!(connects(cluster, 1, "client", old)? && !connects(cluster, 0, "far", old)?);
+        ensure!(dns.name_of(old)? == ["db.app."], "{:?}", dns.name_of(old)?);
+
+        // The other host has missed the restart.
+        let _server = cluster.engine(1).netns("db")?.enter(|| Ok(TcpListener::bind("0.0.0.0:80")?))?;
+        ensure!(connects(cluster, 1, "client", old)? && connects(cluster, 0, "far", old)?);
         cluster.daemon(0).up()?;
-        resolves(&dns_client(cluster, 0, "far")?, "cache", &[cache], SOON * 2)?;
-        wait_for("the other host to connect", SOON, || {
-            connects(cluster, 0, "far", old)?.then_some(()).context("refused")
-        })
+        resolves(&dns_client(cluster, 0, "far")?, "cache", &[cache], SOON * 2)
     })
 }
 

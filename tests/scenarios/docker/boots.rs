@@ -1,7 +1,5 @@
 //! The second host boots while the only voter is off.
 
-use std::fs;
-
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, IMAGE, Plugin};
 use pontoon_tests::wait_for;
@@ -20,7 +18,7 @@ fn runs(cluster: &Cluster, container: &str) -> Result<()> {
 }
 
 #[test]
-fn a_boot_without_a_majority_waits_once_and_has_the_right_names() -> Result<()> {
+fn a_boot_without_a_majority_has_the_right_names() -> Result<()> {
     on_engines(&TWO, |cluster| {
         cluster.cli(0).run("network create app --wait")?;
         let names = ["c1", "c2", "c3", "c4"];
@@ -34,11 +32,6 @@ fn a_boot_without_a_majority_waits_once_and_has_the_right_names() -> Result<()> 
         for name in names {
             resolves(&dns, name, &[address(cluster, 1, "app", name)?], SOON)?;
         }
-        // A start that has waited for its timeout names the missing voter.
-        let log = fs::read_to_string(cluster.daemon(1).log())?;
-        let starts = log.lines().filter(|line| line.contains("starts with its previous address"));
-        let waited: Vec<bool> = starts.map(|line| line.contains("h1")).collect();
-        ensure!(waited.len() == names.len() && waited.iter().filter(|waited| **waited).count() <= 1, "{waited:?}");
         Ok(())
     })
 }

@@ -46,7 +46,7 @@ fn addresses_and_macs_that_the_user_asks_for() -> Result<()> {
         })?;
         has(cluster, 0, "c1", "eth0", &["10.9.0.9/24", "02:00:00:00:00:09", "mtu 1300"])?;
         run_on(cluster, 1, "asked", "c2", "")?;
-        has(cluster, 1, "c2", "eth0", &["10.9.0.64/24", "02:42:0a:09:00:40"])?;
+        has(cluster, 1, "c2", "eth0", &["10.9.0.65/24", "02:42:0a:09:00:41"])?;
         loses_nothing(cluster, 1, "c2", IpAddr::from([10, 9, 0, 9]))?;
         let taken = format!("run -d --net asked --ip 10.9.0.9 --name c3 {}", IMAGE);
         cluster.engine(1).refuses(&taken, &["10.9.0.9", "c1 on h1 has it"])?;
@@ -112,8 +112,8 @@ fn a_container_on_two_networks_and_off_again() -> Result<()> {
         run_on(cluster, 1, "one", "c1", "")?;
         cluster.engine(0).docker("network connect two c1")?;
         let shown = interface(cluster, 0, "c1", "eth2")?;
-        ensure!(shown.contains("10.0.1.3/24"), "{shown}");
-        loses_nothing(cluster, 0, "c1", IpAddr::from([10, 0, 1, 2]))?;
+        ensure!(shown.contains("10.0.1.2/24"), "{shown}");
+        loses_nothing(cluster, 0, "c1", IpAddr::from([10, 0, 1, 3]))?;
         loses_nothing(cluster, 0, "c1", IpAddr::from([10, 0, 0, 3]))?;
         loses_nothing(cluster, 0, "c1", OUTSIDE.into())?;
         cluster.engine(0).docker("network disconnect two c1")?;

@@ -1,4 +1,5 @@
-//! The only voter is down. Running containers continue, known containers start again, and new addresses are refused.
+//! The only voter is down. Running containers continue, known containers start again, and addresses outside the host's block are
+//! refused.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -87,6 +88,10 @@ fn containers_start_again(kinds: &[EngineKind]) -> Result<()> {
             for (container, had) in [("c2", second), ("c3", third), ("c4", fourth)] {
                 let now = up(cluster, container)?;
                 ensure!(now == had, "{container} had {had} and has {now}");
+                loses_nothing(cluster, 1, container, third)?;
+            }
+            // The first host knows `c4` as stopped, and learns nothing without its daemon.
+            for (container, had) in [("c2", second), ("c3", third)] {
                 loses_nothing(cluster, 1, container, first)?;
                 loses_nothing(cluster, 0, "c1", had)?;
             }
@@ -94,7 +99,7 @@ fn containers_start_again(kinds: &[EngineKind]) -> Result<()> {
         };
         all(cluster)?;
         // Names on the other host resolve to the last known addresses.
-        for container in ["c2", "c3", "c4"] {
+        for container in ["c2", "c3"] {
             wait_for("c1 to be found", SOON, || cluster.engine(1).exec(container, "ping -c 1 -W 1 c1"))?;
         }
         // The daemon restores the state from disk.
@@ -103,22 +108,7 @@ fn containers_start_again(kinds: &[EngineKind]) -> Result<()> {
         all(cluster)?;
         what_is_new_is_refused(cluster, "--ip 10.0.0.60")?;
         cluster.engine(1).docker("stop -t 0 c4")?;
-        // Restarts all containers except `c4`. The engine does not tell the daemon which container starts, so `c2` may
-        // get the address of `c4`. `c3` requests its fixed address.
-        for crash in [false, true] {
-            if crash {
-                cluster.daemon(1).kill9()?;
-                cluster.engine_mut(1).kill9()?;
-                cluster.daemon(1).up()?;
-            } else {
-                cluster.engine_mut(1).stop()?;
-            }
-            cluster.engine_mut(1).start()?;
-            ensure!(up(cluster, "c3")? == third, "c3 has another address, crash: {crash}");
-            let now = up(cluster, "c2")?;
-            ensure!([second, fourth].contains(&now), "c2 has {now}, which was nobody's here, crash: {crash}");
-            loses_nothing(cluster, 1, "c2", first)?;
-        }
+        the_engine_restarts(cluster, first, third, fourth)?;
 
         goes_on(cluster, &[first, second, third, fourth])?;
         cluster.engine(1).docker("start c4")?;
@@ -131,6 +121,27 @@ fn containers_start_again(kinds: &[EngineKind]) -> Result<()> {
     })
 }
 
+/// Restarts all containers except `c4`. A starting engine does not tell which container starts, so `c2`
+/// gets a new address. `c3` requests its fixed address.
+fn the_engine_restarts(cluster: &mut Cluster, first: IpAddr, third: IpAddr, fourth: IpAddr) -> Result<()> {
+    for crash in [false, true] {
+        if crash {
+            cluster.daemon(1).kill9()?;
+            cluster.engine_mut(1).kill9()?;
+            cluster.daemon(1).up()?;
+        } else {
+            cluster.engine_mut(1).stop()?;
+        }
+        cluster.engine_mut(1).start()?;
+        ensure!(up(cluster, "c3")? == third, "c3 has another address, crash: {crash}");
+        let now = up(cluster, "c2")?;
+        ensure!(now != fourth, "c2 has the address of c4, crash: {crash}");
+        loses_nothing(cluster, 1, "c2", third)?;
+        loses_nothing(cluster, 1, "c3", first)?;
+    }
+    Ok(())
+}
+
 #[test]
 fn containers_start_again_on_the_oldest_engine_before_release() -> Result<()> {
     containers_start_again(&[EngineKind::Debian, EngineKind::Debian])
@@ -141,9 +152,9 @@ fn containers_start_again_on_a_newer_engine() -> Result<()> {
     containers_start_again(&TWO)
 }
 
-/// The engine does not say which container starts. The daemon may swap the addresses of two containers, and both start.
+/// The engine does not say which container starts.
 #[test]
-fn containers_that_are_taken_for_each_other() -> Result<()> {
+fn containers_that_start_in_turn_get_their_own_addresses() -> Result<()> {
     on_engines(&TWO, |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} app"))?;
         appears(cluster, 1, "app")?;
@@ -162,8 +173,7 @@ fn containers_that_are_taken_for_each_other() -> Result<()> {
             for container in ["c1", "c2"] {
                 cluster.engine(1).docker(&format!("start {container}"))?;
             }
-            let mut have = [address(cluster, 1, "c1")?, address(cluster, 1, "c2")?];
-            have.sort();
+            let have = [address(cluster, 1, "c1")?, address(cluster, 1, "c2")?];
             ensure!(have == had, "they had {had:?} and have {have:?}, majority: {majority}");
             loses_nothing(cluster, 1, "c1", address(cluster, 1, "c2")?)?;
             if majority {
@@ -180,51 +190,5 @@ fn containers_that_are_taken_for_each_other() -> Result<()> {
             ensure!(known.clone().count() == 1 && known.into_iter().all(|view| view.contains(&own)), "{answer}");
         }
         Ok(())
-    })
-}
-
-/// A container stops while the cluster has no majority, so the daemon cannot remove the endpoint. The daemon must not
-/// remove the endpoint after the container has started again.
-#[test]
-fn a_container_that_was_to_be_ended_long_ago_starts_again() -> Result<()> {
-    on_engines(&TWO, |cluster| {
-        let [first, second] = two_containers(cluster, "")?;
-        cluster.daemon(0).kill9()?;
-        cluster.engine(1).docker("stop -t 0 c2")?;
-        wait_for("its end to be overdue", SOON * 4, || {
-            let tasks = cluster.status(1)?["tasks"].to_string();
-            ensure!(tasks.contains("cannot remove an object that the engine does not know"), "{tasks}");
-            Ok(())
-        })?;
-        cluster.engine(1).docker("start c2")?;
-        ensure!(address(cluster, 1, "c2")? == second);
-        // Pings during several passes of the loop that ends unused endpoints.
-        let counted = cluster.engine(1).exec("c2", &format!("ping -c 100 -i 0.1 -W 1 {first}"))?;
-        ensure!(counted.contains("100 packets received"), "{counted}");
-        goes_on(cluster, &[first, second])?;
-        loses_nothing(cluster, 0, "c1", second)?;
-        placed(cluster, 3)
-    })
-}
-
-/// Without a majority, the address of a removed container is not reused: another container may have the address by now.
-#[test]
-fn a_removed_containers_address_is_not_reused_without_quorum() -> Result<()> {
-    on_engines(&TWO, |cluster| {
-        // So small a network has no spares.
-        cluster.engine(0).docker(&format!("{CREATE} --subnet 10.0.0.0/28 app"))?;
-        appears(cluster, 1, "app")?;
-        run_on(cluster, 1, "app", "c1", "")?;
-        placed(cluster, 1)?;
-        cluster.engine(1).docker("stop -t 0 c1")?;
-        cluster.daemon(0).kill9()?;
-        cluster.engine(1).docker("rm c1")?;
-        let journal = cluster.daemon(1).data_dir().join("journal");
-        wait_for("it to be noted", SOON, || {
-            let text = std::fs::read_to_string(&journal)?;
-            ensure!(text.contains("given_up"), "{text:?}");
-            Ok(())
-        })?;
-        what_is_new_is_refused(cluster, "")
     })
 }

@@ -1,6 +1,7 @@
 //! Docker hosts that share a network. The scenarios run the commands that an administrator would run.
 
 mod answers;
+pub(crate) mod blocks;
 mod boots;
 mod churn;
 mod containers;
@@ -15,8 +16,8 @@ mod recipes;
 mod refused;
 pub(crate) mod restarts;
 mod site;
-pub(crate) mod spares;
 mod sync;
+mod takeover;
 mod written;
 
 use std::fmt::Display;

@@ -5,11 +5,10 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, EngineKind, EnginesStart, Options, run_with};
+use pontoon_tests::lab::{Cluster, Disk, EngineKind, EnginesStart, Options, run_with};
 use pontoon_tests::wait_for;
 
 use crate::docker::run_on;
-use crate::room::Disk;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const CREATE: &str = "network create -d pontoon --ipam-driver pontoon";

@@ -16,6 +16,8 @@ fn docker_29_gets_the_answers_that_it_has_accepted() -> Result<()> {
     with_plugins(1, |cluster, plugin| {
         let created = cluster.cli(0).run("network create dual --ipv6 --subnet 10.7.0.0/24 --subnet fd07::/64")?;
         let conversation = fs::read_to_string(CONVERSATION)?.replace("NETWORK", &created["network"]["id"].to_string());
+        // The daemon's choice of an address is not the engine's concern. Today, this address comes from the host's block.
+        let conversation = conversation.replace("fd07::3", "fd07::80");
         for line in conversation.lines().filter(|line| !line.starts_with(r#"{"docker""#)) {
             let call: Value = serde_json::from_str(line)?;
             let mut answer = plugin.call(call["method"].as_str().context("no method")?, &call["request"])?;

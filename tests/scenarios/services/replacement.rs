@@ -22,6 +22,11 @@ http {
   }
 }"#;
 
+/// Runs nginx for two more seconds after the stop signal, as docs/recipes/rolling.md advises. When nginx closes its listener, it
+/// resets the connections that it has not read yet, and no balancer can prevent that.
+const SERVER: &str =
+    "sleep 1.5; /opt/bin/nginx -e stderr -c /opt/nginx.conf & trap 'sleep 2; kill -QUIT $$!; wait' TERM; wait";
+
 /// Unpacks nginx from the images of the recipes. Loading these images into three engines would cost more than the test.
 fn unpack_nginx(cluster: &Cluster) -> Result<()> {
     let folder = cluster.file("nginx");
@@ -42,8 +47,8 @@ fn project(cluster: &Cluster, host: usize, name: &str) -> Result<Project> {
         "image": IMAGE,
         "hostname": name,
         "user": "101",
-        "command": ["sh", "-c", "sleep 1.5; exec /opt/bin/nginx -e stderr -c /opt/nginx.conf"],
-        "stop_signal": "SIGQUIT",
+        "command": ["sh", "-c", SERVER],
+        "stop_signal": "SIGTERM",
         "volumes": [format!("{folder}:/opt"), format!("{folder}/lib64:/lib64"), format!("{folder}/usr/lib:/usr/lib")],
         "tmpfs": ["/var/lib/nginx:mode=1777"],
         "healthcheck": { "test": ["CMD", "test", "-e", "/var/lib/nginx/pid"], "interval": "3s" },

@@ -24,8 +24,12 @@ pub(crate) enum Bug {
     /// A daemon reuses request ids after a restart, so that a new request looks like a retry and two containers get the
     /// same lease
     LeaseGivenTwice,
-    /// A node gives a recalled spare back, although a container has started on the spare without a majority
-    SpareGivenBackInUse,
+    /// A node returns a recalled address, although a container has started with the address
+    RecalledInUse,
+    /// A node leaves a container out of its reports
+    ReportLacksRow,
+    /// A node whose table went back in time does not compare the table with the log
+    RevertedTableTrusted,
     /// A switch to encrypted traffic skips a node, although no administrator has named the node
     SwitchTooEarly,
 }

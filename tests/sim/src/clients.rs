@@ -1,7 +1,7 @@
 //! Clients of the cluster. The clients read and write registers, and attach and detach containers, on random daemons.
 //! The answers are checked immediately or at the end of the run.
 
-mod spares;
+mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -48,7 +48,7 @@ struct Known {
     endpoints: BTreeMap<EndpointId, Attached>,
     /// Names of containers whose endpoints were refused. The cluster's state must never contain such an endpoint.
     refused: BTreeSet<String>,
-    journals: spares::Journals,
+    tables: tables::Tables,
 }
 
 /// Endpoint whose creation was acknowledged.
@@ -78,7 +78,7 @@ impl Clients {
                 0..=3 => self.write(&daemon, rng.below(REGISTERS)).await,
                 4..=6 => self.read(&daemon, rng.below(REGISTERS)).await,
                 7..=8 => self.attach(&daemon, network, &mut rng).await,
-                9 if rng.once_in(3) => self.recall_spare(&daemon, network).await,
+                9 if rng.once_in(3) => self.recall(&daemon, network).await,
                 _ => self.detach(&mut rng).await,
             }
         }
@@ -193,7 +193,7 @@ impl Clients {
 
     fn some_address(&self, network: NetworkId) -> Option<IpAddr> {
         let mut known = self.known();
-        if let Some((_, recalled)) = known.journals.wanted.take_if(|(of, _)| *of == network) {
+        if let Some((_, recalled)) = known.tables.wanted.take_if(|(of, _)| *of == network) {
             return Some(recalled);
         }
         let mut up = known.endpoints.values().filter(|it| !it.ending && it.endpoint.network == network);
@@ -216,10 +216,8 @@ impl Clients {
 
     async fn detach(&self, rng: &mut SimRng) {
         let chosen = {
-            let Known { endpoints, journals, .. } = &mut *self.known();
-            // A container that has started without a majority runs until the cluster knows the container.
-            let may_stop = |it: &&mut Attached| !it.ending && !journals.rebound.contains_key(&it.endpoint.id);
-            let mut up: Vec<&mut Attached> = endpoints.values_mut().filter(may_stop).collect();
+            let mut known = self.known();
+            let mut up: Vec<&mut Attached> = known.endpoints.values_mut().filter(|it| !it.ending).collect();
             if up.is_empty() {
                 return;
             }
@@ -230,6 +228,10 @@ impl Clients {
             (daemon, up[at].endpoint.clone())
         };
         let (daemon, endpoint) = chosen;
+        if endpoint.engine_id.is_some() {
+            return self.stop(&daemon, &endpoint);
+        }
+
         let command = Command::RemoveEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch };
         let ended = daemon.propose(command).await;
         self.notes.count(if matches!(ended, Some(Ok(_))) { "detaches" } else { "detaches without success" });

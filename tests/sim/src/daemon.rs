@@ -112,7 +112,7 @@ pub(crate) struct Daemon {
 }
 
 /// Returns the time of the host's clock. Each host has a different skew.
-fn clock() -> Timestamp {
+pub(crate) fn clock() -> Timestamp {
     let skew = Run::current().map_or(0, |run| run.host().number * 170);
     wall_clock() + Duration::from_millis(skew)
 }

@@ -139,7 +139,7 @@ async fn play(plan: Plan, net: &Net, notes: Notes) -> anyhow::Result<()> {
     for daemon in &daemons {
         let [starts, syncs] = [(); 2].map(|()| SimRng::new(rng.below(u64::MAX)));
         tasks.push(spawn(clients.clone().start_containers(Arc::clone(daemon), starts, end)));
-        tasks.push(spawn(clients.clone().keep_spares(Arc::clone(daemon), syncs, end)));
+        tasks.push(spawn(clients.clone().keep_reporting(Arc::clone(daemon), syncs, end)));
     }
     // Watchers continue until the end of the recovery.
     let last = end + PATIENCE * 3;
@@ -219,12 +219,20 @@ async fn heal(daemons: &[Arc<Daemon>], net: &Net, nemesis: &Nemesis, clients: &C
     promote(daemons, most).await;
     clients.notes.event("nothing goes wrong any more");
     let end = now() + PATIENCE;
+    let mut lacks_reports = true;
     loop {
         let wrong = match nemesis.is_over() {
             false => Some(format!("a node that lost its disk has not joined anew: {}", described(daemons))),
             true => what_is_wrong(daemons, followers).await,
         };
-        let Some(wrong) = wrong else { return clients.notes.count("clusters that were well again") };
+        let wrong = match wrong {
+            Some(wrong) => wrong,
+            None if std::mem::take(&mut lacks_reports) => {
+                clients.finish_reports().await;
+                continue;
+            }
+            None => return clients.notes.count("clusters that were well again"),
+        };
         if now() > end {
             return clients
                 .notes

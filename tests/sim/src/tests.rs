@@ -114,8 +114,18 @@ fn a_lease_that_is_given_twice_is_found() {
 }
 
 #[test]
-fn a_spare_that_is_given_back_in_use_is_found() {
-    expect_found(Bug::SpareGivenBackInUse, &["or its MAC was given to"]);
+fn a_recalled_address_that_is_returned_in_use_is_found() {
+    expect_found(Bug::RecalledInUse, &["or its MAC was given to", "no longer has the address"]);
+}
+
+#[test]
+fn a_report_that_lacks_a_container_is_found() {
+    expect_found(Bug::ReportLacksRow, &["was acknowledged, and is not there"]);
+}
+
+#[test]
+fn a_reverted_table_that_is_trusted_is_found() {
+    expect_found(Bug::RevertedTableTrusted, &["or its MAC was given to", "was acknowledged, and is not there"]);
 }
 
 #[test]

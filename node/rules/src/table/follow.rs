@@ -93,13 +93,19 @@ impl Step<'_> {
             };
 
             // A container that has started since the reversal is newer than the replica's row.
-            if self.holding.find(|own| own.is_up() && own.created > endpoint.created && is_rival(own)).is_none() {
+            let lease = endpoint.addresses.first().and_then(|address| replica.leases.get(&(network, *address)));
+            let changed = lease.map_or(endpoint.created, |lease| lease.since);
+            if self.holding.find(|own| own.is_up() && own.created > changed && is_rival(own)).is_none() {
                 self.holding.rows.retain(|_, row| !is_rival(&row.endpoint));
                 self.holding.insert(Row { endpoint: endpoint.clone(), workload: replica.workload(endpoint).cloned() });
             }
         }
 
         let copy = replica.engine_networks.get(&(network, me));
+        for fixed in copy.iter().flat_map(|copy| &copy.containers).filter(|container| container.fixed) {
+            let row = self.holding.find(|own| own.container_id.as_ref() == Some(&fixed.id)).cloned();
+            self.holding.stock.chosen.extend(row.into_iter().flat_map(|row| row.endpoint.addresses));
+        }
         self.holding.copy = self.holding.copy.take().or_else(|| copy.cloned().map(Arc::new));
     }
 

@@ -17,7 +17,7 @@ pub struct Request {
     pub family: Family,
     /// Address that the user has chosen.
     pub address: Option<IpAddr>,
-    /// Name of the container; `None` unless certain.
+    /// Name of the container; `None` unless certain. Empty: one of several new containers.
     pub name: Option<String>,
     /// True if the log has no further address. The container may then get an address that was released a moment ago, or
     /// that of a stopped container.
@@ -36,10 +36,19 @@ pub(super) struct Offer {
 pub(super) enum Basis {
     /// A user has chosen the address for the container.
     Chosen,
+    /// A user has chosen an address that a host may still know as that of another container.
+    Seized,
     /// The container, or its predecessor with the same name, has had the address.
     Own,
     /// The container has nothing to do with the last holder of the address.
     Any,
+}
+
+impl Basis {
+    /// Returns whether the container may get the traffic for the last holder of the address.
+    pub(super) fn is_successor(self) -> bool {
+        matches!(self, Self::Chosen | Self::Own)
+    }
 }
 
 /// Returns the containers of a node that can request an address at their next start. Empty if no stopped container has
@@ -61,7 +70,8 @@ impl Step<'_> {
 
         if let Some(address) = request.address.or_else(|| self.reserved_address(request)) {
             let is_here = self.has_chosen(address, name)?;
-            return Ok(if is_here { self.offer(address, Basis::Chosen) } else { Answer::Lacks(Some(address)) });
+            let basis = if self.is_seized(address, name) { Basis::Seized } else { Basis::Chosen };
+            return Ok(if is_here { self.offer(address, basis) } else { Answer::Lacks(Some(address)) });
         }
         if let Some(address) = self.own_address(request) {
             return Ok(self.offer(address, Basis::Own));
@@ -75,6 +85,13 @@ impl Step<'_> {
     fn offer(&mut self, address: IpAddr, basis: Basis) -> Answer {
         self.holding.offers.insert(address, Offer { since: self.context.now.0, basis });
         Answer::Address(address)
+    }
+
+    fn is_seized(&self, address: IpAddr, name: Option<&str>) -> bool {
+        let stopped = self.holding.row_with(address).map(|row| &row.endpoint.name);
+        let last = stopped.or_else(|| Some(&self.holding.stock.get(address)?.last.as_ref()?.name));
+
+        self.context.has_absent_hosts && last.zip(name).is_some_and(|(last, name)| last != name)
     }
 
     /// Returns whether the node can give a chosen address to a container without the log.
@@ -114,7 +131,7 @@ impl Step<'_> {
         let name = request.name.as_deref();
 
         // An engine requests the addresses of one container in a row, so the first address identifies the container.
-        let is_identified = |address| self.holding.offers.get(address).is_some_and(|offer| offer.basis != Basis::Any);
+        let is_identified = |address| self.holding.offers.get(address).is_some_and(|offer| offer.basis.is_successor());
         let stopped = self.stopped().filter(|own| Some(&*own.name) == name || own.addresses.iter().any(is_identified));
         let released = self.holding.stock.free.iter().rev().filter(|free| free.was_of(name)).map(|free| free.address);
 

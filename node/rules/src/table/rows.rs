@@ -38,7 +38,7 @@ impl Step<'_> {
             return Err(Rejection::new(Reason::InvalidAddress, message, "ask for one address of each family at most"));
         }
 
-        let is_successor = addresses.iter().all(|address| self.holding.offers[address].basis != Basis::Any);
+        let is_successor = addresses.iter().all(|address| self.holding.offers[address].basis.is_successor());
         let mut row = match self.holding.find(|own| is_successor && own.addresses == *addresses).cloned() {
             Some(Row { endpoint, workload }) => Row { endpoint: endpoint.rebound(start.engine_id.clone()), workload },
             None => self.new_row(&start, is_successor),
@@ -47,6 +47,11 @@ impl Step<'_> {
             return Err(made_twice(&start.engine_id));
         }
 
+        // An older replica can show a chosen MAC as taken.
+        if start.mac.is_some() {
+            self.holding.stock.index = self.holding.stock.index.max(self.context.replica.applied_index.0);
+        }
+        row.endpoint.created = self.context.now;
         row.endpoint.mac = start.mac.unwrap_or(row.endpoint.mac);
         self.take_mac(&row.endpoint)?;
         addresses.iter().for_each(|address| self.take_address(*address));
@@ -124,7 +129,12 @@ impl Step<'_> {
         let stock = &mut self.holding.stock;
         stock.free.retain(|free| free.address != address);
 
-        if self.holding.offers.remove(&address).is_some_and(|offer| offer.basis == Basis::Chosen) {
+        if self
+            .holding
+            .offers
+            .remove(&address)
+            .is_some_and(|offer| matches!(offer.basis, Basis::Chosen | Basis::Seized))
+        {
             stock.chosen.insert(address);
         } else {
             stock.chosen.remove(&address);

@@ -93,15 +93,22 @@ impl Stock {
 }
 
 impl Holding {
-    /// Returns the addresses that are recalled, chosen and long unused, or beyond the node's share.
+    /// Returns the addresses that are recalled, reserved, chosen and long unused, or beyond the node's share.
     pub(super) fn due_for_return(&self, context: Context<'_>, network: &Network) -> BTreeSet<IpAddr> {
         let Context { replica, me, now, .. } = context;
         let Some(block) = replica.blocks.get(&(network.id, me)) else { return BTreeSet::new() };
 
         let is_chosen = |free: &FreeAddress| self.stock.chosen.contains(&free.address);
+        // The next container with the name of a reservation can start on any host.
+        let is_reserved = |free: &FreeAddress| {
+            replica.leases.get(&(network.id, free.address)).is_some_and(|lease| lease.reserved_for.is_some())
+                && (free.last.is_some() || Timer::Surplus.is_over(free.since, now))
+        };
         let idle = || self.stock.free.iter().filter(|free| !self.offers.contains_key(&free.address));
         let is_due = |free: &&FreeAddress| {
-            block.recalled.contains(&free.address) || is_chosen(free) && Timer::Chosen.is_over(free.since, now)
+            block.recalled.contains(&free.address)
+                || is_reserved(free)
+                || is_chosen(free) && Timer::Chosen.is_over(free.since, now)
         };
         let mut due: BTreeSet<IpAddr> = idle().filter(is_due).map(|free| free.address).collect();
 

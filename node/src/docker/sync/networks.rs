@@ -100,7 +100,7 @@ pub(super) async fn name(
     let why = if has_foreign_original(sync, new) {
         "another network had its subnet or its VNI; use other values".to_owned()
     } else {
-        match sync.member.propose(command, Some(&Origin::engine())).await {
+        match sync.facts.silence.unless(sync.member.propose(command, Some(&Origin::engine()))).await {
             Err(error) if error.is(Reason::NetworkNameTaken) => {
                 return recreation::join_namesake(sync, engine, provisional, new).await;
             }

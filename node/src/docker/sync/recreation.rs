@@ -17,6 +17,7 @@ use tracing::{info, warn};
 use super::{EngineSync, SyncError, propose};
 use crate::docker::engine::Engine;
 use crate::error::DaemonError;
+use crate::member::containers::removal;
 use crate::member::endpoints::reverted::RefusedNetwork;
 
 /// Forgets the refusals and the vacancies of networks that are gone.
@@ -142,9 +143,12 @@ async fn complete_removal(sync: &EngineSync, network: NetworkId) -> bool {
     let vacancy = sync.facts.networks.vacancies.lock().get(&network).copied();
     let is_of_engine = sync.member.state().networks.get(&network).is_some_and(|found| found.engine.is_some());
 
-    is_of_engine
-        && vacancy.is_some_and(|vacancy| vacancy.removal == Removal::Named)
-        && sync.member.propose(Command::RemoveNetwork { network }, Some(&Origin::engine())).await.is_ok()
+    if !is_of_engine || vacancy.is_none_or(|vacancy| vacancy.removal != Removal::Named) {
+        return false;
+    }
+
+    let silent = removal::silent_holders(&sync.member, &sync.slot, network).await;
+    sync.member.propose(removal::command(network, silent), Some(&Origin::engine())).await.is_ok()
 }
 
 fn request_of(sync: &EngineSync, new: &SeenNetwork) -> Option<CreateNetwork> {

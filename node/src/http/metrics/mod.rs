@@ -125,7 +125,7 @@ async fn collect(daemon: &Daemon) -> MetricsData {
 
 fn in_cluster(member: &Member, status: &v1::StatusResponse, engine: Option<bool>) -> MemberData {
     let store = member.store().status();
-    let access = usage::AccessUsage::of(&member.monitors.drops.lock(), &member.store().state());
+    let access = usage::AccessUsage::of(&member.monitors.drops.lock(), &member.state());
     MemberData {
         access,
         data_plane: status.data_plane.clone().unwrap_or_default(),
@@ -136,7 +136,7 @@ fn in_cluster(member: &Member, status: &v1::StatusResponse, engine: Option<bool>
         log_sync_seconds: member.store().log_sync_seconds(),
         refused: member.store().refused(),
         services: with_own_viewer(member, |viewer| viewer.all(None)),
-        usage: Usage::of(&member.store().state()),
+        usage: Usage::of(&member.state()),
         engine,
     }
 }

@@ -149,7 +149,9 @@ impl Inventory {
             let holder = lease.endpoint.and_then(|id| state.endpoints.get(&id));
             !holder.is_some_and(Endpoint::is_container) && lease_state(lease, state.clock) != v1::LeaseState::Free
         };
-        let leases = state.leases.values().filter(is_listed).map(|lease| objects::lease(state, lease)).collect();
+        let unused = objects::unused_leases(state);
+        let leases =
+            state.leases.values().filter(is_listed).chain(&unused).map(|lease| objects::lease(state, lease)).collect();
         Self { hosts, networks, services, containers, leases }
     }
 

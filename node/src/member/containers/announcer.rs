@@ -20,8 +20,8 @@ async fn announce(member: &Member, names: &KernelNames) {
     let mut macs = UnusualMacs::default();
     let mut seen = 0;
 
-    while let Ok(passes) = status.wait_for(|status| status.passes != seen).await.map(|status| status.passes) {
-        seen = passes;
+    while status.wait_for(|status| status.passes != seen).await.is_ok() {
+        seen = status.borrow().passes;
         let frames = macs.follow(&member.state(), member.node());
 
         // The VXLAN device must no longer answer with the old MAC.

@@ -177,7 +177,7 @@ impl TableFile {
         Ok(Frame { cluster: self.cluster.to_string(), changed, removed })
     }
 
-    pub(super) fn remove(&self) -> io::Result<()> {
+    fn remove(&self) -> io::Result<()> {
         if self.folder.try_exists()? { fs::remove_dir_all(&self.folder) } else { Ok(()) }
     }
 

@@ -1,6 +1,6 @@
 //! Gives this node's rows directly to the other nodes, while the log takes no report.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +9,12 @@ use pontoon_proto::v1;
 use pontoon_rules::table::{Event, Holding};
 use pontoon_store::StoreSlot;
 use pontoon_store::model::id::{NetworkId, NodeId};
-use pontoon_store::model::object::NodeState;
 use pontoon_store::model::report::ReportContainers;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::view::ViewState;
-use crate::error::{DaemonError, ErrorKind};
+use crate::error::DaemonError;
 use crate::member::Member;
 use crate::periodic::changed;
 
@@ -34,13 +33,14 @@ pub(crate) async fn run(member: Arc<Member>, slot: StoreSlot) {
 }
 
 /// Returns the networks with rows that the replica lacks, each with its number of reports.
-fn unreported(member: &Member) -> BTreeMap<NetworkId, u64> {
+pub(super) fn unreported(member: &Member) -> BTreeMap<NetworkId, u64> {
     if matches!(member.state(), ViewState::Shared(_)) {
         return BTreeMap::new();
     }
 
     let reports = member.table().unwrap_or_default().unreported(&member.store().state(), member.node());
-    reports.iter().map(|report| (report.network, report.base)).collect()
+    let with_rows = reports.iter().filter(|report| !report.rows.is_empty() || !report.removed.is_empty());
+    with_rows.map(|report| (report.network, report.base)).collect()
 }
 
 async fn mark_overdue(member: &Member) {
@@ -129,31 +129,4 @@ pub(super) fn forget_reported(member: &Member) {
         });
         replica.nodes.contains_key(node) && !table.holdings.is_empty()
     });
-}
-
-/// Waits until the log has this node's containers on a network.
-pub(crate) async fn finish_report(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
-    let mut changes = member.changes();
-    let reported = changes.wait_for(|_| !unreported(member).contains_key(&network));
-
-    timeout(ANSWER_TIMEOUT, reported).await.map(drop).map_err(|_| {
-        DaemonError::new(ErrorKind::NoQuorum, "the cluster lacks this node's latest containers", "see pontoon status")
-    })
-}
-
-/// Returns whether every node with a block has confirmed that the log has its containers on a network.
-pub(crate) async fn all_have_reported(member: &Member, slot: &StoreSlot, network: NetworkId) -> bool {
-    let holders: BTreeSet<NodeId> = member.store().state().block_holders(network).collect();
-    if !holders.is_disjoint(&member.dead_hosts()) {
-        return false;
-    }
-
-    // No call reaches a node behind NAT. While the leader hears such a node, its reports arrive.
-    let is_heard = |id: &NodeId| {
-        member.store().state().nodes.get(id).is_some_and(|node| node.behind_nat && node.state == NodeState::Ready)
-    };
-    let request = v1::InquireRequest { report_of: network.0, ..v1::InquireRequest::default() };
-    let asked = holders.into_iter().filter(|node| !is_heard(node));
-    let calls: Vec<_> = asked.map(|node| slot.inquire(node, request.clone(), ANSWER_TIMEOUT)).collect();
-    join_all(calls).await.iter().all(Result::is_ok)
 }

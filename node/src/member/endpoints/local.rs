@@ -89,7 +89,7 @@ impl LocalEndpoints {
     #[cfg(test)]
     pub(crate) fn empty(folder: &std::path::Path) -> Self {
         let node = pontoon_store::model::id::NodeId(1);
-        let containers = Containers::open(&folder.join("table"), "1".repeat(32).parse().unwrap(), node, false).unwrap();
+        let containers = Containers::open(&folder.join("table"), "1".repeat(32).parse().unwrap(), node).unwrap();
         Self::new(Arc::new(Journal::open(&folder.join("journal")).unwrap()), containers)
     }
 

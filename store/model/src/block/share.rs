@@ -78,15 +78,25 @@ impl State {
     fn sharers(&self, network: NetworkId, node: NodeId) -> Option<usize> {
         self.check_usable(network, node).ok()?;
 
-        let hosts = self.hosts().take(SMALL_CLUSTER + 1).count();
-        if hosts <= SMALL_CLUSTER {
+        if self.is_small() {
             // The block outlasts a `docker compose down`, which removes the network from the engine.
             let key = (network, node);
-            return (self.engine_networks.contains_key(&key) || self.blocks.contains_key(&key)).then_some(hosts);
+            return (self.engine_networks.contains_key(&key) || self.blocks.contains_key(&key))
+                .then(|| self.hosts().count());
         }
 
         self.endpoints_of_node(node).find(|own| own.network == network && own.owner() == Owner::Engine)?;
         Some(self.block_holders(network).filter(|holder| *holder != node).count() + 1)
+    }
+
+    /// Returns the networks on which a node has addresses, or gets addresses as soon as there is room.
+    pub(crate) fn shared_networks(&self, node: NodeId) -> impl Iterator<Item = NetworkId> {
+        let has_addresses = move |network| self.blocks.get(&(network, node)).is_some_and(|of| !of.addresses.is_empty());
+        self.index.blocks_of_node(node).filter(move |network| has_addresses(*network) || self.is_small())
+    }
+
+    fn is_small(&self) -> bool {
+        self.hosts().nth(SMALL_CLUSTER).is_none()
     }
 
     /// Returns the nodes that can run containers, oldest first.

@@ -78,6 +78,21 @@ pub(crate) fn compose(docker: &Docker, host: usize, line: &str) -> Result<()> {
     project(docker, host)?.run(&format!("--file {} {line}", file.display()))
 }
 
+/// Replaces two containers of the first host. Each new container has the other's old address on the enforced network.
+pub(crate) fn exchange(docker: &Docker) -> Result<()> {
+    let mut services = String::new();
+    for (service, other) in [("api", "queue"), ("queue", "api")] {
+        let inspected = docker.get(&format!("/containers/{}/json", container(other, 0)))?;
+        let address = &inspected["NetworkSettings"]["Networks"][VAULT]["IPAddress"];
+        services += &format!("  {service}: {{networks: {{default: {{}}, vault: {{ipv4_address: {address}}}}}}}\n");
+    }
+
+    let file = docker.socket().with_file_name("exchange.yaml");
+    fs::write(&file, format!("services:\n{services}"))?;
+    compose(docker, 0, "rm --stop --force api queue")?;
+    compose(docker, 0, &format!("--file {} up -d", file.display()))
+}
+
 /// Returns the Compose file that adds the enforced network and its rules to the project of a host.
 fn vault(host: usize) -> String {
     let service = |(client, server): (&str, &str)| {

@@ -23,7 +23,7 @@ use anyhow::{Result, ensure};
 use clap::Parser;
 use parking_lot::Mutex;
 use pontoon_tests::elapse;
-use pontoon_tests::lab::{Cluster, EngineKind, Options, run_with};
+use pontoon_tests::lab::{Cluster, Disk, EngineKind, Options, run_with};
 
 use record::Record;
 use schedule::Schedule;
@@ -83,12 +83,14 @@ fn main() -> ExitCode {
 }
 
 fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record) -> Result<()> {
-    cluster.form()?;
     let count = cluster.hosts().len();
+    let disks = (0..count).map(|host| Disk::under(cluster, host)).collect::<Result<Vec<_>>>()?;
+    cluster.form()?;
+
     let (hosts, stop) = (&Hosts::of(cluster), &AtomicBool::new(false));
     let writes: Vec<Writes> = (0..count).map(|host| Writes::new(cluster, host)).collect();
     let policy = Mutex::default();
-    let mut stage = Stage::deploy(cluster, hosts, &writes, &policy, record)?;
+    let mut stage = Stage::deploy(cluster, hosts, &disks, &writes, &policy, record)?;
     let quick = || if record.last_change().elapsed() < BUSY_TIME { BUSY_PAUSE } else { QUIET_PAUSE };
     thread::scope(|scope| {
         scope.spawn(|| repeat(stop, quick, || servers::check_addresses(hosts, record)));

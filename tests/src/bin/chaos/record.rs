@@ -24,7 +24,7 @@ pub(crate) enum Kind {
     WrongStatus,
     /// A node lacks an acknowledged write.
     LostWrite,
-    /// A deployment or a write fails, although all faults have ended.
+    /// A deployment fails, or a write fails although all faults have ended.
     Refusal,
     /// A service's address or a published port leads to a container outside the service.
     WrongBackend,

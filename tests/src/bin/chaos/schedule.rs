@@ -26,10 +26,12 @@ pub(crate) enum Harm {
     DaemonStop,
     EnginePause,
     EngineKill,
+    /// The disk of the daemon's data folder has no space left.
+    FullDisk,
 }
 
 /// Faults that begin the episodes. Each fault has its turn before the list is shuffled again.
-const HARMS: [Harm; 12] = [
+const HARMS: [Harm; 13] = [
     Harm::PowerCut,
     Harm::PowerCut,
     Harm::PowerCut,
@@ -42,6 +44,7 @@ const HARMS: [Harm; 12] = [
     Harm::DaemonStop,
     Harm::EnginePause,
     Harm::EngineKill,
+    Harm::FullDisk,
 ];
 
 /// A fault of a host.
@@ -80,6 +83,8 @@ pub(crate) enum Deployment {
     Recreate,
     /// `docker stop` for each container, then `docker start` in the same order.
     StopStart,
+    /// Two new containers of the first host get each other's old address on the enforced network.
+    Exchange,
 }
 
 /// An event of an episode.
@@ -95,7 +100,7 @@ pub(crate) enum Event {
 /// daemon of the second host misses the exchange. A short schedule alone may reuse no address.
 pub(crate) fn opening() -> Vec<Event> {
     let fault = Fault { harm: Harm::DaemonKill, host: 1, peer: 0 };
-    let exchange = Event::Deploy(0, Deployment::StopStart);
+    let exchange = Event::Deploy(0, Deployment::Exchange);
     vec![Event::Begin(fault), exchange, Event::Wait(Duration::from_secs(2)), Event::End(fault)]
 }
 

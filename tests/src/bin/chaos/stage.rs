@@ -1,11 +1,10 @@
 //! Carries out the events of an episode, and checks the recovery afterwards.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use pontoon_tests::lab::Cluster;
+use pontoon_tests::lab::{Cluster, Disk};
 use pontoon_tests::{elapse, wait_for};
 use serde_json::Value;
 
@@ -29,8 +28,7 @@ pub(crate) struct Stage<'a> {
     record: &'a Record,
     balancers: Vec<Balancer>,
     faults: Vec<Fault>,
-    /// Hosts whose last deployment has failed. Their user repeats `compose up` after the faults.
-    unfinished: BTreeSet<usize>,
+    disks: &'a [Disk],
 }
 
 impl<'a> Stage<'a> {
@@ -38,12 +36,13 @@ impl<'a> Stage<'a> {
     pub(crate) fn deploy(
         cluster: &'a mut Cluster,
         hosts: &'a Hosts,
+        disks: &'a [Disk],
         writes: &'a [Writes],
         policy: &'a Mutex<PolicyWatch>,
         record: &'a Record,
     ) -> Result<Self> {
-        let (balancers, faults, unfinished) = Default::default();
-        let mut stage = Self { cluster, hosts, writes, policy, record, balancers, faults, unfinished };
+        let mut stage =
+            Self { cluster, hosts, writes, policy, record, balancers: Vec::new(), faults: Vec::new(), disks };
         for host in 0..writes.len() {
             let engine = stage.cluster.engine(host);
             record.note(format!("h{} has Docker {}", host + 1, engine.version()?));
@@ -109,6 +108,7 @@ impl<'a> Stage<'a> {
             Harm::DaemonStop => self.cluster.daemon(host).term().map(drop),
             Harm::EnginePause => self.cluster.engine(host).pause(),
             Harm::EngineKill => self.cluster.engine_mut(host).kill9(),
+            Harm::FullDisk => self.disks[host].leave(0),
         }
     }
 
@@ -122,6 +122,7 @@ impl<'a> Stage<'a> {
             Harm::DaemonKill | Harm::DaemonStop => self.cluster.daemon(host).up(),
             Harm::EnginePause => self.cluster.engine(host).resume(),
             Harm::EngineKill => self.cluster.engine_mut(host).start(),
+            Harm::FullDisk => self.disks[host].empty(),
         }
     }
 
@@ -140,8 +141,8 @@ impl<'a> Stage<'a> {
         app::compose(self.cluster.engine(host), host, line)
     }
 
-    /// Deploys on a host. The deployment may fail only during a fault.
-    fn redeploy(&mut self, host: usize, deployment: Deployment) {
+    /// Deploys on a host. No fault excuses a failure, because the daemon and the engine of this host run.
+    fn redeploy(&self, host: usize, deployment: Deployment) {
         let each = |verb: &str| {
             SERVICES[host].iter().try_for_each(|service| {
                 let request = format!("POST /containers/{}/{verb}", app::container(service, host));
@@ -152,16 +153,9 @@ impl<'a> Stage<'a> {
             Deployment::DownUp => self.compose(host, "down").and_then(|()| self.compose(host, "up -d")),
             Deployment::Recreate => self.compose(host, "up -d --force-recreate"),
             Deployment::StopStart => each("stop").and_then(|()| each("start")),
+            Deployment::Exchange => app::exchange(self.cluster.engine(host)),
         };
-        match &result {
-            Ok(()) => self.unfinished.remove(&host),
-            Err(_) => self.unfinished.insert(host),
-        };
-        if self.faults.is_empty() {
-            self.record.judge(Kind::Refusal, result);
-        } else if let Err(error) = result {
-            self.record.note(format!("  the deployment failed during a fault: {error:#}"));
-        }
+        self.record.judge(Kind::Refusal, result);
     }
 
     fn all_run(&self) -> Result<()> {
@@ -179,10 +173,6 @@ impl<'a> Stage<'a> {
                 let what = format!("the writes on h{}", host + 1);
                 record.judge(Kind::LostWrite, wait_for(&what, RECOVERY, || are_kept(&self.cluster.cli(host))));
             }
-        }
-        for host in std::mem::take(&mut self.unfinished) {
-            record.note(format!("  compose up on h{}", host + 1));
-            record.judge(Kind::Refusal, wait_for("compose up", RECOVERY, || self.compose(host, "up -d")));
         }
         let works = || self.all_run().and_then(|()| servers::all_answer(self.hosts));
         if record.judge(Kind::NoComeback, wait_for("the application", RECOVERY, works)).is_none() {

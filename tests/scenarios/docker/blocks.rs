@@ -1,0 +1,131 @@
+//! Blocks: the addresses that a host keeps for its next containers.
+
+use std::net::UdpSocket;
+
+use super::restarts::{TWO, address, placed, two_containers};
+use super::*;
+use crate::services::{mentions, shows};
+
+/// Number of unused addresses that each of two hosts has in a /24.
+pub(crate) const FULL_BLOCK: usize = 56;
+
+/// Waits until a host has this number of unused addresses, and returns them.
+pub(crate) fn spares(cluster: &Cluster, host: usize, count: usize) -> Result<Vec<IpAddr>> {
+    wait_for(&format!("{count} spares"), SOON, || {
+        let answer = cluster.cli(host).run("lease ls --state spare")?;
+        let own = answer["leases"].as_array().into_iter().flatten();
+        let own = own.filter(|view| view["node_name"] == format!("h{}", host + 1));
+        let own = own.map(|view| Ok(view["lease"]["address"].as_str().context("no address")?.parse()?));
+        let own = own.collect::<Result<Vec<IpAddr>>>()?;
+        ensure!(own.len() == count, "{answer}");
+        Ok(own)
+    })
+}
+
+#[test]
+fn a_container_gets_an_address_of_a_block_on_request() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        // An engine allows `--ip` only on a network with `--subnet`.
+        cluster.cli(0).run("network create app --subnet 10.0.0.0/24 --wait")?;
+        let own = spares(cluster, 0, FULL_BLOCK)?;
+        let other = spares(cluster, 1, FULL_BLOCK)?;
+
+        for (name, wanted) in [("own", own[1]), ("other", other[1])] {
+            run_on(cluster, 0, "app", name, &format!("--ip {wanted}"))?;
+            ensure!(address(cluster, 0, name)? == wanted);
+        }
+        cluster.cli(0).run(&format!("service create web --network app --ip {}", other[2]))?;
+
+        cluster.daemon(1).kill9()?;
+        let line = format!("run --rm --net app --ip {} {IMAGE}", other[3]);
+        cluster.engine(0).refuses(&line, &["h2 keeps it for its next container"]).map(drop)
+    })
+}
+
+#[test]
+fn a_connection_to_a_stopped_container_fails_as_on_a_bridge() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        let [_, stopped] = two_containers(cluster, "")?;
+        cluster.engine(1).docker("stop -t 0 c2")?;
+        wait_for("the end of the neighbour", SOON, || {
+            let entries = cluster.overlay(0).run("ip", &["neigh", "show"])?;
+            ensure!(!entries.contains(&format!("{stopped} ")), "{entries}");
+            Ok(())
+        })?;
+
+        cluster.engine(0).refuses(&format!("exec c1 nc -w 20 {stopped} 80"), &["No route to host"]).map(drop)
+    })
+}
+
+/// The first host's daemon misses the change. Its kernel and its container keep the MAC of the address's last holder.
+#[test]
+fn a_reused_address_gets_no_traffic_of_its_last_holder() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        cluster.cli(0).run("network create app --subnet 10.0.0.0/29 --ipv6 --subnet fd00:7::/125 --wait")?;
+        run_on(cluster, 0, "app", "client", "")?;
+        run_on(cluster, 1, "app", "old", "")?;
+        placed(cluster, 2)?;
+        let reused: [IpAddr; 2] = ["10.0.0.3".parse()?, "fd00:7::3".parse()?];
+        let client = cluster.engine(0).netns("client")?;
+
+        // Only an announcement can correct the client's neighbours in time.
+        for family in ["ipv4", "ipv6"] {
+            crate::services::sysctl(&client, &format!("net.{family}.neigh.eth0.base_reachable_time_ms=3600000"))?;
+        }
+        reused.iter().try_for_each(|address| reaches(cluster, 0, "client", address))?;
+
+        cluster.daemon(0).kill9()?;
+        cluster.engine(1).docker("rm -f old")?;
+        let new = take_addresses(cluster, "10.0.0.3/")?;
+        let server = cluster.engine(1).netns(&new)?.enter(|| Ok(UdpSocket::bind("0.0.0.0:53")?))?;
+        server.set_read_timeout(Some(SOON))?;
+        let send = |text: &[u8]| client.enter(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(text, (reused[0], 53))?));
+        send(b"old")?;
+
+        cluster.daemon(0).up()?;
+        reaches(cluster, 0, "client", reused[0])?;
+        send(b"new")?;
+        let mut first = [0; 3];
+        server.recv(&mut first)?;
+        ensure!(first == *b"new", "a datagram for the old container has reached the new one");
+
+        cluster.daemon(0).kill9()?;
+        cluster.engine(1).docker(&format!("rm -f {new}"))?;
+        take_addresses(cluster, "fd00:7::3/")?;
+        cluster.daemon(0).up()?;
+        reaches(cluster, 0, "client", reused[1])
+    })
+}
+
+/// Starts containers on the second host until one gets an address. Returns its name.
+fn take_addresses(cluster: &Cluster, address: &str) -> Result<String> {
+    for _ in 0..8 {
+        let id = cluster.engine(1).docker(&format!("run -d --net app {IMAGE}"))?.trim().to_owned();
+        if interface(cluster, 1, &id, "eth0")?.contains(address) {
+            return Ok(id);
+        }
+        cluster.engine(1).docker(&format!("rm -f {id}"))?;
+    }
+    anyhow::bail!("no container has got {address}")
+}
+
+#[test]
+fn a_host_that_has_lost_its_table_keeps_its_containers_and_takes_no_address_alone() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        let [first, _] = two_containers(cluster, "")?;
+        cluster.wait_same_state()?;
+        cluster.daemon(1).term()?;
+        cluster.daemon(0).kill9()?;
+        fs::remove_dir_all(cluster.daemon(1).data_dir().join("table"))?;
+        cluster.daemon(1).up()?;
+
+        cluster.engine(1).refuses(&format!("run --rm --net app {IMAGE} true"), &["no answer from h1"])?;
+        shows(cluster, 1, "status", |status| mentions(&status["warnings"], &["table of containers"]))?;
+
+        cluster.daemon(0).up()?;
+        shows(cluster, 1, "status", |status| !mentions(&status["warnings"], &["table of containers"]))?;
+        cluster.daemon(0).kill9()?;
+        run_on(cluster, 1, "app", "new", "")?;
+        loses_nothing(cluster, 1, "c2", first)
+    })
+}
