@@ -100,6 +100,8 @@ pub enum Event {
     Removed(EndpointId),
     /// The engine has this copy of the network. A new copy comes with its [`Stock::handles`].
     Copied(EngineNetwork, BTreeSet<IpAddr>),
+    /// True: a user has removed the network, and only stopped containers keep it. False: that wish is over.
+    Unwanted(bool),
     /// The log answers, so the node can return addresses.
     Returning,
     /// The log takes no report, so the other nodes get the rows directly.
@@ -209,6 +211,7 @@ impl Step<'_> {
             Event::Stopped(engine_id) => self.stop(&engine_id),
             Event::Removed(endpoint) => self.remove_stopped(endpoint),
             Event::Copied(copy, handles) => self.set_copy(copy, handles)?,
+            Event::Unwanted(is_unwanted) => self.holding.stock.is_unwanted = is_unwanted,
             Event::Returning => self.return_addresses(),
             Event::Shared => self.holding.stock.is_shared = true,
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::{Stream, stream};
 use hyper::{Method, StatusCode};
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pontoon_rules::dns::{NetworkKind, Observation};
 use pontoon_rules::doctor::EngineSettings;
@@ -25,6 +26,8 @@ use super::api::{Api, ApiError};
 use super::listed::{self, Event, Inspection, Ipam, IpamConfig};
 use super::{CLUSTER_LABEL, DRIVER, DRIVER_MTU, NETWORK_LABEL};
 
+/// Maximum number of images whose labels pontoond remembers.
+const MAX_IMAGES: usize = 512;
 /// Pools of an engine without `default-address-pools` (moby: libnetwork/ipamutils).
 const DEFAULT_POOLS: [&str; 5] = ["172.17.0.0/16", "172.18.0.0/15", "172.20.0.0/14", "172.24.0.0/13", "192.168.0.0/16"];
 
@@ -88,6 +91,8 @@ pub(super) struct Engine {
     pub(super) version: String,
     /// Newest version of the engine's API, such as `1.41`.
     pub(super) api_version: String,
+    /// Labels of the images of containers with Pontoon's labels, by id. A new build can remove an image that is in use.
+    images: Arc<Mutex<BTreeMap<String, Labels>>>,
 }
 
 impl Engine {
@@ -102,7 +107,7 @@ impl Engine {
                        --docker off, and use pontoon attach";
             return Err(failed("use the engine")(std::io::Error::other(why).into()));
         }
-        Ok(Self { api, version: found.version, api_version: found.api_version })
+        Ok(Self { api, version: found.version, api_version: found.api_version, images: Arc::default() })
     }
 
     /// Returns the network and container events from now on. The stream ends when the connection fails.
@@ -271,12 +276,23 @@ impl Engine {
         Some(found)
     }
 
-    /// Returns the labels of an image; `None` if the image is gone.
+    /// Returns the labels of an image; `None` if the image was gone at the first look.
     async fn image_labels(&self, image: &str) -> Result<Option<Labels>, EngineError> {
-        match self.api.get::<listed::Image>(&format!("/images/{}/json", encoded(image))).await {
-            Err(error) if error.is_not_found() => Ok(None),
-            found => found.map(|found| Some(found.config.labels)).map_err(failed(format!("inspect image {image}"))),
+        if let Some(known) = self.images.lock().get(image) {
+            return Ok(Some(known.clone()));
         }
+
+        let labels = match self.api.get::<listed::Image>(&format!("/images/{}/json", encoded(image))).await {
+            Err(error) if error.is_not_found() => return Ok(None),
+            found => found.map_err(failed(format!("inspect image {image}")))?.config.labels,
+        };
+
+        let mut images = self.images.lock();
+        if images.len() >= MAX_IMAGES {
+            images.pop_first();
+        }
+        images.insert(image.to_owned(), labels.clone());
+        Ok(Some(labels))
     }
 
     /// Inspects a container; `None` if the container is gone. The engine answers when a running change of the container

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, switch, trimmed};
-use pontoon_rules::engine::{Creation, Removal, is_idle, is_of_compose, is_unused, survives_prune};
+use pontoon_rules::engine::{Creation, Removal, is_idle, is_left_over, is_of_compose, is_unused, survives_prune};
 use pontoon_rules::refusals::check_encryption;
+use pontoon_rules::table::Event;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork, EngineRef, WantedSubnet};
 use pontoon_store::model::id::{NetworkId, NodeId, Vni};
@@ -393,6 +394,9 @@ async fn remove_from_cluster(
     match remove_network(member, network.id, silent).await {
         Err(error) if error.is(Reason::NetworkInUse) => {
             keep(member, network, removal, &error);
+            if !is_routine && member.has_table() && is_left_over(&member.state(), member.node(), network.id) {
+                member.record(network.id, Event::Unwanted(true)).await?;
+            }
             Ok(false)
         }
         Err(error) if !error.is(Reason::NetworkNotFound) => Err(error),

@@ -186,6 +186,8 @@ impl Passes<'_> {
             let (newest, observed) = (newest_network(&sync.member), self.looks.borrow().observed.clone());
             let mut problems = Vec::from_iter(ensure_bridge(sync, self.engine, &observed.seen, &mut bridge).await);
             problems.extend(self.settle().await?);
+            let removed = networks::remove_unwanted(sync).await;
+            problems.extend(removed.err().map(|error| format!("cannot complete the removal of a network: {error}")));
             let pause = if problems.is_empty() { Duration::ZERO } else { RETRY_DELAY };
             sync.task.end(if problems.is_empty() { Ok(()) } else { Err(SyncError::Problems(problems.join("; "))) });
             let orphans = self.orphans.due(sync, self.looks.borrow().complete);

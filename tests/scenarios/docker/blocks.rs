@@ -129,3 +129,19 @@ fn a_host_that_has_lost_its_table_keeps_its_containers_and_takes_no_address_alon
         loses_nothing(cluster, 1, "c2", first)
     })
 }
+
+#[test]
+fn a_removed_network_goes_with_the_stopped_container_that_has_kept_it() -> Result<()> {
+    on_engines(&[NEWEST], |cluster| {
+        cluster.engine(0).docker(&format!("{CREATE} app"))?;
+        run_on(cluster, 0, "app", "c1", "")?;
+        placed(cluster, 1)?;
+        cluster.engine(0).docker("stop -t 0 c1")?;
+        cluster.engine(0).docker("network rm app")?;
+        appears(cluster, 0, "app")?;
+
+        cluster.engine(0).docker("rm c1")?;
+        disappears(cluster, 0, "app")?;
+        shows(cluster, 0, "network ls", |answer| !mentions(&answer["networks"], &["app"]))
+    })
+}

@@ -236,3 +236,32 @@ fn the_second_host_restarts_its_backends_and_boots_while_the_first_is_off() -> R
         from_outside(cluster, 0, PUBLISHED).seen_as(&OUTSIDER).leads_to(&["w1", "w2", "w3"])
     })
 }
+
+#[test]
+fn labels_outlast_the_image_of_their_containers() -> Result<()> {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
+        let docker = |cluster: &Cluster, lines: &[&str]| -> Result<()> {
+            lines.iter().try_for_each(|line| cluster.engine(0).docker(line).map(drop))
+        };
+        let are =
+            |cluster: &Cluster, state: &str| ["w1", "w2"].iter().try_for_each(|of| has_state(cluster, 0, of, state));
+
+        cluster.cli(0).run("network create app --wait")?;
+        docker(cluster, &[&format!("create --name base {IMAGE}")])?;
+        let image = cluster.engine(0).docker("commit base")?;
+        for name in ["w1", "w2"] {
+            docker(cluster, &[&format!("run -d --net app --name {name} -l pontoon.service=web {image}")])?;
+        }
+        are(cluster, "ready")?;
+
+        docker(cluster, &["stop -t 0 w1 w2", &format!("rmi -f {image}"), "start w1 w2", "network disconnect app w1"])?;
+        shows(cluster, 0, "service inspect web", |answer| !mentions(&answer["service"]["backends"], &["w1"]))?;
+        docker(cluster, &["network connect app w1"])?;
+        are(cluster, "ready")?;
+
+        docker(cluster, &["update --restart always w1 w2"])?;
+        cluster.shut_down(0)?;
+        cluster.boot(0)?;
+        are(cluster, "ready")
+    })
+}

@@ -56,6 +56,8 @@ impl Step<'_> {
         self.take_mac(&row.endpoint)?;
         addresses.iter().for_each(|address| self.take_address(*address));
 
+        self.holding.stock.is_unwanted = false;
+
         let answer = Answer::Endpoint(Box::new(row.endpoint.clone()));
         self.put(row).map(|()| answer)
     }

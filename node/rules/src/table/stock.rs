@@ -45,6 +45,9 @@ pub struct Stock {
     pub reports: u64,
     /// True if other nodes may have got the rows directly. Only the next report makes them drop these rows.
     pub is_shared: bool,
+    /// True if the network is to go with this node's stopped containers.
+    #[serde(default)]
+    pub is_unwanted: bool,
     /// First addresses of the pools that stand for the network's subnets in the engine's copy.
     pub handles: BTreeSet<IpAddr>,
     /// Addresses for containers. The first address has been free longest.

@@ -1,6 +1,7 @@
 //! Steps of the sync loop that create, name and remove networks.
 
-use pontoon_rules::engine::{Removal, SeenEngine, SeenNetwork, is_of_older_compose};
+use pontoon_rules::engine::{Removal, SeenEngine, SeenNetwork, is_left_over, is_of_older_compose, is_unused};
+use pontoon_rules::table::Event;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
@@ -12,6 +13,7 @@ use super::{EngineSync, SyncError, recreation};
 use crate::docker::engine::{Engine, request};
 use crate::docker::network::report_made;
 use crate::error::DaemonError;
+use crate::member::containers::removal;
 
 /// Adds the driver's knowledge to the engine's list, which can be older.
 ///
@@ -84,6 +86,32 @@ pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &
     let other = adopted.and_then(|network| Some(sync.member.state().networks.get(&network)?.name.clone()));
     if let Some(other) = other.filter(|other| other != name) {
         warn_removed(sync, name, &format!("network {other} has the same subnet; use another subnet"));
+    }
+    Ok(())
+}
+
+/// Completes the removals that only this host's stopped containers have prevented.
+pub(super) async fn remove_unwanted(sync: &EngineSync) -> Result<(), DaemonError> {
+    let member = &sync.member;
+    let table = member.table().unwrap_or_default();
+
+    for (&network, _) in table.holdings.iter().filter(|(_, holding)| holding.stock.is_unwanted) {
+        let is_due = is_unused(&member.store().state(), network);
+        if is_due {
+            sync.facts.silence.unless(member.refresh()).await?;
+            let silent = removal::silent_holders(member, &sync.slot, network).await;
+
+            match member.propose(removal::command(network, silent), Some(&Origin::engine())).await {
+                Err(error) if error.is(Reason::NetworkInUse) => {}
+                Err(error) if !error.is_not_found() => return Err(error),
+                _ => continue,
+            }
+        }
+
+        // The network has got another use since the user's command.
+        if is_due || !is_left_over(&member.state(), member.node(), network) {
+            member.record(network, Event::Unwanted(false)).await?;
+        }
     }
     Ok(())
 }
