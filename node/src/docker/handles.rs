@@ -9,14 +9,18 @@ use std::time::Duration;
 use ipnet::IpNet;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Family;
+use pontoon_store::model::rejection::Reason;
 use tokio::time::timeout;
 
 use crate::daemon::Daemon;
-use crate::error::{DaemonError, ErrorKind};
+use crate::error::DaemonError;
 use crate::member::Member;
 
 /// Maximum time for the sync loop to find the network of a handle.
 const NAME_TIMEOUT: Duration = Duration::from_secs(6);
+/// Cure for a handle without a network. Compose would drop the aliases of containers that survive their network.
+const CURE: &str = "run docker compose down, or docker network rm; then create the network with its old name and settings, \
+                    or wait until pontoon status shows a leader";
 
 /// Returns a new handle; `None` if the engine has all networks of the cluster, so that it creates a new network.
 pub(super) fn create(daemon: &Daemon, member: &Member, family: Family) -> Option<IpNet> {
@@ -56,9 +60,8 @@ pub(super) async fn wait_network(daemon: &Daemon, member: &Member, handle: IpNet
         let refusal = copy.and_then(|(id, _)| Some(member.undone.refused.lock().get(id)?.error.clone()));
 
         refusal.unwrap_or_else(|| {
-            let message = "the network is new or has new settings, and such a change needs a majority";
-            let hint = "use the old name and settings, or create the network again when pontoon status shows a leader";
-            DaemonError::new(ErrorKind::NoQuorum, message, hint)
+            let message = "Docker has created this network without a majority, which a new name or new settings need";
+            DaemonError::new(Reason::NetworkNotFound, message, CURE)
         })
     })
 }

@@ -75,7 +75,10 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
         return Ok(handle);
     }
     match claim(daemon, &member, ClaimSubnet { node: member.node(), family, cidr, ip_range }).await {
-        Err(error) if error.is_unwritten() => handle().inspect(|_| daemon.engine.silence.begin()).ok_or(error),
+        Err(error) if error.is_unwritten() => {
+            let message = format!("a new network needs a majority: {}", error.message);
+            handle().inspect(|_| daemon.engine.silence.begin()).ok_or(DaemonError { message, ..error })
+        }
         claimed => claimed,
     }
 }
@@ -269,7 +272,8 @@ pub(super) fn both_drivers(options: &str) -> String {
 fn no_pool(cidr: IpNet) -> DaemonError {
     let message =
         format!("no network has the subnet {cidr}: the network was removed, or lacks the network driver {DRIVER}");
-    DaemonError::new(Reason::NetworkNotFound, message, format!("see pontoon network ls, or use {}", both_drivers("")))
+    let hint = format!("run docker compose down and up; see pontoon network ls, or use {}", both_drivers(""));
+    DaemonError::new(Reason::NetworkNotFound, message, hint)
 }
 
 fn first_host(cidr: IpNet) -> Result<IpAddr, DaemonError> {

@@ -127,6 +127,17 @@ impl Starting<'_> {
         }
     }
 
+    /// Returns an address with its last known holder, for an error.
+    fn describe(&self, address: IpAddr) -> String {
+        let state = self.member.state();
+        let holder = state.endpoint_with_address(self.network, address);
+
+        match holder.and_then(|holder| Some((holder, state.nodes.get(&holder.node)?))) {
+            Some((holder, node)) => format!("{address}, which {} on {} has", holder.name, node.name),
+            None => address.to_string(),
+        }
+    }
+
     /// Asks the log for one more address.
     async fn grant(&self, wanted: &HoldAddress) -> Result<(), DaemonError> {
         let silence = &self.daemon.engine.silence;
@@ -136,7 +147,7 @@ impl Starting<'_> {
         match self.member.propose_with_addresses(end, (self.network, wanted.address.as_slice()), command, None).await {
             Err(error) if error.is_unanswered() => {
                 silence.begin();
-                let lack = wanted.address.map_or("an unused address".to_owned(), |address| address.to_string());
+                let lack = wanted.address.map_or("an unused address".to_owned(), |address| self.describe(address));
                 let message = format!("this host lacks {lack}, and needs a majority to get it: {}", error.message);
                 Err(DaemonError { message, ..error })
             }

@@ -4,7 +4,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use pontoon_tests::lab::{Cluster, ComposeVersion, Disk, EngineKind, IMAGE, Options, run_with};
+use pontoon_tests::lab::{Cluster, ComposeVersion, Disk, EngineKind, IMAGE, Options, Project, run_with};
+use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 use serde_json::json;
@@ -203,4 +204,24 @@ fn twenty_containers_on_26_1_before_release() -> Result<()> {
 fn twenty_containers_on_the_newest_engine_before_release() -> Result<()> {
     FULL.after_a_power_cut(NEWEST)?;
     FULL.with_a_cut_link(NEWEST)
+}
+
+#[test]
+fn a_new_network_from_an_outage_names_a_cure_that_works() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
+        let services = format!("  web: {{image: {IMAGE}, stop_signal: SIGKILL}}\n");
+        let old = Project::new(ComposeVersion::Two, cluster.engine(1), "old", &services)?;
+        let new = Project::new(ComposeVersion::Newest, cluster.engine(1), "new", &services)?;
+        old.run("up -d")?;
+
+        cluster.daemon(0).kill9()?;
+        old.run("down")?;
+        fails_with(new.run("up -d"), "run docker compose down")?;
+        old.run("up -d")?;
+
+        new.run("down")?;
+        cluster.daemon(0).up()?;
+        cluster.wait_all_ready()?;
+        new.run("up -d")
+    })
 }

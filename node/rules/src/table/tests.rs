@@ -402,3 +402,9 @@ fn a_container_that_restarts_on_a_reverted_disk_keeps_its_endpoint() {
     site.report(1);
     assert_eq!(site.world.state.endpoints[&db.id].engine_id, again.engine_id);
 }
+
+#[test]
+fn each_of_two_hosts_starts_two_containers_alone_on_a_network_of_five_addresses() {
+    let mut site = Site::new(2, "10.0.0.0/29");
+    assert_eq!([0, 1].map(|host| site.fill(host).len()), [2, 2]);
+}

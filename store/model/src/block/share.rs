@@ -11,6 +11,8 @@ use crate::subnet::{address, handed_out};
 
 /// Number of addresses that a block gets from a subnet with enough room.
 const FULL_BLOCK: usize = 56;
+/// Number of addresses that a block gets even beyond its share.
+const SMALLEST_SHARE: usize = 2;
 /// Maximum number of nodes in a cluster in which hosts without a container get blocks.
 const SMALL_CLUSTER: usize = 7;
 /// Maximum number of addresses at the start of a range that blocks get last, because users choose them for `--ip`.
@@ -69,8 +71,10 @@ impl State {
         let taken = leases.filter(|lease| !matches!(lease.state, LeaseState::Cooling { .. })).count();
         let unused = (subnet.size().min(1 << 24) as usize).saturating_sub(taken);
 
-        // A quarter stays outside the blocks, for the nodes that still work while a holder is down.
-        let target = (unused * 3 / 4 / sharers).min(FULL_BLOCK);
+        // A quarter stays outside the blocks, for the nodes that still work while a holder is down. In a tiny
+        // network, one address must do.
+        let least = (unused.saturating_sub(1) / sharers).min(SMALLEST_SHARE);
+        let target = (unused * 3 / 4 / sharers).clamp(least, FULL_BLOCK);
         Share { target, held, common: unused.saturating_sub(in_blocks) }
     }
 
