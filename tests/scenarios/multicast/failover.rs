@@ -100,10 +100,12 @@ impl Application {
     /// The master's own container and the client flood with datagrams and with ARP.
     fn floods(&self) -> Result<()> {
         let noisy = [(&self.master.peer, self.master.peer.udp(0)?), (&self.client, self.client.udp(0)?)];
-        flood(FLOOD, BATCH, |number| {
+
+        // Each limit gets its frames in one run. Mixed with the others, they could stay below it on a busy machine.
+        flood(FLOOD, 1, |_| {
             noisy.iter().try_for_each(|(peer, socket)| {
-                socket.send_to(b"?", ALL_HOSTS)?;
-                scan(peer, number)
+                (0..4 * BATCH).try_for_each(|_| socket.send_to(b"?", ALL_HOSTS).map(drop))?;
+                (0..4 * BATCH).try_for_each(|number| scan(peer, number))
             })
         })?;
         self.settles()
