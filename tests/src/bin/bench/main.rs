@@ -16,6 +16,7 @@ mod handover;
 mod heartbeats;
 mod least;
 mod memory;
+mod minority;
 mod names;
 mod observers;
 mod path;
@@ -90,6 +91,8 @@ enum Part {
     Names,
     /// `docker run` and `docker network create`, compared with the engine's bridge and Swarm
     Docker,
+    /// `docker run` without a majority, compared with a healthy cluster
+    Minority,
     /// Processor time of the daemon beside 300 containers, compared with 30
     Growth,
     /// Boot of a host with ten containers without a majority, compared with a boot with one
@@ -130,6 +133,7 @@ fn main() -> Result<()> {
             Part::Memory => vec![memory::measure(&runtime)?],
             Part::Names => names::measure()?,
             Part::Docker => docker::measure()?,
+            Part::Minority => vec![minority::measure()?],
             Part::Growth => vec![growth::measure()?],
             Part::Boot => vec![boot::measure()?],
             Part::Observers => observers::measure(&runtime)?,

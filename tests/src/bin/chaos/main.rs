@@ -6,6 +6,7 @@
 
 mod app;
 mod balancers;
+mod datagrams;
 mod policy;
 mod record;
 mod schedule;
@@ -98,6 +99,7 @@ fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record)
         for (host, writes) in writes.iter().enumerate() {
             let mut watch = StatusWatch::new(writes);
             scope.spawn(move || repeat(stop, || QUIET_PAUSE, || watch.check(record)));
+            scope.spawn(move || repeat(stop, quick, || datagrams::check(hosts, host, record)));
             // Each name has a thread, because a name of a host that is off makes its client wait.
             for name in app::names(count) {
                 scope.spawn(move || repeat(stop, quick, || servers::check_name(hosts, host, name, record)));

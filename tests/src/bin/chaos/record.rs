@@ -16,6 +16,8 @@ const EXAMPLES: usize = 5;
 pub(crate) enum Kind {
     /// A name leads to a server that does not have the name.
     WrongName,
+    /// A datagram to a container or a service arrives at another container.
+    StrayDatagram,
     /// Two running containers have the same address.
     DoubleAddress,
     /// After the end of all faults, a container with a restart policy does not run, or its name does not lead there.
@@ -40,8 +42,9 @@ pub(crate) enum Kind {
     BlockedCall,
 }
 
-const KINDS: [Kind; 12] = [
+const KINDS: [Kind; 13] = [
     Kind::WrongName,
+    Kind::StrayDatagram,
     Kind::DoubleAddress,
     Kind::NoComeback,
     Kind::WrongStatus,
