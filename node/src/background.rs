@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::daemon::Daemon;
 use crate::docker::foreign::ForeignSubnets;
+use crate::identity::lost::LostNodes;
 use crate::identity::{Membership, TunnelFolder};
 use crate::kernel::{self, KernelError, Linux};
 use crate::member::containers::reporter::Reporter;
@@ -26,7 +27,7 @@ use crate::member::endpoints::attach;
 use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::monitors::switching::Switching;
 use crate::member::monitors::tunnels::TunnelTests;
-use crate::member::monitors::{clock, drops, hosts, path_mtu, probe, report};
+use crate::member::monitors::{clock, drops, hosts, lost, path_mtu, probe, report};
 use crate::member::{Background, CarriedState, Member, events};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
@@ -137,6 +138,7 @@ pub(crate) fn start(
         tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
         tokio::spawn(drops::run(member.clone(), in_kernel.clone())),
         tokio::spawn(hosts::run(member.clone())),
+        tokio::spawn(lost::run(member.clone(), LostNodes::read(&daemon.config.data_dir))),
         tokio::spawn(events::run(member.clone(), daemon.names.observations())),
         tokio::spawn(services::run(member.clone(), daemon.names.clone(), in_kernel.clone(), tasks.task("services"))),
     ];

@@ -4,6 +4,7 @@ mod silence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -44,6 +45,8 @@ pub(crate) struct EngineFacts {
     version: Mutex<String>,
     /// Ranges from which the engine takes the subnets of its own networks.
     pub(crate) pools: Mutex<Vec<IpNet>>,
+    /// Folder of the engine's data.
+    pub(crate) root: Mutex<Option<PathBuf>>,
 }
 
 impl EngineFacts {

@@ -13,6 +13,7 @@ use tonic::{Code, Request, Status};
 
 use crate::model::command::AdmitNode;
 use crate::model::id::{ClusterId, NodeId, RaftId};
+use crate::model::object::Node;
 use crate::model::rejection::Rejection;
 use crate::model::time::Timestamp;
 use crate::raft::channel::{JoinServiceClient, dial, greet};
@@ -162,6 +163,23 @@ pub fn has_same_key(key: &NodeKey, address: SocketAddr, deadline: Duration) -> B
     Box::pin(async move {
         let answer = timeout(deadline, greet(key, address)).await;
         matches!(answer, Ok(Ok((response, theirs))) if theirs == key.public() && response.process != process())
+    })
+}
+
+/// Returns the new cluster of a node that has run `pontoon recover`. Such a node keeps its key and its id, and gets a
+/// higher Raft id. A node that has left, and has created or joined another cluster, does not.
+pub fn recovered_cluster<'a>(
+    key: &'a NodeKey,
+    old: ClusterId,
+    node: &'a Node,
+    deadline: Duration,
+) -> BoxFuture<'a, Option<ClusterId>> {
+    Box::pin(async move {
+        let (response, theirs) = timeout(deadline, greet(key, node.advertise)).await.ok()?.ok()?;
+        let has_stayed =
+            theirs == node.public_key && response.node_id == node.id.0 && response.raft_id > node.raft_id.0;
+
+        response.cluster_id.parse().ok().filter(|cluster| has_stayed && *cluster != old)
     })
 }
 

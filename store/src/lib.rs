@@ -35,7 +35,9 @@ pub use cadence::Cadence;
 pub use change_log::{Changes, Compacted, KeptObject};
 pub use compat::*;
 pub use disk::durable::write_durably;
-pub use join::{AdmitError, Admitted, DaemonIdentity, JoinClient, has_same_key, hello, hello_member};
+pub use join::{
+    AdmitError, Admitted, DaemonIdentity, JoinClient, has_same_key, hello, hello_member, recovered_cluster,
+};
 
 #[cfg(feature = "sim")]
 pub use raft::probe::{Logged, Probe};

@@ -95,7 +95,7 @@ fn the_old_disk_is_refused(cluster: &mut Cluster) -> Result<()> {
     })?;
     wait_for("the old node to know", SOON, || {
         let warnings = cluster.status(1)?["warnings"].to_string();
-        ensure!(warnings.contains("in another cluster") && warnings.contains("pontoon leave --force"), "{warnings}");
+        ensure!(warnings.contains("in another cluster") && warnings.contains("token create on h3"), "{warnings}");
         Ok(())
     })?;
     let error = cluster.cli(1).refused("network create never")?;

@@ -5,6 +5,7 @@ mod engines;
 mod evasion;
 mod failures;
 mod frames;
+mod jobs;
 mod model;
 
 use std::panic::Location;

@@ -25,6 +25,8 @@ pub enum Outage {
     DataLost,
     /// Another node answers, or a node of another cluster.
     OtherNode,
+    /// The node has created a new cluster from its state.
+    Recovered,
 }
 
 impl Outage {
@@ -37,6 +39,7 @@ impl Outage {
             Self::PortBlocked => "its host answers, but not on the port of pontoond",
             Self::DataLost => "the pontoond at its address has a new data folder, and is in no cluster",
             Self::OtherNode => "another node answers at its address",
+            Self::Recovered => "it is in another cluster since a pontoon recover",
         }
     }
 }

@@ -50,7 +50,7 @@ impl From<Outage> for v1::Outage {
             Outage::DaemonHung => Self::DaemonHung,
             Outage::PortBlocked => Self::PortBlocked,
             Outage::DataLost => Self::DataLost,
-            Outage::OtherNode => Self::OtherNode,
+            Outage::OtherNode | Outage::Recovered => Self::OtherNode,
         }
     }
 }

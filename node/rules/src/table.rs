@@ -40,7 +40,7 @@ use pontoon_model::workload::Workload;
 
 use self::request::Offer;
 pub use self::request::{Request, restartable};
-pub use self::rows::Start;
+pub use self::rows::{ContainerNames, Start};
 pub use self::stock::Stock;
 
 /// The containers and the addresses of a node. Copies share their unchanged parts.
@@ -90,7 +90,9 @@ pub enum Event {
     Declined(IpAddr),
     /// The engine creates an endpoint.
     Started(Start),
-    /// The engine has told the container of the endpoint with this engine id.
+    /// The container of the endpoint with this engine id is known, and does not run yet.
+    Identified(String, ContainerNames),
+    /// The container of the endpoint with this engine id runs.
     Placed(String, Box<PlaceEndpoint>),
     /// A container has other labels, or has got its stop signal.
     Labelled(Workload),
@@ -206,6 +208,7 @@ impl Step<'_> {
             Event::Started(start) => return self.start(start),
             Event::Replicated => {}
             Event::Declined(address) => drop(self.holding.offers.remove(&address)),
+            Event::Identified(engine_id, names) => self.identify(&engine_id, names)?,
             Event::Placed(engine_id, placed) => self.place(&engine_id, *placed)?,
             Event::Labelled(workload) => self.label(workload)?,
             Event::Stopped(engine_id) => self.stop(&engine_id),

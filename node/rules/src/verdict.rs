@@ -51,7 +51,9 @@ pub struct Condition {
 /// Returns the verdict on a node in a cluster. A failure means that the node rejects changes, or cannot connect
 /// containers.
 pub fn verdict(reach: &Reach<'_>, condition: &Condition) -> Finding {
-    if let Some((summary, cure)) = rejection(reach).or_else(|| obstacle(reach, condition)) {
+    if let Some((summary, cure)) =
+        supersession(reach).or_else(|| rejection(reach)).or_else(|| obstacle(reach, condition))
+    {
         return Finding::failure(Check::Status, summary, cure);
     }
     let nodes = &reach.place.state.nodes;
@@ -78,6 +80,18 @@ pub fn verdict(reach: &Reach<'_>, condition: &Condition) -> Finding {
 pub fn without_cluster() -> Finding {
     let cure = "pontoon init creates a cluster; pontoon join TOKEN joins an existing cluster";
     Finding::failure(Check::Status, "this host is in no cluster: use pontoon init or pontoon join", cure)
+}
+
+/// Returns the failure of a node whose cluster another node has replaced, and the cure.
+fn supersession(reach: &Reach<'_>) -> Option<(String, String)> {
+    let name = &reach.successor()?.name;
+    let summary = format!("{name} has recovered the cluster without this host, so two clusters use the same addresses");
+
+    Some((summary, rejoin_cure(name)))
+}
+
+fn rejoin_cure(successor: &str) -> String {
+    format!("run pontoon token create on {successor}, and then its join command here; the containers come along")
 }
 
 /// Returns the reason why this node reaches no leader, and the cure.
@@ -141,6 +155,12 @@ impl Reach<'_> {
         }
     }
 
+    /// Returns the node that has recovered this cluster.
+    fn successor(&self) -> Option<&Node> {
+        let (id, _) = self.outages.iter().find(|(_, outage)| **outage == Outage::Recovered)?;
+        self.place.state.nodes.get(id)
+    }
+
     /// Returns the number of further voters that may fail while the cluster accepts changes.
     pub fn tolerated(&self) -> usize {
         let ClusterView { leader, voters, .. } = self.place;
@@ -173,6 +193,9 @@ impl Reach<'_> {
 
     /// Returns the cure for a node without a leader.
     pub fn leader_cure(&self) -> String {
+        if let Some(successor) = self.successor() {
+            return rejoin_cure(&successor.name);
+        }
         if !self.lacks_majority() {
             return "a majority of the voters answers, so an election may be in progress; if the failure stays, run \
                     pontoon status on a voter: this node may be cut off from the leader, or may have to join again"
@@ -232,11 +255,12 @@ impl Reach<'_> {
                 format!("run {} on that host", ShellCommand::new("pontoon join TOKEN").option("--replace", name))
             }),
             Outage::OtherNode => Some(format!("give {name} its address back, or give the other host another address")),
+            Outage::Recovered => Some(rejoin_cure(name)),
         });
         let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
         let removal = format!("if {name} is lost for good, run {remove}");
-        let cures: Vec<String> =
-            repair.into_iter().chain((has_leader && self.is_down(node)).then_some(removal)).collect();
+        let is_removable = has_leader && self.is_down(node) && self.successor().is_none();
+        let cures: Vec<String> = repair.into_iter().chain(is_removable.then_some(removal)).collect();
         (!cures.is_empty()).then(|| cures.join("; "))
     }
 
@@ -244,7 +268,7 @@ impl Reach<'_> {
     /// without a majority removes no node.
     pub fn advise(&self, findings: &mut Vec<Finding>) {
         let about = |finding: &Finding| self.place.state.nodes.values().find(|node| node.name == finding.subject);
-        let is_off = |node: &Node| self.outages.get(&node.id) == Some(&Outage::HostDown);
+        let is_off = |node: &Node| matches!(self.outages.get(&node.id), Some(Outage::HostDown | Outage::Recovered));
         let is_path = |check| matches!(check, Check::Encryption | Check::Vxlan);
         findings.retain(|finding| !is_path(finding.check) || !about(finding).is_some_and(is_off));
         for finding in findings.iter_mut().filter(|finding| finding.level == Severity::Failure) {

@@ -22,7 +22,7 @@ use crate::docker;
 use crate::error::DaemonError;
 use crate::kernel;
 use crate::member::Member;
-use crate::member::containers::{removal, sharing};
+use crate::member::containers::{introduction, removal, sharing};
 use crate::member::events::history::Topic;
 use crate::member::monitors::drops;
 
@@ -101,6 +101,9 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     let (member, mut answer) = (daemon.member()?, v1::InquireResponse::default());
     for rows in request.unreported {
         sharing::receive(&member, rows)?;
+    }
+    if let Some(row) = request.starting {
+        introduction::acknowledge(&member, row).await?;
     }
     if request.report_of > 0 {
         removal::finish_report(&member, NetworkId(request.report_of)).await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pontoon_proto::v1;
 use pontoon_rules::doctor::{Finding, HostFirewall, narrow_paths, overflow};
+use pontoon_rules::hosts::Outage;
 use pontoon_rules::verdict::Reach;
 use pontoon_rules::{movable, paths, policy, refusals, services};
 use pontoon_store::model::id::{NodeId, RaftId};
@@ -99,7 +100,10 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     let named = |id: &NodeId| state.nodes.get(id).map(|node| node.name.as_str());
     let compared = member.clocks();
     warnings.extend(compared.ahead_ms.into_iter().filter_map(|(id, ahead)| clock::warning(named(&id)?, ahead)));
-    let other_clusters = compared.other_clusters.into_iter();
+    warnings.extend(limited(member.monitors.returned.lock().values().cloned(), "returned hosts"));
+    // After a recovery, the verdict has a better cure.
+    let is_superseded = reach.outages.values().any(|outage| *outage == Outage::Recovered);
+    let other_clusters = compared.other_clusters.into_iter().filter(|_| !is_superseded);
     warnings.extend(other_clusters.filter_map(|(id, cluster)| Some(clock::rejoin_advice(named(&id)?, cluster))));
     warnings.extend(member.undone.warnings());
     warnings

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pontoon_rules::engine::{Chosen, chosen};
 use pontoon_rules::multicast;
+use pontoon_rules::policy::needs_rules;
 use pontoon_rules::refusals::check_port;
 use pontoon_rules::scope::Mark;
 use pontoon_rules::table::Start;
@@ -15,13 +16,14 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use super::driver::parse_address;
-use super::legacy;
 use super::network::network_of_engine;
 use super::start::Starting;
 use super::wire::{self, Interface, InterfaceName};
+use super::{identity, legacy};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
+use crate::member::containers::introduction;
 use crate::member::endpoints::attach;
 use crate::reconcile::PassReport;
 
@@ -122,6 +124,11 @@ pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<
     };
     if !begun.as_ref().is_some_and(is_made) {
         attach::made(&member, &endpoint, &*member.reconciler.pass_for([endpoint.id]).await?)?;
+    }
+
+    if member.has_table() && member.state().networks.get(&endpoint.network).is_some_and(needs_rules) {
+        identity::record(daemon, &member, &endpoint, &request).await;
+        introduction::introduce(&member, &daemon.slot, &endpoint).await;
     }
     member.wait_reported(&endpoint).await;
 

@@ -1,7 +1,7 @@
 //! Client of Docker's engine API.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::{Stream, stream};
@@ -23,7 +23,7 @@ use thiserror::Error;
 use tracing::warn;
 
 use super::api::{Api, ApiError};
-use super::listed::{self, Event, Inspection, Ipam, IpamConfig};
+use super::listed::{self, EndpointSettings, Event, Inspection, Ipam, IpamConfig};
 use super::{CLUSTER_LABEL, DRIVER, DRIVER_MTU, NETWORK_LABEL};
 
 /// Maximum number of images whose labels pontoond remembers.
@@ -83,6 +83,14 @@ impl CheckScope {
     }
 }
 
+/// Settings of an engine.
+pub(super) struct Info {
+    /// Ranges from which the engine takes the subnets of its own networks.
+    pub(super) pools: Vec<IpNet>,
+    /// Folder of the engine's data.
+    pub(super) root: Option<PathBuf>,
+}
+
 /// Connection to an engine.
 #[derive(Debug, Clone)]
 pub(super) struct Engine {
@@ -137,12 +145,14 @@ impl Engine {
         self.api.process().await
     }
 
-    /// Returns the ranges from which the engine takes the subnets of its own networks.
-    pub(super) async fn pools(&self) -> Result<Vec<IpNet>, EngineError> {
+    /// Returns the engine's pools and its folder.
+    pub(super) async fn info(&self) -> Result<Info, EngineError> {
         let info: Value = self.api.get("/info").await.map_err(failed("read the engine's address pools"))?;
         let set = info["DefaultAddressPools"].as_array().into_iter().flatten().filter_map(|pool| pool["Base"].as_str());
         let set = Some(set.collect::<Vec<_>>()).filter(|set| !set.is_empty());
-        Ok(set.unwrap_or_else(|| DEFAULT_POOLS.to_vec()).into_iter().flat_map(str::parse).collect())
+
+        let pools = set.unwrap_or_else(|| DEFAULT_POOLS.to_vec()).into_iter().flat_map(str::parse).collect();
+        Ok(Info { pools, root: info["DockerRootDir"].as_str().map(PathBuf::from) })
     }
 
     /// Returns the settings of the engine's own networks.
@@ -318,8 +328,26 @@ impl Engine {
         let Some(was) = stopped.and_then(|mut found| found.network_settings.networks.remove(network)) else {
             return Ok(());
         };
+        self.attach(container, network, was).await
+    }
+
+    /// Takes a container off a network.
+    pub(super) async fn detach(&self, container: &str, network: &str) -> Result<(), EngineError> {
+        let path = format!("/networks/{}/disconnect", encoded(network));
+        let request = json!({ "Container": container, "Force": true });
+        let operation = format!("disconnect {container} from {network}");
+        self.api.call(Method::POST, &path, Some(request)).await.map(drop).map_err(failed(operation))
+    }
+
+    /// Puts a container on a network.
+    pub(super) async fn attach(
+        &self,
+        container: &str,
+        network: &str,
+        settings: Option<EndpointSettings>,
+    ) -> Result<(), EngineError> {
         let path = format!("/networks/{}/connect", encoded(network));
-        let request = json!({ "Container": container, "EndpointConfig": was });
+        let request = json!({ "Container": container, "EndpointConfig": settings });
         let operation = format!("connect {container} to {network}");
         self.api.call(Method::POST, &path, Some(request)).await.map(drop).map_err(failed(operation))
     }

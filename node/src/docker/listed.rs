@@ -95,7 +95,9 @@ pub(super) struct Container {
     #[serde(deserialize_with = "none_is_empty")]
     pub(super) labels: Labels,
     #[serde(deserialize_with = "none_is_empty")]
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
+    #[serde(rename = "ImageID")]
+    pub(super) image: String,
     state: String,
     status: String,
     #[serde(deserialize_with = "readable")]
@@ -136,7 +138,7 @@ pub(super) struct EndpointSettings {
     #[serde(deserialize_with = "none_is_empty")]
     links: Vec<String>,
     #[serde(deserialize_with = "none_is_empty")]
-    aliases: Vec<String>,
+    pub(super) aliases: Vec<String>,
     driver_opts: Value,
     gw_priority: i64,
     /// All names, since version 25. From version 26 on, only this field has the host name.
@@ -418,7 +420,7 @@ fn health(status: &str) -> Option<Health> {
 }
 
 /// Returns the aliases that the cluster can store. Engines include the short container id, which is left out.
-fn aliases_of(container: &str, mut aliases: Vec<String>) -> Vec<String> {
+pub(super) fn aliases_of(container: &str, mut aliases: Vec<String>) -> Vec<String> {
     aliases.retain(|alias| is_alias(alias) && *alias != Endpoint::short_id(container));
     aliases.sort();
     aliases.dedup();

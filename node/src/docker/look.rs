@@ -65,9 +65,9 @@ pub(crate) async fn settings(socket: &Path) -> EngineSettings {
 /// Requests the engine's pools and subnets before this node enters a cluster, so that its first report has both.
 /// Returns the pools.
 pub(crate) async fn read_pools(daemon: &Daemon) -> Vec<IpNet> {
-    let request = async { Engine::connect(&daemon.config.docker.as_ref()?.socket).await.ok()?.pools().await.ok() };
-    let (pools, _) = tokio::join!(timeout(ENGINE_TIMEOUT, request), super::foreign::look(daemon));
-    let pools = pools.ok().flatten().unwrap_or_default();
+    let request = async { Engine::connect(&daemon.config.docker.as_ref()?.socket).await.ok()?.info().await.ok() };
+    let (info, _) = tokio::join!(timeout(ENGINE_TIMEOUT, request), super::foreign::look(daemon));
+    let pools = info.ok().flatten().map(|info| info.pools).unwrap_or_default();
     daemon.engine.pools.lock().clone_from(&pools);
     pools
 }

@@ -4,6 +4,7 @@
 //! - `plugin`, `wire`: plugin socket and its messages
 //! - `network`, `endpoint`, `ipam`: the calls of the driver; `driver` has the shared checks
 //! - `start`: addresses for a container; `starter` finds its name, and `patience` waits for a cooling address
+//! - `identity`: names and labels of a container before it runs
 //! - `handles`: pools for a network that Compose creates again without a majority
 //! - `legacy`: starts and stops in a cluster with a node of an earlier release
 //! - `engine`: client of the engine's API; `api` has the transport, and `listed` the objects
@@ -11,12 +12,13 @@
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
 //! - `ignored`: settings of containers that have no effect
 //! - `revive`: containers that could not start without a majority
+//! - `rejoin`: takes the containers of an old host into a recovered cluster
 //! - `leave`: cleanup in the engine when the node leaves its cluster
 //! - `look`: checks of the engine and of the plugin socket for `pontoon doctor`
 //! - `sync`: loop that keeps the engine in sync with the cluster; `pontoon_rules::engine` decides
 //!
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
-//! responds. The test for a running prune and `starter` are the exceptions, and have short timeouts.
+//! responds. The test for a running prune, `starter` and `identity` are the exceptions, and have short timeouts.
 
 mod api;
 mod driver;
@@ -24,6 +26,7 @@ mod endpoint;
 mod engine;
 pub(crate) mod foreign;
 mod handles;
+mod identity;
 mod ignored;
 mod ipam;
 mod leave;
@@ -35,6 +38,7 @@ mod observer;
 mod patience;
 mod plugin;
 mod ports;
+pub(crate) mod rejoin;
 mod revive;
 mod start;
 mod starter;

@@ -148,14 +148,19 @@ async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
         withheld_until: None,
     };
     // The answer takes long while the engine starts containers, and no step needs it.
-    let pools = async {
-        let pools = engine.pools().await.inspect_err(|error| warn!(%error, "automatic subnets may overlap Docker's"));
-        pools.into_iter().for_each(|pools| *sync.facts.pools.lock() = pools);
+    let info = async {
+        match engine.info().await {
+            Ok(info) => {
+                *sync.facts.pools.lock() = info.pools;
+                *sync.facts.root.lock() = info.root;
+            }
+            Err(error) => warn!(%error, "automatic subnets may overlap Docker's"),
+        }
         sync.member.reconciler.mark(Mark::Host);
         std::future::pending().await
     };
     tokio::select! {
-        ended = pools => ended,
+        ended = info => ended,
         () = observer.listen(events) => Err(SyncError::Ended),
         ended = observer.follow() => Ok(ended?),
         ended = revive::run(sync, &engine, &observer) => Ok(ended?),

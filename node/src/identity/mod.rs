@@ -11,6 +11,7 @@
 //! lock           held while a daemon uses the folder
 //! store/         replicated store
 //! store.old-N/   store from before a recovery, kept for inspection; pontoond never reads it
+//! lost-nodes.json  nodes that a recovery has removed
 //! table/         containers and unused addresses of this node's engine
 //! journal        starts that the cluster does not know yet, while this node has no table
 //! ```
@@ -18,6 +19,7 @@
 mod error;
 mod file;
 pub(crate) mod last_vote;
+pub(crate) mod lost;
 mod modes;
 mod traces;
 mod tunnel;
@@ -404,6 +406,7 @@ impl DataDir {
         remove_folder(&self.path.join(TUNNEL))?;
         remove_folder(&self.store_path())?;
         remove_folder(&self.table_path())?;
+        remove_if_there(&self.path.join(lost::FILE))?;
         remove_if_there(&self.journal_path())
     }
 

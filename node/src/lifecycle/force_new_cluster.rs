@@ -20,6 +20,7 @@ use super::{
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::identity::DataDir;
+use crate::identity::lost::{LostNode, LostNodes};
 use crate::lifecycle::backup;
 use crate::member::Member;
 
@@ -103,6 +104,7 @@ pub async fn recover(
     if !force {
         return Ok(response);
     }
+    let lost = lost_nodes(&member, &latest);
     let new = New::random()?;
     let audit = origin.map(|origin| (origin.clone(), "recovered this cluster"));
     let (state, node) = new.refound(latest, FirstNode::Stays(member.node()), audit)?;
@@ -124,12 +126,22 @@ pub async fn recover(
         return Err(error);
     }
     data.finish_recovery()?;
+    if let Err(error) = lost.write(&daemon.config.data_dir) {
+        warn!(%error, "cannot record the lost nodes: only their own hosts will tell of their return");
+    }
     warn!(%cluster, index = response.index, "recovered the data of this node into a new cluster");
     resume_as(daemon, &mut data, membership).await?;
     daemon.member()?.ready().await;
     response.done = true;
     (response.cluster_id, response.join_token) = (cluster.to_string(), token.to_string());
     Ok(response)
+}
+
+fn lost_nodes(member: &Member, latest: &State) -> LostNodes {
+    let others = latest.nodes.values().filter(|node| node.id != member.node());
+    let lost = |node: &Node| LostNode { name: node.name.clone(), address: node.advertise, public_key: node.public_key };
+
+    LostNodes { cluster: member.cluster().to_string(), time_ms: wall_clock().0, nodes: others.map(lost).collect() }
 }
 
 /// Creates the store of the new cluster next to the old store.
@@ -192,9 +204,8 @@ fn outlook(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResp
              them",
             latest.clock, latest.applied_index
         ),
-        "the other nodes must not run again, with or without their disks: enough of them still form the old cluster, \
-         and assign the same addresses. Stop pontoond on these hosts; pontoon leave --force and pontoon join add a \
-         host to the new cluster"
+        "if the other nodes run again, they still form the old cluster, and assign the same addresses: pontoon join on \
+         such a host takes it into the new cluster, with its containers"
             .to_owned(),
     ];
     v1::RecoverResponse {

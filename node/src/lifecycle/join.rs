@@ -14,10 +14,13 @@ use pontoon_store::{AdmitError, Admitted, JoinClient, NodeKey};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use super::{Entrant, admission, enter, entrant, listening_port, open_store, outside_any_cluster, parse_address};
+use super::{
+    Entrant, admission, enter, entrant, exclusive, listening_port, open_store, outside_any_cluster, parse_address,
+    rejoin,
+};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
-use crate::identity::{Credentials, Membership};
+use crate::identity::{Credentials, DataDir, Membership};
 use crate::member::Member;
 use crate::member::monitors::{clock, probe, switching};
 use crate::{docker, host};
@@ -33,16 +36,66 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for the first log entries on the new node.
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Joins a cluster through any of its nodes.
+/// Joins a cluster through any of its nodes. A member may join only the cluster that was recovered from its own.
 pub async fn join(daemon: &Arc<Daemon>, request: v1::JoinRequest) -> Result<v1::JoinResponse, DaemonError> {
-    let mut data = outside_any_cluster(daemon).await?;
+    let Some(old) = superseded_member(daemon, &request).await else {
+        let mut data = outside_any_cluster(daemon).await?;
+        let admission = ask_for_admission(daemon, &mut data, request).await?;
+        return arrive(daemon, &mut data, admission).await;
+    };
+
+    // A refusal must leave the host as it was.
+    let mut data = exclusive(daemon).await?;
+    let admission = ask_for_admission(daemon, &mut data, rejoin::with_old_settings(&old, request)).await?;
+    let belongings = rejoin::depart(daemon, &mut data, &old).await?;
+    let mut response = arrive(daemon, &mut data, admission).await?;
+
+    response.warnings.extend(belongings.restore(daemon, &*daemon.member()?).await);
+    Ok(response)
+}
+
+/// Returns this daemon's member, if the request's cluster was recovered from the member's cluster.
+async fn superseded_member(daemon: &Daemon, request: &v1::JoinRequest) -> Option<Arc<Member>> {
+    let member = daemon.try_member()?;
+    let successors = rejoin::successors(&member).await;
+    if successors.is_empty() {
+        return None;
+    }
+
+    let (token, peers) = destination(request).ok()?;
+    let (client, _) = first_client(&peers, member.store().key(), &token).await.ok()?;
+    successors.contains(&client.host.cluster?).then_some(member)
+}
+
+/// Returns the token of a request, and the addresses to try.
+fn destination(request: &v1::JoinRequest) -> Result<(JoinToken, Vec<SocketAddr>), DaemonError> {
     let token: JoinToken = request.token.parse().map_err(|error| {
         let hint = "create a token with pontoon token create on a node of the cluster";
         DaemonError::new(ErrorKind::MalformedToken, format!("{error}"), hint)
     })?;
+
     let peers = request.peers.iter().map(|peer| parse_address(peer, DEFAULT_PEER_PORT));
     let mut peers = peers.collect::<Result<Vec<_>, _>>()?;
     peers.extend(&token.addresses);
+    Ok((token, peers))
+}
+
+/// A cluster's consent to this node.
+struct Admission {
+    admitted: Admitted,
+    /// Address of the node that has answered.
+    peer: SocketAddr,
+    /// Warning about the clocks.
+    warning: Option<String>,
+    lacks_wireguard: bool,
+}
+
+async fn ask_for_admission(
+    daemon: &Daemon,
+    data: &mut DataDir,
+    request: v1::JoinRequest,
+) -> Result<Admission, DaemonError> {
+    let (token, peers) = destination(&request)?;
     let (mut client, peer) = first_client(&peers, data.key(), &token).await?;
     let warning = compare_clocks(&client, peer)?;
     let port = listening_port(daemon);
@@ -63,16 +116,26 @@ pub async fn join(daemon: &Arc<Daemon>, request: v1::JoinRequest) -> Result<v1::
     };
     docker::read_pools(daemon).await;
     let attempt = data.attempt()?;
-    let node = admission(&data, &entrant, None, attempt);
+    let node = admission(data, &entrant, None, attempt);
     let lacks_wireguard = !node.wireguard && !node.voter_only;
     let admitted = admitted(&mut client, &node, &token).await?;
+    Ok(Admission { admitted, peer, warning, lacks_wireguard })
+}
+
+/// Starts the member of an admitted node.
+async fn arrive(
+    daemon: &Arc<Daemon>,
+    data: &mut DataDir,
+    admission: Admission,
+) -> Result<v1::JoinResponse, DaemonError> {
+    let Admission { admitted, peer, warning, lacks_wireguard } = admission;
     let Admitted { cluster, node, raft_id, members, observer, certificate, cluster_key } = admitted;
     let membership = Membership { cluster, node, raft_id, observer };
     data.remove_store()?;
     data.enter(membership, members, Credentials { certificate, cluster_key })?;
     info!(%cluster, %node, through = %peer, "joined a cluster");
-    let store = open_store(daemon, &data, membership).await?;
-    let member = enter(daemon, &mut data, store)?;
+    let store = open_store(daemon, data, membership).await?;
+    let member = enter(daemon, data, store)?;
     let node = caught_up(&member).await?;
     let mut warnings: Vec<String> = warning.into_iter().collect();
     switching::first_key(&member).await;

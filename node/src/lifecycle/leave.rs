@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use pontoon_proto::{ShellCommand, v1};
+use pontoon_rules::hosts::Outage;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::rejection::Reason;
@@ -38,6 +39,8 @@ pub async fn leave(
     let mut warnings = Vec::new();
     match leave_cluster(&member, force, origin).await {
         Ok(warning) => warnings.extend(warning),
+        // A recovery has already removed this node.
+        Err(_) if force && member.outages().values().any(|outage| *outage == Outage::Recovered) => {}
         Err(error) => {
             if !force || error.is(Reason::NodeInUse) {
                 return Err(error);

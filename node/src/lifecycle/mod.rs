@@ -9,6 +9,7 @@ mod join;
 mod leave;
 pub(crate) mod lock;
 mod moving;
+mod rejoin;
 pub(crate) mod renewal;
 pub(crate) mod role;
 pub(crate) mod token;

@@ -4,11 +4,13 @@
 //! - `view`: the replica with the rows that the log lacks
 //! - `reporter`: carries the table's changes into the log
 //! - `sharing`: carries them to the other nodes, while the log takes no report
+//! - `introduction`: holds a start until the other hosts know the container
 //! - `removal`: finishes the reports before a network's removal
 //! - `announcer`: tells containers of new MACs
 
 pub(crate) mod announcer;
 mod file;
+pub(crate) mod introduction;
 pub(crate) mod removal;
 pub(crate) mod reporter;
 pub(crate) mod sharing;

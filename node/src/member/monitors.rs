@@ -3,11 +3,14 @@
 pub(crate) mod clock;
 pub(crate) mod drops;
 pub(crate) mod hosts;
+pub(crate) mod lost;
 pub(crate) mod path_mtu;
 pub(crate) mod probe;
 pub(crate) mod report;
 pub(crate) mod switching;
 pub(crate) mod tunnels;
+
+use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
@@ -19,6 +22,8 @@ pub(crate) struct Monitors {
     pub(crate) drops: Mutex<drops::Drops>,
     /// Outages of the other hosts.
     hosts: hosts::Hosts,
+    /// Warnings about hosts that still run the cluster from before a recovery, by name.
+    pub(crate) returned: Mutex<BTreeMap<String, String>>,
     /// Results of the VXLAN probes and of the MTU probes.
     pub(crate) probes: probe::PlainProbes,
     /// Results of the tests of the tunnels.

@@ -461,6 +461,12 @@ impl Endpoint {
         Self { placement: None, ports: Vec::new(), service: HealthAndPorts::default(), ..self }
     }
 
+    /// Returns whether the name and the labels belong to the present container, and not to an earlier one. Each start
+    /// resets the health, and a container that is known before it runs has the health "starting".
+    pub fn is_identified(&self) -> bool {
+        self.is_placed() || self.service.health.is_some()
+    }
+
     /// Returns whether the interface is in the container's namespace, according to the cluster's state.
     pub fn is_placed(&self) -> bool {
         self.placement.is_some()

@@ -14,6 +14,7 @@ mod names;
 mod networks;
 mod recipes;
 mod refused;
+mod rejoin;
 pub(crate) mod restarts;
 mod site;
 mod sync;

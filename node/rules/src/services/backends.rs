@@ -39,7 +39,7 @@ impl<'a> Backend<'a> {
         let (is_own, workload) = (facts.node == Some(endpoint.node), state.workload(endpoint));
         let engine = facts.containers.as_ref().filter(|_| is_own).zip(endpoint.engine_id.as_ref());
         let local = engine.and_then(|(running, id)| running.get(id));
-        if local.is_none() && endpoint.is_up() && !endpoint.is_placed() {
+        if local.is_none() && endpoint.is_up() && !endpoint.is_identified() {
             return None;
         }
         let health = local.map_or(endpoint.service.health, |local| local.health);

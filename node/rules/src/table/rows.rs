@@ -9,7 +9,7 @@ use pontoon_model::id::{EndpointId, Epoch, Mac};
 use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Placement};
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::report::Row;
-use pontoon_model::service::HealthAndPorts;
+use pontoon_model::service::{Health, HealthAndPorts};
 use pontoon_model::workload::Workload;
 
 use super::request::Basis;
@@ -25,6 +25,17 @@ pub struct Start {
     pub addresses: Vec<IpAddr>,
     /// MAC that the user has chosen.
     pub mac: Option<Mac>,
+}
+
+/// The names of a container on one network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContainerNames {
+    /// The engine's id of the container.
+    pub id: String,
+    /// Name.
+    pub name: String,
+    /// Aliases.
+    pub aliases: Vec<String>,
 }
 
 impl Step<'_> {
@@ -143,6 +154,22 @@ impl Step<'_> {
         }
     }
 
+    pub(super) fn identify(&mut self, engine_id: &str, names: ContainerNames) -> Result<(), Rejection> {
+        let is_starting = |row: &&Row| row.endpoint.state == EndpointState::Pending;
+        let Some(row) = self.holding.row_of_engine(engine_id).filter(is_starting).cloned() else { return Ok(()) };
+        let endpoint = Endpoint {
+            name: names.name,
+            container_id: Some(names.id),
+            aliases: names.aliases,
+            service: HealthAndPorts { health: Some(Health::Starting), ..HealthAndPorts::default() },
+            ..row.endpoint
+        };
+
+        // A container of `pontoon attach` can have the same name.
+        self.context.replica.check_rights(&endpoint)?;
+        self.put_named(Row { endpoint, workload: row.workload })
+    }
+
     pub(super) fn place(&mut self, engine_id: &str, placed: PlaceEndpoint) -> Result<(), Rejection> {
         // The container can have stopped since the look at the engine.
         let Some(row) = self.holding.row_of_engine(engine_id).filter(|row| row.endpoint.is_up()).cloned() else {
@@ -158,9 +185,13 @@ impl Step<'_> {
             service: placed.service,
             ..row.endpoint
         };
+        self.put_named(Row { endpoint, workload: row.workload })
+    }
 
+    /// Replaces a row whose container is now known.
+    fn put_named(&mut self, Row { endpoint, workload }: Row) -> Result<(), Rejection> {
         // A container that has started with a new address leaves its old row, and keeps its labels.
-        let mut workload = row.workload.filter(|workload| workload.container_id == endpoint.container_id);
+        let mut workload = workload.filter(|workload| workload.container_id == endpoint.container_id);
         if let Some(old) = self.holding.find(|old| !old.is_up() && old.container_id == endpoint.container_id).cloned() {
             self.remove(old.endpoint.id);
             workload = old.workload.map(|old| Workload::of(&endpoint, old.labels, false)).filter(|new| !new.is_empty());

@@ -76,7 +76,9 @@ fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
                     down("start the daemon; new containers and their names need it".to_owned())
                         .run(node, "systemctl restart pontoond".to_owned())
                 }
-                Outage::PortBlocked | Outage::DataLost | Outage::OtherNode => down("see pontoon status".to_owned()),
+                Outage::PortBlocked | Outage::DataLost | Outage::OtherNode | Outage::Recovered => {
+                    down("see pontoon status".to_owned())
+                }
             }
         }
     }

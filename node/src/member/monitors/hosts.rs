@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use pontoon_rules::hosts::{MAX_TESTS, Outage, Outages, Suspicion, suspects};
-use pontoon_store::model::id::NodeId;
+use pontoon_store::model::id::{ClusterId, NodeId};
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::rt::sleep_until;
 use pontoon_store::{Cadence, PublicKey};
@@ -205,9 +205,16 @@ async fn identify(member: &Member, node: NodeId, address: SocketAddr, key: Publi
     };
     match daemon.cluster {
         Some(cluster) if cluster == member.cluster() && daemon.node == node => None,
+        Some(_) if recovered_cluster(member, node).await.is_some() => Some(Outage::Recovered),
         Some(_) => Some(Outage::OtherNode),
         // A daemon answers before it has opened its store.
         None if daemon.public_key == key => Some(Outage::DaemonDown),
         None => Some(Outage::DataLost),
     }
+}
+
+/// Returns the cluster that a node has created with `pontoon recover`.
+pub(crate) async fn recovered_cluster(member: &Member, node: NodeId) -> Option<ClusterId> {
+    let node = member.store().state().nodes.get(&node)?.clone();
+    pontoon_store::recovered_cluster(member.store().key(), member.cluster(), &node, ANSWER_TIMEOUT).await
 }

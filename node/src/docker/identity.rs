@@ -1,0 +1,135 @@
+//! Finds the names and the labels of a container before it runs, so that its rights hold from its first packet.
+//!
+//! The engine locks a container during its start, so an inspection would wait for the driver's own answer. These
+//! sources need no such lock: the network lists each endpoint under the name of its container, the list of containers
+//! has the labels, and the container's file has the aliases.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_rules::engine::is_name;
+use pontoon_rules::services::{ContainerLabels, RunningContainer, reports};
+use pontoon_rules::table::{ContainerNames, Event};
+use pontoon_store::model::object::{Endpoint, Labels};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::api::{Api, ApiError};
+use super::engine::encoded;
+use super::listed::{self, NetworkSettings, aliases_of};
+use super::wire::{EndpointRef, none_is_empty};
+use crate::daemon::Daemon;
+use crate::error::DaemonError;
+use crate::member::Member;
+
+/// Maximum time for all requests to the engine. A handler has 9 s, and the other hosts need a part of them.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// `GET /networks/ID`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct InspectedNetwork {
+    name: String,
+    #[serde(deserialize_with = "none_is_empty")]
+    containers: BTreeMap<String, ListedEndpoint>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct ListedEndpoint {
+    name: String,
+    #[serde(rename = "EndpointID")]
+    id: String,
+}
+
+/// The file `config.v2.json` of a container.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct StoredContainer {
+    network_settings: NetworkSettings,
+}
+
+/// Writes the container of a new endpoint into the table. After a failure, the rights begin with the next look at the
+/// engine.
+pub(super) async fn record(daemon: &Daemon, member: &Member, endpoint: &Endpoint, request: &EndpointRef) {
+    // An engine that is still starting answers no request.
+    let Some(docker) = daemon.config.docker.as_ref().filter(|_| !daemon.engine.version().is_empty()) else { return };
+    let root = daemon.engine.root.lock().clone();
+
+    let recorded = match timeout(SEARCH_TIMEOUT, find(&Api::new(&docker.socket), root, request)).await {
+        Ok(Ok(Some(found))) => {
+            write(member, endpoint, &request.endpoint_id, found).await.map_err(|error| error.message)
+        }
+        Ok(Ok(None)) => Err("the engine lists no usable name".to_owned()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("the engine has not answered in time".to_owned()),
+    };
+    if let Err(why) = recorded {
+        warn!(endpoint = %endpoint.id, why, "a container gets its rights only after its start");
+    }
+}
+
+async fn write(
+    member: &Member,
+    endpoint: &Endpoint,
+    engine_id: &str,
+    container: RunningContainer,
+) -> Result<(), DaemonError> {
+    let RunningContainer { id, name, aliases, .. } = container.clone();
+    let names = ContainerNames { id, name, aliases };
+    member.record(endpoint.network, Event::Identified(engine_id.to_owned(), names)).await?;
+
+    // The task for services shows the notes, once the container runs.
+    let (workloads, _) = reports(&member.state(), member.node(), &[(engine_id.to_owned(), container)].into());
+    for workload in workloads {
+        member.record(endpoint.network, Event::Labelled(workload)).await?;
+    }
+    Ok(())
+}
+
+async fn find(api: &Api, root: Option<PathBuf>, request: &EndpointRef) -> Result<Option<RunningContainer>, ApiError> {
+    let network: InspectedNetwork = api.get(&format!("/networks/{}", encoded(&request.network_id))).await?;
+    let endpoint = network.containers.into_values().find(|endpoint| endpoint.id == request.endpoint_id);
+    let Some(name) = endpoint.map(|endpoint| endpoint.name).filter(|name| is_name(name)) else { return Ok(None) };
+
+    // The filter is a regular expression, in which a dot of the name matches any character.
+    let filters = encoded(&json!({ "name": [format!("^/?{name}$")] }).to_string());
+    let similar: Vec<listed::Container> = api.get(&format!("/containers/json?all=true&filters={filters}")).await?;
+    let Some(container) = similar.into_iter().find(|container| container.names.contains(&format!("/{name}"))) else {
+        return Ok(None);
+    };
+
+    let id = container.id;
+    let file = root.map(|root| root.join("containers").join(&id).join("config.v2.json"));
+    let keys = [network.name, request.network_id.clone()];
+    let stored = spawn_blocking(move || stored_aliases(file?, &keys)).await.ok().flatten();
+    let aliases = aliases_of(&id, stored.unwrap_or_default());
+
+    let labels = Arc::new(own_labels(api, container.labels, &container.image).await?);
+    Ok(Some(RunningContainer { id, name, aliases, labels, ..RunningContainer::default() }))
+}
+
+/// Reads a container's aliases on a network, which the file has under its name or its id. The file is no part of the
+/// engine's API, so another form only delays the aliases.
+fn stored_aliases(file: PathBuf, keys: &[String]) -> Option<Vec<String>> {
+    let mut stored: StoredContainer = serde_json::from_slice(&fs::read(file).ok()?).ok()?;
+    let settings = keys.iter().find_map(|key| stored.network_settings.networks.remove(key))??;
+
+    Some(settings.aliases)
+}
+
+/// Sorts out Pontoon's labels that come from the image.
+async fn own_labels(api: &Api, labels: Labels, image: &str) -> Result<ContainerLabels, ApiError> {
+    let of_image = match ContainerLabels::concern_pontoon(&labels) {
+        true => api.get::<listed::Image>(&format!("/images/{}/json", encoded(image))).await?.config.labels,
+        false => Labels::new(),
+    };
+
+    Ok(ContainerLabels::new(labels, |key, value| of_image.get(key).is_some_and(|inherited| inherited == value)))
+}

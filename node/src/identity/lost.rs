@@ -1,0 +1,42 @@
+//! The nodes that a recovery has removed. Their hosts can return, and still run the old cluster.
+
+use std::fs;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use pontoon_store::{PublicKey, write_durably};
+use serde::{Deserialize, Serialize};
+
+/// Name of the file in the data folder.
+pub(super) const FILE: &str = "lost-nodes.json";
+
+/// Content of the file.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LostNodes {
+    /// Id of the cluster before the recovery.
+    pub(crate) cluster: String,
+    /// Time of the recovery, in milliseconds since 1970.
+    pub(crate) time_ms: u64,
+    pub(crate) nodes: Vec<LostNode>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LostNode {
+    pub(crate) name: String,
+    pub(crate) address: SocketAddr,
+    #[serde(with = "hex::serde")]
+    pub(crate) public_key: PublicKey,
+}
+
+impl LostNodes {
+    /// Reads the file. Only a warning depends on the content, so a damaged file counts as empty.
+    pub(crate) fn read(folder: &Path) -> Self {
+        let content = fs::read(folder.join(FILE)).unwrap_or_default();
+        serde_json::from_slice(&content).unwrap_or_default()
+    }
+
+    pub(crate) fn write(&self, folder: &Path) -> io::Result<()> {
+        write_durably(&folder.join(FILE), &serde_json::to_vec_pretty(self)?)
+    }
+}

@@ -1,0 +1,61 @@
+//! After a recovery, looks for hosts that return with the old cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use pontoon_rules::hosts::MAX_TESTS;
+use pontoon_store::model::time::Timestamp;
+use pontoon_store::rt::wall_clock;
+use tokio::time::sleep;
+use tracing::warn;
+
+use crate::identity::lost::{LostNode, LostNodes};
+use crate::member::Member;
+
+/// Interval of the rounds.
+const PERIOD: Duration = Duration::from_secs(5);
+/// Maximum time for a host's answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after which the addresses probably belong to other machines.
+const WATCH_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Runs until all nodes are back, or until the member stops.
+pub(crate) async fn run(member: Arc<Member>, lost: LostNodes) {
+    member.unless_stopped(watch(&member, lost)).await;
+}
+
+async fn watch(member: &Member, mut lost: LostNodes) {
+    while !lost.nodes.is_empty() && wall_clock().since(Timestamp(lost.time_ms)) < WATCH_TIME {
+        for some in lost.nodes.chunks(MAX_TESTS) {
+            join_all(some.iter().map(|node| test(member, node, &lost.cluster))).await;
+            sleep(PERIOD).await;
+        }
+
+        let is_back = |node: &mut LostNode| member.store().state().node_with_key(&node.public_key).is_some();
+        for node in lost.nodes.extract_if(.., is_back) {
+            member.monitors.returned.lock().remove(&node.name);
+        }
+    }
+    member.monitors.returned.lock().clear();
+}
+
+async fn test(member: &Member, node: &LostNode, old_cluster: &str) {
+    let LostNode { name, address, public_key } = node;
+    let answer = pontoon_store::hello(member.store().key(), *address, ANSWER_TIMEOUT).await.ok();
+    let cluster = answer.filter(|daemon| daemon.public_key == *public_key).and_then(|daemon| daemon.cluster);
+
+    let mut returned = member.monitors.returned.lock();
+    if cluster.is_none_or(|cluster| cluster.to_string() != old_cluster) {
+        returned.remove(name);
+        return;
+    }
+
+    let warning = format!(
+        "host {name} is back with the cluster from before the recovery, so two clusters use the same addresses: run \
+         pontoon token create, and then its join command on {name}"
+    );
+    if returned.insert(name.clone(), warning.clone()).is_none() {
+        warn!("{warning}");
+    }
+}

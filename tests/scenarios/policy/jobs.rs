@@ -1,0 +1,75 @@
+//! Short jobs on an enforced network. Each job sends one datagram as its first act, and ends.
+
+use std::collections::BTreeSet;
+use std::net::UdpSocket;
+use std::time::Duration;
+use std::{iter, thread};
+
+use anyhow::{Result, ensure};
+use pontoon_tests::lab::{Cluster, Docker, EngineKind, IMAGE};
+
+use crate::docker::on_engines;
+
+const SERVER: &str = "10.9.0.200";
+const PORT: u16 = 8125;
+/// Options of the jobs that start together. The rules allow all but the last.
+const JOBS: [&str; 4] = ["-l role=job", "--network-alias cron", "--name report", "-l role=guest"];
+
+/// Starts the server on the first host, and returns its socket.
+fn serve(cluster: &Cluster) -> Result<UdpSocket> {
+    cluster.cli(0).run("network create app --subnet 10.9.0.0/24 --wait")?;
+    cluster.engine(0).docker(&format!("run -d --net app --name server --ip {SERVER} {IMAGE}"))?;
+    for client in ["label=role=job", "name=cron", "name=report"] {
+        cluster.cli(0).run(&format!("policy allow app --from {client} --to name=server --port {PORT}/udp"))?;
+    }
+    cluster.cli(0).run("policy mode app enforce")?;
+
+    let socket = cluster.engine(0).netns("server")?.enter(|| Ok(UdpSocket::bind((SERVER, PORT))?))?;
+    socket.set_read_timeout(Some(Duration::from_millis(100)))?;
+    Ok(socket)
+}
+
+/// Runs a job that sends its own options. Busybox sends no datagrams, so the job borrows the shell of its host.
+fn run_job(engine: &Docker, options: &str) -> Result<()> {
+    let line = format!("run --rm --net app {options} -v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro {IMAGE}");
+    let script = format!("printf %s '{options}' >/dev/udp/{SERVER}/{PORT}");
+
+    engine.docker_args(&Vec::from_iter(line.split(' ').chain(["/usr/bin/bash", "-c", &script]))).map(drop)
+}
+
+fn only_allowed_datagrams_arrive(engine: &Docker, server: &UdpSocket) -> Result<()> {
+    thread::scope(|scope| {
+        let jobs = JOBS.map(|options| scope.spawn(move || run_job(engine, options)));
+        jobs.into_iter().try_for_each(|job| job.join().unwrap())
+    })?;
+
+    let mut buffer = [0; 100];
+    let receive = || server.recv(&mut buffer).ok().map(|size| String::from_utf8_lossy(&buffer[..size]).into_owned());
+    let arrived: BTreeSet<String> = iter::from_fn(receive).collect();
+    ensure!(arrived.iter().eq(BTreeSet::from_iter(&JOBS[..3])), "these datagrams have arrived: {arrived:?}");
+    Ok(())
+}
+
+#[test]
+fn the_first_datagram_of_an_allowed_job_arrives() -> Result<()> {
+    on_engines(&[EngineKind::Debian, EngineKind::NEWEST], |cluster| {
+        let server = serve(cluster)?;
+        (0..2).try_for_each(|host| only_allowed_datagrams_arrive(cluster.engine(host), &server))
+    })
+}
+
+#[test]
+fn the_first_datagrams_of_a_hundred_jobs_arrive_on_each_engine_before_release() -> Result<()> {
+    let engines = [EngineKind::NEWEST, EngineKind::Debian, EngineKind::Suite("trixie"), EngineKind::NEWEST];
+
+    on_engines(&engines, |cluster| {
+        let server = serve(cluster)?;
+        for host in 1..engines.len() {
+            (0..34).try_for_each(|_| only_allowed_datagrams_arrive(cluster.engine(host), &server))?;
+        }
+
+        // Two of the three voters are gone.
+        (1..3).try_for_each(|host| cluster.cut_power(host))?;
+        (0..5).try_for_each(|_| only_allowed_datagrams_arrive(cluster.engine(3), &server))
+    })
+}
