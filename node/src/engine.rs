@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use pontoon_rules::engine::{Removal, is_of_older_compose};
 use pontoon_store::model::command::CreateNetwork;
 use pontoon_store::model::id::{NetworkId, NodeId};
-use pontoon_store::model::object::{HostRoute, Network};
+use pontoon_store::model::object::{HostRoute, Labels, Network};
 use pontoon_store::model::state::State;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
@@ -45,11 +45,21 @@ pub(crate) struct EngineFacts {
     version: Mutex<String>,
     /// Ranges from which the engine takes the subnets of its own networks.
     pub(crate) pools: Mutex<Vec<IpNet>>,
+    /// Labels that the cluster from before a recovery had, by the id of their container.
+    pub(crate) carried_labels: Mutex<BTreeMap<String, Labels>>,
     /// Folder of the engine's data.
     pub(crate) root: Mutex<Option<PathBuf>>,
 }
 
 impl EngineFacts {
+    /// Returns the labels that have counted for a container. Only those count once its image is gone.
+    pub(crate) fn reported_labels(&self, state: &State, container: &str) -> Labels {
+        let known = state.workloads.values().find(|workload| workload.container_id.as_deref() == Some(container));
+        let carried = || self.carried_labels.lock().get(container).cloned();
+
+        known.map(|workload| workload.labels.clone()).or_else(carried).unwrap_or_default()
+    }
+
     /// Returns name and version of the engine. Empty if the engine is unreachable.
     pub(crate) fn version(&self) -> String {
         self.version.lock().clone()

@@ -67,6 +67,7 @@ mod place;
 pub mod policy;
 pub mod probe;
 pub mod refusals;
+pub mod rejoin;
 pub mod scope;
 pub mod services;
 pub mod switching;

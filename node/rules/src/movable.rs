@@ -58,6 +58,8 @@ pub fn declarations(state: &State) -> Declarations {
     for (endpoint, labels) in labelled(state) {
         for address in declared(labels) {
             match missing(state, endpoint, labels, address) {
+                // The other networks of a starting container are not known yet.
+                Err(_) if endpoint.is_up() && !endpoint.is_placed() => {}
                 Err(why) => {
                     found.warn(state, endpoint, None, &format!("label {MOVABLE_LABEL}={address} has no effect: {why}"))
                 }

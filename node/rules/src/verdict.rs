@@ -91,7 +91,10 @@ fn supersession(reach: &Reach<'_>) -> Option<(String, String)> {
 }
 
 fn rejoin_cure(successor: &str) -> String {
-    format!("run pontoon token create on {successor}, and then its join command here; the containers come along")
+    format!(
+        "run pontoon token create on {successor}, and then its join command here; the containers come along, but not \
+         this side's changes of networks, services and rules"
+    )
 }
 
 /// Returns the reason why this node reaches no leader, and the cure.

@@ -25,6 +25,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pontoon_rules::dns::{Fences, LocalNames, Observation, OwnFacts, placed};
 use pontoon_store::model::id::EndpointId;
+use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::sleep_until;
@@ -40,11 +41,14 @@ pub(crate) use counts::Counts;
 
 use crate::kernel::{KernelError, Program, Redirection, ResolverAccess};
 use crate::member::Member;
+use crate::periodic::changed;
 use serve::Container;
 
 /// Interval between checks of the served containers. A check finds containers that are gone, and changed ports of
 /// Docker's resolver.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Delay after a change of the state. A start causes several changes, and each look costs time for all containers.
+const COALESCE_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of containers in a check. The first check after a start of the engine covers all containers.
 const CHECKED: usize = 16;
 /// Interval between checks for the resolver of a starting container.
@@ -186,6 +190,15 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
     served.renew();
 }
 
+/// Waits for changes of the state. They are urgent only for the fences, and the driver itself tells of a start or a stop.
+async fn after_changes(member: &Member, mut changes: watch::Receiver<LogIndex>) {
+    changed(&mut changes).await;
+
+    if member.has_table() {
+        sleep(COALESCE_DELAY).await;
+    }
+}
+
 /// Waits until the local replica is up to date, at most for `timeout`.
 async fn is_recent(store: &Store, timeout: Duration) {
     let end = Instant::now() + timeout;
@@ -269,7 +282,7 @@ impl ServedContainers {
             task.end(self.problem());
             (is_news, only_retries) = (false, false);
             tokio::select! {
-                changed = applied.changed() => if changed.is_err() { return },
+                () = after_changes(&member, applied.clone()) => {}
                 _ = observed.changed() => is_news = true,
                 () = member.own.placed() => {}
                 () = sleep_until(Cadence::default().after(self.pause())), if !self.missing.is_empty() => {

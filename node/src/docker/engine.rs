@@ -279,10 +279,7 @@ impl Engine {
             true => self.image_labels(&found.image).await.inspect_err(failed).ok()?,
             false => None,
         };
-        found.labels = Arc::new(ContainerLabels::new(labels, |key, value| match &image {
-            Some(image) => image.get(key).is_some_and(|of_image| of_image == value),
-            None => !reported(container).contains_key(key),
-        }));
+        found.labels = own_labels(labels, image.as_ref(), || reported(container));
         Some(found)
     }
 
@@ -427,6 +424,18 @@ pub(super) async fn is_pruning(socket: &Path) -> bool {
 
     let answer = Api::new(socket).call(Method::POST, &path, None).await;
     matches!(answer, Err(ApiError::Refused { status: StatusCode::CONFLICT, .. }))
+}
+
+/// Sorts out Pontoon's labels that come from the image. Without the image, only the `reported` labels count.
+pub(super) fn own_labels(
+    labels: Labels,
+    image: Option<&Labels>,
+    reported: impl Fn() -> Labels,
+) -> Arc<ContainerLabels> {
+    Arc::new(ContainerLabels::new(labels, |key, value| match image {
+        Some(image) => image.get(key).is_some_and(|of_image| of_image == value),
+        None => !reported().contains_key(key),
+    }))
 }
 
 pub(super) fn encoded(text: &str) -> String {

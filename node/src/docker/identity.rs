@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_rules::engine::is_name;
@@ -21,10 +20,11 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::api::{Api, ApiError};
-use super::engine::encoded;
+use super::engine::{encoded, own_labels};
 use super::listed::{self, NetworkSettings, aliases_of};
 use super::wire::{EndpointRef, none_is_empty};
 use crate::daemon::Daemon;
+use crate::engine::EngineFacts;
 use crate::error::DaemonError;
 use crate::member::Member;
 
@@ -53,6 +53,13 @@ struct ListedEndpoint {
 #[serde(rename_all = "PascalCase")]
 struct StoredContainer {
     network_settings: NetworkSettings,
+    config: StoredConfig,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct StoredConfig {
+    hostname: String,
 }
 
 /// Writes the container of a new endpoint into the table. After a failure, the rights begin with the next look at the
@@ -60,9 +67,9 @@ struct StoredContainer {
 pub(super) async fn record(daemon: &Daemon, member: &Member, endpoint: &Endpoint, request: &EndpointRef) {
     // An engine that is still starting answers no request.
     let Some(docker) = daemon.config.docker.as_ref().filter(|_| !daemon.engine.version().is_empty()) else { return };
-    let root = daemon.engine.root.lock().clone();
 
-    let recorded = match timeout(SEARCH_TIMEOUT, find(&Api::new(&docker.socket), root, request)).await {
+    let recorded = match timeout(SEARCH_TIMEOUT, find(&Api::new(&docker.socket), &daemon.engine, member, request)).await
+    {
         Ok(Ok(Some(found))) => {
             write(member, endpoint, &request.endpoint_id, found).await.map_err(|error| error.message)
         }
@@ -93,7 +100,12 @@ async fn write(
     Ok(())
 }
 
-async fn find(api: &Api, root: Option<PathBuf>, request: &EndpointRef) -> Result<Option<RunningContainer>, ApiError> {
+async fn find(
+    api: &Api,
+    engine: &EngineFacts,
+    member: &Member,
+    request: &EndpointRef,
+) -> Result<Option<RunningContainer>, ApiError> {
     let network: InspectedNetwork = api.get(&format!("/networks/{}", encoded(&request.network_id))).await?;
     let endpoint = network.containers.into_values().find(|endpoint| endpoint.id == request.endpoint_id);
     let Some(name) = endpoint.map(|endpoint| endpoint.name).filter(|name| is_name(name)) else { return Ok(None) };
@@ -106,12 +118,16 @@ async fn find(api: &Api, root: Option<PathBuf>, request: &EndpointRef) -> Result
     };
 
     let id = container.id;
-    let file = root.map(|root| root.join("containers").join(&id).join("config.v2.json"));
+    let file = engine.root.lock().as_ref().map(|root| root.join("containers").join(&id).join("config.v2.json"));
     let keys = [network.name, request.network_id.clone()];
     let stored = spawn_blocking(move || stored_aliases(file?, &keys)).await.ok().flatten();
     let aliases = aliases_of(&id, stored.unwrap_or_default());
 
-    let labels = Arc::new(own_labels(api, container.labels, &container.image).await?);
+    let image = match ContainerLabels::concern_pontoon(&container.labels) {
+        true => image_labels(api, &container.image).await?,
+        false => None,
+    };
+    let labels = own_labels(container.labels, image.as_ref(), || engine.reported_labels(&member.state(), &id));
     Ok(Some(RunningContainer { id, name, aliases, labels, ..RunningContainer::default() }))
 }
 
@@ -121,15 +137,14 @@ fn stored_aliases(file: PathBuf, keys: &[String]) -> Option<Vec<String>> {
     let mut stored: StoredContainer = serde_json::from_slice(&fs::read(file).ok()?).ok()?;
     let settings = keys.iter().find_map(|key| stored.network_settings.networks.remove(key))??;
 
-    Some(settings.aliases)
+    // The engine makes the host name an alias during the start.
+    Some(settings.aliases.into_iter().chain([stored.config.hostname]).collect())
 }
 
-/// Sorts out Pontoon's labels that come from the image.
-async fn own_labels(api: &Api, labels: Labels, image: &str) -> Result<ContainerLabels, ApiError> {
-    let of_image = match ContainerLabels::concern_pontoon(&labels) {
-        true => api.get::<listed::Image>(&format!("/images/{}/json", encoded(image))).await?.config.labels,
-        false => Labels::new(),
-    };
-
-    Ok(ContainerLabels::new(labels, |key, value| of_image.get(key).is_some_and(|inherited| inherited == value)))
+/// Returns `None` if a new build has removed the image.
+async fn image_labels(api: &Api, image: &str) -> Result<Option<Labels>, ApiError> {
+    match api.get::<listed::Image>(&format!("/images/{}/json", encoded(image))).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => Ok(Some(found?.config.labels)),
+    }
 }

@@ -82,11 +82,7 @@ impl<'a> Observer<'a> {
             let here = state.engine_networks.values().filter(|known| known.node == member.node());
             here.map(|known| known.id.clone()).collect()
         };
-        let reported = |id: &str| {
-            let state = member.state();
-            let found = state.workloads.values().find(|workload| workload.container_id.as_deref() == Some(id));
-            found.map(|workload| workload.labels.clone()).unwrap_or_default()
-        };
+        let reported = |id: &str| self.sync.facts.reported_labels(&member.state(), id);
         let mut observed = self.engine.observe_after(&before.observed, &scope, &reported).await?;
         self.happened.mark_stopping(&mut observed);
         self.keep_health(&mut observed.seen).await;

@@ -1,18 +1,19 @@
 //! Takes the containers of an old host into a recovered cluster. A running container keeps its addresses and the name of
 //! its interface if the cluster can give them. Otherwise the engine connects the container again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use pontoon_proto::ShellCommand;
+use pontoon_rules::engine::{SeenAttachment, SeenContainer};
+use pontoon_rules::rejoin::successor;
 use pontoon_rules::table::{Event, Start};
 use pontoon_store::model::command::PlaceEndpoint;
-use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::object::{Endpoint, EngineNetwork, Family, Network, Placement};
-use pontoon_store::model::policy::PolicyMode;
+use pontoon_store::model::id::{NetworkId, NodeId};
+use pontoon_store::model::object::{Endpoint, EngineNetwork, Family, Placement};
+use pontoon_store::model::state::State;
 use tokio::time::timeout;
-use tracing::info;
 
 use super::engine::{Engine, EngineError};
 use super::listed::EndpointSettings;
@@ -24,120 +25,142 @@ use crate::member::Member;
 /// Maximum time until this node has its table, or the engine a new copy of a network.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A network of the old cluster, with containers in this host's engine.
-pub(crate) struct OldNetwork {
-    network: Network,
-    copy: EngineNetwork,
-    handles: BTreeSet<IpAddr>,
-    running: Vec<Endpoint>,
+/// The move of the containers on one network.
+struct NetworkMove<'a> {
+    old: &'a State,
+    /// The engine's network in the old state.
+    copy: &'a EngineNetwork,
+    name: &'a str,
+    new: Starting<'a>,
+    /// True if the engine's network is a copy of the new network now.
+    is_adopted: bool,
+    warnings: Vec<String>,
 }
 
-impl OldNetwork {
-    /// Returns the networks of the old member. The sync loop replaces the copies without containers.
-    pub(crate) fn all(member: &Member) -> Vec<Self> {
-        let table = member.table().unwrap_or_default();
-        let state = member.state();
-        let copies = state.engine_networks.values().filter(|copy| copy.node == member.node());
+/// Moves the containers of node `me` of the old state. Returns the warnings.
+pub(crate) async fn restore(
+    daemon: &Daemon,
+    member: &Member,
+    old: &State,
+    me: NodeId,
+    handles: &BTreeMap<u64, BTreeSet<IpAddr>>,
+) -> Vec<String> {
+    // The sync loop replaces the copies without containers.
+    let copies: Vec<_> =
+        old.engine_networks.values().filter(|copy| copy.node == me && !copy.containers.is_empty()).collect();
+    let Some(docker) = daemon.config.docker.as_ref().filter(|_| !copies.is_empty()) else { return Vec::new() };
+    let _ = timeout(TIMEOUT, member.changes().wait_for(|_| member.has_table())).await;
 
-        let with_containers = |copy: &EngineNetwork| {
-            let holding = table.holdings.get(&copy.network);
-            let endpoints = state.reported_endpoints(copy.network, copy.node);
-            Some(Self {
-                network: state.networks.get(&copy.network)?.clone(),
-                copy: copy.clone(),
-                handles: holding.map(|holding| holding.stock.handles.clone()).unwrap_or_default(),
-                running: endpoints.filter(|endpoint| endpoint.is_placed()).cloned().collect(),
-            })
-        };
-        copies.filter(|copy| !copy.containers.is_empty()).filter_map(with_containers).collect()
+    // All networks come first, because no container can start before.
+    let mut warnings = Vec::new();
+    let mut moves = Vec::new();
+    for copy in copies {
+        let Some(before) = old.networks.get(&copy.network) else { continue };
+        let after = successor(before, &member.state()).cloned();
+        let Ok(after) = after.inspect_err(|why| warnings.push(loss(&before.name, why))) else { continue };
+
+        let fits = after.subnets == before.subnets && after.internal == before.internal;
+        let handles = handles.get(&before.id.0).cloned().unwrap_or_default();
+        let is_adopted = fits && adopt(member, copy, after.id, handles).await.is_ok();
+
+        let new = Starting { daemon, member, network: after.id };
+        moves.push(NetworkMove { old, copy, name: &before.name, new, is_adopted, warnings: Vec::new() });
     }
 
-    /// Puts the containers on the new cluster's network of the same name. Returns the warnings.
-    pub(crate) async fn restore(self, daemon: &Daemon, member: &Member) -> Vec<String> {
-        let name = &self.network.name;
-        let Some(new) = member.state().network_named(name).cloned() else {
-            return vec![self.loss("the cluster has no such network")];
-        };
-        if new.policy() != self.network.policy() && self.network.policy() == PolicyMode::Enforce {
-            return vec![self.loss("the cluster's network does not enforce its policy")];
-        }
-        if self.network.internal && !new.internal {
-            return vec![self.loss("the cluster's network is not internal")];
-        }
-        let _ = timeout(TIMEOUT, member.changes().wait_for(|_| member.has_table())).await;
-
-        let homeless = match self.adopt(member, &new).await {
-            true => self.keep_addresses(Starting { daemon, member, network: new.id }).await,
-            false => self.copy.containers.iter().map(|container| container.name.clone()).collect(),
-        };
-        let Some(docker) = daemon.config.docker.as_ref().filter(|_| !homeless.is_empty()) else { return Vec::new() };
-
-        match Engine::connect(&docker.socket).await {
-            Ok(engine) => self.reconnect(&engine, member, new.id, homeless).await,
-            Err(error) => vec![self.loss(&error.to_string())],
-        }
+    for mut one in moves {
+        let moved = async { one.run(&Engine::connect(&docker.socket).await?).await }.await;
+        warnings.extend(moved.err().map(|error| loss(one.name, &error.to_string())));
+        warnings.extend(one.warnings);
     }
+    warnings
+}
 
-    fn loss(&self, why: &str) -> String {
-        format!(
-            "containers have lost the network {}: {why}; remove them and create them again, for example with docker \
-             compose down and docker compose up",
-            self.network.name
-        )
-    }
+async fn adopt(
+    member: &Member,
+    copy: &EngineNetwork,
+    network: NetworkId,
+    handles: BTreeSet<IpAddr>,
+) -> Result<(), DaemonError> {
+    member.record_copy(EngineNetwork { network, node: member.node(), ..copy.clone() }, handles).await
+}
 
-    /// Makes the engine's network a copy of the new network. Returns false if the two differ.
-    async fn adopt(&self, member: &Member, new: &Network) -> bool {
-        let copy = EngineNetwork { network: new.id, node: member.node(), ..self.copy.clone() };
-        let fits = new.subnets == self.network.subnets && new.internal == self.network.internal;
+fn loss(network: &str, why: &str) -> String {
+    format!(
+        "containers have lost the network {network}: {why}; remove them and create them again, for example with docker \
+         compose down and docker compose up"
+    )
+}
 
-        fits && member.record_copy(copy, self.handles.clone()).await.is_ok()
-    }
-
-    /// Returns the names of the running containers that need other addresses.
-    async fn keep_addresses(&self, starting: Starting<'_>) -> Vec<String> {
+impl NetworkMove<'_> {
+    async fn run(&mut self, engine: &Engine) -> Result<(), EngineError> {
         let mut homeless = Vec::new();
 
-        for old in &self.running {
-            if let Err(error) = keep_endpoint(&starting, old).await {
-                info!(container = old.name, %error, "a container cannot keep its address");
-                homeless.push(old.name.clone());
+        for container in engine.observe().await?.containers {
+            let Some(on) = container.attachments.iter().find(|on| on.network == self.copy.id) else { continue };
+
+            let was_placed = |old: &Endpoint| old.is_placed() && old.container_id.as_ref() == Some(&container.id);
+            if container.stopped && self.old.endpoints_of_network(self.copy.network).any(was_placed) {
+                let start = ShellCommand::new("docker start").arg(&container.name);
+                self.warnings.push(format!("container {} has stopped meanwhile: run {start}", container.name));
+            }
+
+            if !self.is_adopted || !self.stays(&container, on).await {
+                homeless.push(container);
             }
         }
-        homeless
+
+        self.reconnect(engine, &homeless).await;
+        Ok(())
+    }
+
+    /// Gives a running container its old addresses. Returns false if the container needs other addresses.
+    async fn stays(&mut self, container: &SeenContainer, on: &SeenAttachment) -> bool {
+        let member = self.new.member;
+        if container.idle
+            || member.state().endpoint_of_engine(member.node(), &on.endpoint).is_some_and(Endpoint::is_placed)
+        {
+            return true;
+        }
+
+        let old = self.old.endpoint_of_engine(self.copy.node, &on.endpoint);
+        let Some(old) = old.filter(|old| old.is_placed()) else { return false };
+        let Err(error) = keep_endpoint(&self.new, old).await else { return true };
+
+        // After a failed reconnection, the engine would forget the container's settings on this network.
+        if on.fixed {
+            let restart = ShellCommand::new("docker restart").arg(&container.name);
+            self.warnings.push(format!(
+                "container {} lacks the network {}: {}; remove one of the two containers, and run {restart} if this one stays",
+                container.name, self.name, error.message
+            ));
+        }
+        on.fixed
     }
 
     /// Takes containers off the network, and puts them on the cluster's network with their settings.
-    async fn reconnect(
-        &self,
-        engine: &Engine,
-        member: &Member,
-        new: NetworkId,
-        containers: Vec<String>,
-    ) -> Vec<String> {
-        let network = &self.network.name;
+    async fn reconnect(&mut self, engine: &Engine, containers: &[SeenContainer]) {
+        let network = self.name;
         let mut detached = Vec::new();
-        for container in &containers {
-            detached.push(detach(engine, container, network).await);
+        for container in containers {
+            detached.push(detach(engine, &container.name, network).await);
         }
 
         // The sync loop replaces a copy with other settings, now that no container uses it.
-        let has_copy = || member.state().engine_networks.contains_key(&(new, member.node()));
+        let member = self.new.member;
+        let has_copy = || member.state().engine_networks.contains_key(&(self.new.network, member.node()));
         let _ = timeout(TIMEOUT, member.changes().wait_for(|_| has_copy())).await;
 
-        let mut warnings = Vec::new();
-        for (container, settings) in containers.iter().zip(detached) {
-            match async { engine.attach(container, network, settings?).await }.await {
-                Err(error) => warnings.push(self.loss(&error.to_string())),
-                Ok(()) if self.running.iter().all(|old| old.name != *container) => {}
-                Ok(()) => warnings.push(format!(
-                    "container {container} has another address and interface on network {network}; if its program \
-                     depends on the old ones, run {}",
-                    ShellCommand::new("docker restart").arg(container)
+        for (SeenContainer { name, idle, .. }, settings) in containers.iter().zip(detached) {
+            match async { engine.attach(name, network, settings?).await }.await {
+                Err(error) => self.warnings.push(loss(network, &error.to_string())),
+                Ok(()) if *idle => {}
+                Ok(()) => self.warnings.push(format!(
+                    "container {name} has another address and interface on network {network}; if its program depends \
+                     on the old ones, run {}",
+                    ShellCommand::new("docker restart").arg(name)
                 )),
             }
         }
-        warnings
     }
 }
 

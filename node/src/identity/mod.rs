@@ -12,6 +12,7 @@
 //! store/         replicated store
 //! store.old-N/   store from before a recovery, kept for inspection; pontoond never reads it
 //! lost-nodes.json  nodes that a recovery has removed
+//! rejoin.json, before-rejoin.backup  an unfinished move into a recovered cluster, and the state before the move
 //! table/         containers and unused addresses of this node's engine
 //! journal        starts that the cluster does not know yet, while this node has no table
 //! ```

@@ -38,33 +38,37 @@ const CATCH_UP_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Joins a cluster through any of its nodes. A member may join only the cluster that was recovered from its own.
 pub async fn join(daemon: &Arc<Daemon>, request: v1::JoinRequest) -> Result<v1::JoinResponse, DaemonError> {
-    let Some(old) = superseded_member(daemon, &request).await else {
-        let mut data = outside_any_cluster(daemon).await?;
-        let admission = ask_for_admission(daemon, &mut data, request).await?;
-        return arrive(daemon, &mut data, admission).await;
+    let old = superseded_member(daemon, &request).await?;
+    let (mut data, request) = match &old {
+        Some(old) => (exclusive(daemon).await?, rejoin::with_old_settings(old, request)),
+        None => (outside_any_cluster(daemon).await?, request),
     };
 
-    // A refusal must leave the host as it was.
-    let mut data = exclusive(daemon).await?;
-    let admission = ask_for_admission(daemon, &mut data, rejoin::with_old_settings(&old, request)).await?;
-    let belongings = rejoin::depart(daemon, &mut data, &old).await?;
-    let mut response = arrive(daemon, &mut data, admission).await?;
+    // A refusal must leave an old host as it was.
+    let admission = ask_for_admission(daemon, &mut data, request).await?;
+    if let Some(old) = old {
+        rejoin::depart(daemon, &mut data, &old, admission.admitted.cluster).await?;
+    }
+    let arrived = arrive(daemon, &mut data, admission).await;
 
-    response.warnings.extend(belongings.restore(daemon, &*daemon.member()?).await);
+    // The containers also come along if the node catches up after the error.
+    let finishing = tokio::spawn(rejoin::finish(daemon.clone()));
+    let mut response = arrived?;
+    response.warnings.extend(finishing.await.unwrap_or_default());
     Ok(response)
 }
 
 /// Returns this daemon's member, if the request's cluster was recovered from the member's cluster.
-async fn superseded_member(daemon: &Daemon, request: &v1::JoinRequest) -> Option<Arc<Member>> {
-    let member = daemon.try_member()?;
+async fn superseded_member(daemon: &Daemon, request: &v1::JoinRequest) -> Result<Option<Arc<Member>>, DaemonError> {
+    let Some(member) = daemon.try_member() else { return Ok(None) };
     let successors = rejoin::successors(&member).await;
     if successors.is_empty() {
-        return None;
+        return Ok(None);
     }
 
-    let (token, peers) = destination(request).ok()?;
-    let (client, _) = first_client(&peers, member.store().key(), &token).await.ok()?;
-    successors.contains(&client.host.cluster?).then_some(member)
+    let (token, peers) = destination(request)?;
+    let (client, _) = first_client(&peers, member.store().key(), &token).await?;
+    Ok(client.host.cluster.is_some_and(|cluster| successors.contains(&cluster)).then_some(member))
 }
 
 /// Returns the token of a request, and the addresses to try.

@@ -102,7 +102,10 @@ pub async fn resume(daemon: &Arc<Daemon>) -> Result<(), DaemonError> {
         }
         return Ok(());
     };
-    resume_as(daemon, &mut data, membership).await
+    resume_as(daemon, &mut data, membership).await?;
+
+    tokio::spawn(rejoin::finish(daemon.clone()));
+    Ok(())
 }
 
 async fn resume_as(daemon: &Arc<Daemon>, data: &mut DataDir, membership: Membership) -> Result<(), DaemonError> {

@@ -1,35 +1,48 @@
 //! The move of an old host into the cluster that was recovered without it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
 
 use futures::future::join_all;
 use pontoon_proto::{ShellCommand, v1};
 use pontoon_rules::hosts::{MAX_TESTS, Outage};
+use pontoon_rules::rejoin::left_behind;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::host_link::Exposure;
 use pontoon_store::model::id::{ClusterId, NodeId};
 use pontoon_store::model::object::Labels;
-use pontoon_store::model::owner::Owner;
-use tracing::info;
+use pontoon_store::model::state::State;
+use pontoon_store::write_durably;
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
 
-use super::clean_up;
+use super::{backup, clean_up};
 use crate::daemon::Daemon;
-use crate::docker::rejoin::OldNetwork;
-use crate::error::DaemonError;
+use crate::docker;
+use crate::error::{DaemonError, ErrorKind};
 use crate::identity::DataDir;
 use crate::member::Member;
 use crate::member::monitors::hosts::recovered_cluster;
 use crate::member::objects::find_network;
 use crate::services::expose;
 
-/// Everything that a host takes along.
-pub(super) struct Belongings {
-    labels: Labels,
-    networks: Vec<OldNetwork>,
-    /// Settings of `pontoon expose`, with the name of their network.
-    exposures: Vec<(String, Exposure)>,
-    /// Warnings about the things that stay behind.
-    warnings: Vec<String>,
+/// File in the data folder with the old state and this host's containers. It stays, for the administrator.
+const OLD_STATE: &str = "before-rejoin.backup";
+/// File in the data folder with an unfinished [`Move`].
+const MOVE: &str = "rejoin.json";
+
+/// The facts of a move that the old state lacks.
+#[derive(Debug, Serialize, Deserialize)]
+struct Move {
+    /// Id of the new cluster.
+    cluster: String,
+    /// Id of this node in the old state.
+    node: u64,
+    /// Handles of the engine's networks, by the id of the old network.
+    handles: BTreeMap<u64, BTreeSet<IpAddr>>,
 }
 
 /// Returns the clusters that other nodes have recovered from this member's cluster. Asks the nodes now, because a host
@@ -63,58 +76,92 @@ pub(super) fn with_old_settings(member: &Member, mut request: v1::JoinRequest) -
 }
 
 /// Ends the old membership. The engine keeps its networks and containers.
-pub(super) async fn depart(daemon: &Daemon, data: &mut DataDir, member: &Member) -> Result<Belongings, DaemonError> {
-    daemon.set_member(None);
-    let mut belongings = Belongings::of(member);
+pub(super) async fn depart(
+    daemon: &Daemon,
+    data: &mut DataDir,
+    member: &Member,
+    new: ClusterId,
+) -> Result<(), DaemonError> {
+    let folder = &daemon.config.data_dir;
+    let old = State::clone(&member.state());
+    save(folder, member, &old, new).map_err(|error| {
+        let message = format!("cannot save the old state in {}: {error}", folder.display());
+        DaemonError::new(ErrorKind::DataDir, message, "check that the disk works and has free space, and join again")
+    })?;
+    carry_labels(daemon, &old);
 
-    // The new cluster may have given the old addresses and VNIs to others.
+    // The new cluster may have given the old addresses and VNIs to others. Its reconcile loop removes any remains.
+    daemon.set_member(None);
     if let Some(linux) = member.stop().await {
-        belongings.warnings.extend(clean_up(linux).await);
+        clean_up(linux).await;
     }
     daemon.names.give_back();
-    data.leave(false)?;
 
-    info!(cluster = %member.cluster(), "left the cluster from before a recovery");
-    Ok(belongings)
+    info!(cluster = %member.cluster(), "leaving the cluster from before a recovery");
+    Ok(data.leave(false)?)
 }
 
-impl Belongings {
-    fn of(member: &Member) -> Self {
-        let me = member.node();
-        let networks = OldNetwork::all(member);
-        let state = member.state();
+fn save(folder: &Path, member: &Member, old: &State, new: ClusterId) -> io::Result<()> {
+    let table = member.table().unwrap_or_default();
+    let handles = table.holdings.iter().map(|(network, holding)| (network.0, holding.stock.handles.clone())).collect();
+    let facts = Move { cluster: new.to_string(), node: member.node().0, handles };
 
-        let labels = state.nodes.get(&me).map(|node| Labels::clone(&node.labels)).unwrap_or_default();
-        let exposures = state
-            .links_on(me)
-            .filter_map(|link| Some((state.networks.get(&link.network)?.name.clone(), link.exposure.clone()?)));
-        let attached = state.containers_of_node(me).filter(|endpoint| endpoint.owner() != Owner::Engine);
-        let warnings =
-            attached.map(|lost| format!("container {} has lost its network: repeat its pontoon attach", lost.name));
+    write_durably(&folder.join(OLD_STATE), &backup::write(old))?;
+    write_durably(&folder.join(MOVE), &serde_json::to_vec(&facts)?)
+}
 
-        Self { labels, networks, exposures: exposures.collect(), warnings: warnings.collect() }
+fn carry_labels(daemon: &Daemon, old: &State) {
+    let labelled = old.workloads.values().filter_map(|of| Some((of.container_id.clone()?, of.labels.clone())));
+    daemon.engine.carried_labels.lock().extend(labelled);
+}
+
+/// Completes a move, if the data folder has one. Each step can be repeated. Returns the warnings.
+pub(super) async fn finish(daemon: Arc<Daemon>) -> Vec<String> {
+    let file = daemon.config.data_dir.join(MOVE);
+    let Some(member) = daemon.try_member() else { return Vec::new() };
+    let facts: Option<Move> = fs::read(&file).ok().and_then(|content| serde_json::from_slice(&content).ok());
+    let Some(facts) = facts.filter(|facts| facts.cluster == member.cluster().to_string()) else { return Vec::new() };
+
+    let Some(mut warnings) = member.unless_stopped(restore(&daemon, &member, &facts)).await else {
+        return vec!["the containers of this host get their networks at the next start of pontoond".to_owned()];
+    };
+    warnings.extend(fs::remove_file(&file).err().map(|error| format!("cannot remove {}: {error}", file.display())));
+
+    // The command may have ended already.
+    for warning in &warnings {
+        warn!("{warning}");
+    }
+    warnings
+}
+
+async fn restore(daemon: &Daemon, member: &Member, facts: &Move) -> Vec<String> {
+    let file = daemon.config.data_dir.join(OLD_STATE);
+    let old = match backup::read(&fs::read(&file).unwrap_or_default()) {
+        Ok(old) => old,
+        Err(error) => return vec![format!("cannot read {}: {error}; create the containers again", file.display())],
+    };
+    let me = NodeId(facts.node);
+    carry_labels(daemon, &old);
+
+    let _ = member.changes().wait_for(|_| member.store().is_known_in(&member.store().state())).await;
+    let mut warnings = left_behind(&old, me, &member.state());
+    warnings.extend(docker::rejoin::restore(daemon, member, &old, me, &facts.handles).await);
+
+    let labels = old.nodes.get(&me).map(|node| Labels::clone(&node.labels)).unwrap_or_default();
+    if !labels.is_empty() {
+        let command = Command::LabelNode { node: member.node(), set: labels, remove: Vec::new() };
+        let failure = member.propose(command, None).await.err();
+        warnings.extend(failure.map(|error| format!("this node has lost its labels: {error}; set them again")));
     }
 
-    /// Gives everything to the new member. Returns the warnings.
-    pub(super) async fn restore(self, daemon: &Daemon, member: &Member) -> Vec<String> {
-        let Self { labels, networks, exposures, mut warnings } = self;
-
-        if !labels.is_empty() {
-            let command = Command::LabelNode { node: member.node(), set: labels, remove: Vec::new() };
-            let failure = member.propose(command, None).await.err();
-            warnings.extend(failure.map(|error| format!("this node has lost its labels: {error}; set them again")));
+    for link in Vec::from_iter(old.links_on(me)) {
+        let Some((network, exposure)) = old.networks.get(&link.network).zip(link.exposure.clone()) else { continue };
+        if let Err(error) = expose_again(daemon, member, &network.name, exposure).await {
+            let command = ShellCommand::new("pontoon expose").arg(&network.name);
+            warnings.push(format!("this host is no longer on network {}: {error}; repeat {command}", network.name));
         }
-        for network in networks {
-            warnings.extend(network.restore(daemon, member).await);
-        }
-        for (network, exposure) in exposures {
-            if let Err(error) = expose_again(daemon, member, &network, exposure).await {
-                let command = ShellCommand::new("pontoon expose").arg(&network);
-                warnings.push(format!("this host is no longer on network {network}: {error}; repeat {command}"));
-            }
-        }
-        warnings
     }
+    warnings
 }
 
 async fn expose_again(daemon: &Daemon, member: &Member, network: &str, exposure: Exposure) -> Result<(), DaemonError> {

@@ -35,6 +35,7 @@ fn an_old_host_is_told_of_a_recovery_and_comes_back_with_its_containers() -> Res
         cluster.cli(0).run("expose kept")?;
         start(cluster, 0, "stays", "--net kept")?;
         start(cluster, 0, "twin", "--net kept --network-alias old-twin")?;
+        start(cluster, 0, "fixed", "--net kept --ip 10.9.0.50")?;
         start(cluster, 0, "moves", "--net changed --network-alias mover")?;
         start(cluster, 0, "stopped", "--net changed --stop-signal KILL")?;
         cluster.engine(0).docker("update --restart no stopped")?;
@@ -48,7 +49,9 @@ fn an_old_host_is_told_of_a_recovery_and_comes_back_with_its_containers() -> Res
         cluster.cli(1).run("network rm changed")?;
         cluster.cli(1).run("network create changed --subnet 10.11.0.0/24 --wait")?;
         start(cluster, 1, "twin", &format!("--net kept --ip {taken}"))?;
+        start(cluster, 1, "fixed", "--net kept --ip 10.9.0.50")?;
         start(cluster, 1, "new", "--net changed")?;
+        cluster.cli(0).run("policy allow kept --from any --to any --port 80")?;
 
         cluster.heal(0)?;
         shows(cluster, 0, "status", |status| status["verdict"].to_string().contains("h2 has recovered the cluster"))?;
@@ -57,10 +60,14 @@ fn an_old_host_is_told_of_a_recovery_and_comes_back_with_its_containers() -> Res
 
         let joined = cluster.cli(0).run(&format!("join {}", done["join_token"].as_str().context("no token")?))?;
         let has_moved = |name| mentions(&joined["warnings"], &[name, "another address"]);
-        ensure!(has_moved("twin") && has_moved("moves") && items(&joined["warnings"]).count() == 2, "{joined}");
+        ensure!(has_moved("twin") && has_moved("moves") && items(&joined["warnings"]).count() == 4, "{joined}");
+        ensure!(mentions(&joined["warnings"], &["kept has other rules"]), "{joined}");
+        ensure!(mentions(&joined["warnings"], &["fixed lacks", "docker restart fixed"]), "{joined}");
         ensure!(joined["node"]["name"] == "h1" && address_of_eth0(cluster, "stays")? == kept, "{joined}");
 
-        cluster.engine(0).docker("start stopped")?;
+        cluster.engine(1).docker("rm -f fixed")?;
+        cluster.engine(0).docker("restart -t0 fixed stopped")?;
+        reaches(cluster, 1, "twin", "10.9.0.50", "fixed")?;
         reaches(cluster, 1, "twin", "stays", "stays")?;
         reaches(cluster, 1, "twin", "old-twin", "twin")?;
         reaches(cluster, 1, "new", "mover", "moves")?;

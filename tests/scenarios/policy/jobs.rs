@@ -13,7 +13,7 @@ use crate::docker::on_engines;
 const SERVER: &str = "10.9.0.200";
 const PORT: u16 = 8125;
 /// Options of the jobs that start together. The rules allow all but the last.
-const JOBS: [&str; 4] = ["-l role=job", "--network-alias cron", "--name report", "-l role=guest"];
+const JOBS: [&str; 5] = ["-l role=job", "--network-alias cron", "--name report", "--hostname cron", "-l role=guest"];
 
 /// Starts the server on the first host, and returns its socket.
 fn serve(cluster: &Cluster) -> Result<UdpSocket> {
@@ -46,7 +46,7 @@ fn only_allowed_datagrams_arrive(engine: &Docker, server: &UdpSocket) -> Result<
     let mut buffer = [0; 100];
     let receive = || server.recv(&mut buffer).ok().map(|size| String::from_utf8_lossy(&buffer[..size]).into_owned());
     let arrived: BTreeSet<String> = iter::from_fn(receive).collect();
-    ensure!(arrived.iter().eq(BTreeSet::from_iter(&JOBS[..3])), "these datagrams have arrived: {arrived:?}");
+    ensure!(arrived.iter().eq(BTreeSet::from_iter(&JOBS[..4])), "these datagrams have arrived: {arrived:?}");
     Ok(())
 }
 
@@ -65,7 +65,7 @@ fn the_first_datagrams_of_a_hundred_jobs_arrive_on_each_engine_before_release() 
     on_engines(&engines, |cluster| {
         let server = serve(cluster)?;
         for host in 1..engines.len() {
-            (0..34).try_for_each(|_| only_allowed_datagrams_arrive(cluster.engine(host), &server))?;
+            (0..25).try_for_each(|_| only_allowed_datagrams_arrive(cluster.engine(host), &server))?;
         }
 
         // Two of the three voters are gone.

@@ -110,7 +110,7 @@ pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<Stri
         }));
     }
     for (endpoint, _) in
-        labelled(state).into_iter().filter(|(of, labels)| of.is_up() && labels.contains_key(ALLOW_LABEL))
+        labelled(state).into_iter().filter(|(of, labels)| of.is_placed() && labels.contains_key(ALLOW_LABEL))
     {
         let networks: Vec<_> =
             on_all_networks(state, endpoint).filter_map(|of| state.networks.get(&of.network)).collect();

@@ -44,8 +44,9 @@ impl<'a> Backend<'a> {
         }
         let health = local.map_or(endpoint.service.health, |local| local.health);
         let is_down = !is_own && state.nodes.get(&endpoint.node).is_some_and(|node| node.state == NodeState::Down);
+        let is_gone = engine.is_some() && local.is_none() && endpoint.is_placed();
         let state = match health {
-            _ if !endpoint.is_up() || has_ended || engine.is_some() && local.is_none() => BackendState::Stopped,
+            _ if !endpoint.is_up() || has_ended || is_gone => BackendState::Stopped,
             _ if facts.dead.contains(&endpoint.node) => BackendState::HostDown,
             _ if local.map_or(workload.is_some_and(|of| of.stopping), |of| of.stopping) => BackendState::Stopping,
             _ if local.is_none() && endpoint.state == EndpointState::Pending => BackendState::Starting,

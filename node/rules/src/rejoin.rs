@@ -1,0 +1,60 @@
+//! Differences between the state of an old host and the cluster that was recovered without it.
+
+use std::collections::BTreeSet;
+
+use pontoon_model::id::{NetworkId, NodeId};
+use pontoon_model::object::Network;
+use pontoon_model::owner::Owner;
+use pontoon_model::policy::{Peers, PolicyMode, Traffic};
+use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
+
+/// Returns the new network for the containers of an old network.
+///
+/// # Errors
+///
+/// The reason why the containers stay out. They must not lose a protection in silence.
+pub fn successor<'a>(old: &Network, state: &'a State) -> Result<&'a Network, &'static str> {
+    let new = state.network_named(&old.name).ok_or("the cluster has no such network")?;
+
+    if old.policy() == PolicyMode::Enforce && new.policy() != PolicyMode::Enforce {
+        return Err("the cluster's network does not enforce its policy");
+    }
+    if old.internal && !new.internal {
+        return Err("the cluster's network is not internal");
+    }
+    Ok(new)
+}
+
+/// Returns warnings about the things that node `me` of the old state cannot take along.
+pub fn left_behind(old: &State, me: NodeId, new: &State) -> Vec<String> {
+    let attached = old.containers_of_node(me).filter(|endpoint| endpoint.owner() != Owner::Engine);
+    let mut warnings: Vec<String> = attached
+        .map(|lost| format!("container {} has lost its network: repeat its pontoon attach", lost.name))
+        .collect();
+
+    for before in old.networks.values() {
+        let name = &before.name;
+        let Some(after) = new.network_named(name) else { continue };
+
+        if rules(old, before.id) != rules(new, after.id) {
+            let list = ShellCommand::new("pontoon policy ls").arg(name);
+            warnings.push(format!("network {name} has other rules than this host knew: see {list}"));
+        }
+        if before.transports().sending != after.transports().sending {
+            warnings
+                .push(format!("the encryption of network {name} is not as this host knew it: see pontoon network ls"));
+        }
+
+        let kept: BTreeSet<&String> = new.services_of(after.id).map(|service| &service.name).collect();
+        for lost in old.services_of(before.id).filter(|service| !service.declared && !kept.contains(&service.name)) {
+            warnings
+                .push(format!("the cluster lacks the service {}.{name}: create it again if you need it", lost.name));
+        }
+    }
+    warnings
+}
+
+fn rules(state: &State, network: NetworkId) -> BTreeSet<(&Peers, &Peers, &[Traffic])> {
+    state.rules_of(network).map(|rule| (&rule.from, &rule.to, &rule.ports[..])).collect()
+}
