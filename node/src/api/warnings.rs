@@ -100,10 +100,11 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     let named = |id: &NodeId| state.nodes.get(id).map(|node| node.name.as_str());
     let compared = member.clocks();
     warnings.extend(compared.ahead_ms.into_iter().filter_map(|(id, ahead)| clock::warning(named(&id)?, ahead)));
-    warnings.extend(limited(member.monitors.returned.lock().values().cloned(), "returned hosts"));
-    // After a recovery, the verdict has a better cure.
-    let is_superseded = reach.outages.values().any(|outage| *outage == Outage::Recovered);
-    let other_clusters = compared.other_clusters.into_iter().filter(|_| !is_superseded);
+    let returned = member.monitors.returned.lock().clone();
+    warnings.extend(limited(returned.values().cloned(), "returned hosts"));
+    // After a recovery, both sides have a better cure.
+    let is_split = !returned.is_empty() || reach.outages.values().any(|outage| *outage == Outage::Recovered);
+    let other_clusters = compared.other_clusters.into_iter().filter(|_| !is_split);
     warnings.extend(other_clusters.filter_map(|(id, cluster)| Some(clock::rejoin_advice(named(&id)?, cluster))));
     warnings.extend(member.undone.warnings());
     warnings

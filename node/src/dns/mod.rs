@@ -28,7 +28,7 @@ use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::state::State;
-use pontoon_store::rt::sleep_until;
+use pontoon_store::rt::{self, sleep_until};
 use pontoon_store::tasks::Task;
 use pontoon_store::{Cadence, Store};
 use tokio::sync::watch;
@@ -191,7 +191,7 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
 }
 
 /// Waits for changes of the state. They are urgent only for the fences, and the driver itself tells of a start or a stop.
-async fn after_changes(member: &Member, mut changes: watch::Receiver<LogIndex>) {
+async fn after_changes(member: &Member, mut changes: rt::watch::Receiver<LogIndex>) {
     changed(&mut changes).await;
 
     if member.has_table() {

@@ -147,7 +147,7 @@ pub(super) struct EndpointSettings {
     #[serde(rename = "NetworkID", skip_serializing)]
     network_id: String,
     #[serde(rename = "EndpointID", skip_serializing)]
-    endpoint_id: String,
+    pub(super) endpoint_id: String,
     #[serde(rename = "IPAddress", skip_serializing)]
     address: String,
     #[serde(rename = "GlobalIPv6Address", skip_serializing)]

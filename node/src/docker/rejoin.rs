@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
+use std::{fs, io};
 
 use pontoon_proto::ShellCommand;
 use pontoon_rules::engine::{SeenAttachment, SeenContainer};
@@ -13,6 +14,8 @@ use pontoon_store::model::command::PlaceEndpoint;
 use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::object::{Endpoint, EngineNetwork, Family, Placement};
 use pontoon_store::model::state::State;
+use pontoon_store::write_durably;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::engine::{Engine, EngineError};
@@ -24,6 +27,21 @@ use crate::member::Member;
 
 /// Maximum time until this node has its table, or the engine a new copy of a network.
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, thiserror::Error)]
+enum MoveError {
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    #[error("cannot write into the data folder: {0}")]
+    Disk(#[from] io::Error),
+}
+
+/// A container between its old and its new connection. The engine forgets the settings, so a file keeps them.
+#[derive(Debug, Serialize, Deserialize)]
+struct Detached {
+    name: String,
+    settings: Option<EndpointSettings>,
+}
 
 /// The move of the containers on one network.
 struct NetworkMove<'a> {
@@ -92,7 +110,7 @@ fn loss(network: &str, why: &str) -> String {
 }
 
 impl NetworkMove<'_> {
-    async fn run(&mut self, engine: &Engine) -> Result<(), EngineError> {
+    async fn run(&mut self, engine: &Engine) -> Result<(), MoveError> {
         let mut homeless = Vec::new();
 
         for container in engine.observe().await?.containers {
@@ -109,8 +127,7 @@ impl NetworkMove<'_> {
             }
         }
 
-        self.reconnect(engine, &homeless).await;
-        Ok(())
+        self.reconnect(engine, &homeless).await
     }
 
     /// Gives a running container its old addresses. Returns false if the container needs other addresses.
@@ -138,11 +155,21 @@ impl NetworkMove<'_> {
     }
 
     /// Takes containers off the network, and puts them on the cluster's network with their settings.
-    async fn reconnect(&mut self, engine: &Engine, containers: &[SeenContainer]) {
-        let network = self.name;
-        let mut detached = Vec::new();
+    async fn reconnect(&mut self, engine: &Engine, containers: &[SeenContainer]) -> Result<(), MoveError> {
+        let file = self.new.daemon.config.data_dir.join(format!("rejoin-{}.json", self.copy.network));
+        let earlier = fs::read(&file).unwrap_or_default();
+        let mut detached: BTreeMap<String, Detached> = serde_json::from_slice(&earlier).unwrap_or_default();
+
+        for SeenContainer { id, name, .. } in containers {
+            let inspection = engine.inspect(id).await?;
+            let settings = inspection.and_then(|mut found| found.network_settings.networks.remove(self.name)).flatten();
+            detached.entry(id.clone()).or_insert(Detached { name: name.clone(), settings });
+        }
+        write_durably(&file, &serde_json::to_vec(&detached).map_err(io::Error::other)?)?;
+
         for container in containers {
-            detached.push(detach(engine, &container.name, network).await);
+            let failure = engine.detach(&container.name, self.name).await.err();
+            self.warnings.extend(failure.map(|error| loss(self.name, &error.to_string())));
         }
 
         // The sync loop replaces a copy with other settings, now that no container uses it.
@@ -150,17 +177,35 @@ impl NetworkMove<'_> {
         let has_copy = || member.state().engine_networks.contains_key(&(self.new.network, member.node()));
         let _ = timeout(TIMEOUT, member.changes().wait_for(|_| has_copy())).await;
 
-        for (SeenContainer { name, idle, .. }, settings) in containers.iter().zip(detached) {
-            match async { engine.attach(name, network, settings?).await }.await {
-                Err(error) => self.warnings.push(loss(network, &error.to_string())),
-                Ok(()) if *idle => {}
-                Ok(()) => self.warnings.push(format!(
-                    "container {name} has another address and interface on network {network}; if its program depends \
-                     on the old ones, run {}",
-                    ShellCommand::new("docker restart").arg(name)
-                )),
-            }
+        for (id, container) in detached {
+            let failure = self.attach(engine, &id, container).await.err();
+            self.warnings.extend(failure.map(|error| loss(self.name, &error.to_string())));
         }
+        Ok(fs::remove_file(file)?)
+    }
+
+    /// Connects a container, unless an interrupted move has done so.
+    async fn attach(
+        &mut self,
+        engine: &Engine,
+        id: &str,
+        Detached { name, settings }: Detached,
+    ) -> Result<(), EngineError> {
+        let network = self.name;
+        let Some(found) = engine.inspect(id).await? else { return Ok(()) };
+
+        let present = found.network_settings.networks.get(network).and_then(Option::as_ref);
+        if present.is_none_or(|on| on.endpoint_id.is_empty()) {
+            engine.attach(&name, network, settings).await?;
+        }
+        if found.state.running {
+            self.warnings.push(format!(
+                "container {name} has another address and interface on network {network}; if its program depends on the \
+                 old ones, run {}",
+                ShellCommand::new("docker restart").arg(&name)
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -189,12 +234,4 @@ async fn keep_endpoint(starting: &Starting<'_>, old: &Endpoint) -> Result<(), Da
     starting.member.record(starting.network, Event::Placed(engine_id, Box::new(placed))).await?;
     starting.member.reconciler.pass_for([new.id]).await?;
     Ok(())
-}
-
-/// Takes a container off a network, and returns its settings there.
-async fn detach(engine: &Engine, container: &str, network: &str) -> Result<Option<EndpointSettings>, EngineError> {
-    let inspection = engine.inspect(container).await?;
-    engine.detach(container, network).await?;
-
-    Ok(inspection.and_then(|mut found| found.network_settings.networks.remove(network)).flatten())
 }

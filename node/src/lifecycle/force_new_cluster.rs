@@ -213,7 +213,7 @@ fn outlook(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResp
         time_ms: latest.clock.0,
         unconfirmed,
         networks: count(latest.networks.len()),
-        endpoints: count(latest.containers_of_node(member.node()).count()),
+        endpoints: count(member.state().containers_of_node(member.node()).count()),
         removed: removed.collect(),
         warnings,
         ..v1::RecoverResponse::default()

@@ -16,6 +16,7 @@ pub(crate) mod token;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pontoon_proto::value::trimmed;
@@ -149,6 +150,7 @@ fn enter(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Result<Arc<M
     daemon.neighbours.raise();
     let containers = Containers::open(&data.table_path(), membership.cluster, membership.node)?;
     let own = Arc::new(LocalEndpoints::new(journal, containers));
+    own.services.is_rejoining.store(rejoin::unfinished(daemon, membership.cluster).is_some(), Ordering::Relaxed);
     let at_work = CarriedState { own, undone: Arc::default(), events: Arc::default(), reached: data.reached() };
     let member = background::start(daemon, membership, store, at_work)?;
     daemon.set_member(Some(member.clone()));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::{fs, io};
 
 use futures::future::join_all;
@@ -36,7 +37,7 @@ const MOVE: &str = "rejoin.json";
 
 /// The facts of a move that the old state lacks.
 #[derive(Debug, Serialize, Deserialize)]
-struct Move {
+pub(super) struct Move {
     /// Id of the new cluster.
     cluster: String,
     /// Id of this node in the old state.
@@ -115,14 +116,22 @@ fn carry_labels(daemon: &Daemon, old: &State) {
     daemon.engine.carried_labels.lock().extend(labelled);
 }
 
+/// Returns the unfinished move into a cluster.
+pub(super) fn unfinished(daemon: &Daemon, cluster: ClusterId) -> Option<Move> {
+    let facts: Move = serde_json::from_slice(&fs::read(daemon.config.data_dir.join(MOVE)).ok()?).ok()?;
+    (facts.cluster == cluster.to_string()).then_some(facts)
+}
+
 /// Completes a move, if the data folder has one. Each step can be repeated. Returns the warnings.
 pub(super) async fn finish(daemon: Arc<Daemon>) -> Vec<String> {
     let file = daemon.config.data_dir.join(MOVE);
     let Some(member) = daemon.try_member() else { return Vec::new() };
-    let facts: Option<Move> = fs::read(&file).ok().and_then(|content| serde_json::from_slice(&content).ok());
-    let Some(facts) = facts.filter(|facts| facts.cluster == member.cluster().to_string()) else { return Vec::new() };
+    let Some(facts) = unfinished(&daemon, member.cluster()) else { return Vec::new() };
 
-    let Some(mut warnings) = member.unless_stopped(restore(&daemon, &member, &facts)).await else {
+    let restored = member.unless_stopped(restore(&daemon, &member, &facts)).await;
+    member.own.services.is_rejoining.store(false, Ordering::Relaxed);
+
+    let Some(mut warnings) = restored else {
         return vec!["the containers of this host get their networks at the next start of pontoond".to_owned()];
     };
     warnings.extend(fs::remove_file(&file).err().map(|error| format!("cannot remove {}: {error}", file.display())));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pontoon_rules::desired::KernelNames;
@@ -36,7 +37,8 @@ impl Periodic for Reports {
         self.workloads().await?;
 
         // Without a leader, these writes would only delay the labels of the next container.
-        if self.member.store().live_leader().is_some() {
+        let is_rejoining = self.member.own.services.is_rejoining.load(Ordering::Relaxed);
+        if self.member.store().live_leader().is_some() && !is_rejoining {
             self.declarer.run(&self.member).await?;
             self.links(&held).await?;
         }

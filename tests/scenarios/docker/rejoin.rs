@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, IMAGE};
-use pontoon_tests::wait_for;
+use pontoon_tests::{wait_closely, wait_for};
 use serde_json::json;
 
 use super::{NEWEST, SOON, on_engines};
@@ -79,5 +79,34 @@ fn an_old_host_is_told_of_a_recovery_and_comes_back_with_its_containers() -> Res
         cluster.boot(0)?;
         reaches(cluster, 1, "twin", "stays", "stays")?;
         reaches(cluster, 0, "moves", "new", "new")
+    })
+}
+
+#[test]
+fn an_interrupted_join_connects_the_containers_at_the_next_start() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
+        let names = ["one", "two", "three"];
+        cluster.cli(0).run("network create app --subnet 10.10.0.0/24 --wait")?;
+        names.iter().try_for_each(|name| start(cluster, 0, name, &format!("--net app --network-alias old-{name}")))?;
+
+        cluster.daemon(0).kill9()?;
+        let done = wait_for("the recovery", SOON, || cluster.cli(1).run("recover --force"))?;
+        cluster.cli(1).run("network rm app")?;
+        cluster.cli(1).run("network create app --subnet 10.11.0.0/24 --wait")?;
+        start(cluster, 1, "new", "--net app")?;
+        cluster.daemon(0).up()?;
+
+        let mut join =
+            cluster.cli(0).command(&format!("join {}", done["join_token"].as_str().context("no token")?))?.spawn()?;
+        wait_closely("a disconnection", SOON * 3, || {
+            let container = cluster.engine(0).get("/containers/three/json")?;
+            ensure!(!container["NetworkSettings"]["Networks"].to_string().contains("10.10.0."));
+            Ok(())
+        })?;
+        cluster.daemon(0).kill9()?;
+        join.wait()?;
+
+        cluster.daemon(0).up()?;
+        names.iter().try_for_each(|name| reaches(cluster, 1, "new", &format!("old-{name}"), name))
     })
 }

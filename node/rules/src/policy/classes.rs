@@ -3,12 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::LazyLock;
 
 use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::Endpoint;
 use pontoon_model::policy::{Peers, PolicyRule, Traffic};
+use pontoon_model::selector::{Selector, Term};
 
-use super::Policy;
+use super::{Policy, RuleOrigin};
+
+/// Stands for the containers of this node that are not known yet. No rule has this selector, because a name is never empty.
+static UNKNOWN: LazyLock<Peers> = LazyLock::new(|| Peers::Selected(Selector(vec![Term::Name(String::new())])));
 
 /// Even numbers for the classes and grants of all networks. A number follows from a content, so a new rule or container
 /// changes no other number. The odd number after a class belongs to the processes of hosts.
@@ -77,10 +82,14 @@ impl Policy<'_> {
         let mut compiled = Compiled { group: numbers.take(self.network.vni.get()), ..Compiled::default() };
         self.rules.iter().for_each(|(_, rule)| servers.add(compiled.group, &[&rule.to], false));
         let mut pairs = BTreeMap::<(u32, u32), BTreeSet<Traffic>>::new();
-        for (_, rule) in &self.rules {
+        for (origin, rule) in &self.rules {
+            // A standby that hears no adverts while its engine starts would take the address from the living master.
+            let unknown = servers.classes(&UNKNOWN).filter(|_| *origin == RuleOrigin::MovableAddress);
+            let receivers: Vec<u32> = servers.classes(&rule.to).chain(unknown).collect();
+
             for client in clients.classes(&rule.from) {
                 let is_local = clients.local.contains(&client);
-                for server in servers.classes(&rule.to).filter(|server| is_local || servers.local.contains(server)) {
+                for &server in receivers.iter().filter(|server| is_local || servers.local.contains(server)) {
                     pairs.entry((client, server)).or_default().extend(&rule.ports);
                 }
             }
@@ -129,6 +138,13 @@ impl Policy<'_> {
             let endpoints = self.containers.matching(selector).into_iter().map(|container| container.endpoint);
             for Endpoint { id, .. } in endpoints.filter(|endpoint| endpoint.node != me || endpoint.is_up()) {
                 matches.entry(*id).or_default().push(peers);
+            }
+        }
+
+        let is_unknown = |endpoint: &&Endpoint| endpoint.node == me && endpoint.is_up() && !endpoint.is_identified();
+        if self.rules.iter().any(|(origin, _)| *origin == RuleOrigin::MovableAddress) {
+            for endpoint in self.state.containers_of_network(self.network.id).filter(is_unknown) {
+                matches.entry(endpoint.id).or_default().push(&*UNKNOWN);
             }
         }
         matches

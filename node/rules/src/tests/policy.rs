@@ -89,6 +89,18 @@ fn an_endpoint_has_no_rights_while_its_next_container_is_unknown() {
 }
 
 #[test]
+fn a_standby_hears_the_master_before_its_labels_are_known() {
+    let mut state = policed(2, "enforce");
+    set_label(&mut state, 240, MOVABLE_LABEL, "10.0.1.200");
+    add_movable(&mut state, "10.0.1.200");
+    let restored = state.endpoints[&EndpointId(1)].clone().rebound("other".into());
+    state.endpoints.insert(restored.id, restored);
+
+    assert!(has_grant(&state, 240, 1));
+    assert_eq!([(240, 2), (2, 1), (1, 240)].map(|(from, to)| has_grant(&state, from, to)), [false; 3]);
+}
+
+#[test]
 fn a_new_rule_enters_only_the_containers_that_it_selects() {
     let mut state = policed(50, "enforce");
     allow(&mut state, "c8", "c9", "80");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use pontoon_rules::dns::Fence;
@@ -19,6 +20,8 @@ pub(crate) struct OwnServices {
     notes: Mutex<BTreeMap<&'static str, Vec<String>>>,
     /// Locked during a change of a host link, so that an unused link does not end together with a new exposure.
     pub(crate) linking: tokio::sync::Mutex<()>,
+    /// True until the containers of an old host have their addresses again. A new host link could take one of them.
+    pub(crate) is_rejoining: AtomicBool,
 }
 
 impl OwnServices {

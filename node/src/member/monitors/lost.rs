@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_rules::hosts::MAX_TESTS;
+use pontoon_store::model::object::NodeState;
 use pontoon_store::model::time::Timestamp;
 use pontoon_store::rt::wall_clock;
 use tokio::time::sleep;
@@ -14,7 +15,7 @@ use crate::identity::lost::{LostNode, LostNodes};
 use crate::member::Member;
 
 /// Interval of the rounds.
-const PERIOD: Duration = Duration::from_secs(5);
+const PERIOD: Duration = Duration::from_secs(2);
 /// Maximum time for a host's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after which the addresses probably belong to other machines.
@@ -32,8 +33,12 @@ async fn watch(member: &Member, mut lost: LostNodes) {
             sleep(PERIOD).await;
         }
 
-        let is_back = |node: &mut LostNode| member.store().state().node_with_key(&node.public_key).is_some();
-        for node in lost.nodes.extract_if(.., is_back) {
+        // After an interrupted join, the cluster has the node, although its host still runs the old cluster.
+        let is_back = |node: &LostNode| {
+            let state = member.store().state();
+            state.node_with_key(&node.public_key).is_some_and(|known| known.state == NodeState::Ready)
+        };
+        for node in lost.nodes.extract_if(.., |node| is_back(node)) {
             member.monitors.returned.lock().remove(&node.name);
         }
     }
