@@ -19,7 +19,10 @@ impl State {
     ) -> BTreeSet<ObjectKey> {
         self.pass(index, time);
         let mut change = Changing::of(self, index);
-        deleted.into_iter().for_each(|key| change.delete(key));
+
+        // An address can have passed to another block. In the lookup tables, it must leave its old block first.
+        let blocks = put.iter().map(WatchedObject::key).filter(|key| matches!(key, ObjectKey::Block(..)));
+        deleted.into_iter().chain(blocks).for_each(|key| change.delete(key));
         put.into_iter().for_each(|object| change.put(object));
         change.changes
     }

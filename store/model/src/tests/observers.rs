@@ -61,3 +61,20 @@ fn an_observed_change_advances_the_index_and_the_clock() {
         (index, time, &changed)
     );
 }
+
+#[test]
+fn an_address_can_pass_between_two_blocks_in_one_observed_change() {
+    let (mut world, web) = World::with_network();
+    let nodes: Vec<_> = world.state.nodes.keys().copied().collect();
+
+    for holder in [nodes[1], nodes[0]] {
+        let blocks = nodes.iter().map(|&node| {
+            let mut block = world.state.block(web.id, node);
+            block.addresses = BTreeSet::from_iter((node == holder).then(|| ip("10.0.0.130")));
+            WatchedObject::Block(block)
+        });
+        let blocks = blocks.collect();
+        world.state.observe(world.state.applied_index + 1, world.now, blocks, []);
+    }
+    assert_eq!(world.state.check(), []);
+}
