@@ -83,7 +83,7 @@ fn an_old_host_is_told_of_a_recovery_and_comes_back_with_its_containers() -> Res
 }
 
 #[test]
-fn an_interrupted_join_connects_the_containers_at_the_next_start() -> Result<()> {
+fn an_interrupted_join_connects_the_containers_at_the_next_start_before_release() -> Result<()> {
     on_engines(&[NEWEST; 2], |cluster| {
         let names = ["one", "two", "three"];
         cluster.cli(0).run("network create app --subnet 10.10.0.0/24 --wait")?;
