@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::time::Duration;
 use std::{iter, thread};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use pontoon_tests::lab::{Cluster, Docker, EngineKind, IMAGE};
 
 use crate::docker::on_engines;
@@ -40,7 +40,7 @@ fn run_job(engine: &Docker, options: &str) -> Result<()> {
 fn only_allowed_datagrams_arrive(engine: &Docker, server: &UdpSocket) -> Result<()> {
     thread::scope(|scope| {
         let jobs = JOBS.map(|options| scope.spawn(move || run_job(engine, options)));
-        jobs.into_iter().try_for_each(|job| job.join().unwrap())
+        jobs.into_iter().try_for_each(|job| job.join().map_err(|_| anyhow!("a job has panicked"))?)
     })?;
 
     let mut buffer = [0; 100];
