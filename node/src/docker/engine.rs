@@ -289,10 +289,8 @@ impl Engine {
             return Ok(Some(known.clone()));
         }
 
-        let labels = match self.api.get::<listed::Image>(&format!("/images/{}/json", encoded(image))).await {
-            Err(error) if error.is_not_found() => return Ok(None),
-            found => found.map_err(failed(format!("inspect image {image}")))?.config.labels,
-        };
+        let found = read_image_labels(&self.api, image).await.map_err(failed(format!("inspect image {image}")))?;
+        let Some(labels) = found else { return Ok(None) };
 
         let mut images = self.images.lock();
         if images.len() >= MAX_IMAGES {
@@ -424,6 +422,14 @@ pub(super) async fn is_pruning(socket: &Path) -> bool {
 
     let answer = Api::new(socket).call(Method::POST, &path, None).await;
     matches!(answer, Err(ApiError::Refused { status: StatusCode::CONFLICT, .. }))
+}
+
+/// Requests the labels of an image; `None` if a new build has removed the image.
+pub(super) async fn read_image_labels(api: &Api, image: &str) -> Result<Option<Labels>, ApiError> {
+    match api.get::<listed::Image>(&format!("/images/{}/json", encoded(image))).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => Ok(Some(found?.config.labels)),
+    }
 }
 
 /// Sorts out Pontoon's labels that come from the image. Without the image, only the `reported` labels count.

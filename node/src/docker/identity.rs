@@ -12,7 +12,7 @@ use std::time::Duration;
 use pontoon_rules::engine::is_name;
 use pontoon_rules::services::{ContainerLabels, RunningContainer, reports};
 use pontoon_rules::table::{ContainerNames, Event};
-use pontoon_store::model::object::{Endpoint, Labels};
+use pontoon_store::model::object::Endpoint;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::api::{Api, ApiError};
-use super::engine::{encoded, own_labels};
+use super::engine::{encoded, own_labels, read_image_labels};
 use super::listed::{self, NetworkSettings, aliases_of};
 use super::wire::{EndpointRef, none_is_empty};
 use crate::daemon::Daemon;
@@ -124,7 +124,7 @@ async fn find(
     let aliases = aliases_of(&id, stored.unwrap_or_default());
 
     let image = match ContainerLabels::concern_pontoon(&container.labels) {
-        true => image_labels(api, &container.image).await?,
+        true => read_image_labels(api, &container.image).await?,
         false => None,
     };
     let labels = own_labels(container.labels, image.as_ref(), || engine.reported_labels(&member.state(), &id));
@@ -139,12 +139,4 @@ fn stored_aliases(file: PathBuf, keys: &[String]) -> Option<Vec<String>> {
 
     // The engine makes the host name an alias during the start.
     Some(settings.aliases.into_iter().chain([stored.config.hostname]).collect())
-}
-
-/// Returns `None` if a new build has removed the image.
-async fn image_labels(api: &Api, image: &str) -> Result<Option<Labels>, ApiError> {
-    match api.get::<listed::Image>(&format!("/images/{}/json", encoded(image))).await {
-        Err(error) if error.is_not_found() => Ok(None),
-        found => Ok(Some(found?.config.labels)),
-    }
 }
