@@ -8,6 +8,8 @@ use pontoon_tests::lab::{DaemonOptions, Options, run, run_with};
 use pontoon_timing::bench_bound;
 use serde_json::Value;
 
+use crate::observers::wait_roles;
+
 fn hosts(hosts: usize) -> Options {
     Options { hosts, ..Options::default() }
 }
@@ -208,6 +210,7 @@ fn a_clock_an_hour_off() -> Result<()> {
         let (c1, _) = cluster.attached(1, "c1", "n")?;
         let (_, second) = cluster.attached(2, "c2", "n")?;
         cluster.pinger(&c1, &second)?.lost_nothing(0)?;
+        wait_roles(cluster, 0, [3, 0, 0])?;
         // Under a new leader, the time of the state does not go back.
         let before = cluster.status(0)?["applied_ms"].as_u64();
         let leader = cluster.leader()?;

@@ -9,6 +9,7 @@ use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 
 use super::drift::{REPAIR, vxlan};
+use super::observers::wait_roles;
 use super::page::send_request;
 use super::watch::Watcher;
 
@@ -91,27 +92,32 @@ fn every_node_tells_of_raft_leases_and_its_host() -> Result<()> {
         alone.is("pontoon_member", 0.0)?;
         ensure!(alone.of("pontoon_raft_term").next().is_none(), "a term in no cluster");
         cluster.form()?;
+        wait_roles(cluster, 0, [3, 0, 0])?;
         cluster.cli(0).run("network create web")?;
         let (_c1, _) = cluster.attached(0, "c1", "web")?;
         let (_c2, _) = cluster.attached(1, "c2", "web")?;
         cluster.cli(1).run("detach --network web --name c2")?;
         let synced = scrape(cluster, 0)?.get("pontoon_wal_sync_seconds_count")?;
         cluster.cli(0).run("network create other")?;
-        let leader = cluster.leader()?;
         let all = wait_for("all nodes to tell the same", DEADLINE, || {
+            let leader = cluster.leader()?;
             let all = scrape_all(cluster)?;
             let last = all[leader].get("pontoon_raft_last_index")?;
-            for metrics in &all {
+            for (host, metrics) in all.iter().enumerate() {
+                metrics.is("pontoon_leader", if host == leader { 1.0 } else { 0.0 })?;
                 metrics.is("pontoon_raft_committed_index", last)?;
                 metrics.is("pontoon_raft_applied_index", last)?;
             }
             let lags = lags(cluster)?;
             ensure!(lags.len() == 3 && lags.values().all(|lag| *lag == 0.0), "lag after writes: {lags:?}");
+
+            // Two other voters can commit an entry before the first host has synced it.
+            let count = all[0].get("pontoon_wal_sync_seconds_count")?;
+            ensure!(count > synced, "a write without a sync: {count}");
             Ok(all)
         })?;
         for (host, metrics) in all.iter().enumerate() {
             metrics.is("pontoon_member", 1.0)?;
-            metrics.is("pontoon_leader", if host == leader { 1.0 } else { 0.0 })?;
             metrics.is("pontoon_raft_quorum_voters", 2.0)?;
             metrics.is("pontoon_raft_tolerated_voters", 1.0)?;
             metrics.is("pontoon_nodes{state=\"ready\"}", 3.0)?;
@@ -128,7 +134,6 @@ fn every_node_tells_of_raft_leases_and_its_host() -> Result<()> {
             metrics.is("pontoon_wal_sync_seconds_bucket{le=\"+Inf\"}", count)?;
             ensure!(metrics.get("pontoon_wal_sync_seconds_sum")? > 0.0, "syncs took no time");
             ensure!(metrics.get("pontoon_wal_entries_total")? > 0.0, "no entries");
-            ensure!(host > 0 || count > synced, "a write without a sync: {count}");
         }
         Ok(())
     })
@@ -138,16 +143,22 @@ fn every_node_tells_of_raft_leases_and_its_host() -> Result<()> {
 fn the_leader_tells_who_lags() -> Result<()> {
     run_with(serving(3, LISTEN), |cluster| {
         cluster.form()?;
+        wait_roles(cluster, 0, [3, 0, 0])?;
         let leader = cluster.leader()?;
         let slow = (leader + 1) % 3;
+        let third = (leader + 2) % 3;
         let name = cluster.hosts()[slow].name.clone();
         cluster.daemon(slow).pause()?;
         cluster.cli(leader).run("network create web")?;
-        let metrics = scrape(cluster, leader)?;
-        ensure!(
-            metrics.get(&format!("pontoon_raft_lag_entries{{node=\"{name}\"}}"))? > 0.0,
-            "{name} lags, and nobody says so"
-        );
+
+        // Raft publishes its indices apart from the answer to a write. `lags` would ask the paused daemon too.
+        let sample = format!("pontoon_raft_lag_entries{{node=\"{name}\"}}");
+        wait_for("the lag", DEADLINE, || {
+            let lag = scrape(cluster, leader)?.get(&sample).or_else(|_| scrape(cluster, third)?.get(&sample))?;
+            ensure!(lag > 0.0, "{name} lags, and nobody says so");
+            Ok(())
+        })?;
+
         cluster.daemon(slow).resume()?;
         wait_for("it to catch up", DEADLINE, || {
             let lags = lags(cluster)?;

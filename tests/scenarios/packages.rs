@@ -138,9 +138,11 @@ fn upgrade(machine: &Machine, command: &str) -> Result<()> {
     let before = machine.run(state)?;
     machine.run(command)?;
     ensure!(machine.run(state)? == before, "the socket of Docker's requests was closed, or the daemon has crashed");
-    let starts = machine.run("journalctl --unit pontoond --output cat --grep 'pontoond starts' | wc -l")?;
-    ensure!(starts.trim() == "2", "the daemon has started {} times", starts.trim());
-    Ok(())
+    wait_for("the second start in the journal", README_LIMIT, || {
+        let starts = machine.run("journalctl --unit pontoond --output cat --grep 'pontoond starts' | wc -l")?;
+        ensure!(starts.trim() == "2", "the daemon has started {} times", starts.trim());
+        Ok(())
+    })
 }
 
 /// Upgrades a host that the cluster has admitted, and that still waits for the state. Then purges the package.

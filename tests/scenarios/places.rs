@@ -124,9 +124,10 @@ fn a_host_that_comes_back_elsewhere() -> Result<()> {
     })
 }
 
-/// Restarts a daemon with an empty data folder, on a host whose containers still run.
-fn wipe(cluster: &mut Cluster, host: usize) -> Result<()> {
+/// Restarts a daemon with an empty data folder, on a host whose containers still run. `old` gets a copy of the folder.
+fn wipe(cluster: &mut Cluster, host: usize, old: &Path) -> Result<()> {
     cluster.daemon(host).kill9()?;
+    copy(&cluster.daemon(host).data_dir(), old)?;
     fs::remove_dir_all(cluster.daemon(host).data_dir())?;
     cluster.daemon(host).up()
 }
@@ -148,8 +149,7 @@ fn a_wiped_host_takes_its_place_again() -> Result<()> {
         let outside = Pinger::start(&c3.netns, OUTSIDE.into(), cluster.file("ping-outside"))?;
         let pings = [cluster.pinger(&c1, &third)?, cluster.pinger(&c3, &first)?, outside];
         let old = cluster.file("old");
-        copy(&cluster.daemon(2).data_dir(), &old)?;
-        wipe(cluster, 2)?;
+        wipe(cluster, 2, &old)?;
         let plainly = cluster.join_line(2, 0);
         cluster.cli(2).refuses(&plainly, "NODE_NAME_TAKEN", &["h3", "--replace h3"])?;
         let again = |name: &str| {

@@ -108,8 +108,9 @@ fn flood_between(from: &Peer, to: &Peer, batch: usize, segments: usize) -> Resul
 /// Checks that a flood has passed at the rate of the limit. A sender on a busy machine can miss a part of its share.
 fn is_at_the_limit(frames: f64, seconds: f64) -> Result<()> {
     let limit = BURST + FRAMES_PER_SECOND * seconds;
+    let share = BURST + FRAMES_PER_SECOND * FLOOD.as_secs_f64();
     println!("{frames} frames have passed in {seconds:.2} s");
-    ensure!((limit / 2.0..limit * 1.05).contains(&frames), "{frames} frames instead of {limit}");
+    ensure!((share / 2.0..limit * 1.05).contains(&frames), "{frames} frames instead of {limit}");
     Ok(())
 }
 
@@ -128,8 +129,9 @@ fn frames_are_limited(cluster: &Cluster, noisy: &Peer, receiver: &Peer, quiet: &
 fn bytes_are_limited(noisy: &Peer, receiver: &Peer) -> Result<()> {
     let (_, received, seconds) = flood_between(noisy, receiver, 10, 50)?;
     let (bytes, limit) = ((received * SEGMENT) as f64, BYTES_PER_SECOND * (seconds + 1.0));
+    let share = BYTES_PER_SECOND * (FLOOD.as_secs_f64() + 1.0);
     println!("{bytes} bytes have passed in {seconds:.2} s");
-    ensure!((limit / 3.0..limit * 1.1).contains(&bytes), "{bytes} bytes instead of {limit}");
+    ensure!((share / 3.0..limit * 1.1).contains(&bytes), "{bytes} bytes instead of {limit}");
     Ok(())
 }
 

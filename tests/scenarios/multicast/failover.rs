@@ -46,7 +46,9 @@ impl Keepalived {
             exec "$libraries"/ld-linux-* --library-path "$libraries" "$1/usr/sbin/keepalived" --vrrp --dont-fork \
                 --log-console --no-syslog --use-file "$2/conf" --pid "$2/pid" --vrrp_pid "$2/vrrp.pid" 2>"$2/log""#;
         let args = ["--mount", "sh", "-ec", script, "sh", &root.to_string_lossy(), &folder.to_string_lossy()];
-        Ok(Self { _process: Background::start(&peer.netns, "unshare", &args)?, peer, log: folder.join("log") })
+        // A master that waits half a second for a processor would cause a false failover.
+        let urgent = [&["-n", "-20", "unshare"][..], &args[..]].concat();
+        Ok(Self { _process: Background::start(&peer.netns, "nice", &urgent)?, peer, log: folder.join("log") })
     }
 
     /// Returns the log's lines about changes of state.
