@@ -25,6 +25,11 @@ pub(crate) fn let_in(cluster: &Cluster, name: &str, role: &str) -> Result<Cli> {
     let mut add = there.command("context add lab")?;
     let added = add.arg(&file).output()?;
     ensure!(added.status.success(), "{added:?}");
+    // The client turns to another node if the first one is slow. A read brings the new admin into each node's replica,
+    // and fails on a host outside the cluster.
+    for host in 1..cluster.hosts().len() {
+        drop(cluster.cli(host).try_run("admin cert ls")?);
+    }
     Ok(there)
 }
 

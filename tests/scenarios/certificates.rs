@@ -32,6 +32,12 @@ fn until_ms(cluster: &Cluster, host: usize) -> Result<u64> {
     cluster.status(host)?["certificate_until_ms"].as_u64().context("no certificate")
 }
 
+/// Returns the authorities that a node trusts, from its data folder.
+fn trusted(cluster: &mut Cluster, host: usize) -> Result<Vec<Value>> {
+    let identity: Value = serde_json::from_slice(&fs::read(cluster.daemon(host).data_dir().join("identity.json"))?)?;
+    identity["authorities"].as_array().cloned().context("no authorities")
+}
+
 #[test]
 fn a_certificate_is_renewed_before_it_ends() -> Result<()> {
     run(|cluster| {
@@ -74,7 +80,11 @@ fn nodes_that_were_off_for_a_year_come_back() -> Result<()> {
         cluster.daemon(2).term()?;
         later(cluster, &[0, 1], 380)?;
         wait_for("a leader", SOON, || cluster.cli(0).run("network create first").map(drop))?;
-        ensure!(until_ms(cluster, 0)? > first + 370 * DAY_MS, "h1 has not renewed its own");
+        // The only voter needs no certificate for a write.
+        wait_for("h1's certificate", SOON, || {
+            ensure!(until_ms(cluster, 0)? > first + 370 * DAY_MS, "h1 has not renewed its own");
+            Ok(())
+        })?;
         later(cluster, &[2], 380)?;
         cluster.wait_all_ready()?;
         wait_for("h3's certificate", SOON, || {
@@ -133,16 +143,16 @@ fn the_authority_is_exchanged_while_a_node_is_down() -> Result<()> {
         let away = (cluster.leader()? + 1) % 3;
         let (stays, other) = ((away + 1) % 3, (away + 2) % 3);
         let old = cluster.daemon(stays).node_key()?;
+        let old_authorities = trusted(cluster, stays)?;
         cluster.daemon(away).term()?;
         let token = cluster.token();
         let answer = cluster.cli(stays).run("cluster rotate-authority")?;
         ensure!(answer["cluster"]["authority"] == 2, "{answer}");
         wait_for("h3 to be down and the others to have new certificates", SOON, || {
             for host in [stays, other] {
-                let identity = fs::read_to_string(cluster.daemon(host).data_dir().join("identity.json"))?;
-                let identity: serde_json::Value = serde_json::from_str(&identity)?;
-                let authorities = identity["authorities"].as_array().map(Vec::len);
-                ensure!(authorities == Some(1), "h{} believes {authorities:?}", host + 1);
+                let authorities = trusted(cluster, host)?;
+                ensure!(authorities != old_authorities, "h{} trusts only the old authority", host + 1);
+                ensure!(authorities.len() == 1, "h{} trusts {} authorities", host + 1, authorities.len());
             }
             Ok(())
         })?;

@@ -118,16 +118,22 @@ fn held(cluster: &Cluster, by: usize) -> Result<Held> {
         let name = object["name"].as_str().context("no name")?;
         Ok((name.to_owned(), address.as_str().unwrap_or_default().parse()?))
     };
-    let answer = cluster.cli(by).run("network inspect n")?;
+    // The last write of a killed daemon can commit between the two reads.
+    let (inspected, listed) = wait_for("two answers from the same state", SETTLE, || {
+        let inspected = cluster.cli(by).run("network inspect n")?;
+        let listed = cluster.cli(by).run("lease ls --network n")?;
+        let indices = [&inspected, &listed].map(|answer| answer["freshness"]["applied_index"].as_u64());
+        ensure!(indices[0].is_some() && indices[0] == indices[1], "they have the indices {indices:?}");
+        Ok((inspected, listed))
+    })?;
     let mut endpoints = Held::new();
-    for view in answer["endpoints"].as_array().into_iter().flatten() {
+    for view in inspected["endpoints"].as_array().into_iter().flatten() {
         for address in view["endpoint"]["addresses"].as_array().into_iter().flatten() {
             endpoints.insert(entry(&view["endpoint"], address)?);
         }
     }
-    let answer = cluster.cli(by).run("lease ls --network n")?;
     let mut leases = Held::new();
-    for view in answer["leases"].as_array().into_iter().flatten() {
+    for view in listed["leases"].as_array().into_iter().flatten() {
         if ["active", "pending"].iter().any(|state| view["lease"]["state"] == **state) {
             leases.insert(entry(&view["lease"], &view["lease"]["address"])?);
         }
@@ -217,7 +223,7 @@ fn attach() -> Result<()> {
                 "killed after {after:?}, attach was done and {} is not attached",
                 container.name
             );
-            container.netns.reaches(peer.addresses[0], 3)?;
+            wait_for("h1 to learn of the container", SETTLE, || container.netns.reaches(peer.addresses[0], 3))?;
         }
         sweep.ensure_midway()?;
         ensure!(held(cluster, 0)?.len() == sweep.kills() + 2, "{:?}", held(cluster, 0)?);

@@ -27,6 +27,8 @@ const SHARED: usize = 100;
 /// Number of networks, and of 200-byte labels on every network. The snapshot is larger than 600 KB.
 const NETWORKS: usize = 300;
 const LABELS: usize = 10;
+/// Number of networks that are created at a time. The 4 s of a write include its wait for the other writes.
+const BATCH: usize = 25;
 /// Maximum memory growth of the daemon, in bytes: 64 MiB of stored changes, 128 KiB in transit for every watcher that
 /// never reads, and the memory for 2,000 requests in a debug build.
 const GROWTH: u64 = 320 << 20;
@@ -99,7 +101,10 @@ fn two_thousand_watchers_a_quarter_of_which_takes_nothing() -> Result<()> {
     run(|cluster| {
         let (near, far) = (cluster.daemon(0).socket(), cluster.daemon(1).socket());
         let runtime = Runtime::new()?;
-        runtime.block_on(make(&far, (0..NETWORKS).map(|number| format!("n{number}")).collect()))?;
+        let names: Vec<String> = (0..NETWORKS).map(|number| format!("n{number}")).collect();
+        for batch in names.chunks(BATCH) {
+            runtime.block_on(make(&far, batch.to_vec()))?;
+        }
         cluster.wait_same_state()?;
         let index = cluster.status(0)?["applied_index"].as_u64().context("no index")?;
         let before = resident_at(cluster, 0)?;

@@ -38,8 +38,10 @@ fn two_of_three_voters_are_destroyed() -> Result<()> {
         let old = cluster.status(2)?;
         let pings = cluster.pinger(&c1, &second)?;
         for host in [0, 1] {
+            // The copy of a running daemon's folder can be torn.
+            cluster.daemon(host).kill9()?;
             copy(&cluster.daemon(host).data_dir(), &cluster.file(&format!("old-{host}")))?;
-            destroy(cluster, host)?;
+            fs::remove_dir_all(cluster.daemon(host).data_dir())?;
         }
         let start = Instant::now();
         let answer = wait_for("the leader to be gone", SOON, || cluster.cli(2).run("recover"))?;

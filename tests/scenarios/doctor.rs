@@ -294,7 +294,12 @@ fn a_way_that_large_packets_are_lost_on_is_named() -> Result<()> {
             {
                 host.run("sysctl", &["-qw", &format!("{name}={}", i32::from(on))])?;
             }
-            let found = Diagnosis::of(cluster, 0)?;
+            // The warning needs a reply of h3's daemon to a probe, within a second.
+            let found = wait_for("h3 to answer a probe", SOON, || {
+                let found = Diagnosis::of(cluster, 0)?;
+                found.has("vxlan", "ok", "h3", &[])?;
+                Ok(found)
+            })?;
             found.has("mtu", "warning", "h3", &["does not answer echo requests", &cluster.advertise(2)])?;
             found.has("mtu", "ok", "h2", &["1500 bytes"])
         })?;
@@ -308,7 +313,7 @@ fn blocked_vxlan_traffic_is_reported() -> Result<()> {
     run_with(Options { hosts: 3, ..Options::default() }, |cluster| {
         cluster.form()?;
         wait_for("all to be well", SOON, || Diagnosis::of(cluster, 0)?.only(&[]))?;
-        Diagnosis::of(cluster, 0)?.has("vxlan", "ok", "h3", &["reach node h3", "and return"])?;
+        is_well(cluster, 0)?.has("vxlan", "ok", "h3", &["reach node h3", "and return"])?;
 
         // ICMP and the peer port still work.
         let closed = ["-I", "INPUT", "-p", "udp", "--dport", "4789", "-j", "DROP"];

@@ -11,6 +11,7 @@ use pontoon_tests::lab::{Cluster, Container, LAN_INTERFACE, Options, Transfer, r
 use pontoon_tests::wait_for;
 
 use crate::doctor::finds;
+use crate::drift::REPAIR;
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -60,8 +61,13 @@ fn switches_and_kills_lose_nothing() -> Result<()> {
             takes(cluster, fast, &one, address)?;
             transfer.advances()?;
         }
-        let plane = &cluster.status(0)?["data_plane"];
-        ensure!(plane["last_drift"] == "" && plane["fast_frames"].as_u64() > Some(200), "{plane}");
+        // Only a pass over the host reads the counter, at the latest in the periodic check.
+        let plane = wait_for("the frames to be counted", REPAIR, || {
+            let plane = cluster.status(0)?["data_plane"].clone();
+            ensure!(plane["fast_frames"].as_u64() > Some(200), "{plane}");
+            Ok(plane)
+        })?;
+        ensure!(plane["last_drift"] == "", "{plane}");
         for round in 0..10 {
             cluster.daemon(0).kill9()?;
             takes(cluster, false, &one, address)?;
@@ -97,8 +103,13 @@ fn removed_filters_return_and_foreign_filters_stay() -> Result<()> {
         for (setting, fast) in [("off", false), ("on", true)] {
             cluster.cli(0).run(&format!("cluster set fast-path={setting}"))?;
             takes(cluster, fast, one, address)?;
-            let filters = tc("filter show dev vx65536 ingress")?;
-            ensure!(filters.contains("bytecode") && filters.contains("pontoon") == fast, "{filters}");
+            // The frames can change their path before the last step of the pass.
+            let filters = wait_for("the filter to follow the setting", SOON, || {
+                let filters = tc("filter show dev vx65536 ingress")?;
+                ensure!(filters.contains("pontoon") == fast, "{filters}");
+                Ok(filters)
+            })?;
+            ensure!(filters.contains("bytecode"), "{filters}");
         }
         Ok(())
     })

@@ -13,6 +13,8 @@ const FAILOVER: Duration = Duration::from_secs(5);
 const READY: Duration = Duration::from_secs(20);
 /// Maximum number of nodes.
 const MOST: usize = 7;
+/// Minimum number of networks and containers in the journal.
+const LEAST: u64 = 200;
 
 /// Waits until the first `count` hosts report exactly `count` nodes, all ready.
 fn wait_ready(cluster: &Cluster, count: usize) -> Result<()> {
@@ -74,9 +76,15 @@ fn from_one_to_seven_nodes_and_back() -> Result<()> {
             cluster.cli(1).run(&format!("detach --netns {}", other.netns.path().display()))?;
             cluster.cli(1).run("leave")?;
             wait_ready(cluster, 1)?;
-            kill_one(cluster, journal, 1)
+            kill_one(cluster, journal, 1)?;
+            // A detached container stands for two writes.
+            wait_for("enough writes", READY * 3, || {
+                let acknowledged = journal.acknowledged.load(Ordering::Relaxed);
+                ensure!(acknowledged >= 2 * LEAST, "{acknowledged} so far");
+                Ok(())
+            })
         })?;
         // The other hosts have left the cluster.
-        journal.check_on(cluster, &[0], 200)
+        journal.check_on(cluster, &[0], LEAST)
     })
 }

@@ -36,6 +36,8 @@ fn a_token_and_a_context_survive_mail_and_windows() -> Result<()> {
         for name in ["alice@example.com", "José"] {
             let created = cluster.cli(0).run(&format!("admin cert create {name} --role Viewer --ttl 90d --out -"))?;
             let text = created["context"].as_str().context("no context")?.replace('\n', " \n  ");
+            // The client turns to h2 if h1 is slow. A read brings the new admin into the replica of h2.
+            cluster.cli(1).run("admin cert ls")?;
             let file = cluster.file("saved");
             std::fs::write(&file, as_on_windows(&text))?;
             let remote = Cli::remote(cluster.router(), &cluster.file(name));
