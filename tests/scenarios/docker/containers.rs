@@ -7,6 +7,7 @@ use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, OUTSIDE, setup_path};
 use pontoon_tests::wait_for;
 use serde_json::Value;
 
+use super::restarts::placed_on;
 use super::{CREATE, Compose, SOON, appears, has, interface, loses_nothing, on_engines, run_on};
 
 const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
@@ -47,6 +48,7 @@ fn addresses_and_macs_that_the_user_asks_for() -> Result<()> {
         has(cluster, 0, "c1", "eth0", &["10.9.0.9/24", "02:00:00:00:00:09", "mtu 1300"])?;
         run_on(cluster, 1, "asked", "c2", "")?;
         has(cluster, 1, "c2", "eth0", &["10.9.0.65/24", "02:42:0a:09:00:41"])?;
+        placed_on(cluster, "asked", 2)?;
         loses_nothing(cluster, 1, "c2", IpAddr::from([10, 9, 0, 9]))?;
         let taken = format!("run -d --net asked --ip 10.9.0.9 --name c3 {}", IMAGE);
         cluster.engine(1).refuses(&taken, &["10.9.0.9", "c1 on h1 has it"])?;
@@ -70,6 +72,7 @@ fn an_internal_network_has_no_way_out() -> Result<()> {
             let links = cluster.engine(host).exec(name, "ip -o link")?;
             ensure!(!links.contains("eth1"), "{links}");
         }
+        placed_on(cluster, "inside", 2)?;
         loses_nothing(cluster, 0, "c1", IpAddr::from([10, 0, 0, 3]))?;
         cluster.engine(0).refuses(&format!("exec c1 ping -c 1 -W 1 {OUTSIDE}"), &["Network is unreachable"])?;
         Ok(())
@@ -83,6 +86,7 @@ fn a_dual_stack_network() -> Result<()> {
         appears(cluster, 1, "dual")?;
         run_on(cluster, 0, "dual", "c1", "")?;
         run_on(cluster, 1, "dual", "c2", "")?;
+        placed_on(cluster, "dual", 2)?;
         let answer = wait_for("both to be listed", SOON, || {
             let answer = cluster.cli(0).run("network inspect dual")?;
             let endpoints = answer["endpoints"].as_array().context("no endpoints")?;
@@ -113,6 +117,7 @@ fn a_container_on_two_networks_and_off_again() -> Result<()> {
         cluster.engine(0).docker("network connect two c1")?;
         let shown = interface(cluster, 0, "c1", "eth2")?;
         ensure!(shown.contains("10.0.1.2/24"), "{shown}");
+        placed_on(cluster, "two", 2)?;
         loses_nothing(cluster, 0, "c1", IpAddr::from([10, 0, 1, 3]))?;
         loses_nothing(cluster, 0, "c1", IpAddr::from([10, 0, 0, 3]))?;
         loses_nothing(cluster, 0, "c1", OUTSIDE.into())?;
@@ -225,6 +230,7 @@ fn a_compose_project_on_both_hosts() -> Result<()> {
         let [name, other] = names;
         let (name, other) = (name?, other?);
         ensure!(name.contains("web") && name == other, "{name} and {other}");
+        placed_on(cluster, "my-overlay", 2)?;
         loses_nothing(cluster, 0, &name, IpAddr::from([10, 0, 0, 3]))?;
         loses_nothing(cluster, 1, &name, IpAddr::from([10, 0, 0, 2]))?;
         for host in [0, 1] {

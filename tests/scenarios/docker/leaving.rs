@@ -5,6 +5,7 @@ use pontoon_tests::lab::{Cluster, EngineKind};
 use pontoon_tests::wait_for;
 
 use super::networks::problem;
+use super::restarts::{placed, placed_on};
 use super::{CREATE, SOON, appears, disappears, on_engines, run_on};
 
 const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
@@ -12,7 +13,7 @@ const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 /// Creates `app` with the second host's engine, and `web` with the command line.
 fn two_networks(cluster: &Cluster) -> Result<()> {
     cluster.engine(1).docker(&format!("{CREATE} app"))?;
-    cluster.cli(1).run("network create web")?;
+    cluster.cli(1).run("network create web --wait")?;
     for host in [0, 1] {
         appears(cluster, host, "app")?;
         appears(cluster, host, "web")?;
@@ -71,6 +72,8 @@ fn a_network_that_containers_are_on_stays_and_is_named() -> Result<()> {
         two_networks(cluster)?;
         run_on(cluster, 1, "web", "c1", "")?;
         run_on(cluster, 1, "app", "c2", "")?;
+        placed_on(cluster, "web", 1)?;
+        placed(cluster, 1)?;
         cluster.engine(1).docker("stop c1")?;
         cluster.cli(1).refuses("leave", "NODE_IN_USE", &["c1", "c2"])?;
         let left = leaves(cluster, "leave --force")?;

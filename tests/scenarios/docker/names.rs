@@ -14,7 +14,7 @@ use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 
 use super::super::metrics::scrape;
-use super::restarts::TWO;
+use super::restarts::{TWO, placed};
 use super::{CREATE, Compose, SOON, appears, on_engines, run_on};
 
 /// Name server on the host itself, such as dnsmasq.
@@ -35,6 +35,14 @@ pub(super) fn resolves(dns: &DnsClient, name: &str, to: &[IpAddr], within: Durat
         ensure!(found == to, "it is {found:?}");
         Ok(())
     })
+}
+
+/// Waits as [`resolves`] does. On an idle machine, the answer must follow a change within a second.
+fn follows(dns: &DnsClient, name: &str, to: &[IpAddr]) -> Result<()> {
+    let begin = Instant::now();
+    resolves(dns, name, to, SOON)?;
+    bench_bound(begin.elapsed(), Duration::from_secs(1));
+    Ok(())
 }
 
 /// Returns a container's address on a network, according to the engine.
@@ -87,13 +95,15 @@ fn every_kind_of_resolver(cluster: &mut Cluster) -> Result<()> {
         ("none", &[], ""),
         ("given", &[IpAddr::from(ROUTER)], "--dns 192.168.140.2 --dns-search example.test"),
     ];
-    for (set_up, servers, options) in set_ups {
+    for (round, (set_up, servers, options)) in set_ups.into_iter().enumerate() {
         let names = [0, 1].map(|host| format!("{set_up}{host}"));
         let aliases = [0, 1].map(|host| format!("alias-{set_up}{host}"));
         for host in [0, 1] {
             cluster.engine(host).set_name_servers(servers)?;
             run_on(cluster, host, "app", &names[host], &format!("--network-alias {} {options}", aliases[host]))?;
         }
+        // A query for a name that is still unknown would go to the upstream name server.
+        placed(cluster, 2 * (round + 1))?;
         for host in [0, 1] {
             finds_the_other(cluster, host, &names[host], &names[1 - host], &aliases[1 - host])
                 .with_context(|| format!("on h{} with the set-up {set_up}", host + 1))?;
@@ -189,24 +199,25 @@ fn a_name_is_fresh_and_only_of_networks_that_the_asker_is_on() -> Result<()> {
             resolves(&dns, name, &[there], SOON)?;
         }
         ensure!(dns.addresses("far.app")?.is_empty() && beside.addresses("far")?.is_empty());
-        // The name of a stopped container disappears within a second.
         cluster.engine(1).docker("stop far")?;
-        resolves(&dns, "far", &[], Duration::from_secs(1))?;
+        follows(&dns, "far", &[])?;
         ensure!(dns.name_of(there)?.is_empty(), "{there} has a name still");
         cluster.engine(1).docker("start far")?;
-        resolves(&dns, "far", &[there], Duration::from_secs(1))?;
+        follows(&dns, "far", &[there])?;
         cluster.engine(0).docker("network disconnect other near")?;
-        resolves(&dns, "far", &[], Duration::from_secs(1))?;
+        follows(&dns, "far", &[])?;
         // The resolver's sockets close when a container leaves the last cluster network.
         let sockets = || cluster.engine(0).netns("beside")?.run("ss", &["-Hlntu"]);
         ensure!(sockets()?.contains("127.0.0.13"), "{}", sockets()?);
         cluster.engine(0).docker("network connect bridge beside")?;
         cluster.engine(0).docker("network disconnect app beside")?;
-        wait_for("our sockets to be gone", Duration::from_secs(1), || {
+        let disconnected = Instant::now();
+        wait_for("our sockets to be gone", SOON, || {
             let open = sockets()?;
             ensure!(!open.contains("127.0.0.12") && !open.contains("127.0.0.13"), "{open}");
             Ok(())
         })?;
+        bench_bound(disconnected.elapsed(), Duration::from_secs(1));
         // Without quorum, the daemon answers with the last known address.
         run_on(cluster, 1, "app", "last", "")?;
         let last = address(cluster, 1, "app", "last")?;
@@ -245,7 +256,7 @@ fn a_service_that_is_scaled_over_two_hosts() -> Result<()> {
         cluster.engine(0).docker("stop shop-web-2")?;
         addresses.retain(|address| *address != stopped);
         for dns in clients {
-            resolves(&dns?, "web", &addresses, Duration::from_secs(1))?;
+            follows(&dns?, "web", &addresses)?;
         }
         Ok(())
     })

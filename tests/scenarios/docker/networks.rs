@@ -7,7 +7,9 @@ use pontoon_tests::lab::{Cluster, EngineKind};
 use pontoon_tests::wait_for;
 use serde_json::{Value, json};
 
+use super::restarts::placed;
 use super::{CREATE, SOON, appears, disappears, on_engines, run_on};
+use crate::services::shows;
 
 const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 
@@ -65,6 +67,7 @@ fn one_that_an_engine_removes_goes_everywhere_unless_it_is_used() -> Result<()> 
         cluster.engine(0).docker(&format!("{CREATE} app"))?;
         appears(cluster, 1, "app")?;
         run_on(cluster, 1, "app", "c1", "")?;
+        placed(cluster, 1)?;
         cluster.engine(1).docker("stop c1")?;
         wait_for("the container to be known", SOON, || {
             cluster.cli(0).refuses("network rm app", "NETWORK_IN_USE", &["c1 on node h2"])
@@ -107,6 +110,7 @@ fn one_that_is_removed_under_containers_that_do_not_run_has_them_again() -> Resu
             run_on(cluster, host, "mine", "both", "")?;
             engine.docker(&format!("network connect --ip 10.7.0.{last} --alias db app both"))?;
             run_on(cluster, host, "app", "plain", "")?;
+            placed(cluster, 2 * (host + 1))?;
             engine.docker("stop both plain")?;
             wait_for("its containers to be known", SOON, || {
                 cluster.cli(0).refuses("network rm app", "NETWORK_IN_USE", &["both", "plain"])
@@ -118,6 +122,8 @@ fn one_that_is_removed_under_containers_that_do_not_run_has_them_again() -> Resu
                 ensure!(now != before, "it is still there");
                 Ok(())
             })?;
+            // The daemon connects only stopped containers again, and counts each one afterwards.
+            shows(cluster, host, "status", |status| status["data_plane"]["drift"]["docker-container"] == 2)?;
             // Starts one container at a time: the engine does not say which container needs an address.
             for name in ["both", "plain"] {
                 wait_for(&format!("{name} to be started"), SOON, || engine.docker(&format!("start {name}")))?;

@@ -23,14 +23,25 @@ pub(super) fn two_containers(cluster: &Cluster, more: &str) -> Result<[IpAddr; 2
     Ok([address(cluster, 0, "c1")?, address(cluster, 1, "c2")?])
 }
 
-/// Waits until the cluster knows exactly this many containers on the network.
+/// Runs [`placed_on`] for the network `app`.
 pub(super) fn placed(cluster: &Cluster, count: usize) -> Result<()> {
-    wait_for(&format!("{count} containers to be known"), SOON * 2, || {
-        let answer = cluster.cli(0).run("network inspect app")?;
-        let endpoints = answer["endpoints"].as_array().cloned().unwrap_or_default();
-        let known = endpoints.iter().filter(|view| view["endpoint"]["sandbox"]["key"] != "");
-        ensure!(known.count() == count && endpoints.len() == count, "{answer}");
-        Ok(())
+    placed_on(cluster, "app", count)
+}
+
+/// Waits until each daemon and its kernel know exactly this many containers on a network. `docker run` returns before any
+/// daemon has the container's names, and before other kernels have its address.
+pub(super) fn placed_on(cluster: &Cluster, network: &str, count: usize) -> Result<()> {
+    (0..cluster.hosts().len()).try_for_each(|host| {
+        wait_for(&format!("h{} to know {count} containers on {network}", host + 1), SOON * 2, || {
+            let answer = cluster.cli(host).run(&format!("network inspect {network}"))?;
+            let endpoints = answer["endpoints"].as_array().cloned().unwrap_or_default();
+            let known = endpoints.iter().filter(|view| view["endpoint"]["sandbox"]["key"] != "");
+            ensure!(known.count() == count && endpoints.len() == count, "{answer}");
+
+            let status = cluster.status(host)?;
+            ensure!(status["data_plane"]["reconciled_index"] == status["applied_index"], "{status}");
+            Ok(())
+        })
     })
 }
 
@@ -69,8 +80,8 @@ fn a_daemon_that_is_killed() -> Result<()> {
         pinger.lost_nothing(20)?;
         cluster.wait_all_ready()?;
         run_on(cluster, 0, "app", "c3", "")?;
-        loses_nothing(cluster, 0, "c3", second)?;
-        placed(cluster, 3)
+        placed(cluster, 3)?;
+        loses_nothing(cluster, 0, "c3", second)
     })
 }
 
@@ -149,6 +160,7 @@ fn an_engine_that_leaves_its_containers_alone() -> Result<()> {
         run_on(cluster, 0, "app", "c3", "")?;
         let third = address(cluster, 0, "c3")?;
         ensure!(![first, second].contains(&third), "{third} is given twice");
+        placed(cluster, 3)?;
         loses_nothing(cluster, 0, "c3", second)?;
         cluster.engine(0).docker("rm -f c1")?;
         placed(cluster, 2)

@@ -2,6 +2,7 @@
 
 use pontoon_tests::lab::{LAN_INTERFACE, dns};
 
+use super::restarts::placed_on;
 use super::*;
 use crate::doctor::{finds, is_well};
 use crate::site::subnet;
@@ -71,6 +72,7 @@ fn refusals_speak_of_the_users_own_things() -> Result<()> {
         wait_for("spares", SOON, || cli.run("lease ls --state spare")?["leases"].get(0).cloned().context("none"))?;
         let leases = cli.run("lease ls")?;
         ensure!(!leases.to_string().contains("spare"), "{leases}");
+        placed_on(cluster, "n", 1)?;
         let mac = &engine.get("/containers/w1/json")?["NetworkSettings"]["Networks"]["n"]["MacAddress"];
         let error = engine.refuses(
             &format!("run --net n --mac-address {} {IMAGE} true", mac.as_str().context("no MAC")?),

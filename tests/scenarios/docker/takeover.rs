@@ -222,6 +222,8 @@ fn a_new_network_from_an_outage_names_a_cure_that_works() -> Result<()> {
         new.run("down")?;
         cluster.daemon(0).up()?;
         cluster.wait_all_ready()?;
+        // The second host has shown all nodes as ready throughout the outage.
+        shows(cluster, 1, "network ls", |answer| answer["freshness"]["linearizable"] == true)?;
         new.run("up -d")
     })
 }

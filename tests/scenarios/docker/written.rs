@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE};
 use pontoon_tests::wait_for;
 
+use super::restarts::placed_on;
 use super::{CREATE, SOON, appears, compose, disappears, on_engines, run_on};
 
 const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
@@ -101,6 +102,7 @@ fn links_come_first(cluster: &Cluster) -> Result<()> {
     let output = cluster.engine(1).docker_args(&first)?;
     ensure!(output.contains("(10.61.0.20)"), "{output}");
     run_on(cluster, 1, "linked", "client", "--link mydb:db --link db:remote")?;
+    placed_on(cluster, "linked", 4)?;
     resolves("client", "10.61.0.20")?;
     // `.NETWORK` may follow an alias, and an alias may name a container of another host.
     for (name, address) in [("db.linked", "10.61.0.20"), ("remote", "10.61.0.10"), ("remote.linked", "10.61.0.10")] {
