@@ -304,11 +304,11 @@ fn a_ping_fails_without_an_answer() {
 #[test]
 fn no_answer_in_time() {
     let daemon = Daemon::start();
-    let done = run(&daemon, "--timeout 100ms network create slow");
+    let done = run(&daemon, "--timeout 3s network create slow");
     assert_eq!((done.code, done.stdout.as_str()), (Some(1), ""));
     let socket = daemon.socket().display();
     assert!(
-        done.stderr.starts_with(&format!("error: pontoond at unix://{socket} did not answer within 100ms\nhint: ")),
+        done.stderr.starts_with(&format!("error: pontoond at unix://{socket} did not answer within 3s\nhint: ")),
         "{done:?}"
     );
     assert!(done.stderr.contains("the result of the request is unknown"), "{done:?}");
@@ -402,9 +402,9 @@ fn a_script_waits_until_the_node_works() {
 
     *daemon.seen.status.lock().unwrap() = vec![leaderless];
     assert_eq!(run(&daemon, "status").code, Some(0), "only --wait fails");
-    let done = run(&daemon, "status --wait --timeout 600ms");
+    let done = run(&daemon, "status --wait --timeout 3s");
     assert_eq!((done.code, done.stdout.as_str()), (Some(1), ""));
-    let error = "error: this node does not work after 600ms: the cluster has no leader, and rejects changes\n";
+    let error = "error: this node does not work after 3s: the cluster has no leader, and rejects changes\n";
     assert!(done.stderr.starts_with(error), "{}", done.stderr);
 }
 

@@ -25,6 +25,8 @@ use tonic::{Code, Request};
 const SOON: Duration = Duration::from_secs(10);
 /// Number of half-open connections.
 const HALF_OPEN: usize = 1_000;
+/// Minimum number of networks and containers that the members write.
+const WRITTEN_OBJECTS: u64 = 50;
 /// Maximum memory growth of the daemon, in bytes, for a debug build that takes writes.
 const GROWTH: u64 = 64 << 20;
 
@@ -181,8 +183,10 @@ fn they_are_refused_and_the_others_go_on() -> Result<()> {
             // The daemon also closes a connection that sends a byte now and then after the handshake.
             let slow = runtime.block_on(slowloris(&place, &stranger));
             let so_far = written();
-            wait_for("writes to go on", SOON, || {
+            wait_for("writes to go on", SOON * 4, || {
                 ensure!(written() > so_far + 20, "{} since", written() - so_far);
+                // A container takes up to two writes.
+                ensure!(written() >= 2 * WRITTEN_OBJECTS, "{} in all", written());
                 Ok(())
             })?;
             drop(idle);
@@ -200,7 +204,8 @@ fn they_are_refused_and_the_others_go_on() -> Result<()> {
             ensure!(grown < GROWTH, "it has grown by {} MiB", grown >> 20);
             Ok(())
         })?;
-        journal.check(cluster, 50)
+        cluster.wait_same_state()?;
+        journal.check(cluster, WRITTEN_OBJECTS)
     })
 }
 

@@ -2,11 +2,13 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use data_encoding::BASE64;
 use pontoon_proto::ContextFile;
 use pontoon_tests::lab::{Cluster, Options, run_with};
+use pontoon_tests::wait_for;
 use serde_json::Value;
 
 fn two_hosts() -> Options {
@@ -19,13 +21,16 @@ fn a_ping_tells_the_way_the_time_and_the_size() -> Result<()> {
         cluster.form()?;
         cluster.cli(0).run("network create n --mtu 1400")?;
         let (container, far) = cluster.attached(1, "far", "n")?;
+        // `ping` looks for the name in the node's own replica.
+        cluster.wait_same_state()?;
         let ping = |target: &str| cluster.cli(0).run(&format!("ping {target}"));
         let times = |answer: &Value| answer["round_trips_us"].as_array().map_or(0, Vec::len);
 
         // No container of this host is on the network yet.
         let alone = ping("far")?;
         ensure!(alone["node_name"] == "h2" && alone["sender"] == "" && times(&alone) == 3, "{alone}");
-        cluster.attached(0, "near", "n")?;
+        let (near, _) = cluster.attached(0, "near", "n")?;
+        wait_for("h2 to know the way back", Duration::from_secs(20), || near.netns.reaches(far.addresses[0], 1))?;
         for target in ["far", &far.addresses[0].to_string()] {
             let found = ping(target)?;
             ensure!(found["sender"] == "near" && times(&found) == 3, "{found}");

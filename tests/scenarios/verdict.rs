@@ -200,6 +200,20 @@ fn a_dead_host_is_told_from_a_dead_daemon() -> Result<()> {
     })
 }
 
+#[derive(Debug)]
+struct LogPosition {
+    term: u64,
+    index: u64,
+}
+
+/// Returns the end of the first host's log.
+fn log_position(cluster: &Cluster) -> Result<LogPosition> {
+    let status = cluster.status(0)?;
+    let term = status["term"].as_u64().context("no term")?;
+    let index = status["last_index"].as_u64().context("no index")?;
+    Ok(LogPosition { term, index })
+}
+
 #[test]
 fn every_node_shows_a_broken_path_between_two_other_hosts() -> Result<()> {
     run_with(hosts(3), |cluster| {
@@ -212,7 +226,7 @@ fn every_node_shows_a_broken_path_between_two_other_hosts() -> Result<()> {
             ["h1 h2", "h1 h3", "h2 h1", "h2 h3", "h3 h1", "h3 h2"].map(|ends| format!("{ends} VXLAN ok TIME -"));
         let working = working.each_ref().map(String::as_str);
         (0..3).try_for_each(|host| has_paths(cluster, host, &working))?;
-        let index = cluster.status(0)?["last_index"].clone();
+        let before = log_position(cluster)?;
         drop_incoming(cluster, 2, &format!("ip saddr {} udp dport 4789", cluster.advertise(1)))?;
         let warning = "on node h2: VXLAN packets do not reach node h3";
         shows(cluster, 1, "status", &["VXLAN packets do not reach node h3"])?;
@@ -229,7 +243,10 @@ fn every_node_shows_a_broken_path_between_two_other_hosts() -> Result<()> {
         drop_nothing(cluster, 2)?;
         shows(cluster, 0, "status", &["ok: all 3 nodes are ready"])?;
         has_paths(cluster, 0, &working)?;
-        ensure!(cluster.status(0)?["last_index"] == index, "the paths have caused a write");
+        // Each new leader writes one blank entry.
+        let after = log_position(cluster)?;
+        let elections = after.term - before.term;
+        ensure!(after.index <= before.index + elections, "the paths have caused a write: {before:?}, {after:?}");
 
         // A new leader begins with an empty board.
         let leader = cluster.leader()?;

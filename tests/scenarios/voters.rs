@@ -205,7 +205,15 @@ fn a_voter_that_is_needed_stays() -> Result<()> {
         // Follow the hint in the error: remove the dead voter, then provide another node.
         cluster.cli(up[0]).run(&format!("node rm {} --force", names[down]))?;
         cluster.daemon(learner).up()?;
-        wait_voters(cluster, up[0], "the learner to vote", |voters| voters.contains(&names[learner]))?;
+        for &host in &up {
+            wait_voters(cluster, host, "the learner to vote", |voters| voters.contains(&names[learner]))?;
+        }
+        // `leave` counts the nodes that are up in its own replica.
+        wait_for("the learner to be ready", CHANGE, || {
+            let shown = cluster.cli(up[1]).run(&format!("node inspect {}", names[learner]))?;
+            ensure!(shown["node"]["node"]["state"] == "ready", "{shown}");
+            Ok(())
+        })?;
         cluster.cli(up[1]).run("leave")?;
         cluster.cli(up[0]).run("network create m").map(drop)
     })
@@ -240,7 +248,9 @@ fn a_node_that_only_votes() -> Result<()> {
 
         // With three voters, the cluster survives the loss of a host.
         cluster.daemon(1).kill9()?;
-        wait_for("writes", CHANGE, || cluster.cli(0).run("network create more"))?;
+        // A failed write may have been applied, so only a label can be repeated.
+        wait_for("writes", CHANGE, || cluster.cli(0).run("node label h1 a=b"))?;
+        cluster.cli(0).run("network create more")?;
         cluster.daemon(1).up()?;
         // The voter-only node keeps this role after a restart.
         cluster.daemon(2).kill9()?;
@@ -261,6 +271,8 @@ fn a_node_that_only_votes() -> Result<()> {
 fn a_leader_that_is_stopped_hands_over() -> Result<()> {
     run(|cluster| {
         wait_voters(cluster, 0, "three voters", |voters| voters.len() == 3)?;
+        // The leader lists the new voters before they know of their votes.
+        cluster.wait_same_state()?;
         let leader = cluster.leader()?;
         let term = cluster.raft_term(leader)?;
         let status = cluster.daemon(leader).term()?;

@@ -100,6 +100,8 @@ fn key_of(object: &Value) -> Result<String> {
 fn a_watcher_sees_every_change_on_whichever_node() -> Result<()> {
     run(|cluster| {
         cluster.cli(0).run("network create web")?;
+        // A snapshot shows the node's own replica.
+        cluster.wait_same_state()?;
         let watcher = Watcher::start(cluster, 1, "")?;
         let mut copy = Copy::default();
         for event in watcher.until("\"last\":true")? {
@@ -117,11 +119,20 @@ fn a_watcher_sees_every_change_on_whichever_node() -> Result<()> {
         }
 
         // A new watcher on another node gets the same objects as the first watcher. A watcher that continues from
-        // `begun` gets only the later changes.
+        // `start` gets only the later changes.
+        cluster.wait_same_state()?;
         let mut resumed = Copy::default();
         let again = Watcher::start(cluster, 2, "")?;
         for event in again.until("\"last\":true")? {
             resumed.take(&event)?;
+        }
+        // A background task may have written after the last command.
+        while copy.index != resumed.index {
+            if copy.index < resumed.index {
+                copy.take(&watcher.next()?)?;
+            } else {
+                resumed.take(&again.next()?)?;
+            }
         }
         ensure!(resumed.objects == copy.objects, "{:#?} and {:#?}", resumed.objects, copy.objects);
         let part = Watcher::start(cluster, 0, &format!("--from {start}"))?;
@@ -157,9 +168,10 @@ fn invalid_watch_requests_are_refused() -> Result<()> {
         cli.refuses("watch --network nowhere", "NETWORK_NOT_FOUND", &["nowhere", "network ls"])?;
         cli.refuses("watch --from 999999", "INDEX_OF_FUTURE", &["999999", "start with index 0"])?;
         // A daemon keeps recent changes only in memory, and loses these changes at a restart.
-        cluster.daemon(0).kill9()?;
+        // After an early kill, the daemon would replay the whole log, and have all changes again.
+        cluster.daemon(0).term()?;
         cluster.daemon(0).up()?;
-        wait_for("the daemon to know its log again", SOON, || cluster.cli(0).run("network create web"))?;
+        wait_for("the daemon to know its log again", SOON, || cluster.cli(0).run("node label h1 a=b"))?;
         cluster.cli(0).refuses("watch --from 1", "INDEX_COMPACTED", &["after index 1", "start again"])?;
         Ok(())
     })

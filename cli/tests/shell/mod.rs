@@ -48,7 +48,7 @@ fn a_narrow_terminal_shows_help_and_progress() {
     // A long word has a line of its own.
     let too_long = help.lines().find(|line| line.chars().count() > 40 && line.split_whitespace().count() > 1);
     assert!(help.contains("--filter") && too_long.is_none(), "{too_long:?}\n{help}");
-    let line = "network create slow --timeout 1300ms";
+    let line = "network create slow --timeout 4s";
     let shown = run_on_terminal(&daemon, line, ("NO_COLOR", "1"));
     assert!(shown.contains("creating network slow"), "{shown:?}");
 }

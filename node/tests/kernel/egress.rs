@@ -46,10 +46,10 @@ fn a_container_reaches_the_outside_and_the_outside_not_the_container() {
     assert!(c1.pings("192.168.140.200") && c1.pings("172.18.0.1"), "its host");
     assert!(c1.pings("10.77.0.2"), "another network of its host");
     assert!(c1.pings("10.0.0.3"), "the other container over the overlay");
-    assert!(!c1.pings("172.18.0.3"), "the other container over the gateway bridge");
-    assert!(!lan.0.pings("172.18.0.2"), "a container from the LAN");
-    assert!(!lan.0.pings("10.77.0.2"), "the host does not forward for strangers");
-    assert!(!inner.pings("192.168.140.1"), "nor the other way");
+    assert!(c1.cannot_reach("172.18.0.3"), "the other container over the gateway bridge");
+    assert!(lan.0.cannot_reach("172.18.0.2"), "a container from the LAN");
+    assert!(lan.0.cannot_reach("10.77.0.2"), "the host does not forward for strangers");
+    assert!(inner.cannot_reach("192.168.140.1"), "nor the other way");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn one_container_on_two_networks_has_one_way_out() {
     one.settle(&cluster.state);
     two.settle(&cluster.state);
     assert!(c1.pings("10.0.0.3") && c1.pings("10.0.1.3") && c1.pings("192.168.140.1"));
-    assert!(!c2.pings("10.0.1.3"), "there is no routing between networks");
+    assert!(c2.cannot_reach("10.0.1.3"), "there is no routing between networks");
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(crate) fn try_run(command: &str) -> Output {
 /// Waits until a condition holds.
 #[track_caller]
 pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + Duration::from_secs(30);
     while !condition() {
         assert!(Instant::now() < deadline, "waited in vain: {what}");
         std::thread::yield_now();
@@ -89,9 +89,19 @@ impl Netns {
         counters.split_whitespace().nth(1).unwrap().parse().unwrap()
     }
 
-    /// Returns whether an address answers a ping.
+    /// Returns whether an address answers one packet. The packet may wait for the address resolution, which the kernel
+    /// repeats after a second if a new link was not ready.
     pub(crate) fn pings(&self, address: &str) -> bool {
-        let output = self.try_run(&format!("ping -c 1 -W 1 {address}"));
+        self.is_answered_within(3, address)
+    }
+
+    /// Returns whether a ping stays without an answer.
+    pub(crate) fn cannot_reach(&self, address: &str) -> bool {
+        !self.is_answered_within(1, address)
+    }
+
+    fn is_answered_within(&self, seconds: u32, address: &str) -> bool {
+        let output = self.try_run(&format!("ping -c 1 -W {seconds} {address}"));
 
         let has_sent = String::from_utf8_lossy(&output.stdout).contains("1 packets transmitted");
         let has_no_route = String::from_utf8_lossy(&output.stderr).contains("ping: connect: ");

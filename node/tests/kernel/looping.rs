@@ -68,7 +68,15 @@ impl Daemon {
         let (reconciler, looping) = reconcile::new(kernel, names, source.clone(), seen, wake, task);
         runtime.spawn(looping.run(stop.clone()));
         let marked = reconciler.clone();
-        runtime.spawn(mark_scopes(names2, move |mark| marked.mark(mark), tasks.task("watch"), stop.clone()));
+        let watching = mark_scopes(names2, move |mark| marked.mark(mark), tasks.task("watch"), stop.clone());
+        let mut status = reconciler.status();
+        runtime.spawn(async move {
+            // A late first pass would take the watcher's first mark, and no second pass would follow.
+            let has_passed = status.wait_for(|status| status.first_pass_done).await.is_ok();
+            if has_passed {
+                watching.await;
+            }
+        });
         Self { runtime, reconciler, changes, source, stop }
     }
 

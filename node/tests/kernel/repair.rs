@@ -58,10 +58,10 @@ impl Traffic {
         Self { ping: command.spawn().unwrap(), output }
     }
 
-    /// Waits until further packets are answered.
+    /// Waits until more than ten further packets are answered. The counter also includes ARP and neighbour discovery.
     pub(crate) fn goes_on(from: &Netns) {
         let before = from.received();
-        wait_for("answers", || from.received() > before + 10);
+        wait_for("answers", || from.received() > before + 20);
     }
 
     /// Stops the ping. Returns the number of answered packets and the number of lost packets before the last answer.

@@ -82,6 +82,9 @@ fn a_reboot_of_the_voters_host_fails_no_docker_run_on_the_other_host() -> Result
         cluster.cli(0).run("network create app")?;
         (0..2).try_for_each(|host| appears(cluster, host, "app"))?;
         for host in 0..2 {
+            // Only a node that answers and has the whole log can take over the vote.
+            cluster.wait_all_ready()?;
+            cluster.wait_same_state()?;
             only_voter_is(cluster, host)?;
             reboot_under_load(cluster, host)?;
         }
@@ -97,6 +100,7 @@ fn two_hosts_come_back_after_they_have_shut_down_together_or_in_turn() -> Result
         // A restart of the daemon does not move the vote.
         cluster.daemon(0).term()?;
         cluster.daemon(0).up()?;
+        cluster.wait_same_state()?;
         only_voter_is(cluster, 0)?;
 
         // The host that stops last has the vote, and needs no other host after its boot.
@@ -114,6 +118,7 @@ fn two_hosts_come_back_after_they_have_shut_down_together_or_in_turn() -> Result
             shut_down(cluster, &order)?;
             order.into_iter().try_for_each(|host| boot(cluster, host))?;
             wait_for("a write", CHANGE, || cluster.cli(0).run(&format!("node label h1 round={round}")))?;
+            cluster.wait_same_state()?;
             cluster.cli(1).run(&format!("network inspect n{round}"))?;
         }
         cluster.wait_same_state()
