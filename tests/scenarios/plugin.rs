@@ -13,7 +13,9 @@ use anyhow::{Context, Result, ensure};
 use pontoon_tests::wait_for;
 use serde_json::{Value, json};
 
-use overlay::{Overlay, SOON, in_use, links, nothing_is_left, overlay, with_plugins};
+use crate::services::shows;
+use crate::watch::Watcher;
+use overlay::{Overlay, SOON, in_use, links, nothing_is_left, overlay, wait_block, with_plugins};
 
 #[test]
 fn malformed_requests_get_an_answer() -> Result<()> {
@@ -182,11 +184,16 @@ fn ids_that_are_empty_or_no_text() -> Result<()> {
 
         // The audit log names Docker as the actor.
         let endpoint = "e".repeat(64);
+        let watcher = Watcher::start(cluster, 0, "--kind endpoint")?;
+        watcher.until("index")?;
         let address = web.start(plugin, &endpoint)?;
+        // A container that ends before its first report never appears in the log.
+        watcher.until("eeeeeeeeeeee")?;
         web.stop(plugin, &endpoint, &address)?;
-        let audit = cluster.cli(0).run("audit")?.to_string();
-        ensure!(audit.contains("detached eeeeeeeeeeee") && audit.contains("docker"), "{audit}");
-        Ok(())
+        shows(cluster, 0, "audit", |answer| {
+            let audit = answer.to_string();
+            audit.contains("detached eeeeeeeeeeee") && audit.contains("docker")
+        })
     })
 }
 
@@ -441,6 +448,7 @@ fn an_endpoint_on_both_families() -> Result<()> {
         let mut create = both.create(&json!({ "pontoon.network": both.id }));
         create["IPv6Data"] = json!([{ "AddressSpace": "pontoon", "Pool": "fd00:7::/64" }]);
         plugin.request("NetworkDriver.CreateNetwork", &create)?;
+        wait_block(cluster, "both")?;
         let address = |pool: &str, address: &str| json!({ "PoolID": pool, "Address": address });
         let request = "IpamDriver.RequestAddress";
         for (pool, other) in [("10.7.0.0/24", "fd00:7::9"), ("fd00:7::/64", "10.7.0.9")] {

@@ -46,8 +46,8 @@ fn guard(cluster: &Cluster, host: usize) -> Result<String> {
     Ok(cluster.overlay(host).run("nft", &["list tables bridge"])?.trim().replacen("table ", "", 1))
 }
 
-/// Checks all cases at once, because a forbidden connection takes a timeout. The error lists all failures.
-fn in_parallel<T: Sync>(cases: &[T], check: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
+/// Checks all cases at once, because each case can take a timeout. The error lists all failures.
+pub(crate) fn in_parallel<T: Sync>(cases: &[T], check: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
     let failures: Vec<String> = thread::scope(|scope| {
         let threads: Vec<_> = cases.iter().map(|case| scope.spawn(|| check(case))).collect();
         let results = threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a check has panicked"))?);

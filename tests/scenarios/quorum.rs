@@ -1,6 +1,7 @@
 //! Too many nodes are down: writes fail with a reason, reads and traffic continue.
 
 use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,35 +11,67 @@ use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 
 use super::environment::Environment;
+use super::policy::in_parallel;
 
 /// Maximum response time of a request without quorum.
 const ANSWER: Duration = Duration::from_secs(5);
 
+/// Waits until the first host knows three voters that answer. Nodes get their votes after `pontoon join` has returned.
+pub(crate) fn wait_three_voters(cluster: &Cluster) -> Result<()> {
+    wait_for("three voters", Duration::from_secs(20), || {
+        let status = cluster.status(0)?;
+        ensure!(status["quorum"] == 2 && status["tolerates"] == 1, "{status}");
+        Ok(())
+    })
+}
+
+/// Creates a network with a new name as soon as a majority has a leader.
+pub(crate) fn create_after_election(cluster: &Cluster, host: usize, network: &str) -> Result<()> {
+    let mut may_exist = false;
+    wait_for(&format!("the creation of {network}"), Duration::from_secs(30), || {
+        let Err(error) = cluster.cli(host).try_run(&format!("network create {network}"))? else { return Ok(()) };
+        may_exist |= !["NO_QUORUM", "NETWORK_NAME_TAKEN"].contains(&error.reason.as_str());
+        ensure!(may_exist && error.reason == "NETWORK_NAME_TAKEN", "{error}");
+        Ok(())
+    })
+}
+
 /// Checks that every kind of write fails in time, and that the error names the missing nodes. Returns false if the
 /// network `late` may still be created, because the outcome of the write is unknown.
 fn writes_are_refused(cluster: &Cluster, host: usize, missing: &[&str]) -> Result<bool> {
-    let mut certain = true;
+    let certain = AtomicBool::new(true);
+    let cli = cluster.cli(host);
     let container = cluster.container(host, "late")?;
     let attach = container.attach_line("my-overlay", "");
-    let writes = ["network create late", "network rm my-overlay", "node label h1 a=b", "node rm h2 --force", "leave"];
-    for line in writes.into_iter().chain([attach.as_str(), "detach --network my-overlay --name c1"]) {
+    let writes = [
+        "network create late",
+        "network rm my-overlay",
+        "node label h1 a=b",
+        "node rm h2 --force",
+        "leave",
+        attach.as_str(),
+        "detach --network my-overlay --name c1",
+    ];
+    in_parallel(&writes, |&line| {
         let start = Instant::now();
-        let error = cluster.cli(host).refused(line)?;
+        let error = cli.refused(line)?;
         let took = start.elapsed();
         bench_bound(took, ANSWER);
         ensure!(["NO_QUORUM", "UNKNOWN_OUTCOME"].contains(&error.reason.as_str()), "`{line}`: {error}");
-        certain &= line != "network create late" || error.reason == "NO_QUORUM";
+        certain.fetch_and(line != "network create late" || error.reason == "NO_QUORUM", Ordering::Relaxed);
         for name in missing {
             ensure!(error.text().contains(name), "`{line}` does not say that {name} is missing: {error}");
         }
-    }
+        Ok(())
+    })?;
     ensure!(container.interface("eth0")?.is_none(), "a refused attach has left an interface");
-    Ok(certain)
+    Ok(certain.into_inner())
 }
 
 #[test]
 fn without_quorum_writes_are_refused_and_reads_are_old() -> Result<()> {
     Environment::Plain.run(|cluster, field| {
+        wait_three_voters(cluster)?;
         let ways = field.pairs().map(|(from, to)| cluster.pinger(&from.container, &to.attached[0]));
         let ways = ways.collect::<Result<Vec<_>>>()?;
         cluster.daemon(1).kill9()?;
@@ -64,7 +97,7 @@ fn without_quorum_writes_are_refused_and_reads_are_old() -> Result<()> {
             way.lost_nothing(50)?;
         }
         cluster.daemon(1).up()?;
-        wait_for("writes", Duration::from_secs(20), || cluster.cli(0).run("network create again"))?;
+        create_after_election(cluster, 0, "again")?;
         let answer = cluster.cli(0).run("network ls")?;
         ensure!(answer["freshness"]["linearizable"] == true, "{answer}");
         let names = answer["networks"].to_string();
@@ -77,14 +110,13 @@ fn without_quorum_writes_are_refused_and_reads_are_old() -> Result<()> {
 #[test]
 fn a_leader_that_is_cut_off() -> Result<()> {
     Environment::Plain.run(|cluster, _| {
+        wait_three_voters(cluster)?;
         let leader = cluster.leader()?;
         let name = cluster.hosts()[leader].name.clone();
         cluster.cut(leader)?;
         let others: Vec<usize> = (0..3).filter(|&host| host != leader).collect();
         let missing: Vec<String> = others.iter().map(|&host| cluster.hosts()[host].name.clone()).collect();
-        wait_for("the others' writes", Duration::from_secs(20), || {
-            cluster.cli(others[0]).run("network create meanwhile")
-        })?;
+        create_after_election(cluster, others[0], "meanwhile")?;
         let missing: Vec<&str> = missing.iter().map(String::as_str).collect();
         let start = Instant::now();
         let error = cluster.cli(leader).refused("network create lonely")?;
@@ -100,8 +132,7 @@ fn a_leader_that_is_cut_off() -> Result<()> {
 #[test]
 fn status_says_how_many_losses_the_cluster_stands() -> Result<()> {
     Environment::Plain.run(|cluster, _| {
-        let status = cluster.status(0)?;
-        ensure!(status["quorum"] == 2 && status["tolerates"] == 1, "{status}");
+        wait_three_voters(cluster)?;
         cluster.daemon(2).kill9()?;
         wait_for("the loss to be seen", Duration::from_secs(20), || {
             let status = cluster.status(cluster.leader()?)?;
@@ -115,12 +146,13 @@ fn status_says_how_many_losses_the_cluster_stands() -> Result<()> {
 
 /// Maximum number of attempts. The daemon reports a new interface to the cluster within milliseconds, so an attempt may
 /// come too late.
-const TRIES: usize = 8;
+const TRIES: usize = 24;
 
 /// Quorum is lost after the cluster has assigned the lease, and before the cluster knows that the interface exists.
 #[test]
 fn quorum_is_lost_midway() -> Result<()> {
     run(|cluster| {
+        wait_three_voters(cluster)?;
         cluster.cli(0).run("network create n")?;
         for number in 0..TRIES {
             if attach_is_cut_off(cluster, &format!("c{number}"))? {

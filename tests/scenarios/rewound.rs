@@ -8,6 +8,8 @@ use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, run};
 use pontoon_tests::wait_for;
 
+use crate::quorum::create_after_election;
+
 const SOON: Duration = Duration::from_secs(30);
 /// Warning of a node with an older data folder.
 const OLDER: &str = "this data folder is older than the entries that this node has confirmed";
@@ -52,6 +54,7 @@ fn all_vote(cluster: &Cluster) -> Result<()> {
 #[test]
 fn a_voter_whose_disk_went_back_in_time() -> Result<()> {
     run(|cluster| {
+        all_vote(cluster)?;
         cluster.cli(0).run("network create n")?;
         let (c1, _) = cluster.attached(0, "c1", "n")?;
         let (_, third) = cluster.attached(2, "c3", "n")?;
@@ -79,8 +82,12 @@ fn put_back_while_the_others_run(cluster: &mut Cluster) -> Result<()> {
     put_back(cluster, 2, "copy-a")?;
     fs::remove_file(cluster.daemon(2).socket().with_extension("confirmed"))?;
     cluster.daemon(2).up()?;
+    // Until the leader notices the older folder, h3 counts as a voter under its old id.
+    wait_for("a new Raft id", SOON, || {
+        ensure!(raft_id(cluster, 2, 0)? > before, "it has its old Raft id");
+        Ok(())
+    })?;
     all_vote(cluster)?;
-    ensure!(raft_id(cluster, 2, 0)? > before, "it has its old Raft id");
     let log = fs::read_to_string(cluster.daemon(2).log())?;
     ensure!(log.contains(OLDER), "h3 has not said that its folder is older");
     Ok(())
@@ -92,7 +99,7 @@ fn put_back_while_only_a_lagging_one_runs(cluster: &mut Cluster) -> Result<()> {
     cluster.daemon(2).up()?;
     cluster.wait_all_ready()?;
     cluster.daemon(0).term()?;
-    wait_for("h2 and h3 to write", SOON, || cluster.cli(1).run("network create acked").map(drop))?;
+    create_after_election(cluster, 1, "acked")?;
     cluster.daemon(2).term()?;
     put_back(cluster, 2, "copy-b")?;
     fs::remove_file(cluster.daemon(2).socket().with_extension("confirmed"))?;

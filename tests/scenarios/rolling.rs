@@ -1,23 +1,24 @@
 //! All daemons are restarted in sequence, as for an upgrade.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use parking_lot::FairMutex;
 use pontoon_tests::lab::{Cli, Cluster, run};
 use pontoon_tests::wait_for;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// Writes through a node, except during the restart of the node. Every write must succeed.
-fn write(cli: &Cli, node: &Mutex<()>, done: &AtomicU64, over: &AtomicBool) -> Result<()> {
+/// Writes through a node, except during the restart of the node. Every write must succeed. With an unfair lock,
+/// the loop could keep the restart waiting forever.
+fn write(cli: &Cli, node: &FairMutex<()>, done: &AtomicU64, over: &AtomicBool) -> Result<()> {
     for number in 0_u64.. {
         if over.load(Ordering::Relaxed) {
             break;
         }
-        let _free = node.lock().map_err(|_| anyhow!("whoever was at work panicked"))?;
+        let _free = node.lock();
         cli.run(&format!("node label h1 rolling={number}"))?;
         done.fetch_add(1, Ordering::Relaxed);
     }
@@ -41,7 +42,7 @@ fn no_request_through_the_others_fails() -> Result<()> {
             Ok(())
         })?;
         let pings = cluster.pinger(&c1, &to)?;
-        let (nodes, done) = ([(); 3].map(|()| Mutex::new(())), [(); 3].map(|()| AtomicU64::new(0)));
+        let (nodes, done) = ([(); 3].map(|()| FairMutex::new(())), [(); 3].map(|()| AtomicU64::new(0)));
         let over = AtomicBool::new(false);
         let clis: Vec<Cli> = (0..3).map(|host| cluster.cli(host)).collect();
         thread::scope(|scope| {
@@ -61,11 +62,11 @@ fn no_request_through_the_others_fails() -> Result<()> {
 }
 
 /// Restarts the daemons, the leader last, while the other nodes write.
-fn restart_all(cluster: &mut Cluster, nodes: &[Mutex<()>; 3], done: &[AtomicU64; 3]) -> Result<()> {
+fn restart_all(cluster: &mut Cluster, nodes: &[FairMutex<()>; 3], done: &[AtomicU64; 3]) -> Result<()> {
     let leader = cluster.leader()?;
     for step in 1..=3 {
         let host = (leader + step) % 3;
-        let _busy = nodes[host].lock().map_err(|_| anyhow!("a writer panicked"))?;
+        let _busy = nodes[host].lock();
         may_go_on(cluster).with_context(|| format!("before h{} was restarted", host + 1))?;
         let others: Vec<usize> = (0..3).filter(|other| *other != host).collect();
         let before: Vec<u64> = others.iter().map(|other| done[*other].load(Ordering::Relaxed)).collect();

@@ -140,9 +140,16 @@ pub(crate) fn every_rule_works(cluster: &mut Cluster, flags: &str) -> Result<()>
     restart_all(cluster, || outside.leads_to(&["w1", "w2"]))
 }
 
+/// Waits until the kernels of all hosts have the present state.
+pub(crate) fn wait_kernels(cluster: &Cluster) -> Result<()> {
+    cluster.wait_same_state()?;
+    let is_reconciled = |status: &Value| status["data_plane"]["reconciled_index"] == status["applied_index"];
+    (0..cluster.hosts().len()).try_for_each(|host| shows(cluster, host, "status", is_reconciled))
+}
+
 /// Kills all daemons, runs `meanwhile`, and starts the daemons. No daemon may find anything to repair.
 pub(crate) fn restart_all(cluster: &mut Cluster, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
-    cluster.wait_same_state()?;
+    wait_kernels(cluster)?;
     cluster.daemons().iter_mut().try_for_each(|daemon| daemon.kill9())?;
     meanwhile()?;
     cluster.daemons().iter_mut().try_for_each(|daemon| daemon.start())?;

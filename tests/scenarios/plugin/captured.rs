@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::overlay::{nothing_is_left, with_plugins};
+use super::overlay::{nothing_is_left, wait_block, with_plugins};
 
 /// One line for each command of the user, and for each request with its answer. `NETWORK` stands for the id of the
 /// network `dual`, and `OFFER` for the name of an interface.
@@ -26,6 +26,9 @@ fn docker_29_gets_the_answers_that_it_has_accepted() -> Result<()> {
                 *name = "OFFER".into();
             }
             ensure!(call["status"] == answer.status && call["answer"] == answer.body, "{line}: {answer:?}");
+            if call["method"] == "NetworkDriver.CreateNetwork" && line.contains("pontoon.network") {
+                wait_block(cluster, "dual")?;
+            }
         }
         nothing_is_left(cluster)
     })

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use pontoon_tests::lab::{Answer, Cluster, Plugin};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -25,7 +25,8 @@ const CALLS: usize = 1000;
 /// Number of calls after which the cluster's networks are restored. The daemon restores the networks of a real engine
 /// about as often.
 const AGAIN: usize = 10;
-/// Time limit for all calls together. A call that waits for a network's name takes 4 s.
+/// Time after which the calls end, if each method for endpoints has succeeded. A call that waits for a network's name
+/// takes 4 s.
 const ENOUGH: Duration = Duration::from_secs(15);
 /// Maximum response time of a call.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -100,6 +101,12 @@ impl<'a> Engine<'a> {
             self.plugin.request("NetworkDriver.CreateNetwork", &request)?;
         }
         Ok(())
+    }
+
+    /// Returns a method for endpoints that has not succeeded yet.
+    fn unproven_method(&self) -> Option<&'static str> {
+        let methods = ["CreateEndpoint", "Join", "Leave", "DeleteEndpoint"];
+        methods.into_iter().find(|method| !self.done.contains_key(&format!("NetworkDriver.{method}")))
     }
 
     /// Sends a random call and checks the answer.
@@ -302,7 +309,7 @@ fn round() -> Result<()> {
         let begin = Instant::now();
         let mut result = Ok(());
         for number in 0..CALLS {
-            if result.is_err() || begin.elapsed() > ENOUGH {
+            if result.is_err() || (begin.elapsed() > ENOUGH && engine.unproven_method().is_none()) {
                 break;
             }
             result = if number % AGAIN == 0 { engine.has_networks() } else { engine.call() };
@@ -318,9 +325,8 @@ fn round() -> Result<()> {
         ensure!(peak.is_some_and(|peak| peak < MEMORY_KIB), "PONTOON_SEED={seed}: the daemon took {peak:?} KiB");
         let last = engine.calls.iter().rev().take(5).collect::<Vec<_>>();
         result.with_context(|| format!("PONTOON_SEED={seed} makes the same calls again; the last: {last:#?}"))?;
-        for method in ["CreateEndpoint", "Join", "Leave", "DeleteEndpoint"] {
-            let done = engine.done.contains_key(&format!("NetworkDriver.{method}"));
-            ensure!(done, "PONTOON_SEED={seed}: every {method} was refused, so this shows nothing");
+        if let Some(method) = engine.unproven_method() {
+            bail!("PONTOON_SEED={seed}: every {method} was refused, so this shows nothing");
         }
         Ok(())
     })

@@ -44,7 +44,18 @@ pub(super) fn overlay(cluster: &Cluster, plugin: &Plugin, name: &str, subnet: &s
     ensure!(answer == json!({ "PoolID": subnet, "Pool": subnet, "Data": {} }), "{answer}");
     let network = Overlay { id, engine_id: format!("{name:0<64}"), subnet: subnet.to_owned() };
     plugin.request("NetworkDriver.CreateNetwork", &network.create(&json!({ "pontoon.network": network.id })))?;
+    wait_block(cluster, name)?;
     Ok(network)
+}
+
+/// Waits until the report of the engine's copy has given the first host a block. An earlier container would get other
+/// addresses.
+pub(super) fn wait_block(cluster: &Cluster, network: &str) -> Result<()> {
+    wait_for("a block of addresses", SOON, || {
+        let answer = cluster.cli(0).run(&format!("lease ls --network {network} --state spare"))?;
+        ensure!(answer["leases"].as_array().is_some_and(|leases| !leases.is_empty()), "{answer}");
+        Ok(())
+    })
 }
 
 impl Overlay {

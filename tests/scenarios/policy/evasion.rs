@@ -117,7 +117,7 @@ fn many_flows_hurt_no_other_client(cluster: &Cluster, web: &Member, server: &Mem
     let remembered = cluster.overlay(0).run("nft", &[&list])?.matches("expires").count();
     ensure!((1..5000).contains(&remembered), "the host remembers {remembered} flows");
     for client in [&quiet, web] {
-        client.to(&server.addresses).sample().context("after 20,000 flows")?;
+        client.to(&server.addresses).answers_every_flow().context("after 20,000 flows")?;
     }
     let closed = [(server.to(&web.addresses), &web.server), (Target::new(&quiet.netns, &web.addresses, 40000), &high)];
     in_parallel(&closed, |(target, server)| target.is_closed(server))

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::in_parallel;
 use crate::services::traffic::{Flow, Protocol, Server};
-use crate::services::{SOON, items, restart_all, shows};
+use crate::services::{SOON, items, restart_all, shows, wait_kernels};
 
 /// Number of containers in a layout.
 const CONTAINERS: usize = 6;
@@ -186,12 +186,17 @@ fn times_out(protocol: Protocol, to: SocketAddr) -> Result<()> {
 /// Sets the fast path, and waits until all networks of both hosts follow.
 fn switch(cluster: &Cluster, fast: bool) -> Result<()> {
     cluster.cli(0).run(&format!("cluster set fast-path={}", if fast { "on" } else { "off" }))?;
+    wait_kernels(cluster)?;
     let follows = |status: &Value| items(&status["data_plane"]["data_paths"]).all(|path| path["fast"] == fast);
     (0..2).try_for_each(|host| shows(cluster, host, "status", follows))
 }
 
-/// Waits until a host reports frames of the fast path. An idle daemon reads the counter only every 30 s.
+/// Waits until a host reports frames of the fast path.
 fn has_forwarded(cluster: &Cluster, host: usize) -> Result<()> {
+    // The daemon reads the counter after a change of the host's routing, and otherwise only every 30 s.
+    for verb in ["add", "del"] {
+        cluster.hosts()[host].netns.ip(&format!("rule {verb} priority 40000 table main"))?;
+    }
     wait_for("frames on the fast path", Duration::from_secs(40), || {
         let frames = &cluster.status(host)?["data_plane"]["fast_frames"];
         ensure!(frames.as_u64() >= Some(50), "h{} has forwarded {frames} frames", host + 1);
@@ -204,10 +209,10 @@ fn compare(cluster: &mut Cluster, seeds: &[u64]) -> Result<()> {
     let layouts = seeds.iter().map(|&seed| Layout::create(cluster, seed)).collect::<Result<Vec<_>>>()?;
     let check = |stage: &'static str| layouts.iter().try_for_each(Layout::check).context(stage);
     check("with the fast path")?;
+    (0..2).try_for_each(|host| has_forwarded(cluster, host))?;
     switch(cluster, false)?;
     check("without the fast path")?;
     switch(cluster, true)?;
-    (0..2).try_for_each(|host| has_forwarded(cluster, host))?;
     restart_all(cluster, || check("with dead daemons"))
 }
 

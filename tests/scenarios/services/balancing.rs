@@ -172,6 +172,7 @@ fn a_closed_listener_costs_no_request(cluster: &Cluster, target: &Target) -> Res
     let load = Load::start(target);
     elapse(Duration::from_millis(100));
     cluster.cli(0).run("service drain web w4")?;
+    load.note_drain();
     load.lost_nothing()
 }
 

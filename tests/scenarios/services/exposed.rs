@@ -19,12 +19,14 @@ use crate::tunnels::VNI;
 use crate::tunnels::forgery::{arrives, forged_frame};
 
 const SUBNETS: [&str; 2] = ["10.9.0.0/24", "fd00:9::/64"];
+/// Timeout of a query that may get no answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Asks a name server for the addresses of a name, in both families.
-fn resolve(from: &Netns, server: IpAddr, name: &str) -> Result<Vec<IpAddr>> {
+fn resolve(from: &Netns, server: IpAddr, name: &str, timeout: Duration) -> Result<Vec<IpAddr>> {
     let socket = from.enter(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
     socket.connect((server, 53))?;
-    socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+    socket.set_read_timeout(Some(timeout))?;
     let (mut found, mut buffer) = (Vec::new(), [0; 512]);
     for kind in [RecordType::A, RecordType::AAAA] {
         socket.send(&question(name, kind)?.to_vec()?)?;
@@ -37,7 +39,7 @@ fn resolve(from: &Netns, server: IpAddr, name: &str) -> Result<Vec<IpAddr>> {
 /// Waits until an exposed host resolves a name of the network `app`. `link` has the host's addresses on the network.
 pub(super) fn by_name(host: &Netns, link: &[IpAddr], name: &str) -> Result<Target> {
     wait_for(&format!("the host to resolve {name}"), SOON, || {
-        let found = resolve(host, link[0], &format!("{name}.app.pontoon.internal"))?;
+        let found = resolve(host, link[0], &format!("{name}.app.pontoon.internal"), PROBE_TIMEOUT)?;
         ensure!(!found.is_empty(), "no address");
         Ok(Target::new(host, &found, PORT).seen_as(link))
     })
@@ -65,10 +67,10 @@ fn the_host_reaches_containers_by_name_and_nothing_else_gets_in() -> Result<()> 
         service.leads_to(&["w1"])?;
         service.carries_large_messages()?;
         for (name, expected) in [("web", &web), ("tasks.web", &remote.addresses), ("www.example.com", &Vec::new())] {
-            let found = resolve(&host, link[0], name)?;
+            let found = resolve(&host, link[0], name, SOON)?;
             ensure!(found == *expected, "{name} has {found:?}");
         }
-        fails_as(resolve(cluster.router(), link[0], "web"), UNREACHABLE)?;
+        fails_as(resolve(cluster.router(), link[0], "web", PROBE_TIMEOUT), UNREACHABLE)?;
         shows(cluster, 1, "expose", |answer| mentions(&answer["exposures"], &["h1", "app.pontoon.internal"]))?;
         is_well(cluster, 0)?;
 

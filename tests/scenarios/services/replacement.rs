@@ -24,8 +24,8 @@ http {
 
 /// Runs nginx for two more seconds after the stop signal, as docs/recipes/rolling.md advises. When nginx closes its listener, it
 /// resets the connections that it has not read yet, and no balancer can prevent that.
-const SERVER: &str =
-    "sleep 1.5; /opt/bin/nginx -e stderr -c /opt/nginx.conf & trap 'sleep 2; kill -QUIT $$!; wait' TERM; wait";
+const SERVER: &str = "sleep 1.5; while [ -e /opt/hold ]; do sleep 0.1; done; \
+    /opt/bin/nginx -e stderr -c /opt/nginx.conf & trap 'sleep 2; kill -QUIT $$!; wait' TERM; wait";
 
 /// Unpacks nginx from the images of the recipes. Loading these images into three engines would cost more than the test.
 fn unpack_nginx(cluster: &Cluster) -> Result<()> {
@@ -74,8 +74,12 @@ fn no_request_fails_during_a_deployment_or_without_daemons() -> Result<()> {
 
         let loads = targets.each_ref().map(Load::start);
         for (host, name) in ["1-new", "2-new", "3-new"].into_iter().enumerate() {
+            // The file keeps the new backend in the state `starting` until the test has seen that state.
+            let hold = cluster.file("nginx").join("hold");
+            fs::write(&hold, "")?;
             project(cluster, host, name)?.run("up -d")?;
             has_state(cluster, host, "shop-web-1", "starting")?;
+            fs::remove_file(hold)?;
             shows(cluster, host, "service inspect web", |answer| answer["service"]["ready"] == 3)?;
             names[host] = name;
             targets.iter().try_for_each(|target| target.leads_to(&names))?;

@@ -32,6 +32,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const SAMPLE: usize = 30;
 /// Pause between the requests of a [`Load`]: 200 requests a second.
 const LOAD_INTERVAL: Duration = Duration::from_millis(5);
+/// Least time after which a client repeats its SYN: 1 s, less the error of the kernel's clock.
+const SYN_REPEAT: Duration = Duration::from_millis(950);
 
 /// Server for TCP and UDP on the wildcard address of both families. Open connections outlast the server.
 pub(crate) struct Server {
@@ -218,6 +220,20 @@ impl Target {
         self.each(|protocol, to| (0..SAMPLE).map(|_| self.request(protocol, to, PROBE_TIMEOUT)).collect())
     }
 
+    /// Checks that many new flows lose no SYN and no datagram. Unlike [`Target::sample`], waits for a slow server.
+    pub(crate) fn answers_every_flow(&self) -> Result<()> {
+        let request = |protocol: Protocol, to: SocketAddr| -> Result<()> {
+            let flow = Flow::open(protocol, to, PROBE_TIMEOUT).context("cannot connect")?;
+            let timeout = Some(time_limit(REQUEST_TIMEOUT));
+            match &flow {
+                Flow::Tcp(stream) => stream.set_read_timeout(timeout)?,
+                Flow::Udp(socket) => socket.set_read_timeout(timeout)?,
+            }
+            flow.ask().map(drop)
+        };
+        self.each(|protocol, to| (0..SAMPLE).try_for_each(|_| request(protocol, to))).map(drop)
+    }
+
     fn request(&self, protocol: Protocol, to: SocketAddr, timeout: Duration) -> Result<String> {
         let reply = Flow::open(protocol, to, timeout).context("cannot connect")?.exchange(0).context("no answer")?;
         ensure!(self.sources.is_empty() || self.sources.contains(&reply.client), "a wrong client: {reply:?}");
@@ -308,7 +324,27 @@ pub(crate) struct Load {
 struct Tally {
     stopped: AtomicBool,
     requests: AtomicUsize,
-    failures: Mutex<Vec<String>>,
+    failures: Mutex<Vec<Failure>>,
+    /// Time by which a backend without a listener has left the service.
+    drained: Mutex<Option<Instant>>,
+}
+
+struct Failure {
+    begun: Instant,
+    ended: Instant,
+    error: anyhow::Error,
+}
+
+impl Failure {
+    /// Returns whether the request was refused after a second SYN, which was due before `time`.
+    fn is_second_refusal_before(&self, time: Instant) -> bool {
+        let kind = self.error.downcast_ref().map(io::Error::kind);
+        kind == Some(ErrorKind::ConnectionRefused) && self.begun + SYN_REPEAT <= self.ended.min(time)
+    }
+
+    fn describe(&self, start: Instant) -> String {
+        format!("from {:.3?} to {:.3?}: {:#}", self.begun - start, self.ended - start, self.error)
+    }
 }
 
 impl Load {
@@ -321,9 +357,9 @@ impl Load {
     fn run(target: &Target, tally: &Tally) -> Result<()> {
         let (start, to) = (Instant::now(), target.to[0]);
         let request = || {
-            let begun = start.elapsed();
+            let begun = Instant::now();
             if let Err(error) = target.request(Protocol::Tcp, to, REQUEST_TIMEOUT) {
-                tally.failures.lock().push(format!("from {begun:.3?} to {:.3?}: {error:#}", start.elapsed()));
+                tally.failures.lock().push(Failure { begun, ended: Instant::now(), error });
             }
             tally.requests.fetch_add(1, Relaxed);
         };
@@ -338,9 +374,13 @@ impl Load {
             }
             threads.into_iter().for_each(join);
         });
-        let failures = tally.failures.lock();
+        let mut failures = tally.failures.lock();
+        if let Some(drained) = *tally.drained.lock() {
+            failures.retain(|failure| !failure.is_second_refusal_before(drained));
+        }
+        let first: Vec<String> = failures.iter().take(20).map(|failure| failure.describe(start)).collect();
         let summary = format!("{} of {} requests to {to} failed", failures.len(), tally.requests.load(Relaxed));
-        ensure!(failures.is_empty(), "{summary}: {:#?}", &failures[..failures.len().min(20)]);
+        ensure!(failures.is_empty(), "{summary}: {first:#?}");
         println!("{summary} in {:.1?}", start.elapsed());
         Ok(())
     }
@@ -349,6 +389,12 @@ impl Load {
     pub(crate) fn advances(&self) -> Result<()> {
         let goal = self.tally.requests.load(Relaxed) + 200;
         wait_for("more requests", SOON, || (self.tally.requests.load(Relaxed) >= goal).then_some(()).context("too few"))
+    }
+
+    /// Records that a backend without a listener has just left the service. A client chooses only twice, so a request
+    /// that has sent both SYNs by now may be refused.
+    pub(crate) fn note_drain(&self) {
+        *self.tally.drained.lock() = Some(Instant::now());
     }
 
     pub(crate) fn lost_nothing(self) -> Result<()> {
