@@ -7,7 +7,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use nix::sys::signal::{self, Signal};
 use pontoon_tests::lab::{Cli, Cluster, Options, run, run_with};
 use pontoon_tests::wait_for;
 use serde_json::Value;
@@ -129,9 +128,9 @@ fn a_revoked_admin_loses_access_at_once() -> Result<()> {
         alice.run("network ls")?;
         ensure!(watch.try_wait()?.is_none(), "it does not watch");
         // While one node hangs, an admin's command takes only a little longer.
-        signal::kill(cluster.daemon(0).pid().context("it does not run")?, Signal::SIGSTOP)?;
+        cluster.daemon(0).pause()?;
         let listed = alice.run("network ls");
-        signal::kill(cluster.daemon(0).pid().context("it does not run")?, Signal::SIGCONT)?;
+        cluster.daemon(0).resume()?;
         listed?;
         cluster.cli(1).run("admin cert rm alice")?;
         // The removed admin is refused, and the running `watch` loses its connection.

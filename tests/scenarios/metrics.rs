@@ -9,7 +9,6 @@ use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 
 use super::drift::{REPAIR, vxlan};
-use super::observers::wait_roles;
 use super::page::send_request;
 use super::watch::Watcher;
 
@@ -92,7 +91,6 @@ fn every_node_tells_of_raft_leases_and_its_host() -> Result<()> {
         alone.is("pontoon_member", 0.0)?;
         ensure!(alone.of("pontoon_raft_term").next().is_none(), "a term in no cluster");
         cluster.form()?;
-        wait_roles(cluster, 0, [3, 0, 0])?;
         cluster.cli(0).run("network create web")?;
         let (_c1, _) = cluster.attached(0, "c1", "web")?;
         let (_c2, _) = cluster.attached(1, "c2", "web")?;
@@ -143,7 +141,6 @@ fn every_node_tells_of_raft_leases_and_its_host() -> Result<()> {
 fn the_leader_tells_who_lags() -> Result<()> {
     run_with(serving(3, LISTEN), |cluster| {
         cluster.form()?;
-        wait_roles(cluster, 0, [3, 0, 0])?;
         let leader = cluster.leader()?;
         let slow = (leader + 1) % 3;
         let third = (leader + 2) % 3;

@@ -16,15 +16,6 @@ use super::policy::in_parallel;
 /// Maximum response time of a request without quorum.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// Waits until the first host knows three voters that answer. Nodes get their votes after `pontoon join` has returned.
-pub(crate) fn wait_three_voters(cluster: &Cluster) -> Result<()> {
-    wait_for("three voters", Duration::from_secs(20), || {
-        let status = cluster.status(0)?;
-        ensure!(status["quorum"] == 2 && status["tolerates"] == 1, "{status}");
-        Ok(())
-    })
-}
-
 /// Creates a network with a new name as soon as a majority has a leader.
 pub(crate) fn create_after_election(cluster: &Cluster, host: usize, network: &str) -> Result<()> {
     let mut may_exist = false;
@@ -71,7 +62,6 @@ fn writes_are_refused(cluster: &Cluster, host: usize, missing: &[&str]) -> Resul
 #[test]
 fn without_quorum_writes_are_refused_and_reads_are_old() -> Result<()> {
     Environment::Plain.run(|cluster, field| {
-        wait_three_voters(cluster)?;
         let ways = field.pairs().map(|(from, to)| cluster.pinger(&from.container, &to.attached[0]));
         let ways = ways.collect::<Result<Vec<_>>>()?;
         cluster.daemon(1).kill9()?;
@@ -110,7 +100,6 @@ fn without_quorum_writes_are_refused_and_reads_are_old() -> Result<()> {
 #[test]
 fn a_leader_that_is_cut_off() -> Result<()> {
     Environment::Plain.run(|cluster, _| {
-        wait_three_voters(cluster)?;
         let leader = cluster.leader()?;
         let name = cluster.hosts()[leader].name.clone();
         cluster.cut(leader)?;
@@ -132,7 +121,6 @@ fn a_leader_that_is_cut_off() -> Result<()> {
 #[test]
 fn status_says_how_many_losses_the_cluster_stands() -> Result<()> {
     Environment::Plain.run(|cluster, _| {
-        wait_three_voters(cluster)?;
         cluster.daemon(2).kill9()?;
         wait_for("the loss to be seen", Duration::from_secs(20), || {
             let status = cluster.status(cluster.leader()?)?;
@@ -152,7 +140,6 @@ const TRIES: usize = 24;
 #[test]
 fn quorum_is_lost_midway() -> Result<()> {
     run(|cluster| {
-        wait_three_voters(cluster)?;
         cluster.cli(0).run("network create n")?;
         for number in 0..TRIES {
             if attach_is_cut_off(cluster, &format!("c{number}"))? {
@@ -176,8 +163,7 @@ fn attach_is_cut_off(cluster: &mut Cluster, name: &str) -> Result<bool> {
         ensure!(start.elapsed() < ANSWER * 6, "no interface after {:?}", start.elapsed());
         thread::yield_now();
     }
-    cluster.daemon(1).pause()?;
-    cluster.daemon(2).pause()?;
+    cluster.pause(&[1, 2])?;
     let lost = Instant::now();
     let answer = request.join().map_err(|_| anyhow!("the request panicked"))??;
     let took = lost.elapsed();

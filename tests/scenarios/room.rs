@@ -8,7 +8,6 @@ use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Disk, Options, run_with};
 use pontoon_tests::wait_for;
 
-use crate::quorum::wait_three_voters;
 
 const SOON: Duration = Duration::from_secs(20);
 const MB: u64 = 1_000_000;
@@ -56,8 +55,6 @@ fn a_leader_lets_another_one_lead_and_a_follower_takes_nothing_more() -> Result<
     run_with(Options::default(), |cluster| {
         let disk = Disk::under(cluster, 0)?;
         cluster.form()?;
-        // A leader that finds no successor tries again only after 30 s.
-        wait_three_voters(cluster)?;
         ensure!(cluster.leader()? == 0, "the founder leads");
         disk.leave(200 * MB)?;
         wait_for("another one to lead", SOON, || {

@@ -329,17 +329,21 @@ fn a_container_that_asks_badly() -> Result<()> {
         }
         println!("{sent} questions of one container; the slowest answer to the other took {slowest:?}");
         bench_bound(slowest, Duration::from_secs(1));
-        // The name server never answers these queries. Above a limit, the queries fail at once, and `good` still gets
-        // answers.
+        // A paused engine answers no query, so the pending queries reach their limit at any rate. Further queries fail
+        // at once, and `good` still gets answers.
         let before = counted("busy")?;
-        wait_for("the bound to be met", SOON, || {
-            for number in 0..3000 {
-                bad.send(&question(&format!("n{number}.example.com"), RecordType::A)?.to_vec()?)?;
+        let external = question("example.com", RecordType::A)?.to_vec()?;
+        cluster.engine(0).pause()?;
+        wait_for("the bound to be met", SOON * 3, || {
+            // The daemon's socket would drop most of a longer burst.
+            for _ in 0..50 {
+                (0..100).try_for_each(|_| bad.send(&external))?;
+                ensure!(good.addresses("good")? == [there]);
             }
-            ensure!(good.addresses("good")? == [there]);
             ensure!(counted("busy")? > before);
             Ok(())
         })?;
+        cluster.engine(0).resume()?;
         wait_for("the bad one to be served again", SOON, || {
             let by_tcp = bad.query_by_tcp("good", RecordType::A)?;
             ensure!(by_tcp.answers.len() == 1, "{by_tcp:?}");

@@ -9,10 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
 use pontoon_proto::{JoinToken, Secret};
+use pontoon_store::model::voters::seats;
 use serde_json::Value;
 
 use super::daemon::tail;
 use super::docker::PATH;
+use super::pause::pause;
 use super::{Attached, Cli, Container, Daemon, DaemonOptions, Engine, EngineKind, Lab, Pinger, program};
 use crate::wait_for;
 
@@ -144,7 +146,35 @@ impl Cluster {
         for host in 1..self.daemons.len() {
             self.join(host, 0)?;
         }
-        self.wait_all_ready()
+        self.wait_all_ready()?;
+        self.wait_seats_filled()
+    }
+
+    /// Waits for the last promotion to a voter, which comes a moment after the node is ready.
+    fn wait_seats_filled(&self) -> Result<()> {
+        if seats(None, self.daemons.len()) == 1 {
+            return Ok(());
+        }
+
+        wait_for("all voters", AGREE, || {
+            let status = self.status(0)?;
+            let limit =
+                status["cluster"]["voters"].as_u64().filter(|limit| *limit > 0).map(u8::try_from).transpose()?;
+            let minority = seats(limit, self.daemons.len()) / 2;
+
+            ensure!(status["tolerates"] == minority, "{status}");
+            Ok(())
+        })
+    }
+
+    /// Pauses the daemons of several hosts at the same time.
+    ///
+    /// # Errors
+    ///
+    /// A daemon does not run.
+    pub fn pause(&self, hosts: &[usize]) -> Result<()> {
+        let processes: Option<Vec<_>> = hosts.iter().map(|host| self.daemons[*host].pid()).collect();
+        pause(&processes.context("a daemon does not run")?)
     }
 
     /// Runs `pontoon init` on the first host. The join token is valid for all other hosts.

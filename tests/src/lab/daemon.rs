@@ -16,6 +16,7 @@ use pontoon_store::{Certificate, NodeKey};
 use serde_json::Value;
 
 use super::cli::{Cli, program};
+use super::pause::pause;
 use super::{Host, Lab, Namespaces, Netns, Plugin};
 use crate::wait_for;
 
@@ -253,7 +254,7 @@ impl Daemon {
     ///
     /// The daemon does not run.
     pub fn pause(&self) -> Result<()> {
-        Ok(kill(self.pid().context("the daemon does not run")?, Signal::SIGSTOP)?)
+        pause(&[self.pid().context("the daemon does not run")?])
     }
 
     /// Resumes the daemon (SIGCONT).

@@ -17,6 +17,7 @@ use nix::unistd::Pid;
 
 use super::daemon::tail;
 use super::netns::execute;
+use super::pause::pause;
 use super::room::Holder;
 use super::{Docker, Host, Lab, Namespaces};
 use crate::wait_for;
@@ -251,7 +252,7 @@ impl Engine {
     ///
     /// The engine does not run.
     pub fn pause(&self) -> Result<()> {
-        Ok(kill(self.pid().context("the engine does not run")?, Signal::SIGSTOP)?)
+        pause(&[self.pid().context("the engine does not run")?])
     }
 
     /// Resumes the engine (SIGCONT).

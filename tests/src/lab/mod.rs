@@ -26,6 +26,7 @@ mod guard;
 mod journal;
 mod machine;
 mod netns;
+mod pause;
 mod ping;
 mod plugin;
 mod room;
