@@ -135,7 +135,7 @@ fn more_nodes_than_members() -> Result<()> {
 
 /// An observer with a new Raft id must not open its local state a second time: the attempt would fail.
 #[test]
-fn an_observer_that_gets_another_raft_id_goes_on() -> Result<()> {
+fn an_observer_that_gets_another_raft_id_goes_on_and_can_leave_at_once() -> Result<()> {
     let runtime = Runtime::new()?;
     run_with(hosts(2), |cluster| {
         cluster.init()?;
@@ -173,7 +173,10 @@ fn an_observer_that_gets_another_raft_id_goes_on() -> Result<()> {
             ensure!(now > before && known.contains(&format!("\"raft_id\":{now}")), "{before}, {now}: {known}");
             cluster.cli(1).run("network create n").map(drop)
         })?;
-        cluster.wait_all_ready()
+        cluster.wait_all_ready()?;
+
+        // The old store is still open.
+        cluster.cli(1).run("leave").map(drop)
     })
 }
 

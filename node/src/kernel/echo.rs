@@ -80,7 +80,10 @@ pub(super) fn round_trips_of(fd: &OwnedFd, to: IpAddr, count: usize) -> io::Resu
     for sequence in (0..).take(count) {
         let start = Instant::now();
         send(fd, to, &request(to, identifier, sequence, 0))?;
-        while let Some((source, answer)) = receive(fd, start + TRY_TIMEOUT)? {
+
+        // A busy host can interrupt this thread during the send, while the answer arrives.
+        let end = Instant::now() + TRY_TIMEOUT;
+        while let Some((source, answer)) = receive(fd, end)? {
             if source == to && reply(source, identifier, &answer) == Some(sequence) {
                 times.push(start.elapsed());
                 break;

@@ -48,8 +48,9 @@ pub use leave::leave;
 pub(crate) use leave::still_voting;
 pub use moving::move_to;
 
-/// Maximum time to wait for the data folder, which a certificate renewal may hold.
-const FOLDER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time to wait for the data folder. A certificate renewal may hold the folder, and so does a role change that
+/// `pontoon status` already shows as complete.
+const FOLDER_TIMEOUT: Duration = role::REQUESTS_TIMEOUT.saturating_add(Duration::from_secs(2));
 
 /// Settings for a node that enters a cluster.
 struct Entrant {

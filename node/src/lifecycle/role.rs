@@ -18,7 +18,7 @@ use crate::member::{Member, WRITE_DEADLINE};
 /// Delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum time for pending requests, as long as a write.
-const REQUESTS_TIMEOUT: Duration = WRITE_DEADLINE;
+pub(super) const REQUESTS_TIMEOUT: Duration = WRITE_DEADLINE;
 /// Time for a new member to reach the observer's state. The observer keeps working until then.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
