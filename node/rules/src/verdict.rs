@@ -82,6 +82,15 @@ pub fn without_cluster() -> Finding {
     Finding::failure(Check::Status, "this host is in no cluster: use pontoon init or pontoon join", cure)
 }
 
+/// Returns the verdict on a recovered cluster, while a host runs the cluster from before the recovery.
+pub fn returned_host(name: &str) -> Finding {
+    let summary = format!(
+        "host {name} is back with the cluster from before the recovery, so two clusters use the same addresses"
+    );
+
+    Finding::warning(Check::Status, summary, format!("run pontoon token create, and then its join command on {name}"))
+}
+
 /// Returns the failure of a node whose cluster another node has replaced, and the cure.
 fn supersession(reach: &Reach<'_>) -> Option<(String, String)> {
     let name = &reach.successor()?.name;

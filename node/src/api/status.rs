@@ -119,18 +119,21 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
             failed_steps: plane.first_pass_done.then_some(plane.failures.len()),
             warnings: response.warnings.len() + warnings::of_tasks(&response.tasks).count(),
         };
-        with_refused_network(member, verdict::verdict(reach, &condition))
+        most_urgent(member, verdict::verdict(reach, &condition))
     })
 }
 
-/// Turns a verdict into a failure if the cluster refuses a network that Docker has reported as created.
-fn with_refused_network(member: &Member, verdict: Finding) -> Finding {
-    match member.undone.refused.lock().values().next() {
-        Some(refused) if verdict.level != Severity::Failure => {
-            Finding::failure(Check::Status, refused.error.message.clone(), refused.error.hint.clone())
-        }
-        _ => verdict,
+/// Returns the first of: a failure, a network that Docker has created and the cluster refuses, a host with the cluster
+/// from before a recovery, and any other verdict.
+fn most_urgent(member: &Member, verdict: Finding) -> Finding {
+    if verdict.level == Severity::Failure {
+        return verdict;
     }
+
+    if let Some(refused) = member.undone.refused.lock().values().next() {
+        return Finding::failure(Check::Status, refused.error.message.clone(), refused.error.hint.clone());
+    }
+    member.monitors.returned.lock().values().next().cloned().unwrap_or(verdict)
 }
 
 fn describe_store(member: &Member, state: &State, status: &StoreStatus, response: &mut v1::StatusResponse) {

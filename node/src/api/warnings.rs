@@ -101,7 +101,7 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     let compared = member.clocks();
     warnings.extend(compared.ahead_ms.into_iter().filter_map(|(id, ahead)| clock::warning(named(&id)?, ahead)));
     let returned = member.monitors.returned.lock().clone();
-    warnings.extend(limited(returned.values().cloned(), "returned hosts"));
+    warnings.extend(limited(returned.values().cloned().map(Finding::warning_text), "returned hosts"));
     // After a recovery, both sides have a better cure.
     let is_split = !returned.is_empty() || reach.outages.values().any(|outage| *outage == Outage::Recovered);
     let other_clusters = compared.other_clusters.into_iter().filter(|_| !is_split);

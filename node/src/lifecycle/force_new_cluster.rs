@@ -204,8 +204,8 @@ fn outlook(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResp
              them",
             latest.clock, latest.applied_index
         ),
-        "if the other nodes run again, they still form the old cluster, and assign the same addresses: pontoon join on \
-         such a host takes it into the new cluster, with its containers"
+        "if the other nodes run again, they still form the old cluster, and assign the same addresses: keep their \
+         daemons stopped, or run pontoon join there at once, which takes a host into the new cluster with its containers"
             .to_owned(),
     ];
     v1::RecoverResponse {

@@ -13,6 +13,7 @@ pub(crate) mod tunnels;
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use pontoon_rules::doctor::Finding;
 
 /// Latest results of the checks.
 #[derive(Default)]
@@ -23,7 +24,7 @@ pub(crate) struct Monitors {
     /// Outages of the other hosts.
     hosts: hosts::Hosts,
     /// Warnings about hosts that still run the cluster from before a recovery, by name.
-    pub(crate) returned: Mutex<BTreeMap<String, String>>,
+    pub(crate) returned: Mutex<BTreeMap<String, Finding>>,
     /// Results of the VXLAN probes and of the MTU probes.
     pub(crate) probes: probe::PlainProbes,
     /// Results of the tests of the tunnels.

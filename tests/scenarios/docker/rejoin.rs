@@ -56,6 +56,7 @@ fn an_old_host_is_told_of_a_recovery_and_comes_back_with_its_containers() -> Res
         cluster.heal(0)?;
         shows(cluster, 0, "status", |status| status["verdict"].to_string().contains("h2 has recovered the cluster"))?;
         shows(cluster, 1, "status", |status| mentions(&status["warnings"], &["host h1 is back"]))?;
+        shows(cluster, 1, "status", |status| status["verdict"].to_string().contains("host h1 is back"))?;
         cluster.cli(0).refuses(&format!("join {}", cluster.token()), "ALREADY_IN_CLUSTER", &[])?;
 
         let joined = cluster.cli(0).run(&format!("join {}", done["join_token"].as_str().context("no token")?))?;

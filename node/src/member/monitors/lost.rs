@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_rules::hosts::MAX_TESTS;
+use pontoon_rules::verdict::returned_host;
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::time::Timestamp;
 use pontoon_store::rt::wall_clock;
@@ -56,11 +57,8 @@ async fn test(member: &Member, node: &LostNode, old_cluster: &str) {
         return;
     }
 
-    let warning = format!(
-        "host {name} is back with the cluster from before the recovery, so two clusters use the same addresses: run \
-         pontoon token create, and then its join command on {name}"
-    );
-    if returned.insert(name.clone(), warning.clone()).is_none() {
-        warn!("{warning}");
+    let finding = returned_host(name);
+    if returned.insert(name.clone(), finding.clone()).is_none() {
+        warn!("{}", finding.warning_text());
     }
 }
