@@ -46,14 +46,17 @@ const SERVICE_NAMES: [(&str, u16); 8] = [
 
 /// Returns the endpoints in each network namespace of this node's engine, by the path of the namespace.
 pub fn placed(state: &State, me: NodeId) -> BTreeMap<&str, BTreeSet<EndpointId>> {
-    let of_engine = |e: &&Endpoint| e.is_up() && e.owner().gets_dns();
     let mut placed: BTreeMap<&str, BTreeSet<EndpointId>> = BTreeMap::new();
-    for endpoint in state.endpoints_of_node(me).filter(of_engine) {
-        if let Some(sandbox) = endpoint.sandbox() {
-            placed.entry(sandbox.netns.as_str()).or_default().insert(endpoint.id);
-        }
+    for (endpoint, netns) in namespaces(state, me) {
+        placed.entry(netns).or_default().insert(endpoint);
     }
     placed
+}
+
+/// Returns the endpoints of [`placed`], each with the file of its namespace.
+pub fn namespaces(state: &State, me: NodeId) -> impl Iterator<Item = (EndpointId, &str)> {
+    let served = state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up() && endpoint.owner().gets_dns());
+    served.filter_map(|endpoint| Some((endpoint.id, endpoint.sandbox()?.netns.as_str())))
 }
 
 /// Returns the aliases to look for in the links of each endpoint: `name`, and then `name` without the suffix `.NETWORK`

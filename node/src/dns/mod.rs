@@ -23,10 +23,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
-use pontoon_rules::dns::{Fences, LocalNames, Observation, OwnFacts, placed};
-use pontoon_store::model::id::EndpointId;
+use pontoon_rules::dns::{Fences, LocalNames, Observation, OwnFacts, namespaces};
+use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
-use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{self, sleep_until};
 use pontoon_store::tasks::Task;
@@ -41,6 +40,7 @@ pub(crate) use counts::Counts;
 
 use crate::kernel::{KernelError, Program, Redirection, ResolverAccess};
 use crate::member::Member;
+use crate::member::endpoints::local::View;
 use crate::periodic::changed;
 use serve::Container;
 
@@ -87,9 +87,12 @@ impl Resolver {
         self.has_new_ports.store(true, Ordering::Relaxed);
     }
 
-    /// Stores a look at the engine.
+    /// Stores a look at the engine. Each receiver then works through all containers, so only a change of the networks or
+    /// of the running containers wakes the receivers.
     pub(crate) fn observed(&self, observation: Arc<Observation>) {
-        self.observed.send_if_modified(|known| known.replace(observation.clone()).is_none_or(|old| old != observation));
+        self.observed.send_if_modified(|known| {
+            known.replace(observation.clone()).is_none_or(|old| !old.has_same_running(&observation))
+        });
     }
 
     /// Returns the looks at the engine.
@@ -155,22 +158,22 @@ impl Resolver {
 /// Endpoints whose DNS queries this daemon must answer, grouped by the path of their network namespace.
 type Wanted = BTreeMap<String, BTreeSet<EndpointId>>;
 
-fn wanted(member: &Member, local: &LocalNames) -> Wanted {
-    let view = member.view();
-    let (ended, joined, mut wanted) = (view.ended(), member.own.joined(&view), placed(&view, member.node()));
-    wanted.values_mut().for_each(|endpoints| endpoints.retain(|id| !ended.contains(id)));
-    // Add the endpoints whose placement is not in the replicated state yet, for example because the cluster has no
-    // majority.
-    let is_known = |id, netns| view.endpoints.get(&id).and_then(Endpoint::sandbox).is_some_and(|of| of.netns == netns);
-    let reported = local.placed(&view).filter(|&(id, netns)| !ended.contains(&id) && !is_known(id, netns));
-    for (id, netns) in joined.iter().map(|(id, netns)| (*id, netns.as_str())).chain(reported) {
-        wanted.entry(netns).or_default().insert(id);
-    }
-    wanted
-        .into_iter()
-        .filter(|(_, endpoints)| !endpoints.is_empty())
-        .map(|(netns, of)| (netns.to_owned(), of))
-        .collect()
+/// Returns the endpoints whose DNS queries this daemon must answer, each with the path of its namespace. `joined`: the
+/// containers that are starting.
+fn clients<'a>(
+    view: &'a View<'_>,
+    me: NodeId,
+    joined: &'a BTreeMap<EndpointId, String>,
+    local: &'a LocalNames,
+) -> Vec<(EndpointId, &'a str)> {
+    let ended = view.ended();
+    let running = namespaces(view, me).chain(local.placed(view));
+
+    let mut clients: Vec<_> = running.filter(|(id, _)| !ended.contains(id)).collect();
+    clients.extend(joined.iter().map(|(id, netns)| (*id, netns.as_str())));
+    clients.sort_unstable();
+    clients.dedup();
+    clients
 }
 
 /// Answers the DNS queries of the containers of this node, until the member is stopped.
@@ -180,6 +183,7 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
         names: names.clone(),
         containers: BTreeMap::new(),
         missing: BTreeMap::new(),
+        clients: Vec::new(),
         wanted: Wanted::new(),
         fences: Fences::default(),
         begun: Instant::now(),
@@ -237,6 +241,8 @@ struct ServedContainers {
     names: Arc<Resolver>,
     containers: BTreeMap<String, Container>,
     missing: BTreeMap<String, UnservedNamespace>,
+    /// The content of `wanted`, sorted by endpoint. This form is much cheaper to derive and to compare.
+    clients: Vec<(EndpointId, String)>,
     wanted: Wanted,
     fences: Fences,
     /// Start of the times in `fences`.
@@ -273,8 +279,7 @@ impl ServedContainers {
             }
             task.begin();
             if !only_retries {
-                let local = names.local.borrow().clone();
-                self.follow(wanted(&member, &local));
+                self.follow();
             }
             if self.serve_missing().await || !only_retries {
                 self.fence();
@@ -364,17 +369,38 @@ impl ServedContainers {
         }
     }
 
-    /// Ends the DNS services of other namespaces than `wanted`, and notes the namespaces that lack a service.
-    fn follow(&mut self, wanted: Wanted) {
-        if wanted == self.wanted && wanted.len() == self.containers.len() + self.missing.len() {
+    /// Updates `wanted`, and returns whether it has changed.
+    fn update_wanted(&mut self) -> bool {
+        let local = self.names.local.borrow().clone();
+        let view = self.member.view();
+        let joined = self.member.own.joined(&view);
+
+        let clients = clients(&view, self.member.node(), &joined, &local);
+        if self.clients.iter().map(|(id, netns)| (*id, netns.as_str())).eq(clients.iter().copied()) {
+            return false;
+        }
+
+        self.clients = clients.into_iter().map(|(id, netns)| (id, netns.to_owned())).collect();
+        self.wanted.clear();
+        for (id, netns) in &self.clients {
+            self.wanted.entry(netns.clone()).or_default().insert(*id);
+        }
+        true
+    }
+
+    /// Ends the DNS services of unwanted namespaces, and notes the namespaces that lack a service.
+    fn follow(&mut self) {
+        if !self.update_wanted() && self.wanted.len() == self.containers.len() + self.missing.len() {
             return;
         }
+
+        let wanted = &self.wanted;
         self.containers
             .extract_if(.., |netns, _| !wanted.contains_key(netns))
             .for_each(|(_, left)| left.program.unpin());
         self.missing.retain(|netns, _| wanted.contains_key(netns));
         let now = Instant::now();
-        for (netns, endpoints) in &wanted {
+        for (netns, endpoints) in wanted {
             match self.containers.get(netns) {
                 Some(container) => container.is_now(endpoints),
                 None if self.missing.contains_key(netns) => {}
@@ -383,7 +409,6 @@ impl ServedContainers {
                 }
             }
         }
-        self.wanted = wanted;
     }
 
     /// Tries to serve the namespaces whose attempt is due. Returns whether a service has started.

@@ -453,7 +453,9 @@ fn with_names(seen: &SeenEngine) -> BTreeSet<String> {
     let ours: BTreeSet<&str> = seen.networks.iter().filter(|net| net.ours).map(|net| net.id.as_str()).collect();
     let is_ours = |on: &SeenAttachment| !on.endpoint.is_empty() && ours.contains(on.network.as_str());
     let clients = seen.containers.iter().filter(|container| container.attachments.iter().any(is_ours));
-    clients.flat_map(|container| &container.attachments).map(|on| on.network.clone()).collect()
+    let networks: BTreeSet<&String> =
+        clients.flat_map(|container| &container.attachments).map(|on| &on.network).collect();
+    networks.into_iter().cloned().collect()
 }
 
 /// Returns the endpoints of a check, by the name of the container and the id of the endpoint.

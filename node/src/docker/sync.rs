@@ -213,7 +213,7 @@ impl Passes<'_> {
         }
     }
 
-    /// Plans and executes steps until none are left. Returns the remaining problems.
+    /// Plans and executes steps until the engine needs no more. Returns the remaining problems.
     async fn settle(&mut self) -> Result<Vec<String>, SyncError> {
         let mut problems = Vec::new();
         for _ in 0..MAX_ROUNDS {
@@ -231,12 +231,11 @@ impl Passes<'_> {
                 break;
             }
             let changed = planned.steps.iter().map(changed_by).fold(CheckScope::default(), CheckScope::and);
-            if !self.execute_all(planned.steps, &mut problems).await {
+            // A step that only changes the state causes the next pass by itself.
+            if !self.execute_all(planned.steps, &mut problems).await || changed == CheckScope::default() {
                 break;
             }
-            if changed != CheckScope::default() {
-                self.observer.look(changed).await?;
-            }
+            self.observer.look(changed).await?;
         }
         Ok(problems)
     }
@@ -244,8 +243,7 @@ impl Passes<'_> {
     /// Returns the plan for the latest look, and the start of the latest look at everything.
     fn plan(&mut self) -> (EnginePlan, Instant) {
         let (Look { observed, complete }, member) = (self.looks.borrow_and_update().clone(), &self.sync.member);
-        let mut seen = observed.seen.clone();
-        networks::correct(self.sync, &mut seen);
+        let seen = networks::corrected(self.sync, &observed.seen);
         recreation::forget_outdated(self.sync, &seen);
         let (state, me, now) = (member.view(), member.node(), wall_clock());
         let mut planned =
@@ -297,7 +295,7 @@ fn changed_by(step: &EngineStep) -> CheckScope {
 
 /// Returns the newest network that has its name.
 fn newest_network(member: &Member) -> Option<NetworkId> {
-    member.state().networks.values().rev().find(|network| !network.provisional).map(|network| network.id)
+    member.store().state().networks.values().rev().find(|network| !network.provisional).map(|network| network.id)
 }
 
 /// Reports to the cluster which containers have started without a majority.

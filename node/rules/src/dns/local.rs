@@ -80,6 +80,19 @@ impl<'a> Rank<'a> {
 }
 
 impl Observation {
+    /// Returns whether two looks differ at most in containers that do not run.
+    pub fn has_same_running(&self, other: &Self) -> bool {
+        self.running().eq(other.running())
+            && self.inspected == other.inspected
+            && self.seen.networks == other.seen.networks
+            && self.kinds == other.kinds
+            && self.internal_has_gateway == other.internal_has_gateway
+    }
+
+    fn running(&self) -> impl Iterator<Item = &SeenContainer> {
+        self.seen.containers.iter().filter(|container| !container.idle)
+    }
+
     fn rank<'a>(&self, on: &'a SeenAttachment) -> Option<Rank<'a>> {
         let inspected = self.inspected.get(&on.endpoint)?;
         let NetworkKind { internal, of_swarm } = self.kinds.get(&on.network).copied().unwrap_or_default();
@@ -132,7 +145,7 @@ impl LocalNames {
     pub fn new(state: &State, me: NodeId, observed: &Observation) -> Self {
         let mut names = Self { node: Some(me), ..Self::default() };
         let ours: BTreeSet<&str> = observed.seen.networks.iter().filter(|net| net.ours).map(|net| &*net.id).collect();
-        for container in observed.seen.containers.iter().filter(|container| !container.idle) {
+        for container in observed.running() {
             let mut attached: Vec<_> = container.attachments.iter().filter(|on| !on.endpoint.is_empty()).collect();
             attached.sort_by_key(|on| observed.rank(on));
             let mut client = Client::default();

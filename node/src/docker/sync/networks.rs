@@ -1,5 +1,7 @@
 //! Steps of the sync loop that create, name and remove networks.
 
+use std::borrow::Cow;
+
 use pontoon_rules::engine::{Removal, SeenEngine, SeenNetwork, is_left_over, is_of_older_compose, is_unused};
 use pontoon_rules::table::Event;
 use pontoon_store::model::admin::Origin;
@@ -19,12 +21,12 @@ use crate::member::containers::removal;
 ///
 /// A network whose removal the engine has announced is left out. A network with reported containers stays: the sync loop
 /// must first report that the containers are gone.
-pub(super) fn correct(sync: &EngineSync, seen: &mut SeenEngine) {
+pub(super) fn corrected<'a>(sync: &EngineSync, seen: &'a SeenEngine) -> Cow<'a, SeenEngine> {
     let (state, me, changes) = (sync.member.state(), sync.member.node(), &sync.facts.networks);
     let known = |id: &str| state.engine_networks.values().find(|known| known.node == me && known.id == id);
-    seen.networks
-        .retain(|net| !changes.is_removed(&net.id) || known(&net.id).is_some_and(|on| !on.containers.is_empty()));
-    for net in &mut seen.networks {
+    let mut networks = seen.networks.clone();
+    networks.retain(|net| !changes.is_removed(&net.id) || known(&net.id).is_some_and(|on| !on.containers.is_empty()));
+    for net in &mut networks {
         if !changes.handles_of(&net.id).is_empty()
             && let Some(namesake) = state.network_named(&net.name)
         {
@@ -37,6 +39,9 @@ pub(super) fn correct(sync: &EngineSync, seen: &mut SeenEngine) {
             changes.end_adoption(&net.id);
         }
     }
+
+    // A copy costs time for each container.
+    if networks == seen.networks { Cow::Borrowed(seen) } else { Cow::Owned(SeenEngine { networks, ..seen.clone() }) }
 }
 
 /// Creates a network of the cluster in the engine, and reports the engine's id of the network.
