@@ -8,7 +8,6 @@ use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Disk, Options, run_with};
 use pontoon_tests::wait_for;
 
-
 const SOON: Duration = Duration::from_secs(20);
 const MB: u64 = 1_000_000;
 

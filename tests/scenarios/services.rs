@@ -4,6 +4,8 @@ mod balancing;
 mod commands;
 pub(crate) mod engines;
 mod exposed;
+mod oracle;
+mod projects;
 mod published;
 mod replacement;
 pub(crate) mod traffic;

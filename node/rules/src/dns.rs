@@ -16,9 +16,10 @@ use pontoon_model::service::{Health, Protocol};
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::VirtualService;
 use pontoon_model::workload::Workload;
+use pontoon_proto::v1::BackendState;
 
 use super::engine::Links;
-use super::services::{Candidates, SERVICE_LABEL, ServiceFacts};
+use super::services::{Backend, Candidates, NO_LABELS, SERVICE_LABEL, ServiceFacts};
 pub use fence::{Fence, Fences};
 use local::Rank;
 pub use local::{Inspected, LocalNames, NetworkKind, Observation};
@@ -111,6 +112,8 @@ struct Scope<'a> {
 #[derive(Debug, Clone)]
 pub struct Directory<'a> {
     state: &'a State,
+    /// Endpoints of the client.
+    client: Vec<EndpointId>,
     /// Networks of the cluster that the client is on.
     networks: Vec<&'a Network>,
     /// All networks of the client, in Docker's order.
@@ -128,7 +131,7 @@ impl<'a> Directory<'a> {
         let on = endpoints.iter().filter_map(|id| state.networks.get(&state.endpoints.get(id)?.network));
         let mut networks: Vec<&Network> = on.collect();
         networks.sort_by_key(|network| Rank::of(network));
-        Self::of_networks(state, networks, ended)
+        Self { client: endpoints.iter().copied().collect(), ..Self::of_networks(state, networks, ended) }
     }
 
     /// Creates the directory of a single network.
@@ -142,7 +145,8 @@ impl<'a> Directory<'a> {
             source: Source::Cluster(network.id),
             links: &NO_LINKS,
         };
-        Self { state, scopes: networks.iter().map(scope).collect(), networks, ended, own: None, services: None }
+        let scopes = networks.iter().map(scope).collect();
+        Self { state, client: Vec::new(), scopes, networks, ended, own: None, services: None }
     }
 
     /// Takes this node's containers from its engine, and leaves out the replicas on dead hosts.
@@ -150,7 +154,7 @@ impl<'a> Directory<'a> {
         Self { own: Some(own), ..self }
     }
 
-    /// Adds the names of services, which hide equal names of containers.
+    /// Adds the names of services, which hide equal names of other containers than the client.
     pub fn with_services(self, facts: &'a ServiceFacts) -> Self {
         Self { services: Some(facts).filter(|_| !self.state.services.is_empty()), ..self }
     }
@@ -173,14 +177,30 @@ impl<'a> Directory<'a> {
         let (Source::Cluster(network), Some(_)) = (scope.source, self.services) else { return None };
         let of_tasks = name.strip_prefix("tasks.");
         let service = self.state.service_named(network, of_tasks.unwrap_or(name))?;
+
+        // A server can bind its own address, but neither that of the service nor that of another replica.
+        let namesakes = self.on(scope, name);
+        let own = namesakes.iter().flatten().find(|endpoint| self.client.contains(&endpoint.id));
+        if let Some(own) = own.filter(|own| self.is_selected(own, service)) {
+            return Some((scope.source, vec![own]));
+        }
+
         // A declared service outlasts its label, and must not keep the name from the containers that have lost the label.
         let is_label = |workload: &&Workload| workload.labels.get(SERVICE_LABEL) == Some(&service.name);
         let mut declarers = self.state.workloads.values().filter(|of| of.network == network).filter(is_label);
         let runs = |workload: &Workload| self.state.endpoints.get(&workload.endpoint).is_some_and(Endpoint::is_up);
-        if service.declared && self.on(scope, name).is_some() && !declarers.any(runs) {
+        if service.declared && namesakes.is_some() && !declarers.any(runs) {
             return None;
         }
         Some((Source::Service(service, of_tasks.is_some()), Vec::new()))
+    }
+
+    /// A container asks for its own name before the cluster has its labels.
+    fn is_selected(&self, endpoint: &Endpoint, service: &VirtualService) -> bool {
+        let local = self.own.and_then(|own| own.local.labels(endpoint.id));
+        let labels = local.or_else(|| Some(&self.state.workload(endpoint)?.labels));
+
+        service.selector.matches(&endpoint.name, &endpoint.aliases, labels.unwrap_or(&NO_LABELS))
     }
 
     /// Adds the order, the links and the other networks of the container in the namespace at `netns`. Call
@@ -223,10 +243,21 @@ impl<'a> Directory<'a> {
     /// [`Directory::ever_called`].
     pub fn called(&self, name: &str) -> Vec<&'a Endpoint> {
         match (self.search(name), self.services) {
-            (Some((Source::Service(service, _), _)), Some(facts)) => {
+            (Some((Source::Service(service, is_tasks), _)), Some(facts)) => {
                 let present = self.state.endpoints_of_network(service.network).filter_map(|known| self.present(known));
                 let backends = Candidates::among(self.state, present, facts, self.ended).backends(service);
-                backends.iter().filter(|backend| backend.is_ready()).map(|backend| backend.endpoint).collect()
+
+                // The members of a starting cluster become healthy only after they have found each other.
+                let states: &[BackendState] = if is_tasks && !backends.iter().any(Backend::is_ready) {
+                    &[BackendState::Starting, BackendState::Unhealthy]
+                } else {
+                    &[BackendState::Ready]
+                };
+                backends
+                    .iter()
+                    .filter(|backend| states.contains(&backend.state))
+                    .map(|backend| backend.endpoint)
+                    .collect()
             }
             (found, _) => found.map(|(_, found)| found).unwrap_or_default(),
         }

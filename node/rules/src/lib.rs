@@ -34,6 +34,7 @@
 
 pub mod announcement;
 mod compat;
+mod compose;
 mod describe;
 pub mod desired;
 pub mod diff;

@@ -27,6 +27,7 @@ pub use self::drops::{DropLog, Refusal, RefusalKey, merge_drops, suggestions};
 pub use self::label::ALLOW_LABEL;
 pub use self::table::{MAX_REFUSALS, PROBE_DSCP, REFUSAL_LIFE, REFUSAL_SETS, REFUSED_COUNTER};
 pub use self::view::{audited, warnings};
+use crate::compose;
 use crate::movable::MOVABLE_LABEL;
 use crate::observed::HostFacts;
 use crate::services::{Backend, Candidates, ServiceFacts};
@@ -34,9 +35,6 @@ use crate::services::{Backend, Candidates, ServiceFacts};
 /// Cure for a host that cannot load the rules of policies and of multicast.
 pub(crate) const CURE: &str = "install nftables 0.9.8 or later, use a kernel with CONFIG_NF_TABLES_BRIDGE and \
                                CONFIG_NFT_LIMIT, and restart pontoond";
-
-const COMPOSE_SERVICE: &str = "com.docker.compose.service";
-const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
 
 /// Origin of a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,10 +79,10 @@ impl Identity {
         match self {
             // `compose run` gives a random name, and no alias.
             Self::Container(.., labels)
-                if let Some(service) = labels.get(COMPOSE_SERVICE)
-                    && labels.get(COMPOSE_ONE_OFF).is_some_and(|is| is == "True") =>
+                if let Some(service) = labels.get(compose::SERVICE)
+                    && compose::is_one_off(labels) =>
             {
-                format!("label={COMPOSE_SERVICE}={service}")
+                format!("label={}={service}", compose::SERVICE)
             }
             Self::Container(name, aliases, _) => {
                 let within = aliases.iter().filter(|alias| *alias != name && name.contains(alias.as_str()));

@@ -2,6 +2,7 @@
 //!
 //! - `backends`: the containers of a service, and why each is in or out
 //! - `labels`: the labels that a node reports, and the commands that labels cause
+//! - `projects`: the network and the backends of a port, where Compose projects meet
 //! - `warnings`: problems for `status`
 //! - `table`, `client`, `host`: rules that choose a backend, in a container and on a host
 //! - `flows`: tracked connections that must leave their backend
@@ -11,6 +12,7 @@ pub(crate) mod client;
 mod flows;
 pub(crate) mod host;
 mod labels;
+mod projects;
 pub(crate) mod table;
 mod warnings;
 
@@ -24,12 +26,15 @@ use pontoon_model::service::Health;
 
 pub use self::backends::{Backend, Candidates};
 pub use self::client::{ReturnPath, sample_table};
+pub(crate) use self::flows::PortTarget;
 pub use self::flows::{Flow, Translations};
 pub use self::host::{check_routes, wanted_ports};
 pub use self::labels::{
     ContainerLabels, Declarations, PUBLISH_LABEL, SERVICE_LABEL, check_labels, declarations, declarer, reports,
 };
 pub(crate) use self::labels::{GRACE, labelled, on_all_networks};
+pub use self::projects::PUBLISH_NETWORK_LABEL;
+pub(crate) use self::projects::{behind_port, port_refusal};
 pub use self::table::CALLED;
 pub(crate) use self::warnings::describe;
 pub use self::warnings::{Warning, check_name, warnings};
@@ -73,7 +78,7 @@ pub struct RunningContainer {
     pub stopping: bool,
 }
 
-static NO_LABELS: Labels = Labels::new();
+pub(crate) static NO_LABELS: Labels = Labels::new();
 
 /// Returns the value for [`ServiceFacts::containers`].
 pub fn running_containers(observed: &Observation) -> BTreeMap<String, RunningContainer> {

@@ -39,7 +39,7 @@ fn start(cluster: &Cluster, host: usize, name: &str, more: &str) -> Result<Membe
 }
 
 /// Waits until a name has these IPv4 addresses in a container.
-fn resolves(client: &Member, name: &str, expected: &[IpAddr]) -> Result<()> {
+pub(super) fn resolves(client: &Member, name: &str, expected: &[IpAddr]) -> Result<()> {
     let dns = DnsClient::in_netns(client.netns.clone(), SOON / 10)?;
     wait_for(&format!("{name} to have {expected:?}"), SOON, || {
         let found = dns.addresses(name)?;

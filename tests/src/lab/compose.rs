@@ -73,6 +73,16 @@ impl Project {
         Ok(Self { version, name: name.to_owned(), docker: docker.clone(), file })
     }
 
+    /// Declares an existing network in the file.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be changed.
+    pub fn add_external_network(&self, name: &str) -> Result<()> {
+        let text = fs::read_to_string(&self.file)?;
+        Ok(fs::write(&self.file, format!("{text}  {name}:\n    external: true\n"))?)
+    }
+
     /// Runs Compose with the words of `line`, such as `up -d`.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
-use pontoon_model::object::{Endpoint, EndpointState, Family, Network};
+use pontoon_model::object::{Endpoint, EndpointState, Family, Labels, Network};
 use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 
@@ -132,6 +132,8 @@ pub struct LocalNames {
     node: Option<NodeId>,
     /// The engine's endpoints with the names of their present containers, and no other objects.
     endpoints: State,
+    /// Labels of the containers of these endpoints.
+    labels: BTreeMap<EndpointId, Arc<ContainerLabels>>,
     /// Containers by the file of their network namespace.
     clients: BTreeMap<String, Client>,
     /// Names on the networks of other drivers, in lower case, by the name of the network.
@@ -150,10 +152,12 @@ impl LocalNames {
             attached.sort_by_key(|on| observed.rank(on));
             let mut client = Client::default();
             for on in &attached {
+                let facts = observed.inspected.get(&on.endpoint);
                 let id = match state.endpoint_of_engine(me, &on.endpoint).filter(|known| known.is_up()) {
                     Some(known) => {
                         names.endpoints.endpoints.insert(known.id, as_reported(known, container, on));
                         client.endpoints.insert(known.id, on.endpoint.clone());
+                        names.labels.extend(facts.map(|facts| (known.id, facts.labels.clone())));
                         Some(known.network)
                     }
                     None => {
@@ -162,8 +166,7 @@ impl LocalNames {
                         None
                     }
                 };
-                let families =
-                    observed.inspected.get(&on.endpoint).map(|facts| facts.families.clone()).unwrap_or_default();
+                let families = facts.map(|facts| facts.families.clone()).unwrap_or_default();
                 client.networks.push(ClientNetwork { name: on.name.clone(), id, families, links: on.links.clone() });
             }
             let inspected: Option<Vec<_>> = attached.iter().map(|on| observed.inspected.get(&on.endpoint)).collect();
@@ -216,6 +219,10 @@ impl LocalNames {
     /// Returns whether the engine's report replaces the cluster's state for an endpoint.
     pub(super) fn is_authority(&self, endpoint: &Endpoint) -> bool {
         self.node == Some(endpoint.node) && endpoint.owner() == Owner::Engine
+    }
+
+    pub(super) fn labels(&self, endpoint: EndpointId) -> Option<&Labels> {
+        Some(&self.labels.get(&endpoint)?.effective)
     }
 
     pub(super) fn endpoints(&self) -> &State {

@@ -8,7 +8,7 @@ use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
 use super::SeenEngine;
-use super::twins::COMPOSE_LABEL;
+use crate::compose;
 
 /// Label by which a recent Compose finds a changed network. Compose then removes the network, and creates it at once.
 const HASH_LABEL: &str = "com.docker.compose.config-hash";
@@ -31,7 +31,7 @@ pub enum Removal {
 
 /// Returns whether Compose has created a network.
 pub fn is_of_compose(network: &Network) -> bool {
-    network.labels.contains_key(COMPOSE_LABEL)
+    network.labels.contains_key(compose::PROJECT)
 }
 
 /// Returns whether a network belongs to an older Compose, which accepts any existing network with the right name.

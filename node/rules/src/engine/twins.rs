@@ -13,8 +13,8 @@ use pontoon_model::object::{Family, Labels, Network};
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
-/// Label that Compose gives to its networks.
-pub(super) const COMPOSE_LABEL: &str = "com.docker.compose.project";
+use crate::compose;
+
 /// Maximum time for which the other engines do not get a new network of Compose.
 const WITHHELD: Duration = Duration::from_secs(5);
 
@@ -55,7 +55,8 @@ pub fn is_copy(wanted: &CreateNetwork, existing: &Network) -> bool {
 /// Returns how much longer the engine of node `me` does not get a network. Compose first looks for its network, and then
 /// creates the network. Compose fails if the network arrives in between, so the network arrives with its first container.
 pub fn withheld(state: &State, me: NodeId, network: &Network, now: Timestamp) -> Option<Duration> {
-    let is_new = network.labels.contains_key(COMPOSE_LABEL) && state.endpoints_of_network(network.id).next().is_none();
+    let is_new =
+        network.labels.contains_key(compose::PROJECT) && state.endpoints_of_network(network.id).next().is_none();
     // The clock of this node can be behind the leader's clock.
     let age = now.since(network.created).max(network.created.since(now));
     (is_new && network.engine != Some(me) && age < WITHHELD).then(|| WITHHELD - age)

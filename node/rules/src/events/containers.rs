@@ -185,8 +185,7 @@ impl KnownContainers {
         let Some(KnownService { backends, .. }) = self.services.get_mut(&service.id) else { return };
         let mut outs = Vec::new();
         for (id, (container, backend)) in compared {
-            match backend.filter(|backend| backend.is_in(&service.selector)).map(|backend| backend.in_service(service))
-            {
+            match backend.filter(|backend| backend.serves(service)).map(|backend| backend.in_service(service)) {
                 Some(selected) if backends.get(id) == Some(&selected.state) => {}
                 Some(selected) if selected.is_ready() => {
                     backends.insert(*id, selected.state);

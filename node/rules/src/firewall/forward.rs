@@ -51,8 +51,8 @@ impl ForwardRule {
         }
     }
 
-    /// Returns whether the rule belongs at the end of the chain, where rules such as `ufw route deny` come first. The
-    /// other rules belong directly behind Docker's jump, or at the top.
+    /// Returns whether the rule belongs at the end of the chain, where rules such as `ufw route deny` come first. Only
+    /// a last refusal of all packets comes later. The other rules belong directly behind Docker's jump, or at the top.
     pub fn comes_last(self, passage: Passage) -> bool {
         passage == Passage::Links && matches!(self, Self::AcceptOutbound | Self::AcceptInbound)
     }

@@ -9,6 +9,7 @@ use pontoon_model::id::{EndpointId, NetworkId, ServiceId};
 use pontoon_model::object::{Endpoint, Family, Network, Sandbox};
 use pontoon_model::port::Port;
 use pontoon_model::service::Protocol;
+use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::BackendState;
 
 use super::{MIN_MTU_V6, Part, Site};
@@ -19,7 +20,7 @@ use crate::observed::Forwarding6;
 use crate::services::client::{Client, Inbound, Ingress, Interface, Pools};
 use crate::services::host::{Host, Link};
 use crate::services::table::{MAX_BACKENDS, Pool, slots_for};
-use crate::services::{Candidates, ReturnPath, ServiceFacts, Translations};
+use crate::services::{Backend, Candidates, PortTarget, ReturnPath, ServiceFacts, Translations, behind_port};
 
 const AWAITS_ENGINE_NOTE: &str = "published ports and routed clients wait for Docker, because the firewall of this host \
                                   may be incomplete before Docker's start: start Docker, or set docker = \"off\" in \
@@ -30,8 +31,10 @@ const AWAITS_ENGINE_NOTE: &str = "published ports and routed clients wait for Do
 pub(super) struct ServiceInputs {
     pub(super) pools: Pools,
     pub(super) clients: BTreeMap<Sandbox, Client>,
-    /// Ready backends of the ports that the host serves.
-    ports: BTreeMap<Port, Vec<IpAddr>>,
+    /// Pools of the published ports on the networks of this node.
+    port_pools: BTreeMap<Port, Pool>,
+    /// Ports that the host serves.
+    ports: BTreeMap<Port, PortTarget>,
     /// Addresses of a host that serves ports.
     local: Vec<IpAddr>,
 }
@@ -87,10 +90,10 @@ impl ServiceInputs {
         let (mut largest, mut published) = (0, BTreeMap::new());
         for service in site.state.services_of(network.id) {
             let selected = candidates.backends(service);
-            let ready = selected.iter().filter(|backend| backend.is_ready()).take(MAX_BACKENDS);
-            let backends = ready.flat_map(|backend| &backend.endpoint.addresses).copied().collect();
-            let pool = Pool { addresses: service.addresses.clone(), sticky: service.sticky, backends };
-            self.pools.insert((network.id, service.id), pool);
+            self.pools.insert((network.id, service.id), pool(service, &selected));
+            for published in &service.published {
+                self.port_pools.insert(published.port, pool(service, &behind_port(published, &selected)));
+            }
             largest = largest.max(selected.len());
             let udp = service.published.iter().any(|published| published.port.protocol == Protocol::Udp);
             let running = selected.iter().filter(|backend| backend.state != BackendState::Stopped);
@@ -132,7 +135,7 @@ impl ServiceInputs {
                 let open =
                     service.published.iter().filter(|of| link.open.contains(&of.port) && !own.taken.contains(&of.port));
                 host.ports
-                    .extend(open.filter_map(|published| Some((published, self.pools.get(&(network.id, service.id))?))));
+                    .extend(open.filter_map(|published| Some((published, self.port_pools.get(&published.port)?))));
             }
         }
         if host.links.is_empty() {
@@ -146,7 +149,9 @@ impl ServiceInputs {
         if host.links.iter().any(|link| link.addresses.iter().any(IpAddr::is_ipv6)) {
             part.insert(Object::Table(Box::new(host.table(Family::V6, facts.forwarding6 != Forwarding6::Off))));
         }
-        self.ports = host.ports.iter().map(|(published, pool)| (published.port, pool.backends.clone())).collect();
+        for (published, pool) in &host.ports {
+            self.ports.insert(published.port, PortTarget { port: published.target, backends: pool.backends.clone() });
+        }
         self.local = facts.addresses.iter().map(|address| address.addr()).collect();
     }
 
@@ -206,6 +211,13 @@ impl ServiceInputs {
         let (ports, local) = (self.ports.clone(), self.local.clone());
         Translations { services: services.collect(), ports, local, ..Translations::default() }
     }
+}
+
+fn pool(service: &VirtualService, backends: &[Backend<'_>]) -> Pool {
+    let ready = backends.iter().filter(|backend| backend.is_ready()).take(MAX_BACKENDS);
+    let backends = ready.flat_map(|backend| &backend.endpoint.addresses).copied().collect();
+
+    Pool { addresses: service.addresses.clone(), sticky: service.sticky, backends }
 }
 
 /// Adds the routes of the links with published ports. An exposed link gets its routes too, so that the end of the exposure

@@ -7,7 +7,7 @@ use pontoon_proto::value::keyword;
 use crate::guard::ALLOW_ROUTERS;
 use crate::movable::MOVABLE_LABEL;
 use crate::policy::ALLOW_LABEL;
-use crate::services::{PUBLISH_LABEL, SERVICE_LABEL};
+use crate::services::{PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL};
 
 /// Start of the keys of Pontoon's labels.
 pub(crate) const PREFIX: &str = "pontoon.";
@@ -27,9 +27,10 @@ pub(crate) enum KeyKind {
 }
 
 /// All labels, and the settings that users mistake for labels.
-pub(crate) const KEYS: [(&str, KeyKind); 11] = [
+pub(crate) const KEYS: [(&str, KeyKind); 12] = [
     (SERVICE_LABEL, KeyKind::Container),
     (PUBLISH_LABEL, KeyKind::Container),
+    (PUBLISH_NETWORK_LABEL, KeyKind::Container),
     (ALLOW_LABEL, KeyKind::Container),
     (MOVABLE_LABEL, KeyKind::Container),
     (PolicyMode::LABEL, KeyKind::Network),

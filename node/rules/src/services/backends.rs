@@ -12,6 +12,7 @@ use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::BackendState;
 
 use super::{NO_LABELS, ServiceFacts};
+use crate::compose;
 
 /// A container that a service may select.
 #[derive(Debug, Clone, Copy)]
@@ -101,6 +102,11 @@ impl<'a> Backend<'a> {
     pub(crate) fn is_in(&self, selector: &Selector) -> bool {
         selector.matches(self.name, self.aliases, self.labels)
     }
+
+    pub(crate) fn serves(&self, service: &VirtualService) -> bool {
+        let is_job = compose::is_job(self.aliases, self.labels);
+        service.selector.matches(self.name, self.aliases, if is_job { &NO_LABELS } else { self.labels })
+    }
 }
 
 /// The containers of a network, with lookup tables, so that the cost of a service depends on its own backends only.
@@ -167,15 +173,20 @@ impl<'a> Candidates<'a> {
         positions.into_iter().map(|at| self.all[at]).filter(|backend| backend.is_in(selector)).collect()
     }
 
-    /// Returns the backends of a service, sorted by endpoint. A host without its daemon cannot report a failed
-    /// container, so its backends serve only as the last ones.
+    /// Returns the backends of a service, sorted by endpoint.
     pub fn backends(&self, service: &VirtualService) -> Vec<Backend<'a>> {
         let mut backends = self.matching(&service.selector);
+        backends.retain(|backend| backend.serves(service));
         backends.iter_mut().for_each(|backend| *backend = backend.in_service(service));
-        if !backends.iter().any(Backend::is_ready) {
-            let standing_by = backends.iter_mut().filter(|backend| backend.state == BackendState::Standby);
-            standing_by.for_each(|backend| backend.state = BackendState::Ready);
-        }
-        backends
+        with_last_resort(backends)
     }
+}
+
+/// A host without its daemon cannot report a failed container, so its backends serve only as the last ones.
+pub(super) fn with_last_resort(mut backends: Vec<Backend<'_>>) -> Vec<Backend<'_>> {
+    if !backends.iter().any(Backend::is_ready) {
+        let standing_by = backends.iter_mut().filter(|backend| backend.state == BackendState::Standby);
+        standing_by.for_each(|backend| backend.state = BackendState::Ready);
+    }
+    backends
 }

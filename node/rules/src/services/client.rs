@@ -142,7 +142,8 @@ fn rules(dialect: &Dialect, place: Place, slots: usize, inbound: &[(&Inbound, Ip
 ///
 /// A socket has its route before a rule sets the mark. The rules therefore correct what follows from the default route:
 /// the size of TCP segments, and the source address of a UDP socket that is bound to all addresses. The container's own
-/// connections must not take a return path, so an internal network stays closed.
+/// connections must not take a return path, so an internal network stays closed. Chain `requests` also sees the replies
+/// that the container forwards, as Docker in Docker does.
 fn add_replies(table: &mut Table, dialect: &Dialect, mtu: u32, udp: impl Iterator<Item = IpAddr>) {
     let (ip, marks, mut requests, mut sources) = (dialect.ip, ReturnPath::MARKS, String::new(), String::new());
     for (set, own) in REQUESTS.into_iter().zip(udp) {
@@ -161,6 +162,7 @@ fn add_replies(table: &mut Table, dialect: &Dialect, mtu: u32, udp: impl Iterato
     chain requests {{
         type filter hook prerouting priority -140; policy accept;
         ct direction original ct mark set ether saddr . {ip} daddr map @ingresses goto from_ingress
+        ct direction reply ct mark & 0xffff0000 == {marks:#x} meta mark set ct mark {clamp}
     }}
     chain sources {{
         type filter hook output priority -300; policy accept;{sources}

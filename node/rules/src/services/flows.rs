@@ -18,6 +18,15 @@ pub struct Flow {
     pub backend: IpAddr,
 }
 
+/// Destination of a published port.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct PortTarget {
+    /// Port of the backends.
+    pub(crate) port: u16,
+    /// Ready backends.
+    pub(crate) backends: Vec<IpAddr>,
+}
+
 /// Ready backends of everything that this node translates, and the namespaces whose flows may be stale.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Translations {
@@ -28,7 +37,7 @@ pub struct Translations {
     /// Addresses of the services that have lost a backend.
     pub shrunk: BTreeSet<IpAddr>,
     pub(crate) services: BTreeMap<IpAddr, Vec<IpAddr>>,
-    pub(crate) ports: BTreeMap<Port, Vec<IpAddr>>,
+    pub(crate) ports: BTreeMap<Port, PortTarget>,
     /// Addresses of the host.
     pub(crate) local: Vec<IpAddr>,
 }
@@ -54,8 +63,16 @@ impl Translations {
 
     /// Returns whether a flow in a namespace must get another backend.
     pub fn is_stale(&self, place: &Place, flow: Flow) -> bool {
-        let published =
-            || self.ports.get(&flow.port).filter(|_| *place == Place::Host && self.local.contains(&flow.address));
+        let published = || Some(&self.target(place, flow)?.backends);
         self.services.get(&flow.address).or_else(published).is_some_and(|ready| !ready.contains(&flow.backend))
+    }
+
+    /// Returns whether a flow leads to another port of its backend than its published port does now.
+    pub fn has_other_target(&self, place: &Place, flow: Flow, backend_port: u16) -> bool {
+        self.target(place, flow).is_some_and(|target| target.port != backend_port)
+    }
+
+    fn target(&self, place: &Place, flow: Flow) -> Option<&PortTarget> {
+        self.ports.get(&flow.port).filter(|_| *place == Place::Host && self.local.contains(&flow.address))
     }
 }

@@ -17,8 +17,10 @@ use pontoon_model::workload::Workload;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, trimmed};
 
+use super::projects::{PUBLISH_NETWORK_LABEL, may_carry_ports, port_networks};
 use super::warnings::describe;
 use super::{RunningContainer, Warning};
+use crate::compose;
 use crate::labels::keys::{KeyPlace, PREFIX};
 use crate::labels::{limits, lists};
 use crate::movable::{self, MOVABLE_LABEL};
@@ -33,6 +35,8 @@ pub const PUBLISH_LABEL: &str = "pontoon.publish";
 pub(crate) const GRACE: Duration = Duration::from_secs(600);
 /// Time for which a port stays published after its last container, unless a running container waits for it.
 const PORT_GRACE: Duration = Duration::from_secs(5);
+/// Time for which a free port waits for its service on a better network of the container.
+const NETWORK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Labels of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -107,6 +111,7 @@ pub fn reports(
             |key: &str| key.starts_with(PREFIX) || used.get(&endpoint.network).is_some_and(|keys| keys.contains(key));
         let needed = labels.effective.iter().filter(|(key, _)| is_needed(key));
         let mut needed: Labels = needed.map(|(key, value)| (key.clone(), value.clone())).collect();
+        add_compose_labels(&mut needed, &labels.effective);
         notes.extend(limits::cut_to_fit(name, &mut needed));
         if let Err(refused) = check_level(state, name, &needed) {
             notes.insert(format!("{refused}, so no label of the container counts; {}", refused.hint));
@@ -120,6 +125,16 @@ pub fn reports(
         }
     }
     (reports, notes)
+}
+
+/// Adds the labels by which other hosts tell the projects of a service apart, and a job from a backend.
+fn add_compose_labels(needed: &mut Labels, all: &Labels) {
+    let project = needed.contains_key(SERVICE_LABEL).then_some(compose::PROJECT);
+    let one_off = (!needed.is_empty() && compose::is_one_off(all)).then_some([compose::ONE_OFF, compose::SERVICE]);
+
+    for key in project.into_iter().chain(one_off.into_iter().flatten()) {
+        needed.extend(all.get(key).map(|value| (key.to_owned(), value.clone())));
+    }
 }
 
 fn check_level(state: &State, container: &str, labels: &Labels) -> Result<(), Rejection> {
@@ -173,6 +188,8 @@ fn parse(labels: &Labels) -> Parsed<'_> {
                     }
                 }
             }
+            PUBLISH_NETWORK_LABEL if labels.contains_key(PUBLISH_LABEL) => {}
+            PUBLISH_NETWORK_LABEL => refuse("the container publishes no port", "add the label pontoon.publish=PORT"),
             ALLOW_LABEL => label::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint)),
             MOVABLE_LABEL => movable::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint)),
             _ => refuse("the key is unknown for a container", &KeyPlace::Container.cure(key)),
@@ -217,6 +234,7 @@ pub struct Declarations {
 /// A port that the label of a container asks for.
 struct Wish<'a> {
     endpoint: &'a Endpoint,
+    labels: &'a Labels,
     service: &'a VirtualService,
     port: PublishedPort,
 }
@@ -230,14 +248,18 @@ pub fn declarations(state: &State) -> Declarations {
         let Parsed { service: name, ports, problems } = parse(labels);
         let service = name.and_then(|name| services.get(&(endpoint.network, name)).copied());
         problems.iter().for_each(|wrong| found.warn(state, endpoint, service, &format!("{wrong}; {}", wrong.hint)));
-        let Some(name) = name else { continue };
+        let Some(name) = name.filter(|_| !compose::is_job(&endpoint.aliases, labels)) else {
+            continue;
+        };
         let is_first = declared.insert((endpoint.network, name));
         match service {
             None => found.commands.extend(is_first.then(|| (creation(endpoint.network, name), Duration::ZERO))),
             Some(service) if service.selector.matches(&endpoint.name, &endpoint.aliases, labels) => {
-                ports
-                    .into_iter()
-                    .for_each(|port| wishes.entry(port.port).or_default().push(Wish { endpoint, service, port }));
+                if found.check_port_network(state, endpoint, labels) {
+                    for port in ports {
+                        wishes.entry(port.port).or_default().push(Wish { endpoint, labels, service, port });
+                    }
+                }
             }
             Some(other) => {
                 let (name, selector) = (state.full_name(other), &other.selector);
@@ -276,7 +298,24 @@ impl Declarations {
         self.warnings.extend(endpoint.is_up().then(|| Warning { service: service.map(|service| service.id), text }));
     }
 
-    /// A published port stays while any container asks for the port. A free port goes to the first wish.
+    /// Returns whether the network of an endpoint may carry the container's ports. Warns if no network may.
+    fn check_port_network(&mut self, state: &State, endpoint: &Endpoint, labels: &Labels) -> bool {
+        if state.networks.get(&endpoint.network).is_none_or(|network| may_carry_ports(network, labels)) {
+            return true;
+        }
+
+        let is_first = on_all_networks(state, endpoint).all(|other| other.id >= endpoint.id);
+        if is_first && endpoint.is_placed() && port_networks(state, endpoint, labels).is_empty() {
+            let text = format!(
+                "label {PUBLISH_NETWORK_LABEL} names none of its Pontoon networks, so its ports stay closed; use a name \
+                 from pontoon network ls, or remove the label"
+            );
+            self.warn(state, endpoint, None, &text);
+        }
+        false
+    }
+
+    /// A published port stays while any container asks for the port.
     fn add_ports(&mut self, state: &State, mut wishes: BTreeMap<Port, Vec<Wish<'_>>>) {
         for (service, published) in state.published() {
             let is_met = |wish: &Wish<'_>| wish.service.id == service.id && wish.port.target == published.target;
@@ -307,15 +346,25 @@ impl Declarations {
                 self.warn(state, wish.endpoint, Some(wish.service), &text);
             }
         }
-        for Wish { service, port, endpoint } in wishes.into_values().filter_map(|wishes| wishes.into_iter().next()) {
-            if state.needs_port(port.port) {
-                let text =
-                    format!("label {PUBLISH_LABEL}={port} has no effect: pontoond needs the port; use another one");
-                self.warn(state, endpoint, Some(service), &text);
-                continue;
+        wishes.values().for_each(|wishes| self.add_free_port(state, wishes));
+    }
+
+    /// A free port goes to the container of the first wish, on its best network.
+    fn add_free_port(&mut self, state: &State, wishes: &[Wish<'_>]) {
+        let Some(Wish { endpoint, labels, service, port }) = wishes.first() else { return };
+        if state.needs_port(port.port) {
+            let text = format!("label {PUBLISH_LABEL}={port} has no effect: pontoond needs the port; use another one");
+            return self.warn(state, endpoint, Some(service), &text);
+        }
+
+        let is_own = |wish: &&Wish<'_>| wish.endpoint.node == endpoint.node && wish.endpoint.name == endpoint.name;
+        for (rank, network) in port_networks(state, endpoint, labels).into_iter().enumerate() {
+            if let Some(wish) = wishes.iter().filter(is_own).find(|wish| wish.service.network == network.id) {
+                let publication =
+                    PublishPorts { network: network.id, service: wish.service.id, ports: vec![wish.port.clone()] };
+                let delay = if rank == 0 { Duration::ZERO } else { NETWORK_PATIENCE };
+                return self.commands.push((Command::PublishPorts(publication), delay));
             }
-            let publication = PublishPorts { network: service.network, service: service.id, ports: vec![port] };
-            self.commands.push((Command::PublishPorts(publication), Duration::ZERO));
         }
     }
 }

@@ -10,6 +10,7 @@ use pontoon_model::state::State;
 use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
 
+use super::projects::{mixture, port_refusal};
 use super::table::MAX_BACKENDS;
 use super::{Backend, Candidates, ServiceFacts, declarations};
 
@@ -67,6 +68,8 @@ fn of_backends(state: &State, candidates: &Candidates<'_>, service: &VirtualServ
     if backends.iter().filter(|backend| backend.is_ready()).count() > MAX_BACKENDS {
         texts.push(format!("uses only its first {MAX_BACKENDS} backends: split the service"));
     }
+    texts.extend(service.published.iter().filter_map(|published| port_refusal(state, published, &backends)));
+    texts.extend(mixture(state, service, &backends));
     texts.extend(hidden(candidates, &service.name, selector).map(|other| {
         let other = describe(state, other.endpoint);
         format!("hides the name of {other}, which {selector} does not select: rename one of the two, or make the container match")

@@ -12,7 +12,7 @@ use crate::labels::keys::{KEYS, KeyKind, KeyPlace};
 use crate::labels::limits;
 use crate::movable::{self, MOVABLE_LABEL};
 use crate::policy::{ALLOW_LABEL, label};
-use crate::services::{ContainerLabels, PUBLISH_LABEL, SERVICE_LABEL, declarations};
+use crate::services::{ContainerLabels, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL, declarations};
 
 fn labels(service: &str, ports: &str) -> Labels {
     [(SERVICE_LABEL.into(), service.into()), (PUBLISH_LABEL.into(), ports.into())].into()
@@ -52,6 +52,35 @@ fn the_older_label_keeps_a_port_until_its_container_is_gone() {
     world.remove(&new);
     assert_eq!(lead(&mut world, 599).0, ["web"]);
     assert_eq!(lead(&mut world, 600).0, [""; 0]);
+}
+
+#[test]
+fn a_port_stays_closed_if_its_label_names_a_wrong_network() {
+    let (mut world, network) = World::with_network();
+    let mut given = labels("web", "80");
+    given.insert(PUBLISH_NETWORK_LABEL.into(), "typo".into());
+    run(&mut world, &network, "c1", given);
+
+    let (services, warnings) = lead(&mut world, 600);
+    assert_eq!(services, ["web"]);
+    assert!(warnings.contains("names none of its Pontoon networks"), "{warnings}");
+}
+
+#[test]
+fn a_job_of_compose_declares_nothing_unless_it_has_the_alias_of_its_service() {
+    let (mut world, network) = World::with_network();
+    let mut given = labels("web", "80");
+    given.insert(crate::compose::ONE_OFF.into(), "True".into());
+    given.insert(crate::compose::SERVICE.into(), "front".into());
+
+    run(&mut world, &network, "shop-front-run-87bd", given.clone());
+    assert_eq!(lead(&mut world, 600), (Vec::new(), String::new()));
+
+    let mut with_alias = world.container(&network, 1, "shop-front-run-11aa");
+    with_alias.aliases.push("front".into());
+    let endpoint = world.endpoint(with_alias);
+    world.ok(Command::ReportWorkload(Workload::of(&endpoint, given, false)));
+    assert_eq!(lead(&mut world, 0).0, ["web 80:80/tcp"]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use pontoon_model::selector::{Selector, Term};
 use pontoon_model::service::Health;
 use pontoon_model::time::Timestamp;
 use pontoon_model::virtual_service::{PublishedPort, VirtualService};
+use pontoon_model::workload::Workload;
 use pontoon_proto::v1::BackendState::{self, *};
 
 use super::scopes::{crowd, inputs, pass, settled};
@@ -15,7 +16,9 @@ use crate::inputs::Plan;
 use crate::nft::{self, Value};
 use crate::object::{Place, Scope};
 use crate::scope::Mark;
-use crate::services::{Candidates, Flow, RunningContainer, ServiceFacts, warnings};
+use crate::services::{
+    Candidates, Flow, PUBLISH_LABEL, RunningContainer, SERVICE_LABEL, ServiceFacts, behind_port, warnings,
+};
 
 const NET: NetworkId = NetworkId(1);
 
@@ -57,6 +60,27 @@ fn states(state: &State, facts: &ServiceFacts) -> Vec<BackendState> {
     let backends =
         Candidates::of(state, NET, facts, &BTreeSet::new()).backends(state.services.values().next().unwrap());
     backends.iter().map(|backend| backend.state).collect()
+}
+
+#[test]
+fn a_port_stays_with_its_project_while_the_daemon_there_is_down() {
+    let mut state = crowd(2);
+    let service = add_service(&mut state, 8102, &[2, 240]).clone();
+    for (id, project, port) in [(2, "staging", "8103:80/udp"), (240, "prod", "8102:80/udp")] {
+        let labels = [(SERVICE_LABEL, "site"), (PUBLISH_LABEL, port), (crate::compose::PROJECT, project)];
+        let labels = labels.map(|(key, value)| (key.into(), value.into())).into();
+        state.workloads.insert((NET, EndpointId(id)), Workload::of(&state.endpoints[&EndpointId(id)], labels, false));
+    }
+    state.nodes.get_mut(&NodeId(2)).unwrap().state = NodeState::Down;
+
+    let mut facts = ServiceFacts::default();
+    let backends = Candidates::of(&state, NET, &facts, &BTreeSet::new()).backends(&service);
+    let behind = behind_port(&service.published[0], &backends);
+    assert_eq!(Vec::from_iter(behind.iter().map(|backend| (backend.endpoint.id.0, backend.state))), [(240, Ready)]);
+
+    facts.dead = BTreeSet::from([NodeId(2)]).into();
+    let found = warnings(&state, &facts, false);
+    assert!(found.iter().any(|warning| warning.text.contains("refuses connections to port 8102/udp")), "{found:?}");
 }
 
 #[test]

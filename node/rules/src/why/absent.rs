@@ -11,6 +11,7 @@ use super::ends::Found;
 use super::hosts::{docker, stopped};
 use super::question::Called;
 use super::{Knowledge, Question, WalkStep};
+use crate::services::port_refusal;
 
 impl Knowledge<'_> {
     /// Explains a name that no network has. `with` returns the question with another name.
@@ -97,6 +98,11 @@ impl Knowledge<'_> {
             return Some(
                 WalkStep::failure(StepKind::Service, evidence, "call a host that has the port").run("", inspect),
             );
+        }
+        if let Some(refusal) = port_refusal(self.state, published, &self.backends(service)) {
+            let step =
+                WalkStep::failure(StepKind::Service, format!("service {name} {refusal}"), "make a backend ready");
+            return Some(step.run("", inspect));
         }
         let evidence = format!("cannot test a published port: {port} of node {} leads to service {name}", node.name);
         let step = WalkStep::failure(StepKind::Name, evidence, "test the service behind the port");

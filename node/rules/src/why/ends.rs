@@ -62,7 +62,10 @@ pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Vec<Way>>
     pairs.sort_by_key(|(round, ..)| *round);
     let families =
         [Family::V4, Family::V6].into_iter().filter(|of| question.to.address.is_none_or(|to| Family::of(to) == *of));
-    let expected = known.addresses(&question.to);
+    let mut expected = known.addresses(&question.to);
+    // A backend gets its own address for its own name, also while it is not ready.
+    let own = pairs.iter().filter(|(_, [client, server], _)| client.id == server.id);
+    expected.extend(own.flat_map(|(_, [client, _], _)| &client.addresses));
     let of_pair = |&(_, ends, service)| {
         Vec::from_iter(families.clone().filter_map(|of| known.way(question, ends, service, of, &expected)))
     };
@@ -98,7 +101,7 @@ impl<'a> Knowledge<'a> {
         };
         if let Some(service) = service {
             running = self.backends(service).iter().filter(|of| of.is_ready()).map(|of| of.endpoint).collect();
-        } else if called.address.is_none() && called.node.is_none() {
+        } else if called.address.is_none() && called.node.is_none() && directory.service(&called.name).is_none() {
             running = directory.serving(&called.name);
         }
         running.retain(is_meant);

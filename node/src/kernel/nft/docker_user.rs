@@ -25,6 +25,10 @@ const RULE_USERDATA: u16 = 7;
 const EXPRESSION_NAME: u16 = 1;
 /// Path from an expression to the chain of its verdict.
 const JUMP_TARGET: [u16; 4] = [2, 2, 2, 2];
+/// Path from an expression to the code of its verdict.
+const VERDICT_CODE: [u16; 4] = [2, 2, 2, 1];
+/// Path from an expression to the name of its match or target of iptables.
+const EXTENSION_NAME: [u16; 2] = [2, 1];
 
 /// The table `filter` of one family, as far as it concerns one passage.
 struct FilterListing {
@@ -32,6 +36,10 @@ struct FilterListing {
     has_forward_chain: bool,
     /// Handle of Docker's jump to `DOCKER-USER`.
     docker_jump: Option<u64>,
+    /// Handle of the rule that ends `FORWARD` for the packets that Docker has not accepted.
+    last_refusal: Option<u64>,
+    /// True if a rule of ours stands behind that rule.
+    is_shadowed: bool,
     ours: Vec<Answer>,
 }
 
@@ -65,6 +73,11 @@ impl Tables {
         let mut rules = self.filter_rules(family, FORWARD)?;
         let docker_jump = rules.iter().find(|rule| is_docker_jump(rule)).map(|rule| rule.number(RULE_HANDLE));
 
+        // Over IPv6, `-p` goes through a proxy, which such a host usually closes in `INPUT`.
+        let unreached = if family == Family::Ip { from_last_refusal(&rules) } else { &[] };
+        let last_refusal = unreached.first().map(|rule| rule.number(RULE_HANDLE));
+        let is_shadowed = unreached.iter().any(|rule| passage_of(rule, names) == Some(passage));
+
         // Earlier releases have left the accepts of the gateway bridge in `DOCKER-USER`.
         if passage == Passage::Gateway {
             rules.extend(self.filter_rules(family, DOCKER_USER)?);
@@ -80,7 +93,14 @@ impl Tables {
             has_accepts: rules.iter().any(is_forward_accept),
             drops_input: chain("INPUT").is_some_and(|input| input.bytes(CHAIN_POLICY) == libc::NF_DROP.to_be_bytes()),
         };
-        Ok(FilterListing { filter, has_forward_chain: chain(FORWARD).is_some(), docker_jump, ours: rules })
+        Ok(FilterListing {
+            filter,
+            has_forward_chain: chain(FORWARD).is_some(),
+            docker_jump,
+            last_refusal,
+            is_shadowed,
+            ours: rules,
+        })
     }
 
     /// Returns the rules of a passage, if a family has any.
@@ -111,7 +131,7 @@ impl Tables {
 
         for listing in listings {
             let rules: Option<Vec<ForwardRule>> = listing.ours.iter().map(identify).collect();
-            found.complete &= rules == Some(listing.filter.rules(passage));
+            found.complete &= rules == Some(listing.filter.rules(passage)) && !listing.is_shadowed;
         }
         Ok(Some(found))
     }
@@ -163,8 +183,12 @@ impl FilterListing {
             script += &format!("{insert} {}\n", rule.text(interfaces, mark));
         }
 
+        let append = match self.last_refusal {
+            Some(handle) => format!("insert rule {chain} position {handle}"),
+            None => format!("add rule {chain}"),
+        };
         for rule in rules.iter().filter(|rule| rule.comes_last(passage)) {
-            script += &format!("add rule {chain} {}\n", rule.text(interfaces, mark));
+            script += &format!("{append} {}\n", rule.text(interfaces, mark));
         }
         script
     }
@@ -183,6 +207,37 @@ fn is_docker_jump(rule: &Answer) -> bool {
     let first = expressions
         .find(|expression| nested(expression, &[EXPRESSION_NAME]).is_none_or(|name| text(name) != "counter"));
     first.and_then(|expression| nested(expression, &JUMP_TARGET)).is_some_and(|chain| text(chain) == DOCKER_USER)
+}
+
+/// Returns the rules from the first refusal of all packets on. Returns none if that refusal also closes Docker's ports.
+fn from_last_refusal(rules: &[Answer]) -> &[Answer] {
+    // Docker's jumps to `DOCKER` and to `DOCKER-FORWARD` accept the connections to its ports.
+    let opens_ports = |rule: &Answer| {
+        let expressions = attributes(rule.bytes(RULE_EXPRESSIONS));
+        let mut chains = expressions.filter_map(|(_, expression)| nested(expression, &JUMP_TARGET));
+        chains.any(|chain| text(chain) == "DOCKER" || text(chain) == "DOCKER-FORWARD")
+    };
+
+    let (reached, unreached) = rules.split_at(rules.iter().position(refuses_all).unwrap_or(rules.len()));
+    let is_last =
+        reached.iter().any(is_docker_jump) && reached.iter().any(opens_ports) && !unreached.iter().any(opens_ports);
+    if is_last { unreached } else { &[] }
+}
+
+/// Returns whether a rule rejects or drops without a condition.
+fn refuses_all(rule: &Answer) -> bool {
+    for (_, expression) in attributes(rule.bytes(RULE_EXPRESSIONS)) {
+        let has = |path: &[u16], name: &str| nested(expression, path).is_some_and(|found| text(found) == name);
+        let is_kind = |name: &str| has(&[EXPRESSION_NAME], name);
+
+        if is_kind("counter") || is_kind("match") && has(&EXTENSION_NAME, "comment") {
+            continue;
+        }
+        return is_kind("reject")
+            || is_kind("target") && has(&EXTENSION_NAME, "REJECT")
+            || is_kind("immediate") && nested(expression, &VERDICT_CODE) == Some(&libc::NF_DROP.to_be_bytes());
+    }
+    false
 }
 
 /// Returns whether one of the daemon's rules is an accept in `FORWARD`. Its other rules there are jumps.

@@ -110,11 +110,15 @@ impl Cleaner {
         {
             return Ok(false);
         }
-        let matters = |flow: &Flow| work.is_service(flow.address) || work.is_stale(place, *flow);
+        let is_stale = |(flow, entry): &(Flow, Answer)| {
+            work.is_stale(place, *flow)
+                || backend_port(entry).is_some_and(|port| work.has_other_target(place, *flow, port))
+        };
+        let matters = |found: &(Flow, Answer)| work.is_service(found.0.address) || is_stale(found);
         let listing = encode(NetfilterProtoFamily::Unspec, NLM_F_DUMP, ConntrackMessage::Get(Vec::new()).into());
-        let flows = socket.exchange_with(&listing, |entry| Some((movable(&entry).filter(matters)?, entry)))?;
+        let flows = socket.exchange_with(&listing, |entry| Some((movable(&entry)?, entry)).filter(matters))?;
         self.busy.extend((!flows.is_empty()).then(|| sandbox.clone()));
-        let stale = flows.iter().filter(|(flow, _)| work.is_stale(place, *flow));
+        let stale = flows.iter().filter(|found| is_stale(found));
         let (now, later): (Vec<_>, Vec<_>) =
             stale.partition(|(flow, _)| with_tcp || flow.port.protocol == Protocol::Udp);
         now.iter().try_for_each(|(flow, entry)| delete(&mut socket, flow, entry))?;
@@ -141,6 +145,11 @@ fn delete(socket: &mut Netfilter, flow: &Flow, entry: &Answer) -> io::Result<()>
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Returns the source port of an entry's replies.
+fn backend_port(entry: &Answer) -> Option<u16> {
+    number(nested(entry.bytes(2), &[2, 2])?).try_into().ok()
 }
 
 /// Returns the flow of an entry of UDP, or of an entry of TCP without a reply.

@@ -1,0 +1,26 @@
+//! Labels that Docker Compose gives to containers and networks.
+
+use pontoon_model::object::Labels;
+
+/// Name of the project.
+pub(crate) const PROJECT: &str = "com.docker.compose.project";
+/// Name of a container's service in the compose file.
+pub(crate) const SERVICE: &str = "com.docker.compose.service";
+/// Marks a container of `compose run`.
+pub(crate) const ONE_OFF: &str = "com.docker.compose.oneoff";
+
+pub(crate) fn project(labels: &Labels) -> Option<&str> {
+    labels.get(PROJECT).map(String::as_str)
+}
+
+/// Returns whether a container comes from `compose run`. It has the labels of its service, but another job.
+pub(crate) fn is_one_off(labels: &Labels) -> bool {
+    labels.get(ONE_OFF).is_some_and(|value| value == "True")
+}
+
+/// Returns whether a container is a one-off that no client is meant to reach. `compose run --use-aliases` gives the
+/// container the name of its service.
+pub(crate) fn is_job(aliases: &[String], labels: &Labels) -> bool {
+    is_one_off(labels)
+        && !labels.get(SERVICE).is_some_and(|name| aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name)))
+}

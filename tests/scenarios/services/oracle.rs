@@ -1,0 +1,99 @@
+//! Docker's `-p` as the judge: one backend offers its servers through `-p` and through published ports.
+
+use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::{Cluster, Netns};
+use pontoon_tests::wait_for;
+
+use super::engines::{TWO, serve};
+use super::traffic::{PORT, Protocol, Server, Target};
+use super::{BOTH_PORTS, Member, OUTSIDER, PUBLISHED, SOON, create, from_outside, restart_all};
+use crate::docker::{on_engines, run_on};
+
+/// Port of `-p` on the first host.
+const OF_DOCKER: u16 = 8000;
+
+/// Returns the port of `-p`, and then the published port of each host.
+fn entries(cluster: &Cluster) -> [Target; 3] {
+    [(0, OF_DOCKER), (0, PUBLISHED), (1, PUBLISHED)]
+        .map(|(host, port)| from_outside(cluster, host, port).only_ipv4().seen_as(&OUTSIDER))
+}
+
+fn all_lead_to(cluster: &Cluster, server: &str) -> Result<()> {
+    for entry in entries(cluster) {
+        entry.leads_to(&[server])?;
+        entry.only(Protocol::Tcp).carries_large_messages()?;
+    }
+    Ok(())
+}
+
+fn shell(netns: &Netns, script: &str) -> Result<()> {
+    netns.run("sh", &["-ec", script]).map(drop)
+}
+
+fn on_all_hosts(cluster: &Cluster, script: &str) -> Result<()> {
+    cluster.hosts().iter().try_for_each(|host| shell(&host.netns, script))
+}
+
+#[test]
+fn a_published_port_answers_like_a_port_of_docker() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        // The cloud images of some providers begin with this rule.
+        on_all_hosts(cluster, "iptables -A FORWARD -j REJECT --reject-with icmp-host-prohibited")?;
+        cluster.cli(0).run("network create app --wait")?;
+        run_on(cluster, 0, "app", "web", &format!("-p {OF_DOCKER}:{PORT} -p {OF_DOCKER}:{PORT}/udp"))?;
+        let backend = serve(cluster, 0, "web")?;
+        create(cluster, "web --network app")?;
+        cluster.cli(0).run(&format!("publish add web {BOTH_PORTS}"))?;
+        all_lead_to(cluster, "web").context("behind a last reject")?;
+
+        only_a_refusal_before_dockers_rules_closes_the_ports(cluster, &backend)?;
+        a_backend_forwards_by_nat(cluster, &backend)?;
+        restart_all(cluster, || Ok(()))?;
+        a_udp_flow_follows_a_new_target_port(cluster, &backend)
+    })
+}
+
+fn only_a_refusal_before_dockers_rules_closes_the_ports(cluster: &Cluster, backend: &Member) -> Result<()> {
+    // Earlier releases have left their rules behind the refusal, and users have saved that order.
+    let drop_before_ours = r#"iptables-save -t filter |
+        sed '0,/^-A FORWARD -i pt/s//-A FORWARD -m comment --comment last -j DROP\n&/' | iptables-restore
+        iptables -C FORWARD -m comment --comment last -j DROP"#;
+    on_all_hosts(cluster, drop_before_ours)?;
+    all_lead_to(cluster, "web").context("behind a last drop")?;
+
+    on_all_hosts(cluster, "iptables -I FORWARD 2 -j DROP")?;
+    entries(cluster).iter().try_for_each(|entry| entry.is_closed(&backend.server))?;
+    on_all_hosts(cluster, "iptables -D FORWARD -j DROP")
+}
+
+/// The backend passes its port to an inner namespace, as Docker in Docker does.
+fn a_backend_forwards_by_nat(cluster: &Cluster, backend: &Member) -> Result<()> {
+    let inner = cluster.container(0, "inner")?.netns;
+    let container = cluster.engine(0).get("/containers/web/json")?;
+    inner.ip(&format!("link add eth0 type veth peer name inner netns {}", container["State"]["Pid"]))?;
+
+    let forward = format!(
+        "ip link set inner up
+        ip address add 172.30.0.1/24 dev inner
+        sysctl -w net.ipv4.ip_forward=1
+        nft 'table ip inner {{ chain ports {{ type nat hook prerouting priority -100; th dport {PORT} dnat to 172.30.0.2; }}; }}'"
+    );
+    shell(&backend.netns, &forward)?;
+    shell(&inner, "ip link set eth0 up; ip address add 172.30.0.2/24 dev eth0; ip route add default via 172.30.0.1")?;
+
+    let _server = Server::start(&inner, "inner", PORT)?;
+    all_lead_to(cluster, "inner")?;
+    shell(&backend.netns, "nft delete table ip inner")
+}
+
+fn a_udp_flow_follows_a_new_target_port(cluster: &Cluster, backend: &Member) -> Result<()> {
+    let _server = Server::start(&backend.netns, "moved", PORT + 1)?;
+    let flow = from_outside(cluster, 1, PUBLISHED).only_ipv4().only(Protocol::Udp).open()?.remove(0);
+    ensure!(flow.ask()?.server == "web");
+
+    cluster.cli(0).run(&format!("publish add web {PUBLISHED}:{}/udp", PORT + 1))?;
+    wait_for("the flow to move", SOON, || {
+        ensure!(flow.ask()?.server == "moved");
+        Ok(())
+    })
+}
