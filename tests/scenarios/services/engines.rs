@@ -19,7 +19,7 @@ use crate::events::has_events;
 
 pub(crate) const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 /// Options of `docker run` for a backend of `web`.
-const BACKEND: &str = "--restart always -l pontoon.service=web -l pontoon.publish=443:8080/tcp,443:8080/udp";
+pub(super) const BACKEND: &str = "--restart always -l pontoon.service=web -l pontoon.publish=443:8080/tcp,443:8080/udp";
 
 /// Waits until a container runs on the network `app`, and starts a server there.
 pub(crate) fn serve(cluster: &Cluster, host: usize, name: &str) -> Result<Member> {

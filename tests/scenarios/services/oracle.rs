@@ -4,9 +4,9 @@ use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Netns};
 use pontoon_tests::wait_for;
 
-use super::engines::{TWO, serve};
+use super::engines::{BACKEND, TWO, serve};
 use super::traffic::{PORT, Protocol, Server, Target};
-use super::{BOTH_PORTS, Member, OUTSIDER, PUBLISHED, SOON, create, from_outside, restart_all};
+use super::{Member, OUTSIDER, PUBLISHED, SOON, from_outside, restart_all};
 use crate::docker::{on_engines, run_on};
 
 /// Port of `-p` on the first host.
@@ -40,10 +40,8 @@ fn a_published_port_answers_like_a_port_of_docker() -> Result<()> {
         // The cloud images of some providers begin with this rule.
         on_all_hosts(cluster, "iptables -A FORWARD -j REJECT --reject-with icmp-host-prohibited")?;
         cluster.cli(0).run("network create app --wait")?;
-        run_on(cluster, 0, "app", "web", &format!("-p {OF_DOCKER}:{PORT} -p {OF_DOCKER}:{PORT}/udp"))?;
+        run_on(cluster, 0, "app", "web", &format!("{BACKEND} -p {OF_DOCKER}:{PORT} -p {OF_DOCKER}:{PORT}/udp"))?;
         let backend = serve(cluster, 0, "web")?;
-        create(cluster, "web --network app")?;
-        cluster.cli(0).run(&format!("publish add web {BOTH_PORTS}"))?;
         all_lead_to(cluster, "web").context("behind a last reject")?;
 
         only_a_refusal_before_dockers_rules_closes_the_ports(cluster, &backend)?;
