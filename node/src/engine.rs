@@ -34,6 +34,8 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Facts about this host's container engine that the cluster's state does not have.
 #[derive(Debug, Default)]
 pub(crate) struct EngineFacts {
+    /// Requests a look at all containers, after a change for which the engine sends no event.
+    pub(crate) unannounced: Notify,
     /// Containers that may start next.
     pub(crate) starts: Starts,
     /// Networks that are being created or removed.

@@ -144,6 +144,7 @@ impl<'a> Observer<'a> {
             tokio::select! {
                 biased;
                 () = sleep_until(due) => self.look(CheckScope::Everything).await?,
+                () = self.sync.facts.unannounced.notified() => self.look(CheckScope::Containers).await?,
                 () = self.happened.something.notified() => {
                     // A new network ends the delay: a user may be waiting for the network on another host.
                     let _ = timeout(DEBOUNCE, self.happened.created.subscribe().wait_for(|created| *created)).await;

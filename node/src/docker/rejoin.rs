@@ -172,7 +172,9 @@ impl NetworkMove<'_> {
             self.warnings.extend(failure.map(|error| loss(self.name, &error.to_string())));
         }
 
-        // The sync loop replaces a copy with other settings, now that no container uses it.
+        // The sync loop replaces a copy with other settings, now that no container uses it. The engine sends no event
+        // when a stopped container leaves or joins a network.
+        self.new.daemon.engine.unannounced.notify_one();
         let member = self.new.member;
         let has_copy = || member.state().engine_networks.contains_key(&(self.new.network, member.node()));
         let _ = timeout(TIMEOUT, member.changes().wait_for(|_| has_copy())).await;
@@ -181,6 +183,7 @@ impl NetworkMove<'_> {
             let failure = self.attach(engine, &id, container).await.err();
             self.warnings.extend(failure.map(|error| loss(self.name, &error.to_string())));
         }
+        self.new.daemon.engine.unannounced.notify_one();
         Ok(fs::remove_file(file)?)
     }
 
