@@ -135,7 +135,7 @@ fn more_nodes_than_members() -> Result<()> {
 
 /// An observer with a new Raft id must not open its local state a second time: the attempt would fail.
 #[test]
-fn an_observer_that_gets_another_raft_id_goes_on_and_can_leave_at_once() -> Result<()> {
+fn an_observer_that_gets_another_raft_id_goes_on() -> Result<()> {
     let runtime = Runtime::new()?;
     run_with(hosts(2), |cluster| {
         cluster.init()?;
@@ -173,10 +173,7 @@ fn an_observer_that_gets_another_raft_id_goes_on_and_can_leave_at_once() -> Resu
             ensure!(now > before && known.contains(&format!("\"raft_id\":{now}")), "{before}, {now}: {known}");
             cluster.cli(1).run("network create n").map(drop)
         })?;
-        cluster.wait_all_ready()?;
-
-        // The old store is still open.
-        cluster.cli(1).run("leave").map(drop)
+        cluster.wait_all_ready()
     })
 }
 
@@ -234,5 +231,20 @@ fn an_observer_leaves_a_member_that_retires() -> Result<()> {
             wait_for("the entry", Duration::from_secs(3), || (applied(2)? >= index).then_some(()).context("behind"))?;
         }
         Ok(())
+    })
+}
+
+#[test]
+fn a_node_can_leave_at_once_after_a_change_of_its_role() -> Result<()> {
+    run_with(hosts(2), |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("node demote h2")?;
+
+        let log = cluster.daemon(1).log();
+        wait_for("the new role", CHANGE, || {
+            ensure!(std::fs::read_to_string(&log)?.contains("the role of this node has changed"));
+            Ok(())
+        })?;
+        cluster.cli(1).run("leave").map(drop)
     })
 }
