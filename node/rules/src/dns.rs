@@ -406,10 +406,9 @@ fn named<'a>(state: &'a State, network: NetworkId, name: &str) -> impl Iterator<
     state.endpoints_called(network, name).chain(by_id.into_iter().flatten())
 }
 
-/// Returns each endpoint once, in the order of the ids.
+/// Returns each endpoint once, the oldest first.
 fn in_order<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> Vec<&'a Endpoint> {
-    let mut endpoints: Vec<&Endpoint> = endpoints.collect();
-    endpoints.sort_by_key(|endpoint| endpoint.id);
+    let mut endpoints = Endpoint::oldest_first(endpoints);
     endpoints.dedup_by_key(|endpoint| endpoint.id);
     endpoints
 }

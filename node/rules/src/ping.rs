@@ -87,7 +87,7 @@ fn sender(
 ) -> Option<Sender> {
     let can_send =
         |own: &&Endpoint| own.network == network.id && own.id != target.id && own.is_up() && !ended.contains(&own.id);
-    state.containers_of_node(me).filter(can_send).find_map(|own| {
+    Endpoint::oldest_first(state.containers_of_node(me).filter(can_send)).into_iter().find_map(|own| {
         let mut pairs = own.addresses.iter().flat_map(|from| target.addresses.iter().map(move |to| (*from, *to)));
         let (from, to) = pairs.find(|(from, to)| Family::of(*from) == Family::of(*to))?;
         let (name, sandbox) = (own.name.clone(), own.sandbox()?.clone());

@@ -91,7 +91,7 @@ impl NetworkService for Networks {
         let freshness = member.read(request.read, ReadExtent::Network(&request.network)).await;
         let state = freshness.look(&member);
         let network = objects::find_network(&state, &request.network)?;
-        let endpoints = state.containers_of_network(network.id).map(|endpoint| objects::endpoint(&state, endpoint));
+        let endpoints = objects::endpoints(&state, state.containers_of_network(network.id));
         let leases = state.leases_of_network(network.id);
         let reserved = leases.filter(|lease| lease.state == LeaseState::Reserved);
         Ok(Response::new(v1::InspectNetworkResponse {

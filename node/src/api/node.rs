@@ -52,7 +52,7 @@ impl NodeService for Nodes {
         let contact = member.heard_leader(has_read);
         let shown = member.with_reach(&contact, |reach, status| super::members(&member, reach, status, [&node]).pop());
         let state = freshness.look(&member);
-        let endpoints = state.containers_of_node(node.id).map(|endpoint| objects::endpoint(&state, endpoint));
+        let endpoints = objects::endpoints(&state, state.containers_of_node(node.id));
         let endpoints = objects::with_dead_hosts(&member, endpoints);
         let mut tunnels = encryption::tunnels(&state, member.node(), &look);
         tunnels.retain(|tunnel| node.id == member.node() || tunnel.node == node.name);

@@ -66,6 +66,14 @@ pub(crate) fn lease(state: &State, lease: &Lease) -> v1::LeaseView {
     }
 }
 
+/// Converts a list of endpoints, the oldest first.
+pub(crate) fn endpoints<'a>(
+    state: &'a State,
+    all: impl Iterator<Item = &'a Endpoint>,
+) -> impl Iterator<Item = v1::EndpointView> {
+    Endpoint::oldest_first(all).into_iter().map(|listed| endpoint(state, listed))
+}
+
 /// Collects endpoints, and marks the endpoints on dead hosts.
 pub(crate) fn with_dead_hosts(member: &Member, views: impl Iterator<Item = v1::EndpointView>) -> Vec<v1::EndpointView> {
     let dead = member.dead_hosts();

@@ -440,6 +440,16 @@ impl Endpoint {
         matches!(self.state, EndpointState::Pending | EndpointState::Active)
     }
 
+    /// Sorts endpoints for users: the oldest first.
+    pub fn oldest_first<'a>(endpoints: impl Iterator<Item = &'a Self>) -> Vec<&'a Self> {
+        let mut sorted: Vec<&Self> = endpoints.collect();
+
+        // A drawn id tells nothing about the age. Without one, `apply` must find the same order as earlier releases.
+        let needs_clocks = sorted.iter().any(|endpoint| EndpointId::DRAWN.contains(&endpoint.id.0));
+        sorted.sort_by_key(|endpoint| (needs_clocks.then_some(endpoint.created), endpoint.id));
+        sorted
+    }
+
     /// Returns whether the endpoint is a spare, recalled or not. A spare has never had a container.
     pub fn is_spare(&self) -> bool {
         matches!(self.state, EndpointState::Spare | EndpointState::Recalled)

@@ -145,3 +145,29 @@ fn a_removed_network_goes_with_the_stopped_container_that_has_kept_it() -> Resul
         shows(cluster, 0, "network ls", |answer| !mentions(&answer["networks"], &["app"]))
     })
 }
+
+/// The ids of these endpoints are random.
+#[test]
+fn lists_of_containers_begin_with_the_oldest() -> Result<()> {
+    on_engines(&TWO[..1], |cluster| {
+        let names = ["w4", "w1", "w5", "w3", "w2"];
+        cluster.cli(0).run("network create app --wait")?;
+        for name in names {
+            run_on(cluster, 0, "app", name, "--label pontoon.service=web")?;
+        }
+
+        for (command, list, field) in [
+            ("network inspect app", "/endpoints", "/endpoint/name"),
+            ("node inspect h1", "/endpoints", "/endpoint/name"),
+            ("service inspect web", "/service/backends", "/name"),
+        ] {
+            wait_for(command, SOON, || {
+                let answer = cluster.cli(0).run(command)?;
+                let listed = answer.pointer(list).and_then(|list| list.as_array()).context("no list")?;
+                ensure!(listed.iter().filter_map(|item| item.pointer(field)?.as_str()).eq(names), "{answer}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })
+}

@@ -95,7 +95,9 @@ pub fn run(scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
 pub fn run_with(options: Options, scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     let mut cluster = Cluster::start(options)?;
     let result = scenario(&mut cluster);
-    if result.is_err() {
+    if let Err(error) = &result {
+        // The harness prints the error last, where a shortened output loses it.
+        eprintln!("--- error\n{error:#}");
         for (index, daemon) in cluster.daemons.iter().enumerate() {
             eprintln!("--- log of h{}\n{}", index + 1, tail(&daemon.log()));
         }

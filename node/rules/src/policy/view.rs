@@ -55,7 +55,7 @@ impl Policy<'_> {
     fn selected(&self, peers: &Peers) -> Vec<&Endpoint> {
         let (state, id) = (self.state, self.network.id);
         match peers {
-            Peers::Any => state.containers_of_network(id).collect(),
+            Peers::Any => Endpoint::oldest_first(state.containers_of_network(id)),
             Peers::Host | Peers::Outside => state.endpoints_of_network(id).filter(|of| of.is_host()).collect(),
             Peers::Selected(selector) => self.containers.matching(selector).iter().map(|of| of.endpoint).collect(),
         }

@@ -133,7 +133,7 @@ impl<'a> Candidates<'a> {
     ) -> Self {
         let mut found = Self::default();
         let known = |endpoint: &'a Endpoint| Backend::of(state, endpoint, facts, ended.contains(&endpoint.id));
-        for (at, backend) in endpoints.filter_map(known).enumerate() {
+        for (at, backend) in Endpoint::oldest_first(endpoints).into_iter().filter_map(known).enumerate() {
             for name in backend.aliases.iter().map(String::as_str).chain([backend.name]) {
                 let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
                 let name = if is_lower { Cow::Borrowed(name) } else { Cow::Owned(name.to_ascii_lowercase()) };
@@ -147,7 +147,7 @@ impl<'a> Candidates<'a> {
         found
     }
 
-    /// Returns all containers, sorted by endpoint.
+    /// Returns all containers, the oldest first.
     pub fn all(&self) -> &[Backend<'a>] {
         &self.all
     }
@@ -157,7 +157,7 @@ impl<'a> Candidates<'a> {
         self.labels.get(key).into_iter().flat_map(|values| values.keys().copied())
     }
 
-    /// Returns the containers that a selector finds, sorted by endpoint.
+    /// Returns the containers that a selector finds, the oldest first.
     pub(crate) fn matching(&self, selector: &Selector) -> Vec<Backend<'a>> {
         let mut positions = BTreeSet::<usize>::new();
         for term in &selector.0 {
@@ -173,7 +173,7 @@ impl<'a> Candidates<'a> {
         positions.into_iter().map(|at| self.all[at]).filter(|backend| backend.is_in(selector)).collect()
     }
 
-    /// Returns the backends of a service, sorted by endpoint.
+    /// Returns the backends of a service, the oldest first.
     pub fn backends(&self, service: &VirtualService) -> Vec<Backend<'a>> {
         let mut backends = self.matching(&service.selector);
         backends.retain(|backend| backend.serves(service));

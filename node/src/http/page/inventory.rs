@@ -218,7 +218,7 @@ fn service(mut view: v1::ServiceView) -> Option<ServiceItem> {
 
 fn containers(state: &State, facts: &ServiceFacts, stopped: &BTreeSet<EndpointId>) -> Vec<ContainerItem> {
     let mut groups = BTreeMap::<_, Vec<&Endpoint>>::new();
-    for endpoint in state.endpoints.values().filter(|endpoint| endpoint.is_container()) {
+    for endpoint in Endpoint::oldest_first(state.endpoints.values().filter(|endpoint| endpoint.is_container())) {
         groups.entry((endpoint.node, &endpoint.name)).or_default().push(endpoint);
     }
     let interface = |of: &&Endpoint| {

@@ -79,5 +79,5 @@ impl Changing<'_> {
 /// Returns the endpoints to name in a refusal: spares only if no container is left.
 pub(super) fn named_first<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> Vec<&'a Endpoint> {
     let (spares, containers): (Vec<_>, Vec<_>) = endpoints.partition(|endpoint| endpoint.is_spare());
-    if containers.is_empty() { spares } else { containers }
+    if containers.is_empty() { spares } else { Endpoint::oldest_first(containers.into_iter()) }
 }
