@@ -14,7 +14,7 @@ grep -Eq "^## \[${version//./\\.}\] - [0-9]{4}-[0-9]{2}-[0-9]{2}$" CHANGELOG.md 
 [[ -z ${TRIPLE:-} ]] || die "a release is built on a machine of its architecture: omit TRIPLE"
 
 # These tests take too long for CI.
-make --no-print-directory test-long test-engines test-packages test-kernels test-tunnels sim
+PONTOON_SEED=$RANDOM make --no-print-directory test-long test-engines test-packages test-kernels test-tunnels sim
 make --no-print-directory soak MINUTES=10
 
 # CI repeats the same few seeds. `chaos` and `fuzz` draw their own, and a failure prints its seed or its input.

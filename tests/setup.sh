@@ -62,6 +62,7 @@ case ${1:-} in
     packages "${scenarios[@]}" "${packaging[@]}" lintian:lintian
     engines
     keep engines/multicast multicast
+    keep engines/programs host_programs
     keep engines/recipes.tar servers "$(cat "$root"/tests/images/* | sha256sum)"
     nfpm
     nextest

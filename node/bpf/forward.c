@@ -31,6 +31,8 @@
 #define VERDICT_LIFE 100000000
 // Value of `tc_index` in a frame that has skipped the guard table.
 #define SKIPPED 0x5054
+// HOST_PRIORITY of node/rules/src/guard.rs.
+#define HOST_PRIORITY 0x50540001
 
 static void *(*map_lookup)(void *map, const void *key) = (void *)BPF_FUNC_map_lookup_elem;
 static long (*map_update)(void *map, const void *key, const void *value, __u64 flags) = (void *)BPF_FUNC_map_update_elem;
@@ -54,6 +56,8 @@ struct port {
     __u32 ipv4;
     __u32 ipv6[4];
     __u32 policed;
+    // Netmask of the IPv4 subnet, only for a host link.
+    __u32 link_mask;
 };
 
 struct shortcut {
@@ -102,10 +106,22 @@ INLINE void count(__u32 counter) {
 // Clients of DHCP have the ports 68 (RFC 2131) and 546 (RFC 8415).
 INLINE int is_dhcp_reply(const __u16 *udp) { return udp[1] == NET16(68) || udp[1] == NET16(546); }
 
+// A host link also has the packets of outside clients. No address outside of the subnet can be a container's.
+INLINE int may_send4(const struct port *sender, __u32 from) {
+    return from == sender->ipv4 || ((from ^ sender->ipv4) & sender->link_mask);
+}
+
+// As may_send4. No subnet is wider than a /32, and containers also have link-local addresses.
+INLINE int may_send6(const struct port *sender, const __u32 *from) {
+    if (from[0] != sender->ipv6[0])
+        return sender->link_mask && *(const __u8 *)from != 0xfe;
+    return from[1] == sender->ipv6[1] && from[2] == sender->ipv6[2] && from[3] == sender->ipv6[3];
+}
+
 // Returns whether an IPv4 packet needs no further check. `sender` is null for a packet from another host.
 INLINE int is_plain4(const struct iphdr *ip, const void *end, const struct port *sender) {
     const void *transport = ip + 1;
-    if (transport + TRANSPORT_BYTES > end || ip->ihl != 5 || (sender && ip->saddr != sender->ipv4))
+    if (transport + TRANSPORT_BYTES > end || ip->ihl != 5 || (sender && !may_send4(sender, ip->saddr)))
         return 0;
     return ip->protocol != IPPROTO_UDP || !is_dhcp_reply(transport);
 }
@@ -115,9 +131,7 @@ INLINE int is_plain6(const struct ipv6hdr *ip, const void *end, const struct por
     const __u8 *transport = (const __u8 *)(ip + 1);
     if ((const void *)transport + TRANSPORT_BYTES > end)
         return 0;
-    const __u32 *from = ip->saddr.in6_u.u6_addr32;
-    if (sender && (from[0] != sender->ipv6[0] || from[1] != sender->ipv6[1] || from[2] != sender->ipv6[2] ||
-                   from[3] != sender->ipv6[3]))
+    if (sender && !may_send6(sender, ip->saddr.in6_u.u6_addr32))
         return 0;
     // Echo request and echo reply (RFC 4443).
     if (ip->nexthdr == IPPROTO_ICMPV6)
@@ -199,8 +213,11 @@ INLINE int forward(struct __sk_buff *skb, enum program from) {
     if (port->policed)
         return forward_policed(skb, frame, end, shortcut->ifindex);
     count(FORWARDED);
-    if (!shortcut->local)
+    if (!shortcut->local) {
+        if (port->link_mask)
+            skb->priority = HOST_PRIORITY;
         return redirect(shortcut->ifindex, 0);
+    }
     // Before Linux commit c4327229 (2025), the frame would keep the type PACKET_OTHERHOST, which IP drops.
     change_type(skb, PACKET_HOST);
     return redirect_peer(shortcut->ifindex, 0);

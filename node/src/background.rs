@@ -105,7 +105,11 @@ pub(crate) fn start(
     let member = Arc::new(Member::new(membership, store, at_work, reconciler.clone(), stop.clone()));
     let (opened, ending) = (member.clone(), stop.clone());
     let reconcile = tokio::spawn(async move {
-        ending.run_until_cancelled(recovered(opened)).await;
+        let prepared = async move {
+            recovered(opened.clone()).await;
+            services::backends::prepare(&opened).await;
+        };
+        ending.run_until_cancelled(prepared).await;
         run.run(ending).await
     });
     let foreign = ForeignSubnets::of(daemon);
@@ -121,7 +125,7 @@ pub(crate) fn start(
     let comparisons =
         clock::Comparisons { member: member.clone(), applied: member.store().applied(), nodes: BTreeMap::new() };
     let switching = Switching::new(member.clone(), in_kernel.clone(), daemon.config.tunnel, folder);
-    let tunnels = TunnelTests { member: member.clone(), names: in_kernel.clone() };
+    let tunnels = TunnelTests { member: member.clone(), names: in_kernel.clone(), woken: None };
     let mut others = vec![
         tokio::spawn(kernel::watch::mark_scopes(
             in_kernel.clone(),
@@ -137,7 +141,7 @@ pub(crate) fn start(
         spawn_periodic(&member, tasks.task("tunnels"), tunnels),
         tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
         tokio::spawn(drops::run(member.clone(), in_kernel.clone())),
-        tokio::spawn(hosts::run(member.clone())),
+        tokio::spawn(hosts::run(member.clone(), daemon.slot.clone())),
         tokio::spawn(lost::run(member.clone(), LostNodes::read(&daemon.config.data_dir))),
         tokio::spawn(events::run(member.clone(), daemon.names.observations())),
         tokio::spawn(services::run(member.clone(), daemon.names.clone(), in_kernel.clone(), tasks.task("services"))),

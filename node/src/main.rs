@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use nix::sys::prctl::set_dumpable;
-use nix::sys::resource::{Resource, setrlimit};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use pontoon_node::config::{self, Arguments, manual, units};
 use pontoon_node::{RunError, api, log};
 
@@ -55,6 +55,7 @@ fn start() -> Result<(), String> {
     }
     log::start(&config)?;
     forbid_core_files();
+    raise_file_limit();
     end_on_panic();
     pontoon_store::rt::origin();
     let runtime = runtime()?;
@@ -64,6 +65,17 @@ fn start() -> Result<(), String> {
     match result {
         Err(RunError::Restart) => restart(),
         result => result.map_err(|error| error.to_string()),
+    }
+}
+
+/// A range of published ports needs more sockets than the usual soft limit of 1,024.
+fn raise_file_limit() {
+    /// `LimitNOFILE` of the unit.
+    const FILES: u64 = 65_536;
+
+    let raise = |(soft, hard): (u64, u64)| setrlimit(Resource::RLIMIT_NOFILE, FILES.clamp(soft, hard), hard);
+    if let Err(error) = getrlimit(Resource::RLIMIT_NOFILE).and_then(raise) {
+        tracing::warn!(%error, "cannot raise the limit of open files");
     }
 }
 

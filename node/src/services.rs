@@ -1,13 +1,18 @@
 //! Background work for services. On a node without services and labels, only the first loop wakes.
 //!
 //! - `facts`: gathers what this node knows ahead of the cluster, and holds the published ports; never waits for a majority
+//! - `backends`: reads what the rules in a backend need from the kernel
+//! - `overflows`, `firewall`: warn of full tables, and of filters that close the published ports
 //! - `report`: writes the labels and the ports of this node
 //! - `declare`: on the leader, creates and removes what labels declare
 //! - `expose`: puts this host on a network
 
+pub(crate) mod backends;
 mod declare;
 pub(crate) mod expose;
 mod facts;
+pub(crate) mod firewall;
+mod overflows;
 mod ports;
 mod report;
 
@@ -25,7 +30,11 @@ use crate::periodic::repeat;
 pub(crate) async fn run(member: Arc<Member>, resolver: Arc<Resolver>, names: KernelNames, task: Task) {
     let (gathered, rounds) = watch::channel(None);
     let reports = report::Reports::new(member.clone(), names.clone(), rounds.clone());
+    let backends = backends::run(&member, rounds.clone());
+    let overflows = overflows::run(&member, &names, rounds.clone());
     let listeners = dns::host::run(&member, &resolver, &names, rounds);
-    let all = async { tokio::join!(facts::run(&member, &resolver, gathered), repeat(task, reports), listeners) };
+    let all = async {
+        tokio::join!(facts::run(&member, &resolver, gathered), repeat(task, reports), listeners, backends, overflows)
+    };
     member.unless_stopped(Box::pin(all)).await;
 }

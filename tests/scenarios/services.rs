@@ -1,10 +1,14 @@
 //! Services, published ports, and hosts on networks. Related checks share a cluster, to save processor time.
 
 mod balancing;
+pub(crate) mod collisions;
 mod commands;
 pub(crate) mod engines;
 mod exposed;
+mod mappings;
+mod masses;
 mod oracle;
+mod outages;
 mod projects;
 mod published;
 mod replacement;
@@ -137,6 +141,7 @@ pub(crate) fn every_rule_works(cluster: &mut Cluster, flags: &str) -> Result<()>
     let outside = from_outside(cluster, 0, PUBLISHED).seen_as(&OUTSIDER);
     outside.leads_to(&["w1", "w2"])?;
     outside.carries_large_messages()?;
+    collisions::one_backend_tells_the_hosts_apart(cluster, &first)?;
     cluster.cli(0).run(&format!("expose app --allow-in 9100 --route-for {OUTSIDE}"))?;
     Target::new(&cluster.hosts()[0].netns, &web, PORT).leads_to(&["w1", "w2"])?;
     restart_all(cluster, || outside.leads_to(&["w1", "w2"]))

@@ -71,6 +71,18 @@ unstable() {
   PONTOON_DEBIAN_MIRROR="deb [signed-by=$keyring check-valid-until=$check] $from sid main" suite "$1" sid docker-cli
 }
 
+# A root folder with the firewalls, servers and clients of real hosts. As packages, they would take over this machine.
+host_programs() {
+  local making=$1 log=$1.log from
+  from=$(mirror)
+  say "unpacking firewalls and servers into ${making%/*}, once (about a minute)"
+  as_root unshare --mount mmdebstrap --mode=root --format=directory --variant=minbase --keyring "$keyring" \
+    --include=ufw,firewalld,dbus,systemd-resolved,iptables,nftables,iproute2,haproxy,nginx,dnsmasq-base \
+    bookworm "$making" "$from" >"$log" 2>&1 </dev/null ||
+    die "mmdebstrap failed: check the mirror (PONTOON_DEBIAN_MIRROR) and the free space. The end of $log: $(tail -5 "$log")"
+  rm "$log"
+}
+
 # Runs apt-get or apt-cache on the packages of a release, in a folder of its own: `apt_of SUITE FOLDER PROGRAM ARGUMENT…`.
 apt_of() {
   local apt=$2

@@ -70,7 +70,8 @@ pub(crate) enum PublishCommand {
     Add {
         #[command(flatten)]
         service: OneService,
-        /// Ports as `PORT[:TARGET][/tcp|/udp]`, such as 443:8443 or 53/udp; TARGET is the port of the backends
+        /// Ports as for `docker run -p`, such as 443:8443, 53/udp, 5000-5010 or 192.0.2.1:80:8080; a single number is the
+        /// port of both the hosts and the backends
         #[arg(required = true, value_name = "PORT", value_delimiter = ',')]
         ports: Vec<String>,
         /// Hosts: the name of a node, label=KEY or label=KEY=VALUE; may be repeated [default: all hosts]

@@ -1,9 +1,12 @@
 //! `pontoon service` and `publish`.
 
+mod ranges;
+
 use jiff::Timestamp;
 use pontoon_proto::v1::{BackendState, BackendView, PortView, PublishedPort, ServiceView};
 use pontoon_proto::{one_line, short_name};
 
+use self::ranges::PortRange;
 use super::{ago, block, container, list as join, or_none, quoted, section, since, table, unique_names};
 
 /// Maximum number of nodes that a list of ports names in one cell. `inspect` names all nodes.
@@ -44,7 +47,9 @@ pub(crate) fn inspect(view: &ServiceView, now: Timestamp) -> String {
         ("Source", source(service.declared)),
         ("Created", since(service.created_ms, now)),
     ]);
-    facts + &section("Backends", &backends(&view.backends)) + &view.ports.iter().map(port).collect::<String>()
+    facts
+        + &section("Backends", &backends(&view.backends))
+        + &ranges::of(&view.ports).iter().map(port).collect::<String>()
 }
 
 /// Formats the published ports of services.
@@ -54,11 +59,11 @@ pub(crate) fn ports(services: &[ServiceView]) -> String {
         count => format!("{count} nodes"),
     };
     let rows = services.iter().flat_map(|service| {
-        service.ports.iter().map(move |view| {
-            let PublishedPort { port, target, .. } = view.port.clone().unwrap_or_default();
+        ranges::of(&service.ports).into_iter().map(move |range| {
+            let view = range.first;
             let (name, network) = (name(service).to_owned(), quoted(&service.network_name));
             let (open, taken, missing) = (nodes(&view.open_on), nodes(&view.taken_on), nodes(&view.missing_on));
-            [port, target.to_string(), name, network, open, taken, missing]
+            [join(&range.ports()), range.targets(), name, network, open, taken, missing]
         })
     });
     table(&["PORT", "TARGET", "SERVICE", "NETWORK", "OPEN ON", "TAKEN ON", "MISSING ON"], rows)
@@ -66,12 +71,9 @@ pub(crate) fn ports(services: &[ServiceView]) -> String {
 
 /// Joins ports for one cell.
 pub(super) fn mappings(ports: &[PublishedPort]) -> String {
-    join(&ports.iter().map(mapping).collect::<Vec<_>>())
-}
-
-/// Formats a port as `publish add` takes the port, such as `443:8443/tcp`.
-fn mapping(published: &PublishedPort) -> String {
-    published.port.replacen('/', &format!(":{}/", published.target), 1)
+    let views: Vec<PortView> =
+        ports.iter().map(|port| PortView { port: Some(port.clone()), ..PortView::default() }).collect();
+    join(&ranges::of(&views).iter().flat_map(PortRange::mappings).collect::<Vec<_>>())
 }
 
 fn source(declared: bool) -> String {
@@ -89,13 +91,14 @@ fn backends(backends: &[BackendView]) -> String {
     table(&["CONTAINER", "NODE", "ADDRESS", "STATE", "REASON"], rows)
 }
 
-fn port(view: &PortView) -> String {
+fn port(range: &PortRange<'_>) -> String {
+    let view = range.first;
     let published = view.port.clone().unwrap_or_default();
     let nodes = if published.nodes.is_empty() { "all".to_owned() } else { join(&published.nodes) };
     let mut lines = vec![("Source", source(published.declared)), ("Nodes", nodes), ("Open on", join(&view.open_on))];
     let problems = [("Taken on", &view.taken_on), ("Missing on", &view.missing_on)];
     lines.extend(problems.iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(key, nodes)| (*key, join(nodes))));
-    section(&format!("Port {}", mapping(&published)), &block(&lines))
+    section(&format!("Port {}", join(&range.mappings())), &block(&lines))
 }
 
 #[cfg(test)]
@@ -106,7 +109,7 @@ mod tests {
     use super::*;
 
     fn service(name: &str, network: &str) -> ServiceView {
-        let port = PublishedPort { port: "443/tcp".into(), target: 8443, nodes: vec![], declared: true };
+        let port = PublishedPort { port: "443/tcp".into(), target: 8443, declared: true, ..Default::default() };
         let service = VirtualService {
             id: 17,
             name: name.into(),

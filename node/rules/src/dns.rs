@@ -325,13 +325,18 @@ impl<'a> Directory<'a> {
         self.healthiest(self.called(name))
     }
 
-    /// Leaves out the containers on dead hosts, unless they are the last. Then leaves out each container for which a
-    /// healthier container exists on a node that is not down. A container without a health check counts as healthy. If
-    /// all checks fail, all containers stay: the check itself may be broken.
+    /// Leaves out the containers on dead and on unreachable hosts, unless they are the last. Then leaves out each container
+    /// for which a healthier container exists on a node that is not down. A container without a health check counts as
+    /// healthy. If all checks fail, all containers stay: the check itself may be broken.
     fn healthiest(&self, mut endpoints: Vec<&'a Endpoint>) -> Vec<&'a Endpoint> {
         let lives = |endpoint: &&Endpoint| self.own.is_none_or(|own| !own.dead.contains(&endpoint.node));
         if endpoints.iter().any(lives) {
             endpoints.retain(lives);
+        }
+        let is_reached =
+            |endpoint: &&Endpoint| self.services.is_none_or(|own| own.doubts.about(self.state, endpoint).is_none());
+        if endpoints.iter().any(is_reached) {
+            endpoints.retain(is_reached);
         }
         let health = |endpoint: &&Endpoint| endpoint.service.health.unwrap_or(Health::Healthy);
         let is_alive = |endpoint: &&&Endpoint| {

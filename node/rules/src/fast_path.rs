@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use pontoon_model::id::{Mac, NodeId, Vni};
 use pontoon_model::object::Network;
@@ -29,6 +29,8 @@ pub struct Accelerator {
     pub addresses: BTreeSet<IpAddr>,
     /// True if the network has a policy. Only the flows that the guard has just passed then take the fast path.
     pub policed: bool,
+    /// Netmask of the IPv4 subnet, if the port belongs to a host link. Its frames may have any source outside the subnets.
+    pub link_mask: Option<Ipv4Addr>,
     /// True if the port has the tc filter, and the bridge has a static entry for `mac`. The bridge sees too few frames
     /// to learn the MAC, and would flood without the entry.
     pub attached: bool,

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pontoon_model::encryption::Transport;
 use pontoon_model::id::{NodeId, RaftId};
-use pontoon_model::object::{Node, NodeState};
+use pontoon_model::object::{Endpoint, Node, NodeState};
 use pontoon_model::state::State;
 
 /// Maximum number of tests that a node begins in one round. The work of a cluster without a leader then grows only with
@@ -46,6 +47,30 @@ impl Outage {
 
 /// Outages by node.
 pub type Outages = BTreeMap<NodeId, Outage>;
+
+/// Living hosts whose containers this node may be unable to reach.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Doubts {
+    /// Nodes that do not answer through plain VXLAN.
+    pub plain: BTreeSet<NodeId>,
+    /// Nodes that do not answer through their tunnel.
+    pub tunnels: BTreeSet<NodeId>,
+    /// Nodes that were dead, and have not confirmed their running containers since.
+    pub unconfirmed: BTreeSet<NodeId>,
+}
+
+impl Doubts {
+    /// Returns the reason why a container is the last choice.
+    pub(crate) fn about(&self, state: &State, endpoint: &Endpoint) -> Option<&'static str> {
+        if self.unconfirmed.contains(&endpoint.node) {
+            return Some("the host was dead, and has not reported its containers yet");
+        }
+
+        let is_plain = state.networks.get(&endpoint.network)?.transports().sending == Transport::Plain;
+        let silent = if is_plain { &self.plain } else { &self.tunnels };
+        silent.contains(&endpoint.node).then_some("the path to the host is broken; see pontoon status")
+    }
+}
 
 /// Knowledge of a node at the start of a round of tests.
 #[derive(Debug, Clone, Copy)]

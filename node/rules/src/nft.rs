@@ -8,6 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use pontoon_model::id::Mac;
+use pontoon_model::service::Protocol;
 
 use crate::place::Place;
 
@@ -99,6 +100,15 @@ pub enum Value {
     Word(u32),
     /// Bytes that the kernel has and nobody desires.
     Foreign(Vec<u8>),
+}
+
+impl From<Protocol> for Value {
+    fn from(protocol: Protocol) -> Self {
+        const TCP: u8 = 6;
+        const UDP: u8 = 17;
+
+        Self::Protocol(if protocol == Protocol::Tcp { TCP } else { UDP })
+    }
 }
 
 /// A set, or a map.

@@ -51,6 +51,11 @@ pub fn turn(
     chosen
 }
 
+/// Returns whether containers of node `me` depend on a path to another node.
+pub fn shares_network(state: &State, me: NodeId) -> bool {
+    sharing_nodes(state, me).any(|node| node != me)
+}
+
 /// Returns the period of the probes on each of these paths, so that one `period` has at most [`MAX_PEERS`] probes.
 pub fn stretched(period: Duration, paths: usize) -> Duration {
     period.saturating_mul(u32::try_from(paths.div_ceil(MAX_PEERS).max(1)).unwrap_or(u32::MAX))

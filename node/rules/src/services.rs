@@ -5,18 +5,23 @@
 //! - `projects`: the network and the backends of a port, where Compose projects meet
 //! - `warnings`: problems for `status`
 //! - `table`, `client`, `host`: rules that choose a backend, in a container and on a host
+//! - `inbound`: rules in a backend for the clients from outside
+//! - `overflows`: warnings about full tables of the kernel
 //! - `flows`: tracked connections that must leave their backend
 
 mod backends;
 pub(crate) mod client;
 mod flows;
 pub(crate) mod host;
+pub(crate) mod inbound;
 mod labels;
+mod overflows;
 mod projects;
 pub(crate) mod table;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use pontoon_model::id::{EndpointId, NodeId};
@@ -24,15 +29,17 @@ use pontoon_model::object::{Labels, Sandbox};
 use pontoon_model::port::Port;
 use pontoon_model::service::Health;
 
-pub use self::backends::{Backend, Candidates};
+pub use self::backends::{Backend, Candidates, udp_backends};
 pub use self::client::{ReturnPath, sample_table};
 pub(crate) use self::flows::PortTarget;
 pub use self::flows::{Flow, Translations};
 pub use self::host::{check_routes, wanted_ports};
+pub use self::inbound::OVERFLOW_COUNTER;
 pub use self::labels::{
     ContainerLabels, Declarations, PUBLISH_LABEL, SERVICE_LABEL, check_labels, declarations, declarer, reports,
 };
 pub(crate) use self::labels::{GRACE, labelled, on_all_networks};
+pub use self::overflows::{Overflows, TableUse};
 pub use self::projects::PUBLISH_NETWORK_LABEL;
 pub(crate) use self::projects::{behind_port, port_refusal};
 pub use self::table::CALLED;
@@ -40,6 +47,7 @@ pub(crate) use self::warnings::describe;
 pub use self::warnings::{Warning, check_name, warnings};
 pub use crate::compat::without_network;
 use crate::dns::{Fence, Observation};
+use crate::hosts::Doubts;
 use crate::labels::limits;
 
 /// Facts of this node that take precedence over the cluster's state. The facts need no majority.
@@ -57,6 +65,19 @@ pub struct ServiceFacts {
     pub sandboxes: BTreeMap<EndpointId, Sandbox>,
     /// Fences of this node's containers. A host outside a fence may still take the container for another backend.
     pub fences: Vec<Fence>,
+    /// Hosts whose containers are the last choice.
+    pub doubts: Doubts,
+    /// Facts from the kernel about this node's backends.
+    pub backends: BackendFacts,
+}
+
+/// Facts for the rules in the backends of published ports.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BackendFacts {
+    /// True if the kernel lacks the zones of connection tracking, or the rules for sockets.
+    pub lacks_rules: bool,
+    /// Addresses of all interfaces, for each backend of a UDP port. Without loopback and link-local addresses.
+    pub addresses: BTreeMap<EndpointId, Vec<IpAddr>>,
 }
 
 /// A container on one network, as this node's engine reports the container.

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use pontoon_proto::v1;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
 use pontoon_rules::doctor::{
@@ -27,7 +28,7 @@ use crate::daemon::Daemon;
 use crate::member::Member;
 use crate::member::cluster_view::with_place;
 use crate::member::monitors::{clock, hosts, probe, switching, tunnels};
-use crate::{docker, host, kernel};
+use crate::{docker, host, kernel, services};
 
 /// Diagnosis service of the admin API.
 #[derive(Debug)]
@@ -71,7 +72,8 @@ struct Seen {
 /// Examines everything that this daemon depends on, without changes.
 pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     let member = daemon.try_member();
-    let seen = look(daemon, member.as_deref()).await;
+    let ports = OptionFuture::from(member.as_deref().map(|member| services::firewall::findings(daemon, member)));
+    let (seen, ports) = tokio::join!(look(daemon, member.as_deref()), ports);
     let Some(member) = member else {
         let mut found = findings(daemon, None, &seen);
         if let Err(copy) = daemon.check_original() {
@@ -82,6 +84,7 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     };
     let (mut found, tasks) =
         with_place(&member, |place| (findings(daemon, Some(place), &seen), of_tasks(daemon, Some(place), &seen)));
+    found.extend(ports.into_iter().flatten());
     let pass = member.reconciler.status().borrow().clone();
     if pass.first_pass_done {
         let state = member.store().state();

@@ -24,7 +24,7 @@ use crate::kernel;
 use crate::member::Member;
 use crate::member::containers::{introduction, removal, sharing};
 use crate::member::events::history::Topic;
-use crate::member::monitors::drops;
+use crate::member::monitors::{drops, returns};
 
 /// Maximum time for a node's answer.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -107,6 +107,9 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     }
     if request.report_of > 0 {
         removal::finish_report(&member, NetworkId(request.report_of)).await?;
+    }
+    if !request.running.is_empty() {
+        answer.not_running = returns::not_running(&member, request.running).await?;
     }
     if request.index > 0 {
         catch_up(daemon, &member, LogIndex(request.index), &mut answer).await?;

@@ -11,7 +11,7 @@ use pontoon_proto::{ShellCommand, shell_word, v1, value};
 use pontoon_rules::services::{Backend, check_name, declarer};
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::object::{Endpoint, NodeState};
-use pontoon_store::model::port::Port;
+use pontoon_store::model::port::PortMapping;
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::selector::{Selector, Term};
 use pontoon_store::model::state::State;
@@ -27,6 +27,7 @@ use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::objects::{find_network, find_node};
 use crate::member::{Member, WRITE_DEADLINE};
+use crate::services::firewall;
 
 /// Maximum time for the nodes to report the labels of a new selector.
 const LABEL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ impl BalancerService for Services {
         request: Request<v1::ListServicesRequest>,
     ) -> Result<Response<v1::ListServicesResponse>, Status> {
         let (member, v1::ListServicesRequest { network, read, backends }) = (self.0.member()?, request.into_inner());
-        let basis = member.read_services(read).await;
+        let (basis, of_firewall) = tokio::join!(member.read_services(read), firewall::warnings(&self.0, &member));
         with_viewer(&member, &basis, |viewer| {
             let only = (!network.is_empty()).then(|| find_network(viewer.state, &network)).transpose()?;
             let mut services = viewer.all(only.map(|network| network.id));
@@ -67,6 +68,7 @@ impl BalancerService for Services {
             let is_listed = |id| services.iter().flat_map(|view| &view.service).any(|service| service.id == id);
             let mut warnings = viewer.warnings(|service| service.is_none_or(|id| is_listed(id.0)));
             warnings.extend(member.own.services.notes());
+            warnings.extend(of_firewall);
             Ok(Response::new(v1::ListServicesResponse { services, freshness: Some(basis.of(viewer.state)), warnings }))
         })
     }
@@ -98,11 +100,16 @@ impl BalancerService for Services {
             let mut links = hosts
                 .filter(|node| node.state != NodeState::Down)
                 .map(|node| state.host_links.get(&(service.network, node.id)));
-            links.all(|link| link.is_some_and(|link| link.open.union(&link.taken).any(|port| *port == published.port)))
+            links.all(|link| {
+                link.is_some_and(|link| link.open.contains(&published.port) || link.taken.contains(&published.port))
+            })
         };
         wait(&member, PORT_TIMEOUT, |state| service.published.iter().all(|published| is_reported(state, published)))
             .await;
-        answer(&member, &service).await
+
+        let mut response = answer(&member, &service).await?;
+        response.get_mut().warnings.extend(firewall::warnings(&self.0, &member).await);
+        Ok(response)
     }
 
     async fn unpublish_ports(&self, request: Request<v1::UnpublishPortsRequest>) -> Answer {
@@ -237,14 +244,16 @@ fn publication(Viewer { state, .. }: &Viewer<'_>, request: &v1::PublishPortsRequ
             return Err(DaemonError::new(Reason::NodeNotFound, format!("there is no node {name:?}"), hint));
         }
     }
-    let published = |(port, target)| PublishedPort { port, target, nodes: nodes.clone(), declared: false };
-    let ports = ports(&request.ports)?.into_iter().map(published).collect();
+    let ports = PublishedPort::of_mappings(&mappings(&request.ports)?, &nodes, false);
     Ok(Command::PublishPorts(PublishPorts { network: service.network, service: service.id, ports }))
 }
 
 fn withdrawal(Viewer { state, .. }: &Viewer<'_>, request: &v1::UnpublishPortsRequest) -> Result<Command, DaemonError> {
     let service = find(state, &request.service)?;
-    let ports = ports(&request.ports)?.into_iter().map(|(port, _)| port).collect();
+    let named = PublishedPort::of_mappings(&mappings(&request.ports)?, &Selector::default(), false);
+    named.iter().try_for_each(|named| check_whole_port(service, named))?;
+
+    let ports = named.iter().map(|named| named.port).collect();
     Ok(Command::UnpublishPorts(UnpublishPorts {
         network: service.network,
         service: service.id,
@@ -253,11 +262,30 @@ fn withdrawal(Viewer { state, .. }: &Viewer<'_>, request: &v1::UnpublishPortsReq
     }))
 }
 
-fn ports(texts: &[String]) -> Result<Vec<(Port, u16)>, DaemonError> {
+/// Refuses the removal of a port that also answers at other addresses than the named ones.
+fn check_whole_port(service: &VirtualService, named: &PublishedPort) -> Result<(), DaemonError> {
+    let is_wider = |old: &&PublishedPort| old.port == named.port && !named.addresses.covers_all(&old.addresses);
+    let Some(old) = service.published.iter().find(is_wider).filter(|_| !named.addresses.is_default()) else {
+        return Ok(());
+    };
+
+    let message = format!("service {} publishes {old}, not only {named}", service.name);
+    let hint = "leave the address out to remove the port, or give the remaining addresses to pontoon publish add";
+    Err(DaemonError::new(Reason::PortNotFound, message, hint))
+}
+
+fn mappings(texts: &[String]) -> Result<Vec<PortMapping>, DaemonError> {
     if texts.is_empty() {
         return Err(DaemonError::new(Reason::InvalidPort, "no port was given", "give a port such as 443:8443/tcp"));
     }
-    Ok(texts.iter().map(|text| Port::with_target(text)).collect::<Result<_, _>>()?)
+    let mappings: Vec<PortMapping> = texts.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
+
+    // A short request can stand for millions of ports. Each port may come once for each host.
+    if mappings.iter().flat_map(PortMapping::pairs).nth(PortMapping::MAX_PORTS * PublishedPort::MAX_HOSTS).is_some() {
+        let hint = format!("use {} at most", PortMapping::MAX_PORTS);
+        return Err(DaemonError::new(Reason::TooLarge, "the request has too many ports", hint));
+    }
+    Ok(mappings)
 }
 
 pub(super) fn addresses(texts: &[String]) -> Result<Vec<IpAddr>, DaemonError> {

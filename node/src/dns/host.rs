@@ -60,6 +60,7 @@ impl Zone {
     pub(crate) async fn register(&self) -> bool {
         self.resolvectl("default-route", &["no"]).await
             && self.resolvectl("llmnr", &["no"]).await
+            && self.resolvectl("dnsovertls", &["no"]).await
             && self.resolvectl("domain", &[&format!("~{}", self.domain)]).await
             && self.resolvectl("dns", &[&self.address.to_string()]).await
     }

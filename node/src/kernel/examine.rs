@@ -8,12 +8,13 @@ use std::process::Command;
 
 use netlink_packet_route::link::{InfoBridgePort, InfoData, InfoKind, InfoVxlan};
 use pontoon_rules::desired::{KernelNames, bridge_name, vxlan_name};
-use pontoon_rules::doctor::{Feature, FeatureTest, HostLook, VxlanDevice};
+use pontoon_rules::doctor::{Feature, FeatureTest, HostFirewall, HostLook, LinkFilters, VxlanDevice};
 use pontoon_rules::egress::DOCKER_GATEWAY;
 use pontoon_rules::object::{Bridge, BridgeUse, Firewall, Ipv6, Port, VethPeer, Vxlan, VxlanSettings};
 use pontoon_rules::services::sample_table;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{Mac, Vni};
+use pontoon_store::model::object::Family;
 
 use super::error::KernelError;
 use super::link::{self, Link, Settings};
@@ -49,17 +50,30 @@ pub fn look(names: &KernelNames, vtep: Option<IpAddr>, port: u16) -> Result<Host
     let underlay = addresses.iter().find(|seen| Some(seen.address.addr()) == vtep);
     let underlay = underlay.and_then(|seen| links.iter().find(|link| link.index == seen.index));
     let offloads = underlay.and_then(|link| Some((link.name.clone(), offloads::list(&link.name).ok()?)));
-    Ok(HostLook { facts, chains, docker_rules, legacy_filter: legacy_filter(), holders, devices, offloads })
+    Ok(HostLook { facts, chains, docker_rules, legacy_filter: legacy_filter(Family::V4), holders, devices, offloads })
+}
+
+/// Returns the host's filters that may close the published ports.
+pub(crate) fn link_filters(names: &KernelNames) -> Result<LinkFilters, KernelError> {
+    let links = names.host_links();
+    let closed = nft::closed_to_links(&links)?;
+    let firewall = if closed.is_empty() { HostFirewall::default() } else { nft::host_firewall() };
+    let legacy =
+        [Family::V4, Family::V6].into_iter().filter_map(|family| Some((family, legacy_filter(family)?))).collect();
+
+    Ok(LinkFilters { links, closed, legacy, firewall })
 }
 
 /// Returns the rules of iptables-legacy for forwarded packets: `iptables-legacy -S FORWARD`. Returns `None` if the
 /// host's namespace has no such table, and an empty list if iptables-legacy is not installed.
-fn legacy_filter() -> Option<Vec<String>> {
+fn legacy_filter(family: Family) -> Option<Vec<String>> {
+    let ip = if family == Family::V4 { "ip" } else { "ip6" };
+
     // The file exists only with iptables-legacy support in the kernel. Without the table, do not run the program: the
     // program would create the table.
-    let tables = fs::read_to_string("/proc/self/net/ip_tables_names").ok()?;
+    let tables = fs::read_to_string(format!("/proc/self/net/{ip}_tables_names")).ok()?;
     tables.lines().find(|table| *table == "filter")?;
-    let listed = Command::new("iptables-legacy").args(["-w", "1", "-S", "FORWARD"]).output();
+    let listed = Command::new(format!("{ip}tables-legacy")).args(["-w", "1", "-S", "FORWARD"]).output();
     let rules = listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     Some(rules.lines().map(str::to_owned).collect())
 }

@@ -41,7 +41,7 @@ pub use dns_redirect::{Program, Redirection, ResolverAccess, answer_from_docker}
 pub(crate) use echo::answer_times;
 pub use echo::{answered, round_trips};
 pub use error::{KernelError, Refusal};
-pub(crate) use examine::service_trial;
+pub(crate) use examine::{link_filters, service_trial};
 pub use examine::{look, release, trials};
 pub use facts::facts_now;
 pub use linux::Linux;
@@ -49,7 +49,7 @@ pub(crate) use neighbour_limits::NeighbourLimits;
 pub(crate) use netns::set_engine_process;
 pub use netns::{in_overlay, in_sandbox, sandbox};
 pub use nft::{ClearPackets, clear_packets};
-pub(crate) use nft::{GuardReader, host_firewall};
+pub(crate) use nft::{GuardReader, host_firewall, table_use};
 pub(crate) use placed::addresses_in;
 pub use placed::{enable_mtu_probing, placed};
 pub(crate) use ports::listeners;

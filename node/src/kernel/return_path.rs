@@ -16,8 +16,6 @@ use super::netns::Namespace;
 use super::socket::Netlink;
 use super::{link, sysctl};
 
-/// Priority of the rule for marked replies: before the usual rules of VPN clients.
-const MARKED: u32 = 50;
 /// Priority of the rule for a container without a default route: after the kernel's own rules.
 const LAST: u32 = 32_800;
 
@@ -25,8 +23,9 @@ fn address_family(family: Family) -> AddressFamily {
     if family == Family::V4 { AddressFamily::Inet } else { AddressFamily::Inet6 }
 }
 
-fn rules(path: &ReturnPath) -> [RuleMessage; 2] {
-    [(MARKED, Some(RuleAttribute::FwMark(path.mark))), (LAST, None)].map(|(priority, mark)| {
+/// `marked`: the priority of the rule for marked replies.
+fn rules(path: &ReturnPath, marked: u32) -> [RuleMessage; 2] {
+    [(marked, Some(RuleAttribute::FwMark(path.mark))), (LAST, None)].map(|(priority, mark)| {
         let mut rule = RuleMessage::default();
         (rule.header.family, rule.header.action) = (address_family(path.family), RuleAction::ToTable);
         rule.attributes = vec![
@@ -48,19 +47,60 @@ fn route(path: &ReturnPath) -> RouteMessage {
     route
 }
 
+/// A routing rule in a container.
+struct SeenRule {
+    family: AddressFamily,
+    priority: u32,
+    /// Routing table of a rule of ours. `None`: the rule is foreign.
+    own_table: Option<u32>,
+}
+
+/// `ip rule show`
+fn list_rules(netlink: &mut Netlink) -> Result<Vec<SeenRule>, Refusal> {
+    let mut found = Vec::new();
+
+    for answer in netlink.dump(&GetRule(RuleMessage::default()))? {
+        let NewRule(rule) = answer else { continue };
+        let is_ours = rule.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into()));
+
+        let mut seen = SeenRule { family: rule.header.family, priority: 0, own_table: None };
+        for attribute in rule.attributes {
+            match attribute {
+                RuleAttribute::Priority(priority) => seen.priority = priority,
+                RuleAttribute::Table(table) if is_ours => seen.own_table = Some(table),
+                _ => {}
+            }
+        }
+        found.push(seen);
+    }
+    Ok(found)
+}
+
+fn marked_priority(all: &[SeenRule], family: AddressFamily) -> u32 {
+    let foreign = all.iter().filter(|rule| rule.family == family && rule.own_table.is_none());
+    ReturnPath::priority(foreign.map(|rule| rule.priority))
+}
+
+/// Deletes the rules of a path, except those with these priorities.
+fn delete_rules(netlink: &mut Netlink, path: &ReturnPath, kept: &[u32]) -> Result<(), Refusal> {
+    for SeenRule { family, priority, own_table } in list_rules(netlink)? {
+        if family == address_family(path.family) && own_table == Some(path.mark) && !kept.contains(&priority) {
+            let [marked, last] = rules(path, priority);
+            unless(&[libc::ENOENT], netlink.request(DelRule(if priority == LAST { last } else { marked }), 0))?;
+        }
+    }
+    Ok(())
+}
+
 /// Lists the paths of which a rule or the route exists: `ip rule show`, `ip route show table all`.
 pub(super) fn list(netlink: &mut Netlink, sandbox: &Sandbox) -> Result<Vec<ReturnPath>, Refusal> {
     let mut found = BTreeMap::<(Family, u32), (usize, _)>::new();
-    for answer in netlink.dump(&GetRule(RuleMessage::default()))? {
-        let NewRule(rule) = answer else { continue };
-        let family = if rule.header.family == AddressFamily::Inet { Family::V4 } else { Family::V6 };
-        let table = rule
-            .attributes
-            .iter()
-            .find_map(|of| if let RuleAttribute::Table(table) = of { Some(*table) } else { None });
-        if let Some(table) = table.filter(|_| rule.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into()))) {
-            found.entry((family, table)).or_insert((0, None)).0 += 1;
-        }
+    let all = list_rules(netlink)?;
+    for rule in &all {
+        let Some(table) = rule.own_table else { continue };
+        let family = if rule.family == AddressFamily::Inet { Family::V4 } else { Family::V6 };
+        let is_in_place = [LAST, marked_priority(&all, rule.family)].contains(&rule.priority);
+        found.entry((family, table)).or_insert((0, None)).0 += usize::from(is_in_place);
     }
     for route in list_all_routes(netlink, None)?.into_iter().filter(|route| route.ours) {
         route.table.into_iter().for_each(|table| found.entry((route.family, table)).or_default().1 = route.gateway);
@@ -86,9 +126,12 @@ pub(super) fn put(namespace: &mut Namespace, path: &ReturnPath) -> Result<(), Ke
     let netlink = &mut namespace.netlink;
     let mut put = || {
         netlink.request(NewRoute(route(path)), NLM_F_CREATE | NLM_F_REPLACE)?;
-        for rule in rules(path) {
+        let marked = marked_priority(&list_rules(netlink)?, address_family(path.family));
+        for rule in rules(path, marked) {
             unless(&[libc::EEXIST], netlink.request(NewRule(rule), NLM_F_CREATE | NLM_F_EXCL))?;
         }
+        delete_rules(netlink, path, &[marked, LAST])?;
+
         let made = list_all_routes(netlink, None)?.into_iter().find(|route| route.table == Some(path.mark));
         made.and_then(|route| route.index).map_or(Ok(None), |index| link::at(netlink, index))
     };
@@ -98,7 +141,7 @@ pub(super) fn put(namespace: &mut Namespace, path: &ReturnPath) -> Result<(), Ke
 
 /// `ip rule del …`, `ip route del default table MARK`
 pub(super) fn remove(netlink: &mut Netlink, path: &ReturnPath) -> Result<(), KernelError> {
-    let mut requests = rules(path).map(DelRule).into_iter().chain([DelRoute(route(path))]);
-    let removed = requests.try_for_each(|request| unless(&[libc::ENOENT, libc::ESRCH], netlink.request(request, 0)));
+    let removed = delete_rules(netlink, path, &[])
+        .and_then(|()| unless(&[libc::ENOENT, libc::ESRCH], netlink.request(DelRoute(route(path)), 0)));
     removed.map_err(KernelError::netlink(format!("remove the {path}")))
 }

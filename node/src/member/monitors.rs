@@ -7,6 +7,7 @@ pub(crate) mod lost;
 pub(crate) mod path_mtu;
 pub(crate) mod probe;
 pub(crate) mod report;
+pub(crate) mod returns;
 pub(crate) mod switching;
 pub(crate) mod tunnels;
 

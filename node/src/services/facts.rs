@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::ports::Ports;
+use super::ports::{self, Ports};
 use crate::dns::Resolver;
 use crate::kernel;
 use crate::member::Member;
@@ -44,19 +44,24 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
                 || state.networks.values().any(Network::is_policed);
             (has_labels || has_objects || !state.workloads.is_empty(), has_objects)
         };
+        // Names need these facts also without a service.
+        let basic = ServiceFacts { doubts: member.doubts(), ..ServiceFacts::default() };
         if is_needed || std::mem::replace(&mut was_needed, false) {
             was_needed = is_needed;
-            let held = ports.hold(&member.state(), member.node());
+            let wanted = ports::wanted(&member.state(), member.node());
+            let held = ports.hold(wanted);
             let taken: BTreeSet<Port> = held.iter().filter(|(_, is_held)| !**is_held).map(|(port, _)| *port).collect();
             let containers = observed.borrow().as_deref().map(running_containers);
             let (node, dead, fences) = (Some(member.node()), member.dead_hosts(), member.own.services.fences());
-            let mut facts = ServiceFacts { node, dead, taken, containers, sandboxes: BTreeMap::new(), fences };
+            let mut facts = ServiceFacts { node, dead, taken, containers, fences, ..basic.clone() };
             facts.sandboxes = starting.sandboxes(member, &facts).await;
-            if member.own.services.set_facts(if is_needed { facts } else { ServiceFacts::default() }) && has_objects {
+            if member.own.services.set_facts(if is_needed { facts } else { basic }) && has_objects {
                 // The loop ends only with the member.
                 let _ = member.reconciler.begin_pass_over(Vec::new()).await;
             }
             rounds.send_replace(Some(held));
+        } else {
+            member.own.services.set_facts(basic);
         }
         sleep(PAUSE).await;
         tokio::select! {

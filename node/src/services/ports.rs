@@ -1,36 +1,88 @@
 //! Holds the published ports of this host. A rule would take a port from a server in silence, so the daemon binds each
 //! port first. The socket also gives a later server or `-p` its usual error.
+//!
+//! A socket on the wildcard address would also block the listeners on loopback, so each address gets its own socket.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use nix::sys::socket::{setsockopt, sockopt};
 use pontoon_rules::services::wanted_ports;
 use pontoon_store::model::id::NodeId;
-use pontoon_store::model::port::Port;
+use pontoon_store::model::port::{HostAddresses, Port};
 use pontoon_store::model::service::Protocol;
 use pontoon_store::model::state::State;
 use socket2::{Domain, Socket, Type};
+
+use crate::host;
 
 /// Time for which a taken port must be free, so that its program can restart.
 const RESTART_TIME: Duration = Duration::from_secs(8);
 /// Time for which a taken port must be free after a start of the daemon. At a boot, its program may start later.
 const BOOT_TIME: Duration = Duration::from_secs(60);
+/// Time after which the host's addresses are read again. The look lists all interfaces.
+const ADDRESSES_LIFE: Duration = Duration::from_secs(5);
+/// Addresses that no program uses. A socket there collides with wildcard sockets only. The second is for discarded
+/// traffic (RFC 6666).
+const ANCHORS: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(127, 80, 84, 1)), IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0x5054))];
+/// Number of sockets from which on further ports keep only their anchors and their named addresses.
+const SOCKET_BUDGET: usize = 512;
+
+/// A port that selects this node.
+pub(super) struct Wanted {
+    addresses: HostAddresses,
+    /// True if the node has reported the port as taken.
+    was_taken: bool,
+}
+
+/// Returns the ports that select node `me`.
+pub(super) fn wanted(state: &State, me: NodeId) -> BTreeMap<Port, Wanted> {
+    let ports: BTreeSet<Port> = wanted_ports(state, me).into_values().flatten().collect();
+    let selecting =
+        state.published().map(|(_, published)| published).filter(|published| ports.contains(&published.port));
+
+    selecting
+        .map(|published| {
+            let was_taken = state.links_on(me).any(|link| link.taken.contains(&published.port));
+            (published.port, Wanted { addresses: published.addresses.clone(), was_taken })
+        })
+        .collect()
+}
+
+/// Addresses of a port, each with true if the daemon keeps the socket after its test.
+type Claims = BTreeMap<IpAddr, bool>;
+
+/// Sockets that never get a connection. `None`: the address was free at its test.
+type Sockets = BTreeMap<IpAddr, Option<Socket>>;
+
+fn claims(addresses: &HostAddresses, local: &[IpAddr], keeps_all: bool) -> Claims {
+    let covered = local.iter().filter(|address| addresses.covers(**address)).map(|address| (*address, keeps_all));
+    let anchored =
+        |address: &IpAddr| if address.is_unspecified() { ANCHORS[usize::from(address.is_ipv6())] } else { *address };
+
+    covered.chain(addresses.listed().iter().map(|address| (anchored(address), true))).collect()
+}
 
 enum Hold {
-    /// The socket never gets a connection.
-    Held { _socket: Socket },
+    Held(Sockets),
     /// The port belongs to another program, at least until this time.
     Taken(Instant),
 }
 
 impl Hold {
-    fn renewed(self, port: Port, now: Instant) -> Self {
-        let Self::Taken(until) = self else { return self };
-        match reserve(port) {
-            Ok(socket) if now >= until => Self::Held { _socket: socket },
-            Ok(_) => self,
+    fn renewed(self, port: Port, claims: &Claims, now: Instant) -> Self {
+        let (sockets, until) = match self {
+            Self::Held(sockets) => (sockets, now),
+            Self::Taken(until) => (Sockets::new(), until),
+        };
+
+        match reserve(sockets, port, claims) {
+            Ok(sockets) if now >= until => Self::Held(sockets),
+            Ok(_) => Self::Taken(until),
             Err(_) => Self::Taken(now + RESTART_TIME),
         }
     }
@@ -38,36 +90,65 @@ impl Hold {
 
 /// The ports that select this node.
 #[derive(Default)]
-pub(super) struct Ports(BTreeMap<Port, Hold>);
+pub(super) struct Ports {
+    holds: BTreeMap<Port, Hold>,
+    /// Addresses of the host.
+    local: Vec<IpAddr>,
+    /// Time of the latest look at these addresses.
+    listed: Option<Instant>,
+}
 
 impl Ports {
-    /// Holds exactly the ports that select node `me`, as far as they are free. Returns true for each port that is held.
-    pub(super) fn hold(&mut self, state: &State, me: NodeId) -> BTreeMap<Port, bool> {
-        let (mut before, now) = (std::mem::take(&mut self.0), Instant::now());
-        for port in wanted_ports(state, me).into_values().flatten() {
-            let was_taken = || state.links_on(me).any(|link| link.taken.contains(&port));
-            let hold =
-                before.remove(&port).unwrap_or_else(|| Hold::Taken(if was_taken() { now + BOOT_TIME } else { now }));
-            self.0.insert(port, hold.renewed(port, now));
+    /// Holds exactly these ports, as far as they are free. Returns true for each port that is held.
+    pub(super) fn hold(&mut self, wanted: BTreeMap<Port, Wanted>) -> BTreeMap<Port, bool> {
+        let mut before = std::mem::take(&mut self.holds);
+        let now = Instant::now();
+
+        let is_old = self.listed.is_none_or(|listed| now > listed + ADDRESSES_LIFE);
+        if wanted.keys().any(|port| is_old || !before.contains_key(port))
+            && let Ok(all) = host::interface_addresses()
+        {
+            self.local = all.iter().map(|own| own.address.addr()).filter(is_routable).collect();
+            self.listed = Some(now);
         }
-        self.0.iter().map(|(port, hold)| (*port, matches!(hold, Hold::Held { .. }))).collect()
+
+        for (position, (port, Wanted { addresses, was_taken })) in wanted.into_iter().enumerate() {
+            let claims = claims(&addresses, &self.local, position * self.local.len() < SOCKET_BUDGET);
+            let hold = before.remove(&port).unwrap_or(Hold::Taken(if was_taken { now + BOOT_TIME } else { now }));
+            self.holds.insert(port, hold.renewed(port, &claims, now));
+        }
+        self.holds.iter().map(|(port, hold)| (*port, matches!(hold, Hold::Held(_)))).collect()
     }
 }
 
-/// Binds a port in both families, or for IPv4 on a host without IPv6.
-fn reserve(port: Port) -> io::Result<Socket> {
-    match bind(Ipv6Addr::UNSPECIFIED.into(), port) {
-        Err(error) if error.kind() != io::ErrorKind::AddrInUse => bind(Ipv4Addr::UNSPECIFIED.into(), port),
-        result => result,
-    }
+/// Returns whether an address is valid beyond its own interface.
+pub(super) fn is_routable(address: &IpAddr) -> bool {
+    !address.is_loopback() && !matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
 }
 
-fn bind(any: IpAddr, Port { number, protocol }: Port) -> io::Result<Socket> {
-    let (address, is_tcp) = (SocketAddr::new(any, number), protocol == Protocol::Tcp);
+/// Binds a port at the addresses that `sockets` lacks.
+fn reserve(mut sockets: Sockets, port: Port, claims: &Claims) -> io::Result<Sockets> {
+    sockets.retain(|address, _| claims.contains_key(address));
+
+    for (&address, &keeps) in claims {
+        let Entry::Vacant(entry) = sockets.entry(address) else { continue };
+        match bind(address, port) {
+            Ok(socket) => entry.insert(keeps.then_some(socket)),
+            // The host has no IPv6.
+            Err(error) if address.is_ipv6() && error.kind() != io::ErrorKind::AddrInUse => entry.insert(None),
+            Err(error) => return Err(error),
+        };
+    }
+    Ok(sockets)
+}
+
+fn bind(address: IpAddr, Port { number, protocol }: Port) -> io::Result<Socket> {
+    let address = SocketAddr::new(address, number);
+    let is_tcp = protocol == Protocol::Tcp;
     let socket = Socket::new(Domain::for_address(address), if is_tcp { Type::STREAM } else { Type::DGRAM }, None)?;
-    if any.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
+
+    // A floating address may come later.
+    setsockopt(&socket, sockopt::IpFreebind, &true)?;
     socket.set_recv_buffer_size(0)?;
     match socket.bind(&address.into()) {
         // The closed connections of a former server block the port for a minute, except for a socket with
@@ -91,16 +172,20 @@ mod tests {
 
     use super::*;
 
+    fn loopback() -> Claims {
+        [(Ipv4Addr::LOCALHOST.into(), true)].into()
+    }
+
     #[test]
     fn a_server_that_restarts_keeps_its_port() {
         let (server, now) = (TcpListener::bind("127.0.0.1:0").unwrap(), Instant::now());
         let address = server.local_addr().unwrap();
         let port = Port { number: address.port(), protocol: Protocol::Tcp };
-        let hold = Hold::Taken(now).renewed(port, now);
+        let hold = Hold::Taken(now).renewed(port, &loopback(), now);
         drop(server);
-        let hold = hold.renewed(port, now + RESTART_TIME / 2);
+        let hold = hold.renewed(port, &loopback(), now + RESTART_TIME / 2);
         drop(TcpListener::bind(address).unwrap());
-        assert!(matches!(hold.renewed(port, now + RESTART_TIME), Hold::Held { .. }));
+        assert!(matches!(hold.renewed(port, &loopback(), now + RESTART_TIME), Hold::Held(_)));
     }
 
     #[test]
@@ -108,10 +193,10 @@ mod tests {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = server.local_addr().unwrap();
         let port = Port { number: address.port(), protocol: Protocol::Tcp };
-        assert!(reserve(port).is_err());
+        assert!(reserve(Sockets::new(), port, &loopback()).is_err());
         let client = TcpStream::connect(address).unwrap();
         drop((server.accept().unwrap(), client, server));
-        let _held = reserve(port).unwrap();
+        let _held = reserve(Sockets::new(), port, &loopback()).unwrap();
         assert_eq!(TcpListener::bind(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
         assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     }

@@ -67,3 +67,6 @@ pub const POLICIES: u32 = 15;
 
 /// Lowest feature level with blocks of addresses, and with reports of containers.
 pub const BLOCKS: u32 = 16;
+
+/// Lowest feature level with host addresses in published ports, and with more than 64 ports in a service.
+pub(crate) const PORT_MAPPINGS: u32 = 16;

@@ -1,11 +1,14 @@
 //! Ports of TCP and UDP, as users write them.
 
+mod mapping;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
 use pontoon_proto::value::keyword;
 
+pub use self::mapping::{HostAddresses, PortMapping};
 use crate::codec::error::Invalid;
 use crate::codec::field::field;
 use crate::name::shown;
@@ -39,14 +42,18 @@ impl Port {
 
 fn parse(text: &str) -> Option<(Port, u16)> {
     let text = keyword(text);
-    let (numbers, protocol) = match text.split_once('/').unwrap_or((&text, "tcp")) {
-        (numbers, "tcp") => (numbers, Protocol::Tcp),
-        (numbers, "udp") => (numbers, Protocol::Udp),
-        _ => return None,
-    };
+    let (numbers, protocol) = split_protocol(&text)?;
     let (port, target) = numbers.split_once(':').unwrap_or((numbers, numbers));
     let number = |digits: &str| digits.parse().ok().filter(|number| *number != 0);
     Some((Port { number: number(port)?, protocol }, number(target)?))
+}
+
+fn split_protocol(text: &str) -> Option<(&str, Protocol)> {
+    match text.split_once('/').unwrap_or((text, "tcp")) {
+        (numbers, "tcp") => Some((numbers, Protocol::Tcp)),
+        (numbers, "udp") => Some((numbers, Protocol::Udp)),
+        _ => None,
+    }
 }
 
 fn refusal(text: &str, hint: &str) -> Rejection {

@@ -63,7 +63,7 @@ fn on_site(
 
 /// Waits until the cluster knows the engine of every host. Commands that wait for all engines wait for the known
 /// engines only.
-fn knows_the_engines(cluster: &Cluster) -> Result<()> {
+pub(crate) fn knows_the_engines(cluster: &Cluster) -> Result<()> {
     wait_for("the engines to be known", SOON, || {
         let answer = cluster.cli(0).run("node ls")?;
         let nodes = answer["nodes"].as_array().context("no nodes")?;

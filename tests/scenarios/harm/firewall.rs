@@ -178,7 +178,7 @@ fn a_firewall_that_closes_ipv6_closes_published_ports_too() -> Result<()> {
         from_outside(cluster, 0, PUBLISHED).only_ipv4().leads_to(&["web"])?;
         over_ipv6.is_closed(&backend.server)?;
 
-        let manual = include_str!("../../../docs/services.md");
+        let manual = include_str!("../../../docs/firewalls.md");
         let opening = manual.lines().find(|line| line.starts_with("ip6tables")).context("the manual has no command")?;
         shell(&host, opening)?;
         over_ipv6.leads_to(&["web"])

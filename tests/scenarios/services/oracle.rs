@@ -1,12 +1,16 @@
 //! Docker's `-p` as the judge: one backend offers its servers through `-p` and through published ports.
 
+pub(super) mod backends;
+pub(super) mod hosts;
+mod pairs;
+
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Netns};
 use pontoon_tests::wait_for;
 
 use super::engines::{BACKEND, TWO, serve};
 use super::traffic::{PORT, Protocol, Server, Target};
-use super::{Member, OUTSIDER, PUBLISHED, SOON, from_outside, restart_all};
+use super::{Member, OUTSIDER, PUBLISHED, SOON, from_outside, mentions, restart_all, shows};
 use crate::docker::{on_engines, run_on};
 
 /// Port of `-p` on the first host.
@@ -45,9 +49,11 @@ fn a_published_port_answers_like_a_port_of_docker() -> Result<()> {
         all_lead_to(cluster, "web").context("behind a last reject")?;
 
         only_a_refusal_before_dockers_rules_closes_the_ports(cluster, &backend)?;
-        a_backend_forwards_by_nat(cluster, &backend)?;
         restart_all(cluster, || Ok(()))?;
-        a_udp_flow_follows_a_new_target_port(cluster, &backend)
+        a_udp_flow_follows_a_new_target_port(cluster, &backend)?;
+
+        cluster.cli(0).run(&format!("publish add web {OF_DOCKER}:{PORT}"))?;
+        shows(cluster, 0, "status", |status| mentions(&status["warnings"], &["container web has the port", "ports:"]))
     })
 }
 
@@ -62,26 +68,6 @@ fn only_a_refusal_before_dockers_rules_closes_the_ports(cluster: &Cluster, backe
     on_all_hosts(cluster, "iptables -I FORWARD 2 -j DROP")?;
     entries(cluster).iter().try_for_each(|entry| entry.is_closed(&backend.server))?;
     on_all_hosts(cluster, "iptables -D FORWARD -j DROP")
-}
-
-/// The backend passes its port to an inner namespace, as Docker in Docker does.
-fn a_backend_forwards_by_nat(cluster: &Cluster, backend: &Member) -> Result<()> {
-    let inner = cluster.container(0, "inner")?.netns;
-    let container = cluster.engine(0).get("/containers/web/json")?;
-    inner.ip(&format!("link add eth0 type veth peer name inner netns {}", container["State"]["Pid"]))?;
-
-    let forward = format!(
-        "ip link set inner up
-        ip address add 172.30.0.1/24 dev inner
-        sysctl -w net.ipv4.ip_forward=1
-        nft 'table ip inner {{ chain ports {{ type nat hook prerouting priority -100; th dport {PORT} dnat to 172.30.0.2; }}; }}'"
-    );
-    shell(&backend.netns, &forward)?;
-    shell(&inner, "ip link set eth0 up; ip address add 172.30.0.2/24 dev eth0; ip route add default via 172.30.0.1")?;
-
-    let _server = Server::start(&inner, "inner", PORT)?;
-    all_lead_to(cluster, "inner")?;
-    shell(&backend.netns, "nft delete table ip inner")
 }
 
 fn a_udp_flow_follows_a_new_target_port(cluster: &Cluster, backend: &Member) -> Result<()> {

@@ -44,7 +44,11 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn start(netns: &Netns, name: &str, port: u16) -> Result<Self> {
-        let (tcp, udp) = netns.enter(|| Ok((TcpListener::bind(("::", port))?, UdpSocket::bind(("::", port))?)))?;
+        Self::at(netns, name, ([0_u16; 8], port).into())
+    }
+
+    pub(crate) fn at(netns: &Netns, name: &str, address: SocketAddr) -> Result<Self> {
+        let (tcp, udp) = netns.enter(|| Ok((TcpListener::bind(address)?, UdpSocket::bind(address)?)))?;
         let sockets = [tcp.try_clone()?.into(), udp.try_clone()?.into()];
         let datagrams = Arc::new(AtomicUsize::new(0));
         let (tcp_name, udp_name, count) = (name.to_owned(), name.to_owned(), datagrams.clone());
@@ -104,7 +108,7 @@ fn answer(request: &str, server: &str, client: SocketAddr) -> Option<String> {
 pub(crate) struct Reply {
     pub(crate) server: String,
     /// Address of the client, as the server sees the client.
-    client: IpAddr,
+    pub(crate) client: IpAddr,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -218,6 +222,11 @@ impl Target {
     /// Returns the servers of many new flows, for each protocol and address. Every flow must get an answer.
     pub(crate) fn sample(&self) -> Result<Vec<BTreeSet<String>>> {
         self.each(|protocol, to| (0..SAMPLE).map(|_| self.request(protocol, to, PROBE_TIMEOUT)).collect())
+    }
+
+    /// Checks that one new flow of each protocol and address gets an answer.
+    pub(crate) fn answers(&self) -> Result<()> {
+        self.each(|protocol, to| self.request(protocol, to, REQUEST_TIMEOUT)).map(drop)
     }
 
     /// Checks that many new flows lose no SYN and no datagram. Unlike [`Target::sample`], waits for a slow server.

@@ -47,7 +47,7 @@ mount -t tmpfs tmpfs "$2"
 mkdir "$2/upper" "$2/work" "$2/root"
 mount -t overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" overlay "$2/root"
 for shared in /proc /sys /dev /run; do mount --rbind "$shared" "$2/root$shared"; done
-cp /run/lab/resolv.conf "$2/root/etc"
+cp --remove-destination /run/lab/resolv.conf "$2/root/etc"
 mkdir -p "$2/root$3" "$2/root/old"
 mount --bind "$3" "$2/root$3"
 cd "$2/root"
@@ -140,14 +140,14 @@ impl Engine {
         let dir = lab.dir().join(format!("engine-{}", host.name));
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         fs::write(dir.join("daemon.json"), "{}")?;
-        let root = mount_root(lab, namespaces, kind, &dir)?;
+        let root = mount_root(lab, namespaces, &kind.root()?, &dir)?;
         let docker = Docker { namespaces, dir, root: root.pid() };
         Ok(Self { docker, kind, root_holder: root, args: Vec::new(), process: None, has_image: false })
     }
 
     /// Prepares the start on a host that had a power cut. The engine keeps its data folder.
     pub(super) fn move_to(&mut self, lab: &Lab, namespaces: Namespaces) -> Result<()> {
-        self.root_holder = mount_root(lab, namespaces, self.kind, &self.dir)?;
+        self.root_holder = mount_root(lab, namespaces, &self.kind.root()?, &self.dir)?;
         self.docker = Docker { namespaces, dir: self.dir.clone(), root: self.root_holder.pid() };
         Ok(())
     }
@@ -293,11 +293,11 @@ impl Drop for Engine {
     }
 }
 
-/// Mounts the root file system of an engine on a host. `dir` is the engine's folder in the lab.
-fn mount_root(lab: &Lab, namespaces: Namespaces, kind: EngineKind, dir: &Path) -> Result<Holder> {
+/// Mounts a root file system on a host. `dir` is a folder in the lab for the mounts.
+pub(super) fn mount_root(lab: &Lab, namespaces: Namespaces, root: &Path, dir: &Path) -> Result<Holder> {
     let mut enter = namespaces.command("unshare");
     enter.args(["--mount", "--propagation", "unchanged", "--", "sh", "-c", ROOT, "sh"]);
-    enter.arg(kind.root()?).arg(dir.join("mounts")).arg(lab.dir());
+    enter.arg(root).arg(dir.join("mounts")).arg(lab.dir());
     Holder::start(enter).context("cannot make the root that the engine runs in")
 }
 

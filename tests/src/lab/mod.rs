@@ -29,6 +29,7 @@ mod netns;
 mod pause;
 mod ping;
 mod plugin;
+mod programs;
 mod room;
 mod transfer;
 
@@ -54,6 +55,7 @@ pub use machine::Machine;
 pub use netns::Netns;
 pub use ping::{PingReport, Pinger};
 pub use plugin::{Answer, Plugin};
+pub use programs::Programs;
 pub use room::Namespaces;
 pub use transfer::{Background, Transfer};
 

@@ -66,7 +66,7 @@ fn forward_with_ufw(text: &str) -> Option<String> {
 /// Returns the start of a command for a chain that iptables keeps in nftables. `None`: another tool owns the chain.
 ///
 /// `has_legacy`: the host also has tables of iptables-legacy, so the plain `iptables` may write to those tables.
-fn iptables_for(chain: &str, has_legacy: bool) -> Option<ShellCommand> {
+pub(super) fn iptables_for(chain: &str, has_legacy: bool) -> Option<ShellCommand> {
     let [family, table, "INPUT" | "FORWARD"] = parts(chain)? else { return None };
     let program = match (family, has_legacy) {
         ("ip", false) => "iptables",
@@ -86,13 +86,13 @@ fn iptables_for(chain: &str, has_legacy: bool) -> Option<ShellCommand> {
 /// Returns the start of a command that inserts a rule into a chain. `None`: nft's language cannot name the chain.
 ///
 /// nft joins its arguments and parses them again, so the shell's quotes do not protect a name such as `a;b`.
-fn nft_insert(chain: &str) -> Option<ShellCommand> {
+pub(super) fn nft_insert(chain: &str) -> Option<ShellCommand> {
     let parts = parts(chain)?;
     parts.into_iter().all(is_nft_identifier).then(|| ShellCommand::new("nft insert rule").args(parts))
 }
 
 /// Returns the name of an interface in nft's language, which has no escape for a double quote.
-fn nft_interface(name: &str) -> Option<String> {
+pub(super) fn nft_interface(name: &str) -> Option<String> {
     // A name without an underscore may be a keyword, such as `gateway`.
     if is_nft_identifier(name) && name.contains('_') {
         return Some(name.to_owned());

@@ -65,8 +65,9 @@ impl Feature {
             }
             Self::Policies => crate::policy::CURE,
             Self::Services => {
-                "modprobe -a nft_nat nft_numgen nft_hash nft_reject_ipv4 nf_conntrack_netlink, or use a kernel with \
-                 CONFIG_NFT_NAT, CONFIG_NFT_NUMGEN, CONFIG_NFT_HASH, CONFIG_NFT_REJECT and CONFIG_NF_CT_NETLINK"
+                "modprobe -a nft_nat nft_numgen nft_hash nft_reject_ipv4 nft_socket nf_conntrack_netlink, or use a kernel \
+                 with CONFIG_NFT_NAT, CONFIG_NFT_NUMGEN, CONFIG_NFT_HASH, CONFIG_NFT_REJECT, CONFIG_NFT_SOCKET, \
+                 CONFIG_NF_CONNTRACK_ZONES and CONFIG_NF_CT_NETLINK"
             }
             Self::DnsRedirect => {
                 "use Linux 5.10 or later, with CONFIG_BPF_SYSCALL, and allow pontoond to call bpf(2); otherwise \

@@ -10,6 +10,7 @@ mod host;
 mod loops;
 mod network;
 mod path;
+mod ports;
 mod site;
 mod speed;
 #[cfg(test)]
@@ -29,8 +30,10 @@ pub use host::{
 pub use loops::{reconcile, tasks};
 pub use network::{mtu, routes};
 pub use path::{PathSizes, narrow_paths, path_sizes, paths, sizes_up_to};
+pub use ports::{LinkFilters, closed_ports, port_families};
 pub use site::{EngineSettings, NeighbourTable, guard, overflow, pools};
 pub use speed::{Offload, data_path, offloads};
+pub(crate) use vxlan::UNTRACKED;
 pub use vxlan::{unreached, vxlan};
 
 /// A check of `pontoon doctor`.

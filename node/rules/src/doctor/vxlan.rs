@@ -60,6 +60,9 @@ pub fn unreached(place: &ClusterView<'_>, silent: &BTreeSet<NodeId>, host: &[Hos
     silent.intersection(&probed).filter_map(|id| place.state.nodes.get(id)).map(of).collect()
 }
 
+/// Addition to each cure that opens the VXLAN port. The daemon exempts these packets from connection tracking.
+pub(crate) const UNTRACKED: &str = " (in and out, and without --state: the packets are untracked)";
+
 /// Returns the command that most likely repairs the VXLAN path. `all`: true if no other node answers either.
 fn cure(me: &Node, other: &Node, all: bool, port: u16) -> String {
     let apart = |node: &Node| node.data_addr != node.advertise.ip();
@@ -69,7 +72,7 @@ fn cure(me: &Node, other: &Node, all: bool, port: u16) -> String {
     match (apart(me), apart(other)) {
         (false, true) => format!("on {name}: {}", back(other.advertise.ip())),
         (true, false) => back(me.advertise.ip()),
-        _ if all => format!("allow UDP port {port} on this host: {opens}"),
-        _ => format!("allow UDP port {port} on {name} or on this host: {opens}"),
+        _ if all => format!("allow UDP port {port} on this host{UNTRACKED}: {opens}"),
+        _ => format!("allow UDP port {port} on {name} or on this host{UNTRACKED}: {opens}"),
     }
 }

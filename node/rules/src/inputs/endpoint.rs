@@ -1,7 +1,7 @@
 //! Objects of an endpoint: the interfaces of a container on this host, or the entries that lead to another host.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use pontoon_model::encryption::Transport;
@@ -172,9 +172,12 @@ impl EndpointInputs {
         let (&Self { id, vni, mac, .. }, mtu, placement) = (self, interface.mtu, interface.placement.as_ref());
         let (name, policed) = (names.port(false, id), interface.policed);
         guard::add_port(part.table(Key::Guard), &name, (vni, mac, &self.addresses), interface.routers);
-        if self.sandbox().is_some_and(Sandbox::is_host) {
+        let is_link = self.sandbox().is_some_and(Sandbox::is_host);
+        if is_link {
             guard::mark_host_port(part.table(Key::Guard), &name);
-        } else if interface.fast {
+        }
+        // A policy tells a host's processes from outside clients by their addresses, which the fast path's verdicts lack.
+        if interface.fast && !(is_link && policed) {
             let (port, addresses) = (name.clone(), self.addresses.iter().copied().collect());
             part.insert(Object::Accelerator(Accelerator {
                 vni,
@@ -182,6 +185,7 @@ impl EndpointInputs {
                 mac: Some(mac),
                 addresses,
                 policed,
+                link_mask: is_link.then(|| netmask(&interface.prefixes)),
                 attached: true,
             }));
         }
@@ -204,6 +208,12 @@ impl EndpointInputs {
         }
         interface.egress.iter().for_each(|egress| add_egress(part, names, egress));
     }
+}
+
+/// Returns the netmask of the IPv4 subnet, or that of a single address.
+fn netmask(prefixes: &[IpNet]) -> Ipv4Addr {
+    let mask = |prefix: &IpNet| if let IpNet::V4(prefix) = prefix { Some(prefix.netmask()) } else { None };
+    prefixes.iter().find_map(mask).unwrap_or(Ipv4Addr::BROADCAST)
 }
 
 /// Returns a port of a bridge. The gateway bridge isolates its ports, and has static entries for them.

@@ -29,7 +29,7 @@ fn of_network(site: &Site<'_>, network: &Network) -> Part {
         if is_possible(transport) {
             part.insert(vxlan(site, vni, transport, network.mtu, network.multicast));
             let (addresses, policed) = (BTreeSet::new(), network.is_policed());
-            let accelerator = Accelerator { vni, port, mac: None, addresses, policed, attached: true };
+            let accelerator = Accelerator { vni, port, mac: None, addresses, policed, link_mask: None, attached: true };
             part.objects.extend(site.fast.then_some(Object::Accelerator(accelerator)));
         }
     }

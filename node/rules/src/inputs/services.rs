@@ -17,10 +17,11 @@ use crate::desired::Desired;
 use crate::diff::Step;
 use crate::object::{LinkInterface, LinkRoute, Object, Place, Scope};
 use crate::observed::Forwarding6;
-use crate::services::client::{Client, Inbound, Ingress, Interface, Pools};
+use crate::services::client::{Client, Interface, Pools};
 use crate::services::host::{Host, Link};
+use crate::services::inbound::{Inbound, Ingress};
 use crate::services::table::{MAX_BACKENDS, Pool, slots_for};
-use crate::services::{Backend, Candidates, PortTarget, ReturnPath, ServiceFacts, Translations, behind_port};
+use crate::services::{Backend, Candidates, PortTarget, ServiceFacts, Translations, behind_port};
 
 const AWAITS_ENGINE_NOTE: &str = "published ports and routed clients wait for Docker, because the firewall of this host \
                                   may be incomplete before Docker's start: start Docker, or set docker = \"off\" in \
@@ -54,7 +55,8 @@ impl ServiceInputs {
             if !is_routed && state.services_of(network.id).next().is_none() {
                 continue;
             }
-            let (largest, published) = inputs.add_pools(site, network, &Candidates::of(state, network.id, own, ended));
+            let (largest, mut published) =
+                inputs.add_pools(site, network, &Candidates::of(state, network.id, own, ended));
             let hosts = ingresses(site, network);
             most = most.max(largest);
             let here = state.containers_of_network(network.id).filter(|of| of.node == site.node.id && of.is_up());
@@ -63,14 +65,20 @@ impl ServiceInputs {
                 // A return path needs the interface, which the engine may not have moved yet.
                 let is_reported = own.containers.iter().zip(&endpoint.engine_id).any(|(all, id)| all.contains_key(id));
                 let is_open = is_routed && (endpoint.is_placed() || is_reported);
-                let udp = if is_open { Some(true) } else { published.get(&endpoint.id).copied() };
+                let inbound = published.remove(&endpoint.id).or(is_open.then(BTreeSet::new)).map(|targets| Inbound {
+                    hosts: admitted(&hosts, endpoint, own),
+                    mtu: network.mtu,
+                    udp: is_open || targets.iter().any(|port| port.protocol == Protocol::Udp),
+                    targets: if own.backends.lacks_rules { BTreeSet::new() } else { targets },
+                    addresses: own.backends.addresses.get(&endpoint.id).cloned().unwrap_or_default(),
+                });
                 let (_, client) = clients.entry(&sandbox.key).or_insert_with(|| (sandbox.clone(), Client::default()));
                 client.0.push(Interface {
                     endpoint: endpoint.id,
                     network: network.id,
                     addresses: endpoint.addresses.clone(),
                     slots: slots_for(largest),
-                    inbound: udp.map(|udp| Inbound { hosts: admitted(&hosts, endpoint, own), mtu: network.mtu, udp }),
+                    inbound,
                 });
             }
         }
@@ -80,14 +88,14 @@ impl ServiceInputs {
         inputs
     }
 
-    /// Returns the size of the largest service, and for each backend of a published port whether a port has UDP.
+    /// Returns the size of the largest service, and the target ports of each local backend of a published port.
     fn add_pools(
         &mut self,
         site: &Site<'_>,
         network: &Network,
         candidates: &Candidates<'_>,
-    ) -> (usize, BTreeMap<EndpointId, bool>) {
-        let (mut largest, mut published) = (0, BTreeMap::new());
+    ) -> (usize, BTreeMap<EndpointId, BTreeSet<Port>>) {
+        let (mut largest, mut published) = (0, BTreeMap::<_, BTreeSet<_>>::new());
         for service in site.state.services_of(network.id) {
             let selected = candidates.backends(service);
             self.pools.insert((network.id, service.id), pool(service, &selected));
@@ -95,10 +103,12 @@ impl ServiceInputs {
                 self.port_pools.insert(published.port, pool(service, &behind_port(published, &selected)));
             }
             largest = largest.max(selected.len());
-            let udp = service.published.iter().any(|published| published.port.protocol == Protocol::Udp);
+            let targets = service.published.iter().map(|published| Port { number: published.target, ..published.port });
             let running = selected.iter().filter(|backend| backend.state != BackendState::Stopped);
-            for backend in running.filter(|_| !service.published.is_empty()) {
-                *published.entry(backend.endpoint.id).or_default() |= udp;
+            for backend in
+                running.filter(|backend| backend.endpoint.node == site.node.id && !service.published.is_empty())
+            {
+                published.entry(backend.endpoint.id).or_default().extend(targets.clone());
             }
         }
         (largest, published)
@@ -122,6 +132,7 @@ impl ServiceInputs {
             pools: &self.pools,
             ports: Vec::new(),
             slots,
+            own_addresses: [node.data_addr].into_iter().chain(facts.addresses.iter().map(|own| own.addr())).collect(),
             awaits_engine,
         };
         for link in state.links_on(node.id) {
@@ -150,7 +161,14 @@ impl ServiceInputs {
             part.insert(Object::Table(Box::new(host.table(Family::V6, facts.forwarding6 != Forwarding6::Off))));
         }
         for (published, pool) in &host.ports {
-            self.ports.insert(published.port, PortTarget { port: published.target, backends: pool.backends.clone() });
+            self.ports.insert(
+                published.port,
+                PortTarget {
+                    port: published.target,
+                    addresses: published.addresses.clone(),
+                    backends: pool.backends.clone(),
+                },
+            );
         }
         self.local = facts.addresses.iter().map(|address| address.addr()).collect();
     }
@@ -247,8 +265,7 @@ fn admitted(hosts: &Arc<[Ingress]>, endpoint: &Endpoint, own: &ServiceFacts) -> 
 fn ingresses(Site { state, .. }: &Site<'_>, network: &Network) -> Arc<[Ingress]> {
     let ingress = |link: &HostLink| {
         let endpoint = state.endpoints.get(&link.endpoint).filter(|_| !link.open.is_empty() || routes(link))?;
-        let mark = ReturnPath::MARKS | u32::from(link.number);
-        Some(Ingress { mark, mac: endpoint.mac, addresses: endpoint.addresses.clone() })
+        Some(Ingress { number: link.number, mac: endpoint.mac, addresses: endpoint.addresses.clone() })
     };
     state.links_of(network.id).filter_map(ingress).collect()
 }

@@ -234,6 +234,19 @@ pub fn merge_drops(drops: impl IntoIterator<Item = v1::PolicyDrop>) -> (Vec<v1::
     (merged, is_cut)
 }
 
+/// Replaces UDP ports that look random with the range from which Linux draws. A server that answers from a new socket, as
+/// after a multicast search, sends to such a port of its client. The next search has another port.
+fn with_random_range(mut ports: BTreeSet<Traffic>) -> BTreeSet<Traffic> {
+    const RANDOM: Traffic = Traffic::Ports(Protocol::Udp, 32_768, 60_999);
+
+    // One port can be a server's, such as 51820 of WireGuard.
+    if ports.iter().filter(|port| RANDOM.covers(**port)).count() > 1 {
+        ports.retain(|port| !RANDOM.covers(*port));
+        ports.insert(RANDOM);
+    }
+    ports
+}
+
 /// Returns the rules that the refused connections still lack, and the number of refusals without such a rule. One odd
 /// packet must not lead to a rule for all ports.
 pub fn suggestions(policy: &Policy<'_>, drops: &[v1::PolicyDrop]) -> (Vec<v1::PolicyRule>, usize) {
@@ -256,7 +269,9 @@ pub fn suggestions(policy: &Policy<'_>, drops: &[v1::PolicyDrop]) -> (Vec<v1::Po
     }
     let mut rules = Vec::new();
     for ((from, to), ports) in pairs {
-        for ports in ports.iter().map(Traffic::to_string).collect::<Vec<_>>().chunks(Traffic::MAX_IN_RULE) {
+        for ports in
+            with_random_range(ports).iter().map(Traffic::to_string).collect::<Vec<_>>().chunks(Traffic::MAX_IN_RULE)
+        {
             let (from, to, ports) = (vec![from.clone()], to.clone(), ports.to_vec());
             rules.push(v1::PolicyRule { network: policy.network.id.0, from, to, ports, ..v1::PolicyRule::default() });
         }

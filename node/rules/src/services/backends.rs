@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use pontoon_model::id::{EndpointId, NetworkId};
-use pontoon_model::object::{Endpoint, EndpointState, Labels, NodeState};
+use pontoon_model::id::{EndpointId, NetworkId, NodeId};
+use pontoon_model::object::{Endpoint, EndpointState, Labels, NodeState, Sandbox};
 use pontoon_model::selector::{Selector, Term};
-use pontoon_model::service::Health;
+use pontoon_model::service::{Health, Protocol};
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::BackendState;
@@ -27,6 +27,7 @@ pub struct Backend<'a> {
     pub(crate) aliases: &'a [String],
     pub(crate) labels: &'a Labels,
     pub(crate) health: Option<Health>,
+    doubt: Option<&'static str>,
 }
 
 impl<'a> Backend<'a> {
@@ -46,6 +47,7 @@ impl<'a> Backend<'a> {
         let health = local.map_or(endpoint.service.health, |local| local.health);
         let is_down = !is_own && state.nodes.get(&endpoint.node).is_some_and(|node| node.state == NodeState::Down);
         let is_gone = engine.is_some() && local.is_none() && endpoint.is_placed();
+        let doubt = facts.doubts.about(state, endpoint);
         let state = match health {
             _ if !endpoint.is_up() || has_ended || is_gone => BackendState::Stopped,
             _ if facts.dead.contains(&endpoint.node) => BackendState::HostDown,
@@ -53,6 +55,7 @@ impl<'a> Backend<'a> {
             _ if local.is_none() && endpoint.state == EndpointState::Pending => BackendState::Starting,
             Some(Health::Starting) => BackendState::Starting,
             Some(Health::Unhealthy) => BackendState::Unhealthy,
+            _ if doubt.is_some() => BackendState::Unreachable,
             _ if is_down => BackendState::Standby,
             _ => BackendState::Ready,
         };
@@ -61,7 +64,7 @@ impl<'a> Backend<'a> {
             Some(local) => (&local.name, Some(&local.id), &local.aliases, &local.labels.effective),
             None => (&endpoint.name, endpoint.container_id.as_ref(), &endpoint.aliases, labels),
         };
-        Some(Self { endpoint, name, state, container_id, aliases, labels, health })
+        Some(Self { endpoint, name, state, container_id, aliases, labels, health, doubt })
     }
 
     /// Returns the container with its state in a service, which may have drained the container.
@@ -87,6 +90,7 @@ impl<'a> Backend<'a> {
     /// Returns the reason for the state, for people.
     pub fn reason(&self) -> &'static str {
         match self.state {
+            BackendState::Ready if let Some(doubt) = self.doubt => doubt,
             BackendState::Ready | BackendState::Unspecified if self.health.is_some() => "the health check passes",
             BackendState::Ready | BackendState::Unspecified => "the container runs, and has no health check",
             BackendState::Starting => "the container starts, and has not passed a health check yet",
@@ -96,6 +100,7 @@ impl<'a> Backend<'a> {
             BackendState::Stopped => "the container does not run",
             BackendState::Standby => "pontoond is down on the host, and other backends are ready",
             BackendState::HostDown => "the host does not answer",
+            BackendState::Unreachable => self.doubt.unwrap_or_default(),
         }
     }
 
@@ -182,11 +187,32 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// A host without its daemon cannot report a failed container, so its backends serve only as the last ones.
+/// A host without its daemon cannot report a failed container, so its backends serve only without a ready one.
+/// An unreachable backend comes last: the test of its path can be wrong.
 pub(super) fn with_last_resort(mut backends: Vec<Backend<'_>>) -> Vec<Backend<'_>> {
-    if !backends.iter().any(Backend::is_ready) {
-        let standing_by = backends.iter_mut().filter(|backend| backend.state == BackendState::Standby);
-        standing_by.for_each(|backend| backend.state = BackendState::Ready);
+    for next_best in [BackendState::Standby, BackendState::Unreachable] {
+        if !backends.iter().any(Backend::is_ready) {
+            let chosen = backends.iter_mut().filter(|backend| backend.state == next_best);
+            chosen.for_each(|backend| backend.state = BackendState::Ready);
+        }
     }
     backends
+}
+
+/// Returns the running containers of node `me` to which a published UDP port leads.
+pub fn udp_backends(state: &State, me: NodeId, facts: &ServiceFacts) -> BTreeMap<EndpointId, Sandbox> {
+    let mut found = BTreeMap::new();
+    let mut candidates = BTreeMap::new();
+
+    let has_udp = |service: &&VirtualService| service.published.iter().any(|of| of.port.protocol == Protocol::Udp);
+    for service in state.services.values().filter(has_udp) {
+        let own = state.containers_of_network(service.network).filter(|own| own.node == me && own.is_up());
+        let own =
+            candidates.entry(service.network).or_insert_with(|| Candidates::among(state, own, facts, &BTreeSet::new()));
+
+        for Backend { endpoint, .. } in own.backends(service) {
+            found.extend(endpoint.sandbox().map(|sandbox| (endpoint.id, sandbox.clone())));
+        }
+    }
+    found
 }

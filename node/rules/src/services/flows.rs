@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use pontoon_model::port::Port;
+use pontoon_model::port::{HostAddresses, Port};
 
 use crate::object::Place;
 
@@ -23,6 +23,8 @@ pub struct Flow {
 pub(crate) struct PortTarget {
     /// Port of the backends.
     pub(crate) port: u16,
+    /// Addresses at which the port answers.
+    pub(crate) addresses: HostAddresses,
     /// Ready backends.
     pub(crate) backends: Vec<IpAddr>,
 }
@@ -47,7 +49,9 @@ impl Translations {
     #[must_use]
     pub fn after(mut self, earlier: Self) -> Self {
         earlier.services.into_keys().for_each(|address| _ = self.services.entry(address).or_default());
-        earlier.ports.into_keys().for_each(|port| _ = self.ports.entry(port).or_default());
+        for (port, PortTarget { addresses, .. }) in earlier.ports {
+            self.ports.entry(port).or_insert(PortTarget { addresses, ..PortTarget::default() });
+        }
         self.local
             .extend(earlier.local.into_iter().filter(|address| !self.local.contains(address)).collect::<Vec<_>>());
         self.places.extend(earlier.places);
@@ -73,6 +77,7 @@ impl Translations {
     }
 
     fn target(&self, place: &Place, flow: Flow) -> Option<&PortTarget> {
-        self.ports.get(&flow.port).filter(|_| *place == Place::Host && self.local.contains(&flow.address))
+        let is_to_host = *place == Place::Host && (flow.address.is_loopback() || self.local.contains(&flow.address));
+        self.ports.get(&flow.port).filter(|target| is_to_host && target.addresses.covers(flow.address))
     }
 }

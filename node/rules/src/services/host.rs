@@ -1,5 +1,6 @@
 //! A host with links: its published ports, and the filter that keeps the links from opening their networks.
 
+mod addresses;
 mod steering;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +68,8 @@ pub(crate) struct Host<'a> {
     /// Ports that the host serves.
     pub(crate) ports: Vec<(&'a PublishedPort, &'a Pool)>,
     pub(crate) slots: usize,
+    /// Addresses with which the clients of a port on loopback can appear, the best first.
+    pub(crate) own_addresses: Vec<IpAddr>,
     /// True if the host must not forward new connections into its links yet.
     pub(crate) awaits_engine: bool,
 }
@@ -118,15 +121,31 @@ impl Host<'_> {
             let Some(address) = dialect.only(&pool.addresses).next() else { continue };
             pool.add(&mut table, &dialect, dialect.maps(), &Value::Address(address), None);
         }
-        for (published, pool) in self.ports.iter().filter(|(_, of)| forwards && dialect.only(&of.addresses).count() > 0)
-        {
-            let ([ports, backends, targets], port) =
-                (port_maps(&dialect, published.port.protocol), Value::Port(published.port.number));
-            pool.add(&mut table, &dialect, [ports, backends], &port, None);
-            table.extend(&steering::ports(published.port.protocol), [[port.clone()]]);
-            table.elements.insert(targets.element([port]), Some(Value::Port(published.target)));
+        table.sets.extend(addresses::sets(&dialect));
+        if forwards {
+            self.add_ports(&mut table, &dialect);
         }
         table
+    }
+
+    fn add_ports(&self, table: &mut Table, dialect: &Dialect) {
+        let mut has_loopback = false;
+
+        for (published, pool) in self.ports.iter().filter(|(_, pool)| dialect.only(&pool.addresses).count() > 0) {
+            let [ports, backends, targets] = port_maps(dialect, published.port.protocol);
+            let port = Value::Port(published.port.number);
+
+            pool.add(table, dialect, [ports, backends], &port, None);
+            table.extend(&steering::ports(published.port.protocol), [[port.clone()]]);
+            table.elements.insert(targets.element([port]), Some(Value::Port(published.target)));
+            addresses::add(table, dialect, published);
+            has_loopback |= dialect.only(published.addresses.listed()).any(|address| address.is_loopback());
+        }
+
+        let of_links = self.links.iter().flat_map(|link| dialect.only(link.addresses));
+        if has_loopback && let Some(source) = dialect.only(&self.own_addresses).chain(of_links).next() {
+            table.rules += &addresses::loopback_chains(dialect, source);
+        }
     }
 
     /// Returns the subnets of the links in one family, as a set in a rule.
@@ -142,15 +161,17 @@ impl Host<'_> {
         format!("{{ {} }}", subnets.join(", "))
     }
 
-    /// Returns the chains for new connections, which run after Docker's. A backend could not reply to a loopback address.
+    /// Returns the chains for new connections, which run after Docker's. Loopback stays with the host's own programs.
     /// The kernel routes the host's own packet within the translation, so chain `own` marks the packet first.
     fn nat(&self, dialect: &Dialect, LinkRules { own, routed, .. }: &LinkRules) -> String {
         let (ip, links) = (dialect.ip, &self.pattern);
         let loopback = if dialect.family == Family::V4 { "127.0.0.0/8" } else { "::1" };
+        let other_address = addresses::exception(ip);
         format!(
             r#"
     chain sticky {{ meta priority set jhash {ip} saddr mod {BUCKETS} seed 0x5054 goto translate; }}
     chain published {{
+        {other_address}
         tcp dport vmap @tcp_ports
         udp dport vmap @udp_ports
     }}

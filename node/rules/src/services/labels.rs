@@ -1,22 +1,23 @@
 //! Labels of containers: each node reports the labels, and the leader turns the labels into services and ports.
 
+mod ports;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pontoon_model::command::{BALANCING, Command};
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Labels};
-use pontoon_model::port::Port;
+use pontoon_model::port::{Port, PortMapping};
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::{
-    CreateService, PublishPorts, PublishedPort, RemoveService, UnpublishPorts, VirtualService,
-};
+use pontoon_model::virtual_service::{CreateService, PublishedPort, RemoveService, VirtualService};
 use pontoon_model::workload::Workload;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, trimmed};
 
+use self::ports::Wish;
 use super::projects::{PUBLISH_NETWORK_LABEL, may_carry_ports, port_networks};
 use super::warnings::describe;
 use super::{RunningContainer, Warning};
@@ -33,10 +34,6 @@ pub const PUBLISH_LABEL: &str = "pontoon.publish";
 
 /// Time for which a declared address stays after its last container, so that a deployment keeps the address.
 pub(crate) const GRACE: Duration = Duration::from_secs(600);
-/// Time for which a port stays published after its last container, unless a running container waits for it.
-const PORT_GRACE: Duration = Duration::from_secs(5);
-/// Time for which a free port waits for its service on a better network of the container.
-const NETWORK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Labels of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -57,7 +54,7 @@ impl ContainerLabels {
         for (key, value) in &mut effective {
             *value = match key.as_str() {
                 SERVICE_LABEL => keyword(value).replace(['\r', '\n', '\t'], " "),
-                PUBLISH_LABEL => lists::list_on_one_line(value, Port::with_target),
+                PUBLISH_LABEL => lists::list_on_one_line(value, str::parse::<PortMapping>),
                 MOVABLE_LABEL => lists::list_on_one_line(value, movable::parse_address),
                 ALLOW_LABEL => lists::rules_on_one_line(value),
                 _ => continue,
@@ -180,13 +177,14 @@ fn parse(labels: &Labels) -> Parsed<'_> {
                 refuse("only a service has published ports", "add the label pontoon.service=NAME");
             }
             PUBLISH_LABEL => {
-                for port in lists::parse(value, Port::with_target) {
-                    let nodes = Selector::default();
-                    match port {
-                        Ok((port, target)) => parsed.ports.push(PublishedPort { port, target, nodes, declared: true }),
+                let mut mappings = Vec::new();
+                for mapping in lists::parse(value, str::parse) {
+                    match mapping {
+                        Ok(mapping) => mappings.push(mapping),
                         Err(wrong) => refuse(&wrong.message, &wrong.hint),
                     }
                 }
+                parsed.ports = PublishedPort::of_mappings(&mappings, &Selector::default(), true);
             }
             PUBLISH_NETWORK_LABEL if labels.contains_key(PUBLISH_LABEL) => {}
             PUBLISH_NETWORK_LABEL => refuse("the container publishes no port", "add the label pontoon.publish=PORT"),
@@ -229,14 +227,6 @@ pub struct Declarations {
     pub commands: Vec<(Command, Duration)>,
     /// Labels without effect.
     pub warnings: Vec<Warning>,
-}
-
-/// A port that the label of a container asks for.
-struct Wish<'a> {
-    endpoint: &'a Endpoint,
-    labels: &'a Labels,
-    service: &'a VirtualService,
-    port: PublishedPort,
 }
 
 /// Compares the labels of all containers, running or stopped, with the services.
@@ -313,58 +303,5 @@ impl Declarations {
             self.warn(state, endpoint, None, &text);
         }
         false
-    }
-
-    /// A published port stays while any container asks for the port.
-    fn add_ports(&mut self, state: &State, mut wishes: BTreeMap<Port, Vec<Wish<'_>>>) {
-        for (service, published) in state.published() {
-            let is_met = |wish: &Wish<'_>| wish.service.id == service.id && wish.port.target == published.target;
-            let (met, unmet): (Vec<_>, Vec<_>) = wishes.remove(&published.port).into_iter().flatten().partition(is_met);
-            if published.declared && met.is_empty() {
-                let ports = [published.port].into();
-                let removal = UnpublishPorts { network: service.network, service: service.id, ports, declared: true };
-                let grace = if unmet.iter().any(|wish| wish.endpoint.is_up()) { Duration::ZERO } else { PORT_GRACE };
-                self.commands.push((Command::UnpublishPorts(removal), grace));
-                continue;
-            }
-            // A container on several networks needs its port on one network only.
-            let identity = |wish: &Wish<'_>| (wish.endpoint.node, wish.endpoint.name.clone(), wish.port.target);
-            let served: BTreeSet<_> = met.iter().map(identity).collect();
-            for wish in unmet.iter().filter(|wish| !served.contains(&identity(wish))) {
-                let name = state.full_name(service);
-                let cure = match met.first().filter(|_| published.declared) {
-                    Some(_) if wish.service.name == service.name && wish.service.id != service.id => {
-                        format!("connect the container to the network of {name}")
-                    }
-                    Some(older) => format!("change the label of {}", describe(state, older.endpoint)),
-                    None => format!("run {}", ShellCommand::new("pontoon publish rm").arg(&name).arg(published.port)),
-                };
-                let text = format!(
-                    "label {PUBLISH_LABEL}={} has no effect: service {name} publishes {published}; use another port, or {cure}",
-                    wish.port
-                );
-                self.warn(state, wish.endpoint, Some(wish.service), &text);
-            }
-        }
-        wishes.values().for_each(|wishes| self.add_free_port(state, wishes));
-    }
-
-    /// A free port goes to the container of the first wish, on its best network.
-    fn add_free_port(&mut self, state: &State, wishes: &[Wish<'_>]) {
-        let Some(Wish { endpoint, labels, service, port }) = wishes.first() else { return };
-        if state.needs_port(port.port) {
-            let text = format!("label {PUBLISH_LABEL}={port} has no effect: pontoond needs the port; use another one");
-            return self.warn(state, endpoint, Some(service), &text);
-        }
-
-        let is_own = |wish: &&Wish<'_>| wish.endpoint.node == endpoint.node && wish.endpoint.name == endpoint.name;
-        for (rank, network) in port_networks(state, endpoint, labels).into_iter().enumerate() {
-            if let Some(wish) = wishes.iter().filter(is_own).find(|wish| wish.service.network == network.id) {
-                let publication =
-                    PublishPorts { network: network.id, service: wish.service.id, ports: vec![wish.port.clone()] };
-                let delay = if rank == 0 { Duration::ZERO } else { NETWORK_PATIENCE };
-                return self.commands.push((Command::PublishPorts(publication), delay));
-            }
-        }
     }
 }

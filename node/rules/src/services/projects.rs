@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use pontoon_model::object::{Endpoint, Labels, Network};
-use pontoon_model::port::Port;
+use pontoon_model::port::PortMapping;
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
@@ -57,7 +57,10 @@ pub(crate) fn behind_port<'a>(published: &PublishedPort, backends: &[Backend<'a>
         .iter()
         .filter_map(|backend| compose::project(backend.labels).zip(backend.labels.get(PUBLISH_LABEL)))
         .collect();
-    let has_port = |list: &str| lists::parse(list, Port::with_target).contains(&Ok((published.port, published.target)));
+    let has_port = |list: &str| {
+        let mut mappings = lists::parse(list, str::parse::<PortMapping>).into_iter().flatten();
+        mappings.any(|mapping| mapping.target_of(published.port) == Some(published.target))
+    };
     let askers: BTreeSet<&str> =
         wishes.into_iter().filter(|(_, list)| has_port(list)).map(|(project, _)| project).collect();
 

@@ -56,6 +56,14 @@ impl Dialect {
         addresses.iter().copied().filter(move |address| Family::of(*address) == family)
     }
 
+    /// Returns a set of addresses, each with a protocol and a port.
+    pub(super) fn sockets(&self, name: &'static str) -> Set {
+        match self.family {
+            Family::V4 => Set::new(name, &[Type::Ipv4, Type::Protocol, Type::Port]),
+            Family::V6 => Set::new(name, &[Type::Ipv6, Type::Protocol, Type::Port]),
+        }
+    }
+
     /// Returns a set of flows that the rules fill: an address and two ports.
     pub(super) fn flows(&self, name: &'static str, options: &'static str) -> Set {
         let key: &[Type] = match self.family {

@@ -1,9 +1,11 @@
 //! Problems of services and of their ports.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use pontoon_model::id::{NetworkId, ServiceId};
-use pontoon_model::object::Endpoint;
+use pontoon_model::object::{Endpoint, Node};
+use pontoon_model::port::{Port, PortMapping};
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
@@ -81,12 +83,20 @@ fn of_port(state: &State, service: &VirtualService, published: &PublishedPort) -
     let (port, nodes, most) = (published.port, &published.nodes, PublishedPort::MAX_HOSTS);
     let taken = state.links_of(service.network).filter(|link| link.taken.contains(&port));
     let taken = taken.filter_map(|link| state.nodes.get(&link.node)).map(|node| {
+        if let Some(holder) = state.containers_of_node(node.id).find(|own| own.is_up() && has_docker_port(own, port)) {
+            return format!(
+                "does not get port {port} on node {}: container {} has the port through Docker, and loses it to the \
+                 service at its next stop; remove the port from that container's ports: or -p, or publish another port",
+                node.name, holder.name
+            );
+        }
+
         let list = ShellCommand::new("ss -lnp")
             .value(format!("--{}", port.protocol))
             .option("sport =", format!(":{}", port.number));
         format!(
             "does not get port {port} on node {}: another program uses the port; end that program ({list} shows it), \
-             or publish another port",
+             or publish another port or a single address",
             node.name
         )
     });
@@ -97,7 +107,30 @@ fn of_port(state: &State, service: &VirtualService, published: &PublishedPort) -
         )),
         _ => None,
     };
-    taken.chain(count).collect()
+    let unknown = published.addresses.listed().iter().filter(|address| {
+        !address.is_unspecified()
+            && !address.is_loopback()
+            && !published.selected(state).any(|node| may_have(node, **address))
+    });
+    let unknown = unknown.map(|address| {
+        format!(
+            "publishes port {port} at {address}, which is in no subnet that its hosts have reported: if no host has this \
+             address, use one from ip address"
+        )
+    });
+    taken.chain(count).chain(unknown).collect()
+}
+
+/// A floating address can come to a host later, so its subnet is enough.
+fn may_have(node: &Node, address: IpAddr) -> bool {
+    [node.advertise.ip(), node.data_addr].contains(&address)
+        || node.routes.iter().any(|route| !route.is_advisory() && route.destination.contains(&address))
+}
+
+/// Returns whether Docker's `-p` gives a port of the host to a container. The texts are like `0.0.0.0:80-81->80-81/tcp`.
+fn has_docker_port(endpoint: &Endpoint, port: Port) -> bool {
+    let mut mappings = endpoint.ports.iter().filter_map(|text| text.replace("->", ":").parse::<PortMapping>().ok());
+    mappings.any(|mapping| mapping.target_of(port).is_some())
 }
 
 /// Returns a running container that has a service's name, but is outside the service.

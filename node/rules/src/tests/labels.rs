@@ -55,6 +55,33 @@ fn the_older_label_keeps_a_port_until_its_container_is_gone() {
 }
 
 #[test]
+fn a_range_opens_and_closes_with_one_write_for_each_protocol() {
+    let (mut world, network) = World::with_network();
+    let container = run(&mut world, &network, "c1", labels("web", "5000-5099, 5000-5099/udp"));
+    world.ok(declarations(&world.state).commands.remove(0).0);
+
+    assert_eq!(declarations(&world.state).commands.len(), 2);
+    lead(&mut world, 0);
+    assert_eq!(world.state.published().count(), 200);
+
+    world.remove(&container);
+    let commands = declarations(&world.state).commands;
+    assert_eq!(commands.iter().filter(|(command, _)| matches!(command, Command::UnpublishPorts(_))).count(), 2);
+}
+
+#[test]
+fn a_wish_for_one_address_is_named_until_the_wider_label_is_gone() {
+    let (mut world, network) = World::with_network();
+    let old = run(&mut world, &network, "old", labels("web", "80"));
+    run(&mut world, &network, "new", labels("web", "127.0.0.1:80:80"));
+    let warnings = lead(&mut world, 0).1;
+    assert!(warnings.starts_with("container new") && warnings.contains("publishes 0.0.0.0:80:80/tcp"), "{warnings}");
+
+    world.remove(&old);
+    assert_eq!(lead(&mut world, 0), (vec!["web 127.0.0.1:80:80/tcp".into()], String::new()));
+}
+
+#[test]
 fn a_port_stays_closed_if_its_label_names_a_wrong_network() {
     let (mut world, network) = World::with_network();
     let mut given = labels("web", "80");

@@ -155,6 +155,19 @@ fn a_refusal_keeps_the_name_that_its_container_had() {
 }
 
 #[test]
+fn a_suggestion_has_the_range_for_random_udp_ports() {
+    let state = policed(3, "audit");
+    let own = ServiceFacts::default();
+    let policy = Policy::of(&state, &state.networks[&NET], &own, &BTreeSet::new());
+    let party = || Some(v1::Party { selector: "name=c1".into(), ..<_>::default() });
+    let drop = |port: &str| v1::PolicyDrop { from: party(), to: party(), port: port.into(), ..<_>::default() };
+    let suggested = |ports: [&str; 2]| suggestions(&policy, &ports.map(drop)).0.remove(0).ports;
+
+    assert_eq!(suggested(["34796/udp", "45157/udp"]), ["32768-60999/udp"]);
+    assert_eq!(suggested(["53/udp", "51820/udp"]), ["53/udp", "51820/udp"]);
+}
+
+#[test]
 fn a_suggestion_selects_all_containers_of_a_service_or_of_a_movable_address() {
     let suggested = |state: &State| {
         let party = |name: &str| v1::Party {

@@ -26,6 +26,7 @@ const NET: NetworkId = NetworkId(1);
 pub(super) fn add_service<'a>(state: &'a mut State, id: u16, backends: &[u64]) -> &'a mut VirtualService {
     let names = backends.iter().filter_map(|id| Some(Term::Name(state.endpoints.get(&EndpointId(*id))?.name.clone())));
     let port = PublishedPort {
+        addresses: Default::default(),
         port: format!("{id}/udp").parse().unwrap(),
         target: 80,
         nodes: Selector::default(),
@@ -94,6 +95,20 @@ fn a_host_without_its_daemon_serves_last_and_a_dead_host_never() {
     assert_eq!(states(&state, &facts), [Unhealthy, Ready]);
     facts.dead = BTreeSet::from([NodeId(2)]).into();
     assert_eq!(states(&state, &facts), [Unhealthy, HostDown]);
+}
+
+#[test]
+fn a_backend_behind_a_broken_path_of_its_own_transport_serves_last() {
+    let mut state = crowd(2);
+    let mut facts = ServiceFacts::default();
+    add_service(&mut state, 1, &[2, 240]);
+
+    facts.doubts.tunnels.insert(NodeId(2));
+    assert_eq!(states(&state, &facts), [Ready, Ready]);
+    facts.doubts.plain.insert(NodeId(2));
+    assert_eq!(states(&state, &facts), [Ready, Unreachable]);
+    state.endpoints.get_mut(&EndpointId(2)).unwrap().service.health = Some(Health::Unhealthy);
+    assert_eq!(states(&state, &facts), [Unhealthy, Ready]);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use pontoon_proto::v1::{EndFacts, PathTest, ProbeResult, StepKind};
 
 use super::hosts::inside;
 use super::{Question, WalkStep, Way};
+use crate::doctor::UNTRACKED;
 
 /// Maximum number of other ports in a message.
 const MAX_PORTS: usize = 8;
@@ -30,7 +31,8 @@ pub(super) fn tunnel(way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
         [false, true] => (format!("from {server} to {client}"), tests[0].port),
         [false, false] => (format!("between {client} and {server}"), tests[1].port),
     };
-    let cure = format!("allow {port}/udp {place}, in each firewall on the way");
+    let untracked = if way.network.transports().sending == Transport::Plain { UNTRACKED } else { "" };
+    let cure = format!("allow {port}/udp {place}, in each firewall on the way{untracked}");
     let step = WalkStep::failure(StepKind::Tunnel, format!("{kind} packets {place} are lost"), cure);
     let deaf = way.ends.iter().zip(tests).filter(|(_, test)| !test.hears);
     deaf.fold(step, |step, (end, test)| step.run(&end.node, test.opening.clone()))

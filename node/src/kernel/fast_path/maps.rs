@@ -8,8 +8,8 @@ use pontoon_rules::fast_path::Accelerator;
 
 /// `struct station`: VNI, and MAC with two zeros.
 pub(super) type StationKey = [[u8; 4]; 3];
-/// `struct port`: station, IPv4 address, IPv6 address, and 1 for a policy.
-pub(super) type PortValue = [[u8; 4]; 9];
+/// `struct port`: station, IPv4 address, IPv6 address, 1 for a policy, and the netmask of a host link.
+pub(super) type PortValue = [[u8; 4]; 10];
 /// `struct shortcut`: interface index, and 1 for the port of a container.
 pub(super) type ShortcutValue = [u32; 2];
 
@@ -31,6 +31,7 @@ pub(super) fn encode_port(accelerator: &Accelerator) -> PortValue {
     let mut value = PortValue::default();
     value[..3].copy_from_slice(&encode_station(accelerator.vni, accelerator.mac));
     value[8] = u32::from(accelerator.policed).to_ne_bytes();
+    value[9] = accelerator.link_mask.map_or([0; 4], |mask| mask.octets());
     for address in &accelerator.addresses {
         match address {
             IpAddr::V4(address) => value[3] = address.octets(),
@@ -41,9 +42,19 @@ pub(super) fn encode_port(accelerator: &Accelerator) -> PortValue {
 }
 
 /// Returns the accelerator of an entry, as if the port had no filter.
-pub(super) fn decode_port(port: &str, [vni, high, low, ipv4, ipv6 @ .., policed]: PortValue) -> Option<Accelerator> {
+pub(super) fn decode_port(port: &str, value: PortValue) -> Option<Accelerator> {
+    let [vni, high, low, ipv4, ipv6 @ .., policed, mask] = value;
+    let link_mask = (mask != [0; 4]).then(|| mask.into());
     let (vni, mac) = decode_station([vni, high, low])?;
     let addresses = [IpAddr::from(ipv4), IpAddr::from(<[u8; 16]>::try_from(ipv6.as_flattened()).ok()?)];
     let addresses = addresses.into_iter().filter(|address| !address.is_unspecified()).collect();
-    Some(Accelerator { vni, port: port.to_owned(), mac, addresses, policed: policed != [0; 4], attached: false })
+    Some(Accelerator {
+        vni,
+        port: port.to_owned(),
+        mac,
+        addresses,
+        policed: policed != [0; 4],
+        link_mask,
+        attached: false,
+    })
 }

@@ -13,6 +13,8 @@ use crate::kernel::error::KernelError;
 use crate::kernel::socket::attributes;
 
 const FORWARD: &str = "FORWARD";
+/// First chain of ufw after the user's rules. From here on, ufw logs each packet as blocked, and applies its default.
+const UFW_DEFAULTS: &str = "ufw-after-logging-forward";
 const FAMILIES: [Family; 2] = [Family::Ip, Family::Ip6];
 
 // Attributes in linux/netfilter/nf_tables.h.
@@ -64,6 +66,22 @@ impl Tables {
         Ok(rules.into_iter().filter(|rule| rule.text(RULE_CHAIN) == chain).collect())
     }
 
+    /// Returns the position of the first rule for IPv4 that refuses all packets, or that leads to a chain with such an end.
+    fn first_refusal(&mut self, rules: &[Answer]) -> Result<Option<usize>, KernelError> {
+        for (position, rule) in rules.iter().enumerate() {
+            let refuses = match plain_jump(rule) {
+                Some(chain) if chain == UFW_DEFAULTS => true,
+                Some(chain) if chain.starts_with("DOCKER") || chain.starts_with("ufw-") => false,
+                Some(chain) => self.filter_rules(Family::Ip, &chain)?.last().is_some_and(refuses_all),
+                None => refuses_all(rule),
+            };
+            if refuses {
+                return Ok(Some(position));
+            }
+        }
+        Ok(None)
+    }
+
     fn list_filter(
         &mut self,
         family: Family,
@@ -74,7 +92,9 @@ impl Tables {
         let docker_jump = rules.iter().find(|rule| is_docker_jump(rule)).map(|rule| rule.number(RULE_HANDLE));
 
         // Over IPv6, `-p` goes through a proxy, which such a host usually closes in `INPUT`.
-        let unreached = if family == Family::Ip { from_last_refusal(&rules) } else { &[] };
+        let refusal =
+            if family == Family::Ip && passage == Passage::Links { self.first_refusal(&rules)? } else { None };
+        let unreached = refusal.map_or(&[][..], |position| from_last_refusal(&rules, position));
         let last_refusal = unreached.first().map(|rule| rule.number(RULE_HANDLE));
         let is_shadowed = unreached.iter().any(|rule| passage_of(rule, names) == Some(passage));
 
@@ -203,14 +223,19 @@ fn sample(interfaces: &DockerUser, mark: &str) -> Table {
 
 /// Returns whether a rule jumps to `DOCKER-USER` without a condition.
 fn is_docker_jump(rule: &Answer) -> bool {
+    plain_jump(rule).is_some_and(|chain| chain == DOCKER_USER)
+}
+
+/// Returns the chain to which a rule jumps without a condition.
+fn plain_jump(rule: &Answer) -> Option<String> {
     let mut expressions = attributes(rule.bytes(RULE_EXPRESSIONS)).map(|(_, expression)| expression);
     let first = expressions
         .find(|expression| nested(expression, &[EXPRESSION_NAME]).is_none_or(|name| text(name) != "counter"));
-    first.and_then(|expression| nested(expression, &JUMP_TARGET)).is_some_and(|chain| text(chain) == DOCKER_USER)
+    first.and_then(|expression| nested(expression, &JUMP_TARGET)).map(text)
 }
 
-/// Returns the rules from the first refusal of all packets on. Returns none if that refusal also closes Docker's ports.
-fn from_last_refusal(rules: &[Answer]) -> &[Answer] {
+/// Returns the rules from the refusal at a position on. Returns none if that refusal also closes Docker's ports.
+fn from_last_refusal(rules: &[Answer], position: usize) -> &[Answer] {
     // Docker's jumps to `DOCKER` and to `DOCKER-FORWARD` accept the connections to its ports.
     let opens_ports = |rule: &Answer| {
         let expressions = attributes(rule.bytes(RULE_EXPRESSIONS));
@@ -218,7 +243,7 @@ fn from_last_refusal(rules: &[Answer]) -> &[Answer] {
         chains.any(|chain| text(chain) == "DOCKER" || text(chain) == "DOCKER-FORWARD")
     };
 
-    let (reached, unreached) = rules.split_at(rules.iter().position(refuses_all).unwrap_or(rules.len()));
+    let (reached, unreached) = rules.split_at(position);
     let is_last =
         reached.iter().any(is_docker_jump) && reached.iter().any(opens_ports) && !unreached.iter().any(opens_ports);
     if is_last { unreached } else { &[] }

@@ -72,6 +72,42 @@ pub(in crate::kernel) fn chains(own: &str, gateways: &[&str]) -> Result<(Vec<Cha
     Ok((found, docker))
 }
 
+/// Returns the chains for forwarded packets with the policy `drop` whose tables accept nothing for the host links.
+/// `links`: the pattern of their names.
+pub(in crate::kernel) fn closed_to_links(links: &str) -> Result<Vec<String>, KernelError> {
+    let answer = nft("list chains", &["-j", "list", "chains"], None)?.unwrap_or_default();
+    let mut closed = Vec::new();
+
+    for chain in objects(&answer, "chain").filter(|chain| chain["hook"] == "forward" && chain["policy"] == "drop") {
+        let [family, table, name] = ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
+        let Ok(Some(listing)) = nft("list a table", &["-j", "-t", "list", "table", family, table], None) else {
+            continue;
+        };
+
+        if !objects(&listing, "rule").any(|rule| opens_links(rule, links)) {
+            closed.push(format!("{family} {table} {name}"));
+        }
+    }
+    Ok(closed)
+}
+
+fn objects<'a>(answer: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a Value> {
+    answer["nftables"].as_array().into_iter().flatten().filter_map(move |object| object.get(kind))
+}
+
+/// Returns whether a rule accepts packets to a host link, or translated packets.
+fn opens_links(rule: &Value, links: &str) -> bool {
+    let statements = || rule["expr"].as_array().into_iter().flatten();
+    let fits = |condition: &Value| {
+        let values = condition["right"].to_string();
+        condition["left"]["meta"]["key"] == "oifname" && values.contains(&format!("\"{}", links.trim_end_matches('*')))
+            || condition["left"]["ct"]["key"] == "status" && values.contains("dnat")
+    };
+
+    statements().any(|statement| statement.get("accept").is_some())
+        && statements().any(|statement| fits(&statement["match"]))
+}
+
 /// Returns the tool that manages the host's filter for incoming packets: `nft -j list chains`.
 pub(crate) fn host_firewall() -> HostFirewall {
     let answer = nft("list chains", &["-j", "list", "chains"], None).ok().flatten().unwrap_or_default();

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use pontoon_rules::dns::Fence;
-use pontoon_rules::services::ServiceFacts;
+use pontoon_rules::services::{BackendFacts, ServiceFacts};
 use tokio::sync::Notify;
 
 /// Data that the tasks for services share with the reconcile loop, DNS and the API.
@@ -29,11 +29,24 @@ impl OwnServices {
         self.facts.lock().clone()
     }
 
-    /// Replaces the facts. Returns whether they have changed.
+    /// Replaces the facts, except those about backends. Returns whether they have changed.
     pub(crate) fn set_facts(&self, facts: ServiceFacts) -> bool {
-        let facts = Arc::new(facts);
-        let old = std::mem::replace(&mut *self.facts.lock(), facts.clone());
-        old != facts
+        let mut known = self.facts.lock();
+        let new = Arc::new(ServiceFacts { backends: known.backends.clone(), ..facts });
+        let old = std::mem::replace(&mut *known, new.clone());
+
+        drop(known);
+        old != new
+    }
+
+    /// Replaces the facts about backends. Returns whether they have changed.
+    pub(crate) fn set_backend_facts(&self, facts: BackendFacts) -> bool {
+        let mut known = self.facts.lock();
+        let has_changed = known.backends != facts;
+        if has_changed {
+            Arc::make_mut(&mut known).backends = facts;
+        }
+        has_changed
     }
 
     pub(crate) fn fences(&self) -> Vec<Fence> {

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use futures::stream::FuturesUnordered;
+use futures::stream::{self, FuturesUnordered};
 use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use pontoon_rules::hosts::{MAX_TESTS, Outage, Outages, Suspicion, suspects};
 use pontoon_store::model::id::{ClusterId, NodeId};
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::rt::sleep_until;
-use pontoon_store::{Cadence, PublicKey};
+use pontoon_store::{Cadence, PublicKey, StoreSlot};
 use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
+use super::returns;
 use crate::kernel;
 use crate::member::Member;
 
@@ -48,12 +49,25 @@ struct Found {
     outages: Outages,
     /// Nodes with [`Outage::HostDown`].
     dead: Arc<BTreeSet<NodeId>>,
+    /// Nodes that are or were dead, until they confirm their containers.
+    unconfirmed: BTreeSet<NodeId>,
 }
 
 impl Hosts {
+    pub(super) fn unconfirmed(&self) -> BTreeSet<NodeId> {
+        self.0.lock().unconfirmed.clone()
+    }
+
+    /// Returns the unconfirmed nodes whose daemons answer again.
+    fn returned(&self) -> Vec<NodeId> {
+        let found = self.0.lock();
+        found.unconfirmed.iter().copied().filter(|node| !found.outages.contains_key(node)).collect()
+    }
+
     /// Records the result of a test. Returns true if the result is new.
     fn note(&self, node: NodeId, outage: Option<Outage>) -> bool {
         let mut found = self.0.lock();
+        found.unconfirmed.extend((outage == Some(Outage::HostDown)).then_some(node));
         let before = match outage {
             Some(outage) => found.outages.insert(node, outage),
             None => found.outages.remove(&node),
@@ -79,8 +93,23 @@ impl Member {
 }
 
 /// Tests the suspect hosts until the member stops.
-pub(crate) async fn run(member: Arc<Member>) {
-    member.unless_stopped(rounds(&member)).await;
+pub(crate) async fn run(member: Arc<Member>, slot: StoreSlot) {
+    member.unless_stopped(async { tokio::join!(rounds(&member), confirm_returns(&member, &slot)) }).await;
+}
+
+async fn confirm_returns(member: &Member, slot: &StoreSlot) {
+    let hosts = &member.monitors.hosts;
+    let confirm = |node: NodeId| async move {
+        if returns::confirms(member, slot, node).await {
+            hosts.0.lock().unconfirmed.remove(&node);
+            member.own.services.changed.notify_one();
+        }
+    };
+
+    loop {
+        sleep_until(Cadence::default().after(PERIOD)).await;
+        stream::iter(hosts.returned()).for_each_concurrent(MAX_TESTS, confirm).await;
+    }
 }
 
 async fn rounds(member: &Member) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_rules::desired::KernelNames;
+use pontoon_rules::hosts::Doubts;
 use pontoon_rules::paths::{self, Measurements, Replies};
 use pontoon_rules::probe;
 use pontoon_store::model::id::{Mac, NodeId, Vni};
@@ -23,8 +24,13 @@ use crate::periodic::{Periodic, repeat};
 /// Period of the probes.
 pub(crate) const PERIOD: Duration = Duration::from_secs(10);
 
-/// Interval of the probes while a node does not answer.
-const RETRY_PERIOD: Duration = Duration::from_secs(3);
+/// Period of the probes while this node shares a network, or while a node does not answer. Services and names must
+/// avoid a broken path within 10 s.
+const SHORT_PERIOD: Duration = Duration::from_secs(3);
+
+/// Number of VXLAN probes without a reply after which a node's containers are the last choice. A restarting daemon misses
+/// fewer probes.
+const MISSES_FOR_DOUBT: u32 = 3;
 
 /// Number of rounds without a reply after which a node counts as unreached. A node that has just joined or moved may
 /// miss one round.
@@ -97,6 +103,27 @@ pub(crate) struct PlainProbes {
 }
 
 impl Member {
+    /// Returns the hosts whose containers are the last choice.
+    pub(crate) fn doubts(&self) -> Doubts {
+        Doubts {
+            plain: self.monitors.probes.results.having_missed(MISSES_FOR_DOUBT),
+            tunnels: self.monitors.tunnels.results.unreached(),
+            unconfirmed: self.monitors.hosts.unconfirmed(),
+        }
+    }
+
+    /// Passes new results of the probes on to services and names.
+    pub(super) fn announce_doubts(&self) {
+        if self.doubts() != self.own.services.facts().doubts {
+            self.own.services.changed.notify_one();
+        }
+    }
+
+    /// Returns the period of the probes on working paths.
+    pub(super) fn probe_period(&self) -> Duration {
+        if paths::shares_network(&self.state(), self.node()) { SHORT_PERIOD } else { PERIOD }
+    }
+
     /// Returns the latest results of all probes.
     pub(crate) fn measurements(&self) -> Measurements {
         let of = |results: &ProbeResults| Replies { times: results.round_trips(), unreached: results.unreached() };
@@ -167,6 +194,7 @@ pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<(), Ker
         probed = running(doubtful);
     }
     *ended = Some(Instant::now());
+    member.announce_doubts();
     Ok(())
 }
 
@@ -219,7 +247,11 @@ impl Periodic for Rounds<'_> {
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         test(self.member, self.names).await?;
-        Ok(if self.member.monitors.probes.results.silent().is_empty() { PERIOD } else { RETRY_PERIOD })
+        Ok(if self.member.monitors.probes.results.silent().is_empty() {
+            self.member.probe_period()
+        } else {
+            SHORT_PERIOD
+        })
     }
 }
 

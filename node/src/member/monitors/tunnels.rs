@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pontoon_rules::desired::KernelNames;
@@ -103,6 +103,7 @@ async fn keep(member: &Member, names: &KernelNames, mut look: TunnelLook) -> Res
         *counted = now;
     }
     *member.monitors.tunnels.latest.lock() = look.clone();
+    member.announce_doubts();
     Ok(look)
 }
 
@@ -111,20 +112,24 @@ async fn keep(member: &Member, names: &KernelNames, mut look: TunnelLook) -> Res
 pub(crate) struct TunnelTests {
     pub(crate) member: Arc<Member>,
     pub(crate) names: KernelNames,
+    /// Time of the latest pass that a silent tunnel has caused.
+    pub(crate) woken: Option<Instant>,
 }
 
 impl Periodic for TunnelTests {
     const MAX_RETRY_DELAY: Duration = PERIOD;
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
-        let Self { member, names } = self;
+        let Self { member, names, woken } = self;
         if member.reconciler.status().borrow().first_pass_done {
             test_in_turn(member, names).await?;
-            if !member.monitors.tunnels.results.silent().is_empty() {
+            if !member.monitors.tunnels.results.silent().is_empty() && woken.is_none_or(|last| last.elapsed() >= PERIOD)
+            {
                 // The kernel sends no event after `wg set`.
+                *woken = Some(Instant::now());
                 member.reconciler.wake();
             }
         }
-        Ok(PERIOD)
+        Ok(if peers(member).is_empty() { PERIOD } else { member.probe_period() })
     }
 }

@@ -25,7 +25,13 @@ fn create(world: &mut World, wanted: CreateService) -> VirtualService {
 }
 
 fn publish(service: &VirtualService, ports: &[&str], declared: bool) -> Command {
-    let port = |(port, target)| PublishedPort { port, target, nodes: Selector::default(), declared };
+    let port = |(port, target)| PublishedPort {
+        port,
+        target,
+        nodes: Selector::default(),
+        declared,
+        addresses: Default::default(),
+    };
     let ports = ports.iter().map(|text| port(Port::with_target(text).unwrap())).collect();
     Command::PublishPorts(PublishPorts { network: service.network, service: service.id, ports })
 }
@@ -175,7 +181,9 @@ proptest::proptest! {
         if let Ok(term) = text.parse::<Term>() {
             assert_eq!(term.to_string().parse(), Ok(term));
         }
-        if let Ok((port, _)) = Port::with_target(&text) {
+        let pairs = text.parse().map(|mapping: crate::port::PortMapping| mapping.pairs().collect::<Vec<_>>());
+        if let Ok((port, target)) = Port::with_target(&text) {
+            assert_eq!(pairs, Ok(vec![(port, target)]));
             assert_eq!(port.to_string().parse(), Ok(port));
         }
     }

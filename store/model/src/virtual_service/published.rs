@@ -1,7 +1,8 @@
 //! Published ports of services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 
 use pontoon_proto::{ShellCommand, v1};
 
@@ -11,9 +12,9 @@ use crate::codec::field::message;
 use crate::command::{Action, Outcome};
 use crate::encryption::Slot;
 use crate::id::{NetworkId, ServiceId};
-use crate::level::BALANCING;
+use crate::level::{BALANCING, PORT_MAPPINGS};
 use crate::object::{LeaseState, Network, Node, Subnet};
-use crate::port::Port;
+use crate::port::{HostAddresses, Port, PortMapping};
 use crate::rejection::{Reason, Rejection};
 use crate::selector::Selector;
 use crate::service::Protocol;
@@ -31,15 +32,35 @@ pub struct PublishedPort {
     pub nodes: Selector,
     /// True if a label has published the port.
     pub declared: bool,
+    /// Addresses of the hosts at which the port answers.
+    pub addresses: HostAddresses,
 }
 
-message!(PublishedPort = v1::PublishedPort, "published_port" { port, target, nodes, declared });
+message!(PublishedPort = v1::PublishedPort, "published_port" { port, target, nodes, declared, addresses });
 
 impl PublishedPort {
     /// Maximum number of hosts that serve a port. Each host costs an address, and routing rules in each backend.
     pub const MAX_HOSTS: usize = 64;
-    /// Maximum number of ports of a service.
-    const MAX_PORTS: usize = 64;
+    /// Maximum number of ports of a service, before the feature level with ranges.
+    const MAX_SINGLE_PORTS: usize = 64;
+
+    /// Returns the ports of some mappings. A port with one target and several addresses is listed once.
+    pub fn of_mappings(mappings: &[PortMapping], nodes: &Selector, declared: bool) -> Vec<Self> {
+        let mut ports: Vec<Self> = Vec::new();
+        let mut positions = BTreeMap::new();
+
+        for mapping in mappings {
+            for (port, target) in mapping.pairs() {
+                let addresses = mapping.addresses.clone();
+                let position = *positions.entry((port, target)).or_insert(ports.len());
+                match ports.get_mut(position) {
+                    Some(known) => known.addresses = known.addresses.union(&addresses),
+                    None => ports.push(Self { port, target, nodes: nodes.clone(), declared, addresses }),
+                }
+            }
+        }
+        ports
+    }
 
     /// Returns the selected nodes, oldest first. Only the first [`Self::MAX_HOSTS`] serve the port.
     pub fn selected<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Node> {
@@ -49,7 +70,14 @@ impl PublishedPort {
 
 impl fmt::Display for PublishedPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}/{}", self.port.number, self.target, self.port.protocol)
+        let Self { port: Port { number, protocol }, target, addresses, .. } = self;
+        if addresses.is_default() {
+            return write!(f, "{number}:{target}/{protocol}");
+        }
+
+        let sockets = addresses.listed().iter().map(|address| SocketAddr::new(*address, *number));
+        let entries: Vec<String> = sockets.map(|socket| format!("{socket}:{target}/{protocol}")).collect();
+        f.write_str(&entries.join(","))
     }
 }
 
@@ -80,6 +108,7 @@ pub struct PublishPorts {
     /// Service.
     pub service: ServiceId,
     /// Ports. A user's command can replace the service's port of a label, and can change the hosts of a port.
+    /// Each side can change the addresses of its own ports.
     pub ports: Vec<PublishedPort>,
 }
 
@@ -87,7 +116,7 @@ message!(PublishPorts = v1::PublishPorts, "publish_ports" { network, service, po
 
 impl Action for PublishPorts {
     fn feature_level(&self) -> u32 {
-        BALANCING
+        if self.ports.iter().all(|port| port.addresses.is_default()) { BALANCING } else { PORT_MAPPINGS }
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
@@ -100,9 +129,14 @@ impl Action for PublishPorts {
         service.published.retain(stays);
         service.published.extend(self.ports.iter().cloned());
         service.published.sort_by_key(|published| published.port);
-        if service.published.len() > PublishedPort::MAX_PORTS {
+        let most = if change.state.has_level(PORT_MAPPINGS) {
+            PortMapping::MAX_PORTS
+        } else {
+            PublishedPort::MAX_SINGLE_PORTS
+        };
+        if service.published.len() > most {
             let message = format!("service {} would have {} ports", service.name, service.published.len());
-            return Err(Rejection::new(Reason::TooLarge, message, format!("use {} at most", PublishedPort::MAX_PORTS)));
+            return Err(Rejection::new(Reason::TooLarge, message, format!("use {most} at most")));
         }
         self.ports.iter().try_for_each(|new| self.check(&change.state, new))?;
         self.check_room(&change.state, change.network(self.network)?)?;
@@ -146,7 +180,11 @@ impl PublishPorts {
             return refuse(Reason::PortTaken, "pontoond needs the port between the hosts", "use another port");
         }
         let Some((holder, old)) = state.published().find(|(_, old)| old.port == port) else { return Ok(()) };
-        if holder.id == self.service && !new.declared && (old.declared || old.target == new.target && old != new) {
+        let may_replace = match new.declared {
+            true => old.declared && old.target == new.target && old.addresses != new.addresses,
+            false => old.declared || old.target == new.target && old != new,
+        };
+        if holder.id == self.service && may_replace {
             return Ok(());
         }
         let name = state.full_name(holder);

@@ -30,7 +30,11 @@ fn a_silent_data_address_is_named_with_the_command_that_cures_it() {
     );
     assert!(one[0].cure.contains(opens) && one[0].cure.contains("on node2 or on this host"), "{one:?}");
     let all = ask(&state, &[]);
-    assert!(all.len() == 2 && all.iter().all(|finding| finding.cure.contains("on this host:")), "{all:?}");
+    assert!(
+        all.len() == 2
+            && all.iter().all(|finding| finding.cure.contains("4789 on this host (in and out, and without --state")),
+        "{all:?}"
+    );
 
     // The advised command gives the node's data address the value of the advertise address, which the other nodes
     // reach.

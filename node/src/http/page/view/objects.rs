@@ -81,7 +81,12 @@ impl PageView<'_> {
         let headings = ["Port", "Target", "Open on", "Taken on", "Missing on"];
         let ports =
             self.list("Published ports", headings, service.published.iter().zip(&view.ports), |(port, view)| {
-                cells![port.port, port.target, hosts(&view.open_on), hosts(&view.taken_on), hosts(&view.missing_on)]
+                let place = if port.addresses.is_empty() {
+                    port.port.clone()
+                } else {
+                    format!("{} at {}", port.port, port.addresses.join(", "))
+                };
+                cells![place, port.target, hosts(&view.open_on), hosts(&view.taken_on), hosts(&view.missing_on)]
             });
         Some(html! { (head("Service", name, facts)) (backends) (ports) (self.events()) })
     }
@@ -139,7 +144,7 @@ fn tone(state: v1::BackendState) -> Tone {
     match state {
         v1::BackendState::Ready => Tone::Up,
         v1::BackendState::Unhealthy | v1::BackendState::HostDown => Tone::Down,
-        v1::BackendState::Starting | v1::BackendState::Standby => Tone::Impaired,
+        v1::BackendState::Starting | v1::BackendState::Standby | v1::BackendState::Unreachable => Tone::Impaired,
         _ => Tone::Idle,
     }
 }

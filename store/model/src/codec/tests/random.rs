@@ -339,7 +339,8 @@ fn of_services(state: &State, &Dice { kind, a, b, c, .. }: &Dice, node: NodeId) 
     match (kind, state.containers_of_network(network).last()) {
         (48, _) => Command::RemoveService(RemoveService { network, service, declared }),
         (49 | 50, _) => {
-            let ports = vec![PublishedPort { port, target: 8080, nodes: selector, declared }];
+            let ports =
+                vec![PublishedPort { port, target: 8080, nodes: selector, declared, addresses: Default::default() }];
             Command::PublishPorts(PublishPorts { network, service, ports })
         }
         (51..=53, _) => Command::UnpublishPorts(UnpublishPorts { network, service, ports: [port].into(), declared }),

@@ -1,0 +1,112 @@
+//! Filters of the host that close its published ports, and that only the administrator may open.
+//!
+//! The cures accept all packets of the host links. The daemon's own table lets only published ports, routed clients and
+//! their replies through these links.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pontoon_model::id::NodeId;
+use pontoon_model::object::Family;
+use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
+
+use super::firewall::{iptables_for, nft_insert, nft_interface};
+use super::{Check, Finding, HostFirewall};
+
+/// The host's filters for forwarded packets.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LinkFilters {
+    /// Pattern for the names of the host links, in the syntax of nft.
+    pub links: String,
+    /// Chains with the policy `drop` and without an accept for the links, each as family, table and name.
+    pub closed: Vec<String>,
+    /// Output of `iptables-legacy -S FORWARD`, for each family with such a table.
+    pub legacy: BTreeMap<Family, Vec<String>>,
+    /// Tool that manages the filters.
+    pub firewall: HostFirewall,
+}
+
+/// Returns the families in which node `me` has published ports for other machines.
+pub fn port_families(state: &State, me: NodeId) -> BTreeSet<Family> {
+    let mut families = BTreeSet::new();
+
+    for (service, published) in state.published() {
+        if state.host_links.get(&(service.network, me)).is_some_and(|link| link.open.contains(&published.port)) {
+            let public = published.addresses.listed().iter().filter(|address| !address.is_loopback());
+            let served =
+                public.filter(|address| service.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4()));
+            families.extend(served.map(|address| Family::of(*address)));
+        }
+    }
+    families
+}
+
+/// Warns of each filter that may close the published ports of these families.
+pub fn closed_ports(filters: &LinkFilters, families: &BTreeSet<Family>) -> Vec<Finding> {
+    let is_used = |chain: &&String| match chain.split(' ').next() {
+        Some("ip") => families.contains(&Family::V4),
+        Some("ip6") => families.contains(&Family::V6),
+        family => family == Some("inet"),
+    };
+    let mut found: Vec<Finding> =
+        filters.closed.iter().filter(is_used).map(|chain| warning(chain, filters.opening(chain))).collect();
+
+    for (family, rules) in filters.legacy.iter().filter(|(family, _)| families.contains(family)) {
+        let program = if *family == Family::V4 { "iptables-legacy" } else { "ip6tables-legacy" };
+        if let Some(opening) = filters.legacy_opening(program, rules) {
+            found.push(warning(&format!("FORWARD of {program}"), Some(opening)));
+        }
+    }
+    found
+}
+
+fn warning(chain: &str, opening: Option<ShellCommand>) -> Finding {
+    let evidence = format!(
+        "chain {chain} drops forwarded packets, and has no rule for Pontoon's links: the published ports of this host may \
+         be closed"
+    );
+    let opening =
+        opening.map_or("use the program that has created the chain".to_owned(), |command| command.to_string());
+
+    Finding::warning(Check::Forwarding, evidence, format!("open the ports, and save the rules: {opening}"))
+        .about("published ports")
+}
+
+impl LinkFilters {
+    fn iptables_pattern(&self) -> String {
+        self.links.replace('*', "+")
+    }
+
+    fn opening(&self, chain: &str) -> Option<ShellCommand> {
+        match iptables_for(chain, !self.legacy.is_empty()) {
+            Some(_) if self.firewall == HostFirewall::Ufw && chain.ends_with(" filter FORWARD") => {
+                Some(ShellCommand::new("ufw route allow out on").value(self.iptables_pattern()))
+            }
+            Some(iptables) => Some(self.accepts(&iptables.words("-A FORWARD"))),
+            None => {
+                let links = nft_interface(&self.links)?;
+                let accept = |key| Some(nft_insert(chain)?.option(key, &links).words("accept"));
+                Some(accept("oifname")?.and(accept("iifname")?))
+            }
+        }
+    }
+
+    /// Returns the commands for a closed chain. The new rules follow Docker's, so that `DOCKER-USER` stays in force.
+    fn legacy_opening(&self, program: &'static str, rules: &[String]) -> Option<ShellCommand> {
+        let refusals = ["-P FORWARD DROP", "-A FORWARD -j DROP", "-A FORWARD -j REJECT"];
+        let refuses = rules.iter().any(|rule| refusals.iter().any(|refusal| rule.starts_with(refusal)));
+        let to_links = format!(" -o {} ", self.iptables_pattern());
+        if !refuses || rules.iter().any(|rule| rule.contains(&to_links) && rule.ends_with("-j ACCEPT")) {
+            return None;
+        }
+
+        // The first line has the policy, so the position of a line is the number of its rule.
+        let last_of_docker = rules.iter().rposition(|rule| rule.contains("-j DOCKER")).unwrap_or_default();
+        Some(self.accepts(&ShellCommand::new(program).option("-I FORWARD", last_of_docker + 1)))
+    }
+
+    fn accepts(&self, add: &ShellCommand) -> ShellCommand {
+        let accept = |direction| add.clone().option(direction, self.iptables_pattern()).words("-j ACCEPT");
+        accept("-o").and(accept("-i"))
+    }
+}

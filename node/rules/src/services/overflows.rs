@@ -1,0 +1,124 @@
+//! Warnings about the kernel's tables that traffic fills.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pontoon_model::time::Timestamp;
+use pontoon_proto::ShellCommand;
+
+use super::inbound::MAX_UDP_FLOWS;
+
+/// Time for which a warning outlasts its last overflow.
+const WARNING_LIFE: Duration = Duration::from_secs(3600);
+
+/// Figures of one namespace. The counters only grow, until their table or their namespace ends.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TableUse {
+    /// Number of tracked connections.
+    pub tracked: u64,
+    /// `nf_conntrack_max`.
+    pub limit: u64,
+    /// Counter of the tracked connections that had to make room.
+    pub evicted: u64,
+    /// Counter of the packets that connection tracking has dropped, for lack of room or for another reason.
+    pub dropped: u64,
+    /// Counter of the datagrams whose flow has found no room in a backend's table.
+    pub unnoted: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum FullTable {
+    Tracking,
+    UdpFlows,
+}
+
+#[derive(Debug)]
+struct Overflow {
+    count: u64,
+    last: Timestamp,
+    limit: u64,
+}
+
+/// Recent overflows. A place is a text such as `container web`.
+#[derive(Debug, Default)]
+pub struct Overflows {
+    /// `None` before the first figures, whose overflows can be of any age.
+    before: Option<BTreeMap<String, TableUse>>,
+    recent: BTreeMap<(String, FullTable), Overflow>,
+}
+
+impl Overflows {
+    /// Compares the figures of all places with their previous figures.
+    pub fn note(&mut self, figures: BTreeMap<String, TableUse>, now: Timestamp) {
+        for (place, new) in &figures {
+            let old = self.before.as_ref().map_or(*new, |before| before.get(place).copied().unwrap_or_default());
+            let is_full = new.tracked.max(old.tracked) * 10 > new.limit * 9;
+            let dropped = if is_full { new.dropped.saturating_sub(old.dropped) } else { 0 };
+
+            let counts = [
+                (FullTable::Tracking, dropped + new.evicted.saturating_sub(old.evicted)),
+                (FullTable::UdpFlows, new.unnoted.saturating_sub(old.unnoted)),
+            ];
+            for (table, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+                let key = (place.clone(), table);
+                let count = count + self.recent.get(&key).map_or(0, |known| known.count);
+                self.recent.insert(key, Overflow { count, last: now, limit: new.limit });
+            }
+        }
+
+        // A higher limit is the cure.
+        let has_limit = |place: &String, limit: u64| figures.get(place).is_some_and(|new| new.limit <= limit);
+        self.recent.retain(|(place, _), known| now < known.last + WARNING_LIFE && has_limit(place, known.limit));
+        self.before = Some(figures);
+    }
+
+    /// Returns a warning for each full table.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.recent.iter().map(|((place, table), Overflow { count, limit, .. })| match table {
+            FullTable::Tracking => {
+                let raise = ShellCommand::new("sysctl -w").value(format!("net.netfilter.nf_conntrack_max={}", limit * 2));
+                format!(
+                    "connection tracking of {place} was full within the last hour, and has lost {count} flows: look for a \
+                     flood, or run {raise} on the host"
+                )
+            }
+            FullTable::UdpFlows => format!(
+                "{place} had more than {MAX_UDP_FLOWS} UDP flows within the last hour, so {count} datagrams may lack their \
+                 answers: look for a flood, or start more backends"
+            ),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: TableUse = TableUse { tracked: 1, limit: 100, evicted: 7, dropped: 7, unnoted: 7 };
+
+    fn warnings_after(looks: &[(TableUse, u64)]) -> String {
+        let mut overflows = Overflows::default();
+        for (figures, minutes) in looks {
+            overflows.note([("this host".to_owned(), *figures)].into(), Timestamp(minutes * 60_000));
+        }
+        overflows.warnings().collect()
+    }
+
+    #[test]
+    fn only_a_new_loss_in_a_full_table_is_an_overflow() {
+        let after = |new| warnings_after(&[(OLD, 0), (new, 1)]);
+
+        assert_eq!(after(TableUse { dropped: 9, ..OLD }), "");
+        assert!(after(TableUse { dropped: 9, evicted: 8, tracked: 99, ..OLD }).contains("has lost 3 flows"));
+        assert!(after(TableUse { unnoted: 12, ..OLD }).contains("so 5 datagrams"));
+    }
+
+    #[test]
+    fn a_warning_ends_after_an_hour_or_with_its_cure() {
+        let full = TableUse { evicted: 8, ..OLD };
+        let after = |last| warnings_after(&[(OLD, 0), (full, 1), last]);
+
+        assert!(after((full, 60)).contains("nf_conntrack_max=200"));
+        assert_eq!(after((full, 61)) + &after((TableUse { limit: 200, ..full }, 2)), "");
+    }
+}

@@ -1,0 +1,43 @@
+//! After the death of a host, the state still has its containers as running. The host must confirm them first.
+
+use std::time::Duration;
+
+use pontoon_proto::v1;
+use pontoon_store::StoreSlot;
+use pontoon_store::model::id::{EndpointId, NodeId};
+use pontoon_store::model::object::{EndpointState, NodeState};
+
+use crate::error::DaemonError;
+use crate::member::Member;
+
+/// Maximum time for the host's answer, which needs a look into each container.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns whether a node runs all containers that this node's view has there.
+pub(super) async fn confirms(member: &Member, slot: &StoreSlot, node: NodeId) -> bool {
+    // No call reaches a node behind NAT. While the leader hears such a node, its reports arrive.
+    if let Some(known) = member.state().nodes.get(&node).filter(|known| known.behind_nat) {
+        return known.state == NodeState::Ready;
+    }
+
+    let request = v1::InquireRequest { running: running(member, node), ..v1::InquireRequest::default() };
+    request.running.is_empty()
+        || slot.inquire(node, request, ANSWER_TIMEOUT).await.is_ok_and(|answer| answer.not_running.is_empty())
+}
+
+/// Returns those of this node's endpoints whose containers do not run.
+pub(crate) async fn not_running(member: &Member, mut asked: Vec<u64>) -> Result<Vec<u64>, DaemonError> {
+    let ids: Vec<EndpointId> = asked.iter().copied().map(EndpointId).collect();
+    let pass = member.reconciler.pass_for(ids).await?;
+    let running = running(member, member.node());
+
+    asked.retain(|id| running.binary_search(id).is_err() || pass.vanished.contains_key(&EndpointId(*id)));
+    Ok(asked)
+}
+
+/// Returns the sorted ids.
+fn running(member: &Member, node: NodeId) -> Vec<u64> {
+    let state = member.state();
+    let active = state.containers_of_node(node).filter(|endpoint| endpoint.state == EndpointState::Active);
+    active.map(|endpoint| endpoint.id.0).collect()
+}

@@ -1,0 +1,76 @@
+//! Gathers the [`BackendFacts`].
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use pontoon_rules::services::{BackendFacts, udp_backends};
+use pontoon_store::model::id::EndpointId;
+use pontoon_store::model::object::Sandbox;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use super::facts::Round;
+use super::ports::is_routable;
+use crate::kernel;
+use crate::member::Member;
+
+/// Least interval of the looks at unchanged backends. A VPN client can add an address at any time.
+const PERIOD: Duration = Duration::from_secs(3);
+const LACKS_RULES_NOTE: &str = "this kernel lacks some rules for published ports, so a client of several hosts can lose \
+                                connections, and a server with connected UDP sockets can lose datagrams: follow pontoon \
+                                doctor, and restart pontoond";
+
+static LACKS_RULES: LazyLock<bool> = LazyLock::new(|| kernel::service_trial().error.is_some());
+
+/// This node's backends of UDP ports. `None`: the cluster publishes no port.
+type UdpBackends = Option<BTreeMap<EndpointId, Sandbox>>;
+
+pub(super) async fn run(member: &Member, mut rounds: watch::Receiver<Round>) {
+    let mut known = None;
+    let mut latest = Instant::now();
+
+    while rounds.changed().await.is_ok() {
+        let backends = list(member);
+        if backends == known && latest.elapsed() < PERIOD {
+            continue;
+        }
+        known.clone_from(&backends);
+        latest = Instant::now();
+
+        if read(member, backends).await {
+            // The loop ends only with the member.
+            let _ = member.reconciler.begin_pass_over(Vec::new()).await;
+        }
+    }
+}
+
+/// Reads the facts for the first pass, which would otherwise remove the elements that follow from them.
+pub(crate) async fn prepare(member: &Member) {
+    read(member, list(member)).await;
+}
+
+fn list(member: &Member) -> UdpBackends {
+    let facts = member.own.services.facts();
+    let state = member.state();
+
+    state.published().next()?;
+    Some(udp_backends(&state, member.node(), &facts))
+}
+
+/// Returns whether the facts have changed.
+async fn read(member: &Member, backends: UdpBackends) -> bool {
+    let mut facts = BackendFacts::default();
+    if let Some(backends) = backends {
+        // A container can end at any time.
+        let addresses = backends.into_iter().filter_map(|(id, sandbox)| {
+            Some((id, kernel::addresses_in(&sandbox).ok()?.into_iter().filter(is_routable).collect()))
+        });
+        let look = spawn_blocking(|| BackendFacts { lacks_rules: *LACKS_RULES, addresses: addresses.collect() });
+        facts = look.await.unwrap_or_default();
+    }
+
+    member.own.services.set_notes("kernel", facts.lacks_rules.then(|| LACKS_RULES_NOTE.to_owned()));
+    member.own.services.set_backend_facts(facts)
+}
