@@ -2,7 +2,7 @@
 //!
 //! - `facts`: gathers what this node knows ahead of the cluster, and holds the published ports; never waits for a majority
 //! - `backends`: reads what the rules in a backend need from the kernel
-//! - `overflows`, `firewall`: warn of full tables, and of filters that close the published ports
+//! - `overflows`: warns of full tables
 //! - `report`: writes the labels and the ports of this node
 //! - `declare`: on the leader, creates and removes what labels declare
 //! - `expose`: puts this host on a network
@@ -11,7 +11,6 @@ pub(crate) mod backends;
 mod declare;
 pub(crate) mod expose;
 mod facts;
-pub(crate) mod firewall;
 mod overflows;
 mod ports;
 mod report;

@@ -28,7 +28,7 @@ use crate::daemon::Daemon;
 use crate::member::Member;
 use crate::member::cluster_view::with_place;
 use crate::member::monitors::{clock, hosts, probe, switching, tunnels};
-use crate::{docker, host, kernel, services};
+use crate::{docker, host, kernel};
 
 /// Diagnosis service of the admin API.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ struct Seen {
 /// Examines everything that this daemon depends on, without changes.
 pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     let member = daemon.try_member();
-    let ports = OptionFuture::from(member.as_deref().map(|member| services::firewall::findings(daemon, member)));
+    let ports = OptionFuture::from(member.as_deref().map(|member| super::firewall::findings(daemon, member)));
     let (seen, ports) = tokio::join!(look(daemon, member.as_deref()), ports);
     let Some(member) = member else {
         let mut found = findings(daemon, None, &seen);

@@ -9,6 +9,7 @@ mod encryption;
 pub mod endpoint;
 pub(crate) mod events;
 pub(crate) mod exposure;
+mod firewall;
 pub(crate) mod health;
 pub(crate) mod inquiry;
 pub mod name;

@@ -23,11 +23,11 @@ use tonic::{Request, Response, Status};
 
 use self::view::{Viewer, with_viewer};
 use super::access::origin;
+use super::firewall;
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::objects::{find_network, find_node};
 use crate::member::{Member, WRITE_DEADLINE};
-use crate::services::firewall;
 
 /// Maximum time for the nodes to report the labels of a new selector.
 const LABEL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -94,6 +94,7 @@ impl BalancerService for Services {
 
     async fn publish_ports(&self, request: Request<v1::PublishPortsRequest>) -> Answer {
         let member = self.0.member()?;
+        let before = find(&member.state(), &request.get_ref().service).map(|known| known.published.clone());
         let service = write(&member, &request, publication).await?;
         let is_reported = |state: &State, published: &PublishedPort| {
             let hosts = published.selected(state).take(PublishedPort::MAX_HOSTS);
@@ -109,6 +110,7 @@ impl BalancerService for Services {
 
         let mut response = answer(&member, &service).await?;
         response.get_mut().warnings.extend(firewall::warnings(&self.0, &member).await);
+        response.get_mut().warnings.extend(lost_address(&before.unwrap_or_default(), &service.published));
         Ok(response)
     }
 
@@ -260,6 +262,14 @@ fn withdrawal(Viewer { state, .. }: &Viewer<'_>, request: &v1::UnpublishPortsReq
         ports,
         declared: false,
     }))
+}
+
+/// Returns the warning about the first port that no longer answers at one of its named addresses.
+fn lost_address(before: &[PublishedPort], now: &[PublishedPort]) -> Option<String> {
+    before.iter().filter(|old| !old.addresses.is_default()).find_map(|old| {
+        let new = now.iter().find(|new| new.port == old.port && !new.addresses.covers_all(&old.addresses))?;
+        Some(format!("{new} has replaced {old}: to keep both, give them in one command"))
+    })
 }
 
 /// Refuses the removal of a port that also answers at other addresses than the named ones.

@@ -24,7 +24,7 @@ const LACKS_RULES_NOTE: &str = "this kernel lacks some rules for published ports
 
 static LACKS_RULES: LazyLock<bool> = LazyLock::new(|| kernel::service_trial().error.is_some());
 
-/// This node's backends of UDP ports. `None`: the cluster publishes no port.
+/// This node's backends of UDP ports. `None`: the cluster has no way in for outside clients.
 type UdpBackends = Option<BTreeMap<EndpointId, Sandbox>>;
 
 pub(super) async fn run(member: &Member, mut rounds: watch::Receiver<Round>) {
@@ -55,8 +55,8 @@ fn list(member: &Member) -> UdpBackends {
     let facts = member.own.services.facts();
     let state = member.state();
 
-    state.published().next()?;
-    Some(udp_backends(&state, member.node(), &facts))
+    let has_clients = !state.host_links.is_empty() || state.published().next().is_some();
+    has_clients.then(|| udp_backends(&state, member.node(), &facts))
 }
 
 /// Returns whether the facts have changed.

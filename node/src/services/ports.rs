@@ -9,6 +9,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::socket::{setsockopt, sockopt};
 use pontoon_rules::services::wanted_ports;
 use pontoon_store::model::id::NodeId;
@@ -29,8 +30,6 @@ const ADDRESSES_LIFE: Duration = Duration::from_secs(5);
 /// traffic (RFC 6666).
 const ANCHORS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(127, 80, 84, 1)), IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0x5054))];
-/// Number of sockets from which on further ports keep only their anchors and their named addresses.
-const SOCKET_BUDGET: usize = 512;
 
 /// A port that selects this node.
 pub(super) struct Wanted {
@@ -112,8 +111,10 @@ impl Ports {
             self.listed = Some(now);
         }
 
+        // Beyond this number of sockets, further ports keep only their anchors and their named addresses.
+        let budget = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(files, _)| files as usize / 4);
         for (position, (port, Wanted { addresses, was_taken })) in wanted.into_iter().enumerate() {
-            let claims = claims(&addresses, &self.local, position * self.local.len() < SOCKET_BUDGET);
+            let claims = claims(&addresses, &self.local, position * self.local.len() < budget);
             let hold = before.remove(&port).unwrap_or(Hold::Taken(if was_taken { now + BOOT_TIME } else { now }));
             self.holds.insert(port, hold.renewed(port, &claims, now));
         }

@@ -2,12 +2,12 @@
 
 use std::net::{IpAddr, TcpListener, UdpSocket};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Options, run_with};
 use pontoon_tests::wait_for;
 
 use super::oracle::backends::{query, start_dns, udp_client};
-use super::oracle::hosts::{Admin, Firewall};
+use super::oracle::hosts::{Admin, Firewall, advice};
 use super::traffic::{Connections, Protocol, Server, Target};
 use super::{Member, OUTSIDER, SOON, from_outside, mentions, shows, wait_kernels};
 
@@ -52,7 +52,11 @@ fn a_port_answers_only_at_its_addresses() -> Result<()> {
         from_outside(cluster, 0, 81).is_closed(&first.server)?;
 
         cluster.cli(0).run("publish add web 198.51.100.1:82:8080")?;
-        shows(cluster, 0, "status", |status| mentions(&status["warnings"], &["82/tcp at 198.51.100.1"]))
+        shows(cluster, 0, "status", |status| mentions(&status["warnings"], &["82/tcp at 198.51.100.1"]))?;
+
+        let answer = cluster.cli(0).run("publish add web 192.168.140.200:82:8080")?;
+        ensure!(mentions(&answer["warnings"], &["has replaced 198.51.100.1:82"]), "{answer}");
+        Ok(())
     })
 }
 
@@ -103,6 +107,45 @@ fn an_outside_client_takes_the_fast_path_but_not_with_the_address_of_a_container
         entry.answers()?;
         ensure!(server.server.datagrams() == before + 2, "a forged datagram has arrived");
         Ok(())
+    })
+}
+
+#[test]
+fn a_routed_connection_survives_the_start_and_the_end_of_a_port() -> Result<()> {
+    on_two_hosts(|cluster| {
+        let server = Member::attach(cluster, 0, "web", "app", "")?;
+        super::create(cluster, "web --network app")?;
+        cluster.cli(1).run("expose app --route-for 192.168.140.1")?;
+        cluster.router().ip(&format!("route add {} via {}", server.addresses[0], cluster.hosts()[1].address))?;
+        let routed = Target::new(cluster.router(), &server.addresses[..1], 8080).only(Protocol::Tcp);
+        routed.leads_to(&["web"])?;
+
+        let mut flows = Vec::new();
+        for change in ["add", "rm", "add"] {
+            flows.extend(routed.open()?);
+            cluster.cli(0).run(&format!("publish {change} web 80:8080"))?;
+            flows.iter().try_for_each(|flow| flow.ask().map(drop))?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn an_own_chain_with_a_last_reject_gets_a_command_that_opens_the_port() -> Result<()> {
+    on_two_hosts(|cluster| {
+        let host = &cluster.hosts()[0].netns;
+        let server = backend(cluster, 0, "w1", "80:8080")?;
+        let entry = from_outside(cluster, 0, 80).only(Protocol::Tcp);
+        entry.leads_to(&["w1"])?;
+
+        host.run(
+            "nft",
+            &["table inet site { chain forward { type filter hook forward priority 0; counter reject; }; }"],
+        )?;
+        entry.is_closed(&server.server)?;
+        let cure = wait_for("the cure", SOON, || advice(cluster, 0)?.pop().context("no cure"))?;
+        host.run("sh", &["-ec", &cure])?;
+        entry.answers()
     })
 }
 

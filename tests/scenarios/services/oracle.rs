@@ -15,6 +15,9 @@ use crate::docker::{on_engines, run_on};
 
 /// Port of `-p` on the first host.
 const OF_DOCKER: u16 = 8000;
+/// A filter before Docker's rules. Its chain ends with a drop, but is not the end of `FORWARD`.
+const ALLOWED_CLIENTS: &str = "iptables -N ALLOWED; iptables -A ALLOWED ! -s 198.51.100.0/24 -j RETURN
+    iptables -A ALLOWED -j DROP; iptables -I FORWARD 2 -j ALLOWED";
 
 /// Returns the port of `-p`, and then the published port of each host.
 fn entries(cluster: &Cluster) -> [Target; 3] {
@@ -41,6 +44,7 @@ fn on_all_hosts(cluster: &Cluster, script: &str) -> Result<()> {
 #[test]
 fn a_published_port_answers_like_a_port_of_docker() -> Result<()> {
     on_engines(&TWO, |cluster| {
+        on_all_hosts(cluster, ALLOWED_CLIENTS)?;
         // The cloud images of some providers begin with this rule.
         on_all_hosts(cluster, "iptables -A FORWARD -j REJECT --reject-with icmp-host-prohibited")?;
         cluster.cli(0).run("network create app --wait")?;

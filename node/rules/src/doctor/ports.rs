@@ -18,7 +18,7 @@ use super::{Check, Finding, HostFirewall};
 pub struct LinkFilters {
     /// Pattern for the names of the host links, in the syntax of nft.
     pub links: String,
-    /// Chains with the policy `drop` and without an accept for the links, each as family, table and name.
+    /// Chains that refuse by default and have no accept for the links, each as family, table and name.
     pub closed: Vec<String>,
     /// Output of `iptables-legacy -S FORWARD`, for each family with such a table.
     pub legacy: BTreeMap<Family, Vec<String>>,

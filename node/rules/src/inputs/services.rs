@@ -69,7 +69,8 @@ impl ServiceInputs {
                     hosts: admitted(&hosts, endpoint, own),
                     mtu: network.mtu,
                     udp: is_open || targets.iter().any(|port| port.protocol == Protocol::Udp),
-                    targets: if own.backends.lacks_rules { BTreeSet::new() } else { targets },
+                    lacks_rules: own.backends.lacks_rules,
+                    targets,
                     addresses: own.backends.addresses.get(&endpoint.id).cloned().unwrap_or_default(),
                 });
                 let (_, client) = clients.entry(&sandbox.key).or_insert_with(|| (sandbox.clone(), Client::default()));

@@ -6,8 +6,6 @@ use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, NetworkId, ServiceId};
 use pontoon_model::object::{Family, Sandbox};
-use pontoon_model::port::Port;
-use pontoon_model::service::Protocol;
 
 use super::inbound::{self, Inbound};
 use super::table::{Dialect, Pool};
@@ -128,7 +126,6 @@ fn rules(dialect: &Dialect, place: Place, slots: usize, inbound: &[(&Inbound, Ip
 
 /// Returns a table with every kind of a container's rules, for a test of the kernel.
 pub fn sample_table() -> Table {
-    let targets = [Port { number: 53, protocol: Protocol::Udp }].into();
-    let inbound = Inbound { mtu: 1450, udp: true, targets, ..Inbound::default() };
+    let inbound = Inbound { mtu: 1450, udp: true, ..Inbound::default() };
     rules(&Dialect::of(Family::V4), Place::Host, 1, &[(&inbound, IpAddr::from([203, 0, 113, 1]))])
 }

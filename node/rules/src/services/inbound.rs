@@ -50,7 +50,9 @@ pub(crate) struct Inbound {
     pub(crate) hosts: Arc<[Ingress]>,
     pub(crate) mtu: u32,
     pub(crate) udp: bool,
-    /// Ports of the container to which published ports lead. Empty if the kernel lacks the rules for them.
+    /// True if the kernel lacks the rules for zones and for sockets.
+    pub(crate) lacks_rules: bool,
+    /// Ports of the container to which published ports lead.
     pub(crate) targets: BTreeSet<Port>,
     /// Addresses of all interfaces of the container.
     pub(crate) addresses: Vec<IpAddr>,
@@ -66,7 +68,7 @@ impl Inbound {
         for host in self.hosts.iter() {
             table.elements.insert(ingresses.element([Value::Mac(host.mac), own()]), Some(Value::Mark(host.mark())));
             table.extend(&gateways, dialect.only(&host.addresses).map(|gateway| [Value::Address(gateway)]));
-            if !self.targets.is_empty() {
+            if !self.lacks_rules {
                 table.extend(&LINKS, [[Value::Mac(host.mac)]]);
             }
         }
@@ -92,13 +94,13 @@ fn other_addresses(dialect: &Dialect) -> [Set; 4] {
 /// Adds the sets and the chains for all interfaces of a container, each with its address.
 pub(super) fn add_rules(table: &mut Table, dialect: &Dialect, interfaces: &[(&Inbound, IpAddr)]) {
     let Some(mtu) = interfaces.iter().map(|(inbound, _)| inbound.mtu).min() else { return };
-    let has_targets = interfaces.iter().any(|(inbound, _)| !inbound.targets.is_empty());
+    let has_all_rules = interfaces.iter().any(|(inbound, _)| !inbound.lacks_rules);
     let udp: Vec<IpAddr> = interfaces.iter().filter(|(inbound, _)| inbound.udp).map(|(_, own)| *own).collect();
 
     table.sets.extend(sets(dialect));
     table.sets.extend(other_addresses(dialect));
-    let of_requests = if has_targets { add_zones(table, dialect) } else { String::new() };
-    let of_replies = if udp.is_empty() { String::new() } else { add_udp(table, dialect, &udp, has_targets) };
+    let of_requests = if has_all_rules { add_zones(table, dialect) } else { String::new() };
+    let of_replies = if udp.is_empty() { String::new() } else { add_udp(table, dialect, &udp, has_all_rules) };
     table.rules += &marking(dialect, mtu, &of_requests, &of_replies);
 }
 
@@ -146,8 +148,9 @@ fn marking(dialect: &Dialect, mtu: u32, of_requests: &str, of_replies: &str) -> 
 /// A client may use one source port towards two hosts. After the hosts' translation, both connections look alike. In two
 /// zones they stay apart, and the kernel's NAT gives the later one another source port.
 ///
-/// A connection can be older than these rules, as after an upgrade. Its next segment would get another port, and then a
-/// reset. The rule drops that segment, and the set `unzoned` leads the repetition to the old tracking entry.
+/// Only the targets of published ports get zones, so that a routed client can change its router. An open connection
+/// therefore misses its tracking entry after a change of the ports, or after an upgrade. Its next segment would get another
+/// port, and then a reset. Chain `stray` drops that segment, and a set leads the repetition to the other zone.
 fn add_zones(table: &mut Table, dialect: &Dialect) -> String {
     let ip = dialect.ip;
     let connection = format!("ether saddr . {ip} saddr . tcp sport . tcp dport");
@@ -156,7 +159,10 @@ fn add_zones(table: &mut Table, dialect: &Dialect) -> String {
         Family::V6 => (&[Type::Mac, Type::Ipv6, Type::Port, Type::Port], "icmpv6 type <= packet-too-big"),
     };
 
-    table.sets.extend([LINKS, Set { key, ..dialect.flows("unzoned", "flags dynamic, timeout; timeout 10m") }]);
+    table.sets.push(LINKS);
+    table.sets.extend(
+        ["zoned", "unzoned"].map(|name| Set { key, ..dialect.flows(name, "flags dynamic, timeout; timeout 10m") }),
+    );
     table.rules += &format!(
         "
     chain by_host {{
@@ -166,23 +172,28 @@ fn add_zones(table: &mut Table, dialect: &Dialect) -> String {
     chain zoning {{
         type filter hook prerouting priority -290; policy accept;
         {ip} daddr . meta l4proto . th dport @targets {ip} saddr != @gateways goto by_host
+        {connection} @zoned update @zoned {{ {connection} }} goto by_host
         {errors} goto by_host
+    }}
+    chain stray {{
+        ct original zone != 0 {connection} != @zoned add @unzoned {{ {connection} }} drop
+        ct original zone 0 {connection} != @unzoned {connection} != @zoned add @zoned {{ {connection} }} drop
     }}"
     );
-    format!("tcp flags & syn == 0 ct state new ct original zone != 0 add @unzoned {{ {connection} }} drop")
+    format!("ct state new tcp flags & syn == 0 {ip} saddr != @gateways goto stray")
 }
 
 /// Adds the chains for UDP sockets that take their address from the default route. Returns rules for replies.
 ///
 /// Each own address has a set of its clients, whose replies get this address as their source. Most flows
 /// have one request, and end early. A datagram through `-p` ends the flow of an earlier client with the same port.
-fn add_udp(table: &mut Table, dialect: &Dialect, addresses: &[IpAddr], has_targets: bool) -> String {
+fn add_udp(table: &mut Table, dialect: &Dialect, addresses: &[IpAddr], has_all_rules: bool) -> String {
     let ip = dialect.ip;
     let is_from_outside = is_from_outside();
     let request = format!("{ip} saddr . udp sport . udp dport");
     let reply = format!("{ip} daddr . udp dport . udp sport");
 
-    let deliver = if has_targets { add_delivery(table, dialect) } else { "accept" };
+    let deliver = if has_all_rules { add_delivery(table, dialect) } else { "accept" };
     let sets = || UDP_FLOWS.into_iter().zip(addresses);
     for (name, _) in sets() {
         table.sets.push(Set { size: Some(MAX_UDP_FLOWS), ..dialect.flows(name, "flags dynamic, timeout; timeout 3m") });

@@ -185,6 +185,11 @@ fn parse(labels: &Labels) -> Parsed<'_> {
                     }
                 }
                 parsed.ports = PublishedPort::of_mappings(&mappings, &Selector::default(), true);
+                if parsed.ports.len() > PortMapping::MAX_PORTS {
+                    let why = format!("{} ports are too many, so none is published", parsed.ports.len());
+                    refuse(&why, &format!("use {} at most", PortMapping::MAX_PORTS));
+                    parsed.ports.clear();
+                }
             }
             PUBLISH_NETWORK_LABEL if labels.contains_key(PUBLISH_LABEL) => {}
             PUBLISH_NETWORK_LABEL => refuse("the container publishes no port", "add the label pontoon.publish=PORT"),

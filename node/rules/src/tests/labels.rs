@@ -70,6 +70,30 @@ fn a_range_opens_and_closes_with_one_write_for_each_protocol() {
 }
 
 #[test]
+fn a_taken_range_gets_one_warning() {
+    let (mut world, network) = World::with_network();
+    run(&mut world, &network, "old", labels("web", "5000-5099"));
+    lead(&mut world, 0);
+    run(&mut world, &network, "new", labels("other", "5050-5150"));
+
+    let warnings = lead(&mut world, 0).1;
+    assert!(warnings.matches("has no effect").count() == 1 && warnings.ends_with("up to 5099/tcp"), "{warnings}");
+}
+
+#[test]
+fn a_stopped_container_does_not_open_its_successor_at_a_public_address() {
+    let (mut world, network) = World::with_network();
+    let old = run(&mut world, &network, "old", labels("web", "192.0.2.1:80:80"));
+    lead(&mut world, 0);
+    run(&mut world, &network, "new", labels("web", "127.0.0.1:80:80"));
+    world.state.endpoints.get_mut(&old.id).unwrap().state = EndpointState::Stopped;
+
+    let commands = declarations(&world.state).commands;
+    let [(Command::PublishPorts(change), Duration::ZERO)] = &commands[..] else { panic!("{commands:?}") };
+    assert_eq!(change.ports[0].to_string(), "127.0.0.1:80:80/tcp");
+}
+
+#[test]
 fn a_wish_for_one_address_is_named_until_the_wider_label_is_gone() {
     let (mut world, network) = World::with_network();
     let old = run(&mut world, &network, "old", labels("web", "80"));
@@ -115,6 +139,7 @@ fn a_malformed_label_is_named_and_the_rest_counts() {
     for (given, services, warning) in [
         (labels("web", "http, 80"), &["web 80:80/tcp"][..], "label pontoon.publish: \"http\" is no port"),
         (labels("a.b", "80"), &[], "label pontoon.service: \"a.b\" cannot be"),
+        (labels("web", "1-600, 1-600/udp"), &["web"], "1200 ports are too many"),
         (labels("web", "7300"), &["web"], "pontoond needs the port"),
         (labels("", "80"), &[], "add the label pontoon.service"),
         ([("pontoon.servcie".into(), "web".into())].into(), &[], "the key is unknown"),

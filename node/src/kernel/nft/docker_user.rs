@@ -68,11 +68,17 @@ impl Tables {
 
     /// Returns the position of the first rule for IPv4 that refuses all packets, or that leads to a chain with such an end.
     fn first_refusal(&mut self, rules: &[Answer]) -> Result<Option<usize>, KernelError> {
+        let last_of_docker = rules.iter().rposition(opens_ports).unwrap_or(rules.len());
+
         for (position, rule) in rules.iter().enumerate() {
-            let refuses = match plain_jump(rule) {
+            let refuses = match plain_jump(rule).filter(|_| position > last_of_docker) {
                 Some(chain) if chain == UFW_DEFAULTS => true,
                 Some(chain) if chain.starts_with("DOCKER") || chain.starts_with("ufw-") => false,
-                Some(chain) => self.filter_rules(Family::Ip, &chain)?.last().is_some_and(refuses_all),
+                Some(chain) => {
+                    // A chain that returns some packets is a filter, such as a list of allowed countries.
+                    let inner = self.filter_rules(Family::Ip, &chain)?;
+                    inner.last().is_some_and(refuses_all) && !inner.iter().any(returns)
+                }
                 None => refuses_all(rule),
             };
             if refuses {
@@ -236,17 +242,22 @@ fn plain_jump(rule: &Answer) -> Option<String> {
 
 /// Returns the rules from the refusal at a position on. Returns none if that refusal also closes Docker's ports.
 fn from_last_refusal(rules: &[Answer], position: usize) -> &[Answer] {
-    // Docker's jumps to `DOCKER` and to `DOCKER-FORWARD` accept the connections to its ports.
-    let opens_ports = |rule: &Answer| {
-        let expressions = attributes(rule.bytes(RULE_EXPRESSIONS));
-        let mut chains = expressions.filter_map(|(_, expression)| nested(expression, &JUMP_TARGET));
-        chains.any(|chain| text(chain) == "DOCKER" || text(chain) == "DOCKER-FORWARD")
-    };
-
     let (reached, unreached) = rules.split_at(position);
     let is_last =
         reached.iter().any(is_docker_jump) && reached.iter().any(opens_ports) && !unreached.iter().any(opens_ports);
     if is_last { unreached } else { &[] }
+}
+
+/// Docker's jumps to `DOCKER` and to `DOCKER-FORWARD` accept the connections to its ports.
+fn opens_ports(rule: &Answer) -> bool {
+    let expressions = attributes(rule.bytes(RULE_EXPRESSIONS));
+    let mut chains = expressions.filter_map(|(_, expression)| nested(expression, &JUMP_TARGET));
+    chains.any(|chain| text(chain) == "DOCKER" || text(chain) == "DOCKER-FORWARD")
+}
+
+fn returns(rule: &Answer) -> bool {
+    let mut expressions = attributes(rule.bytes(RULE_EXPRESSIONS));
+    expressions.any(|(_, expression)| nested(expression, &VERDICT_CODE) == Some(&libc::NFT_RETURN.to_be_bytes()))
 }
 
 /// Returns whether a rule rejects or drops without a condition.

@@ -72,19 +72,28 @@ pub(in crate::kernel) fn chains(own: &str, gateways: &[&str]) -> Result<(Vec<Cha
     Ok((found, docker))
 }
 
-/// Returns the chains for forwarded packets with the policy `drop` whose tables accept nothing for the host links.
-/// `links`: the pattern of their names.
-pub(in crate::kernel) fn closed_to_links(links: &str) -> Result<Vec<String>, KernelError> {
+/// Returns the chains for forwarded packets that refuse by default, and whose tables accept nothing for the host links.
+/// `own`: the name of our tables. `links`: the pattern of the links' names.
+pub(in crate::kernel) fn closed_to_links(own: &str, links: &str) -> Result<Vec<String>, KernelError> {
     let answer = nft("list chains", &["-j", "list", "chains"], None)?.unwrap_or_default();
     let mut closed = Vec::new();
 
-    for chain in objects(&answer, "chain").filter(|chain| chain["hook"] == "forward" && chain["policy"] == "drop") {
+    for chain in objects(&answer, "chain").filter(|chain| chain["hook"] == "forward") {
         let [family, table, name] = ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
+
+        // Large tables that need no listing: firewalld accepts translated packets, and the daemon opens iptables itself.
+        let drops = chain["policy"] == "drop";
+        if table == own
+            || !drops && (table == "firewalld" || table == "filter" && name == "FORWARD" && family != "inet")
+        {
+            continue;
+        }
         let Ok(Some(listing)) = nft("list a table", &["-j", "-t", "list", "table", family, table], None) else {
             continue;
         };
 
-        if !objects(&listing, "rule").any(|rule| opens_links(rule, links)) {
+        let last = objects(&listing, "rule").filter(|rule| rule["chain"] == name).last();
+        if (drops || last.is_some_and(refuses_all)) && !objects(&listing, "rule").any(|rule| opens_links(rule, links)) {
             closed.push(format!("{family} {table} {name}"));
         }
     }
@@ -93,6 +102,12 @@ pub(in crate::kernel) fn closed_to_links(links: &str) -> Result<Vec<String>, Ker
 
 fn objects<'a>(answer: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a Value> {
     answer["nftables"].as_array().into_iter().flatten().filter_map(move |object| object.get(kind))
+}
+
+fn refuses_all(rule: &Value) -> bool {
+    let is_any = |statement: &Value, kinds: [&str; 2]| kinds.iter().any(|kind| statement.get(kind).is_some());
+    let first = rule["expr"].as_array().into_iter().flatten().find(|statement| !is_any(statement, ["counter", "log"]));
+    first.is_some_and(|statement| is_any(statement, ["drop", "reject"]))
 }
 
 /// Returns whether a rule accepts packets to a host link, or translated packets.

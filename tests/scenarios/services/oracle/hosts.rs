@@ -42,6 +42,13 @@ fn from_manual(section: &str) -> Result<&'static str> {
     text.split("```").nth(1).and_then(|block| block.strip_prefix("sh")).context("no commands")
 }
 
+/// Returns the commands for the firewall that `publish ls` prints.
+pub(crate) fn advice(cluster: &Cluster, host: usize) -> Result<Vec<String>> {
+    let answer = cluster.cli(host).run("publish ls")?;
+    let cures = items(&answer["warnings"]).filter_map(|text| text.as_str()?.split_once("save the rules: "));
+    Ok(cures.map(|(_, command)| command.to_owned()).collect())
+}
+
 impl Admin {
     /// Starts the firewall. As at a boot, the engine comes later.
     pub(crate) fn set_up(cluster: &Cluster, host: usize, firewall: Firewall) -> Result<Self> {
@@ -83,21 +90,22 @@ impl Admin {
         self.programs.run(script).map(drop)
     }
 
-    /// Types the commands that `publish ls` prints. Returns their number.
-    pub(super) fn follow_advice(&self, cluster: &Cluster) -> Result<usize> {
-        let advice = || -> Result<Vec<String>> {
-            let answer = cluster.cli(self.host).run("publish ls")?;
-            let cures = items(&answer["warnings"]).filter_map(|text| text.as_str()?.split_once("save the rules: "));
-            Ok(cures.map(|(_, command)| command.to_owned()).collect())
-        };
+    /// Types the commands that `publish ls` prints.
+    pub(super) fn follow_advice(&self, cluster: &Cluster) -> Result<()> {
+        // On a busy host, the daemon answers without its look at the firewall.
+        let needs_none = matches!(self.firewall, Firewall::Firewalld | Firewall::LastReject | Firewall::Resolved);
+        let commands = wait_for("the advice", SOON * 2, || {
+            let commands = advice(cluster, self.host)?;
+            ensure!(commands.is_empty() == needs_none, "{commands:?}");
+            Ok(commands)
+        })?;
 
-        let commands = advice()?;
         for command in &commands {
             println!("h{}# {command}", self.host + 1);
             self.run(command)?;
         }
-        ensure!(advice()?.is_empty(), "a warning outlasts its cure");
-        Ok(commands.len())
+        ensure!(advice(cluster, self.host)?.is_empty(), "a warning outlasts its cure");
+        Ok(())
     }
 
     /// Types the commands that `doctor` prints for the containers' way out.

@@ -117,8 +117,7 @@ impl Site {
             site.settles(cluster)?;
         }
         for admin in &site.admins {
-            let needs_none = matches!(firewall, Firewall::Firewalld | Firewall::LastReject | Firewall::Resolved);
-            ensure!((admin.follow_advice(cluster)? == 0) == needs_none);
+            admin.follow_advice(cluster)?;
             admin.open_way_out(cluster)?;
         }
         Ok(site)

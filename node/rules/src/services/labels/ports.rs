@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pontoon_model::command::Command;
+use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::{Endpoint, Labels};
 use pontoon_model::port::{HostAddresses, Port};
 use pontoon_model::state::State;
@@ -33,9 +34,33 @@ impl Wish<'_> {
     }
 }
 
+/// The reason why adjacent ports of a container do not get their wish.
+struct Problem<'a> {
+    endpoint: &'a Endpoint,
+    service: &'a VirtualService,
+    first: Port,
+    text: String,
+}
+
+/// Problems by their last port and their container, so that a range gets one warning.
+#[derive(Default)]
+struct Problems<'a>(BTreeMap<(Port, EndpointId), Problem<'a>>);
+
+impl<'a> Problems<'a> {
+    fn add(&mut self, wish: &Wish<'a>, text: String) {
+        let Wish { endpoint, service, .. } = *wish;
+        let port = wish.port.port;
+
+        let begun = self.0.remove(&(Port { number: port.number - 1, ..port }, endpoint.id));
+        self.0.insert((port, endpoint.id), begun.unwrap_or(Problem { endpoint, service, first: port, text }));
+    }
+}
+
 impl Declarations {
     /// A published port stays while any container asks for the port.
     pub(super) fn add_ports(&mut self, state: &State, mut wishes: BTreeMap<Port, Vec<Wish<'_>>>) {
+        let mut problems = Problems::default();
+
         for (service, published) in state.published() {
             let is_met = |wish: &Wish<'_>| wish.leads_to(service, published.target);
             let (met, unmet): (Vec<_>, Vec<_>) = wishes.remove(&published.port).into_iter().flatten().partition(is_met);
@@ -46,7 +71,7 @@ impl Declarations {
                 self.add_port_command(Command::UnpublishPorts(removal), grace);
                 continue;
             }
-            self.follow_addresses(state, service, published, &met);
+            self.follow_addresses(state, service, published, &met, &mut problems);
 
             // A container on several networks needs its port on one network only.
             let identity = |wish: &Wish<'_>| (wish.endpoint.node, wish.endpoint.name.clone(), wish.port.target);
@@ -64,21 +89,28 @@ impl Declarations {
                     "label {PUBLISH_LABEL}={} has no effect: service {name} publishes {published}; use another port, or {cure}",
                     wish.port
                 );
-                self.warn(state, wish.endpoint, Some(wish.service), &text);
+                problems.add(wish, text);
             }
         }
         wishes.values().for_each(|wishes| self.add_free_port(state, wishes));
+
+        for ((last, _), Problem { endpoint, service, first, text }) in problems.0 {
+            let range = if first == last { String::new() } else { format!("; likewise for the ports up to {last}") };
+            self.warn(state, endpoint, Some(service), &(text + &range));
+        }
     }
 
     /// Gives a published port the addresses of its labels. Warns of each label whose addresses do not count.
-    fn follow_addresses(
+    fn follow_addresses<'a>(
         &mut self,
         state: &State,
         service: &VirtualService,
         published: &PublishedPort,
-        met: &[Wish<'_>],
+        met: &[Wish<'a>],
+        problems: &mut Problems<'a>,
     ) {
-        let addresses = if published.declared { wished_addresses(met.iter()) } else { published.addresses.clone() };
+        let follows_labels = published.declared && met.iter().any(|wish| wish.endpoint.is_up());
+        let addresses = if follows_labels { wished_addresses(met.iter()) } else { published.addresses.clone() };
         let wanted = PublishedPort { addresses, ..published.clone() };
 
         let is_overruled = |wish: &&Wish<'_>| {
@@ -94,7 +126,7 @@ impl Declarations {
                 "label {PUBLISH_LABEL}={} does not decide the port's addresses: service {name} publishes {wanted}; {cure}",
                 wish.port
             );
-            self.warn(state, wish.endpoint, Some(service), &text);
+            problems.add(wish, text);
         }
 
         if wanted != *published {
@@ -134,11 +166,14 @@ impl Declarations {
     }
 }
 
-/// Returns the addresses of all wishes, because the containers of each host can name that host's address. Beside a running
-/// container, a stopped one keeps no port open at all addresses.
+/// Returns the addresses of all wishes, because the containers of each host can name that host's address. A stopped
+/// container must not open a running one, so it keeps only the named addresses of a host without a running container.
 fn wished_addresses<'a>(wishes: impl Iterator<Item = &'a Wish<'a>> + Clone) -> HostAddresses {
-    let has_running = wishes.clone().any(|wish| wish.endpoint.is_up());
-    let counting = wishes.filter(|wish| !has_running || wish.endpoint.is_up() || !has_wildcard(&wish.port));
+    let running: BTreeSet<NodeId> =
+        wishes.clone().filter(|wish| wish.endpoint.is_up()).map(|wish| wish.endpoint.node).collect();
+    let keeps =
+        |wish: &Wish<'_>| running.is_empty() || !running.contains(&wish.endpoint.node) && !has_wildcard(&wish.port);
+    let counting = wishes.filter(|wish| wish.endpoint.is_up() || keeps(wish));
 
     counting.map(|wish| wish.port.addresses.clone()).reduce(|all, next| all.union(&next)).unwrap_or_default()
 }

@@ -13,7 +13,7 @@ use crate::member::Member;
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the findings for `pontoon doctor`. Its check of the host reports a failure of nft.
-pub(crate) async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
+pub(super) async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
     let families = port_families(&member.state(), member.node());
     if families.is_empty() {
         return Vec::new();
@@ -32,6 +32,6 @@ pub(crate) async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
 }
 
 /// Returns the findings as warnings of a command.
-pub(crate) async fn warnings(daemon: &Daemon, member: &Member) -> Vec<String> {
+pub(super) async fn warnings(daemon: &Daemon, member: &Member) -> Vec<String> {
     findings(daemon, member).await.iter().map(|found| format!("{}; {}", found.evidence, found.cure)).collect()
 }
