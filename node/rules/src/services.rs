@@ -34,7 +34,7 @@ pub use self::client::{ReturnPath, sample_table};
 pub(crate) use self::flows::PortTarget;
 pub use self::flows::{Flow, Translations};
 pub use self::host::{check_routes, wanted_ports};
-pub use self::inbound::OVERFLOW_COUNTER;
+pub use self::inbound::{OVERFLOW_COUNTER, has_zones};
 pub use self::labels::{
     ContainerLabels, Declarations, PUBLISH_LABEL, SERVICE_LABEL, check_labels, declarations, declarer, reports,
 };

@@ -26,6 +26,15 @@ fn write(path: &Path, on: bool) -> Result<(), KernelError> {
     fs::write(path, if on { "1" } else { "0" }).map_err(failed)
 }
 
+/// `sysctl net.ipv4.ip_early_demux=0`, before Linux 6.7. Those kernels keep the socket that they have found before their
+/// NAT changed the source port, so the second connection from one port would reach the socket of the first.
+pub(super) fn find_sockets_after_nat() -> Result<(), KernelError> {
+    let release = super::release();
+    let version = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
+
+    if version.lt([6, 7]) { write(&Path::new(ROOT).join("ipv4/ip_early_demux"), false) } else { Ok(()) }
+}
+
 fn switch(family: Family, ifname: &str) -> PathBuf {
     let (family, name) = match family {
         Family::V4 => ("ipv4", "forwarding"),

@@ -1,6 +1,8 @@
 //! Ranges and host addresses in published ports, and the host's own listeners beside them.
 
+use std::fs;
 use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Options, run_with};
@@ -146,6 +148,25 @@ fn an_own_chain_with_a_last_reject_gets_a_command_that_opens_the_port() -> Resul
         let cure = wait_for("the cure", SOON, || advice(cluster, 0)?.pop().context("no cure"))?;
         host.run("sh", &["-ec", &cure])?;
         entry.answers()
+    })
+}
+
+#[test]
+fn ports_work_with_a_warning_where_the_kernel_lacks_the_rules_for_sockets() -> Result<()> {
+    on_two_hosts(|cluster| {
+        let nft = cluster.file("nft");
+        fs::write(&nft, "#!/bin/sh\nPATH=${PATH#*:}\nsed 's/socket wildcard/unknown/' | nft \"$@\"\n")?;
+        fs::set_permissions(&nft, fs::Permissions::from_mode(0o755))?;
+        let path = format!("PATH={}:{}", cluster.dir().display(), std::env::var("PATH")?);
+
+        cluster.daemon(1).kill9()?;
+        cluster.daemon(1).start_through(&["env", &path]);
+        cluster.daemon(1).up()?;
+        cluster.wait_all_ready()?;
+
+        let _backend = backend(cluster, 1, "w1", "80:8080;80:8080/udp")?;
+        shows(cluster, 1, "status", |status| mentions(&status["warnings"], &["this kernel lacks some rules"]))?;
+        from_outside(cluster, 0, 80).leads_to(&["w1"])
     })
 }
 

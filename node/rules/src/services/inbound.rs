@@ -104,6 +104,11 @@ pub(super) fn add_rules(table: &mut Table, dialect: &Dialect, interfaces: &[(&In
     table.rules += &marking(dialect, mtu, &of_requests, &of_replies);
 }
 
+/// Returns whether a container's table tracks the requests of each host in a zone of their own.
+pub fn has_zones(table: &Table) -> bool {
+    table.sets.contains(&LINKS)
+}
+
 fn is_from_outside() -> String {
     format!("ct mark & 0xffff0000 == {:#x}", ReturnPath::MARKS)
 }

@@ -9,6 +9,7 @@ use pontoon_rules::guard::{self, Guard};
 use pontoon_rules::nft::{Family, Table};
 use pontoon_rules::object::{DockerUser, Firewall, Key, Object, Place};
 use pontoon_rules::observed::{Observed, SandboxState};
+use pontoon_rules::services::has_zones;
 
 use super::Linux;
 use crate::kernel::error::KernelError;
@@ -162,15 +163,20 @@ impl Linux {
     pub(in crate::kernel) fn write_table(&mut self, from: Option<&Object>, to: &Table) -> Result<(), KernelError> {
         let from = if let Some(Object::Table(from)) = from { Some(from.as_ref()) } else { None };
         self.with_tables(&to.place, |tables, shapes| tables.write(from, to, shapes))?;
-        match &to.place {
-            Place::Sandbox(sandbox)
-                if from.is_none()
-                    && let Ok(namespace) = netns::open_sandbox(sandbox) =>
-            {
-                namespace.enter(sysctl::keep_tracked_connections)
+
+        let has_new_rules = from.is_none_or(|from| from.altered.is_some());
+        if let Place::Sandbox(sandbox) = &to.place
+            && has_new_rules
+            && let Ok(namespace) = netns::open_sandbox(sandbox)
+        {
+            if from.is_none() {
+                namespace.enter(sysctl::keep_tracked_connections)?;
             }
-            _ => Ok(()),
+            if has_zones(to) {
+                namespace.enter(sysctl::find_sockets_after_nat)?;
+            }
         }
+        Ok(())
     }
 
     pub(in crate::kernel) fn remove_table(&mut self, place: &Place, family: Family) -> Result<(), KernelError> {
