@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pontoon_proto::v1;
 use pontoon_store::StoreSlot;
+use pontoon_store::model::command::BLOCKS;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::object::{EndpointState, NodeState};
 
@@ -15,8 +16,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns whether a node runs all containers that this node's view has there.
 pub(super) async fn confirms(member: &Member, slot: &StoreSlot, node: NodeId) -> bool {
-    // No call reaches a node behind NAT. While the leader hears such a node, its reports arrive.
-    if let Some(known) = member.state().nodes.get(&node).filter(|known| known.behind_nat) {
+    // No call reaches a node behind NAT, and an earlier release lacks the answer. While the leader hears such a node, its
+    // reports arrive.
+    if let Some(known) =
+        member.state().nodes.get(&node).filter(|known| known.behind_nat || known.feature_level < BLOCKS)
+    {
         return known.state == NodeState::Ready;
     }
 
