@@ -175,7 +175,8 @@ fn both_hosts_deploy_and_meet_while_the_disk_of_the_voter_is_full() -> Result<()
         SMALL.begin(cluster)?;
 
         disk.leave(0)?;
-        shows(cluster, 0, "status", |status| mentions(&status["warnings"], &["disk"]))?;
+        // Other warnings about the disk come while the leader still writes.
+        shows(cluster, 0, "status", |status| mentions(&status["warnings"], &["this node accepts no writes"]))?;
         for host in [1, 0] {
             SMALL.compose(cluster, host, "down")?;
             SMALL.compose(cluster, host, "up -d")?;
