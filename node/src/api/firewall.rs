@@ -24,8 +24,11 @@ pub(super) async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
         // The daemon opens Docker's chain itself.
         member.reconciler.pass_for([]).await.ok()?;
         let awaits_engine = member.reconciler.status().borrow().facts.awaits_engine;
-        let is_early = awaits_engine && member.own.services.facts().containers.is_none();
-        spawn_blocking(move || kernel::link_filters(&names)).await.ok()?.ok().filter(|_| !is_early)
+        if awaits_engine && member.own.services.facts().containers.is_none() {
+            return None;
+        }
+
+        spawn_blocking(move || kernel::link_filters(&names)).await.ok()?.ok()
     };
     let filters = timeout(LOOK_TIMEOUT, look).await.ok().flatten();
     closed_ports(&filters.unwrap_or_default(), &families)

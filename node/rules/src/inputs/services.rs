@@ -96,7 +96,9 @@ impl ServiceInputs {
         network: &Network,
         candidates: &Candidates<'_>,
     ) -> (usize, BTreeMap<EndpointId, BTreeSet<Port>>) {
-        let (mut largest, mut published) = (0, BTreeMap::<_, BTreeSet<_>>::new());
+        let mut largest = 0;
+        let mut published = BTreeMap::<_, BTreeSet<_>>::new();
+
         for service in site.state.services_of(network.id) {
             let selected = candidates.backends(service);
             self.pools.insert((network.id, service.id), pool(service, &selected));

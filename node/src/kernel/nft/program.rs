@@ -49,9 +49,8 @@ pub(super) fn run(operation: &str, script: &str) -> Result<(), KernelError> {
 /// …` for each chain.
 pub(in crate::kernel) fn chains(own: &str, gateways: &[&str]) -> Result<(Vec<Chain>, bool), KernelError> {
     let Some(answer) = nft("list chains", &["-j", "list", "chains"], None)? else { return Ok((Vec::new(), false)) };
-    let objects = answer["nftables"].as_array().into_iter().flatten();
     let (mut found, mut docker) = (Vec::new(), false);
-    for chain in objects.filter_map(|object| object.get("chain")) {
+    for chain in objects(&answer, "chain") {
         let [family, table, name] = ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
         // Chains of Docker with iptables, and with the nftables backend of Docker 29.
         docker |= family == "ip" && matches!((table, name), ("nat", "DOCKER") | ("docker-bridges", _));
@@ -126,8 +125,7 @@ fn opens_links(rule: &Value, links: &str) -> bool {
 /// Returns the tool that manages the host's filter for incoming packets: `nft -j list chains`.
 pub(crate) fn host_firewall() -> HostFirewall {
     let answer = nft("list chains", &["-j", "list", "chains"], None).ok().flatten().unwrap_or_default();
-    let chains = answer["nftables"].as_array().into_iter().flatten().filter_map(|object| object.get("chain"));
-    let described = chains.map(|chain| {
+    let described = objects(&answer, "chain").map(|chain| {
         let [family, table, name] = ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
         let is_input = chain["hook"] == "input" && chain["type"] == "filter" && ["ip", "ip6", "inet"].contains(&family);
         (format!("{family} {table} {name}"), is_input)
