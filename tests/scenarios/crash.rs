@@ -338,7 +338,7 @@ fn the_last_leaves(cluster: &mut Cluster, after: Duration, sweep: &mut Sweep) ->
 /// In a cluster of two, only the leader votes. The leader leaves, then the new leader, and so on. The leaving node must
 /// not take itself for the last node.
 #[test]
-fn leave_of_the_leader_of_two() -> Result<()> {
+fn leave_of_the_leader_of_two_before_release() -> Result<()> {
     run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
         cluster.form()?;
         let whole = time(cluster, 0, "leave")?;

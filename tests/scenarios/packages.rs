@@ -352,7 +352,7 @@ fn the_unit_never_gives_up_and_may_bind_a_low_port(machine: &Machine) -> Result<
 }
 
 #[test]
-fn the_files_of_make_install_connect_two_hosts() -> Result<()> {
+fn the_files_of_make_install_connect_two_hosts_before_release() -> Result<()> {
     let build = |machine: &Machine| {
         let mut make = Command::new("make");
         make.args(["-C", concat!(env!("CARGO_MANIFEST_DIR"), "/.."), "install"]).env("DESTDIR", machine.path(""));

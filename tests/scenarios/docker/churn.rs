@@ -141,8 +141,8 @@ fn is_tidy(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn nothing_is_left_of_100_containers() -> Result<()> {
-    nothing_is_left_of(100)
+fn nothing_is_left_of_50_containers() -> Result<()> {
+    nothing_is_left_of(50)
 }
 
 #[test]

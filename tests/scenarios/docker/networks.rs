@@ -149,9 +149,17 @@ fn one_that_is_removed_under_containers_that_do_not_run_has_them_again() -> Resu
 /// network.
 #[test]
 fn one_that_is_removed_while_the_engine_is_looked_at_does_not_come_back() -> Result<()> {
-    const TIMES: usize = 40;
+    removed_networks_stay_away(10)
+}
+
+#[test]
+fn none_of_forty_removed_networks_comes_back_before_release() -> Result<()> {
+    removed_networks_stay_away(40)
+}
+
+fn removed_networks_stay_away(count: usize) -> Result<()> {
     on_engines(&TWO, |cluster| {
-        for number in 0..TIMES {
+        for number in 0..count {
             cluster.engine(0).docker(&format!("{CREATE} n{number}"))?;
             appears(cluster, 1, &format!("n{number}"))?;
             cluster.engine(0).docker(&format!("network rm n{number}"))?;
@@ -159,7 +167,7 @@ fn one_that_is_removed_while_the_engine_is_looked_at_does_not_come_back() -> Res
         // If the daemon restored a removed network, the network would be back before `last` appears on the second host.
         cluster.engine(0).docker(&format!("{CREATE} last"))?;
         appears(cluster, 1, "last")?;
-        (0..TIMES).try_for_each(|number| {
+        (0..count).try_for_each(|number| {
             disappears(cluster, 0, &format!("n{number}"))?;
             disappears(cluster, 1, &format!("n{number}"))
         })

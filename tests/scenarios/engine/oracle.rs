@@ -137,7 +137,7 @@ fn names_are_as_on_bridges_with_20_10() -> Result<()> {
 }
 
 #[test]
-fn names_are_as_on_bridges_with_26_1() -> Result<()> {
+fn names_are_as_on_bridges_with_26_1_before_release() -> Result<()> {
     judge(EngineKind::Suite("trixie"), 3..=3)
 }
 
