@@ -179,7 +179,7 @@ pub(crate) enum Command {
     Events(EventsArgs),
     /// Test the path to a node or a container; show its kind, the round-trip time and the largest packet
     Ping(PingArgs),
-    /// Explain why a container does or does not reach a container or a service; exit with 1 if it does not
+    /// Explain why a client does or does not reach a container, a service or a port; exit with 1 if it does not
     Why(WhyArgs),
     /// Collect information for a problem report
     #[command(subcommand)]
@@ -459,7 +459,7 @@ pub(crate) struct PsArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct WhyArgs {
-    /// Name, alias, service or address of the client, on any host; NAME@NODE selects one host
+    /// Name, alias, service or address of the client, on any host, or "outside"; NAME@NODE selects one host
     #[arg(value_parser = not_empty)]
     pub(crate) from: String,
     /// Name or address that the client calls, such as db:5432 or dns:53/udp; without a port, the test is a ping

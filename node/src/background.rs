@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::daemon::Daemon;
 use crate::docker::foreign::ForeignSubnets;
 use crate::identity::lost::LostNodes;
-use crate::identity::{Membership, TunnelFolder};
+use crate::identity::{EVENTS, Membership, TunnelFolder};
 use crate::kernel::{self, KernelError, Linux};
 use crate::member::containers::reporter::Reporter;
 use crate::member::containers::{announcer, sharing};
@@ -27,11 +27,11 @@ use crate::member::endpoints::attach;
 use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::monitors::switching::Switching;
 use crate::member::monitors::tunnels::TunnelTests;
-use crate::member::monitors::{clock, drops, hosts, lost, path_mtu, probe, report};
+use crate::member::monitors::{clock, drops, holders, hosts, lost, path_mtu, probe, report};
 use crate::member::{Background, CarriedState, Member, events};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
-use crate::{dns, docker, services};
+use crate::{diagnosis, dns, docker, services};
 
 /// Maximum time that the reconcile loop waits before the first pass, until the whole log is applied. An election takes
 /// up to a second.
@@ -143,7 +143,7 @@ pub(crate) fn start(
         tokio::spawn(drops::run(member.clone(), in_kernel.clone())),
         tokio::spawn(hosts::run(member.clone(), daemon.slot.clone())),
         tokio::spawn(lost::run(member.clone(), LostNodes::read(&daemon.config.data_dir))),
-        tokio::spawn(events::run(member.clone(), daemon.names.observations())),
+        tokio::spawn(events::run(member.clone(), daemon.names.observations(), daemon.config.data_dir.join(EVENTS))),
         tokio::spawn(services::run(member.clone(), daemon.names.clone(), in_kernel.clone(), tasks.task("services"))),
     ];
     others.extend(spawn_for_containers(daemon, &member));
@@ -157,6 +157,8 @@ fn spawn_for_containers(daemon: &Daemon, member: &Arc<Member>) -> Vec<JoinHandle
     let mut spawned = vec![
         tokio::spawn(async move { forwarder.unless_stopped(forwarder.forward_changes()).await.unwrap_or_default() }),
         spawn_periodic(member, daemon.tasks.task("containers"), Reporter::new(member.clone())),
+        tokio::spawn(holders::run(member.clone(), daemon.slot.clone())),
+        tokio::spawn(diagnosis::traces::sweep(member.clone(), daemon.config.names())),
         tokio::spawn(sharing::run(member.clone(), daemon.slot.clone())),
         tokio::spawn(announcer::run(member.clone(), daemon.config.names())),
     ];

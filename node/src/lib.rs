@@ -8,6 +8,7 @@
 //! - [`kernel`]: all access to the kernel
 //! - [`reconcile`]: loop that applies the plan to the kernel
 //! - `docker`: Docker plugin, and synchronisation of networks and endpoints with the engine
+//! - `diagnosis`: probes, their traces, and advice for the firewall
 //! - `http`: status page and metrics
 //! - `dns`: DNS for containers across hosts
 //! - `systemd`: notifications, the watchdog, and the state of the host
@@ -21,6 +22,7 @@ mod backoff;
 mod compat;
 pub mod config;
 pub mod daemon;
+mod diagnosis;
 mod dns;
 mod docker;
 mod engine;

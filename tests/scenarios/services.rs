@@ -7,7 +7,7 @@ pub(crate) mod engines;
 mod exposed;
 mod mappings;
 mod masses;
-mod oracle;
+pub(crate) mod oracle;
 mod outages;
 mod projects;
 mod published;

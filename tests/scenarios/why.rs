@@ -1,5 +1,9 @@
 //! `pontoon why` under planted faults. The tests type the printed cures, and a real client confirms each result.
 
+mod faults;
+mod firewalls;
+mod seeded;
+
 use std::fs;
 use std::net::TcpListener;
 use std::time::Duration;
@@ -11,6 +15,7 @@ use serde_json::Value;
 
 use crate::docker::{appears, run_on};
 use crate::services::engines::TWO;
+use crate::services::oracle::hosts::Admin;
 use crate::services::traffic::Protocol;
 use crate::services::{Member, items, shows};
 
@@ -61,19 +66,11 @@ fn sh(cluster: &Cluster, host: usize, line: &str) -> Result<()> {
 
 /// Checks the answer on the third host, and types its commands.
 fn is_cured(cluster: &mut Cluster, question: &str, expected: (&str, &str)) -> Result<()> {
-    let (step, mut question) = (blames(cluster, 2, question, expected)?, question);
-    ensure!(items(&step["commands"]).count() > 0, "{step}");
-    for command in items(&step["commands"]) {
-        let (host, line) = (usize::from(command["node_name"] == "h2"), command["line"].as_str().context("no line")?);
-        question = line.strip_prefix("pontoon why ").unwrap_or(question);
-        match line.split(' ').next() {
-            // The hosts have no systemd, and the engines' root folders lack the network's tools.
-            _ if line == "systemctl restart pontoond" => cluster.daemon(host).up()?,
-            Some("nft" | "nsenter") => on_host(cluster, host, line)?,
-            _ => sh(cluster, host, line)?,
-        }
-    }
-    works(cluster, question)
+    let step = blames(cluster, 2, question, expected)?;
+    type_cure(cluster, &[], &step)?;
+
+    let corrected = first_cure(&step).ok().and_then(|line| line.strip_prefix("why "));
+    works(cluster, corrected.unwrap_or(question))
 }
 
 /// Runs a line in the namespaces of a host's daemon.
@@ -83,8 +80,32 @@ fn on_host(cluster: &mut Cluster, host: usize, line: &str) -> Result<()> {
 }
 
 pub(crate) fn drop_input(netns: &Netns, packets: &str) -> Result<()> {
-    let chain = format!("chain input {{ type filter hook input priority 0; {packets} drop; }}");
+    drop_at(netns, "input", packets)
+}
+
+fn drop_at(netns: &Netns, hook: &str, packets: &str) -> Result<()> {
+    let chain = format!("chain {hook} {{ type filter hook {hook} priority 0; {packets} drop; }}");
     netns.run("nft", &[&format!("table inet filter {{ {chain}; }}")]).map(drop)
+}
+
+/// Types the commands of a step, each on its host. `admins` have ufw and firewalld.
+fn type_cure(cluster: &mut Cluster, admins: &[Admin], step: &Value) -> Result<()> {
+    ensure!(items(&step["commands"]).count() > 0, "{step}");
+
+    for command in items(&step["commands"]) {
+        let host = usize::from(command["node_name"] == "h2");
+        let line = command["line"].as_str().context("no line")?;
+        println!("h{}# {line}", host + 1);
+
+        match line.split(' ').next() {
+            // The hosts have no systemd, and the engines' root folders lack the network's tools.
+            _ if line == "systemctl restart pontoond" => cluster.daemon(host).up()?,
+            Some("nft" | "nsenter" | "iptables-legacy") => on_host(cluster, host, line)?,
+            Some("ufw" | "firewall-cmd") => admins[host].run(line)?,
+            _ => sh(cluster, host, line)?,
+        }
+    }
+    Ok(())
 }
 
 /// Runs a scenario with `web` on h1, `db` on h2, and a third host without Docker.
@@ -143,7 +164,8 @@ fn each_fault_of_the_containers_has_its_step_and_its_cure() -> Result<()> {
             1,
             &format!("docker rm -f db; docker run -d --net app --name db {IMAGE} httpd -f -p 0.0.0.0:81 -h /etc"),
         )?;
-        works(cluster, "web db:81")
+        works(cluster, "web db:81")?;
+        faults::of_containers(cluster)
     })
 }
 
@@ -156,8 +178,8 @@ fn each_fault_of_the_hosts_has_its_step_and_its_cure() -> Result<()> {
         db.ip("route add blackhole 10.9.0.10")?;
         is_cured(cluster, question, ("failure receiver", "a route in db"))?;
         drop_input(&db, "tcp dport 80")?;
-        blames(cluster, 2, question, ("failure probe", "no answer"))?;
-        db.run("nft", &["delete table inet filter"])?;
+        is_cured(cluster, question, ("failure probe", "chain inet filter input of container db on h2"))?;
+        faults::on_the_way(cluster)?;
         for (host, words) in [(1, "from h1 to h2"), (0, "from h2 to h1")] {
             drop_input(&cluster.hosts()[host].netns, "udp dport 4789")?;
             is_cured(cluster, question, ("failure tunnel", words))?;
@@ -212,7 +234,9 @@ fn an_audit_neither_hides_a_dead_connection_nor_records_the_probe() -> Result<()
         }
         drop_input(&db.netns, "tcp dport 8080")?;
         blames(cluster, 0, "web db:8080", ("failure probe", "no answer"))?;
-        // The record of a real client comes after any record of a probe.
+        // The record of a real client comes after any record of a probe. The DSCP of the probes does not hide a client.
+        let marking = "type filter hook output priority 0; ip dscp set 35; ip6 dscp set 35";
+        db.netns.run("nft", &[&format!("table inet hide {{ chain out {{ {marking}; }}; }}")])?;
         db.to(&web.addresses).only(Protocol::Tcp).open()?;
         shows(cluster, 0, "policy drops app", |answer| {
             items(&answer["drops"]).map(|drop| &drop["from"]["name"]).eq(["db"])
@@ -231,9 +255,10 @@ fn a_published_port_leads_to_its_service_and_a_node_to_its_backends() -> Result<
         cli.run("service create store --network app --select alias=db")?;
         cli.run("publish add store 443:8080 --nodes name=h2")?;
         let published = format!("web {}:443", cluster.hosts()[1].address_of(false));
+        for question in [&*published, "web h2:443", "outside h2:443"] {
+            wait_for(question, PATIENCE, || cli.run(&format!("why {question}")))?;
+        }
         for (question, expected) in [
-            (&*published, ("failure name", "leads to service store.app")),
-            ("web h2:443", ("failure name", "leads to service store.app")),
             ("web db2@h1:8080", ("failure name", "db2 runs on h2")),
             ("web@h2 db2:8080", ("failure name", "web runs on h1")),
         ] {

@@ -17,6 +17,7 @@ const HOUSES: [(&str, &[&str]); 2] = [
             "api",
             "lifecycle",
             "background",
+            "diagnosis",
             "systemd",
             "docker",
             "daemon",

@@ -32,7 +32,7 @@ pub(crate) struct EventsArgs {
     pub(crate) local: bool,
 }
 
-const ACTIONS: [&str; 20] = [
+const ACTIONS: [&str; 27] = [
     "start",
     "stop",
     "join",
@@ -53,12 +53,35 @@ const ACTIONS: [&str; 20] = [
     "docker",
     "contact",
     "skip",
+    "update",
+    "take",
+    "release",
+    "loop",
+    "fail",
+    "full",
+    "free",
 ];
 
 impl EventsArgs {
     /// Keys and values of `--filter`.
     pub(crate) const FILTERS: Keys = &[
-        ("type", &["node", "leader", "network", "service", "container", "backend", "path", "repair", "gap"]),
+        (
+            "type",
+            &[
+                "node",
+                "leader",
+                "network",
+                "service",
+                "container",
+                "backend",
+                "path",
+                "repair",
+                "gap",
+                "rule",
+                "address",
+                "disk",
+            ],
+        ),
         ("event", &ACTIONS),
         ("level", &["ok", "warning", "failure"]),
         ("node", &[]),

@@ -24,6 +24,8 @@ const EXAMPLES: &[&str] = &[
     "pontoon upgrade check",
     "pontoon doctor",
     "pontoon why web db:5432",
+    "pontoon why outside host1:443",
+    "pontoon why web example.com:443",
     "pontoon why web@host2 dns:53/udp",
     "pontoon ps --all",
     "pontoon events --since 1h --filter node=host2",

@@ -19,6 +19,7 @@ pub(super) async fn run(args: &ExposeArgs, session: &Session, output: &Output) -
     };
     let waiting = format!("{} network {network}", if args.undo { "leaving" } else { "joining" });
     let answer = session.call(Kind::WORK, &waiting, session.exposures().expose(request)).await?;
+    output.warnings(&answer.warnings);
     if !answer.closed.is_empty() {
         let closed = answer.closed.join(", ");
         output.warnings(&[format!("no longer allowed: {closed}; repeat --allow-in and --route-for to keep them")]);

@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn resolvers_and_clients_get_their_lines() {
         golden(
-            &exposed(&ExposeResponse { exposure: Some(host("10.0.0.200", Some("192.0.2.0/24"))), resolved: false, closed: Vec::new() }),
+            &exposed(&ExposeResponse { warnings: vec![], exposure: Some(host("10.0.0.200", Some("192.0.2.0/24"))), resolved: false, closed: Vec::new() }),
             "
 Network:   app
 Address:   10.0.0.200
@@ -103,8 +103,14 @@ Each client needs a route; HOST is this host's address on the client's network:
   ip route add 10.0.0.0/24 via HOST
 ",
         );
-        let text =
-            |resolved| exposed(&ExposeResponse { exposure: Some(host("fd00::9", None)), resolved, closed: Vec::new() });
+        let text = |resolved| {
+            exposed(&ExposeResponse {
+                warnings: vec![],
+                exposure: Some(host("fd00::9", None)),
+                resolved,
+                closed: Vec::new(),
+            })
+        };
         assert!(text(false).ends_with(" resolver [fd00::9];\n"));
         assert!(text(true).ends_with(" -\n\nsystemd-resolved now resolves NAME.app.pontoon.internal on this host.\n"));
     }

@@ -9,6 +9,7 @@ pub(crate) fn walk(answer: &WhyResponse) -> String {
     let cures: String = answer.steps.iter().rev().filter(|step| !step.cure.is_empty()).map(cure).collect();
     let verdict = match answer.works {
         false => "failure",
+        true if answer.steps.last().is_some_and(|last| last.level() == Level::Unspecified) => "unknown",
         true if cures.is_empty() => "ok",
         true => "warning",
     };

@@ -5,7 +5,7 @@ use pontoon_model::object::Labels;
 /// Name of the project.
 pub(crate) const PROJECT: &str = "com.docker.compose.project";
 /// Name of a container's service in the compose file.
-pub(crate) const SERVICE: &str = "com.docker.compose.service";
+pub const SERVICE: &str = "com.docker.compose.service";
 /// Marks a container of `compose run`.
 pub(crate) const ONE_OFF: &str = "com.docker.compose.oneoff";
 

@@ -2,18 +2,25 @@
 //!
 //! - `hosts`: nodes, the leader, paths and repairs
 //! - `containers`: networks, containers, services and backends
+//! - `settings`: modes, rules and movable addresses
+//! - `exits`: restart loops and failures
 
 mod containers;
+mod exits;
 mod hosts;
+mod settings;
 
 use std::collections::BTreeSet;
 
 use pontoon_model::id::{EndpointId, NodeId, RaftId};
+use pontoon_model::movable::MovableAddress;
+use pontoon_model::object::Endpoint;
 use pontoon_model::state::{ObjectKey, State};
 use pontoon_model::time::Timestamp;
 use pontoon_proto::ShortName;
 use pontoon_proto::v1::{Event, EventFilter, Level};
 
+pub use self::exits::{Exit, Exits, has_failed};
 pub use self::hosts::{PathResults, RepairCount};
 use crate::hosts::Outages;
 use crate::services::ServiceFacts;
@@ -64,6 +71,7 @@ impl Situation<'_> {
 pub struct Tracker {
     hosts: hosts::KnownHosts,
     containers: containers::KnownContainers,
+    settings: settings::KnownSettings,
     has_begun: bool,
 }
 
@@ -103,18 +111,51 @@ impl Tracker {
             changed.extend(now.state.endpoints_of_node(node).map(|endpoint| ObjectKey::Endpoint(endpoint.id)));
         }
         self.containers.follow(now, &self.hosts, &changed, events);
+        events.extend(self.settings.follow(now.state, !now.observes, &changed));
         self.hosts.forget_removed(now, &changed, events);
     }
 
     fn everything(&self, state: &State) -> BTreeSet<ObjectKey> {
-        state.objects().filter(is_tracked).chain(self.hosts.keys()).chain(self.containers.keys()).collect()
+        state
+            .objects()
+            .filter(is_tracked)
+            .chain(self.hosts.keys())
+            .chain(self.containers.keys())
+            .chain(self.settings.keys())
+            .collect()
     }
 }
 
 /// Returns whether a change of an object can cause an event.
 pub fn is_tracked(key: &ObjectKey) -> bool {
-    use ObjectKey::{Endpoint, Network, Node, VirtualService, Workload};
-    matches!(key, Node(_) | Network(_) | Endpoint(_) | VirtualService(..) | Workload(..))
+    use ObjectKey::{Endpoint, MovableAddress, Network, Node, PolicyRule, VirtualService, Workload};
+    matches!(
+        key,
+        Node(_) | Network(_) | Endpoint(_) | VirtualService(..) | Workload(..) | PolicyRule(..) | MovableAddress(..)
+    )
+}
+
+/// Returns the event of a container that has taken a movable address, or that no longer has it.
+pub fn of_holder(state: &State, movable: &MovableAddress, holder: &Endpoint, has_taken: bool) -> Option<Event> {
+    let [action, verb] = if has_taken { ["take", "has taken"] } else { ["release", "no longer has"] };
+    let node = state.nodes.get(&holder.node)?.name.clone();
+    let network = state.networks.get(&movable.network)?.name.clone();
+    let container = holder.name.clone();
+
+    let addresses = settings::listed(&movable.addresses);
+    let text = format!("container {container} on {node} {verb} the movable address {addresses} (network {network})");
+    Some(Event { node, network, container, ..event(["address", action], Level::Ok, text) })
+}
+
+/// Returns the event of a disk that has become too full, with its `shortage`, or that has room again.
+pub fn of_disk(node: &str, shortage: Option<String>) -> Event {
+    let event = match shortage {
+        Some(shortage) => {
+            event(["disk", "full"], Level::Failure, format!("the disk of node {node} is too full: {shortage}"))
+        }
+        None => event(["disk", "free"], Level::Ok, format!("the disk of node {node} has room again")),
+    };
+    Event { node: node.to_owned(), ..event }
 }
 
 fn event([kind, action]: [&str; 2], level: Level, text: String) -> Event {

@@ -29,12 +29,13 @@
 //! - [`dns`]: names of containers, and the networks on which they resolve
 //! - [`doctor`]: problems of this host and of the cluster, with cures
 //! - [`why`]: the step at which a connection fails
+//! - [`trace`]: the place at which a probe is lost
 //! - [`events`]: changes, by name
 //! - [`verdict`]: one line on whether this node works
 
 pub mod announcement;
 mod compat;
-mod compose;
+pub mod compose;
 mod describe;
 pub mod desired;
 pub mod diff;
@@ -75,6 +76,7 @@ pub mod switching;
 pub mod table;
 #[cfg(test)]
 mod tests;
+pub mod trace;
 pub mod verdict;
 pub mod why;
 pub mod wireguard;

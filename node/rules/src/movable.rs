@@ -5,16 +5,22 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pontoon_model::command::Command;
+use pontoon_model::id::EndpointId;
 use pontoon_model::movable::{CreateMovable, MovableAddress, RemoveMovable};
 use pontoon_model::object::{Endpoint, Labels, Network};
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
+use pontoon_proto::v1::MovableHolder;
 use pontoon_proto::value;
 
 use crate::labels::lists;
 use crate::services::{Backend, Candidates, Declarations, GRACE, labelled, on_all_networks};
+
+/// Remedy for an address that several containers hold.
+pub const RIVALS_CURE: &str = "their programs do not agree on one holder: compare the settings, such as \
+                               virtual_router_id and the password, and allow vrrp in each policy and firewall";
 
 /// Label with the movable addresses that a container may take.
 pub const MOVABLE_LABEL: &str = "pontoon.movable";
@@ -104,4 +110,15 @@ fn missing(
             Ok(Some(CreateMovable { network: network.id, name, selector, addresses: vec![address], declared: true }))
         }
     }
+}
+
+/// Returns the holders of an address by name, if there are several.
+pub fn rivals(state: &State, movable: &MovableAddress, holders: &[MovableHolder]) -> Vec<String> {
+    let name = |holder: &MovableHolder| {
+        let endpoint = state.endpoints.get(&EndpointId(holder.endpoint))?;
+        Some(format!("{} on {}", endpoint.name, state.nodes.get(&endpoint.node)?.name))
+    };
+
+    let names: Vec<String> = holders.iter().filter(|holder| holder.movable == movable.id.0).filter_map(name).collect();
+    if names.len() > 1 { names } else { Vec::new() }
 }

@@ -25,7 +25,7 @@ use pontoon_model::state::State;
 
 pub use self::drops::{DropLog, Refusal, RefusalKey, merge_drops, suggestions};
 pub use self::label::ALLOW_LABEL;
-pub use self::table::{MAX_REFUSALS, PROBE_DSCP, REFUSAL_LIFE, REFUSAL_SETS, REFUSED_COUNTER};
+pub use self::table::{EXCUSED, MAX_REFUSALS, PROBE_DSCP, REFUSAL_LIFE, REFUSAL_SETS, REFUSED_COUNTER};
 pub use self::view::{audited, warnings};
 use crate::compose;
 use crate::movable::MOVABLE_LABEL;

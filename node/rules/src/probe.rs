@@ -7,6 +7,9 @@ use pontoon_model::id::{Mac, NodeId, Vni};
 use pontoon_model::object::{Node, NodeState};
 use pontoon_model::state::State;
 
+/// EtherType of probes: Local Experimental EtherType 1 (IEEE Std 802, 9.2.3).
+pub const ETHERTYPE: u16 = 0x88b5;
+
 /// VNI of the probe network: the highest VNI, which a network gets only on request.
 const VNI: u32 = (1 << 24) - 1;
 

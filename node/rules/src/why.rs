@@ -4,66 +4,44 @@
 //! - `question`: the user's words
 //! - `ends`: the clients and the servers behind the names
 //! - `absent`: the step for a name without a running container
+//! - `engines`: what the engines know of such a name
+//! - `step`: a step, and its further question
+//! - `names`: the step of the client's resolver
 //! - `hosts`: the steps of daemons, containers and kernels
-//! - `packets`: the steps of the path, the listener and the probe
+//! - `packets`: the steps of the path and the listener
+//! - `probes`: the step of the real packets
+//! - `call`: connections from outside, to a host's port, and to the outside
 
 mod absent;
+mod call;
 mod ends;
+mod engines;
 mod hosts;
+mod names;
 mod packets;
+mod probes;
 mod question;
+mod step;
 
 use std::net::IpAddr;
 
+use pontoon_model::encryption::Transport;
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_proto::v1::{self, Level, StepKind};
 
+pub use self::call::{Call, Callee, Caller};
 pub use self::ends::{Knowledge, ways};
+pub use self::engines::Missing;
+pub use self::names::RESOLVER;
+use self::probes::Probing;
 pub use self::question::Question;
+use self::step::until_failure;
+pub use self::step::{FollowUp, WalkStep};
 use crate::hosts::Outage;
+use crate::trace::{Stage, Station, TracePlan};
 
 /// Maximum number of pairs that one question tests.
 pub const MAX_WAYS: usize = 16;
-
-/// A step with its result.
-#[derive(Debug, Clone, PartialEq)]
-pub struct WalkStep(v1::WhyStep);
-
-impl WalkStep {
-    fn new(kind: StepKind, level: Level, evidence: impl Into<String>) -> Self {
-        Self(v1::WhyStep { kind: kind.into(), level: level.into(), evidence: evidence.into(), ..Default::default() })
-    }
-
-    fn ok(kind: StepKind, evidence: impl Into<String>) -> Self {
-        Self::new(kind, Level::Ok, evidence)
-    }
-
-    fn untested(kind: StepKind, reason: impl Into<String>) -> Self {
-        Self::new(kind, Level::Unspecified, reason)
-    }
-
-    fn failure(kind: StepKind, evidence: impl Into<String>, cure: impl Into<String>) -> Self {
-        Self(v1::WhyStep { cure: cure.into(), ..Self::new(kind, Level::Failure, evidence).0 })
-    }
-
-    /// Adds a command for a node, or for any node.
-    fn run(mut self, node: &str, line: impl Into<String>) -> Self {
-        self.0.commands.push(v1::CureCommand { node_name: node.to_owned(), line: line.into() });
-        self
-    }
-
-    /// Turns a failure into a warning if the connection works all the same.
-    fn tolerated(mut self, works: bool) -> Self {
-        if works && self.fails() {
-            self.0.set_level(Level::Warning);
-        }
-        self
-    }
-
-    fn fails(&self) -> bool {
-        self.0.level() == Level::Failure
-    }
-}
 
 /// One end of a connection.
 #[derive(Debug, Clone)]
@@ -72,6 +50,12 @@ pub struct End {
     pub endpoint: Endpoint,
     node: String,
     address: IpAddr,
+}
+
+impl End {
+    fn station(&self) -> Station {
+        Station::of(&self.endpoint, &self.node)
+    }
 }
 
 impl std::fmt::Display for End {
@@ -93,6 +77,10 @@ pub struct Way {
     /// Addresses that are right for the called name.
     expected: Vec<IpAddr>,
     policy: WalkStep,
+    /// Trace of the tunnel between both hosts.
+    tunnel: Option<TracePlan>,
+    /// All holders of the called movable address, if there are several.
+    rivals: Vec<String>,
 }
 
 /// Reason why a node has given no facts.
@@ -125,28 +113,59 @@ impl Way {
         let probed = probed.filter(|_| !self.policy.fails()).map(|to| to.to_string()).collect();
         let resolves = client.endpoint.owner().gets_dns() && question.to.address.is_none();
         let name = if resolves { question.to.name.clone() } else { String::new() };
-        [v1::EndQuestion { probed, name, ..of(client, server) }, of(server, client)]
+        let Probing { probe, .. } = self.probing(question);
+        let of_client =
+            v1::EndQuestion { probed, name, samples: probe.samples, excused: probe.excused, ..of(client, server) };
+
+        [of_client, of(server, client)]
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.network.transports().sending != Transport::Plain
+    }
+
+    fn crosses_hosts(&self) -> bool {
+        self.ends[0].endpoint.node != self.ends[1].endpoint.node
+    }
+
+    /// Returns the probes to the server's own address.
+    fn probing(&self, question: &Question) -> Probing {
+        let [client, server] = self.ends.each_ref().map(End::station);
+        let mut stages = Vec::new();
+        if self.crosses_hosts() && !self.is_encrypted() {
+            stages.extend([&client, &server].map(|end| Stage::wrapped(end.its_host())));
+        }
+        stages.push(Stage::plain([server]));
+
+        let probe = probes::to(self.called, question.port, !self.ends[1].endpoint.is_host());
+        let probe = v1::ProbeQuestion { excused: self.policy.shown.level() == Level::Warning, ..probe };
+        Probing { client, probe, stages, server: self.ends[1].to_string() }
     }
 }
 
 /// Returns the steps of a connection up to its first failure. An answered probe outweighs the indirect tests.
 pub fn walk(question: &Question, way: &Way, gathered: &[Gathered; 2]) -> Vec<WalkStep> {
     let facts = gathered.each_ref().map(|facts| facts.as_ref().ok());
-    let works = facts[0].and_then(|facts| facts.probes.first()).is_some_and(|probe| probe.round_trip_us.is_some());
+    let results = facts[0].map_or(&[][..], |facts| &facts.probes);
+    let works = results.first().is_some_and(probes::is_answered);
     let [client, server] = &way.ends;
+
     let shared = format!("{} has both: {} and {}", way.network.name, client.address, server.address);
-    let mut steps = vec![hosts::name(question, way, facts), WalkStep::ok(StepKind::Network, shared)];
+    let mut steps = vec![names::of_server(question, way, facts), WalkStep::ok(StepKind::Network, shared)];
     steps.extend(way.service.iter().map(|(_, step)| step.clone()));
-    steps.extend([hosts::daemons(way, gathered, works), hosts::containers(way, facts), way.policy.clone()]);
+    steps.extend([hosts::daemons(way, gathered, works), hosts::containers(way, facts, works)]);
+
+    let listener = question.port.map(|port| packets::listener(question, way, port, facts[1]).tolerated(works));
+    // A rule for a port without a server would not help.
+    steps.extend(listener.clone().filter(|listener| listener.fails() && way.policy.fails()));
+    steps.push(way.policy.clone());
+
     steps.push(hosts::kernel(StepKind::Sender, client, server, facts[0]).tolerated(works));
-    if client.endpoint.node != server.endpoint.node {
-        steps.extend([packets::tunnel(way, facts).tolerated(works), packets::path(way, facts)]);
-    }
+    steps.extend(packets::between_hosts(way, facts, results.first()));
     steps.push(hosts::kernel(StepKind::Receiver, server, client, facts[1]).tolerated(works));
-    steps.extend(question.port.map(|port| packets::listener(question, way, port, facts[1]).tolerated(works)));
-    steps.push(packets::probe(question, way, facts[0]));
-    steps.truncate(steps.iter().position(WalkStep::fails).map_or(steps.len(), |failed| failed + 1));
-    steps
+    steps.extend(listener);
+    steps.push(probes::of_way(question, way, results));
+    until_failure(steps)
 }
 
 /// Joins the walks of one pair over IPv4 and over IPv6. Most clients try both families, but not all.
@@ -158,7 +177,7 @@ pub fn of_families(mut walks: Vec<Vec<WalkStep>>) -> Vec<WalkStep> {
     };
     let tolerate = |mut step: WalkStep| {
         if step.fails() {
-            step.0.evidence = format!("{family} fails: {}", step.0.evidence);
+            step.shown.evidence = format!("{family} fails: {}", step.shown.evidence);
         }
         step.tolerated(true)
     };
@@ -167,16 +186,23 @@ pub fn of_families(mut walks: Vec<Vec<WalkStep>>) -> Vec<WalkStep> {
 
 /// Returns the answer with the worst of the walks: the walk with the earliest failure.
 pub fn verdict(question: &Question, walks: Vec<Vec<WalkStep>>) -> v1::WhyResponse {
-    let has = |steps: &[WalkStep], level| steps.iter().any(|step| step.0.level() == level);
+    let has = |steps: &[WalkStep], level| steps.iter().any(|step| step.shown.level() == level);
     let (all, failed) = (walks.len(), walks.iter().filter(|steps| has(steps, Level::Failure)).count());
     let worst = walks.into_iter().min_by_key(|steps| {
-        (steps.iter().position(WalkStep::fails).unwrap_or(usize::MAX), !has(steps, Level::Warning))
+        (
+            steps.iter().position(WalkStep::fails).unwrap_or(usize::MAX),
+            !has(steps, Level::Warning),
+            !has(steps, Level::Unspecified),
+        )
     });
-    let steps: Vec<v1::WhyStep> = worst.into_iter().flatten().map(|step| step.0).collect();
+    let steps: Vec<v1::WhyStep> = worst.into_iter().flatten().map(|step| step.shown).collect();
     let (from, to) = (&question.from, question.target());
     let pairs = |count| if all > 1 { format!(" ({count} of {all} pairs of containers)") } else { String::new() };
     let summary = match [Level::Failure, Level::Warning].map(|level| steps.iter().find(|step| step.level() == level)) {
         [Some(step), _] => format!("{from} to {to}{}: {}", pairs(failed), step.evidence),
+        _ if let Some(last) = steps.last().filter(|last| last.level() == Level::Unspecified) => {
+            format!("{from} may reach {to}: {}", last.evidence)
+        }
         [None, Some(step)] => format!("{from} reaches {to}, but {}", step.evidence),
         [None, None] => format!("{from} reaches {to}{}", pairs(all)),
     };

@@ -146,7 +146,8 @@ fn problem(MovableAddress { name, selector, declared, .. }: &MovableAddress, vie
     let network = &view.network_name;
     if view.holders.len() > 1 {
         return Some(format!(
-            "several containers have movable address {name}: compare their settings, and run pontoon doctor"
+            "several containers have movable address {name}: {}",
+            pontoon_rules::movable::RIVALS_CURE
         ));
     }
     (view.selected.is_empty() && !declared).then(|| {

@@ -18,13 +18,12 @@ use pontoon_rules::wireguard::TunnelLook;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, Node};
 use pontoon_store::rt::wall_clock;
-use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::ping::ping;
 use super::status::{self, Answers};
-use super::warnings;
 use crate::daemon::Daemon;
+use crate::diagnosis::{advice, blocking, locate};
 use crate::member::Member;
 use crate::member::cluster_view::with_place;
 use crate::member::monitors::{clock, hosts, probe, switching, tunnels};
@@ -46,8 +45,6 @@ impl DiagnosisService for Diagnosis {
     }
 }
 
-/// Timeout for blocking checks. The whole examination then ends within 5 s.
-const BLOCKING_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for an answer of another node.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -72,7 +69,7 @@ struct Seen {
 /// Examines everything that this daemon depends on, without changes.
 pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     let member = daemon.try_member();
-    let ports = OptionFuture::from(member.as_deref().map(|member| super::firewall::findings(daemon, member)));
+    let ports = OptionFuture::from(member.as_deref().map(|member| super::firewall::examine(daemon, member)));
     let (seen, ports) = tokio::join!(look(daemon, member.as_deref()), ports);
     let Some(member) = member else {
         let mut found = findings(daemon, None, &seen);
@@ -82,8 +79,13 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
         found.extend(of_tasks(daemon, None, &seen));
         return found;
     };
+    if let Ok(answered) = &seen.probes {
+        let greeted = seen.greetings.iter().filter(|(_, greeting)| greeting.is_ok()).map(|(node, _)| *node).collect();
+        locate::broken_paths(daemon, &member, &(&(&probe::targets(&member) - answered) & &greeted)).await;
+    }
     let (mut found, tasks) =
         with_place(&member, |place| (findings(daemon, Some(place), &seen), of_tasks(daemon, Some(place), &seen)));
+    found.iter_mut().for_each(|finding| member.monitors.losses.explain(finding));
     found.extend(ports.into_iter().flatten());
     let pass = member.reconciler.status().borrow().clone();
     if pass.first_pass_done {
@@ -94,7 +96,7 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     found.extend(tasks);
     let answers = seen.answers;
     member.with_reach(&answers.contact, |reach, _| reach.advise(&mut found));
-    warnings::fit_to_firewall(&member, found.iter_mut().map(|finding| &mut finding.cure).collect()).await;
+    advice::fit_to_firewall(&member, found.iter_mut().map(|finding| &mut finding.cure).collect()).await;
     let (status, verdict) = status::describe(daemon, Some(&member), &answers);
     found.push(verdict);
     found.extend(pontoon_rules::paths::finding(&member.store().state(), &status.paths));
@@ -161,16 +163,6 @@ fn policy_trial(member: &Member) -> Option<FeatureTest> {
 fn port(daemon: &Daemon, member: Option<&Member>) -> u16 {
     let port = member.and_then(|member| Some(member.store().state().cluster.as_ref()?.vxlan_port));
     port.unwrap_or(daemon.config.vxlan_port)
-}
-
-/// Runs a blocking function on a separate thread. After a timeout, the thread continues in the background.
-pub(super) async fn blocking<T: Send + 'static>(
-    look: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    match timeout(BLOCKING_TIMEOUT, tokio::task::spawn_blocking(look)).await {
-        Ok(done) => done.unwrap_or_else(|error| Err(error.to_string())),
-        Err(_) => Err(format!("no answer within {} s", BLOCKING_TIMEOUT.as_secs())),
-    }
 }
 
 /// Asks all nodes for their identity, including this node. Omits other nodes behind NAT.

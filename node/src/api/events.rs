@@ -82,6 +82,8 @@ struct Reader {
     filter: v1::EventFilter,
     limit: u32,
     cursors: BTreeMap<NodeId, v1::HistoryCursor>,
+    /// Begin of each history.
+    known_since: BTreeMap<NodeId, u64>,
     /// Time of the next round of inquiries. `None`: the client needs no other node.
     next_round: Option<Instant>,
     /// Nodes without an excerpt in the latest round, with the reasons.
@@ -95,7 +97,15 @@ impl Reader {
         let filter = request.filter.unwrap_or_default();
         let limit = if request.limit == 0 { DEFAULT_LIMIT } else { request.limit.min(MAX_LIMIT) };
         let next_round = (!request.local && Topic::Host.is_in(&filter)).then(Instant::now);
-        Self { filter, limit, cursors: BTreeMap::new(), next_round, missing: BTreeMap::new(), warned: Vec::new() }
+        Self {
+            filter,
+            limit,
+            cursors: BTreeMap::new(),
+            known_since: BTreeMap::new(),
+            next_round,
+            missing: BTreeMap::new(),
+            warned: Vec::new(),
+        }
     }
 
     /// Waits for new events or warnings. The member changes with the role of the node.
@@ -121,9 +131,9 @@ impl Reader {
             let history = member.events.history.lock();
             [query, of_gaps].map(|query| history.read(&Topic::ALL, &query))
         };
-        answer.known_since_ms = own.end.unwrap_or_default().begin_ms;
+        answer.known_since_ms = own.known_since_ms;
         self.merge(member, member.node(), own, &mut answer);
-        answer.all_known_since_ms = self.cursors.values().map(|cursor| cursor.begin_ms).max().unwrap_or_default();
+        answer.all_known_since_ms = self.known_since.values().copied().max().unwrap_or_default();
         // A filter must not hide a gap.
         for gap in gaps.events.iter().filter(|gap| !selects(&self.filter, gap)) {
             let time = Timestamp(gap.time_ms);
@@ -174,13 +184,18 @@ impl Reader {
     ) {
         self.missing.remove(&node);
         let end = excerpt.end.unwrap_or_default();
+        self.known_since.insert(node, if excerpt.known_since_ms > 0 { excerpt.known_since_ms } else { end.begin_ms });
         let has_restarted = self.cursors.insert(node, end).is_some_and(|before| before.begin_ms != end.begin_ms);
         for (is_lost, reason, time_ms) in [
             (has_restarted, "pontoond has restarted", end.begin_ms),
             (excerpt.dropped_ms > 0, "the history is full", excerpt.dropped_ms),
         ] {
             let warning = || {
-                format!("{}: {reason}, and lacks events before {}", names(member, &[node].into()), Timestamp(time_ms))
+                format!(
+                    "{}: {reason}, so this list may lack events before {}",
+                    names(member, &[node].into()),
+                    Timestamp(time_ms)
+                )
             };
             answer.warnings.extend(is_lost.then(warning));
         }

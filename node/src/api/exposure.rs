@@ -6,6 +6,7 @@ use ipnet::IpNet;
 use pontoon_proto::v1::exposure_service_server::ExposureService;
 use pontoon_proto::{v1, value};
 use pontoon_rules::dns::domain;
+use pontoon_rules::doctor::Finding;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::host_link::{Exposure, HostLink};
 use pontoon_store::model::object::Network;
@@ -15,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::access::origin;
 use crate::daemon::Daemon;
+use crate::diagnosis::advice;
 use crate::dns::host::zones;
 use crate::error::DaemonError;
 use crate::member::objects::find_network;
@@ -71,7 +73,10 @@ async fn set(
     };
     let (mut closed, exposure) = (settings(&before), own().or(before));
     closed.retain(|old| !settings(&exposure).contains(old));
-    Ok(v1::ExposeResponse { exposure, resolved, closed })
+
+    let findings = advice::for_exposure(own().unwrap_or_default()).await;
+    let warnings = findings.into_iter().map(Finding::warning_text).collect();
+    Ok(v1::ExposeResponse { exposure, resolved, closed, warnings })
 }
 
 /// Parses the prefix or the address of routed clients.
@@ -92,7 +97,7 @@ fn clients(text: &str, network: &Network) -> Result<IpNet, DaemonError> {
 }
 
 /// Converts the link of an exposed host.
-fn view(state: &State, link: &HostLink) -> Option<v1::ExposureView> {
+pub(crate) fn view(state: &State, link: &HostLink) -> Option<v1::ExposureView> {
     let (network, endpoint) = (state.networks.get(&link.network)?, state.endpoints.get(&link.endpoint)?);
     Some(v1::ExposureView {
         network_name: network.name.clone(),

@@ -1,19 +1,77 @@
-//! Looks for filters of the host that close its published ports. A look runs nft, so only commands cause one.
+//! Looks for filters of the host that close its ports. A look runs nft, so only commands cause one.
 
 use std::time::Duration;
 
-use pontoon_rules::doctor::{Finding, closed_ports, port_families};
+use futures::future::join_all;
+use pontoon_proto::v1::{InquireRequest, ProbeQuestion};
+use pontoon_rules::doctor::{Finding, OwnPort, closed_ports, own_ports, port_families, untested_ports};
+use pontoon_store::model::object::Node;
+use pontoon_store::model::service::Protocol;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::exposure;
 use crate::daemon::Daemon;
+use crate::diagnosis::advice;
 use crate::kernel;
 use crate::member::Member;
 
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum number of published ports that `pontoon doctor` tests.
+const MAX_TESTED: usize = 16;
 
-/// Returns the findings for `pontoon doctor`. Its check of the host reports a failure of nft.
-pub(super) async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
+/// Returns the findings for `pontoon doctor`.
+pub(super) async fn examine(daemon: &Daemon, member: &Member) -> Vec<Finding> {
+    let links: Vec<_> = {
+        let state = member.store().state();
+        let own = state.host_links.values().filter(|link| link.node == member.node());
+        own.filter_map(|link| exposure::view(&state, link)).map(advice::for_exposure).collect()
+    };
+
+    let (of_rules, tested, of_first, of_links) = tokio::join!(
+        findings(daemon, member),
+        test_ports(daemon, member),
+        advice::before_join(member),
+        join_all(links)
+    );
+    [of_rules, tested, Vec::from_iter(of_first), of_links.concat()].concat()
+}
+
+/// Lets another node call the published ports of this host.
+async fn test_ports(daemon: &Daemon, member: &Member) -> Vec<Finding> {
+    let mut untested = own_ports(&member.state(), member.node());
+    let outages = member.outages();
+    let can_call = |node: &&Node| node.id != member.node() && !node.behind_nat && !outages.contains_key(&node.id);
+    let caller = member.store().state().nodes.values().find(can_call).cloned();
+    let mut found = Vec::new();
+
+    if let Some(caller) = caller {
+        let ports: Vec<OwnPort> =
+            untested.extract_if(.., |own| own.port.protocol == Protocol::Tcp).take(MAX_TESTED).collect();
+        let call = |own: &OwnPort| {
+            let probe = ProbeQuestion {
+                address: own.address.to_string(),
+                port: own.port.to_string(),
+                samples: 3,
+                ..Default::default()
+            };
+            daemon.slot.inquire(caller.id, InquireRequest { probe: Some(probe), ..Default::default() }, LOOK_TIMEOUT)
+        };
+
+        let answers = join_all(Vec::from_iter(ports.iter().map(call))).await;
+        for (own, answer) in ports.into_iter().zip(answers) {
+            match answer.ok().and_then(|answer| answer.probe).filter(|result| result.sent > 0) {
+                Some(result) => found.push(own.tested(&caller.name, &result)),
+                None => untested.push(own),
+            }
+        }
+    }
+    found.extend(untested_ports(&untested));
+    found
+}
+
+/// Returns the filters that may close the published ports. The check of the host reports a failure of nft.
+async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
     let families = port_families(&member.state(), member.node());
     if families.is_empty() {
         return Vec::new();

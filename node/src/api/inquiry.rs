@@ -1,30 +1,30 @@
 //! Questions to the hosts of other nodes, and this node's answers.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
 use futures::{StreamExt, stream};
 use pontoon_proto::v1;
-use pontoon_rules::movable::selected;
 use pontoon_rules::object::Scope;
 use pontoon_rules::policy::Policy;
-use pontoon_rules::services::{Candidates, reports, running_containers};
-use pontoon_store::model::id::{NetworkId, NodeId};
+use pontoon_rules::services::{reports, running_containers};
+use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::rt::wall_clock;
 use tonic::Status;
 
-use super::doctor::blocking;
 use crate::daemon::Daemon;
+use crate::diagnosis::{blocking, traces};
 use crate::docker;
-use crate::error::DaemonError;
-use crate::kernel;
+use crate::error::{DaemonError, ErrorKind};
+use crate::host;
 use crate::member::Member;
 use crate::member::containers::{introduction, removal, sharing};
 use crate::member::events::history::Topic;
-use crate::member::monitors::{drops, returns};
+use crate::member::monitors::{drops, holders, returns};
 
 /// Maximum time for a node's answer.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -99,6 +99,7 @@ pub(crate) fn serve(daemon: &Arc<Daemon>) {
 
 async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::InquireResponse, DaemonError> {
     let (member, mut answer) = (daemon.member()?, v1::InquireResponse::default());
+    for_why(daemon, &member, &request, &mut answer).await?;
     for rows in request.unreported {
         sharing::receive(&member, rows)?;
     }
@@ -118,17 +119,47 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
         answer.problems.extend(drops::collect(&member, &daemon.config.names()).await.err());
         add_drops(&member, NetworkId(request.drops_of), &mut answer);
     }
-    if let Some(end) = request.end {
-        answer.end = Some(super::why::end::facts(daemon, &member, end).await?);
-    }
     answer.history = request.history.map(|query| member.events.history.lock().read(&[Topic::Host], &query));
     if request.engine {
         answer.engine = report_engine(daemon, &member).await;
     }
     if request.holders {
-        answer.holders = blocking(move || Ok(holders(&member))).await.unwrap_or_default();
+        answer.holders = blocking(move || Ok(holders::own(&member))).await.unwrap_or_default();
     }
     Ok(answer)
+}
+
+/// Answers the questions about a connection.
+async fn for_why(
+    daemon: &Daemon,
+    member: &Member,
+    request: &v1::InquireRequest,
+    answer: &mut v1::InquireResponse,
+) -> Result<(), DaemonError> {
+    if request.excused > 0 {
+        answer.problems.extend(traces::excuse(daemon, member, EndpointId(request.excused)).await.err());
+    }
+    if let Some(end) = &request.end {
+        answer.end = Some(Box::pin(super::why::end::facts(daemon, member, end.clone())).await?);
+    }
+    if !request.container.is_empty() {
+        answer.containers = Box::pin(docker::runs::called(daemon, &request.container)).await;
+    }
+    if let Ok(address) = request.address.parse::<IpAddr>() {
+        answer.has_address = host::interface_addresses()?.iter().any(|own| own.address.addr() == address);
+    }
+
+    if let Some(trace) = &request.start_trace {
+        traces::start(daemon, member, trace.clone()).await?;
+    }
+    if let Some(probe) = &request.probe {
+        let sent = traces::send(daemon, member, probe.clone()).await;
+        answer.probe = Some(sent.map_err(|reason| DaemonError::new(ErrorKind::Kernel, reason, "ask again"))?);
+    }
+    if request.finish_trace > 0 {
+        answer.traces = traces::finish(member, request.finish_trace).await.unwrap_or_default();
+    }
+    Ok(())
 }
 
 /// Looks at the engine, and reports this host's newest routes and subnets. Returns the engine, if it runs or starts.
@@ -171,26 +202,4 @@ fn add_drops(member: &Member, network: NetworkId, answer: &mut v1::InquireRespon
     let (listed, is_cut) = drops.log.list(&Policy::of(&view, network, &own, &BTreeSet::new()), wall_clock());
     answer.drops = listed;
     answer.problems.extend((is_cut || drops.is_full).then(|| TOO_MANY_DROPS.to_owned()));
-}
-
-/// Looks into the selected containers of this node. A container that has just ended has no address.
-fn holders(member: &Member) -> Vec<v1::MovableHolder> {
-    let (own, mut looks) = (member.own.services.facts(), Vec::new());
-    let view = member.view();
-    for network in view.networks.values().filter(|network| network.multicast) {
-        let containers = Candidates::of(&view, network.id, &own, &BTreeSet::new());
-        for movable in view.movables_of(network.id) {
-            let endpoints = selected(&containers, movable).into_iter().map(|container| container.endpoint);
-            for endpoint in endpoints.filter(|endpoint| endpoint.node == member.node()) {
-                let holder = v1::MovableHolder { movable: movable.id.0, endpoint: endpoint.id.0 };
-                let sandbox = endpoint.sandbox().or(own.sandboxes.get(&endpoint.id));
-                looks.extend(sandbox.map(|sandbox| (holder, sandbox.clone(), movable.addresses.clone())));
-            }
-        }
-    }
-    drop(view);
-    looks.retain(|(_, sandbox, wanted)| {
-        kernel::addresses_in(sandbox).is_ok_and(|all| all.iter().any(|of| wanted.contains(of)))
-    });
-    looks.into_iter().map(|(holder, ..)| holder).collect()
 }

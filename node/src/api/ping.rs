@@ -9,8 +9,8 @@ use pontoon_rules::ping::{Sender, Target, TunnelWay, find_with, tunnel_to};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::Node;
 
-use super::doctor::blocking;
 use crate::daemon::Daemon;
+use crate::diagnosis::blocking;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::cluster_view::with_place;

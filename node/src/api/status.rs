@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use super::{encryption, warnings};
 use crate::api;
 use crate::daemon::Daemon;
+use crate::diagnosis::{advice, locate};
 use crate::member::Member;
 use crate::member::leader::Contact;
 use crate::member::monitors::{hosts, probe, tunnels};
@@ -40,16 +41,19 @@ pub fn status(daemon: &Daemon) -> v1::StatusResponse {
 }
 
 /// Returns the status of this daemon and its cluster, after a request to the leader and tests of the other nodes. Takes
-/// milliseconds in a healthy cluster, and four seconds at most.
+/// milliseconds in a healthy cluster, and eight seconds at most.
 pub(crate) async fn current(daemon: &Daemon) -> v1::StatusResponse {
     let Some(member) = daemon.try_member() else { return status(daemon) };
     let (answers, ()) = tokio::join!(ask(daemon, &member), test_nodes(daemon, &member));
+    if answers.contact.answered {
+        locate::broken_paths(daemon, &member, &member.monitors.probes.results.unreached()).await;
+    }
     // A node that has changed its role meanwhile has another store.
     let mut status = match daemon.try_member() {
         Some(now) if !std::ptr::eq(&*now, &*member) => describe(daemon, Some(&now), &ask(daemon, &now).await).0,
         now => describe(daemon, now.as_deref(), &answers).0,
     };
-    warnings::fit_to_firewall(&member, status.warnings.iter_mut().collect()).await;
+    advice::fit_to_firewall(&member, status.warnings.iter_mut().collect()).await;
     status
 }
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::doctor::{Finding, HostFirewall, narrow_paths, overflow};
+use pontoon_rules::doctor::{Finding, narrow_paths, overflow};
 use pontoon_rules::hosts::Outage;
 use pontoon_rules::verdict::Reach;
 use pontoon_rules::{movable, paths, policy, refusals, services};
 use pontoon_store::model::id::{NodeId, RaftId};
-use pontoon_store::model::object::{Family, NodeState};
+use pontoon_store::model::object::NodeState;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{sleep_until, wall_clock};
 use pontoon_store::{Cadence, DiskLevel, Outlook, StoreStatus, WARNING_LIFE};
@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use super::{doctor, encryption, status, voting};
 use crate::daemon::Daemon;
+use crate::diagnosis::advice::{OF_OTHER, fit_to_firewall};
 use crate::error::NOT_HEARD_HINT;
-use crate::kernel;
 use crate::lifecycle::{lock, renewal};
 use crate::member::monitors::{clock, report};
 use crate::member::{Member, cluster_view, rollback};
@@ -26,8 +26,6 @@ use crate::reconcile::DataPlaneStatus;
 
 /// Maximum number of warnings about this host, or about silent nodes. Further warnings are only counted.
 const MAX_NOTES: usize = 20;
-/// Start of a warning of another node.
-const OF_OTHER: &str = "on node ";
 /// Interval at which a node looks for changes of its own warnings.
 const POST_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -91,7 +89,7 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     // A node whose daemon or host is silent anyway needs no firewall rule.
     let runs = |id: &NodeId| status.leader.is_some() && !reach.outages.contains_key(id);
     let unreached = member.monitors.probes.results.unreached().into_iter().filter(runs).collect();
-    warnings.extend(limited(cluster_view::unreached(&reach.place, &unreached).into_iter(), "VXLAN paths"));
+    warnings.extend(limited(cluster_view::unreached(member, &reach.place, &unreached).into_iter(), "VXLAN paths"));
     warnings.extend(encryption::own_warnings(member, state, runs));
     warnings.extend(renewal::warning(member.store().key().certified().as_ref(), wall_clock()));
     warnings.extend(lock::warning(member, state).filter(|_| !member.store().is_locked(state)));
@@ -110,6 +108,9 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     warnings
         .extend(limited(daemon.engine.networks.vacancy_warnings(state, member.node()).into_iter(), "removed networks"));
     warnings.extend(limited(member.own.services.notes().into_iter(), "services"));
+    let facts = member.own.services.facts();
+    warnings
+        .extend(limited(member.events.exits.lock().warnings(state, &facts, wall_clock()).into_iter(), "containers"));
     warnings.extend(daemon.neighbours.tables().iter().filter_map(overflow).map(Finding::warning_text));
     warnings.extend(of_this_host(state, &member.reconciler.status().borrow()));
     warnings
@@ -179,17 +180,6 @@ async fn to_post(daemon: &Daemon) -> Option<Post> {
     warnings.extend(of_tasks(&status::tasks(daemon)));
     fit_to_firewall(&member, warnings.iter_mut().collect()).await;
     Some(Post { key, at: Instant::now(), content: v1::PostWarningsRequest { warnings, paths } })
-}
-
-/// Adapts the commands that open a port to this host's firewall. Looks at the firewall only if there is such a command.
-pub(crate) async fn fit_to_firewall(member: &Member, mut texts: Vec<&mut String>) {
-    texts.retain(|text| HostFirewall::is_needed_for(text) && !text.starts_with(OF_OTHER));
-    if texts.is_empty() {
-        return;
-    }
-    let firewall = doctor::blocking(|| Ok(kernel::host_firewall())).await.unwrap_or_default();
-    let family = member.store().state().cluster.as_ref().map_or(Family::V4, |cluster| cluster.underlay);
-    texts.into_iter().for_each(|text| *text = firewall.translate(text, family));
 }
 
 /// Returns the first warnings, and a line with the number of the others.

@@ -1,25 +1,137 @@
-//! A query as the programs of a container send it, from the calling thread's namespace.
+//! A lookup as the programs of a container make it, from the calling thread's namespace. The order is that of glibc.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
-use hickory_proto::op::{Message, Query};
+use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use pontoon_store::model::object::Family;
+use pontoon_proto::v1::Resolution;
+use pontoon_rules::why::RESOLVER;
+use resolv_conf::Config;
 
 use crate::kernel::connection::{ANSWER_TIMEOUT, connected};
+use crate::kernel::container_files::ContainerRoot;
 
-/// Address of the resolver in Docker's containers.
-const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+/// Time after which no further query begins.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(2600);
+/// Maximum number of addresses from `/etc/hosts`.
+const MAX_ADDRESSES: usize = 16;
 
-/// Asks a container's resolver for the addresses of a name.
-pub(crate) fn resolve(name: &str, family: Family) -> io::Result<Vec<IpAddr>> {
-    let name = Name::from_labels(name.split('.').map(str::as_bytes)).map_err(io::Error::other)?;
-    let (socket, mut query, mut answer) =
-        (connected((RESOLVER, 53).into(), ANSWER_TIMEOUT)?, Message::query(), [0; 4096]);
-    query.add_query(Query::query(name, if family == Family::V4 { RecordType::A } else { RecordType::AAAA }));
-    socket.send(&query.to_vec().map_err(io::Error::other)?)?;
+/// The files of a container's resolver.
+pub(crate) struct ResolverFiles {
+    hosts: String,
+    config: Config,
+}
+
+impl ResolverFiles {
+    pub(crate) fn read(root: &ContainerRoot) -> io::Result<Self> {
+        Ok(Self::parse(&root.read("/etc/hosts")?, &root.read("/etc/resolv.conf")?))
+    }
+
+    /// Returns the files as Docker writes them.
+    pub(crate) fn usual() -> Self {
+        Self::parse(b"", format!("nameserver {RESOLVER}").as_bytes())
+    }
+
+    fn parse(hosts: &[u8], resolv_conf: &[u8]) -> Self {
+        let (mut config, _) = Config::parse_with_errors(resolv_conf);
+        config.glibc_normalize();
+        Self { hosts: String::from_utf8_lossy(hosts).into_owned(), config }
+    }
+
+    fn in_hosts(&self, name: &str) -> Vec<String> {
+        let address = |line: &str| {
+            let mut words = line.split('#').next()?.split_whitespace();
+            let address: IpAddr = words.next()?.parse().ok()?;
+            words.any(|word| word.eq_ignore_ascii_case(name)).then(|| address.to_string())
+        };
+        self.hosts.lines().filter_map(address).take(MAX_ADDRESSES).collect()
+    }
+
+    /// Returns the names to ask for, in their order.
+    fn candidates(&self, name: &str) -> Vec<String> {
+        let domains = self.config.get_last_search_or_domain().map(|domain| domain.trim_matches('.'));
+        let mut names: Vec<String> =
+            domains.filter(|of| !of.is_empty()).map(|domain| format!("{name}.{domain}")).collect();
+
+        let is_whole = name.matches('.').count() >= self.config.ndots as usize;
+        names.insert(if is_whole { 0 } else { names.len() }, name.to_owned());
+        names
+    }
+
+    /// Returns the addresses of a name. Those of IPv6 count only without one of IPv4.
+    pub(crate) fn resolve(&self, name: &str) -> Resolution {
+        let addresses = self.in_hosts(name);
+        let mut found = Resolution { from_hosts: !addresses.is_empty(), addresses, ..Resolution::default() };
+        let end = Instant::now() + LOOKUP_TIMEOUT;
+
+        for name in self.candidates(name) {
+            let Ok(name) = Name::from_labels(name.split('.').map(str::as_bytes)) else { continue };
+            for kind in [RecordType::A, RecordType::AAAA] {
+                if found.addresses.is_empty() {
+                    self.ask_in_turn(&Query::query(name.clone(), kind), end, &mut found);
+                }
+            }
+        }
+        found
+    }
+
+    /// Only a server's failure leads to the next server. "No such name" is final.
+    fn ask_in_turn(&self, query: &Query, end: Instant, found: &mut Resolution) {
+        for server in self.config.get_nameservers_or_local().into_iter().map(IpAddr::from) {
+            if found.silent.contains(&server.to_string()) || Instant::now() >= end {
+                continue;
+            }
+            let Ok(answer) = ask(server, query) else {
+                found.silent.push(server.to_string());
+                continue;
+            };
+
+            found.server = server.to_string();
+            found.addresses = answer.answers.iter().filter_map(|of| Some(of.data.ip_addr()?.to_string())).collect();
+            if matches!(answer.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain) {
+                return;
+            }
+        }
+    }
+}
+
+fn ask(server: IpAddr, query: &Query) -> io::Result<Message> {
+    let mut message = Message::query();
+    message.metadata.recursion_desired = true;
+    message.add_query(query.clone());
+
+    let socket = connected((server, 53).into(), ANSWER_TIMEOUT)?;
+    socket.send(&message.to_vec().map_err(io::Error::other)?)?;
+
+    let mut answer = [0; 4096];
     let length = socket.recv(&mut answer)?;
-    let answer = Message::from_vec(&answer[..length]).map_err(io::Error::other)?;
-    Ok(answer.answers.iter().filter_map(|record| record.data.ip_addr()).collect())
+    Message::from_vec(&answer[..length]).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn the_files_decide_the_addresses_and_the_order_of_the_names() {
+        let hosts = b"# 10.0.0.1 db\n10.0.0.2\tone DB # cache\r\nnone db\n\xff\nfd00::2 db";
+        let files = ResolverFiles::parse(hosts, b"nonsense\nsearch lan .\noptions ndots:1");
+
+        assert_eq!(files.in_hosts("db"), ["10.0.0.2", "fd00::2"]);
+        assert!(files.in_hosts("cache").is_empty());
+        assert_eq!(files.candidates("db"), ["db.lan", "db"]);
+        assert_eq!(files.candidates("db.app"), ["db.app", "db.app.lan"]);
+    }
+
+    proptest! {
+        #[test]
+        fn fuzz_no_file_causes_unbounded_work(text in "(nameserver |search |options ndots:|1.1.1.1 |db |[0-9%#\n]|.){0,200}") {
+            let files = ResolverFiles::parse(text.as_bytes(), text.as_bytes());
+            prop_assert!(files.in_hosts("db").len() <= MAX_ADDRESSES && files.candidates("db").len() <= 7);
+        }
+    }
 }

@@ -189,9 +189,12 @@ impl Engine {
 
     /// Lists the engine's containers. Returns the containers together with `networks`.
     async fn containers(&self, networks: Vec<SeenNetwork>) -> Result<SeenEngine, EngineError> {
-        let listed: Vec<listed::Container> =
-            self.api.get("/containers/json?all=true").await.map_err(failed("list containers"))?;
-        Ok(self.seen(networks, listed))
+        Ok(self.seen(networks, self.list().await?))
+    }
+
+    /// Lists all containers, the newest first.
+    pub(super) async fn list(&self) -> Result<Vec<listed::Container>, EngineError> {
+        self.api.get("/containers/json?all=true").await.map_err(failed("list containers"))
     }
 
     fn seen(&self, networks: Vec<SeenNetwork>, listed: Vec<listed::Container>) -> SeenEngine {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use nix::sys::signal::Signal;
+use pontoon_proto::v1::ContainerRun;
 use pontoon_rules::dns::Inspected;
 use pontoon_rules::engine::{Links, SeenAttachment, SeenContainer, SeenNetwork, is_name};
 use pontoon_rules::labels::{ContainerSettings, is_meant_for_pontoon};
@@ -98,7 +99,7 @@ pub(super) struct Container {
     pub(super) names: Vec<String>,
     #[serde(rename = "ImageID")]
     pub(super) image: String,
-    state: String,
+    pub(super) state: String,
     status: String,
     #[serde(deserialize_with = "readable")]
     ports: Vec<Port>,
@@ -160,6 +161,7 @@ pub(super) struct EndpointSettings {
 pub(super) struct Inspection {
     id: String,
     name: String,
+    restart_count: u64,
     #[serde(deserialize_with = "none_is_empty")]
     pub(super) state: ContainerState,
     #[serde(deserialize_with = "none_is_empty")]
@@ -212,6 +214,11 @@ pub(super) struct ContainerState {
     /// A word such as `created` or `exited`.
     pub(super) status: String,
     pub(super) running: bool,
+    pub(super) pid: u32,
+    exit_code: i64,
+    #[serde(rename = "OOMKilled")]
+    out_of_memory: bool,
+    started_at: String,
     /// Reason why the latest start has failed; empty after a successful start.
     pub(super) error: String,
     #[serde(deserialize_with = "none_is_empty")]
@@ -344,6 +351,23 @@ fn id_of(name: &str, networks: &[SeenNetwork]) -> String {
 }
 
 impl Inspection {
+    /// Returns the latest run. `shares_with` is an id or a name.
+    pub(super) fn run(&self) -> ContainerRun {
+        let started = self.state.started_at.parse::<Timestamp>().unwrap_or_default();
+
+        ContainerRun {
+            name: self.name.trim_start_matches('/').to_owned(),
+            status: self.state.status.clone(),
+            exit_code: self.state.exit_code,
+            out_of_memory: self.state.out_of_memory,
+            error: self.state.error.clone(),
+            restarts: self.restart_count,
+            age_ms: Timestamp::now().as_millisecond().abs_diff(started.as_millisecond()),
+            shares_with: self.host_config.network_mode.strip_prefix("container:").unwrap_or_default().to_owned(),
+            networks: self.network_settings.networks.keys().cloned().collect(),
+        }
+    }
+
     /// Returns the settings that may be without effect.
     pub(super) fn settings(&self) -> ContainerSettings {
         let endpoints = || self.network_settings.networks.values().flatten();

@@ -1,4 +1,4 @@
-//! Checks of the engine and of the plugin socket for `pontoon doctor` and `pontoon why`.
+//! Checks of the engine and of the plugin socket for `pontoon doctor`.
 
 use std::io;
 use std::os::unix::process::parent_id;
@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_rules::doctor::{EngineLook, EngineSettings, PluginLook};
-use pontoon_store::model::service::Health;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -41,19 +40,6 @@ pub(crate) async fn engine(socket: &Path) -> EngineLook {
     };
     let program = ENGINE_PROGRAMS.into_iter().find(|path| Path::new(path).exists());
     EngineLook::Silent { why, socket: socket.exists(), program: program.map(str::to_owned) }
-}
-
-/// Returns whether the container with an endpoint of the engine is paused. The engine's list tells only that the container is
-/// paused or unhealthy.
-pub(crate) async fn is_paused(daemon: &Daemon, engine_id: Option<&String>) -> bool {
-    let status = async {
-        let observed = daemon.names.observations().borrow().clone()?;
-        let mut unhealthy = observed.seen.containers.iter().filter(|of| of.service.health == Some(Health::Unhealthy));
-        let id = unhealthy.find(|of| of.attachments.iter().any(|on| Some(&on.endpoint) == engine_id))?.id.clone();
-        let engine = Engine::connect(&daemon.config.docker.as_ref()?.socket).await.ok()?;
-        Some(engine.inspect(&id).await.ok()??.state.status)
-    };
-    timeout(ENGINE_TIMEOUT, status).await.is_ok_and(|status| status.as_deref() == Some("paused"))
 }
 
 /// Requests the settings of the engine's own networks. An engine without an answer has none.

@@ -15,6 +15,8 @@
 //! - `rejoin`: takes the containers of an old host into a recovered cluster
 //! - `leave`: cleanup in the engine when the node leaves its cluster
 //! - `look`: checks of the engine and of the plugin socket for `pontoon doctor`
+//! - `runs`: single containers, for `pontoon why`
+//! - `exits`: containers that end by themselves
 //! - `sync`: loop that keeps the engine in sync with the cluster; `pontoon_rules::engine` decides
 //!
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
@@ -24,6 +26,7 @@ mod api;
 mod driver;
 mod endpoint;
 mod engine;
+mod exits;
 pub(crate) mod foreign;
 mod handles;
 mod identity;
@@ -40,6 +43,7 @@ mod plugin;
 mod ports;
 pub(crate) mod rejoin;
 mod revive;
+pub(crate) mod runs;
 mod start;
 mod starter;
 mod sync;
@@ -47,9 +51,7 @@ mod wire;
 
 pub(crate) use ipam::report_host;
 pub(crate) use leave::clean_up;
-pub(crate) use look::{
-    engine as look_at_engine, is_paused, plugin as look_at_plugin, read_pools, settings as look_at_settings,
-};
+pub(crate) use look::{engine as look_at_engine, plugin as look_at_plugin, read_pools, settings as look_at_settings};
 pub(crate) use plugin::serve;
 pub(crate) use sync::{EngineSync, run};
 

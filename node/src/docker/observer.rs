@@ -17,6 +17,7 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::engine::{CheckScope, Engine, EngineError};
+use super::exits::{ExitQueue, ended_backends};
 use super::ignored::IgnoredSettings;
 use super::listed::Event;
 use super::sync::EngineSync;
@@ -48,6 +49,7 @@ pub(super) struct Observer<'a> {
     /// Locked during a look, so that an older result never replaces a newer result.
     looking: Mutex<()>,
     happened: EngineEvents,
+    exits: ExitQueue,
     /// Begin of the connection. The engine's log of health checks before this time can be outdated.
     connected: Timestamp,
 }
@@ -62,6 +64,7 @@ impl<'a> Observer<'a> {
             latest,
             looking: Mutex::new(()),
             happened: EngineEvents::default(),
+            exits: ExitQueue::default(),
             connected: Timestamp::now(),
         };
         observer.look(CheckScope::Everything).await?;
@@ -115,10 +118,13 @@ impl<'a> Observer<'a> {
 
     /// Keeps the looks and the warnings about the engine's settings current.
     pub(super) async fn follow(&self) -> Result<Infallible, EngineError> {
+        let ended = ended_backends(&self.latest.borrow().observed.seen);
+
         tokio::select! {
             biased;
             failure = self.keep_looking() => failure,
             never = self.warn_of_ignored_settings() => Ok(never),
+            never = self.exits.follow(self.engine, &self.sync.member, ended) => Ok(never),
         }
     }
 
@@ -163,6 +169,7 @@ impl<'a> Observer<'a> {
                 event = events.next() => {
                     let Some(event) = event else { return };
                     note(starts, &event);
+                    self.exits.note(&event);
                     if self.happened.note_signal(&event) && !self.sync.member.state().services.is_empty() {
                         self.happened.note(CheckScope::default(), &event);
                     }

@@ -14,6 +14,7 @@
 //! lost-nodes.json  nodes that a recovery has removed
 //! rejoin.json, before-rejoin.backup  an unfinished move into a recovered cluster, and the state before the move
 //! table/         containers and unused addresses of this node's engine
+//! events         latest events
 //! journal        starts that the cluster does not know yet, while this node has no table
 //! ```
 
@@ -66,6 +67,9 @@ const TUNNEL: &str = "tunnel";
 
 /// Folder of the table of containers.
 const TABLE: &str = "table";
+
+/// Name of the file with the latest events.
+pub(crate) const EVENTS: &str = "events";
 
 /// Name of the journal file.
 const JOURNAL: &str = "journal";
@@ -408,6 +412,7 @@ impl DataDir {
         remove_folder(&self.store_path())?;
         remove_folder(&self.table_path())?;
         remove_if_there(&self.path.join(lost::FILE))?;
+        remove_if_there(&self.path.join(EVENTS))?;
         remove_if_there(&self.journal_path())
     }
 

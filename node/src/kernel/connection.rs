@@ -1,15 +1,18 @@
 //! The steps of a client in the calling thread's namespace: a route, and a connection without data.
 
-use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::fd::AsFd;
+use std::io::{self, ErrorKind, Read};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, UdpSocket};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{setsockopt, sockopt};
+use pontoon_proto::v1::{ProbeQuestion, ProbeResult};
 use pontoon_rules::policy::PROBE_DSCP;
+use pontoon_rules::trace::TAG_PORTS;
 use pontoon_store::model::port::Port;
 use pontoon_store::model::service::Protocol;
-use socket2::{Domain, Socket, Type};
+use socket2::{SockAddr, Socket, Type};
 
 use super::echo;
 
@@ -17,11 +20,21 @@ use super::echo;
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1250);
 /// Time to wait for the refusal of a datagram.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
+/// Time to wait for the answer to a further probe, beyond the known round-trip time.
+const SAMPLE_TIMEOUT: Duration = Duration::from_millis(400);
+/// Longest wait in which TCP does not repeat its first packet.
+const BEFORE_REPEAT: Duration = Duration::from_millis(850);
+/// Longest pause between two probes, and between two looks at their sockets.
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
+
+/// Returns the unspecified address of the same family.
+fn any(like: IpAddr) -> IpAddr {
+    if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
 
 /// Returns a socket for one server.
 pub(crate) fn connected(to: SocketAddr, timeout: Duration) -> io::Result<UdpSocket> {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0))?;
+    let socket = UdpSocket::bind((any(to.ip()), 0))?;
     socket.connect(to)?;
     socket.set_read_timeout(Some(timeout))?;
     Ok(socket)
@@ -32,32 +45,189 @@ pub(crate) fn source(to: IpAddr) -> io::Result<IpAddr> {
     Ok(connected((to, 9).into(), ANSWER_TIMEOUT)?.local_addr()?.ip())
 }
 
-/// Gives the packets of a socket the DSCP of probes.
-fn marked<S: AsFd>(socket: S, to: IpAddr) -> io::Result<S> {
-    let class = i32::from(PROBE_DSCP) << 2;
-    match to {
-        IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4Tos, &class)?,
-        IpAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6TClass, &class)?,
+/// Sends the probes of a question.
+///
+/// # Errors
+/// When the question is malformed.
+pub(crate) fn probe(question: &ProbeQuestion) -> io::Result<ProbeResult> {
+    let probes = Probes {
+        to: question.address.parse().map_err(io::Error::other)?,
+        port: question.port.parse().ok(),
+        tag: u16::try_from(question.tag).ok().filter(|tag| (1..=u16::MAX - TAG_PORTS).contains(tag)),
+        is_excused: question.excused,
+    };
+    let samples = question.samples.min(u32::from(TAG_PORTS) - 1) as u16;
+    let mut result = ProbeResult::default();
+
+    let called = if question.connects { probes.call(&mut result) } else { Ok(()) };
+    let sampled = if samples > 0 { probes.sample(samples, &mut result) } else { Ok(()) };
+    if let Err(error) = called.and(sampled) {
+        result.error = error.kind().to_string();
     }
-    Ok(socket)
+    Ok(result)
 }
 
-/// Opens a connection, sends an empty datagram, or sends a ping. Returns the time until the answer, if one comes.
-pub(crate) fn probe(to: IpAddr, port: Option<Port>) -> io::Result<Option<Duration>> {
-    let Some(Port { number, protocol }) = port else {
-        return Ok(echo::round_trips_of(&marked(echo::open(source(to)?)?, to)?, to, 3)?.pop());
-    };
-    let (server, start) = (SocketAddr::new(to, number), Instant::now());
-    let answered = match protocol {
-        Protocol::Tcp => marked(Socket::new(Domain::for_address(server), Type::STREAM, None)?, to)?
-            .connect_timeout(&server.into(), ANSWER_TIMEOUT),
-        Protocol::Udp => {
-            let socket = marked(connected(server, REFUSAL_TIMEOUT)?, to)?;
-            socket.send(&[]).and_then(|_| socket.recv(&mut [0])).map(drop)
+struct Probes {
+    to: IpAddr,
+    port: Option<Port>,
+    tag: Option<u16>,
+    is_excused: bool,
+}
+
+impl Probes {
+    /// Opens a connection, sends an empty datagram, or sends a ping.
+    fn call(&self, result: &mut ProbeResult) -> io::Result<()> {
+        let Some(port) = self.port else {
+            result.round_trip_us = echo::round_trips_of(&self.ping_socket()?, self.to, 3)?.pop().map(micros);
+            return Ok(());
+        };
+
+        let mut socket = self.socket(port, 0)?;
+        let start = Instant::now();
+        let answered = match port.protocol {
+            Protocol::Tcp => socket.connect_timeout(&self.server(port), ANSWER_TIMEOUT),
+            Protocol::Udp => {
+                socket.set_read_timeout(Some(REFUSAL_TIMEOUT))?;
+                socket.connect(&self.server(port))?;
+                socket.send(&[]).and_then(|_| socket.read(&mut [0])).map(drop)
+            }
+        };
+        match answered {
+            Err(error) if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) => return Ok(()),
+            answered => answered?,
         }
-    };
-    match answered {
-        Err(error) if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(None),
-        answered => answered.map(|()| Some(start.elapsed())),
+
+        result.round_trip_us = Some(micros(start.elapsed()));
+        result.stalls = port.protocol == Protocol::Tcp && stalls(&socket);
+        Ok(())
     }
+
+    fn sample(&self, count: u16, result: &mut ProbeResult) -> io::Result<()> {
+        let round_trip = Duration::from_micros(result.round_trip_us.unwrap_or_default());
+        let patience = (SAMPLE_TIMEOUT + round_trip).min(BEFORE_REPEAT);
+
+        match self.port {
+            Some(port) if port.protocol == Protocol::Tcp => self.knock(port, count, patience, result)?,
+            Some(port) => {
+                let sockets = (1..=count).map(|nth| self.socket(port, nth)).collect::<io::Result<Vec<_>>>()?;
+                // A firewall's refusal is in the trace.
+                sockets.iter().for_each(|socket| drop(socket.send_to(&[], &self.server(port))));
+                wait(&sockets, PollFlags::POLLIN, REFUSAL_TIMEOUT);
+            }
+            None => {
+                let identifier = self.tag.unwrap_or_else(rand::random);
+                result.lost = echo::unanswered(&self.ping_socket()?, self.to, identifier, count, patience)?;
+                result.sent = count.into();
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins connections, and resets each one before its last step. So the server's program sees none, and neither logs
+    /// them nor locks the client out.
+    fn knock(&self, port: Port, count: u16, patience: Duration, result: &mut ProbeResult) -> io::Result<()> {
+        let mut unsent = 1..=count;
+        let mut waiting = Vec::<Socket>::new();
+        let mut end = Instant::now();
+
+        loop {
+            if let Some(nth) = unsent.next() {
+                waiting.push(self.begin(port, nth)?);
+                result.sent += 1;
+                end = Instant::now() + patience;
+            }
+
+            // The clock comes first, because a busy host can hold this thread up while the answers arrive.
+            let is_late = Instant::now() >= end;
+            waiting.retain(|socket| {
+                let is_refused = !matches!(socket.take_error(), Ok(None));
+                result.refused += u32::from(is_refused);
+                !is_refused && socket.peer_addr().is_err()
+            });
+            result.lost = waiting.len() as u32;
+
+            if unsent.is_empty() && (waiting.is_empty() || is_late) {
+                return Ok(());
+            }
+            wait(&waiting, PollFlags::POLLOUT, POLL_INTERVAL);
+        }
+    }
+
+    fn begin(&self, port: Port, nth: u16) -> io::Result<Socket> {
+        let socket = self.socket(port, nth)?;
+        socket.set_tcp_quickack(false)?;
+        socket.set_linger(Some(Duration::ZERO))?;
+        socket.set_nonblocking(true)?;
+
+        match socket.connect(&self.server(port)) {
+            Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+            _ => Ok(socket),
+        }
+    }
+
+    fn server(&self, port: Port) -> SockAddr {
+        SocketAddr::new(self.to, port.number).into()
+    }
+
+    fn socket(&self, port: Port, nth: u16) -> io::Result<Socket> {
+        let kind = if port.protocol == Protocol::Tcp { Type::STREAM } else { Type::DGRAM };
+        let socket = self.marked(Socket::new(self.server(port).domain(), kind, None)?)?;
+
+        if let Some(tag) = self.tag {
+            socket.bind(&SocketAddr::new(any(self.to), tag + nth).into())?;
+            // The port must be free for the next trace.
+            socket.set_linger(Some(Duration::ZERO))?;
+        }
+        Ok(socket)
+    }
+
+    fn ping_socket(&self) -> io::Result<OwnedFd> {
+        self.marked(echo::open(source(self.to)?)?)
+    }
+
+    /// Gives the packets of an excused socket the DSCP of probes.
+    fn marked<S: AsFd>(&self, socket: S) -> io::Result<S> {
+        let class = if self.is_excused { i32::from(PROBE_DSCP) << 2 } else { 0 };
+        match self.to {
+            IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4Tos, &class)?,
+            IpAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6TClass, &class)?,
+        }
+        Ok(socket)
+    }
+}
+
+/// Waits until one of the sockets has an event. The caller looks at the sockets afterwards, also after an interruption.
+fn wait(sockets: &[impl AsFd], event: PollFlags, timeout: Duration) {
+    let mut watched: Vec<PollFd<'_>> = sockets.iter().map(|socket| PollFd::new(socket.as_fd(), event)).collect();
+    let _ = poll(&mut watched, PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX));
+}
+
+fn micros(time: Duration) -> u64 {
+    time.as_micros() as u64
+}
+
+/// Ends a connection. Returns true if the server's kernel neither confirms nor refuses the end.
+fn stalls(socket: &Socket) -> bool {
+    let end = Instant::now() + BEFORE_REPEAT;
+    if socket.shutdown(Shutdown::Write).is_err() {
+        return false;
+    }
+
+    loop {
+        let is_late = Instant::now() >= end;
+        let waits = unconfirmed(socket) > 0 && socket.peer_addr().is_ok();
+        if is_late || !waits {
+            return waits;
+        }
+        wait(&[socket], PollFlags::POLLHUP, POLL_INTERVAL);
+    }
+}
+
+/// Returns the number of sent bytes without an acknowledgement. The end of a connection counts as one.
+#[allow(unsafe_code, reason = "no crate in use wraps SIOCOUTQ")]
+fn unconfirmed(socket: &Socket) -> libc::c_int {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the descriptor is open, and the request writes one int.
+    unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    bytes
 }

@@ -93,6 +93,22 @@ pub(super) fn round_trips_of(fd: &OwnedFd, to: IpAddr, count: usize) -> io::Resu
     Ok(times)
 }
 
+/// Sends small echo requests at once. Returns the number of those without an answer.
+pub(super) fn unanswered(fd: &OwnedFd, to: IpAddr, identifier: u16, count: u16, patience: Duration) -> io::Result<u32> {
+    let mut missing: BTreeSet<u16> = (0..count).collect();
+    for sequence in &missing {
+        send(fd, to, &request(to, identifier, *sequence, 0))?;
+    }
+
+    let end = Instant::now() + patience;
+    while !missing.is_empty()
+        && let Some((source, answer)) = receive(fd, end)?
+    {
+        missing.retain(|sequence| reply(source, identifier, &answer) != Some(*sequence));
+    }
+    Ok(missing.len() as u32)
+}
+
 pub(super) fn open(from: IpAddr) -> io::Result<OwnedFd> {
     let (family, protocol, level, option) = match from {
         IpAddr::V4(_) => (AddressFamily::Inet, SockProtocol::Icmp, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER),

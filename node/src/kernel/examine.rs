@@ -57,7 +57,7 @@ pub fn look(names: &KernelNames, vtep: Option<IpAddr>, port: u16) -> Result<Host
 pub(crate) fn link_filters(names: &KernelNames) -> Result<LinkFilters, KernelError> {
     let links = names.host_links();
     let closed = nft::closed_to_links(&names.table(), &links)?;
-    let firewall = if closed.is_empty() { HostFirewall::default() } else { nft::host_firewall() };
+    let firewall = if closed.is_empty() { HostFirewall::default() } else { nft::filters().tool };
     let legacy =
         [Family::V4, Family::V6].into_iter().filter_map(|family| Some((family, legacy_filter(family)?))).collect();
 

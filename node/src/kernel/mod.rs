@@ -7,6 +7,7 @@
 mod address;
 mod bpf;
 pub(crate) mod connection;
+pub(crate) mod container_files;
 mod dns_redirect;
 mod echo;
 mod error;
@@ -49,8 +50,8 @@ pub(crate) use neighbour_limits::NeighbourLimits;
 pub(crate) use netns::set_engine_process;
 pub use netns::{in_overlay, in_sandbox, sandbox};
 pub use nft::{ClearPackets, clear_packets};
-pub(crate) use nft::{GuardReader, host_firewall, table_use};
-pub(crate) use placed::addresses_in;
+pub(crate) use nft::{GuardReader, closed_inputs, filters, table_use, trace};
+pub(crate) use placed::{addresses_in, static_mac};
 pub use placed::{enable_mtu_probing, placed};
 pub(crate) use ports::listeners;
 pub use privileges::check_privileges;

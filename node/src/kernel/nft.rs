@@ -11,6 +11,7 @@ mod program;
 mod refusals;
 mod sandboxes;
 mod socket;
+pub(crate) mod trace;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,8 +26,8 @@ pub use self::firewall::{ClearPackets, clear_packets};
 pub(super) use self::flows::FlowCleaner;
 use self::listing::{Listing, Shape, digest};
 pub(crate) use self::overflows::table_use;
-pub(crate) use self::program::host_firewall;
 pub(super) use self::program::{chains, closed_to_links};
+pub(crate) use self::program::{closed_inputs, filters};
 pub(crate) use self::refusals::GuardReader;
 pub(super) use self::sandboxes::SandboxTables;
 use self::socket::Netfilter;

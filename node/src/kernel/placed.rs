@@ -3,12 +3,14 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use netlink_packet_route::AddressFamily;
 use pontoon_rules::desired::KernelNames;
-use pontoon_store::model::id::EndpointId;
+use pontoon_store::model::id::{EndpointId, Mac};
 use pontoon_store::model::object::Sandbox;
 use tracing::warn;
 
 use super::error::KernelError;
+use super::neighbour::{self, SeenNeighbour};
 use super::netns::{DIRECTORY, Namespace, open_sandbox};
 use super::{address, link, sysctl};
 
@@ -39,6 +41,17 @@ pub(crate) fn addresses_in(sandbox: &Sandbox) -> Result<Vec<IpAddr>, KernelError
     let listed =
         address::list(&mut open_sandbox(sandbox)?.netlink).map_err(KernelError::netlink("list the addresses"))?;
     Ok(listed.iter().map(|seen| seen.address.addr()).collect())
+}
+
+/// Returns the MAC in a sandbox's permanent neighbour entry for an address.
+pub(crate) fn static_mac(sandbox: &Sandbox, of: IpAddr) -> Option<Mac> {
+    let family = if of.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let entries = neighbour::list_on(&mut open_sandbox(sandbox).ok()?.netlink, family, 0).ok()?;
+
+    entries.into_iter().find_map(|entry| match entry {
+        SeenNeighbour::Neighbour { address, mac, .. } if address == of => Some(mac),
+        _ => None,
+    })
 }
 
 /// Sets `tcp_mtu_probing` in a container's namespace, so that TCP survives a path that loses large packets. Called once

@@ -10,15 +10,13 @@ use std::time::{Duration, Instant};
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::bind;
 use pontoon_rules::desired::{KernelNames, bridge_name};
+use pontoon_rules::probe::ETHERTYPE;
 use pontoon_store::model::id::{Mac, Vni};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
 use super::error::KernelError;
 use super::netns::{self, DIRECTORY, failed};
-
-/// EtherType of probes: Local Experimental EtherType 1 (IEEE Std 802, 9.2.3).
-const ETHERTYPE: u16 = 0x88b5;
 
 /// First bytes of a probe, behind the Ethernet header.
 const MAGIC: [u8; 8] = *b"pontoon\x01";

@@ -23,6 +23,7 @@ use tracing::info;
 
 use super::{Entrant, admission, enter, entrant, first_advertise, open_store, outside_any_cluster, parse_address};
 use crate::daemon::Daemon;
+use crate::diagnosis::advice;
 use crate::error::{DaemonError, ErrorKind};
 use crate::identity::{Credentials, DataDir, Membership};
 use crate::lifecycle::token;
@@ -111,6 +112,7 @@ pub async fn init(
     let node = member.ready().await.unwrap_or(node);
     let cluster_id = membership.cluster.to_string();
     warnings.extend(doctor::pools(&member.store().state()).map(Finding::warning_text));
+    warnings.extend(advice::before_join(&member).await.map(Finding::warning_text));
     if advertise.ip().is_loopback() {
         let cure = "before another host joins, run pontoon node move --advertise ADDR and pontoon token create";
         warnings.push(format!("no other host can reach this node at {advertise}: {cure}"));

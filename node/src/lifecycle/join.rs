@@ -19,10 +19,11 @@ use super::{
     rejoin,
 };
 use crate::daemon::Daemon;
+use crate::diagnosis::advice;
 use crate::error::{DaemonError, ErrorKind};
 use crate::identity::{Credentials, DataDir, Membership};
 use crate::member::Member;
-use crate::member::monitors::{clock, probe, switching};
+use crate::member::monitors::{clock, switching};
 use crate::{docker, host};
 
 /// Timeout for one address. Then the next address is tried.
@@ -147,7 +148,7 @@ async fn arrive(
         warnings.push(wireguard(false, true).warning_text());
     }
     let node = member.ready().await.unwrap_or(node);
-    warnings.extend(probe::after_arrival(&member, &daemon.config.names(), false).await);
+    warnings.extend(advice::after_arrival(daemon, &member, false).await);
     warnings.extend(pools(&member.store().state()).map(Finding::warning_text));
     Ok(v1::JoinResponse { cluster_id: cluster.to_string(), node: Some((&node).into()), warnings })
 }
@@ -207,6 +208,13 @@ async fn first_client(
         "add the advertise address of a node of the cluster after the token; pontoon node ls on a node of the \
                     cluster shows the addresses"
             .to_owned();
+    if let Some(peer) = peers.first().filter(|_| has_error(|error| matches!(error, AdmitError::Unreachable { .. }))) {
+        hint = format!(
+            "a firewall may close {}/tcp: pontoon doctor on that host prints the command that opens it; if the address \
+             is wrong, {hint}",
+            peer.port()
+        );
+    }
     if errors.iter().any(|error| matches!(error, AdmitError::NoCluster { key, .. } if *key == me.public())) {
         hint.push_str("; if this host was the only voter and has lost its data, run pontoon recover on another host");
     }

@@ -10,8 +10,8 @@ use tracing::info;
 
 use super::{copy, data_address, exclusive, listening_port, parse_address};
 use crate::daemon::Daemon;
+use crate::diagnosis::advice;
 use crate::error::{DaemonError, ErrorKind};
-use crate::member::monitors::probe;
 use crate::member::objects;
 
 /// Changes this node's addresses in the cluster, after another member has reached the node at the new address.
@@ -55,7 +55,7 @@ pub async fn move_to(
             let warnings = if data_addr == own.data_addr {
                 Vec::new()
             } else {
-                probe::after_arrival(&member, &daemon.config.names(), true).await
+                advice::after_arrival(daemon, &member, true).await
             };
             Ok(v1::MoveResponse { node: Some((&node).into()), warnings })
         }

@@ -35,10 +35,13 @@ pub(crate) fn place<'a>(member: &Member, state: &'a State, status: &'a StoreStat
 }
 
 /// Returns a warning for each node without a reply to VXLAN probes.
-pub(crate) fn unreached(place: &ClusterView<'_>, silent: &BTreeSet<NodeId>) -> Vec<String> {
+pub(crate) fn unreached(member: &Member, place: &ClusterView<'_>, silent: &BTreeSet<NodeId>) -> Vec<String> {
     if silent.is_empty() {
         return Vec::new();
     }
     let host = host::interface_addresses().unwrap_or_default();
-    doctor::unreached(place, silent, &host).into_iter().map(Finding::warning_text).collect()
+    let mut findings = doctor::unreached(place, silent, &host);
+
+    findings.iter_mut().for_each(|finding| member.monitors.losses.explain(finding));
+    findings.into_iter().map(Finding::warning_text).collect()
 }

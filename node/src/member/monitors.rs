@@ -2,7 +2,9 @@
 
 pub(crate) mod clock;
 pub(crate) mod drops;
+pub(crate) mod holders;
 pub(crate) mod hosts;
+pub(crate) mod losses;
 pub(crate) mod lost;
 pub(crate) mod path_mtu;
 pub(crate) mod probe;
@@ -14,7 +16,9 @@ pub(crate) mod tunnels;
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use pontoon_proto::v1::NamespaceTrace;
 use pontoon_rules::doctor::Finding;
+use tokio::sync::oneshot::Sender;
 
 /// Latest results of the checks.
 #[derive(Default)]
@@ -22,12 +26,16 @@ pub(crate) struct Monitors {
     pub(super) clocks: Mutex<clock::ClockComparison>,
     /// Frames that the guard table has refused or limited.
     pub(crate) drops: Mutex<drops::Drops>,
+    /// Places that lose the packets of the tunnels.
+    pub(crate) losses: losses::KnownLosses,
     /// Outages of the other hosts.
     hosts: hosts::Hosts,
     /// Warnings about hosts that still run the cluster from before a recovery, by name.
     pub(crate) returned: Mutex<BTreeMap<String, Finding>>,
     /// Results of the VXLAN probes and of the MTU probes.
     pub(crate) probes: probe::PlainProbes,
+    /// Running traces, by tag. A trace sends its result to the sender that it receives.
+    pub(crate) traces: Mutex<BTreeMap<u32, Sender<Sender<Vec<NamespaceTrace>>>>>,
     /// Results of the tests of the tunnels.
     pub(crate) tunnels: tunnels::TunnelHealth,
 }

@@ -1,7 +1,7 @@
 //! Docker's `-p` as the judge: one backend offers its servers through `-p` and through published ports.
 
 pub(super) mod backends;
-pub(super) mod hosts;
+pub(crate) mod hosts;
 mod pairs;
 
 use anyhow::{Context, Result, ensure};

@@ -3,8 +3,13 @@
 //! A packet must pass every table of nftables, so a rule of iptables opens nothing behind firewalld or another table.
 //! A rule of nft in a table of iptables does harm: `iptables-save` may then leave out the whole table.
 
+mod filters;
+mod opening;
+
 use pontoon_model::object::Family;
 use pontoon_proto::ShellCommand;
+
+pub use self::filters::Filters;
 
 /// Start of the command in `open_port`.
 const IPTABLES: &str = "iptables -I INPUT -p ";
@@ -92,7 +97,7 @@ pub(super) fn nft_insert(chain: &str) -> Option<ShellCommand> {
 }
 
 /// Returns the name of an interface in nft's language, which has no escape for a double quote.
-pub(super) fn nft_interface(name: &str) -> Option<String> {
+pub(crate) fn nft_interface(name: &str) -> Option<String> {
     // A name without an underscore may be a keyword, such as `gateway`.
     if is_nft_identifier(name) && name.contains('_') {
         return Some(name.to_owned());
@@ -100,9 +105,19 @@ pub(super) fn nft_interface(name: &str) -> Option<String> {
     (!name.contains('"')).then(|| format!("\"{name}\""))
 }
 
-fn is_nft_identifier(name: &str) -> bool {
+/// Returns whether nft reads a name as one word.
+pub fn is_nft_identifier(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic() || "_.".contains(c))
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
+}
+
+/// Returns the start of a command for a zone of firewalld, or for its default zone.
+fn in_zone(zone: Option<&str>) -> ShellCommand {
+    zone.into_iter().fold(ShellCommand::new("firewall-cmd --permanent"), |command, zone| command.option("--zone", zone))
+}
+
+fn reloaded(change: ShellCommand) -> ShellCommand {
+    change.and(ShellCommand::new("firewall-cmd --reload"))
 }
 
 /// Splits a chain into family, table and name. `None`: a name has a blank.
@@ -157,14 +172,19 @@ impl HostFirewall {
     /// Replaces the command from `open_port` or `open_forwarding` in a text. `family`: the family of the packets
     /// between the hosts.
     pub fn translate(&self, text: &str, family: Family) -> String {
+        self.translate_for(text, family, None)
+    }
+
+    /// As [`Self::translate`], for a zone of firewalld.
+    fn translate_for(&self, text: &str, family: Family, zone: Option<&str>) -> String {
         let translated = match self {
             Self::Ufw if text.contains(FORWARD) => forward_with_ufw(text),
-            _ => self.translate_port(text, family),
+            _ => self.translate_port(text, family, zone),
         };
         translated.unwrap_or_else(|| text.to_owned())
     }
 
-    fn translate_port(&self, text: &str, family: Family) -> Option<String> {
+    fn translate_port(&self, text: &str, family: Family, zone: Option<&str>) -> Option<String> {
         let (before, rest) = text.split_once(IPTABLES)?;
         let (rule, after) = rest.split_once(ACCEPT)?;
 
@@ -176,9 +196,7 @@ impl HostFirewall {
             Self::Iptables if family == Family::V4 => return None,
             Self::Iptables => open_with_iptables(ShellCommand::new("ip6tables"), protocol, port),
             Self::Ufw => ShellCommand::new("ufw allow").arg(format!("{port}/{protocol}")),
-            Self::Firewalld => ShellCommand::new("firewall-cmd --permanent")
-                .value(format!("--add-port={port}/{protocol}"))
-                .and(ShellCommand::new("firewall-cmd --reload")),
+            Self::Firewalld => reloaded(in_zone(zone).value(format!("--add-port={port}/{protocol}"))),
             Self::Nftables(chains) => {
                 chains.iter().filter_map(|chain| open_in_chain(chain, protocol, port)).reduce(ShellCommand::and)?
             }

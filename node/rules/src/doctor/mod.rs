@@ -22,7 +22,8 @@ pub use address::{HostAddress, addresses};
 pub use cluster::{CLOCK_TOLERATED_MS, ClusterView, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
 pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineLook, PluginLook, docker_gateway, driver, engine};
-pub use firewall::HostFirewall;
+pub(crate) use firewall::nft_interface;
+pub use firewall::{Filters, HostFirewall, is_nft_identifier};
 pub use host::{
     Chain, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel, peer_port,
     vxlan_port,
@@ -30,11 +31,11 @@ pub use host::{
 pub use loops::{reconcile, tasks};
 pub use network::{mtu, routes};
 pub use path::{PathSizes, narrow_paths, path_sizes, paths, sizes_up_to};
-pub use ports::{LinkFilters, closed_ports, port_families};
+pub use ports::{LinkFilters, OwnPort, closed_ports, own_ports, port_families, untested_ports};
 pub use site::{EngineSettings, NeighbourTable, guard, overflow, pools};
 pub use speed::{Offload, data_path, offloads};
 pub(crate) use vxlan::UNTRACKED;
-pub use vxlan::{unreached, vxlan};
+pub use vxlan::{unreached, vxlan, with_losses};
 
 /// A check of `pontoon doctor`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,15 @@
 //! their replies through these links.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
 use pontoon_model::id::NodeId;
 use pontoon_model::object::Family;
+use pontoon_model::port::Port;
 use pontoon_model::state::State;
+use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
+use pontoon_proto::v1::ProbeResult;
 
 use super::firewall::{iptables_for, nft_insert, nft_interface};
 use super::{Check, Finding, HostFirewall};
@@ -109,4 +113,57 @@ impl LinkFilters {
         let accept = |direction| add.clone().option(direction, self.iptables_pattern()).words("-j ACCEPT");
         accept("-o").and(accept("-i"))
     }
+}
+
+/// A published port of this host, at the address that other machines call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OwnPort {
+    /// Address.
+    pub address: IpAddr,
+    /// Port.
+    pub port: Port,
+}
+
+/// Returns the published ports of node `me`, except for those on loopback.
+pub fn own_ports(state: &State, me: NodeId) -> Vec<OwnPort> {
+    let own = |(service, published): (&VirtualService, &PublishedPort)| {
+        state.host_links.get(&(service.network, me)).filter(|link| link.open.contains(&published.port))?;
+
+        let usual = Some(state.nodes.get(&me)?.advertise.ip()).filter(|address| published.addresses.covers(*address));
+        let listed =
+            published.addresses.listed().iter().copied().filter(|of| !of.is_loopback() && !of.is_unspecified());
+        let is_served = |address: &IpAddr| service.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4());
+        Some(OwnPort { address: usual.into_iter().chain(listed).find(is_served)?, port: published.port })
+    };
+    state.published().filter_map(own).collect()
+}
+
+impl OwnPort {
+    /// Returns the finding for the probes of another node.
+    pub fn tested(self, caller: &str, result: &ProbeResult) -> Finding {
+        let at = SocketAddr::new(self.address, self.port.number);
+        let why = ShellCommand::new("pontoon why outside").arg(at);
+        let closed =
+            |how: &str| Finding::warning(Check::Ports, format!("{at} {how} node {caller}"), format!("run {why}"));
+
+        let finding = match result {
+            _ if result.sent > result.lost + result.refused => {
+                Finding::ok(Check::Ports, format!("{at} is open: a packet from node {caller} has got an answer"))
+            }
+            _ if result.refused > 0 => closed("refuses"),
+            _ => closed("does not answer"),
+        };
+        finding.about(format!("published port {}", self.port))
+    }
+}
+
+/// Returns the finding for ports without a probe.
+pub fn untested_ports(ports: &[OwnPort]) -> Option<Finding> {
+    let more = if ports.len() > 1 { format!(" and {} more", ports.len() - 1) } else { String::new() };
+    let evidence = format!(
+        "could not test {}{more}: this check needs another node, and covers the first ports of TCP; pontoon why outside \
+         tests any port",
+        ports.first()?.port
+    );
+    Some(Finding::ok(Check::Ports, evidence).about("published ports"))
 }

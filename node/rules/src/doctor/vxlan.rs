@@ -11,6 +11,7 @@ use super::cluster::{ClusterView, Greeting};
 use super::firewall::open_port;
 use super::{Check, Finding, HostAddress};
 use crate::probe;
+use crate::trace::Loss;
 
 /// Checks the answers to the VXLAN probes. `answered`: nodes that replied, or the error of the probes. `host`:
 /// addresses of this host. [`super::peers`] reports the nodes whose daemon does not answer by TCP either.
@@ -74,5 +75,23 @@ fn cure(me: &Node, other: &Node, all: bool, port: u16) -> String {
         (true, false) => back(me.advertise.ip()),
         _ if all => format!("allow UDP port {port} on this host{UNTRACKED}: {opens}"),
         _ => format!("allow UDP port {port} on {name} or on this host{UNTRACKED}: {opens}"),
+    }
+}
+
+/// Adds the result of a trace to the finding of a broken path.
+pub fn with_losses(finding: &mut Finding, losses: &[Loss]) {
+    let mut cures = Vec::new();
+
+    for Loss { evidence, cure, command } in losses {
+        finding.evidence += &format!("; {evidence}");
+        cures.push(
+            command.as_ref().map_or(cure.clone(), |command| format!("on {}: {}", command.node_name, command.line)),
+        );
+    }
+    cures.dedup();
+
+    // A data address that the other host cannot reach looks like a firewall between both.
+    if losses.iter().any(|loss| loss.command.is_some()) || finding.cure.contains(UNTRACKED) {
+        finding.cure = cures.join("; ");
     }
 }

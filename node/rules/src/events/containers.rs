@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::mem;
+use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, NetworkId, NodeId, ServiceId};
 use pontoon_model::service::Health;
@@ -29,6 +30,7 @@ struct KnownContainer {
     network: NetworkId,
     node: NodeId,
     health: Option<Health>,
+    addresses: Box<[IpAddr]>,
     /// Hash of the engine's id of the endpoint. Each start has a new id.
     start: u64,
 }
@@ -225,7 +227,14 @@ fn running<'a>(now: &Situation<'a>, id: EndpointId) -> Option<Backend<'a>> {
 impl KnownContainer {
     fn of(&Backend { endpoint, name, health, .. }: &Backend<'_>) -> Self {
         let start = BuildHasherDefault::<DefaultHasher>::default().hash_one(&endpoint.engine_id);
-        Self { name: name.into(), network: endpoint.network, node: endpoint.node, health, start }
+        Self {
+            name: name.into(),
+            network: endpoint.network,
+            node: endpoint.node,
+            health,
+            addresses: endpoint.addresses[..].into(),
+            start,
+        }
     }
 }
 
@@ -238,7 +247,8 @@ impl Report<'_> {
     fn container(&mut self, of: &KnownContainer, action: &str, level: Level, predicate: &str) {
         let (node, network) = (self.hosts.name(of.node), self.network(of.network));
         let text = format!("container {} on {node} {predicate} (network {network})", of.name);
-        self.add(of, Event { node, network, ..event(["container", action], level, text) });
+        let addresses = of.addresses.iter().map(IpAddr::to_string).collect();
+        self.add(of, Event { node, network, addresses, ..event(["container", action], level, text) });
     }
 
     fn backend(&mut self, service: &VirtualService, of: &KnownContainer, action: &str, level: Level, reason: &str) {

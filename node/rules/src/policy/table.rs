@@ -25,8 +25,10 @@ pub const REFUSAL_LIFE: Duration = Duration::from_secs(3600);
 /// Maximum number of refusals in a set.
 pub const MAX_REFUSALS: usize = 16_384;
 /// DSCP of the probes of `pontoon why`, from the values for local use (RFC 2474). An audit does not record these packets,
-/// so a question suggests no rule.
+/// so a question suggests no rule. Any container can set a DSCP, so it counts only for a client in [`EXCUSED`].
 pub const PROBE_DSCP: u8 = 0x23;
+/// Clients that the daemon is testing. The daemon adds the elements, and the kernel removes them.
+pub const EXCUSED: Set = Set::new("excused", &[Type::Mac]).filled_by_rules(1024, "flags dynamic, timeout; timeout 8s");
 /// Counter of the recorded packets.
 pub const REFUSED_COUNTER: &str = "refused";
 /// Sets of the refusals with and without a port. [`super::RefusalKey::decode`] reads their keys.
@@ -70,7 +72,7 @@ const BUSY: Set = Set::new("busy", &[Ifname, Type::Mac]).filled_by_rules(4096, F
 /// Adds the sets and chains to the guard table.
 pub(crate) fn extend(table: &mut Table) {
     table.sets.extend([POLICED, AUDITED, ORIGINS, CONTAINER_PORTS, HOST_PORTS, HOSTS4, HOSTS6, CLIENTS, SERVERS]);
-    table.sets.extend([LISTENERS, ALLOWED, PORTS, BLOCKS, PROTOCOLS, EVERYTHING, ASKED, ASKING, BUSY]);
+    table.sets.extend([LISTENERS, ALLOWED, PORTS, BLOCKS, PROTOCOLS, EVERYTHING, ASKED, ASKING, BUSY, EXCUSED]);
     table.sets.extend(REFUSAL_SETS);
     table.rules +=
         &[passing(), granting("as_request", "dport", "requested"), granting("as_reply", "sport", "answered")].concat();
@@ -155,8 +157,8 @@ fn refusing() -> String {
         counter name {REFUSED_COUNTER} update @refused_protocols {{ {key} counter }}
     }}
     chain record {{
-        iifname @audited ip dscp {PROBE_DSCP} return
-        iifname @audited ip6 dscp {PROBE_DSCP} return
+        iifname @audited ip dscp {PROBE_DSCP} ether saddr @excused return
+        iifname @audited ip6 dscp {PROBE_DSCP} ether saddr @excused return
         ip frag-off & 0x1fff != 0 return
         meta protocol ip6 frag frag-off != 0 return
         meta mark set iifname map @origins

@@ -39,7 +39,7 @@ impl Connection {
 
         let path = PathTest { largest: 1450, hears: true, port: 4789, opening: "open".into() };
         let healthy = EndFacts { runs: true, knows_peer: true, path: Some(path), ..EndFacts::default() };
-        let answer = ProbeResult { round_trip_us: Some(250), error: String::new() };
+        let answer = ProbeResult { round_trip_us: Some(250), ..ProbeResult::default() };
 
         Self {
             state: state(vec![shared, other], endpoints),
@@ -211,10 +211,10 @@ fn a_mistake_in_the_question_leads_to_the_corrected_question() {
 #[test]
 fn a_name_that_leads_to_another_container_needs_its_network() {
     let mut connection = Connection::working();
-    connection.client().resolution = Some(Resolution { addresses: vec!["10.0.1.6".into()] });
+    connection.client().resolution = Some(Resolution { addresses: vec!["10.0.1.6".into()], ..Resolution::default() });
     assert!(connection.answer().works);
 
-    connection.client().resolution = Some(Resolution { addresses: vec!["172.19.0.2".into()] });
+    connection.client().resolution = Some(Resolution { addresses: vec!["172.19.0.2".into()], ..Resolution::default() });
     connection.fails_at(StepKind::Name, "resolves db to 172.19.0.2");
     assert_eq!(connection.commands(), ["# pontoon why web db.net1:5432"]);
 }

@@ -1,17 +1,18 @@
 //! The step for a name that leads to no running container.
 
-use pontoon_model::object::{Endpoint, Network, Node};
+use std::net::IpAddr;
+
+use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::owner::Owner;
-use pontoon_model::port::Port;
+use pontoon_model::time::Timestamp;
 use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::ShellCommand;
-use pontoon_proto::v1::{BackendState, StepKind};
+use pontoon_proto::v1::{BackendState, Event, StepKind};
 
 use super::ends::Found;
 use super::hosts::{docker, stopped};
 use super::question::Called;
-use super::{Knowledge, Question, WalkStep};
-use crate::services::port_refusal;
+use super::{FollowUp, Knowledge, Missing, Question, WalkStep};
 
 impl Knowledge<'_> {
     /// Explains a name that no network has. `with` returns the question with another name.
@@ -32,6 +33,11 @@ impl Knowledge<'_> {
             )
             .run("", "pontoon address ls".to_owned());
         }
+        let follow_up = called.address.map_or_else(|| Missing::called(called), FollowUp::History);
+        self.misspelt(called, with).followed_by(follow_up)
+    }
+
+    fn misspelt(&self, called: &Called, with: impl Fn(Called) -> Question) -> WalkStep {
         let evidence =
             format!("no container and no service on a network of Pontoon is called {:?}", called.to_string());
         let services = self.state.services.values().map(|service| service.name.clone());
@@ -47,7 +53,7 @@ impl Knowledge<'_> {
                 )
             }
             Some((distance @ 1..=2, name)) if distance * 2 <= called.name.len() => {
-                let cure = format!("use the name {name} (a container with network_mode service:X has the names of X)");
+                let cure = format!("a guess: use the name {name}");
                 WalkStep::failure(StepKind::Name, evidence, cure).run("", with(called.renamed(&name)).command())
             }
             _ if self.state.node_named(&called.name).is_some() => WalkStep::failure(
@@ -78,37 +84,8 @@ impl Knowledge<'_> {
             (Some(service), ..) => self.no_backend(question, service),
             (_, Some(server), _) => stopped(server, self.node(server)),
             (.., Some(network)) => self.apart(question, own[0], network),
-            _ => self
-                .published(question, own)
-                .unwrap_or_else(|| self.unknown(&question.to, |to| Question { to, ..question.clone() })),
+            _ => self.unknown(&question.to, |to| Question { to, ..question.clone() }),
         }
-    }
-
-    /// Leads from a published port of a host to its service. The way to a host's own address is outside the networks.
-    fn published(&self, question: &Question, own: &[&Endpoint]) -> Option<WalkStep> {
-        let Question { to, port, .. } = question;
-        let has_address = |node: &&Node| [node.advertise.ip(), node.data_addr].map(Some).contains(&to.address);
-        let node = self.state.node_named(&to.name).or_else(|| self.state.nodes.values().find(has_address))?;
-        let (service, published) = self.state.published().find(|(_, published)| Some(published.port) == *port)?;
-        let (name, port) = (self.state.full_name(service), published.port);
-        let inspect = ShellCommand::new("pontoon service inspect").arg(&name);
-        let link = self.state.host_links.get(&(service.network, node.id));
-        if link.is_none_or(|link| !link.open.contains(&port)) {
-            let evidence = format!("node {} does not serve the published port {port} of service {name}", node.name);
-            return Some(
-                WalkStep::failure(StepKind::Service, evidence, "call a host that has the port").run("", inspect),
-            );
-        }
-        if let Some(refusal) = port_refusal(self.state, published, &self.backends(service)) {
-            let step =
-                WalkStep::failure(StepKind::Service, format!("service {name} {refusal}"), "make a backend ready");
-            return Some(step.run("", inspect));
-        }
-        let evidence = format!("cannot test a published port: {port} of node {} leads to service {name}", node.name);
-        let step = WalkStep::failure(StepKind::Name, evidence, "test the service behind the port");
-        let port = Some(Port { number: published.target, ..port });
-        let inner = Question { to: to.renamed(&name), port, ..question.clone() };
-        Some(step.run("", if own.iter().any(|of| of.network == service.network) { inner.command() } else { inspect }))
     }
 
     fn apart(&self, question: &Question, client: &Endpoint, network: &Network) -> WalkStep {
@@ -126,7 +103,7 @@ impl Knowledge<'_> {
             .run(node, command)
     }
 
-    fn no_backend(&self, question: &Question, service: &VirtualService) -> WalkStep {
+    pub(super) fn no_backend(&self, question: &Question, service: &VirtualService) -> WalkStep {
         let (name, backends) = (self.state.full_name(service), self.backends(service));
         let meant = question.to.node.as_ref().and_then(|node| self.state.find_node(node));
         let is_elsewhere = |endpoint: &Endpoint| meant.is_some_and(|node| node.id != endpoint.node);
@@ -139,7 +116,8 @@ impl Knowledge<'_> {
             return failure(
                 format!(": {} matches no container", service.selector),
                 "start such a container on the network",
-            );
+            )
+            .followed_by(Missing::called(&question.to.renamed(&service.name)));
         };
         let (endpoint, node) = (backend.endpoint, self.node(backend.endpoint));
         let why = format!("; {} on {node}: {}", backend.name, backend.reason());
@@ -152,12 +130,26 @@ impl Knowledge<'_> {
                 let drain = ShellCommand::new("pontoon service drain").arg(&name).arg(backend.name);
                 failure(why, "resume the backend").run("", drain.option("--node", node).words("--undo"))
             }
-            BackendState::Stopped => docker(failure(why, "start a backend"), "start", endpoint, node),
+            BackendState::Stopped => docker(failure(why, "start a backend"), "start", endpoint, node)
+                .followed_by(Missing::stopped(endpoint, node)),
             BackendState::Unhealthy => {
                 docker(failure(why, "read the backend's log, and restart it"), "restart", endpoint, node)
             }
             BackendState::HostDown => failure(why, "start that host, or start a backend on another host"),
             _ => failure(why, "wait for the backend, or read its log"),
         }
+    }
+}
+
+impl WalkStep {
+    /// Makes the step for an unused address exact, with the latest event of a container that had the address.
+    pub fn name_last_holder(&mut self, address: IpAddr, Event { container, node, time_ms, .. }: &Event) {
+        let time = Timestamp(*time_ms);
+
+        self.shown.evidence = format!("no container has {address}; {container} on {node} had the address at {time}");
+        self.shown.cure =
+            "a new container can get another address: let the client look the name up again, or give the \
+                           server a service, whose address stays"
+                .to_owned();
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use pontoon_model::id::EndpointId;
+use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::{Endpoint, Family, Network};
 use pontoon_model::policy::{PolicyMode, Traffic};
 use pontoon_model::state::State;
@@ -15,8 +15,10 @@ use super::hosts::stopped;
 use super::question::Called;
 use super::{End, MAX_WAYS, Question, WalkStep, Way};
 use crate::dns::{Directory, OwnFacts};
+use crate::movable::rivals;
 use crate::policy::{Identity, Policy};
 use crate::services::{Backend, Candidates, ServiceFacts};
+use crate::trace::TracePlan;
 
 /// Everything that the asked node knows without a further question.
 #[derive(Debug, Clone, Copy)]
@@ -47,8 +49,7 @@ pub(super) struct Found<'a> {
 pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Vec<Way>>, usize), WalkStep> {
     let mut pairs = Vec::new();
     for (nth, own) in known.clients(question)?.into_iter().enumerate() {
-        let ids = own.iter().map(|endpoint| endpoint.id).collect();
-        let found = known.find(Directory::of_container(known.state, &ids, known.ended), &question.to);
+        let found = known.find_for(&own, &question.to);
         if found.running.is_empty() {
             return Err(known.no_server(question, &own, &found));
         }
@@ -112,6 +113,16 @@ impl<'a> Knowledge<'a> {
         Found { service, running, stopped: known.into_iter().find(is_meant) }
     }
 
+    /// Looks for a name on the networks of one client.
+    pub(super) fn find_for(&self, own: &[&Endpoint], called: &Called) -> Found<'a> {
+        let ids = own.iter().map(|endpoint| endpoint.id).collect();
+        self.find(Directory::of_container(self.state, &ids, self.ended), called)
+    }
+
+    pub(super) fn is_dead(&self, node: NodeId) -> bool {
+        self.names.dead.contains(&node) || self.services.dead.contains(&node)
+    }
+
     /// Looks for a name on each network.
     pub(super) fn everywhere(&self, called: &Called) -> impl Iterator<Item = Found<'a>> {
         self.state
@@ -125,7 +136,7 @@ impl<'a> Knowledge<'a> {
     }
 
     /// Returns the endpoints of each client, on all its networks.
-    fn clients(&self, question: &Question) -> Result<Vec<Vec<&'a Endpoint>>, WalkStep> {
+    pub(super) fn clients(&self, question: &Question) -> Result<Vec<Vec<&'a Endpoint>>, WalkStep> {
         let (mut clients, mut idle) = (BTreeMap::new(), None);
         for found in self.everywhere(&question.from) {
             // A backend that gets no connections can still open connections.
@@ -136,6 +147,10 @@ impl<'a> Knowledge<'a> {
             idle = idle.or(found.stopped).or(off.first().map(|of| of.endpoint));
             let running = found.running.into_iter().chain(on.iter().map(|of| of.endpoint));
             clients.extend(running.map(|client| ((client.node, &client.name), client)));
+        }
+        // After a failover, nobody waits for the clients of the dead host.
+        if clients.values().any(|client| !self.is_dead(client.node)) {
+            clients.retain(|_, client| !self.is_dead(client.node));
         }
         match idle {
             _ if !clients.is_empty() => Ok(clients.into_values().map(|client| self.interfaces(client)).collect()),
@@ -163,7 +178,7 @@ impl<'a> Knowledge<'a> {
         self.everywhere(&any_node).flat_map(addresses).flatten().copied().collect()
     }
 
-    fn way(
+    pub(super) fn way(
         &self,
         question: &Question,
         ends: [&Endpoint; 2],
@@ -187,7 +202,16 @@ impl<'a> Knowledge<'a> {
             self.closed_host(question, network, ends[1]).unwrap_or_else(|| self.policy(question, network, ends));
         let ends = [end(ends[0])?, end(ends[1])?];
         let called = question.to.address.filter(|_| service.is_none()).unwrap_or(ends[1].address);
-        Some(Way { ends, called, network: network.clone(), service, expected, policy })
+        let rivals = self.rivals(called);
+        let way = Way { ends, called, network: network.clone(), service, expected, policy, tunnel: None, rivals };
+
+        let nodes = way.ends.each_ref().map(|end| end.endpoint.node);
+        Some(Way { tunnel: TracePlan::of_tunnel(self.state, nodes, way.is_encrypted()), ..way })
+    }
+
+    fn rivals(&self, called: IpAddr) -> Vec<String> {
+        let movable = self.state.movables.values().find(|movable| movable.addresses.contains(&called));
+        movable.map(|movable| rivals(self.state, movable, self.holders)).unwrap_or_default()
     }
 
     /// Explains a port that a host has not opened for the containers. The command replaces all settings of the host.

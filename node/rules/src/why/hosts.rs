@@ -1,12 +1,14 @@
-//! The steps of resolvers, daemons, containers and kernels.
+//! The steps of daemons, containers and kernels.
 
+use pontoon_model::id::Mac;
 use pontoon_model::object::Endpoint;
 use pontoon_model::owner::Owner;
 use pontoon_model::service::Health;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, StepKind};
 
-use super::{End, Gathered, Question, Silence, WalkStep, Way};
+use super::engines::{Missing, is_in_loop, restart_loop};
+use super::{End, Gathered, Silence, WalkStep, Way};
 use crate::hosts::Outage;
 
 /// Adds a command of Docker, if the container is Docker's.
@@ -21,32 +23,13 @@ pub(super) fn docker(step: WalkStep, verb: &'static str, endpoint: &Endpoint, no
 pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> WalkStep {
     let evidence = format!("{} on {node} does not run", endpoint.name);
     docker(WalkStep::failure(StepKind::Container, evidence, "start the container"), "start", endpoint, node)
+        .followed_by(Missing::stopped(endpoint, node))
 }
 
 /// Returns the start of a command that runs in the network namespace of a container.
-pub(super) fn inside(end: &End) -> Option<ShellCommand> {
+fn inside(end: &End) -> Option<ShellCommand> {
     let sandbox = end.endpoint.sandbox().filter(|of| !of.is_host())?;
     Some(ShellCommand::new("nsenter").value(format!("--net={}", sandbox.netns)))
-}
-
-/// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a reason.
-pub(super) fn name(question: &Question, way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
-    let ([client, server], name) = (&way.ends, &question.to.name);
-    let is_comparable = |own: &&EndFacts| own.knows_peer && facts[1].is_none_or(|server| server.runs);
-    let is_right = |address: &String| address.parse().is_ok_and(|address| way.expected.contains(&address));
-    match facts[0].filter(is_comparable).and_then(|facts| facts.resolution.as_ref()).map(|of| &of.addresses[..]) {
-        Some([]) => {
-            let cure = format!("check the container's own firewall, and run pontoon doctor on {}", client.node);
-            WalkStep::failure(StepKind::Name, format!("the resolver of {client} has no address for {name}"), cure)
-        }
-        Some(all @ [first, ..]) if !all.iter().any(is_right) => {
-            let to = question.to.renamed(&format!("{name}.{}", way.network.name));
-            let evidence = format!("{client} resolves {name} to {first}, and not to {server}");
-            let cure = format!("another network of the client has the name too: call {}", to.name);
-            WalkStep::failure(StepKind::Name, evidence, cure).run("", Question { to, ..question.clone() }.command())
-        }
-        _ => WalkStep::ok(StepKind::Name, format!("{client} calls {server}")),
-    }
 }
 
 /// Only the client's daemon can send the probe.
@@ -62,7 +45,7 @@ pub(super) fn daemons(way: &Way, gathered: &[Gathered; 2], works: bool) -> WalkS
     }
 }
 
-fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
+pub(super) fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
     let failure =
         |why: &str, cure: String| WalkStep::failure(StepKind::Host, format!("{effect}node {node} {why}"), cure);
     match silence {
@@ -84,7 +67,7 @@ fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
     }
 }
 
-pub(super) fn containers(way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
+pub(super) fn containers(way: &Way, facts: [Option<&EndFacts>; 2], works: bool) -> WalkStep {
     if let Some((end, _)) = way.ends.iter().zip(facts).find(|(_, facts)| facts.is_some_and(|facts| !facts.runs)) {
         return stopped(&end.endpoint, &end.node);
     }
@@ -93,6 +76,13 @@ pub(super) fn containers(way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
         return docker(step, "unpause", &end.endpoint, &end.node);
     }
     let server = &way.ends[1];
+    let Some(of_server) = facts[1] else {
+        return WalkStep::untested(StepKind::Container, format!("could not ask {}", server.node));
+    };
+    if let Some(run) = of_server.run.as_ref().filter(|run| is_in_loop(run)) {
+        return restart_loop(run, &server.node).tolerated(works);
+    }
+
     let warning =
         |state, cure| WalkStep::failure(StepKind::Container, format!("{server} {state}"), cure).tolerated(true);
     match server.endpoint.service.health {
@@ -121,8 +111,19 @@ pub(super) fn kernel(kind: StepKind, own: &End, peer: &End, facts: Option<&EndFa
             inside.words("ip route replace").value(peer.address).option("dev", &at.ifname).option("src", own.address)
         });
         command.into_iter().fold(step, |step, command| step.run(node, command))
+    } else if facts.static_mac.parse().is_ok_and(|mac: Mac| mac != peer.endpoint.mac) {
+        wrong_neighbour(kind, own, peer, &facts.static_mac)
     } else {
         let repaired = if facts.repairs > 0 { ", after an update just now" } else { "" };
         WalkStep::ok(kind, format!("{node} has its interfaces, entries and routes{repaired}"))
     }
+}
+
+fn wrong_neighbour(kind: StepKind, own: &End, peer: &End, mac: &str) -> WalkStep {
+    let evidence =
+        format!("a static ARP entry in {own} leads {} to {mac}, but {peer} has {}", peer.address, peer.endpoint.mac);
+    let step = WalkStep::failure(kind, evidence, "remove the entry, and correct the program that has set it");
+
+    let command = inside(own).map(|inside| inside.words("ip neigh flush nud permanent to").value(peer.address));
+    command.into_iter().fold(step, |step, command| step.run(&own.node, command))
 }

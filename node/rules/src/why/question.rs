@@ -86,6 +86,11 @@ impl Question {
         self.from.address.into_iter().chain(self.to.address)
     }
 
+    /// Returns the name that the client calls. `None`: the client calls an address.
+    pub fn called_name(&self) -> Option<&str> {
+        self.to.address.is_none().then_some(&self.to.name)
+    }
+
     pub(super) fn target(&self) -> String {
         match self.port {
             Some(Port { number, protocol: Protocol::Tcp }) => format!("{}:{number}", self.to),

@@ -7,21 +7,22 @@ use std::time::Duration;
 
 use pontoon_proto::v1;
 use pontoon_rules::desired::KernelNames;
-use pontoon_rules::doctor::{PathSizes, sizes_up_to};
+use pontoon_rules::doctor::{HostAddress, PathSizes, sizes_up_to};
 use pontoon_rules::ping::{Target, TunnelWay, tunnel_to};
 use pontoon_rules::policy::check_enforceable;
 use pontoon_rules::{probe, wireguard};
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::{Endpoint, Family, Network, Sandbox};
 use pontoon_store::model::port::Port;
+use pontoon_store::model::service::Protocol;
 use tokio::time::timeout;
 
-use crate::api::doctor::blocking;
-use crate::api::ping::micros;
 use crate::daemon::Daemon;
-use crate::dns::client::resolve;
-use crate::docker::is_paused;
+use crate::diagnosis::{Running, advice, blocking, running};
+use crate::dns::client::ResolverFiles;
+use crate::docker::runs;
 use crate::error::DaemonError;
+use crate::kernel::container_files::ContainerRoot;
 use crate::kernel::{self, connection};
 use crate::member::Member;
 
@@ -37,10 +38,10 @@ pub(in crate::api) async fn facts(
     let (id, peer) = (EndpointId(question.endpoint), EndpointId(question.peer));
     let _ = timeout(REFRESH_TIMEOUT, member.refresh()).await;
     let report = member.reconciler.pass_for([id, peer]).await?;
-    let Some((endpoint, network, sandbox)) = running(daemon, member, id).filter(|_| !report.vanished.contains_key(&id))
-    else {
-        return Ok(v1::EndFacts::default());
-    };
+    let found = running(daemon, member, id).filter(|_| !report.vanished.contains_key(&id));
+    let network = found.as_ref().and_then(|found| member.view().networks.get(&found.endpoint.network).cloned());
+    let Some((Running { endpoint, sandbox }, network)) = found.zip(network) else { return Ok(v1::EndFacts::default()) };
+
     let (knows_peer, failure) = {
         let (state, status) = (member.state(), member.reconciler.status());
         let host = &status.borrow().facts;
@@ -49,15 +50,19 @@ pub(in crate::api) async fn facts(
         (state.endpoints.contains_key(&peer), failure.or(closed.map(|refused| refused.message)))
     };
     let (plan, names) = (PathPlan::of(member, &network, peer), daemon.config.names());
-    let (paused, inside, path) = tokio::join!(
-        is_paused(daemon, endpoint.engine_id.as_ref()),
-        blocking(move || kernel::in_sandbox(&sandbox, || in_container(&question)).map_err(|error| error.to_string())),
+    let of_process = of_process(daemon, &endpoint, sandbox.clone(), question.name.clone());
+    let (of_process, inside, path) = tokio::join!(
+        of_process,
+        blocking(move || kernel::in_sandbox(&sandbox, || in_container(&question, &sandbox))
+            .map_err(|error| error.to_string())),
         blocking(move || Ok(plan.and_then(|plan| plan.test(&names)))),
     );
     let (failure, path) = (failure.or(inside.clone().err()).unwrap_or_default(), path.ok().flatten());
     Ok(v1::EndFacts {
         runs: true,
-        paused,
+        paused: of_process.run.as_ref().is_some_and(|run| run.status == "paused"),
+        run: of_process.run,
+        resolution: of_process.resolution,
         knows_peer,
         repairs: report.steps as u32,
         failure,
@@ -66,39 +71,67 @@ pub(in crate::api) async fn facts(
     })
 }
 
-/// Without a majority, only the engine knows the namespace of a container that has started.
-fn running(daemon: &Daemon, member: &Member, id: EndpointId) -> Option<(Endpoint, Network, Sandbox)> {
-    let (observed, view) = (daemon.names.observations().borrow().clone(), member.view());
-    let endpoint =
-        view.endpoints.get(&id).filter(|of| of.node == member.node() && of.is_up() && !view.ended().contains(&id))?;
-    let of_engine = || kernel::sandbox(&observed?.inspected.get(endpoint.engine_id.as_ref()?)?.netns).ok();
-    Some((
-        endpoint.clone(),
-        view.networks.get(&endpoint.network)?.clone(),
-        endpoint.sandbox().cloned().or_else(of_engine)?,
-    ))
+/// Returns the facts that need the engine: the container's run, and a lookup with the container's own files.
+async fn of_process(daemon: &Daemon, endpoint: &Endpoint, sandbox: Sandbox, name: String) -> v1::EndFacts {
+    let local = || {
+        Some(
+            daemon
+                .try_member()?
+                .own
+                .services
+                .facts()
+                .containers
+                .as_ref()?
+                .get(endpoint.engine_id.as_ref()?)?
+                .id
+                .clone(),
+        )
+    };
+    let process = match local().or(endpoint.container_id.clone()) {
+        Some(id) => runs::process(daemon, &id).await,
+        None => None,
+    };
+
+    let pid = process.as_ref().map(|process| process.pid).ok_or_else(|| io::Error::other("the engine does not answer"));
+    let needs_lookup = !name.is_empty();
+    let lookup = move || {
+        let files = pid.and_then(|pid| ResolverFiles::read(&ContainerRoot::open(pid, &sandbox)?));
+        let unread = files.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let files = files.unwrap_or_else(|_| ResolverFiles::usual());
+
+        let found = kernel::in_sandbox(&sandbox, || Ok(files.resolve(&name))).map_err(|error| error.to_string())?;
+        Ok(v1::Resolution { unread, ..found })
+    };
+
+    let resolution = if needs_lookup { blocking(lookup).await.ok() } else { None };
+    v1::EndFacts { run: process.map(|process| process.run), resolution, ..Default::default() }
 }
 
 /// Runs in the container's namespace.
-fn in_container(question: &v1::EndQuestion) -> io::Result<v1::EndFacts> {
-    let (peer, port): (IpAddr, Option<Port>) =
-        (question.peer_address.parse().map_err(io::Error::other)?, question.port.parse().ok());
+fn in_container(question: &v1::EndQuestion, sandbox: &Sandbox) -> io::Result<v1::EndFacts> {
+    let peer: IpAddr = question.peer_address.parse().map_err(io::Error::other)?;
     let mut facts = v1::EndFacts {
         source: connection::source(peer).map(|at| at.to_string()).unwrap_or_default(),
+        static_mac: kernel::static_mac(sandbox, peer).map(|mac| mac.to_string()).unwrap_or_default(),
         ..Default::default()
     };
-    if let Some(port) = port {
+    if let Ok(port) = question.port.parse() {
         facts.listeners = kernel::listeners(port)?.iter().map(ToString::to_string).collect();
     }
-    if !question.name.is_empty() {
-        let addresses = resolve(&question.name, Family::of(peer)).unwrap_or_default();
-        facts.resolution = Some(v1::Resolution { addresses: addresses.iter().map(ToString::to_string).collect() });
-    }
-    for to in question.probed.iter().flat_map(|text| text.parse()) {
-        facts.probes.push(match connection::probe(to, port) {
-            Ok(time) => v1::ProbeResult { round_trip_us: time.map(micros), error: String::new() },
-            Err(error) => v1::ProbeResult { round_trip_us: None, error: error.kind().to_string() },
-        });
+
+    for (nth, address) in question.probed.iter().enumerate() {
+        // After a server's failure, its service would only add to the wait.
+        if facts.probes.iter().any(|result| result.lost > 0 || result.stalls) {
+            break;
+        }
+        facts.probes.push(connection::probe(&v1::ProbeQuestion {
+            address: address.clone(),
+            port: question.port.clone(),
+            connects: true,
+            samples: if nth == 0 { question.samples } else { 0 },
+            excused: question.excused,
+            ..Default::default()
+        })?);
     }
     Ok(facts)
 }
@@ -109,7 +142,7 @@ struct PathPlan {
     /// Sizes of the containers' packets.
     sizes: BTreeSet<u32>,
     port: u16,
-    underlay: Family,
+    underlay: HostAddress,
 }
 
 enum Carrier {
@@ -120,6 +153,7 @@ enum Carrier {
 
 impl PathPlan {
     fn of(member: &Member, network: &Network, peer: EndpointId) -> Option<Self> {
+        let underlay = advice::underlay(member)?;
         let (state, me) = (member.state(), member.node());
         let (peer, cluster) = (state.endpoints.get(&peer).filter(|peer| peer.node != me)?, state.cluster.as_ref()?);
         let (carrier, port) = match tunnel_to(&state, me, &Target::Container(peer, network, None)) {
@@ -130,7 +164,7 @@ impl PathPlan {
         };
         let overhead = state.overhead_of(network);
         let sizes = sizes_up_to(network.mtu + overhead, &[]).into_iter().map(|size| size - overhead).collect();
-        Some(Self { carrier, sizes, port, underlay: cluster.underlay })
+        Some(Self { carrier, sizes, port, underlay })
     }
 
     fn test(&self, names: &KernelNames) -> Option<v1::PathTest> {
@@ -144,7 +178,8 @@ impl PathPlan {
                 (largest.map_or(0, |size| size - vxlan), largest.is_some())
             }
         };
-        let opening = if hears { String::new() } else { kernel::host_firewall().open_udp(self.port, self.underlay) };
+        let port = Port { number: self.port, protocol: Protocol::Udp };
+        let opening = if hears { String::new() } else { kernel::filters().open(port, &self.underlay) };
         Some(v1::PathTest { largest, hears, port: self.port.into(), opening })
     }
 }

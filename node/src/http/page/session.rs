@@ -19,6 +19,7 @@ use super::route::{Location, Screen};
 use super::view::{DropReport, Examination, Reports, Snapshot};
 use crate::api::{doctor, events, policy, status, warnings};
 use crate::daemon::Daemon;
+use crate::diagnosis::advice;
 use crate::member::Member;
 use crate::member::monitors::{hosts, probe};
 use crate::member::read::{ReadBasis, ReadExtent, ReadState};
@@ -151,7 +152,7 @@ impl Session {
     async fn fit_to_firewall(&self, member: &Member, plain: Vec<String>) -> Vec<String> {
         if self.kept.warnings.lock().0 != plain {
             let mut fitted = plain.clone();
-            warnings::fit_to_firewall(member, fitted.iter_mut().collect()).await;
+            advice::fit_to_firewall(member, fitted.iter_mut().collect()).await;
             *self.kept.warnings.lock() = (plain, fitted);
         }
         self.kept.warnings.lock().1.clone()
@@ -174,7 +175,7 @@ impl Session {
         });
         let asker = || Asker { daemon: daemon.clone(), member: member.clone() };
         let others = matches!(location.screen, Screen::Overview | Screen::Events | Screen::Host).then(|| {
-            let filter = v1::EventFilter { types: vec!["path".into(), "repair".into()], ..Default::default() };
+            let filter = v1::EventFilter::default();
             self.kept.events.refresh(INQUIRY_AGE.of(nodes), asker().list_events(filter, false)).soon()
         });
         let own = asker().list_events(filter.clone(), true);

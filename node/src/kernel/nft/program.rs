@@ -3,13 +3,35 @@
 use std::io::{self, Write};
 use std::process::{Command, Stdio};
 
-use pontoon_rules::doctor::{Chain, HostFirewall};
+use pontoon_rules::doctor::{Chain, Filters, HostFirewall, is_nft_identifier};
 use serde_json::Value;
 
 use crate::kernel::error::KernelError;
 
-/// Runs nft with `input` on its standard input. Returns `None` if the requested object does not exist.
+/// Runs nft, and parses its JSON.
 fn nft(operation: &str, arguments: &[&str], input: Option<&str>) -> Result<Option<Value>, KernelError> {
+    Ok(output(operation, arguments, input)?.map(|text| serde_json::from_str(&text).unwrap_or(Value::Null)))
+}
+
+/// Returns a table or a chain as text, without counters and elements. nft parses the names again, so an odd name gets
+/// no listing.
+fn listing(kind: &str, name: &str, options: &str) -> String {
+    let arguments: Vec<&str> = [options, "list", kind].into_iter().chain(name.split(' ')).collect();
+    let listed = name.split(' ').all(is_nft_identifier).then(|| output("list rules", &arguments, None));
+
+    listed.and_then(Result::ok).flatten().unwrap_or_default()
+}
+
+/// Returns a rule as text.
+pub(super) fn rule(chain: &str, handle: u64) -> Option<String> {
+    let end = format!(" # handle {handle}");
+    listing("chain", chain, "-as")
+        .lines()
+        .find_map(|line| Some(line.trim().strip_suffix(&end)?.replace("counter ", "")))
+}
+
+/// Runs nft with `input` on its standard input. Returns `None` if the requested object does not exist.
+fn output(operation: &str, arguments: &[&str], input: Option<&str>) -> Result<Option<String>, KernelError> {
     let mut command = Command::new("nft");
     command.args(arguments).env("LC_ALL", "C").stdout(Stdio::piped()).stderr(Stdio::piped());
     command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
@@ -24,7 +46,7 @@ fn nft(operation: &str, arguments: &[&str], input: Option<&str>) -> Result<Optio
     let output = child.wait_with_output().map_err(KernelError::NoNft)?;
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     if output.status.success() {
-        return Ok(Some(serde_json::from_slice(&output.stdout).unwrap_or(Value::Null)));
+        return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
     }
     if stderr.contains("No such file or directory") {
         return Ok(None);
@@ -122,13 +144,61 @@ fn opens_links(rule: &Value, links: &str) -> bool {
         && statements().any(|statement| fits(&statement["match"]))
 }
 
-/// Returns the tool that manages the host's filter for incoming packets: `nft -j list chains`.
-pub(crate) fn host_firewall() -> HostFirewall {
+/// A chain for incoming packets that refuses by default.
+pub(crate) struct ClosedInput {
+    /// Family, table and name.
+    pub(crate) chain: String,
+    /// Rules of the whole table.
+    rules: String,
+}
+
+impl ClosedInput {
+    /// Returns whether a rule has a word, such as a port or an interface.
+    pub(crate) fn names(&self, word: &str) -> bool {
+        self.rules.split([' ', '"', ',', '\n']).any(|found| found == word)
+    }
+}
+
+/// Returns the foreign chains that refuse the incoming packets of a family by default.
+pub(crate) fn closed_inputs(is_ipv4: bool) -> Vec<ClosedInput> {
+    let answer = nft("list chains", &["-j", "list", "chains"], None).ok().flatten().unwrap_or_default();
+    let closed = |found: &Value| {
+        let [family, table, name] = ["family", "table", "name"].map(|key| found[key].as_str().unwrap_or_default());
+        if table.starts_with("pontoon") || !["inet", if is_ipv4 { "ip" } else { "ip6" }].contains(&family) {
+            return None;
+        }
+
+        let chain = format!("{family} {table} {name}");
+        let refuses = |rule: &str| {
+            ["drop", "reject"].iter().any(|verdict| rule.trim().trim_start_matches("counter ").starts_with(verdict))
+        };
+        let is_closed = found["policy"] == "drop" || listing("chain", &chain, "-s").lines().any(refuses);
+        is_closed.then(|| ClosedInput { chain, rules: listing("table", &format!("{family} {table}"), "-st") })
+    };
+    objects(&answer, "chain").filter(|chain| chain["hook"] == "input").filter_map(closed).collect()
+}
+
+/// Returns the firewall of the calling thread's namespace: `nft -j list chains`.
+pub(crate) fn filters() -> Filters {
     let answer = nft("list chains", &["-j", "list", "chains"], None).ok().flatten().unwrap_or_default();
     let described = objects(&answer, "chain").map(|chain| {
         let [family, table, name] = ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
         let is_input = chain["hook"] == "input" && chain["type"] == "filter" && ["ip", "ip6", "inet"].contains(&family);
         (format!("{family} {table} {name}"), is_input)
     });
-    HostFirewall::of(&described.collect::<Vec<_>>())
+    let described: Vec<_> = described.collect();
+    let tool = HostFirewall::of(&described);
+    let chains: Vec<String> = described.into_iter().map(|(chain, _)| chain).collect();
+
+    // firewalld 2 has renamed the chain.
+    let choosers = ["inet firewalld filter_INPUT_ZONES", "inet firewalld filter_INPUT_POLICIES"];
+    let zones =
+        chains.iter().filter(|chain| choosers.contains(&chain.as_str())).map(|chain| listing("chain", chain, "-s"));
+    Filters { tool, zones: zones.collect(), has_legacy: has_legacy(), chains }
+}
+
+/// Returns whether the calling thread's namespace has tables of iptables-legacy.
+pub(super) fn has_legacy() -> bool {
+    let names = ["ip", "ip6"].map(|ip| std::fs::read_to_string(format!("/proc/thread-self/net/{ip}_tables_names")));
+    names.iter().flatten().any(|names| !names.is_empty())
 }

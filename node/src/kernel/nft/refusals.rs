@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pontoon_rules::desired::KernelNames;
-use pontoon_rules::nft::Family;
-use pontoon_rules::policy::{REFUSAL_LIFE, REFUSAL_SETS, Refusal, RefusalKey};
+use pontoon_rules::nft::{Family, Value};
+use pontoon_rules::policy::{EXCUSED, REFUSAL_LIFE, REFUSAL_SETS, Refusal, RefusalKey};
+use pontoon_store::model::id::Mac;
 use pontoon_store::model::time::{Timestamp, millis};
 
+use super::elements::messages;
 use super::failed;
 use super::listing::{counters, elements, key_of, nested, packets_of};
 use super::socket::{Get, Netfilter, number};
@@ -30,6 +32,15 @@ impl GuardReader {
     /// Returns the packets of each counter.
     pub(crate) fn counters(&mut self) -> Result<BTreeMap<String, u64>, KernelError> {
         counters(&mut self.socket, Family::Bridge, &self.table).map_err(failed("read the guard's counters"))
+    }
+
+    /// Keeps a client's probes out of the records of an audit, for some seconds.
+    pub(crate) fn excuse(&mut self, client: Mac) -> Result<(), KernelError> {
+        let element = EXCUSED.element([Value::Mac(client)]);
+        // Only a new element gets the full time, and only an existing element can be deleted.
+        let edits = [Some(&None), None, Some(&None)].map(|value| (&element, value));
+
+        self.socket.commit(Family::Bridge, messages(&self.table, &edits)).map_err(failed("excuse a probe"))
     }
 
     pub(crate) fn refusals(&mut self, now: Timestamp) -> Result<Vec<(RefusalKey, Refusal)>, KernelError> {

@@ -37,12 +37,16 @@ pub(super) enum Get {
     Object = 19,
 }
 
-/// Attributes of an object. Attribute 1 is the name of the object's table.
+/// Header and attributes of an object. Attribute 1 is the name of the object's table.
 pub(super) struct Answer(Vec<u8>);
 
 impl Answer {
+    pub(super) fn family(&self) -> NetfilterProtoFamily {
+        self.0.first().copied().unwrap_or_default().into()
+    }
+
     pub(super) fn bytes(&self, kind: u16) -> &[u8] {
-        attribute(&self.0, kind).unwrap_or_default()
+        attribute(self.0.get(HEADER_BYTES..).unwrap_or_default(), kind).unwrap_or_default()
     }
 
     pub(super) fn text(&self, kind: u16) -> String {
@@ -97,11 +101,15 @@ impl Netfilter {
 
     /// Carries out changes of tables: all changes or none. The changes must fit into one datagram.
     pub(super) fn commit(&mut self, family: Family, changes: Vec<NfTablesMessage>) -> io::Result<()> {
+        self.commit_in(changes.into_iter().map(|change| (protocol(family), change)))
+    }
+
+    fn commit_in(&mut self, changes: impl Iterator<Item = (NetfilterProtoFamily, NfTablesMessage)>) -> io::Result<()> {
         let limit = |message: ControlMessage| encode(NetfilterProtoFamily::Unspec, 0, message.into());
         let mut bytes = limit(ControlMessage::BatchBegin);
-        for change in changes {
+        for (family, change) in changes {
             let flags = if matches!(change, NfTablesMessage::NewSetElement(_)) { NLM_F_CREATE } else { 0 };
-            bytes.extend(encode(protocol(family), flags, change.into()));
+            bytes.extend(encode(family, flags, change.into()));
         }
         bytes.extend(limit(ControlMessage::BatchEnd));
         self.exchange(&bytes).map(drop)
@@ -109,8 +117,17 @@ impl Netfilter {
 
     /// `nft delete table FAMILY TABLE`
     pub(super) fn delete_table(&mut self, family: Family, table: &str) -> io::Result<()> {
-        let attributes = vec![TableAttribute::Name(table.to_owned())];
-        self.commit(family, vec![NfTablesMessage::DeleteTable(TableMessage { attributes })])
+        self.commit(family, vec![deletion(table.to_owned())])
+    }
+
+    /// Deletes the tables of all families whose names begin with a text.
+    pub(super) fn delete_tables(&mut self, start: &str) -> io::Result<()> {
+        let mut tables = self.exchange(&request(Get::Table, NetfilterProtoFamily::Unspec, NLM_F_DUMP, &[]))?;
+        tables.retain(|table| table.text(1).starts_with(start));
+        if tables.is_empty() {
+            return Ok(());
+        }
+        self.commit_in(tables.iter().map(|table| (table.family(), deletion(table.text(1)))))
     }
 
     /// Sends requests, and returns their answers or the last refusal. Never waits: the kernel answers within `send`, and
@@ -126,6 +143,11 @@ impl Netfilter {
         keep: impl Fn(Answer) -> Option<T>,
     ) -> io::Result<Vec<T>> {
         self.0.send(requests, 0)?;
+        self.unread(keep)
+    }
+
+    /// Reads the messages that have arrived.
+    pub(super) fn unread<T>(&mut self, keep: impl Fn(Answer) -> Option<T>) -> io::Result<Vec<T>> {
         let (mut answers, mut result) = (Vec::new(), Ok(()));
         let mut datagram = Vec::with_capacity(MAX_ANSWER_BYTES);
         loop {
@@ -139,6 +161,10 @@ impl Netfilter {
             }
         }
     }
+}
+
+fn deletion(table: String) -> NfTablesMessage {
+    NfTablesMessage::DeleteTable(TableMessage { attributes: vec![TableAttribute::Name(table)] })
 }
 
 pub(super) fn encode(family: NetfilterProtoFamily, flags: u16, message: NetfilterMessageInner) -> Vec<u8> {
@@ -172,7 +198,7 @@ fn decode(mut datagram: &[u8], mut take: impl FnMut(Answer)) -> io::Result<()> {
         let message = NetlinkBuffer::new_checked(datagram).map_err(io::Error::other)?;
         datagram = datagram.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
         if matches!(message.message_type() >> 8, NFTABLES | CONNTRACK) {
-            take(Answer(message.payload().get(HEADER_BYTES..).unwrap_or_default().to_vec()));
+            take(Answer(message.payload().to_vec()));
         } else if message.message_type() == NLMSG_ERROR
             && let Some(code) = ErrorBuffer::new_checked(message.payload()).map_err(io::Error::other)?.code()
         {

@@ -24,7 +24,8 @@ impl Topic {
 
     fn of(event: &Event) -> Self {
         match (event.r#type.as_str(), event.action.as_str()) {
-            ("repair", _) | ("path", "down" | "up") | ("node", "start") => Self::Host,
+            ("repair" | "disk", _) | ("path", "down" | "up") | ("node", "start") => Self::Host,
+            ("container", "loop" | "fail") | ("address", "take" | "release") => Self::Host,
             (kind, _) if Self::Nodes.types().contains(&kind) => Self::Nodes,
             _ => Self::Containers,
         }
@@ -33,22 +34,25 @@ impl Topic {
     fn types(self) -> &'static [&'static str] {
         match self {
             Self::Nodes => &["node", "leader", "path", GAP],
-            Self::Containers => &["network", "service", "container", "backend"],
-            Self::Host => &["node", "path", "repair"],
+            Self::Containers => &["network", "service", "container", "backend", "rule", "address"],
+            Self::Host => &["node", "path", "repair", "disk", "container", "address"],
         }
     }
 
     /// Returns whether a filter can select events of this topic.
     pub(crate) fn is_in(self, filter: &EventFilter) -> bool {
         let has_no_names = filter.networks.is_empty() && filter.containers.is_empty() && filter.services.is_empty();
-        allows(&filter.types, self.types()) && (self == Self::Containers || has_no_names)
+        allows(&filter.types, self.types()) && (self != Self::Nodes || has_no_names)
     }
 }
 
-/// Events since the daemon has started or joined.
+/// The latest events since the node has joined.
 #[derive(Debug)]
 pub(crate) struct History {
     end: HistoryCursor,
+    /// Number of events from before the start of the daemon.
+    restored: u64,
+    known_since: Timestamp,
     rings: BTreeMap<Topic, Ring>,
 }
 
@@ -62,7 +66,31 @@ struct Ring {
 
 impl History {
     pub(super) fn new(begin: Timestamp) -> Self {
-        Self { end: HistoryCursor { begin_ms: begin.0, count: 0 }, rings: BTreeMap::new() }
+        Self {
+            end: HistoryCursor { begin_ms: begin.0, count: 0 },
+            restored: 0,
+            known_since: begin,
+            rings: BTreeMap::new(),
+        }
+    }
+
+    /// Begins with the events of earlier runs, unless the history has begun.
+    pub(super) fn restore(&mut self, events: Vec<Event>) {
+        let Some(first) = events.first().filter(|_| self.end.count == 0) else { return };
+        self.known_since = Timestamp(first.time_ms);
+        self.add(events);
+        self.restored = self.end.count;
+
+        // An earlier run has dropped what precedes a full ring.
+        for ring in self.rings.values_mut().filter(|ring| ring.events.len() == MAX_EVENTS) {
+            ring.dropped = (ring.events[0].0, decode(&ring.events[0].1).time_ms);
+        }
+    }
+
+    /// Returns the latest event of a container with an address.
+    pub(crate) fn last_with(&self, address: &str) -> Option<Event> {
+        let mut events = self.rings.get(&Topic::Containers)?.events.iter().rev().map(|(_, bytes)| decode(bytes));
+        events.find(|event| event.addresses.iter().any(|own| own == address))
     }
 
     pub(super) fn add(&mut self, events: Vec<Event>) {
@@ -78,9 +106,11 @@ impl History {
         }
     }
 
-    /// Answers a query from some topics. A cursor of another history counts as the begin.
+    /// Answers a query from some topics. A cursor of an earlier run counts as the start of this run.
     pub(crate) fn read(&self, topics: &[Topic], query: &HistoryQuery) -> HistoryExcerpt {
-        let after = query.after.filter(|after| after.begin_ms == self.end.begin_ms).map_or(0, |after| after.count);
+        let after = query
+            .after
+            .map_or(0, |after| if after.begin_ms == self.end.begin_ms { after.count } else { self.restored });
         let (filter, mut found, mut dropped_ms) = (query.filter.clone().unwrap_or_default(), BTreeMap::new(), 0);
         for ring in topics.iter().filter(|topic| topic.is_in(&filter)).filter_map(|topic| self.rings.get(topic)) {
             let new = ring.events.iter().rev().take_while(|(number, _)| *number > after);
@@ -92,7 +122,13 @@ impl History {
         }
         let omitted = found.len().saturating_sub(query.limit as usize);
         let events = found.into_values().skip(omitted).collect();
-        HistoryExcerpt { events, end: Some(self.end), omitted: omitted as u64, dropped_ms }
+        HistoryExcerpt {
+            events,
+            end: Some(self.end),
+            omitted: omitted as u64,
+            dropped_ms,
+            known_since_ms: self.known_since.0,
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use tracing::debug;
 use super::hosts;
 use crate::error::DaemonError;
 use crate::kernel::{self, KernelError};
-use crate::member::{Member, cluster_view};
+use crate::member::Member;
 use crate::periodic::{Periodic, repeat};
 
 /// Period of the probes.
@@ -155,12 +155,12 @@ pub(crate) async fn round(member: &Member, names: &KernelNames) -> Result<Round,
     Ok(Round { answered: times(member, names, &probed).await?.into_keys().collect(), probed })
 }
 
-fn targets(member: &Member) -> BTreeSet<NodeId> {
+pub(crate) fn targets(member: &Member) -> BTreeSet<NodeId> {
     probe::targets(&member.store().state(), member.node()).into_values().collect()
 }
 
 /// Probes these nodes. Returns the round-trip time to each node that answers.
-async fn times(
+pub(crate) async fn times(
     member: &Member,
     names: &KernelNames,
     nodes: &BTreeSet<NodeId>,
@@ -278,9 +278,13 @@ async fn answer(member: &Member, names: &KernelNames) {
     }
 }
 
-/// Waits until the other nodes answer at this node's new data address. Returns a warning for each node without an
-/// answer. `moved` is true if the node had another data address before.
-pub(crate) async fn after_arrival(member: &Member, names: &KernelNames, moved: bool) -> Vec<String> {
+/// Waits until the other nodes answer at this node's new data address. Returns the nodes without an answer.
+/// `moved` is true if the node had another data address before.
+pub(crate) async fn after_arrival(
+    member: &Member,
+    names: &KernelNames,
+    moved: bool,
+) -> Result<BTreeSet<NodeId>, KernelError> {
     let end = Instant::now() + ARRIVAL_TIMEOUT;
     if moved {
         sleep(SETTLING_TIME).await;
@@ -288,13 +292,8 @@ pub(crate) async fn after_arrival(member: &Member, names: &KernelNames, moved: b
     loop {
         let last = Instant::now() >= end;
         match round(member, names).await {
-            Ok(round) if round.silent().is_empty() => return Vec::new(),
-            Ok(round) if last => {
-                return cluster_view::with_place(member, |place| cluster_view::unreached(place, &round.silent()));
-            }
-            Err(error) if last => {
-                return vec![format!("pontoond could not test the VXLAN path to the other nodes: {error}")];
-            }
+            Ok(round) if last || round.silent().is_empty() => return Ok(round.silent()),
+            Err(error) if last => return Err(error),
             _ => sleep(Duration::from_millis(100)).await,
         }
     }

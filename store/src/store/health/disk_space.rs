@@ -171,7 +171,7 @@ impl Periodic for DiskSpaceTask {
 
 impl Store {
     /// Returns the free space on the disk of the data folder.
-    pub(crate) fn disk_space(&self) -> DiskSpace {
+    pub fn disk_space(&self) -> DiskSpace {
         self.0.health.disk_space.get()
     }
 

@@ -1,0 +1,77 @@
+//! Events of a network's modes, of its rules, and of its movable addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pontoon_model::encryption::Transport;
+use pontoon_model::object::Network;
+use pontoon_model::state::{ObjectKey, State};
+use pontoon_proto::v1::{Event, Level};
+
+use super::event;
+
+/// Each object as the sentences that describe it.
+#[derive(Debug, Default)]
+pub(super) struct KnownSettings(BTreeMap<ObjectKey, Vec<String>>);
+
+impl KnownSettings {
+    pub(super) fn keys(&self) -> impl Iterator<Item = ObjectKey> {
+        self.0.keys().copied()
+    }
+
+    /// `is_complete`: the replica has the rules and the addresses of all networks.
+    pub(super) fn follow(&mut self, state: &State, is_complete: bool, changed: &BTreeSet<ObjectKey>) -> Vec<Event> {
+        let mut events = Vec::new();
+
+        for key in changed {
+            let (id, kind) = match *key {
+                ObjectKey::Network(id) => (id, "network"),
+                ObjectKey::PolicyRule(id, _) if is_complete => (id, "rule"),
+                ObjectKey::MovableAddress(id, _) if is_complete => (id, "address"),
+                _ => continue,
+            };
+            let before = self.0.remove(key).unwrap_or_default();
+            let Some(network) = state.networks.get(&id).filter(|network| !network.provisional) else { continue };
+            let after = describe(state, network, *key).unwrap_or_default();
+
+            let mut add = |action: &str, what: &str| {
+                let text = format!("network {} {what}", network.name);
+                events.push(Event { network: network.name.clone(), ..event([kind, action], Level::Ok, text) });
+            };
+            match (&before[..], &after[..]) {
+                ([], [new]) => add("create", &format!("has a new {new}")),
+                ([old], []) => add("remove", &format!("no longer has the {old}")),
+                _ => {
+                    for (old, new) in before.iter().zip(&after).filter(|(old, new)| old != new) {
+                        add("update", &format!("has {new}, after {old}"));
+                    }
+                }
+            }
+            self.0.extend((!after.is_empty()).then_some((*key, after)));
+        }
+        events
+    }
+}
+
+fn describe(state: &State, network: &Network, key: ObjectKey) -> Option<Vec<String>> {
+    let on = |is_on: bool| if is_on { "on" } else { "off" };
+
+    Some(match key {
+        ObjectKey::PolicyRule(_, id) => {
+            let rule = state.rules.get(&(network.id, id))?;
+            vec![format!("rule {id}, from {} to {} on {}", rule.from, rule.to, listed(&rule.ports))]
+        }
+        ObjectKey::MovableAddress(_, id) => {
+            vec![format!("movable address {}", listed(&state.movables.get(&(network.id, id))?.addresses))]
+        }
+        _ => vec![
+            format!("policy mode {}", network.policy()),
+            format!("encryption {}", on(network.transports().sending != Transport::Plain)),
+            format!("multicast {}", on(network.multicast)),
+            format!("MTU {}", network.mtu),
+        ],
+    })
+}
+
+pub(super) fn listed(values: &[impl ToString]) -> String {
+    Vec::from_iter(values.iter().map(ToString::to_string)).join(", ")
+}

@@ -1,0 +1,99 @@
+//! Follows probes through the hooks of netfilter, on several hosts at once (docs/decisions/diagnosis.md).
+//!
+//! - `plan`: the hosts that trace, the probes, and the places that the probes must pass
+//! - `script`: the temporary tables that mark the probes
+//! - `log`: the kernel's messages of one namespace, summed up
+//! - `loss`: the place at which the probes end
+
+mod log;
+mod loss;
+mod plan;
+mod script;
+
+pub use self::log::{Dropped, Headers, TraceLog, TraceMessage};
+pub use self::loss::{Located, Loss, Traces, locate};
+pub use self::plan::TracePlan;
+pub(crate) use self::plan::{Stage, Station};
+pub use self::script::TraceScript;
+
+/// Number of source ports that belong to a tag.
+pub const TAG_PORTS: u16 = 32;
+
+/// Returns a tag. Its ports lie above those that Linux gives to clients, so that other packets rarely have them.
+pub fn tag(random: u16) -> u16 {
+    const FIRST: u16 = 61_024;
+
+    FIRST + random % ((u16::MAX - FIRST) / TAG_PORTS) * TAG_PORTS
+}
+
+/// Hook of netfilter, in the order in which a packet can pass them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs, reason = "the names are netfilter's")]
+pub enum Hook {
+    Ingress,
+    Prerouting,
+    Input,
+    Forward,
+    Output,
+    Postrouting,
+}
+
+impl Hook {
+    const OF_IP: [Self; 5] = [Self::Prerouting, Self::Input, Self::Forward, Self::Output, Self::Postrouting];
+
+    /// Returns the name in nft's language.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ingress => "ingress",
+            Self::Prerouting => "prerouting",
+            Self::Input => "input",
+            Self::Forward => "forward",
+            Self::Output => "output",
+            Self::Postrouting => "postrouting",
+        }
+    }
+
+    fn named(name: &str) -> Option<Self> {
+        Self::OF_IP.into_iter().chain([Self::Ingress]).find(|hook| hook.name() == name)
+    }
+
+    pub(crate) fn is_inbound(self) -> bool {
+        self < Self::Forward
+    }
+}
+
+/// A kind of packet at a hook.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Spot {
+    /// Hook.
+    pub hook: Hook,
+    /// True for an answer.
+    pub is_reply: bool,
+    /// True for a packet inside a tunnel.
+    pub is_wrapped: bool,
+}
+
+/// Chain that marks packets. The kernel's messages have its name, which therefore tells everything.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Marker {
+    spot: Spot,
+    /// True behind all other chains of the hook, and false before them.
+    has_passed: bool,
+}
+
+impl Marker {
+    fn chain(self) -> String {
+        let side = if self.has_passed { "passed" } else { "entered" };
+        let direction = if self.spot.is_reply { "reply" } else { "request" };
+        let form = if self.spot.is_wrapped { "wrapped" } else { "plain" };
+
+        format!("{}_{side}_{direction}_{form}", self.spot.hook.name())
+    }
+
+    fn of_chain(name: &str) -> Option<Self> {
+        let [hook, side, direction, form] = Vec::from_iter(name.split('_'))[..] else { return None };
+        let spot = Spot { hook: Hook::named(hook)?, is_reply: direction == "reply", is_wrapped: form == "wrapped" };
+
+        Some(Self { spot, has_passed: side == "passed" })
+    }
+}

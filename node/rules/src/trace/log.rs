@@ -1,0 +1,166 @@
+//! Sums up the kernel's trace messages of one namespace.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use pontoon_model::service::Protocol;
+use pontoon_proto::v1::Sighting;
+
+use super::{Hook, Marker, Spot};
+
+/// Result of one rule, or of a chain's policy, for one packet.
+#[derive(Debug, Clone, Default)]
+pub struct TraceMessage {
+    /// The kernel's number of the packet.
+    pub packet: u64,
+    /// Family of the table, in nft's language.
+    pub family: &'static str,
+    /// Name of the table.
+    pub table: String,
+    /// Name of the chain.
+    pub chain: String,
+    /// Handle of the rule. `None`: the chain's policy.
+    pub handle: Option<u64>,
+    /// True for a drop and for a reject.
+    pub drops: bool,
+    /// Only the first message of a base chain has the headers.
+    pub headers: Option<Headers>,
+}
+
+/// A packet as a chain sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Headers {
+    /// Source. The port of a ping has no meaning.
+    pub source: SocketAddr,
+    /// Destination.
+    pub destination: SocketAddr,
+    /// `None`: a ping.
+    pub protocol: Option<Protocol>,
+    /// Name of the incoming interface, if any.
+    pub incoming: String,
+    /// Name of the outgoing interface, if any.
+    pub outgoing: String,
+}
+
+impl Headers {
+    /// Reads the header of IP, and the start of the next header.
+    pub fn parse(ip: &[u8], transport: &[u8]) -> Option<Self> {
+        let is_v4 = ip.first()? >> 4 == 4;
+        let end = |nth: usize| {
+            let address: IpAddr = match is_v4 {
+                true => (*ip.get(12 + 4 * nth..)?.first_chunk::<4>()?).into(),
+                false => (*ip.get(8 + 16 * nth..)?.first_chunk::<16>()?).into(),
+            };
+            Some(SocketAddr::new(address, u16::from_be_bytes(*transport.get(2 * nth..)?.first_chunk()?)))
+        };
+        let protocol = match ip.get(if is_v4 { 9 } else { 6 })? {
+            6 => Some(Protocol::Tcp),
+            17 => Some(Protocol::Udp),
+            _ => None,
+        };
+
+        Some(Self { source: end(0)?, destination: end(1)?, protocol, incoming: String::new(), outgoing: String::new() })
+    }
+}
+
+/// Probes that have ended within a hook.
+#[derive(Debug, Clone)]
+pub struct Dropped {
+    /// Hook, and kind of the packets.
+    pub spot: Spot,
+    /// The latest packet.
+    pub headers: Headers,
+    /// Family, table and name of the chain. `None`: nftables has not dropped the packets.
+    pub chain: Option<String>,
+    /// Handle of the rule. `None`: the chain's policy.
+    pub handle: Option<u64>,
+    /// Number of packets.
+    pub packets: u32,
+}
+
+#[derive(Debug)]
+struct Count {
+    entered: u32,
+    passed: u32,
+    latest: Headers,
+}
+
+/// Sum of the messages so far.
+#[derive(Debug, Default)]
+pub struct TraceLog {
+    /// Name of the tables that mark the probes.
+    table: String,
+    /// Marked packets. Other messages belong to another trace.
+    packets: BTreeMap<u64, Spot>,
+    /// Latest headers of each packet. They can precede its mark.
+    headers: BTreeMap<u64, Headers>,
+    counts: BTreeMap<Spot, Count>,
+    drops: Vec<Dropped>,
+}
+
+impl TraceLog {
+    /// Begins a log for the probes that the tables of this name mark.
+    pub fn new(table: &str) -> Self {
+        Self { table: table.to_owned(), ..Self::default() }
+    }
+
+    /// Adds the next message.
+    pub fn add(&mut self, mut message: TraceMessage) {
+        self.headers.extend(message.headers.take().map(|headers| (message.packet, headers)));
+
+        if message.drops {
+            self.add_drop(&message);
+        } else if let Some(marker) = Marker::of_chain(&message.chain).filter(|_| message.table == self.table) {
+            self.add_mark(marker, message.packet);
+        }
+    }
+
+    fn add_mark(&mut self, Marker { spot, has_passed }: Marker, packet: u64) {
+        let Some(headers) = self.headers.get(&packet) else { return };
+
+        let count = self.counts.entry(spot).or_insert_with(|| Count { entered: 0, passed: 0, latest: headers.clone() });
+        count.entered += u32::from(!has_passed);
+        count.passed += u32::from(has_passed || spot.hook == Hook::Ingress);
+        count.latest.clone_from(headers);
+        self.packets.insert(packet, spot);
+    }
+
+    fn add_drop(&mut self, message: &TraceMessage) {
+        let Some(spot) = self.packets.remove(&message.packet) else { return };
+        let Some(headers) = self.headers.remove(&message.packet) else { return };
+        let chain = Some(format!("{} {} {}", message.family, message.table, message.chain));
+        let handle = message.handle;
+
+        match self.drops.iter_mut().find(|known| known.spot == spot && known.chain == chain && known.handle == handle) {
+            Some(known) => known.packets += 1,
+            None => self.drops.push(Dropped { spot, headers, chain, handle, packets: 1 }),
+        }
+    }
+
+    /// Returns the hooks that have seen probes.
+    pub fn sightings(&self) -> Vec<Sighting> {
+        let sighting = |(spot, count): (&Spot, &Count)| Sighting {
+            hook: spot.hook.name().to_owned(),
+            reply: spot.is_reply,
+            wrapped: spot.is_wrapped,
+            entered: count.entered,
+            passed: count.passed,
+            source: count.latest.source.ip().to_string(),
+            destination: count.latest.destination.ip().to_string(),
+        };
+        self.counts.iter().map(sighting).collect()
+    }
+
+    /// Returns the drops of nftables, and the hooks that have kept all probes without such a drop.
+    pub fn drops(&self) -> Vec<Dropped> {
+        let mut drops = self.drops.clone();
+
+        for (&spot, count) in self.counts.iter().filter(|(_, count)| count.passed == 0) {
+            if self.drops.iter().all(|known| known.spot != spot) {
+                let headers = count.latest.clone();
+                drops.push(Dropped { spot, headers, chain: None, handle: None, packets: count.entered });
+            }
+        }
+        drops
+    }
+}

@@ -1,0 +1,235 @@
+//! The place at which traced probes end.
+
+use std::collections::BTreeMap;
+
+use pontoon_model::id::NodeId;
+use pontoon_proto::v1::{CureCommand, NamespaceTrace, RuleDrop, Sighting};
+
+use super::{Hook, Stage, Station, TracePlan};
+
+/// Results of a trace, for each node that has answered.
+pub type Traces = BTreeMap<NodeId, Vec<NamespaceTrace>>;
+
+/// A place that loses probes.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Loss {
+    /// What the trace has seen.
+    pub evidence: String,
+    /// Remedy. A cause that the trace has not seen begins with "a guess".
+    pub cure: String,
+    /// Command of the remedy.
+    pub command: Option<CureCommand>,
+}
+
+/// Meaning of a trace.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Located {
+    /// Probes end at these places.
+    Lost(Vec<Loss>),
+    /// The probes pass each stage.
+    Passed,
+    /// A host could not trace, or has seen no probe.
+    Unknown,
+}
+
+/// Finds the rules that drop the probes, or else the last place that has seen them.
+pub fn locate(plan: &TracePlan, traces: &Traces) -> Located {
+    let mut losses = Vec::new();
+    let mut is_complete = true;
+
+    for leg in &plan.legs {
+        // Behind a stage without a trace, missing probes prove nothing.
+        let stages: Vec<Vec<Point<'_>>> = leg.iter().map_while(|stage| points(traces, stage)).collect();
+        let points = stages.concat();
+
+        is_complete &= stages.len() == leg.len() && points.iter().all(|point| point.packets > 0);
+        losses.extend(by_rule(plan, traces, leg).or_else(|| by_counts(plan, &points)));
+    }
+
+    match losses.is_empty() {
+        false => Located::Lost(losses),
+        true if is_complete => Located::Passed,
+        true => Located::Unknown,
+    }
+}
+
+fn trace_of<'a>(traces: &'a Traces, station: &Station) -> Option<&'a NamespaceTrace> {
+    traces.get(&station.node)?.iter().find(|trace| trace.endpoint == station.endpoint())
+}
+
+fn noun(plan: &TracePlan, is_reply: bool) -> &'static str {
+    if is_reply && !plan.is_of_tunnel() { "the answers" } else { "the probes" }
+}
+
+/// Returns the rule with the most drops. A host counts also if only its containers are on the leg.
+fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
+    let is_on_leg = |drop: &&RuleDrop| !plan.is_of_tunnel() || leg.iter().any(|stage| stage.is_reply == drop.reply);
+    let stations: Vec<Station> = plan.stations().flat_map(|station| [station.clone(), station.its_host()]).collect();
+    let drops = stations.iter().flat_map(|station| {
+        let drops = trace_of(traces, station).into_iter().flat_map(|trace| &trace.drops);
+        drops.filter(is_on_leg).map(move |drop| (station, drop))
+    });
+    let (station, drop) = drops.max_by_key(|(_, drop)| (!drop.guessed, drop.packets, !drop.reply))?;
+
+    let RuleDrop { chain, rule, .. } = drop;
+    let packets = noun(plan, drop.reply);
+    let evidence = match drop.guessed {
+        true => format!("{packets} end in {}, probably in chain {chain}", station.name),
+        false => format!("chain {chain} of {} drops {packets} ({rule})", station.name),
+    };
+    let cure = match station.container {
+        _ if drop.own => format!("this rule is Pontoon's: run pontoon doctor on {}", station.node_name),
+        Some(_) => "correct the container's own firewall, or accept the packets until its next start".to_owned(),
+        None => "change that rule, or accept the packets before it; keep the change in the firewall's files".to_owned(),
+    };
+
+    let command = CureCommand { node_name: station.node_name.clone(), line: drop.opening.clone() };
+    Some(Loss { evidence, cure, command: Some(command).filter(|command| !command.line.is_empty()) })
+}
+
+/// Number of probes at one place of a leg.
+#[derive(Debug, Clone, Copy)]
+struct Point<'a> {
+    stage: &'a Stage,
+    packets: u32,
+    /// `None`: no probe has come this far.
+    seen: Option<Seen<'a>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Seen<'a> {
+    station: &'a Station,
+    hook: Hook,
+    has_passed: bool,
+    sighting: &'a Sighting,
+}
+
+/// Returns both sides of each hook that the probes have taken in a stage. `None`: the stage has no trace.
+fn points<'a>(traces: &'a Traces, stage: &'a Stage) -> Option<Vec<Point<'a>>> {
+    let mut by_hook = BTreeMap::<Hook, Vec<Seen<'_>>>::new();
+    for station in &stage.stations {
+        let trace = trace_of(traces, station)?;
+
+        for sighting in trace.sightings.iter().filter(|of| of.reply == stage.is_reply && of.wrapped == stage.is_wrapped)
+        {
+            let Some(hook) = Hook::named(&sighting.hook) else { continue };
+            // A packet takes only one of these three hooks.
+            let rank = if matches!(hook, Hook::Forward | Hook::Output) { Hook::Input } else { hook };
+            by_hook.entry(rank).or_default().push(Seen { station, hook, has_passed: false, sighting });
+        }
+    }
+
+    let mut points = Vec::new();
+    for all in by_hook.values() {
+        let busiest = all.iter().max_by_key(|seen| seen.sighting.entered).copied();
+        let entered = all.iter().map(|seen| seen.sighting.entered).sum();
+        let passed = all.iter().map(|seen| seen.sighting.passed).sum();
+
+        points.push(Point { stage, packets: entered, seen: busiest });
+        points.push(Point { stage, packets: passed, seen: busiest.map(|seen| Seen { has_passed: true, ..seen }) });
+    }
+
+    let last = points.last().and_then(|point| point.seen);
+    if !last.is_some_and(|seen| matches!(seen.hook, Hook::Input | Hook::Postrouting)) {
+        points.push(Point { stage, packets: 0, seen: None });
+    }
+    (!stage.stations.is_empty()).then_some(points)
+}
+
+/// Returns the place behind which the most probes are missing.
+fn by_counts(plan: &TracePlan, points: &[Point<'_>]) -> Option<Loss> {
+    // A packet passes a hook twice on stacked interfaces, so a count can rise.
+    let mut left = points.first()?.packets;
+    let mut most = 0;
+    let mut worst = None;
+
+    for pair in points.windows(2).filter(|pair| plan.has_equal_counts() || pair[1].packets == 0) {
+        let missing = left.saturating_sub(pair[1].packets);
+        left -= missing;
+        if missing > most {
+            most = missing;
+            worst = Some(pair);
+        }
+    }
+
+    let [last, next] = worst? else { return None };
+    let gap = Gap { seen: last.seen?, from: last.stage, to: next.stage, first: points.first()?.seen? };
+    let some = if next.packets > 0 { "some of " } else { "" };
+    let [evidence, guess] = gap.describe();
+
+    Some(Loss {
+        evidence: format!("{some}{} {evidence}", noun(plan, last.stage.is_reply)),
+        cure: format!("a guess, because no rule of nftables drops them: {guess}"),
+        command: None,
+    })
+}
+
+/// The last sighting of lost probes, and the stage that lacks them.
+struct Gap<'a> {
+    seen: Seen<'a>,
+    from: &'a Stage,
+    to: &'a Stage,
+    /// Sighting at the sender.
+    first: Seen<'a>,
+}
+
+impl Gap<'_> {
+    /// Returns what happens to the packets, and the likely causes.
+    fn describe(&self) -> [String; 2] {
+        let Seen { station, hook, has_passed, sighting } = self.seen;
+        let here = &station.name;
+        let says = |evidence: String, guess: &str| [evidence, guess.to_owned()];
+
+        match hook {
+            _ if !has_passed => says(
+                format!("enter the hook {} of {here}, and do not leave it", hook.name()),
+                "look there for a full table of connection tracking, a rule with queue, or iptables-legacy",
+            ),
+            Hook::Ingress => says(
+                format!("reach an interface of {here}, but not its IP stack"),
+                "look there for a changed MAC, a bridge with a filter, or an interface without IPv6",
+            ),
+            Hook::Prerouting | Hook::Forward | Hook::Output => says(
+                format!(
+                    "end in the routing of {here}, on their way from {} to {}",
+                    sighting.source, sighting.destination
+                ),
+                "check there that forwarding is on, the routes to both addresses, and rp_filter",
+            ),
+            Hook::Input if self.from.is_reply != self.to.is_reply => says(
+                format!("pass the firewall of {here}, which sends no answer"),
+                "the server accepts no more connections, has no route back, or ignores pings",
+            ),
+            Hook::Input => says(
+                format!("end in {here} at {}, and do not reach {}", sighting.destination, self.next()),
+                "look for a filter of tc on the interfaces, or a foreign NAT rule, and run pontoon doctor there",
+            ),
+            Hook::Postrouting => self.after_leaving(),
+        }
+    }
+
+    fn after_leaving(&self) -> [String; 2] {
+        let Seen { station, sighting, .. } = self.seen;
+        let here = &station.name;
+        let Sighting { source, destination, .. } = sighting;
+
+        if self.from.is_reply != self.to.is_reply {
+            let lacks_nat = self.first.station.container.is_some() && *source == self.first.sighting.source;
+            let guess = match lacks_nat {
+                true => "the host has lost its rule for NAT, which a restart of Docker restores",
+                false => "the server is down, or a firewall outside this host drops the packets",
+            };
+            return [format!("leave {here} from {source} to {destination}, and no answer returns"), guess.to_owned()];
+        }
+
+        let guess = match station.container {
+            Some(_) => "check the container's neighbours, queues and NAT rules, with ip neigh, tc qdisc and nft",
+            None => "look for a firewall or a lossy link between both, such as the provider's, and for tc or XDP",
+        };
+        [format!("leave {here} for {destination}, and do not reach {}", self.next()), guess.to_owned()]
+    }
+
+    fn next(&self) -> String {
+        Vec::from_iter(self.to.stations.iter().map(|station| station.name.as_str())).join(" or ")
+    }
+}

@@ -1,0 +1,80 @@
+//! The further questions that make a failed step exact.
+
+use futures::future::join_all;
+use pontoon_proto::v1;
+use pontoon_rules::why::{FollowUp, Missing, WalkStep};
+use pontoon_store::model::object::Node;
+
+use super::Inquiry;
+use crate::api::inquiry::MAX_CALLS;
+use crate::diagnosis::locate;
+
+/// Maximum number of walks with a further question.
+const MAX_FOLLOW_UPS: usize = 4;
+
+impl Inquiry {
+    /// Asks the further questions of the shortest walks, because the answer shows the earliest failure.
+    pub(super) async fn follow_up(&mut self, mut walks: Vec<&mut Vec<WalkStep>>) {
+        walks.sort_by_key(|steps| steps.len());
+        let last = walks.into_iter().filter_map(|steps| steps.last_mut());
+        let mut steps: Vec<_> = last.filter(|step| step.follow_up().is_some()).take(MAX_FOLLOW_UPS).collect();
+
+        join_all(Vec::from_iter(steps.iter_mut().map(|step| self.trace(step)))).await;
+
+        for step in steps {
+            match step.follow_up().cloned() {
+                Some(FollowUp::Engines(missing)) => self.ask_engines(step, &missing).await,
+                Some(FollowUp::History(address)) => {
+                    if let Some(event) = self.member.events.history.lock().last_with(&address.to_string()) {
+                        step.name_last_holder(address, &event);
+                    }
+                }
+                Some(FollowUp::Trace(_)) | None => {}
+            }
+        }
+    }
+
+    async fn trace(&self, step: &mut WalkStep) {
+        if let Some(FollowUp::Trace(plan)) = step.follow_up() {
+            let located = locate::run(&self.daemon, &self.member, plan).await;
+            step.locate(located);
+        }
+    }
+
+    async fn ask_engines(&mut self, step: &mut WalkStep, missing: &Missing) {
+        let request = v1::InquireRequest { container: missing.name.clone(), ..Default::default() };
+        let answers = self.ask_all(missing.node.as_deref(), request).await;
+
+        let runs = answers.iter().flat_map(|(node, answer)| answer.containers.iter().map(move |run| (&node.name, run)));
+        let Some((node, run)) = runs.min_by_key(|(_, run)| run.age_ms) else { return };
+
+        match missing.through_owner(&self.question, run, node) {
+            Some(question) => self.question = question,
+            None => self.knowing(|known| missing.explain(step, known.state, &self.question, run, node)),
+        }
+    }
+
+    /// Asks the nodes that can have containers, or only one. Warns of the nodes without an answer.
+    pub(super) async fn ask_all(
+        &mut self,
+        only: Option<&str>,
+        request: v1::InquireRequest,
+    ) -> Vec<(Node, v1::InquireResponse)> {
+        let is_meant = |node: &&Node| !node.voter_only && only.is_none_or(|name| node.name == name);
+        let nodes: Vec<Node> = self.member.store().state().nodes.values().filter(is_meant).cloned().collect();
+        let outages = self.member.outages();
+
+        let asked = nodes.iter().filter(|node| !outages.contains_key(&node.id)).take(MAX_CALLS);
+        let mut answers = locate::ask_each(&self.daemon, asked.map(|node| (node.id, request.clone())).collect()).await;
+
+        if let Some(silent) = nodes.iter().find(|node| !answers.contains_key(&node.id)) {
+            let more = match nodes.len() - answers.len() - 1 {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            self.warnings
+                .push(format!("could not ask node {}{more}, which may have what is missing here", silent.name));
+        }
+        nodes.into_iter().filter_map(|node| answers.remove(&node.id).map(|answer| (node, answer))).collect()
+    }
+}

@@ -1,0 +1,49 @@
+//! Work that `why`, `status`, `doctor`, `init`, `join` and `expose` share.
+//!
+//! - `traces`: this host's part in a trace
+//! - `locate`: a trace on several hosts
+//! - `advice`: commands for this host's firewall
+
+pub(crate) mod advice;
+pub(crate) mod locate;
+pub(crate) mod traces;
+
+use std::time::Duration;
+
+use pontoon_store::model::id::EndpointId;
+use pontoon_store::model::object::{Endpoint, Sandbox};
+use tokio::time::timeout;
+
+use crate::daemon::Daemon;
+use crate::kernel;
+use crate::member::Member;
+
+/// Timeout for blocking checks.
+const BLOCKING_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Runs a blocking function on a separate thread. After a timeout, the thread continues in the background.
+pub(crate) async fn blocking<T: Send + 'static>(
+    look: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    match timeout(BLOCKING_TIMEOUT, tokio::task::spawn_blocking(look)).await {
+        Ok(done) => done.unwrap_or_else(|error| Err(error.to_string())),
+        Err(_) => Err(format!("no answer within {} s", BLOCKING_TIMEOUT.as_secs())),
+    }
+}
+
+/// An endpoint of this node whose container runs.
+pub(crate) struct Running {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) sandbox: Sandbox,
+}
+
+/// Without a majority, only the engine knows the namespace of a container that has started.
+pub(crate) fn running(daemon: &Daemon, member: &Member, id: EndpointId) -> Option<Running> {
+    let observed = daemon.names.observations().borrow().clone();
+    let view = member.view();
+    let endpoint =
+        view.endpoints.get(&id).filter(|of| of.node == member.node() && of.is_up() && !view.ended().contains(&id))?;
+
+    let of_engine = || kernel::sandbox(&observed?.inspected.get(endpoint.engine_id.as_ref()?)?.netns).ok();
+    Some(Running { endpoint: endpoint.clone(), sandbox: endpoint.sandbox().cloned().or_else(of_engine)? })
+}

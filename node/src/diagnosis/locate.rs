@@ -1,0 +1,78 @@
+//! A trace on several hosts: all hosts begin, some send the probes, and all report.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use pontoon_proto::v1::{InquireRequest, InquireResponse, ProbeQuestion};
+use pontoon_rules::trace::{Located, TracePlan, locate, tag};
+use pontoon_store::model::id::NodeId;
+use tokio::time::timeout;
+
+use crate::daemon::Daemon;
+use crate::member::Member;
+
+/// Maximum time for one of the three rounds.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time that the traces of tunnels add to a command.
+const TUNNELS_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum number of tunnels that one command traces.
+const MAX_TUNNELS: usize = 3;
+
+/// Gives the traces of this daemon different tags, and most likely others than those of another daemon.
+static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
+
+/// Carries out a plan.
+pub(crate) async fn run(daemon: &Daemon, member: &Member, plan: &TracePlan) -> Located {
+    let tag = tag(NEXT.fetch_add(1, Ordering::Relaxed));
+    let outages = member.outages();
+    let nothing = InquireRequest::default;
+
+    let starts = plan.requests(tag).into_iter().filter(|(node, _)| !outages.contains_key(node));
+    let starts = starts.map(|(node, request)| (node, InquireRequest { start_trace: Some(request), ..nothing() }));
+    let started = ask_each(daemon, starts.collect()).await;
+
+    let tag = u32::from(tag);
+    let tagged =
+        |probe: &ProbeQuestion| InquireRequest { probe: Some(ProbeQuestion { tag, ..probe.clone() }), ..nothing() };
+    let senders = plan.probes.iter().filter(|(node, _)| started.contains_key(node));
+    ask_each(daemon, senders.map(|(node, probe)| (*node, tagged(probe))).collect()).await;
+
+    let ends = started.into_keys().map(|node| (node, InquireRequest { finish_trace: tag, ..nothing() }));
+    let answers = ask_each(daemon, ends.collect()).await;
+    locate(plan, &answers.into_iter().map(|(node, answer)| (node, answer.traces)).collect())
+}
+
+/// Asks nodes at the same time. Returns the answers that have come.
+pub(crate) async fn ask_each(
+    daemon: &Daemon,
+    requests: BTreeMap<NodeId, InquireRequest>,
+) -> BTreeMap<NodeId, InquireResponse> {
+    let mut calls = Vec::new();
+    for (node, request) in requests {
+        calls.push(
+            daemon.slot.inquire(node, request, ROUND_TIMEOUT).map(move |answer| Some((node, answer.ok()?))).boxed(),
+        );
+    }
+    join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// Traces the VXLAN packets to silent nodes, for the findings about their paths.
+pub(crate) async fn broken_paths(daemon: &Daemon, member: &Member, silent: &BTreeSet<NodeId>) {
+    let outages = member.outages();
+    let running = silent.iter().filter(|node| !outages.contains_key(node)).take(MAX_TUNNELS);
+
+    let traces = Vec::from_iter(running.map(|node| broken_path(daemon, member, *node)));
+    let _ = timeout(TUNNELS_TIMEOUT, join_all(traces)).await;
+}
+
+async fn broken_path(daemon: &Daemon, member: &Member, node: NodeId) -> Option<()> {
+    let plan = TracePlan::of_tunnel(&member.store().state(), [member.node(), node], false)?;
+    let name = member.store().state().nodes.get(&node)?.name.clone();
+
+    member.monitors.losses.note(name, run(daemon, member, &plan).await);
+    Some(())
+}

@@ -1,0 +1,103 @@
+//! Follows the containers that end by themselves. A look at the engine would miss a quick restart, so the events count.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::mem;
+
+use parking_lot::Mutex;
+use pontoon_proto::v1;
+use pontoon_rules::engine::SeenEngine;
+use pontoon_rules::events::{Exit, Exits};
+use pontoon_rules::services::SERVICE_LABEL;
+use pontoon_store::rt::wall_clock;
+use tokio::sync::Notify;
+
+use super::engine::Engine;
+use super::listed::Event;
+use crate::member::Member;
+
+/// Signals with which users make a program read its settings again.
+const RELOADS: [i32; 3] = [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2];
+
+enum Change {
+    Started,
+    Ended(Option<i64>),
+    /// A user stops the container.
+    Stopped,
+    Removed,
+}
+
+/// Changes that wait for their turn, each with the id of its container.
+#[derive(Default)]
+pub(super) struct ExitQueue {
+    changes: Mutex<Vec<(String, Change)>>,
+    due: Notify,
+}
+
+impl ExitQueue {
+    pub(super) fn note(&self, Event { kind, action, actor }: &Event) {
+        let number = |key: &str| actor.attributes.get(key).and_then(|text| text.parse::<i32>().ok());
+        let change = match action.as_str() {
+            _ if kind != "container" => return,
+            "kill" if number("signal").is_some_and(|signal| RELOADS.contains(&signal)) => return,
+            "start" => Change::Started,
+            "die" => Change::Ended(number("exitCode").map(i64::from)),
+            "kill" | "stop" => Change::Stopped,
+            "destroy" => Change::Removed,
+            _ => return,
+        };
+
+        self.changes.lock().push((actor.id.clone(), change));
+        self.due.notify_one();
+    }
+
+    /// Takes the changes in their order. `ended`: see [`ended_backends`].
+    pub(super) async fn follow(&self, engine: &Engine, member: &Member, ended: Vec<String>) -> Infallible {
+        let exits = &member.events.exits;
+        *exits.lock() = Exits::default();
+        for id in &ended {
+            // The time of such an end is past, so it gets no event.
+            add(engine, member, id, None).await;
+        }
+
+        let mut stopped = BTreeSet::new();
+        loop {
+            self.due.notified().await;
+            let changes = mem::take(&mut *self.changes.lock());
+
+            for (id, change) in changes {
+                let was_stopped = stopped.remove(&id);
+                match change {
+                    Change::Started => exits.lock().note_start(&id),
+                    Change::Ended(_) if was_stopped => {}
+                    Change::Ended(code) => member.events.add(add(engine, member, &id, code).await),
+                    Change::Removed => exits.lock().forget(&id),
+                    Change::Stopped => {
+                        exits.lock().forget(&id);
+                        stopped.insert(id);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the ids of the containers of services that have ended before a look.
+pub(super) fn ended_backends(seen: &SeenEngine) -> Vec<String> {
+    let ended = seen.containers.iter().filter(|container| container.stopped && seen.labelled.contains(&container.id));
+    ended.map(|container| container.id.clone()).collect()
+}
+
+/// Notes the end of a container, if it is on a network of the cluster.
+async fn add(engine: &Engine, member: &Member, id: &str, code: Option<i64>) -> Option<v1::Event> {
+    let found = engine.inspect(id).await.ok()??;
+    let mut run = found.run();
+    // A new start has reset the code.
+    run.exit_code = code.unwrap_or(run.exit_code);
+
+    let state = member.state();
+    state.networks.values().find(|network| run.networks.contains(&network.name))?;
+
+    let service = found.config.labels.get(SERVICE_LABEL).cloned().unwrap_or_default();
+    member.events.exits.lock().add(id, Exit { run, service, at: wall_clock() }, &state.nodes.get(&member.node())?.name)
+}

@@ -1,0 +1,69 @@
+//! Questions about single containers, for `pontoon why`. An engine that does not answer in time knows nothing.
+
+use std::time::Duration;
+
+use pontoon_proto::v1::ContainerRun;
+use pontoon_rules::compose;
+use pontoon_rules::services::SERVICE_LABEL;
+use tokio::time::timeout;
+
+use super::engine::Engine;
+use super::listed::Container;
+use crate::daemon::Daemon;
+
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of containers to inspect for a name.
+const MAX_INSPECTIONS: usize = 16;
+/// Length of Docker's short ids.
+const SHORT_ID: usize = 12;
+
+/// A container that the state knows.
+pub(crate) struct Process {
+    pub(crate) run: ContainerRun,
+    pub(crate) pid: u32,
+}
+
+async fn ask<T>(daemon: &Daemon, question: impl AsyncFnOnce(Engine) -> Option<T>) -> Option<T> {
+    let socket = &daemon.config.docker.as_ref()?.socket;
+    timeout(ENGINE_TIMEOUT, async { question(Engine::connect(socket).await.ok()?).await }).await.ok()?
+}
+
+/// Inspects the container with an id.
+pub(crate) async fn process(daemon: &Daemon, id: &str) -> Option<Process> {
+    let found = ask(daemon, async |engine| engine.inspect(id).await.ok()?).await?;
+    Some(Process { run: found.run(), pid: found.state.pid })
+}
+
+/// Returns the containers with a name, an id, or a service of that name.
+pub(crate) async fn called(daemon: &Daemon, name: &str) -> Vec<ContainerRun> {
+    ask(daemon, async |engine| search(&engine, name).await).await.unwrap_or_default()
+}
+
+async fn search(engine: &Engine, name: &str) -> Option<Vec<ContainerRun>> {
+    let all = engine.list().await.ok()?;
+    let mut runs = Vec::new();
+
+    // Only an inspection has the aliases, which the state forgets during a restart.
+    let candidates = all.iter().filter(|container| is_called(container, name) || container.state == "restarting");
+    for container in Vec::from_iter(candidates.take(MAX_INSPECTIONS)) {
+        let Ok(Some(found)) = engine.inspect(&container.id).await else { continue };
+        let mut aliases = found.network_settings.networks.values().flatten().flat_map(|on| &on.aliases);
+        if !is_called(container, name) && !aliases.any(|alias| alias.eq_ignore_ascii_case(name)) {
+            continue;
+        }
+
+        let mut run = found.run();
+        if let Some(owner) = all.iter().find(|other| other.id == run.shares_with).and_then(|of| of.names.first()) {
+            owner.trim_start_matches('/').clone_into(&mut run.shares_with);
+        }
+        runs.push(run);
+    }
+    Some(runs)
+}
+
+fn is_called(container: &Container, name: &str) -> bool {
+    let services = [compose::SERVICE, SERVICE_LABEL].into_iter().filter_map(|key| container.labels.get(key));
+
+    container.names.iter().chain(services).any(|own| own.trim_start_matches('/').eq_ignore_ascii_case(name))
+        || name.len() >= SHORT_ID && container.id.starts_with(name)
+}
