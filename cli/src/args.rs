@@ -181,6 +181,8 @@ pub(crate) enum Command {
     Ping(PingArgs),
     /// Explain why a client does or does not reach a container, a service or a port; exit with 1 if it does not
     Why(WhyArgs),
+    /// List who talks to whom now: containers, services and outside clients on all hosts
+    Connections(ConnectionsArgs),
     /// Collect information for a problem report
     #[command(subcommand)]
     Support(SupportCommand),
@@ -465,6 +467,13 @@ pub(crate) struct WhyArgs {
     /// Name or address that the client calls, such as db:5432 or dns:53/udp; without a port, the test is a ping
     #[arg(value_parser = not_empty, value_name = "TO[:PORT]")]
     pub(crate) to: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ConnectionsArgs {
+    /// Name or id of the only network to show
+    #[arg(value_parser = not_empty)]
+    pub(crate) network: Option<String>,
 }
 
 #[derive(Debug, Args)]

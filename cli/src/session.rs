@@ -14,6 +14,7 @@ use pontoon_proto::v1::StatusRequest;
 use pontoon_proto::v1::address_service_client::AddressServiceClient;
 use pontoon_proto::v1::balancer_service_client::BalancerServiceClient;
 use pontoon_proto::v1::cluster_service_client::ClusterServiceClient;
+use pontoon_proto::v1::connection_service_client::ConnectionServiceClient;
 use pontoon_proto::v1::diagnosis_service_client::DiagnosisServiceClient;
 use pontoon_proto::v1::endpoint_service_client::EndpointServiceClient;
 use pontoon_proto::v1::exposure_service_client::ExposureServiceClient;
@@ -234,6 +235,10 @@ impl Session {
     /// Returns the client for explanations of connections.
     pub(crate) fn explanations(&self) -> WhyServiceClient<Channel> {
         WhyServiceClient::new(self.channel.clone())
+    }
+
+    pub(crate) fn connections(&self) -> ConnectionServiceClient<Channel> {
+        ConnectionServiceClient::new(self.channel.clone())
     }
 }
 

@@ -21,6 +21,7 @@ use pontoon_proto::v1::address_service_server::AddressServiceServer;
 use pontoon_proto::v1::admin_service_server::AdminServiceServer;
 use pontoon_proto::v1::balancer_service_server::BalancerServiceServer;
 use pontoon_proto::v1::cluster_service_server::ClusterServiceServer;
+use pontoon_proto::v1::connection_service_server::ConnectionServiceServer;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisServiceServer;
 use pontoon_proto::v1::endpoint_service_server::EndpointServiceServer;
 use pontoon_proto::v1::event_service_server::EventServiceServer;
@@ -47,6 +48,7 @@ use crate::api::access::Access;
 use crate::api::address::Addresses;
 use crate::api::admin::Admins;
 use crate::api::cluster::Cluster;
+use crate::api::connections::Connections;
 use crate::api::doctor::Diagnosis;
 use crate::api::endpoint::Endpoints;
 use crate::api::events::Events;
@@ -356,6 +358,9 @@ pub async fn serve_admin(
         .add_service(BalancerServiceServer::new(Services(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(PolicyServiceServer::new(Policies(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(AddressServiceServer::new(Addresses(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
+        .add_service(
+            ConnectionServiceServer::new(Connections(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST),
+        )
         .add_service(WhyServiceServer::new(Explanations(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(ExposureServiceServer::new(Exposures(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(NameServiceServer::new(NameQueries(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))

@@ -7,6 +7,7 @@ mod admins;
 mod certificates;
 mod clients;
 mod compat;
+mod connections;
 mod crash;
 mod crowd;
 mod daemon;

@@ -23,6 +23,8 @@ const EXAMPLES: &[&str] = &[
     "pontoon version",
     "pontoon upgrade check",
     "pontoon doctor",
+    "pontoon connections",
+    "pontoon connections app",
     "pontoon why web db:5432",
     "pontoon why outside host1:443",
     "pontoon why web example.com:443",

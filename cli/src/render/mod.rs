@@ -4,6 +4,7 @@ pub(crate) mod address;
 pub(crate) mod admin;
 pub(crate) mod backup;
 pub(crate) mod cluster;
+pub(crate) mod connections;
 pub(crate) mod dns;
 pub(crate) mod doctor;
 pub(crate) mod endpoint;

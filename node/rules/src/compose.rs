@@ -13,6 +13,11 @@ pub(crate) fn project(labels: &Labels) -> Option<&str> {
     labels.get(PROJECT).map(String::as_str)
 }
 
+/// Returns a container's service as `PROJECT/SERVICE`.
+pub fn group(labels: &Labels) -> Option<String> {
+    Some(format!("{:.64}/{:.64}", project(labels)?, labels.get(SERVICE)?))
+}
+
 /// Returns whether a container comes from `compose run`. It has the labels of its service, but another job.
 pub(crate) fn is_one_off(labels: &Labels) -> bool {
     labels.get(ONE_OFF).is_some_and(|value| value == "True")

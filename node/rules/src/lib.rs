@@ -30,12 +30,14 @@
 //! - [`doctor`]: problems of this host and of the cluster, with cures
 //! - [`why`]: the step at which a connection fails
 //! - [`trace`]: the place at which a probe is lost
+//! - [`connections`]: who talks to whom
 //! - [`events`]: changes, by name
 //! - [`verdict`]: one line on whether this node works
 
 pub mod announcement;
 mod compat;
 pub mod compose;
+pub mod connections;
 mod describe;
 pub mod desired;
 pub mod diff;

@@ -45,6 +45,7 @@ fn needs(path: &str) -> Needs {
         | ("PolicyService", "ListPolicies" | "ListDrops")
         | ("AddressService", "ListAddresses")
         | ("WhyService", "Why")
+        | ("ConnectionService", "ListConnections")
         | ("NameService", "QueryName")
         | ("DiagnosisService", "Examine" | "Ping")
         | ("EventService", "StreamEvents")

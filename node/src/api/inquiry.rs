@@ -123,6 +123,9 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     if request.engine {
         answer.engine = report_engine(daemon, &member).await;
     }
+    if request.connections {
+        super::connections::add_sample(daemon, &member, &mut answer).await;
+    }
     if request.holders {
         answer.holders = blocking(move || Ok(holders::own(&member))).await.unwrap_or_default();
     }

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod address;
 pub mod admin;
 pub mod cluster;
+pub(crate) mod connections;
 pub mod doctor;
 mod encryption;
 pub mod endpoint;

@@ -53,7 +53,7 @@ pub use nft::{ClearPackets, clear_packets};
 pub(crate) use nft::{GuardReader, closed_inputs, filters, table_use, trace};
 pub(crate) use placed::{addresses_in, static_mac};
 pub use placed::{enable_mtu_probing, placed};
-pub(crate) use ports::listeners;
+pub(crate) use ports::{MAX_SOCKETS, listeners, sockets_in};
 pub use privileges::check_privileges;
 pub(crate) use probe::probe_both_ways;
 pub(crate) use probe::send_frames;

@@ -47,6 +47,7 @@ pub(super) const USING: &str = "
     h1 ps --all
     h1 ping h2
     h1 why c nobody:80
+    h1 connections
     h1 service create front --network n --select alias=web --ip 10.9.0.80 --sticky
     h1 !service create front --network n
     h1 publish add front 443:8443/tcp --nodes name=h1

@@ -103,7 +103,11 @@ async function markupStaysText(page) {
 
 const stories = {
   async compose(page) {
-    await shows(page, "#map .service", "3 of 3 ready");
+    await shows(page, "#map .service", "2 of 2 ready");
+    for (const line of [/^outside.*8443 × 6 to web/, /^web.*8000 × 6 to api/, /^api.*5432 × 6 to db/]) {
+      await shows(page, "#talk li", line);
+    }
+    assert.equal(await page.locator("#talk .wire").count(), 3);
     await shows(page, "#totals", "running: 5");
     await shows(page, "#map .wires", "ms");
     await audit(page, "2-hosts");
@@ -112,11 +116,13 @@ const stories = {
       const clip = { x: 0, y: 0, width: WIDE.width, height: y + height + 14 };
       await page.screenshot({ path: `${__dirname}/../../../docs/pictures/page.png`, fullPage: true, clip });
     }
-    await act("refuse a connection");
+    await act("enforce the policy");
+    await showsLive(page, "refuse a connection", "#talk svg", /refused 5432/);
+    await audit(page, "refusal");
     await searchByKeyboard(page);
     for (const [link, selector, text] of [
       ["shop_default", "#policy-drops", /refused.*shop-web-1.*shop-db-1.*5432\/tcp/],
-      ["web", "#backends", "shop-web-2"],
+      ["web", "#backends", "shop-web-1"],
       ["h2", "#paths", "h1 → h2"],
       ["Doctor", "#fold-passed", "passed checks"],
     ]) {

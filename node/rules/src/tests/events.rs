@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use pontoon_model::id::{NetworkId, RaftId, ServiceId};
 use pontoon_model::object::NodeState;
+use pontoon_model::policy::{Peers, PolicyMode, PolicyRule, Traffic};
 use pontoon_model::service::Health;
 use pontoon_model::state::ObjectKey;
 use pontoon_model::time::Timestamp;
-use pontoon_proto::v1::{Event, EventFilter, Level};
+use pontoon_proto::v1::{ContainerRun, Event, EventFilter, Level};
 
 use super::scopes::crowd;
 use super::services::add_service;
 use super::*;
-use crate::events::{PathResults, RepairCount, Situation, Tracker, selects};
+use crate::events::{Exit, Exits, PathResults, RepairCount, Situation, Tracker, selects};
 use crate::hosts::{Outage, Outages};
 use crate::services::{RunningContainer, ServiceFacts};
 
@@ -197,5 +198,47 @@ fn a_filter_needs_one_value_of_each_key() {
         (EventFilter { services: list("s1.net1"), levels: list("warning"), ..all() }, 1),
     ] {
         assert_eq!(scene.latest.iter().filter(|event| selects(&filter, event)).count(), count, "{filter:?}");
+    }
+}
+
+#[test]
+fn a_new_mode_and_a_new_rule_are_events() {
+    let mut scene = Scene::new(false);
+    let network = NetworkId(1);
+    scene.state.networks.get_mut(&network).unwrap().labels.insert(PolicyMode::LABEL.into(), "enforce".into());
+    assert_eq!(scene.after(&[ObjectKey::Network(network)]), "network update net1");
+    assert_eq!(scene.latest[0].text, "network net1 has policy mode enforce, after policy mode off");
+
+    let rule = PolicyRule::derived(network, Peers::Host, Peers::Any, vec![Traffic::Icmp]);
+    let key = ObjectKey::PolicyRule(network, rule.id);
+    scene.state.rules.insert((network, rule.id), rule);
+    assert_eq!(scene.after(&[key]), "rule create net1");
+    assert_eq!(scene.after(&[key]), "");
+
+    scene.state.rules.clear();
+    assert_eq!(scene.after(&[key]), "rule remove net1");
+}
+
+#[test]
+fn only_quick_restarts_are_a_loop_and_only_a_deserted_service_is_a_warning() {
+    let scene = Scene::new(false);
+
+    for (status, exit_code, service, gap_s, actions, warning) in [
+        ("restarting", 0, "", 60, "loop", "container c is in a restart loop"),
+        ("restarting", 1, "", 600, "", ""),
+        ("exited", 1, "gone", 600, "failfailfail", "service gone has no running container"),
+        ("exited", 1, "s1", 600, "failfailfail", ""),
+        ("exited", 143, "gone", 600, "", ""),
+    ] {
+        let mut exits = Exits::default();
+        let run =
+            ContainerRun { name: "c".into(), status: status.into(), exit_code, restarts: 1, ..Default::default() };
+        let exit = |nth: u64| Exit { run: run.clone(), service: service.into(), at: Timestamp(nth * gap_s * 1000) };
+
+        let events = (1..=3).filter_map(|nth| exits.add("id", exit(nth), "node1"));
+        assert_eq!(events.map(|event| event.action).collect::<String>(), actions);
+
+        let warnings = exits.warnings(&scene.state, &scene.facts, exit(3).at).concat();
+        assert!(warnings.starts_with(warning) && warnings.is_empty() == warning.is_empty(), "{warnings}");
     }
 }

@@ -1,5 +1,9 @@
 //! Explanations of connections. Each test breaks one fact of a working connection, and checks the step that is blamed.
 
+mod calls;
+mod engines;
+mod traces;
+
 use pontoon_model::id::{EndpointId, NetworkId};
 use pontoon_model::object::{Endpoint, EndpointState};
 use pontoon_model::policy::PolicyMode;
@@ -77,6 +81,10 @@ impl Connection {
     }
 
     fn ways(&self) -> Result<(Vec<Vec<Way>>, usize), WalkStep> {
+        self.knowing(|known| ways(known, &self.question()))
+    }
+
+    fn knowing<T>(&self, decide: impl FnOnce(&Knowledge<'_>) -> T) -> T {
         let mut state = self.state.clone();
         state.reindex();
 
@@ -87,7 +95,7 @@ impl Connection {
             ended: &BTreeSet::new(),
             holders: &[],
         };
-        ways(&known, &self.question())
+        decide(&known)
     }
 
     /// Returns the question for the client's node.
@@ -158,7 +166,9 @@ fn a_working_connection_passes_every_step_and_needs_no_tunnel_on_one_host() {
 
 #[test]
 fn an_indirect_finding_is_a_failure_only_if_the_probe_fails_too() {
-    let cases: [(Fault, _, _); 7] = [
+    let cases: [(Fault, _, _); 9] = [
+        (|c| c.client().static_mac = "02:00:00:00:00:77".into(), StepKind::Sender, "a static ARP entry in web"),
+        (|c| c.server().run = Some(engines::run("running", 5)), StepKind::Container, "is in a restart loop"),
         (|c| c.server = Err(Silence::Outage(Outage::HostDown)), StepKind::Host, "node node2 is down"),
         (|c| c.server = Err(Silence::Older), StepKind::Host, "node node2 has an older daemon"),
         (|c| c.client().knows_peer = false, StepKind::Sender, "node1 has not learnt of db on node2"),
@@ -352,4 +362,70 @@ fn one_failed_address_family_is_a_warning() {
     assert!(answer(&good, &bad).summary.starts_with("web reaches db:5432, but IPv6 fails"));
     assert!(answer(&bad, &good).summary.starts_with("web reaches db:5432, but IPv4 fails"));
     assert!(!answer(&bad, &bad).works);
+}
+
+#[test]
+fn the_clients_own_files_decide_its_lookup() {
+    let found = |addresses: &[&str], server: &str, silent: &[&str]| Resolution {
+        addresses: addresses.iter().map(ToString::to_string).collect(),
+        from_hosts: server == "hosts",
+        server: server.into(),
+        silent: silent.iter().map(ToString::to_string).collect(),
+        unread: String::new(),
+    };
+    let usual = found(&["10.0.1.6"], "127.0.0.11", &[]);
+
+    for (resolution, level, evidence) in [
+        (usual.clone(), Level::Ok, "resolves db to 10.0.1.6"),
+        (Resolution { unread: "too large".into(), ..usual }, Level::Unspecified, "unless its files differ"),
+        (found(&["10.0.1.6"], "hosts", &[]), Level::Ok, "by its /etc/hosts"),
+        (found(&["10.0.1.9"], "hosts", &[]), Level::Failure, "/etc/hosts of web on node1 leads db to 10.0.1.9"),
+        (found(&["10.0.1.9", "10.0.1.6"], "hosts", &[]), Level::Warning, "leads db to 10.0.1.9"),
+        (found(&[], "192.0.2.1", &[]), Level::Failure, "has the name server 192.0.2.1"),
+        (found(&[], "", &["192.0.2.1"]), Level::Failure, "has the name server 192.0.2.1"),
+        (found(&["10.0.1.6"], "127.0.0.11", &["192.0.2.1"]), Level::Warning, "waits for the silent name server"),
+        (found(&[], "", &["127.0.0.11"]), Level::Failure, "127.0.0.11 of web on node1 does not answer"),
+    ] {
+        let mut connection = Connection::working();
+        connection.client().resolution = Some(resolution);
+
+        let step = connection.answer().steps.remove(0);
+        assert!(step.level() == level && step.evidence.contains(evidence), "{evidence}: {step:?}");
+    }
+}
+
+#[test]
+fn loss_gets_a_figure_and_is_not_taken_for_a_narrow_path() {
+    let lossy = |lost| {
+        let mut connection = Connection::working();
+        connection.client().probes = vec![ProbeResult { sent: 20, lost, ..ProbeResult::default() }];
+        connection.server().path.as_mut().unwrap().largest = 1230;
+        connection
+    };
+
+    lossy(6).warns_at(StepKind::Probe, "6 of 20 probes to db on node2 are lost (30 %)");
+    lossy(16).fails_at(StepKind::Probe, "(80 %)");
+}
+
+#[test]
+fn a_connection_that_only_opens_fails() {
+    let mut connection = Connection::working();
+    connection.client().probes[0].stalls = true;
+    connection.fails_at(StepKind::Probe, "its next packet gets no answer");
+}
+
+#[test]
+fn no_rule_is_advised_for_a_port_without_a_server() {
+    let mut connection = Connection { to: "db:80", ..Connection::unanswered() };
+    connection.set_policy("enforce");
+    connection.fails_at(StepKind::Listener, "nothing listens on 80/tcp");
+}
+
+#[test]
+fn a_server_without_an_answer_of_its_node_is_not_said_to_run() {
+    let connection = Connection { server: Err(Silence::Older), ..Connection::working() };
+    let untested = connection.answer().steps.into_iter().filter(|step| step.level() == Level::Unspecified);
+
+    let expected = [StepKind::Container, StepKind::Tunnel, StepKind::Path, StepKind::Receiver, StepKind::Listener];
+    assert_eq!(Vec::from_iter(untested.map(|step| step.kind())), expected);
 }

@@ -11,6 +11,7 @@ use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::{Endpoint, Lease, Network, Subnet};
 use pontoon_store::model::state::State;
 
+use crate::api::exposure;
 use crate::api::service::view::Viewer;
 use crate::member::objects;
 
@@ -80,6 +81,8 @@ pub(super) struct NetworkItem {
     pub(super) network: v1::Network,
     pub(super) fills: Vec<Fill>,
     pub(super) policy: v1::PolicyView,
+    pub(super) movables: Vec<v1::MovableAddress>,
+    pub(super) exposed: Vec<v1::ExposureView>,
     /// Positions of the network's containers in [`Inventory::containers`].
     containers: Vec<usize>,
 }
@@ -138,6 +141,8 @@ impl Inventory {
             network: network.into(),
             fills: network.subnets.iter().map(|subnet| fill(state, network, subnet)).collect(),
             policy: Policy::of(state, network, facts, stopped).view(|_| true).0,
+            movables: state.movables_of(network.id).map(Into::into).collect(),
+            exposed: state.links_of(network.id).filter_map(|link| exposure::view(state, link)).collect(),
             containers: positions.remove(&network.id.0).unwrap_or_default(),
         };
         let mut networks: Vec<_> = state.networks.values().map(network).collect();

@@ -5,6 +5,7 @@
 //! again, and applies the differences.
 
 mod cached;
+mod graph;
 mod inventory;
 mod route;
 mod session;

@@ -17,6 +17,7 @@ use super::cached::Cached;
 use super::inventory::Inventory;
 use super::route::{Location, Screen};
 use super::view::{DropReport, Examination, Reports, Snapshot};
+use crate::api::connections::{self, Survey};
 use crate::api::{doctor, events, policy, status, warnings};
 use crate::daemon::Daemon;
 use crate::diagnosis::advice;
@@ -34,6 +35,8 @@ const PROBE_AGE: MaxAge = MaxAge { least_ms: 900, each_us: 20_000 };
 const TEST_AGE: MaxAge = MaxAge { least_ms: 1900, each_us: 20_000 };
 /// Maximum age of the drops, and of the events of other nodes. Each question opens a connection.
 const INQUIRY_AGE: MaxAge = MaxAge { least_ms: 5000, each_us: 200_000 };
+/// Maximum age of the connections, by the containers of a host. A question to a node costs as much as 25 containers.
+const SURVEY_AGE: MaxAge = MaxAge { least_ms: 1900, each_us: 8000 };
 /// Maximum age of the findings of `doctor`.
 const DOCTOR_AGE: MaxAge = MaxAge { least_ms: 20_000, each_us: 200_000 };
 /// Maximum number of events on all pages of a list.
@@ -97,6 +100,7 @@ struct Results {
     fetched: Cached<ReadBasis>,
     events: Cached<v1::StreamEventsResponse>,
     drops: Cached<DropReport>,
+    survey: Cached<Survey>,
     examination: Cached<Examination>,
     /// Latest warnings, before and after their translation for the host's firewall. The translation starts programs.
     warnings: Mutex<(Vec<String>, Vec<String>)>,
@@ -178,12 +182,17 @@ impl Session {
             let filter = v1::EventFilter::default();
             self.kept.events.refresh(INQUIRY_AGE.of(nodes), asker().list_events(filter, false)).soon()
         });
+        let survey = matches!(location.screen, Screen::Overview | Screen::Network).then(|| {
+            let containers = self.kept.snapshot.latest().map_or(0, |latest| latest.inventory.containers.len());
+            self.kept.survey.refresh(SURVEY_AGE.of(containers / nodes.max(1) + 25 * nodes), asker().survey()).soon()
+        });
         let own = asker().list_events(filter.clone(), true);
-        let (mut events, others, drops) = tokio::join!(own, OptionFuture::from(others), OptionFuture::from(drops));
+        let (mut events, others, drops, survey) =
+            tokio::join!(own, OptionFuture::from(others), OptionFuture::from(drops), OptionFuture::from(survey));
         if let Some(others) = others.flatten() {
             add_events(&mut events, &others, &filter.nodes);
         }
-        Reports { events, drops: drops.flatten(), examination: None }
+        Reports { events, drops: drops.flatten(), survey: survey.flatten(), examination: None }
     }
 }
 
@@ -196,6 +205,10 @@ struct Asker {
 impl Asker {
     async fn ask_leader(self) -> status::Answers {
         status::ask(&self.daemon, &self.member).await
+    }
+
+    async fn survey(self) -> Survey {
+        connections::survey(&self.daemon, &self.member).await
     }
 
     async fn test_paths(self) {

@@ -25,6 +25,7 @@ use super::FILES;
 use super::inventory::Inventory;
 use super::route::{Location, Screen};
 use super::view::{Examination, PageView, Reports, Snapshot};
+use crate::api::connections::Survey;
 
 /// 2026-03-01T12:00:00Z.
 const NOW_MS: u64 = 1_772_366_400_000;
@@ -104,6 +105,36 @@ fn snapshot(state: &State) -> Snapshot {
     Snapshot { node: state.nodes[&NodeId(own)].name.clone(), status, inventory, gap: None }
 }
 
+/// Returns the connections of an outside client to many containers with a text in their names.
+fn survey(text: &str) -> Survey {
+    let outside = v1::Talker {
+        kind: "outside".into(),
+        name: "outside".into(),
+        address: "198.51.100.7".into(),
+        ..Default::default()
+    };
+    let connections = (0..100).map(|number| v1::Connection {
+        from: Some(outside.clone()),
+        to: Some(v1::Talker { kind: "container".into(), name: format!("{text}{number}"), ..Default::default() }),
+        port: "80/tcp".into(),
+        open: 1,
+        refused: number / 99,
+        ..Default::default()
+    });
+    Survey {
+        listed: v1::ListConnectionsResponse { connections: connections.collect(), warnings: vec![] },
+        holders: vec![],
+    }
+}
+
+#[test]
+fn a_crowded_map_keeps_its_refusal_and_has_no_address_of_an_outside_client() {
+    let html = page(&snapshot(&cluster(2, 1, 2)), "/");
+
+    shows(&html, &["80 × 1", "refused 80", "76 more lines"]);
+    assert!(!html.contains("198.51.100.7"), "{html}");
+}
+
 /// Returns events, drops and a finding, all with this text.
 fn reports(text: &str) -> Reports {
     let level = v1::Level::Warning.into();
@@ -114,6 +145,7 @@ fn reports(text: &str) -> Reports {
     Reports {
         events: v1::StreamEventsResponse { events: vec![event; 8], known_since_ms: NOW_MS, ..Default::default() },
         drops: Some(Arc::new(vec![(NOW_MS, v1::ListDropsResponse { drops, ..Default::default() })])),
+        survey: Some(Arc::new(survey(text))),
         examination: Some(Arc::new(Examination { time_ms: NOW_MS, findings })),
     }
 }

@@ -8,6 +8,7 @@ mod parts;
 mod paths;
 mod reports;
 mod search;
+mod talk;
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use pontoon_proto::{ShortName, printable, v1};
 
 use super::inventory::{Inventory, Tone};
 use super::route::{Location, Screen};
+use crate::api::connections::Survey;
 use parts::{counted, fold, time};
 
 /// Interval of the reloads in a browser without scripts, in seconds.
@@ -50,6 +52,7 @@ pub(super) struct Snapshot {
 pub(super) struct Reports {
     pub(super) events: v1::StreamEventsResponse,
     pub(super) drops: Option<Arc<DropReport>>,
+    pub(super) survey: Option<Arc<Survey>>,
     pub(super) examination: Option<Arc<Examination>>,
 }
 

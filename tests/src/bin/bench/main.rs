@@ -7,6 +7,7 @@ mod beside;
 mod boot;
 mod calls;
 mod catch_up;
+mod diagnosis;
 mod docker;
 mod etcd;
 mod failover;
@@ -95,6 +96,8 @@ enum Part {
     Minority,
     /// Processor time of the daemon beside 300 containers, compared with 30
     Growth,
+    /// Time of `pontoon connections` and `pontoon why`, compared with ss
+    Diagnosis,
     /// Boot of a host with ten containers without a majority, compared with a boot with one
     Boot,
     /// Networks and voter replacement on 27 nodes, mostly observers
@@ -134,6 +137,7 @@ fn main() -> Result<()> {
             Part::Names => names::measure()?,
             Part::Docker => docker::measure()?,
             Part::Minority => vec![minority::measure()?],
+            Part::Diagnosis => vec![diagnosis::measure()?],
             Part::Growth => vec![growth::measure()?],
             Part::Boot => vec![boot::measure()?],
             Part::Observers => observers::measure(&runtime)?,

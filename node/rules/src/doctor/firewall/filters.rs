@@ -108,9 +108,10 @@ impl Filters {
             return reloaded(accept);
         }
 
-        let zones = in_policy(policy).words("--add-ingress-zone ANY --add-egress-zone ANY");
-        let first = in_policy(policy).words("--set-priority -30000");
-        reloaded(in_zone(None).option("--new-policy", policy).and(zones).and(first).and(accept))
+        // firewall-cmd takes one of these settings at a time.
+        let settings = ["--add-ingress-zone ANY", "--add-egress-zone ANY", "--set-priority=-30000"];
+        let settings = settings.into_iter().map(|setting| in_policy(policy).words(setting));
+        reloaded(settings.fold(in_zone(None).option("--new-policy", policy), ShellCommand::and).and(accept))
     }
 }
 
@@ -129,4 +130,27 @@ pub(super) fn rich_family(address: IpAddr) -> &'static str {
 /// Adds a rule that precedes all other rules of its zone or policy.
 pub(super) fn with_rich_rule(command: ShellCommand, condition: &str) -> ShellCommand {
     command.option("--add-rich-rule", format!("rule priority=-32768 {condition} accept"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_zone_of_a_source_precedes_that_of_an_interface_and_the_default() {
+        let zones = r#"chain filter_INPUT_POLICIES {
+            ip saddr 10.1.0.0/16 goto filter_IN_work
+            iifname "eth1" jump filter_IN_policy_allow-host-ipv6
+            iifname "eth1" jump filter_IN_internal
+            iifname "wg*" goto filter_IN_trusted
+            jump filter_IN_public
+        }"#;
+        let filters = Filters { zones: zones.into(), ..Filters::default() };
+
+        for (interface, second, zone) in
+            [("eth1", 1, "work"), ("eth1", 2, "internal"), ("wg0", 2, "trusted"), ("eth10", 2, "public")]
+        {
+            assert_eq!(filters.zone(interface, [10, second, 0, 1].into()), Some(zone));
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! The map. A few hosts are columns, and each network is a band across the columns, with its services and containers.
+//! The map, below its connections. A few hosts are columns, and each network is a band across the columns, with its services and containers.
 //! Many hosts are a ring, and the bands then count their containers.
 
 use maud::{Markup, Render, html};
@@ -28,6 +28,7 @@ impl PageView<'_> {
             networks.sort_by_cached_key(|network| self.worst_on(network));
         }
         let map = html! {
+            @if !self.all.containers.is_empty() { (self.talk(None)) }
             (self.fleet())
             (self.bad_paths())
             @for network in networks.iter().take(MAX_BANDS) { (self.band(network)) }
@@ -83,6 +84,7 @@ impl PageView<'_> {
                     @if containers.len() > MAX_CHIPS { (conditions(&containers)) }
                 }
                 (chips(self.all.services_on(item).into_iter().map(service_chip), most, "more service", &page))
+                (chips(self.address_chips(item).into_iter(), most, "more item", &page))
                 @if !self.has_columns() {
                     (group(&|container| !is_large || container.badge.tone.is_trouble()))
                 } @else if !containers.is_empty() {
@@ -93,6 +95,36 @@ impl PageView<'_> {
                     }
                 }
             }
+        }
+    }
+
+    /// Renders the movable addresses, and the exposed hosts.
+    fn address_chips(&self, item: &NetworkItem) -> Vec<Markup> {
+        let movables = item.movables.iter().map(|movable| {
+            let badge = self.holding(movable.id);
+            html! { li { span.chip.service.(badge.tone) { b { (joined(&movable.addresses)) } " " (badge) " " small { "movable address" } } } }
+        });
+        let hosts = item.exposed.iter().filter_map(|view| {
+            let host = self.all.hosts.iter().find(|host| host.node.name == view.node_name)?;
+            Some(chip(
+                "service",
+                To::Host(&view.node_name),
+                &host.badge,
+                html! { "exposed host " (joined(view.addresses.first())) },
+            ))
+        });
+        movables.chain(hosts).collect()
+    }
+
+    fn holding(&self, movable: u64) -> Badge {
+        let Some(survey) = &self.reports.survey else { return Tone::Idle.says("holder unknown") };
+        let holds = |endpoint: u64| survey.holders.iter().any(|of| of.movable == movable && of.endpoint == endpoint);
+        let holders = self.all.containers.iter().filter(|item| item.interfaces.iter().any(|of| holds(of.endpoint.id)));
+
+        match Vec::from_iter(holders)[..] {
+            [] => Tone::Impaired.says("no holder"),
+            [only] => Tone::Up.says(format!("{} on {}", only.name, only.host)),
+            ref several => Tone::Down.says(counted(several.len(), "holder")),
         }
     }
 

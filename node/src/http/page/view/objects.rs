@@ -53,6 +53,7 @@ impl PageView<'_> {
         });
         Some(html! {
             (head("Network", name, facts))
+            @if self.reports.survey.is_some() { (section("Connections", self.talk(Some(name)))) }
             (self.services(self.all.services_on(item)))
             (self.containers(self.all.containers_on(item)))
             (rules)

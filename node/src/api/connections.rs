@@ -1,0 +1,149 @@
+//! `pontoon connections`: each host reads the sockets of its containers when it is asked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use pontoon_proto::v1;
+use pontoon_proto::v1::connection_service_server::ConnectionService;
+use pontoon_rules::compose;
+use pontoon_rules::connections::{count, join};
+use pontoon_rules::policy::Policy;
+use pontoon_store::model::object::{Endpoint, Network, Sandbox};
+use pontoon_store::rt::wall_clock;
+use tonic::{Request, Response, Status};
+
+use super::inquiry::ask;
+use crate::daemon::Daemon;
+use crate::diagnosis::blocking;
+use crate::kernel::{self, MAX_SOCKETS};
+use crate::member::Member;
+use crate::member::monitors::drops;
+use crate::member::objects::find_network;
+use crate::member::read::ReadExtent;
+
+/// Age up to which a refusal counts as present, in milliseconds.
+const REFUSAL_AGE_MS: u64 = 300_000;
+/// Maximum number of rows in an answer, which must fit into one message.
+const MAX_ROWS: usize = 10_000;
+
+/// Connection service of the admin API.
+#[derive(Debug)]
+pub(crate) struct Connections(pub(crate) Arc<Daemon>);
+
+#[tonic::async_trait]
+impl ConnectionService for Connections {
+    async fn list_connections(
+        &self,
+        request: Request<v1::ListConnectionsRequest>,
+    ) -> Result<Response<v1::ListConnectionsResponse>, Status> {
+        let member = self.0.member()?;
+        let mut listed = survey(&self.0, &member).await.listed;
+
+        if !request.get_ref().network.is_empty() {
+            let name = find_network(&member.store().state(), &request.get_ref().network)?.name.clone();
+            listed.connections.retain(|connection| connection.network == name);
+        }
+        if listed.connections.len() > MAX_ROWS {
+            listed.connections.truncate(MAX_ROWS);
+            listed.warnings.push(format!("the list has only its first {MAX_ROWS} rows: name a network"));
+        }
+        Ok(Response::new(listed))
+    }
+}
+
+/// What only the kernels of the hosts know.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    pub(crate) listed: v1::ListConnectionsResponse,
+    pub(crate) holders: Vec<v1::MovableHolder>,
+}
+
+/// Asks each host that has endpoints.
+pub(crate) async fn survey(daemon: &Daemon, member: &Member) -> Survey {
+    // Only an observer lacks the names of other networks.
+    let stale = !member.store().observes() || member.store().live_leader().is_none();
+    let basis = member.read(Some(v1::ReadOptions { stale }), ReadExtent::Everything).await;
+    let nodes: BTreeSet<_> = basis.look(member).endpoints.values().filter(|of| of.is_up()).map(|of| of.node).collect();
+
+    let request = v1::InquireRequest { connections: true, holders: true, ..Default::default() };
+    let answers = ask(daemon, member, &nodes, request, "the connections of its containers may be missing").await;
+    let mut warnings = answers.warnings;
+    if answers.given.iter().any(|answer| answer.connections.is_none()) {
+        warnings.push("a node has an older daemon, and reports no connections; see pontoon upgrade plan".to_owned());
+    }
+
+    let holders = answers.given.iter().flat_map(|answer| answer.holders.clone()).collect();
+    let samples: Vec<_> = answers.given.into_iter().filter_map(|answer| answer.connections).collect();
+    let facts = member.own.services.facts();
+    let connections = join(&basis.look(member), &facts, &samples);
+    Survey { listed: v1::ListConnectionsResponse { connections, warnings }, holders }
+}
+
+/// Adds this host's sample to the answer of an inquiry.
+pub(super) async fn add_sample(daemon: &Daemon, member: &Arc<Member>, answer: &mut v1::InquireResponse) {
+    if member.store().state().networks.values().any(Network::is_policed) {
+        answer.problems.extend(drops::collect(member, &daemon.config.names()).await.err());
+    }
+
+    let reading = member.clone();
+    let read = blocking(move || Ok(read_sockets(&reading))).await;
+    let Reading { sample, problems } =
+        read.unwrap_or_else(|error| Reading { problems: vec![error], ..Reading::default() });
+
+    answer.problems.extend(problems);
+    answer.connections = Some(v1::ConnectionSample { refusals: refusals(member), ..sample });
+}
+
+#[derive(Default)]
+struct Reading {
+    sample: v1::ConnectionSample,
+    problems: Vec<String>,
+}
+
+fn read_sockets(member: &Member) -> Reading {
+    let facts = member.own.services.facts();
+    let mut read = Reading::default();
+    let mut containers = BTreeMap::<Sandbox, Vec<Endpoint>>::new();
+
+    let view = member.view();
+    for endpoint in Endpoint::oldest_first(view.containers_of_node(member.node()).filter(|own| own.is_up())) {
+        let of_engine = || Some(&facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?.labels.effective);
+        let labels = of_engine().or(view.workload(endpoint).map(|workload| &workload.labels));
+        read.sample.groups.extend(labels.and_then(compose::group).map(|group| (endpoint.id.0, group)));
+
+        if let Some(sandbox) = endpoint.sandbox().or(facts.sandboxes.get(&endpoint.id)) {
+            containers.entry(sandbox.clone()).or_default().push(endpoint.clone());
+        }
+    }
+    drop(view);
+
+    for (sandbox, endpoints) in &containers {
+        let sockets = kernel::sockets_in(sandbox).unwrap_or_default();
+        if sockets.len() >= MAX_SOCKETS {
+            read.problems
+                .push(format!("{} has {MAX_SOCKETS} sockets or more, and some may not be counted", endpoints[0].name));
+        }
+        read.sample.counts.extend(count(&member.store().state(), endpoints, &sockets));
+    }
+
+    if read.sample.counts.len() > 2 * MAX_ROWS {
+        read.sample.counts.truncate(2 * MAX_ROWS);
+        read.problems.push("the connections are too many, and some are missing".to_owned());
+    }
+    read
+}
+
+fn refusals(member: &Member) -> Vec<v1::ListDropsResponse> {
+    let recorded = member.monitors.drops.lock();
+    let facts = member.own.services.facts();
+    let view = member.view();
+
+    let list = |network: &Network| {
+        let (mut drops, _) = recorded.log.list(&Policy::of(&view, network, &facts, &BTreeSet::new()), wall_clock());
+        drops.retain(|drop| !drop.allowed && drop.age_ms < REFUSAL_AGE_MS);
+
+        let mode = v1::PolicyMode::from(network.policy()).into();
+        v1::ListDropsResponse { network_name: network.name.clone(), mode, drops, ..Default::default() }
+    };
+    view.networks.values().filter(|network| network.is_policed()).map(list).collect()
+}
