@@ -120,6 +120,7 @@ fn all_tables_load_with_the_oldest_nft() -> Result<()> {
         cluster.attached(1, "c3", "six")?;
         finds(cluster, 1, "kernel", "warning", "guard", &["IPv6 neighbour advertisements"])?;
         every_rule_works(cluster, "")?;
-        rules_hold(cluster, "--multicast")
+        rules_hold(cluster, "--multicast")?;
+        crate::why::each_rule_is_traced(cluster, "")
     })
 }

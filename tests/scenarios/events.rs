@@ -51,7 +51,7 @@ fn the_second_host_tells_what_happened_to_the_first() -> Result<()> {
         let answer = has_events(cluster, 1, "-f service=front -n 1", "in")?;
         ensure!(answer["omitted"] == 3 && mentions(&answer["warnings"], &["was without a leader"]), "{answer}");
 
-        let restarted = has_events(cluster, 0, "-f type=repair -f type=service --local", "create kernel")?;
+        let restarted = has_events(cluster, 0, "-f type=repair --local -n 1", "kernel")?;
         ensure!(restarted["known_since_ms"].as_u64() < answer["known_since_ms"].as_u64(), "{restarted}");
         Ok(())
     })

@@ -60,6 +60,14 @@ fn services_work_on_an_encrypted_network() -> Result<()> {
 }
 
 #[test]
+fn a_dropping_rule_is_found_on_an_encrypted_network() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        crate::why::each_rule_is_traced(cluster, "--encrypted")
+    })
+}
+
+#[test]
 fn encryption_loses_nothing_and_leaks_nothing() -> Result<()> {
     on_three_hosts("", |cluster, [(one, first), (two, second), (three, third)]| {
         let cli = cluster.cli(0);

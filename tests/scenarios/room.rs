@@ -8,6 +8,8 @@ use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Disk, Options, run_with};
 use pontoon_tests::wait_for;
 
+use crate::events::has_events;
+
 const SOON: Duration = Duration::from_secs(20);
 const MB: u64 = 1_000_000;
 
@@ -62,6 +64,7 @@ fn a_leader_lets_another_one_lead_and_a_follower_takes_nothing_more() -> Result<
         })?;
         cluster.cli(0).run("network create one")?;
         cluster.wait_same_state()?;
+        has_events(cluster, 1, "-f type=disk", "full")?;
         disk.leave(60 * MB)?;
         let mut tick = 0;
         wait_for("it to take nothing more", SOON, || {
@@ -78,7 +81,10 @@ fn a_leader_lets_another_one_lead_and_a_follower_takes_nothing_more() -> Result<
         cluster.daemon(0).up()?;
         warns(cluster, 0, "this node accepts no writes")?;
         cluster.cli(0).run("network ls --stale")?;
+        // Each of the daemon's two runs finds the disk full.
+        has_events(cluster, 0, "-f type=disk --local", "full full")?;
         disk.empty()?;
+        has_events(cluster, 1, "-f type=disk", "full full free")?;
         cluster.wait_same_state()
     })
 }

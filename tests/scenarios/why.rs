@@ -108,6 +108,28 @@ fn type_cure(cluster: &mut Cluster, admins: &[Admin], step: &Value) -> Result<()
     Ok(())
 }
 
+/// Traces each kind of probe on two hosts, for tests with other kernels and another nft. `flags` are options of the network.
+pub(crate) fn each_rule_is_traced(cluster: &mut Cluster, flags: &str) -> Result<()> {
+    cluster.cli(0).run(&format!("network create traced --ipv6 --label pontoon.policy=audit {flags}"))?;
+    let _client = Member::attach(cluster, 0, "caller", "traced", "")?;
+    let server = Member::attach(cluster, 1, "called", "traced", "")?;
+    let [v4, v6] = server.addresses[..] else { anyhow::bail!("no two addresses") };
+    wait_for("a ping", PATIENCE, || cluster.cli(0).run("why caller called"))?;
+
+    let host = cluster.hosts()[0].netns.clone();
+    for (netns, packets, to, expected) in [
+        (&server.netns, "tcp sport 8080", format!("[{v6}]:8080"), ("failure probe", "output of container called")),
+        (&server.netns, "icmp type echo-reply", v4.to_string(), ("failure probe", "output of container called")),
+        (&host, "meta l4proto udp", format!("{v4}:8080"), ("failure tunnel", "output of host h1")),
+    ] {
+        drop_at(netns, "output", packets)?;
+        let step = blames(cluster, 0, &format!("caller {to}"), expected)?;
+        type_cure(cluster, &[], &step)?;
+        wait_for("the cure", PATIENCE, || cluster.cli(0).run(&format!("why caller {to}")))?;
+    }
+    Ok(())
+}
+
 /// Runs a scenario with `web` on h1, `db` on h2, and a third host without Docker.
 fn with_two_containers(scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     run_with(Options { engines: TWO.into(), ..Options::default() }, |cluster| {

@@ -15,7 +15,8 @@ pub(crate) fn notes(answer: &StreamEventsResponse, since_ms: Option<u64>) -> Str
     let StreamEventsResponse { known_since_ms: own, all_known_since_ms: all, omitted, .. } = *answer;
     let mut text = String::new();
     if since_ms.is_some_and(|since| since < all) {
-        let others = (all > own).then(|| format!("; the paths and repairs of some nodes only since {}", time(all)));
+        let others = (all / 1000 > own / 1000)
+            .then(|| format!("; the paths and repairs of some nodes only since {}", time(all)));
         text += &format!("note: events are known since {}{}\n", time(own), others.unwrap_or_default());
     }
     if omitted > 0 {

@@ -10,11 +10,11 @@ use pontoon_proto::v1::Resolution;
 use pontoon_rules::why::RESOLVER;
 use resolv_conf::Config;
 
-use crate::kernel::connection::{ANSWER_TIMEOUT, connected};
+use crate::kernel::connection::connected;
 use crate::kernel::container_files::ContainerRoot;
 
-/// Time after which no further query begins.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(2600);
+/// Maximum time for all queries. The servers share it.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of addresses from `/etc/hosts`.
 const MAX_ADDRESSES: usize = 16;
 
@@ -79,11 +79,15 @@ impl ResolverFiles {
 
     /// Only a server's failure leads to the next server. "No such name" is final.
     fn ask_in_turn(&self, query: &Query, end: Instant, found: &mut Resolution) {
-        for server in self.config.get_nameservers_or_local().into_iter().map(IpAddr::from) {
-            if found.silent.contains(&server.to_string()) || Instant::now() >= end {
+        let servers = self.config.get_nameservers_or_local();
+        let share = LOOKUP_TIMEOUT / servers.len() as u32;
+
+        for server in servers.into_iter().map(IpAddr::from) {
+            let timeout = end.saturating_duration_since(Instant::now()).min(share);
+            if found.silent.contains(&server.to_string()) || timeout.is_zero() {
                 continue;
             }
-            let Ok(answer) = ask(server, query) else {
+            let Ok(answer) = ask(server, query, timeout) else {
                 found.silent.push(server.to_string());
                 continue;
             };
@@ -97,12 +101,12 @@ impl ResolverFiles {
     }
 }
 
-fn ask(server: IpAddr, query: &Query) -> io::Result<Message> {
+fn ask(server: IpAddr, query: &Query, timeout: Duration) -> io::Result<Message> {
     let mut message = Message::query();
     message.metadata.recursion_desired = true;
     message.add_query(query.clone());
 
-    let socket = connected((server, 53).into(), ANSWER_TIMEOUT)?;
+    let socket = connected((server, 53).into(), timeout)?;
     socket.send(&message.to_vec().map_err(io::Error::other)?)?;
 
     let mut answer = [0; 4096];

@@ -7,7 +7,7 @@ use std::mem;
 use parking_lot::Mutex;
 use pontoon_proto::v1;
 use pontoon_rules::engine::SeenEngine;
-use pontoon_rules::events::{Exit, Exits};
+use pontoon_rules::events::{Exit, Exits, has_failed};
 use pontoon_rules::services::SERVICE_LABEL;
 use pontoon_store::rt::wall_clock;
 use tokio::sync::Notify;
@@ -99,5 +99,10 @@ async fn add(engine: &Engine, member: &Member, id: &str, code: Option<i64>) -> O
     state.networks.values().find(|network| run.networks.contains(&network.name))?;
 
     let service = found.config.labels.get(SERVICE_LABEL).cloned().unwrap_or_default();
-    member.events.exits.lock().add(id, Exit { run, service, at: wall_clock() }, &state.nodes.get(&member.node())?.name)
+    let is_failure = has_failed(&run) || code == Some(128 + i64::from(libc::SIGKILL));
+    member.events.exits.lock().add(
+        id,
+        Exit { run, service, is_failure, at: wall_clock() },
+        &state.nodes.get(&member.node())?.name,
+    )
 }

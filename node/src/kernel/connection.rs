@@ -17,7 +17,7 @@ use socket2::{SockAddr, Socket, Type};
 use super::echo;
 
 /// Maximum time for an answer. TCP repeats its first packet after a second.
-pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1250);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(1250);
 /// Time to wait for the refusal of a datagram.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Time to wait for the answer to a further probe, beyond the known round-trip time.

@@ -8,6 +8,7 @@ mod address;
 mod bpf;
 pub(crate) mod connection;
 pub(crate) mod container_files;
+mod container_sockets;
 mod dns_redirect;
 mod echo;
 mod error;
@@ -38,6 +39,7 @@ mod wireguard;
 
 use std::net::IpAddr;
 
+pub(crate) use container_sockets::{MAX_SOCKETS, listeners, sockets_in, unaccepted};
 pub use dns_redirect::{Program, Redirection, ResolverAccess, answer_from_docker};
 pub(crate) use echo::answer_times;
 pub use echo::{answered, round_trips};
@@ -53,7 +55,6 @@ pub use nft::{ClearPackets, clear_packets};
 pub(crate) use nft::{GuardReader, closed_inputs, filters, table_use, trace};
 pub(crate) use placed::{addresses_in, static_mac};
 pub use placed::{enable_mtu_probing, placed};
-pub(crate) use ports::{MAX_SOCKETS, listeners, sockets_in};
 pub use privileges::check_privileges;
 pub(crate) use probe::probe_both_ways;
 pub(crate) use probe::send_frames;

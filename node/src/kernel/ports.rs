@@ -1,22 +1,11 @@
-//! Sockets in the tables of `/proc`: the processes on a UDP port of the host, and the sockets of a container.
+//! The processes on a UDP port of the host, from the tables of `/proc`.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, BufRead, BufReader};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use pontoon_rules::connections::{OwnSocket, SocketState};
 use pontoon_rules::doctor::PortHolder;
-use pontoon_store::model::object::Sandbox;
-use pontoon_store::model::port::Port;
-use pontoon_store::model::service::Protocol;
-
-use super::netns;
-
-/// Maximum number of listeners in an answer.
-const MAX_LISTENERS: usize = 64;
-/// Maximum number of sockets that are read from one table of a container.
-pub(crate) const MAX_SOCKETS: usize = 20_000;
 
 /// Returns the sockets on a UDP port in the host's namespace, with their processes: `ss -ulnp sport = :PORT`.
 ///
@@ -26,59 +15,6 @@ pub(super) fn holders(port: u16) -> io::Result<Vec<PortHolder>> {
     let sockets: Vec<_> = tables("/proc/self/net/udp")?.iter().flat_map(|table| parse(table, port)).collect();
     let mut processes = if sockets.is_empty() { BTreeMap::new() } else { processes(&sockets) };
     Ok(sockets.into_iter().map(|(address, inode)| PortHolder { address, process: processes.remove(&inode) }).collect())
-}
-
-/// Returns the listeners of a protocol in the calling thread's namespace, those nearest to a port first: `ss -ln`.
-pub(crate) fn listeners(near: Port) -> io::Result<Vec<SocketAddr>> {
-    let listener =
-        |line| parse_socket(line, near.protocol).filter(|of| of.state == SocketState::Listening).map(|of| of.own);
-    let tables = tables(&format!("/proc/thread-self/net/{}", near.protocol))?;
-    let mut found: Vec<SocketAddr> = tables.iter().flat_map(|table| table.lines()).filter_map(listener).collect();
-    found.sort_by_key(|at| (at.port().abs_diff(near.number), *at));
-    found.dedup();
-    found.truncate(MAX_LISTENERS);
-    Ok(found)
-}
-
-/// Returns the first sockets of a container: `ss -tuan`. `None`: the container has ended.
-pub(crate) fn sockets_in(sandbox: &Sandbox) -> Option<Vec<OwnSocket>> {
-    netns::socket_in(&netns::open_sandbox(sandbox).ok()?.file, sockets).ok()
-}
-
-fn sockets() -> io::Result<Vec<OwnSocket>> {
-    let mut found = Vec::new();
-
-    for protocol in [Protocol::Tcp, Protocol::Udp] {
-        // A kernel without IPv6 lacks the second table.
-        for table in
-            ["", "6"].iter().flat_map(|family| fs::File::open(format!("/proc/thread-self/net/{protocol}{family}")))
-        {
-            for line in BufReader::new(table).lines().take(MAX_SOCKETS + 1) {
-                found.extend(parse_socket(&line?, protocol));
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// Parses a line of a table, except for a connection that has not opened yet.
-fn parse_socket(line: &str, protocol: Protocol) -> Option<OwnSocket> {
-    let mut fields = line.split_whitespace().skip(1);
-    let mut end = || {
-        let (address, port) = fields.next()?.split_once(':')?;
-        Some(SocketAddr::new(parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
-    };
-    let own = end()?;
-    let peer = end()?;
-
-    // The numbers are those of include/net/tcp_states.h.
-    let state = match fields.next()? {
-        _ if peer.port() == 0 => SocketState::Listening,
-        "01" | "08" => SocketState::Open,
-        "04" | "05" | "06" | "0B" => SocketState::Closed,
-        _ => return None,
-    };
-    Some(OwnSocket { protocol, own, peer, state })
 }
 
 /// Reads a table of IPv4, and its table of IPv6 if the kernel has IPv6.
@@ -101,7 +37,7 @@ fn parse(table: &str, port: u16) -> Vec<(IpAddr, u64)> {
 }
 
 /// Parses an address. The kernel prints addresses as 32-bit words in native byte order.
-fn parse_address(text: &str) -> Option<IpAddr> {
+pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
     let mut bytes = Vec::new();
     for at in (0..text.len()).step_by(8) {
         bytes.extend(u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?.to_ne_bytes());

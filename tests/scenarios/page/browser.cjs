@@ -110,13 +110,13 @@ const stories = {
     assert.equal(await page.locator("#talk .wire").count(), 3);
     await shows(page, "#totals", "running: 5");
     await shows(page, "#map .wires", "ms");
+    await shows(page, ".verdict", "ok: ");
     await audit(page, "2-hosts");
     if (process.env.PONTOON_RECORD) {
       const { y, height } = await page.locator("#map").boundingBox();
       const clip = { x: 0, y: 0, width: WIDE.width, height: y + height + 14 };
       await page.screenshot({ path: `${__dirname}/../../../docs/pictures/page.png`, fullPage: true, clip });
     }
-    await act("enforce the policy");
     await showsLive(page, "refuse a connection", "#talk svg", /refused 5432/);
     await audit(page, "refusal");
     await searchByKeyboard(page);

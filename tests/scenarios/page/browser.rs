@@ -86,6 +86,7 @@ fn a_compose_project_is_live_searchable_and_accessible() -> Result<()> {
             Project::new(ComposeVersion::Newest, cluster.engine(host), "shop", &services)?.run("up -d")?;
         }
         let _traffic = three_tiers(cluster)?;
+        cluster.cli(0).run("policy mode shop_default enforce")?;
 
         browse(cluster, "compose", |cluster, action| {
             match action {
@@ -100,7 +101,6 @@ fn a_compose_project_is_live_searchable_and_accessible() -> Result<()> {
                 "refuse a connection" => {
                     fails_with(cluster.engine(0).exec("shop-web-1", "nc -w 1 db 5432"), "timed out")?;
                 }
-                "enforce the policy" => drop(cluster.cli(0).run("policy mode shop_default enforce")?),
                 "stop db" => drop(cluster.engine(1).docker("stop -t 0 shop-db-1")?),
                 _ => bail!("unknown action"),
             }

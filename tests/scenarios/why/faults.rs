@@ -40,6 +40,10 @@ pub(super) fn of_containers(cluster: &mut Cluster) -> Result<()> {
         sh(cluster, 0, &format!("docker exec web sh -c 'cat /tmp/{file} >/etc/{file}'"))?;
     }
 
+    sh(cluster, 1, "docker kill --signal STOP db")?;
+    blames(cluster, 2, "web db:81", ("warning listener", "accepts no connection"))?;
+    sh(cluster, 1, "docker kill --signal CONT db")?;
+
     run_on(cluster, 1, "container:db", "sidecar", "")?;
     is_cured(cluster, "web sidecar:81", ("failure name", "uses the network of db"))?;
     cluster.cli(2).run("why sidecar web")?;
@@ -52,7 +56,7 @@ pub(super) fn of_containers(cluster: &mut Cluster) -> Result<()> {
     sh(cluster, 1, "docker rm -f loops")?;
     warns(cluster, 2, "restart loop", false)?;
 
-    let fails = "sh -c 'until test -e /tmp/end; do sleep 0.2; done; exit 4'";
+    let fails = "sh -c 'until test -e /tmp/end; do sleep 0.2; done; exit 137'";
     sh(
         cluster,
         1,
@@ -61,8 +65,8 @@ pub(super) fn of_containers(cluster: &mut Cluster) -> Result<()> {
     has_events(cluster, 2, "-f container=old -f event=start", "start")?;
     // The end of the container can also end this command.
     sh(cluster, 1, "docker exec old touch /tmp/end || true")?;
-    warns(cluster, 2, "service api has no running container, and old has failed (exit code 4)", true)?;
-    blames(cluster, 2, "web api:80", ("failure", "old on h2 does not run (exit code 4)"))?;
+    warns(cluster, 2, "service api has no running container, and old has failed (exit code 137)", true)?;
+    blames(cluster, 2, "web api:80", ("failure", "old on h2 does not run (exit code 137)"))?;
 
     sh(cluster, 1, "docker rm old")?;
     warns(cluster, 2, "has failed", false)?;
@@ -75,8 +79,15 @@ pub(super) fn on_the_way(cluster: &mut Cluster) -> Result<()> {
     cluster.engine(0).netns("web")?.ip("neigh replace 10.9.0.20 lladdr 02:00:00:00:00:01 dev eth0")?;
     is_cured(cluster, question, ("failure sender", "a static ARP entry in web on h1"))?;
 
+    // The client's own host has the name from its engine, and must print the command too.
+    let vpn = "ip rule del to 10.9.0.20; ip route add default dev eth1 table 7; ip rule add pref 100 lookup 7";
+    cluster.engine(0).netns("web")?.run("sh", &["-ec", vpn])?;
+    let step = blames(cluster, 0, question, ("failure sender", "a route in web"))?;
+    type_cure(cluster, &[], &step)?;
+    works(cluster, question)?;
+
     drop_at(&cluster.hosts()[0].netns, "output", &format!("ip daddr {} udp dport 4789", cluster.hosts()[1].address))?;
-    let command = "on h1: nft insert rule inet filter output ip daddr";
+    let command = "on h1: nft insert rule inet filter output udp dport 4789 accept";
     warns(cluster, 0, command, true)?;
     doctor_finds(cluster, 1, &[command])?;
     is_cured(cluster, question, ("failure tunnel", "chain inet filter output of host h1"))?;
@@ -131,6 +142,10 @@ fn the_way_in(cluster: &mut Cluster) -> Result<()> {
     sh(cluster, 0, &format!("iptables -I DOCKER-USER -i {LAN_INTERFACE} -m conntrack --ctorigdstport 443 -j DROP"))?;
     doctor_finds(cluster, 0, &["443 does not answer node h2", "pontoon why outside"])?;
     is_cured(cluster, ("failure probe", "chain ip filter DOCKER-USER of host h1"))?;
+
+    sh(cluster, 0, "iptables -t nat -I DOCKER -p tcp --dport 445 -j DNAT --to-destination 172.17.0.77:80")?;
+    let step = blames(cluster, 0, "outside h1:445", ("failure probe", "drops the probes"))?;
+    ensure!(step["evidence"].to_string().contains("chain ip nat DOCKER ("), "{step}");
 
     drop_at(&entry, "forward", "policy")?;
     is_cured(cluster, ("failure probe", "chain inet filter forward of host h1 drops the probes (policy drop)"))?;

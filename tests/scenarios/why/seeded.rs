@@ -94,7 +94,7 @@ fn in_own_firewall(cluster: &Cluster, rng: &mut StdRng, host: usize) -> Fault {
         ["set --add-rich-rule 'rule port port=4789 protocol=udp drop'", "filter_IN_public_deny"],
         ["set --zone drop --add-source 192.168.140.0/24; set --zone drop --add-port 7300/tcp", "filter_IN_drop"],
         [
-            "set --new-policy out; set --policy out --add-ingress-zone HOST --add-egress-zone ANY; \
+            "set --new-policy out; set --policy out --add-ingress-zone HOST; set --policy out --add-egress-zone ANY; \
              set --policy out --add-rich-rule 'rule port port=4789 protocol=udp reject'",
             "filter_OUT_policy_out_deny",
         ],

@@ -37,6 +37,8 @@ pub struct OwnSocket {
     pub peer: SocketAddr,
     /// State.
     pub state: SocketState,
+    /// Unread bytes, or the connections that a listener of TCP has not accepted.
+    pub queued: u32,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -153,7 +153,7 @@ impl OwnPort {
             _ if result.refused > 0 => closed("refuses"),
             _ => closed("does not answer"),
         };
-        finding.about(format!("published port {}", self.port))
+        finding.about(self.port.to_string())
     }
 }
 

@@ -28,6 +28,8 @@ pub struct Exit {
     pub run: ContainerRun,
     /// Value of the label `pontoon.service`.
     pub service: String,
+    /// True for an error. An end by SIGKILL is one if no user of the engine has sent the signal.
+    pub is_failure: bool,
     /// Time.
     pub at: Timestamp,
 }
@@ -47,11 +49,11 @@ impl Exits {
     pub fn add(&mut self, id: &str, exit: Exit, node: &str) -> Option<Event> {
         let continued = self.0.get(id).filter(|known| exit.at < known.latest.at + LOOP_GAP && exit.run.restarts > 0);
         let ends = continued.map_or(0, |known| known.ends) + 1;
-        let run = exit.run.clone();
+        let Exit { run, is_failure, .. } = exit.clone();
         self.0.insert(id.to_owned(), Series { latest: exit, ends });
 
         let [action, predicate] = match run.status.as_str() {
-            "exited" if has_failed(&run) => ["fail", "has failed"],
+            "exited" if is_failure => ["fail", "has failed"],
             _ if ends == LOOP_ENDS => ["loop", "is in a restart loop"],
             _ => return None,
         };
@@ -76,13 +78,13 @@ impl Exits {
         let mut warnings = Vec::new();
         let mut services = BTreeSet::new();
 
-        for Series { latest: Exit { run, service, at }, ends } in self.0.values() {
+        for Series { latest: Exit { run, service, is_failure, at }, ends } in self.0.values() {
             let logs = ShellCommand::new("docker logs --tail 20").arg(&run.name);
             let has_ended = run.status == "exited";
 
             if !has_ended && *ends >= LOOP_ENDS && now < *at + LOOP_GAP {
                 warnings.push(format!("container {} is in a restart loop ({}): see {logs}", run.name, cause(run)));
-            } else if has_ended && has_failed(run) && services.insert(service) && is_deserted(state, facts, service) {
+            } else if has_ended && *is_failure && services.insert(service) && is_deserted(state, facts, service) {
                 warnings.push(format!(
                     "service {service} has no running container, and {} has failed ({}): see {logs}",
                     run.name,

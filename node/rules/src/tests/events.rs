@@ -13,7 +13,7 @@ use pontoon_proto::v1::{ContainerRun, Event, EventFilter, Level};
 use super::scopes::crowd;
 use super::services::add_service;
 use super::*;
-use crate::events::{Exit, Exits, PathResults, RepairCount, Situation, Tracker, selects};
+use crate::events::{Exit, Exits, PathResults, RepairCount, Situation, Tracker, has_failed, selects};
 use crate::hosts::{Outage, Outages};
 use crate::services::{RunningContainer, ServiceFacts};
 
@@ -233,7 +233,12 @@ fn only_quick_restarts_are_a_loop_and_only_a_deserted_service_is_a_warning() {
         let mut exits = Exits::default();
         let run =
             ContainerRun { name: "c".into(), status: status.into(), exit_code, restarts: 1, ..Default::default() };
-        let exit = |nth: u64| Exit { run: run.clone(), service: service.into(), at: Timestamp(nth * gap_s * 1000) };
+        let exit = |nth: u64| Exit {
+            run: run.clone(),
+            service: service.into(),
+            is_failure: has_failed(&run),
+            at: Timestamp(nth * gap_s * 1000),
+        };
 
         let events = (1..=3).filter_map(|nth| exits.add("id", exit(nth), "node1"));
         assert_eq!(events.map(|event| event.action).collect::<String>(), actions);

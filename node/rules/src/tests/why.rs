@@ -378,6 +378,7 @@ fn the_clients_own_files_decide_its_lookup() {
     for (resolution, level, evidence) in [
         (usual.clone(), Level::Ok, "resolves db to 10.0.1.6"),
         (Resolution { unread: "too large".into(), ..usual }, Level::Unspecified, "unless its files differ"),
+        (Resolution { unread: "late".into(), ..Resolution::default() }, Level::Unspecified, "could not look db up"),
         (found(&["10.0.1.6"], "hosts", &[]), Level::Ok, "by its /etc/hosts"),
         (found(&["10.0.1.9"], "hosts", &[]), Level::Failure, "/etc/hosts of web on node1 leads db to 10.0.1.9"),
         (found(&["10.0.1.9", "10.0.1.6"], "hosts", &[]), Level::Warning, "leads db to 10.0.1.9"),
@@ -405,6 +406,16 @@ fn loss_gets_a_figure_and_is_not_taken_for_a_narrow_path() {
 
     lossy(6).warns_at(StepKind::Probe, "6 of 20 probes to db on node2 are lost (30 %)");
     lossy(16).fails_at(StepKind::Probe, "(80 %)");
+}
+
+#[test]
+fn a_server_that_hangs_is_a_warning_and_hides_no_lost_probe() {
+    let mut connection = Connection::working();
+    connection.server().unaccepted = 3;
+    connection.warns_at(StepKind::Listener, "accepts no connection on 0.0.0.0:5432");
+
+    connection.client().probes = vec![ProbeResult::default()];
+    connection.fails_at(StepKind::Probe, "no answer");
 }
 
 #[test]

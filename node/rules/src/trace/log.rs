@@ -27,6 +27,13 @@ pub struct TraceMessage {
     pub headers: Option<Headers>,
 }
 
+impl TraceMessage {
+    /// Returns the chain as family, table and name.
+    pub fn full_chain(&self) -> String {
+        format!("{} {} {}", self.family, self.table, self.chain)
+    }
+}
+
 /// A packet as a chain sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Headers {
@@ -96,6 +103,10 @@ pub struct TraceLog {
     headers: BTreeMap<u64, Headers>,
     counts: BTreeMap<Spot, Count>,
     drops: Vec<Dropped>,
+    /// The previous message of each packet.
+    previous: BTreeMap<u64, TraceMessage>,
+    /// The rule that has changed the destination of a request.
+    pub translator: Option<TraceMessage>,
 }
 
 impl TraceLog {
@@ -106,7 +117,20 @@ impl TraceLog {
 
     /// Adds the next message.
     pub fn add(&mut self, mut message: TraceMessage) {
-        self.headers.extend(message.headers.take().map(|headers| (message.packet, headers)));
+        let packet = message.packet;
+        let headers = message.headers.take();
+        let previous = self.previous.insert(packet, message.clone());
+
+        if let Some(headers) = headers {
+            let is_request = self.packets.get(&packet).is_some_and(|spot| !spot.is_reply);
+            let has_moved = self.headers.get(&packet).is_some_and(|old| old.destination != headers.destination);
+            if let Some(rule) =
+                previous.filter(|of| is_request && has_moved && of.handle.is_some() && of.table != self.table)
+            {
+                self.translator = Some(rule);
+            }
+            self.headers.insert(packet, headers);
+        }
 
         if message.drops {
             self.add_drop(&message);
@@ -128,7 +152,8 @@ impl TraceLog {
     fn add_drop(&mut self, message: &TraceMessage) {
         let Some(spot) = self.packets.remove(&message.packet) else { return };
         let Some(headers) = self.headers.remove(&message.packet) else { return };
-        let chain = Some(format!("{} {} {}", message.family, message.table, message.chain));
+        self.previous.remove(&message.packet);
+        let chain = Some(message.full_chain());
         let handle = message.handle;
 
         match self.drops.iter_mut().find(|known| known.spot == spot && known.chain == chain && known.handle == handle) {
@@ -147,6 +172,7 @@ impl TraceLog {
             passed: count.passed,
             source: count.latest.source.ip().to_string(),
             destination: count.latest.destination.ip().to_string(),
+            interface: count.latest.outgoing.clone(),
         };
         self.counts.iter().map(sighting).collect()
     }

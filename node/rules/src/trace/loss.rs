@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pontoon_model::id::NodeId;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{CureCommand, NamespaceTrace, RuleDrop, Sighting};
 
 use super::{Hook, Stage, Station, TracePlan};
@@ -77,6 +78,10 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
         true => format!("{packets} end in {}, probably in chain {chain}", station.name),
         false => format!("chain {chain} of {} drops {packets} ({rule})", station.name),
     };
+    if let Some(bridge) = protected_bridge(drop).filter(|_| station.container.is_none()) {
+        return Some(isolation(evidence, &drop.destination, bridge, &trace_of(traces, station)?.translator));
+    }
+
     let cure = match station.container {
         _ if drop.own => format!("this rule is Pontoon's: run pontoon doctor on {}", station.node_name),
         Some(_) => "correct the container's own firewall, or accept the packets until its next start".to_owned(),
@@ -85,6 +90,47 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
 
     let command = CureCommand { node_name: station.node_name.clone(), line: drop.opening.clone() };
     Some(Loss { evidence, cure, command: Some(command).filter(|command| !command.line.is_empty()) })
+}
+
+/// Returns the bridge, if the rule is Docker's protection of one. An accept there would only hide a wrong destination.
+fn protected_bridge(RuleDrop { chain, rule, interface, .. }: &RuleDrop) -> Option<&str> {
+    // Since version 28, a rule before the routing keeps other interfaces from a container's own address.
+    if chain.contains("raw") && chain.ends_with("PREROUTING") {
+        return rule.split_once("iifname != \"")?.1.split('"').next().filter(|name| is_bridge(name));
+    }
+
+    let is_of_docker = chain.contains(" filter DOCKER") || chain.contains(" docker-bridges ");
+    (is_of_docker && !chain.ends_with(" DOCKER-USER")).then_some(interface)
+}
+
+fn is_bridge(interface: &str) -> bool {
+    interface.starts_with("br-") || interface.starts_with("docker")
+}
+
+fn isolation(evidence: String, destination: &str, interface: &str, translator: &str) -> Loss {
+    let evidence = format!("{evidence}, on their way to {destination} through {interface}{}", translated(translator));
+    let cure = match translator {
+        "" => hidden_by(interface),
+        _ => format!("Docker publishes no such port at {destination}: remove or correct that NAT rule"),
+    };
+    Loss { evidence, cure, command: None }
+}
+
+fn translated(translator: &str) -> String {
+    if translator.is_empty() { String::new() } else { format!("; chain {translator} has set that destination") }
+}
+
+/// Returns the remedy for an address in the subnet of one of Docker's bridges.
+fn hidden_by(bridge: &str) -> String {
+    let listing = bridge
+        .strip_prefix("br-")
+        .map(|id| ShellCommand::new("docker network ls").option("--filter", format!("id={id}")));
+    let network = listing.map_or(bridge.to_owned(), |listing| listing.to_string());
+
+    format!(
+        "a network of Docker on that host has the address ({network}): if the server is elsewhere, give that network \
+         another subnet; otherwise connect both containers to one network"
+    )
 }
 
 /// Number of probes at one place of a leg.
@@ -102,6 +148,7 @@ struct Seen<'a> {
     hook: Hook,
     has_passed: bool,
     sighting: &'a Sighting,
+    translator: &'a str,
 }
 
 /// Returns both sides of each hook that the probes have taken in a stage. `None`: the stage has no trace.
@@ -109,13 +156,14 @@ fn points<'a>(traces: &'a Traces, stage: &'a Stage) -> Option<Vec<Point<'a>>> {
     let mut by_hook = BTreeMap::<Hook, Vec<Seen<'_>>>::new();
     for station in &stage.stations {
         let trace = trace_of(traces, station)?;
+        let translator = if stage.is_reply { "" } else { &trace.translator };
 
         for sighting in trace.sightings.iter().filter(|of| of.reply == stage.is_reply && of.wrapped == stage.is_wrapped)
         {
             let Some(hook) = Hook::named(&sighting.hook) else { continue };
             // A packet takes only one of these three hooks.
             let rank = if matches!(hook, Hook::Forward | Hook::Output) { Hook::Input } else { hook };
-            by_hook.entry(rank).or_default().push(Seen { station, hook, has_passed: false, sighting });
+            by_hook.entry(rank).or_default().push(Seen { station, hook, has_passed: false, sighting, translator });
         }
     }
 
@@ -158,7 +206,7 @@ fn by_counts(plan: &TracePlan, points: &[Point<'_>]) -> Option<Loss> {
     let [evidence, guess] = gap.describe();
 
     Some(Loss {
-        evidence: format!("{some}{} {evidence}", noun(plan, last.stage.is_reply)),
+        evidence: format!("{some}{} {evidence}{}", noun(plan, last.stage.is_reply), translated(gap.seen.translator)),
         cure: format!("a guess, because no rule of nftables drops them: {guess}"),
         command: None,
     })
@@ -176,7 +224,7 @@ struct Gap<'a> {
 impl Gap<'_> {
     /// Returns what happens to the packets, and the likely causes.
     fn describe(&self) -> [String; 2] {
-        let Seen { station, hook, has_passed, sighting } = self.seen;
+        let Seen { station, hook, has_passed, sighting, .. } = self.seen;
         let here = &station.name;
         let says = |evidence: String, guess: &str| [evidence, guess.to_owned()];
 
@@ -209,24 +257,29 @@ impl Gap<'_> {
     }
 
     fn after_leaving(&self) -> [String; 2] {
-        let Seen { station, sighting, .. } = self.seen;
-        let here = &station.name;
-        let Sighting { source, destination, .. } = sighting;
-
-        if self.from.is_reply != self.to.is_reply {
-            let lacks_nat = self.first.station.container.is_some() && *source == self.first.sighting.source;
-            let guess = match lacks_nat {
-                true => "the host has lost its rule for NAT, which a restart of Docker restores",
-                false => "the server is down, or a firewall outside this host drops the packets",
-            };
-            return [format!("leave {here} from {source} to {destination}, and no answer returns"), guess.to_owned()];
-        }
+        let Seen { station, sighting, translator, .. } = self.seen;
+        let Sighting { source, destination, interface, .. } = sighting;
+        let is_last = self.from.is_reply != self.to.is_reply;
+        let stays_on_host = !is_last && self.to.stations.iter().all(|next| next.node == station.node);
+        let lacks_nat = self.first.station.container.is_some() && *source == self.first.sighting.source;
+        let route = format!("a wrong route or routing rule leads {destination} to {interface}");
 
         let guess = match station.container {
-            Some(_) => "check the container's neighbours, queues and NAT rules, with ip neigh, tc qdisc and nft",
-            None => "look for a firewall or a lossy link between both, such as the provider's, and for tc or XDP",
+            _ if !translator.is_empty() => format!("that NAT rule is outdated, its target is silent, or {route}"),
+            Some(_) => "check the container's neighbours and queues, with ip neigh and tc qdisc".to_owned(),
+            None if stays_on_host => format!("{route}, or a filter of tc drops them"),
+            None if is_bridge(interface) => hidden_by(interface),
+            None if is_last && lacks_nat => {
+                "the host has lost its rule for NAT, which a restart of Docker restores".to_owned()
+            }
+            None if is_last => "the server is down, or a firewall outside this host drops the packets".to_owned(),
+            None => {
+                "look for a firewall or a lossy link between both, such as the provider's, and for tc or XDP".to_owned()
+            }
         };
-        [format!("leave {here} for {destination}, and do not reach {}", self.next()), guess.to_owned()]
+
+        let end = if is_last { "no answer returns".to_owned() } else { format!("do not reach {}", self.next()) };
+        [format!("leave {} through {interface} for {destination}, and {end}", station.name), guess]
     }
 
     fn next(&self) -> String {

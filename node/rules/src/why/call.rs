@@ -76,9 +76,8 @@ impl Knowledge<'_> {
 
         let to = &question.to;
         let mut subnets = self.state.networks.values().flat_map(|network| &network.subnets);
-        let is_inside =
-            to.address.is_some_and(|to| to.is_loopback() || subnets.any(|subnet| subnet.cidr.contains(&to)));
-        if is_inside || to.node.is_some() || to.name == "localhost" {
+        let is_inside = to.address.is_some_and(|to| subnets.any(|subnet| subnet.cidr.contains(&to)));
+        if is_inside || to.node.is_some() {
             return None;
         }
 
@@ -157,8 +156,11 @@ impl Knowledge<'_> {
     ) -> Result<Call, WalkStep> {
         let Callee { address, owner, resolved } = callee;
         let owner = owner.and_then(|id| self.state.nodes.get(&id));
-        if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
-            let evidence = format!("{} leads to {address}, which is no address of another machine", question.to);
+        if address.is_loopback() && matches!(caller, Caller::Outside)
+            || address.is_unspecified()
+            || address.is_multicast()
+        {
+            let evidence = format!("cannot test {address}, which is no address of another machine");
             return Err(failure(StepKind::Name, evidence, "use the address of the server's host"));
         }
 
@@ -178,18 +180,21 @@ impl Knowledge<'_> {
 
         let mut known =
             vec![resolved.unwrap_or_else(|| WalkStep::ok(StepKind::Name, format!("{} calls {server}", client.name)))];
-        known.extend(self.way_out(question, caller, owner));
+        known.extend(self.called_host(question, caller, owner));
 
-        let mut hosts =
-            Vec::from_iter([client.its_host()].into_iter().chain(entry.clone()).filter(|host| *host != client));
+        let mut hosts = Vec::from_iter(
+            [client.its_host()]
+                .into_iter()
+                .chain(entry.clone())
+                .filter(|host| *host != client && !address.is_loopback()),
+        );
         hosts.dedup();
         let mut stages: Vec<Stage> = hosts.into_iter().map(|host| Stage::plain([host])).collect();
         stages.extend(published.as_ref().and_then(Published::stage));
 
         let doubt = entry.filter(|entry| matches!(caller, Caller::Outside) && *entry == client).map(|entry| {
-            let evidence =
-                format!("cannot test from outside: the port answers on {}, but no other node can call", entry.name);
-            failure(StepKind::Host, evidence, "call the port from another machine")
+            let evidence = format!("cannot test from outside: {} has only called itself, with success", entry.name);
+            failure(StepKind::Host, evidence, "call the port from another node or machine")
         });
         let probe = probes::to(address, question.port, published.as_ref().is_some_and(|of| !of.ways.is_empty()));
         let probing = Probing { probe: ProbeQuestion { endpoint: client.endpoint(), ..probe }, client, stages, server };
@@ -208,8 +213,8 @@ impl Knowledge<'_> {
         station.ok_or_else(|| failure(StepKind::Host, "no node can send the probes".to_owned(), "see pontoon status"))
     }
 
-    /// Returns the steps for what the state knows about the way to the address.
-    fn way_out(&self, question: &Question, caller: &Caller, owner: Option<&Node>) -> Option<WalkStep> {
+    /// Returns the step for a called host that is dead or unknown.
+    fn called_host(&self, question: &Question, caller: &Caller, owner: Option<&Node>) -> Option<WalkStep> {
         match (caller, owner) {
             (_, Some(node)) if self.is_dead(node.id) => {
                 Some(hosts::silent(&node.name, Silence::Outage(crate::hosts::Outage::HostDown), ""))
@@ -256,6 +261,9 @@ impl Call {
 
     fn probe_step(&self, result: &ProbeResult) -> WalkStep {
         let guess = match result.error.as_str() {
+            _ if self.probing.probe.address.parse().is_ok_and(|address: IpAddr| address.is_loopback()) => {
+                "this address never leaves the client's own container, so call the server by its name"
+            }
             "network unreachable" if self.probing.probe.endpoint > 0 => {
                 "the container has no route for this address, as on an --internal network or without --ipv6"
             }

@@ -189,7 +189,13 @@ impl<'a> Knowledge<'a> {
         let network = self.state.networks.get(&ends[1].network)?;
         let of_family = |addresses: &[IpAddr]| addresses.iter().copied().find(|address| Family::of(*address) == family);
         let end = |of: &Endpoint| {
-            Some(End { endpoint: of.clone(), node: self.node(of).to_owned(), address: of_family(&of.addresses)? })
+            // This node's own names can be older than the placement.
+            let placement = of.placement.clone().or_else(|| self.state.endpoints.get(&of.id)?.placement.clone());
+            Some(End {
+                endpoint: Endpoint { placement, ..of.clone() },
+                node: self.node(of).to_owned(),
+                address: of_family(&of.addresses)?,
+            })
         };
         let service = service.and_then(|service| {
             let (address, backends) = (of_family(&service.addresses)?, self.backends(service));

@@ -47,6 +47,10 @@ impl Missing {
             _ => ended(run, node),
         };
 
+        // Such a client may still reach its server in another way.
+        if self.name == question.from.name && matches!(exact.shown.kind(), StepKind::Network | StepKind::Host) {
+            exact.shown.evidence = format!("cannot test the connection: {}", exact.shown.evidence);
+        }
         if step.shown.kind() == StepKind::Service {
             exact.shown.set_kind(StepKind::Service);
             exact.shown.evidence = format!("the service has no ready backend; {}", exact.shown.evidence);

@@ -85,13 +85,14 @@ pub(super) fn containers(way: &Way, facts: [Option<&EndFacts>; 2], works: bool) 
 
     let warning =
         |state, cure| WalkStep::failure(StepKind::Container, format!("{server} {state}"), cure).tolerated(true);
+    let run = if facts[0].is_some() { "both run".to_owned() } else { format!("{server} runs") };
     match server.endpoint.service.health {
         Some(Health::Unhealthy) => {
             docker(warning("is unhealthy", "read its log, and restart it"), "restart", &server.endpoint, &server.node)
         }
         Some(Health::Starting) => warning("has not passed a health check yet", "wait for the container"),
-        Some(Health::Healthy) => WalkStep::ok(StepKind::Container, "both run, and the server is healthy"),
-        None => WalkStep::ok(StepKind::Container, "both run"),
+        Some(Health::Healthy) => WalkStep::ok(StepKind::Container, format!("{run}, and the server is healthy")),
+        None => WalkStep::ok(StepKind::Container, run),
     }
 }
 
@@ -105,10 +106,16 @@ pub(super) fn kernel(kind: StepKind, own: &End, peer: &End, facts: Option<&EndFa
         WalkStep::failure(kind, format!("the kernel of {node} lacks an object: {}", facts.failure), doctor)
     } else if facts.source.parse() != Ok(own.address) {
         let evidence = format!("a route in {own} leads {} away from the network", peer.address);
-        let step =
-            WalkStep::failure(kind, evidence, "correct the route, and the program in the container that has set it");
+        let step = WalkStep::failure(
+            kind,
+            evidence,
+            "correct the route or its rule, and the program that has set it, such as a VPN",
+        );
         let command = inside(own).zip(own.endpoint.placement.as_ref()).map(|(inside, at)| {
-            inside.words("ip route replace").value(peer.address).option("dev", &at.ifname).option("src", own.address)
+            let route = inside.clone().words("ip route replace").value(peer.address).option("dev", &at.ifname);
+            // A VPN has its routes in a table of its own.
+            let rule = inside.words(if peer.address.is_ipv4() { "ip rule add" } else { "ip -6 rule add" });
+            route.option("src", own.address).and(rule.option("to", peer.address).words("lookup main"))
         });
         command.into_iter().fold(step, |step, command| step.run(node, command))
     } else if facts.static_mac.parse().is_ok_and(|mac: Mac| mac != peer.endpoint.mac) {

@@ -26,7 +26,7 @@ pub(super) fn of_server(question: &Question, way: &Way, facts: [Option<&EndFacts
 
     let is_comparable = |own: &&EndFacts| own.knows_peer && facts[1].is_none_or(|server| server.runs);
     let Some(found) = facts[0].filter(is_comparable).and_then(|facts| facts.resolution.as_ref()) else {
-        return WalkStep::ok(StepKind::Name, format!("the cluster knows {client} and {server}"));
+        return WalkStep::ok(StepKind::Name, format!("{client} calls {server}"));
     };
 
     let is_right = |address: &&String| address.parse().is_ok_and(|address| way.expected.contains(&address));
@@ -50,6 +50,9 @@ pub(super) fn of_server(question: &Question, way: &Way, facts: [Option<&EndFacts
             let evidence = format!("{client} resolves {name} to {wrong}, and not to {server}");
             let cure = format!("another network or a search domain of the client has the name too: call {}", to.name);
             failure(evidence, &cure).run("", Question { to, ..question.clone() }.command())
+        }
+        (None, None) if !found.unread.is_empty() && found.server.is_empty() && found.silent.is_empty() => {
+            WalkStep::untested(StepKind::Name, format!("could not look {name} up in {client}: {}", found.unread))
         }
         (None, None) => unresolved(client, name, found),
     }

@@ -85,6 +85,12 @@ pub(super) fn listener(question: &Question, way: &Way, port: Port, facts: Option
     let Some(facts) = facts else { return WalkStep::untested(kind, format!("could not ask {}", server.node)) };
     let (open, closed): (Vec<SocketAddr>, Vec<_>) = sockets(facts).partition(|at| accepts(way, at));
     if let Some(at) = open.iter().find(|at| at.port() == port.number) {
+        if facts.unaccepted > 0 {
+            let evidence =
+                format!("the program in {server} accepts no connection on {at} (waiting: {})", facts.unaccepted);
+            let cure = "the server hangs or is overloaded: read its log, and restart it";
+            return WalkStep::failure(kind, evidence, cure).tolerated(true);
+        }
         return WalkStep::ok(kind, format!("{} listens on {at}", server.endpoint.name));
     }
     if let Some(at) = closed.iter().find(|at| at.port() == port.number) {

@@ -78,6 +78,11 @@ impl Probing {
             None if is_answered(result) => {
                 failure(format!("the first probe to {} has failed", self.server)).tolerated(true)
             }
+            None if result.error == "address not available" => {
+                let cure = "close the client's unused connections, or widen its net.ipv4.ip_local_port_range";
+                let evidence = format!("{} has no free source port or address for {}", self.client.name, self.server);
+                return WalkStep::failure(StepKind::Probe, evidence, cure);
+            }
             None if !result.error.is_empty() => fails(&result.error),
             None if protocol == Some(Protocol::Udp) => {
                 WalkStep::untested(StepKind::Probe, "an empty datagram was not refused; UDP need not answer")

@@ -15,7 +15,7 @@ use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::{Endpoint, Family, Network, Sandbox};
 use pontoon_store::model::port::Port;
 use pontoon_store::model::service::Protocol;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::daemon::Daemon;
 use crate::diagnosis::{Running, advice, blocking, running};
@@ -28,6 +28,9 @@ use crate::member::Member;
 
 /// Maximum time to catch up with the cluster. Without a majority, the node answers from its own state.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
+/// Number of looks at a server's queue that stays, and the pause before each look.
+const QUEUE_LOOKS: u32 = 15;
+const QUEUE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Repairs the objects of both endpoints, and then tests the container and the path.
 pub(in crate::api) async fn facts(
@@ -51,8 +54,9 @@ pub(in crate::api) async fn facts(
     };
     let (plan, names) = (PathPlan::of(member, &network, peer), daemon.config.names());
     let of_process = of_process(daemon, &endpoint, sandbox.clone(), question.name.clone());
-    let (of_process, inside, path) = tokio::join!(
+    let (of_process, unaccepted, inside, path) = tokio::join!(
         of_process,
+        unaccepted(sandbox.clone(), question.port.parse().ok().filter(|_| question.probed.is_empty())),
         blocking(move || kernel::in_sandbox(&sandbox, || in_container(&question, &sandbox))
             .map_err(|error| error.to_string())),
         blocking(move || Ok(plan.and_then(|plan| plan.test(&names)))),
@@ -61,6 +65,7 @@ pub(in crate::api) async fn facts(
     Ok(v1::EndFacts {
         runs: true,
         paused: of_process.run.as_ref().is_some_and(|run| run.status == "paused"),
+        unaccepted: unaccepted.unwrap_or_default(),
         run: of_process.run,
         resolution: of_process.resolution,
         knows_peer,
@@ -103,8 +108,25 @@ async fn of_process(daemon: &Daemon, endpoint: &Endpoint, sandbox: Sandbox, name
         Ok(v1::Resolution { unread, ..found })
     };
 
-    let resolution = if needs_lookup { blocking(lookup).await.ok() } else { None };
+    let failed = |unread| v1::Resolution { unread, ..Default::default() };
+    let resolution = if needs_lookup { Some(blocking(lookup).await.unwrap_or_else(failed)) } else { None };
     v1::EndFacts { run: process.map(|process| process.run), resolution, ..Default::default() }
+}
+
+/// Returns the length of a server's queue, if the queue does not shrink. The kernel also answers for a program that hangs.
+async fn unaccepted(sandbox: Sandbox, port: Option<Port>) -> Option<u32> {
+    let number = port.filter(|port| port.protocol == Protocol::Tcp)?.number;
+    let mut length = 1;
+
+    for _ in 0..QUEUE_LOOKS {
+        // In the first pause, the probe arrives.
+        sleep(QUEUE_PAUSE).await;
+        let sandbox = sandbox.clone();
+        let look =
+            move || kernel::in_sandbox(&sandbox, || kernel::unaccepted(number)).map_err(|error| error.to_string());
+        length = blocking(look).await.ok().filter(|now| *now >= length)?;
+    }
+    Some(length)
 }
 
 /// Runs in the container's namespace.

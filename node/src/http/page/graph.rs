@@ -50,6 +50,8 @@ pub(super) struct Line {
 
 #[derive(Debug, Default)]
 pub(super) struct Graph {
+    /// Compose project of the servers. Empty: none.
+    pub(super) project: String,
     pub(super) lines: Vec<Line>,
     /// Number of further lines.
     pub(super) omitted: usize,
@@ -58,7 +60,23 @@ pub(super) struct Graph {
 }
 
 impl Graph {
-    pub(super) fn of<'a>(connections: impl Iterator<Item = &'a Connection>) -> Self {
+    /// Returns one graph for each project, with all clients of its servers. The projects with refusals come first.
+    pub(super) fn of_projects<'a>(connections: impl Iterator<Item = &'a Connection>) -> Vec<Self> {
+        let mut projects = BTreeMap::<String, Vec<&Connection>>::new();
+        for connection in connections {
+            projects
+                .entry(connection.to.iter().map(|to| Group::of(to).project).collect())
+                .or_default()
+                .push(connection);
+        }
+
+        let mut graphs: Vec<Self> =
+            projects.into_iter().map(|(project, all)| Self { project, ..Self::of(all.into_iter()) }).collect();
+        graphs.sort_by_key(|graph| graph.lines.iter().map(|line| line.fate).min());
+        graphs
+    }
+
+    fn of<'a>(connections: impl Iterator<Item = &'a Connection>) -> Self {
         let mut graph = Self::default();
         let mut lines = BTreeMap::new();
 
@@ -85,7 +103,17 @@ impl Graph {
         // Small changes of the counts must not change the choice.
         graph.lines.sort_by_key(|line| (line.fate, Reverse(line.count.checked_ilog10())));
         graph.lines.truncate(MAX_LINES);
-        graph.lines.sort_by_key(|line| (line.fate != Fate::Passed, line.from.clone(), line.to.clone()));
+
+        // In a circle, the last line runs backwards. So the groups that strangers call come first.
+        let entries: BTreeSet<Group> = graph
+            .lines
+            .iter()
+            .filter(|line| line.from.project != line.to.project)
+            .map(|line| line.to.clone())
+            .collect();
+        graph.lines.sort_by_key(|line| {
+            (line.fate != Fate::Passed, !entries.contains(&line.from), line.from.clone(), line.to.clone())
+        });
         graph
     }
 
@@ -96,14 +124,13 @@ impl Graph {
 
         let mut groups: Vec<(&Group, usize)> = layout.columns.iter().map(|(group, column)| (*group, *column)).collect();
         groups.sort_by_key(|(_, column)| *column);
-        for (group, _) in groups {
-            layout.place(group, layout.rows());
+        for (group, column) in groups {
+            layout.place(group, layout.heights.get(&(column + 1)).copied().unwrap_or(0));
         }
         layout
     }
 
-    /// Returns the length of the longest chain of clients before each group. A line that would close a circle runs
-    /// backwards.
+    /// Returns the column of each group. A line that would close a circle runs backwards.
     fn columns(&self) -> BTreeMap<&Group, usize> {
         let mut behind = BTreeMap::<&Group, BTreeSet<&Group>>::new();
         for group in self.lines.iter().flat_map(|line| [&line.from, &line.to]) {
@@ -122,9 +149,15 @@ impl Graph {
         order.sort_by_key(|group| Reverse(behind[group].len()));
 
         let mut columns = BTreeMap::<&Group, usize>::new();
-        for group in order {
+        for &group in &order {
             let clients = columns.iter().filter(|(client, _)| behind[*client].contains(group));
             columns.insert(group, clients.map(|(_, column)| column + 1).max().unwrap_or(0));
+        }
+
+        // A client stands directly before its first server, which keeps the lines short.
+        for &group in order.iter().rev() {
+            let servers = behind[group].iter().filter(|server| **server != group).map(|server| columns[server] - 1);
+            columns.extend(servers.min().map(|column| (group, column)));
         }
         columns
     }

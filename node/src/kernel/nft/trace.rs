@@ -141,20 +141,22 @@ impl Trace {
                 filters = Filters { tool: HostFirewall::Iptables, has_legacy: host_has_legacy, ..filters };
             }
             let drops = drops.iter().map(|dropped| self.describe(dropped, &filters)).collect();
-            NamespaceTrace { endpoint: 0, sightings: log.sightings(), drops }
+            let translator = log.translator.iter().filter(|of| !self.is_own(&of.table));
+            let translator =
+                translator.map(|of| format!("{} ({})", one_line(&of.full_chain()), rule(&of.full_chain(), of.handle)));
+            NamespaceTrace { endpoint: 0, sightings: log.sightings(), drops, translator: translator.collect() }
         })
+    }
+
+    fn is_own(&self, table: &str) -> bool {
+        table == self.names.table() || table == self.names.client_table()
     }
 
     /// Runs in the namespace.
     fn describe(&self, dropped: &Dropped, filters: &Filters) -> RuleDrop {
         let of_legacy = || format!("{} of iptables-legacy", dropped.spot.hook.name().to_ascii_uppercase());
         let chain = dropped.chain.clone().unwrap_or_else(of_legacy);
-        let table = chain.split(' ').nth(1).unwrap_or_default();
-        let own = table == self.names.table() || table == self.names.client_table();
-        let rule = match dropped.handle {
-            Some(handle) => program::rule(&chain, handle).unwrap_or_else(|| format!("handle {handle}")),
-            None => "policy drop".to_owned(),
-        };
+        let own = chain.split(' ').nth(1).is_some_and(|table| self.is_own(table));
 
         let enter =
             self.site.path(&self.names).map(|at| ShellCommand::new("nsenter").value(format!("--net={}", at.display())));
@@ -164,12 +166,14 @@ impl Trace {
 
         RuleDrop {
             chain: one_line(&chain).to_string(),
-            rule: format!("{:.MAX_RULE$}", one_line(&rule)),
+            rule: rule(&chain, dropped.handle),
             reply: dropped.spot.is_reply,
             packets: dropped.packets,
             opening: Vec::from_iter(commands.into_iter().map(inside)).join(" && "),
             own,
             guessed: dropped.chain.is_none(),
+            destination: dropped.headers.destination.ip().to_string(),
+            interface: dropped.headers.outgoing.clone(),
         }
     }
 }
@@ -180,6 +184,14 @@ impl Drop for Trace {
             warn!(table = self.table, %error, "cannot delete the tables of a trace");
         }
     }
+}
+
+/// Returns a rule of the calling thread's namespace, for people.
+fn rule(chain: &str, handle: Option<u64>) -> String {
+    let Some(handle) = handle else { return "policy drop".to_owned() };
+    let text = program::rule(chain, handle).unwrap_or_else(|| format!("handle {handle}"));
+
+    format!("{:.MAX_RULE$}", one_line(&text))
 }
 
 fn subscribe() -> io::Result<Netfilter> {

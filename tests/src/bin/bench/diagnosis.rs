@@ -22,7 +22,8 @@ pub(crate) fn measure() -> Result<Section> {
         let cli = cluster.cli(1);
         cli.run("network create n --subnet 10.9.0.0/16")?;
         let (db, attached) = cluster.attached(1, "db", "n")?;
-        let [listener, _probed] = [db.netns.enter(|| listen(5432))?, db.netns.enter(|| listen(80))?];
+        let [listener, probed] = [db.netns.enter(|| listen(5432))?, db.netns.enter(|| listen(80))?];
+        std::thread::spawn(move || probed.incoming().for_each(drop));
         let mut clients = Vec::new();
         let mut sockets = Vec::new();
 

@@ -16,7 +16,6 @@ pub(super) enum Term {
     In(String),
     Out(String),
     From(IpAddr),
-    To(IpAddr),
     FromPort(Port),
     ToPort(Port),
     /// The name of ICMP in one family.
@@ -73,8 +72,6 @@ impl Filters {
         let mut rule = rich_family(source.ip()).to_owned();
         for term in terms {
             rule += &match term {
-                Term::From(address) => format!(" source address={address}"),
-                Term::To(address) => format!(" destination address={address}"),
                 Term::ToPort(port) => format!(" port port={} protocol={}", port.number, port.protocol),
                 Term::Ping(icmp) => format!(" protocol value={icmp}"),
                 // A rich rule knows no interfaces.
@@ -130,8 +127,8 @@ fn rules(Dropped { spot, headers, .. }: &Dropped, names: &KernelNames) -> Vec<Ve
     vec![match is_inbound {
         true if incoming == "lo" => vec![Term::In(incoming.clone())],
         false if outgoing == "lo" => vec![Term::Out(outgoing.clone())],
-        true if spot.is_wrapped => vec![Term::From(source.ip()), to_port],
-        false if spot.is_wrapped => vec![Term::To(destination.ip()), to_port],
+        // The rule must also serve the next host. The daemon's own table refuses strangers.
+        _ if spot.is_wrapped => vec![to_port],
         true if spot.is_reply && spot.hook == Hook::Input => vec![from_port, Term::Established],
         // Earlier hooks can precede connection tracking.
         true if spot.is_reply => vec![Term::From(source.ip()), from_port],
@@ -158,7 +155,6 @@ pub(super) fn with_iptables(insert: ShellCommand, terms: &[Term]) -> ShellComman
         Term::In(name) => command.option("-i", name),
         Term::Out(name) => command.option("-o", name),
         Term::From(address) => command.option("-s", address),
-        Term::To(address) => command.option("-d", address),
         Term::FromPort(port) => command.option("-p", port.protocol).option("--sport", port.number),
         Term::ToPort(port) => command.option("-p", port.protocol).option("--dport", port.number),
         Term::Ping(icmp) => command.option("-p", icmp),
@@ -174,7 +170,6 @@ pub(super) fn with_nft(insert: ShellCommand, terms: &[Term]) -> Option<ShellComm
             Term::In(name) => command.option("iifname", nft_interface(name)?),
             Term::Out(name) => command.option("oifname", nft_interface(name)?),
             Term::From(address) => command.words(ip(address)).option("saddr", address),
-            Term::To(address) => command.words(ip(address)).option("daddr", address),
             Term::FromPort(port) => command.value(port.protocol).option("sport", port.number),
             Term::ToPort(port) => command.value(port.protocol).option("dport", port.number),
             Term::Ping(icmp) => command.option("meta l4proto", icmp),
@@ -187,19 +182,15 @@ pub(super) fn with_nft(insert: ShellCommand, terms: &[Term]) -> Option<ShellComm
 /// `is_denied`: a rule of the user drops the packets, and not the default.
 fn with_ufw(hook: Hook, terms: &[Term], is_denied: bool) -> Option<ShellCommand> {
     let mut words: Vec<String> = Vec::new();
-    let mut destination = "any".to_owned();
 
     for term in terms {
         match term {
             Term::In(name) => words.extend(["in", "on", name].map(str::to_owned)),
             Term::Out(name) => words.extend(["out", "on", name].map(str::to_owned)),
-            Term::From(address) => words.extend(["from".to_owned(), address.to_string()]),
-            Term::To(address) => destination = address.to_string(),
             Term::ToPort(port) => words.extend(
-                ["to", &destination, "port", &port.number.to_string(), "proto", &port.protocol.to_string()]
-                    .map(str::to_owned),
+                ["to", "any", "port", &port.number.to_string(), "proto", &port.protocol.to_string()].map(str::to_owned),
             ),
-            Term::FromPort(_) | Term::Ping(_) | Term::Established => return None,
+            Term::From(_) | Term::FromPort(_) | Term::Ping(_) | Term::Established => return None,
         }
     }
 

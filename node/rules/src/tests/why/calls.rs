@@ -60,6 +60,7 @@ fn an_answered_call_works_unless_it_has_not_come_from_outside() {
         ("outside node1:443", "outside reaches node1:443"),
         ("outside node1:22", "outside reaches node1:22"),
         ("web 203.0.113.9:25", "web reaches 203.0.113.9:25"),
+        ("web 127.0.0.1:80", "web reaches 127.0.0.1:80"),
         ("outside node2:443", "but node node2 does not serve the published port"),
         ("outside@node1 node1:443", "cannot test from outside"),
         ("outside 127.0.0.1:443", "no address of another machine"),
@@ -73,7 +74,8 @@ fn an_answered_call_works_unless_it_has_not_come_from_outside() {
 
 #[test]
 fn each_fault_before_and_behind_a_published_port_has_its_step() {
-    let cases: [(Fault, _); 8] = [
+    let cases: [(Fault, _); 9] = [
+        (|c| c.client().probes[0].error = "address not available".into(), "has no free source port"),
         (|_| {}, "fails: no answer"),
         (|c| c.client = Err(Silence::Older), "cannot test the connection: node node2 has an older daemon"),
         (|c| c.state.host_links.values_mut().for_each(|link| link.taken = link.open.clone()), "another program"),

@@ -23,6 +23,7 @@ fn traces(sides: usize, left: u32) -> Traces {
                 passed: counts.next().unwrap(),
                 source: "A".into(),
                 destination: "B".into(),
+                interface: "I".into(),
             };
             all[place].sightings.extend((sighting.entered > 0).then_some(sighting));
         }
@@ -43,13 +44,13 @@ fn located(to: &'static str, traces: &Traces) -> WhyStep {
 fn without_a_rule_the_last_place_is_named_and_the_cause_is_a_guess() {
     for (sides, left, evidence) in [
         (1, 0, "the probes enter the hook output of container web on node1, and do not leave it"),
-        (4, 0, "the probes leave container web on node1 for B, and do not reach host node1"),
-        (8, 0, "the probes leave host node1 for B, and do not reach host node2"),
-        (8, 14, "some of the probes leave host node1 for B, and do not reach host node2"),
+        (4, 0, "the probes leave container web on node1 through I for B, and do not reach host node1"),
+        (8, 0, "the probes leave host node1 through I for B, and do not reach host node2"),
+        (8, 14, "some of the probes leave host node1 through I for B, and do not reach host node2"),
         (10, 0, "the probes end in the routing of host node2, on their way from A to B"),
         (12, 0, "and do not reach container db on node2"),
         (16, 0, "the probes pass the firewall of container db on node2, which sends no answer"),
-        (24, 0, "the answers leave host node2 for B, and do not reach host node1"),
+        (24, 0, "the answers leave host node2 through I for B, and do not reach host node1"),
         (32, 0, "fails: no answer"),
     ] {
         let step = located("db:5432", &traces(sides, left));
@@ -85,5 +86,28 @@ fn a_silent_datagram_counts_only_where_the_trace_has_seen_it() {
         (Traces::new(), "an empty datagram was not refused"),
     ] {
         assert!(located("db:5432/udp", &traces).evidence.starts_with(evidence), "{evidence}");
+    }
+}
+
+#[test]
+fn dockers_own_isolation_is_explained_and_never_opened() {
+    for (chain, translator, cure) in [
+        ("ip filter DOCKER-ISOLATION-STAGE-2", "", "docker network ls --filter id=0a1b"),
+        ("ip raw PREROUTING", "", "has the address (docker0)"),
+        ("ip filter DOCKER", "ip nat DOCKER (dnat)", "remove or correct that NAT rule"),
+    ] {
+        let mut traces = traces(5, 0);
+        let host = &mut traces.get_mut(&NodeId(1)).unwrap()[1];
+        host.translator = translator.into();
+        host.drops.push(RuleDrop {
+            chain: chain.into(),
+            interface: "br-0a1b".into(),
+            rule: r#"iifname != "docker0" drop"#.into(),
+            opening: "open".into(),
+            ..RuleDrop::default()
+        });
+
+        let step = located("db:5432", &traces);
+        assert!(step.commands.is_empty() && step.cure.contains(cure) && step.evidence.contains(translator), "{step:?}");
     }
 }

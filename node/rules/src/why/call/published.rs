@@ -98,7 +98,9 @@ impl Published {
 
     /// Returns the step of the service, and the steps of its worst backend.
     pub(super) fn steps(&self, result: Option<&ProbeResult>, backends: &[[Gathered; 2]]) -> Vec<WalkStep> {
-        let works = result.is_some_and(|result| is_answered(result) && result.lost + result.refused == 0);
+        // Of several backends, one can fail while the others answer.
+        let is_clean = |result: &ProbeResult| self.ways.len() == 1 || result.lost + result.refused == 0;
+        let works = result.is_some_and(|result| is_answered(result) && is_clean(result));
 
         let of_backend = |(way, gathered): (&Way, &[Gathered; 2])| {
             let facts = gathered.each_ref().map(|facts| facts.as_ref().ok());

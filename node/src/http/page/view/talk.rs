@@ -14,6 +14,8 @@ const ROW: usize = 68;
 const MARGIN: usize = 16;
 /// Distance between two lanes.
 const SPREAD: usize = 18;
+/// Maximum number of projects with a drawing. The others get a link.
+const MAX_PROJECTS: usize = 3;
 /// Maximum number of ports in a label.
 const MAX_PORTS: usize = 2;
 
@@ -23,23 +25,42 @@ impl PageView<'_> {
         let Some(survey) = self.reports.survey.as_ref() else {
             return html! {};
         };
-        let graph =
-            Graph::of(survey.listed.connections.iter().filter(|of| network.is_none_or(|name| of.network == name)));
-        let layout = graph.layout();
+        let shown = survey.listed.connections.iter().filter(|of| network.is_none_or(|name| of.network == name));
+        let mut graphs = Graph::of_projects(shown);
+        graphs.sort_by_key(|graph| title(graph) != self.location.get("project"));
+        let (drawn, others) = graphs.split_at(graphs.len().min(MAX_PROJECTS));
 
         html! {
             div id="talk" {
-                @if !graph.lines.is_empty() { (drawing(&graph, &layout)) (rows(&graph, &layout)) }
-                p { small {
-                    @if graph.lines.is_empty() { "No connections" } @else { "Connections" }
-                    " of the last minute, without resets, most UDP and the way out. "
-                    @if graph.omitted > 0 {
-                        b { (counted(graph.omitted, "more line")) } ": open a network, or run pontoon connections. "
+                @for graph in drawn { (figure(graph)) }
+                @if !others.is_empty() {
+                    nav.row aria-label="More projects" {
+                        small { "More projects:" }
+                        @for graph in others { a href=(self.location.with("project", title(graph))) { (title(graph)) } }
                     }
+                }
+                p { small {
+                    @if drawn.is_empty() { "No connections" } @else { "Connections" }
+                    " of the last minute, without resets, most UDP and the way out. "
                     @if let Some(warning) = survey.listed.warnings.first() { "Incomplete: " (warning) "." }
                 } }
             }
         }
+    }
+}
+
+fn title(graph: &Graph) -> &str {
+    if graph.project.is_empty() { "without Compose" } else { &graph.project }
+}
+
+fn figure(graph: &Graph) -> Markup {
+    let layout = graph.layout();
+
+    html! {
+        h3.quiet { (title(graph)) }
+        (drawing(graph, &layout))
+        (rows(graph, &layout))
+        @if graph.omitted > 0 { p { small { (counted(graph.omitted, "more line")) ": see pontoon connections" } } }
     }
 }
 
@@ -66,7 +87,8 @@ fn note(graph: &Graph, group: &Group) -> String {
     let hosts = Vec::from_iter(graph.hosts.get(group).into_iter().flatten().map(String::as_str));
     let hosts = if hosts.len() > 2 { counted(hosts.len(), "host") } else { hosts.join(", ") };
 
-    Vec::from_iter([&*group.project, &hosts].into_iter().filter(|part| !part.is_empty())).join(" · ")
+    let project = if group.project == graph.project { "" } else { &group.project };
+    Vec::from_iter([project, &hosts].into_iter().filter(|part| !part.is_empty())).join(" · ")
 }
 
 fn shortened(text: &str, most: usize) -> String {
@@ -75,7 +97,7 @@ fn shortened(text: &str, most: usize) -> String {
 
 fn rows(graph: &Graph, layout: &Layout<'_>) -> Markup {
     let mut lines = Vec::from_iter(&graph.lines);
-    lines.sort_by_key(|line| (line.fate, &line.to.project, layout.boxes[&line.from]));
+    lines.sort_by_key(|line| (line.fate, layout.boxes[&line.from]));
     let end = |group: &Group| html! { span.chip { b { (group.name) } " " small { (note(graph, group)) } } };
 
     html! {
@@ -146,7 +168,7 @@ fn wire(Route { line, cells }: &Route<'_>, is_backward: bool) -> Markup {
         (_, false) => format!("M{} {}m-8 -5l7 5l-7 5", left(last), y(last)),
         (_, true) => format!("M{} {}m8 -5l-7 5l7 5", left(first) + BOX_WIDTH, y(first)),
     };
-    let label_x = if second.row < first.row { left(second) - GAP * 2 / 3 } else { left(second) - GAP * 2 / 5 };
+    let label_x = if second.row < first.row { left(second) - GAP * 2 / 3 } else { left(second) - GAP * 9 / 20 };
 
     html! {
         g.wire.(class(line.fate)) {

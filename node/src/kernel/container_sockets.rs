@@ -1,0 +1,162 @@
+//! The sockets of a container: `ss -tuan`.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::net::SocketAddr;
+
+use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use netlink_packet_sock_diag::{SockDiagMessage, constants as diag};
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use pontoon_rules::connections::{OwnSocket, SocketState};
+use pontoon_store::model::object::{Family, Sandbox};
+use pontoon_store::model::port::Port;
+use pontoon_store::model::service::Protocol;
+
+use super::netns;
+use super::ports::parse_address;
+use super::socket::{MAX_DATAGRAM_BYTES, connect};
+
+/// Maximum number of listeners in an answer.
+const MAX_LISTENERS: usize = 64;
+/// Number of sockets of one protocol and family after which the reading ends.
+pub(crate) const MAX_SOCKETS: usize = 20_000;
+
+/// Returns the listeners of a protocol in the calling thread's namespace, those nearest to a port first.
+pub(crate) fn listeners(near: Port) -> io::Result<Vec<SocketAddr>> {
+    let listening = sockets(near.protocol)?.into_iter().filter(|socket| socket.state == SocketState::Listening);
+    let mut found: Vec<SocketAddr> = listening.map(|socket| socket.own).collect();
+
+    found.sort_by_key(|at| (at.port().abs_diff(near.number), *at));
+    found.dedup();
+    found.truncate(MAX_LISTENERS);
+    Ok(found)
+}
+
+/// Returns the number of connections to a port that wait for their program, in the calling thread's namespace.
+pub(crate) fn unaccepted(port: u16) -> io::Result<u32> {
+    let is_listener = |socket: &OwnSocket| socket.state == SocketState::Listening && socket.own.port() == port;
+    Ok(sockets(Protocol::Tcp)?.into_iter().filter(is_listener).map(|socket| socket.queued).sum())
+}
+
+/// Returns the sockets of a container. `None`: the container has ended.
+pub(crate) fn sockets_in(sandbox: &Sandbox) -> Option<Vec<OwnSocket>> {
+    let both = || Ok([sockets(Protocol::Tcp)?, sockets(Protocol::Udp)?].concat());
+    netns::socket_in(&netns::open_sandbox(sandbox).ok()?.file, both).ok()
+}
+
+fn sockets(protocol: Protocol) -> io::Result<Vec<OwnSocket>> {
+    let mut found = Vec::new();
+
+    for family in [Family::V4, Family::V6] {
+        // For TCP, `/proc` takes twenty times as long, but needs no module of the kernel.
+        let quick = (protocol == Protocol::Tcp).then(|| tcp_from_netlink(family)).flatten();
+        found.extend(quick.map_or_else(|| from_proc(protocol, family), Ok)?);
+    }
+    Ok(found)
+}
+
+/// Returns `None` for a connection that has not opened yet.
+fn socket(protocol: Protocol, own: SocketAddr, peer: SocketAddr, state: u8, queued: u32) -> Option<OwnSocket> {
+    let state = match state {
+        diag::TCP_LISTEN => SocketState::Listening,
+        diag::TCP_CLOSE if protocol == Protocol::Udp => SocketState::Listening,
+        diag::TCP_ESTABLISHED | diag::TCP_CLOSE_WAIT => SocketState::Open,
+        diag::TCP_FIN_WAIT1 | diag::TCP_FIN_WAIT2 | diag::TCP_TIME_WAIT | diag::TCP_CLOSING => SocketState::Closed,
+        _ => return None,
+    };
+    Some(OwnSocket { protocol, own, peer, state, queued })
+}
+
+fn tcp_from_netlink(family: Family) -> Option<Vec<OwnSocket>> {
+    let netlink = connect(NETLINK_SOCK_DIAG).ok()?;
+    netlink.send(&request(family), 0).ok()?;
+
+    let mut found = Vec::new();
+    let mut datagram = Vec::with_capacity(MAX_DATAGRAM_BYTES);
+    while found.len() < MAX_SOCKETS {
+        datagram.clear();
+        netlink.recv(&mut datagram, libc::MSG_DONTWAIT).ok()?;
+
+        let mut rest = &datagram[..];
+        while !rest.is_empty() {
+            let message = NetlinkMessage::<SockDiagMessage>::deserialize(rest).ok()?;
+            rest = rest.get(message.header.length as usize..)?;
+
+            let answer = match message.payload {
+                NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(answer)) => answer.header,
+                NetlinkPayload::Done(end) if end.code == 0 => return Some(found),
+                _ => return None,
+            };
+            let own = SocketAddr::new(answer.socket_id.source_address, answer.socket_id.source_port);
+            let peer = SocketAddr::new(answer.socket_id.destination_address, answer.socket_id.destination_port);
+            found.extend(socket(Protocol::Tcp, own, peer, answer.state, answer.recv_queue));
+        }
+    }
+    Some(found)
+}
+
+fn request(family: Family) -> Vec<u8> {
+    let mut message = NetlinkMessage::from(SockDiagMessage::InetRequest(InetRequest {
+        family: if family == Family::V4 { diag::AF_INET } else { diag::AF_INET6 },
+        protocol: diag::IPPROTO_TCP,
+        extensions: ExtensionFlags::empty(),
+        states: StateFlags::all(),
+        socket_id: SocketId::new_v4(),
+    }));
+    message.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    message.finalize();
+
+    let mut bytes = vec![0; message.buffer_len()];
+    message.serialize(&mut bytes);
+    bytes
+}
+
+fn from_proc(protocol: Protocol, family: Family) -> io::Result<Vec<OwnSocket>> {
+    let table =
+        match File::open(format!("/proc/thread-self/net/{protocol}{}", if family == Family::V4 { "" } else { "6" })) {
+            // The kernel lacks IPv6.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            table => BufReader::new(table?),
+        };
+    table.lines().filter_map(|line| line.map(|line| parse(&line, protocol)).transpose()).take(MAX_SOCKETS).collect()
+}
+
+fn parse(line: &str, protocol: Protocol) -> Option<OwnSocket> {
+    let end = |field: &str| {
+        let (address, port) = field.split_once(':')?;
+        Some(SocketAddr::new(parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
+    };
+
+    let [_, own, peer, state, queues, ..] = Vec::from_iter(line.split_whitespace())[..] else { return None };
+    let queued = u32::from_str_radix(queues.split_once(':')?.1, 16).ok()?;
+    socket(protocol, end(own)?, end(peer)?, u8::from_str_radix(state, 16).ok()?, queued)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn netlink_and_proc_have_the_same_connection() {
+        for (address, family) in [("127.0.0.1:0", Family::V4), ("[::1]:0", Family::V6)] {
+            let listener = TcpListener::bind(address).unwrap();
+            let peer = listener.local_addr().unwrap();
+            let client = TcpStream::connect(peer).unwrap();
+            let own = client.local_addr().unwrap();
+
+            for found in [tcp_from_netlink(family).unwrap(), from_proc(Protocol::Tcp, family).unwrap()] {
+                assert!(found.contains(&OwnSocket {
+                    protocol: Protocol::Tcp,
+                    own,
+                    peer,
+                    state: SocketState::Open,
+                    queued: 0
+                }));
+                assert!(found.iter().any(|of| of.own == peer && of.state == SocketState::Listening && of.queued == 1));
+            }
+        }
+    }
+}
