@@ -98,7 +98,7 @@ pub(crate) async fn finish(member: &Member, tag: u32) -> Option<Vec<NamespaceTra
 /// Deletes the tables that a killed daemon has left.
 pub(crate) async fn sweep(member: Arc<Member>, names: KernelNames) {
     let mut passes = member.reconciler.status();
-    member.unless_stopped(async { drop(passes.wait_for(|status| status.first_pass_done).await) }).await;
+    member.unless_stopped(async { passes.wait_for(|status| status.first_pass_done).await.is_ok() }).await;
 
     let mut sites = vec![Site::Host(0), Site::Overlay];
     sites.extend(
