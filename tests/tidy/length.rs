@@ -1,4 +1,4 @@
-//! Maximum lengths of files and functions.
+//! Maximum lengths of files and functions. Blank lines and comments do not count.
 
 use crate::files::{Tree, code};
 use crate::{expect_found, expect_none};
@@ -7,7 +7,7 @@ const FUNCTION_LINES: usize = 70;
 const FILE_LINES: usize = 700;
 
 fn long_files(tree: &Tree) -> Vec<String> {
-    let long = tree.ending(".rs").map(|(path, text)| (path, text.lines().count()));
+    let long = tree.ending(".rs").map(|(path, text)| (path, lines_of_code(text.lines())));
     let long = long.filter(|&(_, lines)| lines > FILE_LINES);
     long.map(|(path, lines)| format!("{path}: {lines} lines; {FILE_LINES} are the limit")).collect()
 }
@@ -15,7 +15,8 @@ fn long_files(tree: &Tree) -> Vec<String> {
 fn long_functions(tree: &Tree) -> Vec<String> {
     let mut offences = Vec::new();
     for (path, text) in tree.ending(".rs") {
-        for (line, name, length) in functions(&code(text)) {
+        for Function { name, line, span } in functions(&code(text)) {
+            let length = lines_of_code(text.lines().skip(line - 1).take(span));
             if length > FUNCTION_LINES {
                 offences.push(format!("{path}:{line}: {name} has {length} lines; {FUNCTION_LINES} are the limit"));
             }
@@ -24,15 +25,28 @@ fn long_functions(tree: &Tree) -> Vec<String> {
     offences
 }
 
-/// Returns the line, the name and the number of lines of each function with a body.
-fn functions(code: &str) -> Vec<(usize, String, usize)> {
+/// Counts the lines that are neither blank nor a comment.
+fn lines_of_code<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
+    lines.map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+}
+
+/// A function with a body.
+struct Function {
+    name: String,
+    /// First line of the signature, counted from 1.
+    line: usize,
+    /// Number of all lines from the signature to the end of the body.
+    span: usize,
+}
+
+fn functions(code: &str) -> Vec<Function> {
     let mut found = Vec::new();
     for (at, _) in code.match_indices("fn ") {
         let in_word = code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
         let name: String = code[at + 3..].chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-        let Some(length) = body(&code[at..]) else { continue };
+        let Some(span) = body(&code[at..]) else { continue };
         if !in_word && !name.is_empty() {
-            found.push((code[..at].lines().count().max(1), name, length));
+            found.push(Function { name, line: code[..at].matches('\n').count() + 1, span });
         }
     }
     found
@@ -68,7 +82,8 @@ fn functions_are_short() {
 
 #[test]
 fn a_long_file_is_found() {
-    let (long, short) = ("x\n".repeat(701), "x\n".repeat(700));
+    let long = "x\n".repeat(701);
+    let short = "x\n\n// A reason.\n".repeat(700);
     expect_found(long_files, ("a/b.rs", &long), ("a/b.rs", &short));
 }
 
@@ -76,6 +91,7 @@ fn a_long_file_is_found() {
 fn a_long_function_is_found() {
     let function =
         |lines: usize| format!("trait T {{ fn none(a: [u8; 3]); }}\nfn f() {{\n{}}}\n", "g(\"}\");\n".repeat(lines));
-    let (long, short) = (function(69), function(68));
+    let long = function(69);
+    let short = function(68).replace(");\n", ");\n\n    // A reason.\n");
     expect_found(long_functions, ("a.rs", &long), ("a.rs", &short));
 }
