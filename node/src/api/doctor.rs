@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status};
 
 use super::ping::ping;
 use super::status::{self, Answers};
+use super::{LOG_HINT, warnings};
 use crate::daemon::Daemon;
 use crate::diagnosis::{advice, blocking, locate};
 use crate::member::Member;
@@ -222,7 +223,7 @@ fn findings(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Ve
     }
     if let Some(place) = place {
         found.push(doctor::copy(place));
-        found.extend(of_addresses(place));
+        found.extend(warnings::address_findings(place));
         found.extend(doctor::peers(place, &seen.greetings));
         found.extend(doctor::paths(place, &seen.paths.0, &seen.paths.1, &seen.probes, &seen.greetings));
         found.extend(doctor::narrow_paths(place.state));
@@ -259,17 +260,6 @@ fn of_encryption(place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
     }
     found
 }
-
-/// Returns problems with this node's addresses on this host.
-pub(crate) fn of_addresses(place: &ClusterView<'_>) -> Vec<Finding> {
-    match host::interface_addresses() {
-        Ok(known) => doctor::addresses(place, &known),
-        Err(error) => vec![Finding::warning(Check::Ports, error.message, LOG_HINT)],
-    }
-}
-
-/// Advice after a failed check.
-const LOG_HINT: &str = "see the log of pontoond";
 
 fn of_engine(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
     let (Some(docker), Some((engine, plugin))) = (&daemon.config.docker, &seen.engine) else {

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::access::origin;
 use crate::api::status::data_paths;
-use crate::api::{encryption, inquiry};
+use crate::api::{encryption, responder};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
@@ -49,7 +49,7 @@ impl NetworkService for Networks {
         // The reports come first, so that an automatic subnet avoids the newest routes and networks.
         let engines = if wait { Some(RunningEngines::ask_all(&self.0, &member).await) } else { None };
         if !wait && wanted.subnets.is_empty() {
-            inquiry::report_engine(&self.0, &member).await;
+            responder::report_engine(&self.0, &member).await;
         }
 
         let mut network = expect_network(member.propose(Command::CreateNetwork(wanted), origin.as_ref()).await?)?;

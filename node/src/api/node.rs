@@ -8,7 +8,7 @@ use pontoon_store::model::command::{Command, Outcome};
 use tonic::{Request, Response, Status};
 
 use crate::api::access::origin;
-use crate::api::{encryption, token, voting};
+use crate::api::{encryption, members, token, voting};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::lifecycle;
@@ -32,7 +32,7 @@ impl NodeService for Nodes {
         let has_read = basis.of(&member.store().state()).linearizable;
         Ok(Response::new(member.with_reach(&member.heard_leader(has_read), |reach, status| {
             let state = reach.place.state;
-            let nodes = super::members(&member, reach, status, state.nodes.values());
+            let nodes = members::describe(&member, reach, status, state.nodes.values());
             v1::ListNodesResponse { nodes, freshness: Some(basis.of(state)) }
         })))
     }
@@ -50,7 +50,8 @@ impl NodeService for Nodes {
         let node = objects::find_node(&freshness.look(&member), &request.node)?.clone();
         let has_read = freshness.of(&freshness.look(&member)).linearizable;
         let contact = member.heard_leader(has_read);
-        let shown = member.with_reach(&contact, |reach, status| super::members(&member, reach, status, [&node]).pop());
+        let shown =
+            member.with_reach(&contact, |reach, status| members::describe(&member, reach, status, [&node]).pop());
         let state = freshness.look(&member);
         let endpoints = objects::endpoints(&state, state.containers_of_node(node.id));
         let endpoints = objects::with_dead_hosts(&member, endpoints);

@@ -9,6 +9,7 @@ use pontoon_rules::ping::{Sender, Target, TunnelWay, find_with, tunnel_to};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::Node;
 
+use super::micros;
 use crate::daemon::Daemon;
 use crate::diagnosis::blocking;
 use crate::error::{DaemonError, ErrorKind};
@@ -157,8 +158,4 @@ fn cannot_send(why: &str) -> DaemonError {
 
 fn largest(sizes: &PathSizes) -> u32 {
     sizes.values().filter_map(|sizes| sizes.last().copied()).max().unwrap_or_default()
-}
-
-pub(super) fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

@@ -10,12 +10,10 @@ use pontoon_rules::{fast_path, paths};
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::state::State;
 use pontoon_store::model::voters;
-use pontoon_store::tasks::{TaskReport, TaskState};
 use pontoon_store::{RollbackStatus, StoreStatus};
 use tokio::time::timeout;
 
-use super::{encryption, warnings};
-use crate::api;
+use super::{encryption, members, tasks, warnings};
 use crate::daemon::Daemon;
 use crate::diagnosis::{advice, locate};
 use crate::member::Member;
@@ -89,7 +87,7 @@ pub(crate) async fn test_nodes(daemon: &Daemon, member: &Member) {
 /// Returns the status, and its verdict.
 pub(crate) fn describe(daemon: &Daemon, member: Option<&Member>, answers: &Answers) -> (v1::StatusResponse, Finding) {
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    let mut response = v1::StatusResponse { version, tasks: tasks(daemon), ..v1::StatusResponse::default() };
+    let mut response = v1::StatusResponse { version, tasks: tasks::describe(daemon), ..v1::StatusResponse::default() };
     let verdict = match (member, daemon.check_original()) {
         (Some(member), _) => describe_member(daemon, member, answers, &mut response),
         (None, Err(copy)) => Finding::failure(Check::Status, copy.message, copy.hint),
@@ -106,7 +104,7 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
     member.with_reach(&answers.contact, |reach, status| {
         let state = reach.place.state;
         describe_store(member, state, status, response);
-        response.members = api::members(member, reach, status, state.nodes.values());
+        response.members = members::describe(member, reach, status, state.nodes.values());
         response.tolerates = count(reach.tolerated());
         response.warnings = warnings::of_cluster(member, reach, status, &outlook);
         response.warnings.extend(warnings::of_own_host(daemon, member, reach, status));
@@ -154,27 +152,6 @@ fn describe_store(member: &Member, state: &State, status: &StoreStatus, response
     response.cluster = state.cluster.as_ref().map(Into::into);
     response.state_hash = status.state_hash.map(|hash| hash.to_string()).unwrap_or_default();
     response.certificate_until_ms = member.store().key().certified().map_or(0, |own| own.until.0);
-}
-
-pub(super) fn tasks(daemon: &Daemon) -> Vec<v1::TaskStatus> {
-    daemon.tasks.reports().into_iter().map(task).collect()
-}
-
-fn task(report: TaskReport) -> v1::TaskStatus {
-    let state = match report.state {
-        TaskState::Idle => v1::TaskState::Idle,
-        TaskState::Running => v1::TaskState::Running,
-        TaskState::Failing => v1::TaskState::Failing,
-        TaskState::Stopped => v1::TaskState::Stopped,
-    };
-    v1::TaskStatus {
-        name: report.name,
-        state: state.into(),
-        runs: report.runs,
-        failures: report.failures,
-        last_error: report.last_error.unwrap_or_default(),
-        last_run_ms: report.last_run.map_or(0, |time| time.0),
-    }
 }
 
 /// Returns the path of each network with a container on this node.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::doctor::{Finding, narrow_paths, overflow};
+use pontoon_rules::doctor::{self, Check, ClusterView, Finding, narrow_paths, overflow};
 use pontoon_rules::hosts::Outage;
 use pontoon_rules::verdict::Reach;
 use pontoon_rules::{movable, paths, policy, refusals, services};
@@ -15,10 +15,11 @@ use pontoon_store::rt::{sleep_until, wall_clock};
 use pontoon_store::{Cadence, DiskLevel, Outlook, StoreStatus, WARNING_LIFE};
 use tokio::time::Instant;
 
-use super::{doctor, encryption, status, voting};
+use super::{LOG_HINT, encryption, tasks, voting};
 use crate::daemon::Daemon;
 use crate::diagnosis::advice::{OF_OTHER, fit_to_firewall};
 use crate::error::NOT_HEARD_HINT;
+use crate::host;
 use crate::lifecycle::{lock, renewal};
 use crate::member::monitors::{clock, report};
 use crate::member::{Member, cluster_view, rollback};
@@ -38,7 +39,7 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
     warnings.extend(state.nodes.values().filter_map(|node| small_mtu(node, state)));
     warnings.extend(narrow_paths(state).into_iter().map(Finding::warning_text));
     warnings.extend(standing_still(state, status));
-    let addresses = doctor::of_addresses(&reach.place).into_iter();
+    let addresses = address_findings(&reach.place).into_iter();
     warnings.extend(addresses.map(|finding| format!("{}: {}", finding.evidence, finding.cure)));
     let apart = rollback::apart(state, status).into_iter();
     warnings.extend(apart.map(|apart| format!("{}; {}", apart.evidence, apart.cure)));
@@ -57,6 +58,14 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
     let of_services = services::warnings(state, &member.own.services.facts(), member.store().observes());
     warnings.extend(limited(of_services.into_iter().map(|warning| warning.text), "services"));
     warnings
+}
+
+/// Returns problems with this node's addresses on this host.
+pub(super) fn address_findings(place: &ClusterView<'_>) -> Vec<Finding> {
+    match host::interface_addresses() {
+        Ok(known) => doctor::addresses(place, &known),
+        Err(error) => vec![Finding::warning(Check::Ports, error.message, LOG_HINT)],
+    }
 }
 
 fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<String> {
@@ -177,7 +186,7 @@ async fn to_post(daemon: &Daemon) -> Option<Post> {
         ((status.term, status.raft_id), of_own_host(daemon, &member, reach, status), paths)
     });
     warnings.extend(member.reconciler.status().borrow().failures.first().map(|step| format!("a step fails: {step}")));
-    warnings.extend(of_tasks(&status::tasks(daemon)));
+    warnings.extend(of_tasks(&tasks::describe(daemon)));
     fit_to_firewall(&member, warnings.iter_mut().collect()).await;
     Some(Post { key, at: Instant::now(), content: v1::PostWarningsRequest { warnings, paths } })
 }

@@ -1,0 +1,148 @@
+//! Answers of this node to the inquiries of all nodes.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_proto::v1;
+use pontoon_rules::object::Scope;
+use pontoon_rules::policy::Policy;
+use pontoon_rules::services::{reports, running_containers};
+use pontoon_store::model::id::{EndpointId, NetworkId};
+use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::rt::wall_clock;
+use tonic::Status;
+
+use super::inquiry::{ANSWER_TIMEOUT, TOO_MANY_DROPS};
+use crate::daemon::Daemon;
+use crate::diagnosis::{blocking, traces};
+use crate::docker;
+use crate::error::{DaemonError, ErrorKind};
+use crate::host;
+use crate::member::Member;
+use crate::member::containers::{introduction, removal, sharing};
+use crate::member::events::history::Topic;
+use crate::member::monitors::{drops, holders, returns};
+
+/// Maximum time for a look at the engine and the report of this host.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Lets this daemon answer inquiries.
+pub(crate) fn serve(daemon: &Arc<Daemon>) {
+    let weak = Arc::downgrade(daemon);
+    daemon.slot.answer_inquiries(move |request| {
+        let daemon = weak.upgrade().ok_or_else(|| Status::unavailable("the daemon stops"));
+        Box::pin(async move { Ok(answer(&*daemon?, request).await?) })
+    });
+}
+
+async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::InquireResponse, DaemonError> {
+    let (member, mut answer) = (daemon.member()?, v1::InquireResponse::default());
+    for_why(daemon, &member, &request, &mut answer).await?;
+    for rows in request.unreported {
+        sharing::receive(&member, rows)?;
+    }
+    if let Some(row) = request.starting {
+        introduction::acknowledge(&member, row).await?;
+    }
+    if request.report_of > 0 {
+        removal::finish_report(&member, NetworkId(request.report_of)).await?;
+    }
+    if !request.running.is_empty() {
+        answer.not_running = returns::not_running(&member, request.running).await?;
+    }
+    if request.index > 0 {
+        catch_up(daemon, &member, LogIndex(request.index), &mut answer).await?;
+    }
+    if request.drops_of > 0 {
+        answer.problems.extend(drops::collect(&member, &daemon.config.names()).await.err());
+        add_drops(&member, NetworkId(request.drops_of), &mut answer);
+    }
+    answer.history = request.history.map(|query| member.events.history.lock().read(&[Topic::Host], &query));
+    if request.engine {
+        answer.engine = report_engine(daemon, &member).await;
+    }
+    if request.connections {
+        super::connections::add_sample(daemon, &member, &mut answer).await;
+    }
+    if request.holders {
+        answer.holders = blocking(move || Ok(holders::own(&member))).await.unwrap_or_default();
+    }
+    Ok(answer)
+}
+
+/// Answers the questions about a connection.
+async fn for_why(
+    daemon: &Daemon,
+    member: &Member,
+    request: &v1::InquireRequest,
+    answer: &mut v1::InquireResponse,
+) -> Result<(), DaemonError> {
+    if request.excused > 0 {
+        answer.problems.extend(traces::excuse(daemon, member, EndpointId(request.excused)).await.err());
+    }
+    if let Some(end) = &request.end {
+        answer.end = Some(Box::pin(super::why::end::facts(daemon, member, end.clone())).await?);
+    }
+    if !request.container.is_empty() {
+        answer.containers = Box::pin(docker::runs::called(daemon, &request.container)).await;
+    }
+    if let Ok(address) = request.address.parse::<IpAddr>() {
+        answer.has_address = host::interface_addresses()?.iter().any(|own| own.address.addr() == address);
+    }
+
+    if let Some(trace) = &request.start_trace {
+        traces::start(daemon, member, trace.clone()).await?;
+    }
+    if let Some(probe) = &request.probe {
+        let sent = traces::send(daemon, member, probe.clone()).await;
+        answer.probe = Some(sent.map_err(|reason| DaemonError::new(ErrorKind::Kernel, reason, "ask again"))?);
+    }
+    if request.finish_trace > 0 {
+        answer.traces = traces::finish(member, request.finish_trace).await.unwrap_or_default();
+    }
+    Ok(())
+}
+
+/// Looks at the engine, and reports this host's newest routes and subnets. Returns the engine, if it runs or starts.
+pub(super) async fn report_engine(daemon: &Daemon, member: &Member) -> Option<v1::RunningEngine> {
+    let end = tokio::time::Instant::now() + REPORT_TIMEOUT;
+    let engine = docker::foreign::look(daemon).await;
+
+    // The task that reports the host shows a failure.
+    let _ = tokio::time::timeout_at(end, docker::report_host(daemon, member)).await;
+    engine
+}
+
+async fn catch_up(
+    daemon: &Daemon,
+    member: &Member,
+    index: LogIndex,
+    answer: &mut v1::InquireResponse,
+) -> Result<(), DaemonError> {
+    if member.store().state().applied_index < index {
+        member.refresh().await?;
+    }
+    let running = daemon.names.observations().borrow().as_deref().map(running_containers).unwrap_or_default();
+    let is_reported = || reports(&member.store().state(), member.node(), &running).0.is_empty();
+    // The labels of a container that stops meanwhile are never reported.
+    let _ = tokio::time::timeout(ANSWER_TIMEOUT / 3, member.store().applied().wait_for(|_| is_reported())).await;
+    let report = member.reconciler.pass_for([]).await?;
+    answer.index = report.index.0;
+    answer.problems.extend(report.failures.iter().filter(|of| of.scope == Scope::Node).map(ToString::to_string));
+    let unpoliced = member.reconciler.status().borrow().facts.unpoliced.clone();
+    answer.problems.extend(unpoliced.map(|_| {
+        "the host cannot load the rules, and disconnects its containers from enforced networks; run pontoon doctor there".to_owned()
+    }));
+    Ok(())
+}
+
+fn add_drops(member: &Member, network: NetworkId, answer: &mut v1::InquireResponse) {
+    let (drops, own) = (member.monitors.drops.lock(), member.own.services.facts());
+    let view = member.view();
+    let Some(network) = view.networks.get(&network) else { return };
+    let (listed, is_cut) = drops.log.list(&Policy::of(&view, network, &own, &BTreeSet::new()), wall_clock());
+    answer.drops = listed;
+    answer.problems.extend((is_cut || drops.is_full).then(|| TOO_MANY_DROPS.to_owned()));
+}
