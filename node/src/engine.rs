@@ -1,6 +1,6 @@
 //! Facts about this host's container engine that the cluster's state does not have.
 
-mod silence;
+mod quorum;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use pontoon_rules::observed::HostFacts;
-pub(crate) use silence::{CLUSTER_TIMEOUT, Silence};
+pub(crate) use quorum::{CLUSTER_TIMEOUT, Silence};
 
 /// Maximum age of a created container that is expected to start next. `docker run` starts a container within a second,
 /// on a busy host within a few seconds.

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 use self::rebind::{rebind, waiting};
-use super::patience::Patience;
+use super::address_wait::Patience;
 use crate::daemon::Daemon;
 use crate::engine::{CLUSTER_TIMEOUT, EngineFacts};
 use crate::error::DaemonError;

@@ -3,18 +3,18 @@
 //!
 //! - `plugin`, `wire`: plugin socket and its messages
 //! - `network`, `endpoint`, `ipam`: the calls of the driver; `driver` has the shared checks
-//! - `start`: addresses for a container; `starter` finds its name, and `patience` waits for a cooling address
+//! - `start`: addresses for a container; `starter` finds its name, and `address_wait` waits for a cooling address
 //! - `identity`: names and labels of a container before it runs
 //! - `handles`: pools for a network that Compose creates again without a majority
 //! - `legacy`: starts and stops in a cluster with a node of an earlier release
 //! - `engine`: client of the engine's API; `api` has the transport, and `listed` the objects
-//! - `observer`: follows the engine's events, and lists its networks and containers
+//! - `watcher`: follows the engine's events, and lists its networks and containers
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
 //! - `ignored`: settings of containers that have no effect
 //! - `revive`: containers that could not start without a majority
 //! - `rejoin`: takes the containers of an old host into a recovered cluster
 //! - `leave`: cleanup in the engine when the node leaves its cluster
-//! - `look`: checks of the engine and of the plugin socket for `pontoon doctor`
+//! - `checks`: checks of the engine and of the plugin socket for `pontoon doctor`
 //! - `runs`: single containers, for `pontoon why`
 //! - `exits`: containers that end by themselves
 //! - `sync`: loop that keeps the engine in sync with the cluster; `pontoon_rules::engine` decides
@@ -22,7 +22,9 @@
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
 //! responds. The test for a running prune, `starter` and `identity` are the exceptions, and have short timeouts.
 
+mod address_wait;
 mod api;
+mod checks;
 mod driver;
 mod endpoint;
 mod engine;
@@ -35,10 +37,7 @@ mod ipam;
 mod leave;
 mod legacy;
 mod listed;
-mod look;
 mod network;
-mod observer;
-mod patience;
 mod plugin;
 mod ports;
 pub(crate) mod rejoin;
@@ -47,11 +46,12 @@ pub(crate) mod runs;
 mod start;
 mod starter;
 mod sync;
+mod watcher;
 mod wire;
 
+pub(crate) use checks::{engine as look_at_engine, plugin as look_at_plugin, read_pools, settings as look_at_settings};
 pub(crate) use ipam::report_host;
 pub(crate) use leave::clean_up;
-pub(crate) use look::{engine as look_at_engine, plugin as look_at_plugin, read_pools, settings as look_at_settings};
 pub(crate) use plugin::serve;
 pub(crate) use sync::{EngineSync, run};
 

@@ -11,9 +11,9 @@ use tracing::{info, warn};
 
 use super::engine::{CheckScope, Engine, EngineError};
 use super::listed::Inspection;
-use super::observer::Observer;
 use super::plugin::UNANSWERED;
 use super::sync::EngineSync;
+use super::watcher::Observer;
 
 /// Time for the engine to record a failed start.
 const RECORDING_TIME: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use pontoon_store::model::object::{Endpoint, Family};
 use pontoon_store::model::rejection::Reason;
 use tokio::time::{Instant, sleep};
 
-use super::patience::Patience;
+use super::address_wait::Patience;
 use super::starter;
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
