@@ -1,22 +1,21 @@
 //! Types and functions of earlier releases that the daemon no longer uses.
 
+pub(crate) mod paths;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
 use pontoon_model::id::NodeId;
 use pontoon_model::state::State;
 
-use crate::desired::{KernelNames, desired};
-pub use crate::dns as names;
+pub use crate::dataplane::desired::KernelNames as Names;
+use crate::dataplane::desired::{KernelNames, desired};
+use crate::dataplane::nft::{Table, Type, Value};
+use crate::dataplane::object::{Key, Object};
+pub use crate::dataplane::object::{VethPeer as Peer, VxlanSettings as Tunnel};
+use crate::dataplane::observed::HostFacts;
+pub use crate::diagnosis::doctor::{ClusterView as ClusterPlace, Severity as Level};
 use crate::engine::{SeenAttachment, SeenEngine};
-use crate::nft::{Table, Type, Value};
-use crate::object::{Key, Object};
-use crate::observed::HostFacts;
-pub use crate::{
-    desired::KernelNames as Names,
-    doctor::{ClusterView as ClusterPlace, Severity as Level},
-    object::{VethPeer as Peer, VxlanSettings as Tunnel},
-};
 
 /// A set of the guard table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +42,7 @@ impl GuardSet {
 
     /// Returns the name in the table.
     pub fn name(self) -> &'static str {
-        crate::guard::table(true).sets[self as usize].name
+        crate::dataplane::guard::table(true).sets[self as usize].name
     }
 }
 
@@ -57,7 +56,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Returns the same table. `with_targets`: see [`crate::guard::table`]. `None`: an element is malformed.
+    /// Returns the same table. `with_targets`: see [`crate::dataplane::guard::table`]. `None`: an element is malformed.
     pub fn table(&self, with_targets: bool) -> Option<Table> {
         let parse = |(kind, text): (&Type, &String)| match kind {
             Type::Ifname => Some(Value::Ifname(text.clone())),
@@ -66,7 +65,7 @@ impl Guard {
             Type::Mark => text.parse().ok().map(Value::Mark),
             _ => text.parse().ok().map(Value::Address),
         };
-        let mut table = Table { altered: self.altered.clone(), ..crate::guard::table(with_targets) };
+        let mut table = Table { altered: self.altered.clone(), ..crate::dataplane::guard::table(with_targets) };
         for (set, parts) in &self.elements {
             let set = table.sets[*set as usize];
             let mut key = set.key.iter().chain(&set.value).zip(parts).map(parse).collect::<Option<Vec<_>>>()?;
@@ -91,12 +90,12 @@ pub fn guard(state: &State, me: NodeId, names: &KernelNames) -> Option<Guard> {
 
 impl fmt::Display for Guard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.table(true).unwrap_or_else(|| crate::guard::table(true)).fmt(f)
+        self.table(true).unwrap_or_else(|| crate::dataplane::guard::table(true)).fmt(f)
     }
 }
 
 /// Returns a note for each running container with the label `pontoon.service`, but without a network of Pontoon.
-/// [`crate::labels::engine_warnings`] covers all labels.
+/// [`crate::containers::labels::engine_warnings`] covers all labels.
 pub fn without_network(seen: &SeenEngine) -> impl Iterator<Item = String> {
     let is_ours = |on: &SeenAttachment| seen.networks.iter().any(|network| network.ours && network.name == on.name);
     let labelled = seen.containers.iter().filter(|container| !container.idle && seen.labelled.contains(&container.id));

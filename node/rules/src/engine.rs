@@ -16,8 +16,8 @@ use pontoon_model::service::HealthAndPorts;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
-use super::egress;
-use super::observed::HostFacts;
+use crate::dataplane::egress;
+use crate::dataplane::observed::HostFacts;
 
 mod cut_off;
 mod health;

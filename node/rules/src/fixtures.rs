@@ -14,7 +14,7 @@ use pontoon_model::object::{
 use pontoon_model::state::State;
 use proptest::prelude::*;
 
-use crate::observed::{Forwarding6, HostFacts};
+use crate::dataplane::observed::{Forwarding6, HostFacts};
 
 pub const ME: NodeId = NodeId(1);
 

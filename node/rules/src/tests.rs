@@ -30,13 +30,13 @@ use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Family, Netw
 use pontoon_model::state::State;
 use proptest::prelude::*;
 
-use super::desired::{Desired, KernelNames, desired};
-use super::diff::{Step, plan};
-use super::drift::drift;
-use super::object::{BridgeUse, Ipv6, Key, Kind, Object};
-use super::observed::{Forwarding6, HostFacts, Observed, SandboxState};
+use crate::dataplane::desired::{Desired, KernelNames, desired};
+use crate::dataplane::object::{BridgeUse, Ipv6, Key, Kind, Object};
+use crate::dataplane::observed::{Forwarding6, HostFacts, Observed, SandboxState};
 pub(crate) use crate::fixtures::*;
-use crate::memory::Memory;
+use crate::reconcile::diff::{Step, plan};
+use crate::reconcile::drift::drift;
+use crate::reconcile::memory::Memory;
 
 fn want(state: &State) -> Desired {
     desired(state, ME, &KernelNames::default(), &facts())

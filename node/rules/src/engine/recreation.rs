@@ -13,8 +13,8 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
-use crate::guard::{ALLOW_ROUTERS, allows_routers};
-use crate::{policy, refusals};
+use crate::dataplane::guard::{ALLOW_ROUTERS, allows_routers};
+use crate::features::{admission, policy};
 
 /// A user's creation of a network in an engine.
 #[derive(Debug, Clone, Copy)]

@@ -13,7 +13,7 @@ use pontoon_model::object::{Family, Labels, Network};
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
-use crate::compose;
+use crate::containers::compose;
 
 /// Maximum time for which the other engines do not get a new network of Compose.
 const WITHHELD: Duration = Duration::from_secs(5);

@@ -3,7 +3,7 @@
 use pontoon_model::object::HostRoute;
 
 use super::*;
-use crate::egress;
+use crate::dataplane::egress;
 
 #[test]
 fn the_gateway_bridge_gets_the_first_free_subnet() {

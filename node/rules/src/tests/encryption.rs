@@ -8,11 +8,11 @@ use pontoon_model::switch::{Switch, SwitchStep};
 use pontoon_model::time::Timestamp;
 
 use super::*;
-use crate::desired::vxlan_named;
-use crate::doctor::{self, Finding, Severity};
-use crate::ping::{Target, tunnel_to};
-use crate::wireguard::{PeerSession, TunnelLook};
-use crate::{path_mtu, probe};
+use crate::dataplane::desired::vxlan_named;
+use crate::dataplane::wireguard::{PeerSession, TunnelLook};
+use crate::dataplane::{path_mtu, probe};
+use crate::diagnosis::doctor::{self, Finding, Severity};
+use crate::diagnosis::ping::{Target, tunnel_to};
 
 const STEPS: [SwitchStep; 4] = [SwitchStep::Preparing, SwitchStep::Adding, SwitchStep::Sending, SwitchStep::Removing];
 

@@ -13,9 +13,9 @@ use pontoon_proto::v1::{ContainerRun, Event, EventFilter, Level};
 use super::scopes::crowd;
 use super::services::add_service;
 use super::*;
-use crate::events::{Exit, Exits, PathResults, RepairCount, Situation, Tracker, has_failed, selects};
-use crate::hosts::{Outage, Outages};
-use crate::services::{RunningContainer, ServiceFacts};
+use crate::cluster::hosts::{Outage, Outages};
+use crate::diagnosis::events::{Exit, Exits, PathResults, RepairCount, Situation, Tracker, has_failed, selects};
+use crate::features::services::{RunningContainer, ServiceFacts};
 
 const OTHER: NodeId = NodeId(2);
 const NEAR: EndpointId = EndpointId(2);

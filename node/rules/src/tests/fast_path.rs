@@ -1,8 +1,8 @@
 //! Objects and steps of the fast path.
 
 use super::*;
-use crate::desired::vxlan_name;
-use crate::fast_path::{MAX_SHORTCUTS, Support, data_paths};
+use crate::dataplane::desired::vxlan_name;
+use crate::dataplane::fast_path::{MAX_SHORTCUTS, Support, data_paths};
 
 /// Returns the desired objects with or without the fast path.
 pub(super) fn want_if(fast: bool, state: &State) -> Desired {

@@ -3,8 +3,8 @@
 use pontoon_model::log_index::LogIndex;
 
 use super::*;
-use crate::guard::{ALLOW_ROUTERS, Set, guard, socket_table};
-use crate::probe;
+use crate::dataplane::guard::{ALLOW_ROUTERS, Set, guard, socket_table};
+use crate::dataplane::probe;
 
 /// Returns the keys of all objects except the objects of the probe network.
 fn without_probes(desired: &Desired) -> Vec<&Key> {

@@ -8,11 +8,11 @@ use pontoon_model::object::Labels;
 use pontoon_model::workload::Workload;
 
 use super::*;
-use crate::labels::keys::{KEYS, KeyKind, KeyPlace};
-use crate::labels::limits;
-use crate::movable::{self, MOVABLE_LABEL};
-use crate::policy::{ALLOW_LABEL, label};
-use crate::services::{ContainerLabels, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL, declarations};
+use crate::containers::labels::keys::{KEYS, KeyKind, KeyPlace};
+use crate::containers::labels::limits;
+use crate::features::movable::{self, MOVABLE_LABEL};
+use crate::features::policy::{ALLOW_LABEL, label};
+use crate::features::services::{ContainerLabels, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL, declarations};
 
 fn labels(service: &str, ports: &str) -> Labels {
     [(SERVICE_LABEL.into(), service.into()), (PUBLISH_LABEL.into(), ports.into())].into()
@@ -121,8 +121,8 @@ fn a_port_stays_closed_if_its_label_names_a_wrong_network() {
 fn a_job_of_compose_declares_nothing_unless_it_has_the_alias_of_its_service() {
     let (mut world, network) = World::with_network();
     let mut given = labels("web", "80");
-    given.insert(crate::compose::ONE_OFF.into(), "True".into());
-    given.insert(crate::compose::SERVICE.into(), "front".into());
+    given.insert(crate::containers::compose::ONE_OFF.into(), "True".into());
+    given.insert(crate::containers::compose::SERVICE.into(), "front".into());
 
     run(&mut world, &network, "shop-front-run-87bd", given.clone());
     assert_eq!(lead(&mut world, 600), (Vec::new(), String::new()));
@@ -162,8 +162,11 @@ fn an_image_declares_nothing_and_can_still_be_selected() {
 fn a_renamed_service_gets_its_port_at_once_and_the_old_name_returns_to_the_container() {
     let (mut world, network) = World::with_network();
     let is_service = |state: &State| {
-        let (ended, facts) = (BTreeSet::new(), crate::services::ServiceFacts::default());
-        crate::dns::Directory::of_network(state, &network, &ended).with_services(&facts).service("web").is_some()
+        let (ended, facts) = (BTreeSet::new(), crate::features::services::ServiceFacts::default());
+        crate::features::dns::Directory::of_network(state, &network, &ended)
+            .with_services(&facts)
+            .service("web")
+            .is_some()
     };
     let old = run(&mut world, &network, "web", labels("web", "80"));
     lead(&mut world, 0);
@@ -188,7 +191,7 @@ fn a_label_outside_our_networks_is_named() {
         labelled: ["app".into(), "bridge".into()].into(),
         ..Default::default()
     };
-    let notes: Vec<_> = crate::services::without_network(&seen).collect();
+    let notes: Vec<_> = crate::features::services::without_network(&seen).collect();
     assert!(notes.len() == 1 && notes[0].contains("on-bridge"), "{notes:?}");
 }
 
@@ -326,6 +329,6 @@ fn a_mistyped_label_of_an_attached_container_is_named() {
     let (mut world, network) = World::with_network();
     run(&mut world, &network, "c1", [("Pontoon.Allow".into(), "any:80".into())].into());
 
-    let warnings: Vec<String> = crate::refusals::idle_labels(&world.state).collect();
+    let warnings: Vec<String> = crate::features::admission::idle_labels(&world.state).collect();
     assert!(matches!(&warnings[..], [only] if only.starts_with("label Pontoon.Allow of container c1")), "{warnings:?}");
 }

@@ -4,8 +4,8 @@ use pontoon_model::command::PATHS;
 use pontoon_model::object::NodeState;
 
 use super::*;
-use crate::doctor::narrow_paths;
-use crate::path_mtu::{paths, report, search};
+use crate::dataplane::path_mtu::{paths, report, search};
+use crate::diagnosis::doctor::narrow_paths;
 
 #[test]
 fn containers_shrink_first_and_grow_last() {

@@ -5,7 +5,7 @@ use pontoon_model::object::{Lease, LeaseState, NodeState};
 use pontoon_model::service::{Health, HealthAndPorts, Protocol};
 
 use super::*;
-use crate::dns::{Directory, addresses, aliases, placed};
+use crate::features::dns::{Directory, addresses, aliases, placed};
 
 #[test]
 fn only_containers_of_the_local_engine_get_a_resolver() {

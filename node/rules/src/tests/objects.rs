@@ -1,8 +1,8 @@
 //! Tests of the names, attributes and descriptions of desired objects.
 
 use super::*;
-use crate::guard::{ALLOW_ROUTERS, Set, guard};
-use crate::probe;
+use crate::dataplane::guard::{ALLOW_ROUTERS, Set, guard};
+use crate::dataplane::probe;
 
 fn want_on(facts: &HostFacts) -> Desired {
     desired(&small_state(), ME, &KernelNames::default(), facts)

@@ -1,7 +1,7 @@
 //! Targets and senders of a ping.
 
 use super::*;
-use crate::ping::{Target, find};
+use crate::diagnosis::ping::{Target, find};
 
 /// Returns the name of the target, its network and the sending container. A node has no network.
 fn found(state: &State, name: &str, network: Option<u64>, ended: &[u64]) -> Option<(String, u64, Option<String>)> {

@@ -12,11 +12,11 @@ use pontoon_proto::v1;
 use super::scopes::{crowd, inputs, pass, settled};
 use super::services::add_service;
 use super::*;
-use crate::movable::{MOVABLE_LABEL, declarations};
-use crate::policy::classes::Numbers;
-use crate::policy::{ALLOW_LABEL, DropLog, Policy, Refusal, RefusalKey, label, suggestions};
-use crate::refusals::check_port;
-use crate::services::ServiceFacts;
+use crate::features::admission::check_port;
+use crate::features::movable::{MOVABLE_LABEL, declarations};
+use crate::features::policy::classes::Numbers;
+use crate::features::policy::{ALLOW_LABEL, DropLog, Policy, Refusal, RefusalKey, label, suggestions};
+use crate::features::services::ServiceFacts;
 
 const NET: NetworkId = NetworkId(1);
 
@@ -194,7 +194,7 @@ fn a_suggestion_selects_all_containers_of_a_service_or_of_a_movable_address() {
 fn a_job_of_compose_is_suggested_by_its_service() {
     let labels =
         [("service", "web"), ("oneoff", "True")].map(|(key, is)| (format!("com.docker.compose.{key}"), is.into()));
-    let job = crate::policy::Identity::Container("shop-web-run-87bd".into(), Vec::new(), labels.into());
+    let job = crate::features::policy::Identity::Container("shop-web-run-87bd".into(), Vec::new(), labels.into());
     assert_eq!(job.selector(), "label=com.docker.compose.service=web");
 }
 

@@ -1,7 +1,7 @@
 //! Tests of containers' routes after changes by other programs.
 
 use super::*;
-use crate::object::{Place, Route};
+use crate::dataplane::object::{Place, Route};
 
 /// Returns the steps for a container with an egress interface, after `change` has altered the observed objects.
 fn steps_with(change: impl FnOnce(&mut Observed)) -> Vec<String> {

@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 
 use super::*;
-use crate::desired::vxlan_named;
-use crate::fast_path::Support;
-use crate::inputs::{Difference, Inputs, Plan, Sweep};
-use crate::object::{Neighbour, Scope};
-use crate::scope::{Entry, Mark};
+use crate::dataplane::desired::vxlan_named;
+use crate::dataplane::fast_path::Support;
+use crate::dataplane::object::{Neighbour, Scope};
+use crate::reconcile::inputs::{Difference, Inputs, Plan, Sweep};
+use crate::reconcile::scope::{Entry, Mark};
 
 pub(super) fn inputs(state: &State, fast: bool) -> Inputs {
     let fast_path = if fast { Support::Loaded } else { Support::Off };

@@ -12,13 +12,13 @@ use pontoon_proto::v1::BackendState::{self, *};
 
 use super::scopes::{crowd, inputs, pass, settled};
 use super::*;
-use crate::inputs::Plan;
-use crate::nft::{self, Value};
-use crate::object::{Place, Scope};
-use crate::scope::Mark;
-use crate::services::{
+use crate::dataplane::nft::{self, Value};
+use crate::dataplane::object::{Place, Scope};
+use crate::features::services::{
     Candidates, Flow, PUBLISH_LABEL, RunningContainer, SERVICE_LABEL, ServiceFacts, behind_port, warnings,
 };
+use crate::reconcile::inputs::Plan;
+use crate::reconcile::scope::Mark;
 
 const NET: NetworkId = NetworkId(1);
 
@@ -68,7 +68,7 @@ fn a_port_stays_with_its_project_while_the_daemon_there_is_down() {
     let mut state = crowd(2);
     let service = add_service(&mut state, 8102, &[2, 240]).clone();
     for (id, project, port) in [(2, "staging", "8103:80/udp"), (240, "prod", "8102:80/udp")] {
-        let labels = [(SERVICE_LABEL, "site"), (PUBLISH_LABEL, port), (crate::compose::PROJECT, project)];
+        let labels = [(SERVICE_LABEL, "site"), (PUBLISH_LABEL, port), (crate::containers::compose::PROJECT, project)];
         let labels = labels.map(|(key, value)| (key.into(), value.into())).into();
         state.workloads.insert((NET, EndpointId(id)), Workload::of(&state.endpoints[&EndpointId(id)], labels, false));
     }
@@ -196,7 +196,7 @@ fn a_lost_backend_of_a_sticky_service_moves_only_its_own_clients() {
 #[test]
 fn only_the_flows_of_former_backends_are_stale() {
     let (mut state, own) = (crowd(4), HostFacts { addresses: vec!["10.0.1.250/32".parse().unwrap()], ..facts() });
-    let inputs = |state: &State| crate::inputs::Inputs::of(state, ME, &KernelNames::default(), &own);
+    let inputs = |state: &State| crate::reconcile::inputs::Inputs::of(state, ME, &KernelNames::default(), &own);
     add_service(&mut state, 2, &[2, 4]);
     add_link(&mut state, 1, None);
     let old = inputs(&state);
@@ -268,11 +268,16 @@ fn a_fenced_backend_replies_only_through_the_hosts_that_know_its_container() {
     add_service(&mut state, 2, &[2]);
     (1..=2).for_each(|node| add_link(&mut state, node, None));
     let addresses = |id| state.endpoints[&EndpointId(id)].addresses.iter().copied().collect();
-    let fence = crate::dns::Fence { fenced: addresses(2), admitted: addresses(232), subnets: [].into() };
+    let fence = crate::features::dns::Fence { fenced: addresses(2), admitted: addresses(232), subnets: [].into() };
     let links = [Vec::new(), vec![fence]].map(|fences| {
         let own = (&facts(), &ServiceFacts { fences, ..ServiceFacts::default() });
-        let kernel =
-            settled(&crate::inputs::Inputs::with_own_facts(&state, ME, &KernelNames::default(), own, &[].into()));
+        let kernel = settled(&crate::reconcile::inputs::Inputs::with_own_facts(
+            &state,
+            ME,
+            &KernelNames::default(),
+            own,
+            &[].into(),
+        ));
         let link = |key| if let Key::ReturnPath(_, Family::V4, mark) = key { Some(mark & 0xffff) } else { None };
         kernel.objects.into_keys().filter_map(link).collect::<Vec<_>>()
     });

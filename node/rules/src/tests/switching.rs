@@ -8,8 +8,8 @@ use pontoon_model::switch::SwitchStep;
 
 use super::encryption::{encrypted, node_mut, rotating, with_tunnels};
 use super::*;
-use crate::object::Scope;
-use crate::switching::{KeyChore, Proof, TunnelOptions, key_chore, may_have_missed_a_switch, reached_steps};
+use crate::dataplane::object::Scope;
+use crate::features::switching::{KeyChore, Proof, TunnelOptions, key_chore, may_have_missed_a_switch, reached_steps};
 
 const OPTIONS: TunnelOptions = TunnelOptions { port: 51871, public_addr: None };
 

@@ -9,7 +9,7 @@ use pontoon_model::virtual_service::PublishedPort;
 use pontoon_proto::v1::{ProbeResult, Resolution};
 
 use super::{Connection, DB, Fault, NET, add_service, endpoint};
-use crate::why::{Question, Silence, verdict, ways};
+use crate::diagnosis::why::{Question, Silence, verdict, ways};
 
 /// Publishes port 443 of node1 for port 5432 of `db`.
 fn published() -> Connection {

@@ -3,7 +3,7 @@
 use pontoon_proto::v1::ContainerRun;
 
 use super::Connection;
-use crate::why::{FollowUp, verdict};
+use crate::diagnosis::why::{FollowUp, verdict};
 
 pub(super) fn run(status: &str, restarts: u64) -> ContainerRun {
     ContainerRun { name: "api".into(), status: status.into(), restarts, ..ContainerRun::default() }

@@ -4,8 +4,8 @@ use pontoon_model::id::NodeId;
 use pontoon_proto::v1::{NamespaceTrace, RuleDrop, Sighting, WhyStep};
 
 use super::{Connection, DB, WEB};
-use crate::trace::{Traces, locate};
-use crate::why::{FollowUp, verdict};
+use crate::diagnosis::trace::{Traces, locate};
+use crate::diagnosis::why::{FollowUp, verdict};
 
 /// Returns the traces of 20 probes, of which only `left` pass more than the first `sides` of the round trip. Each of the
 /// four namespaces has two hooks with two sides, in each direction.

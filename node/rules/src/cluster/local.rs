@@ -1,0 +1,30 @@
+//! Endpoints and networks that have interfaces on a node.
+
+use std::collections::BTreeSet;
+
+use pontoon_model::id::{NetworkId, NodeId};
+use pontoon_model::object::{Endpoint, Network};
+use pontoon_model::state::State;
+
+use crate::features::admission;
+
+/// Returns the endpoints of a node that have an interface: running containers, and the next spare on each of their
+/// networks.
+pub(crate) fn with_interface(state: &State, node: NodeId) -> impl Iterator<Item = &Endpoint> {
+    let next = local_networks(state, node).filter_map(move |network| state.spares(network.id, node).next());
+    let next = next.filter(move |spare| refusals::has_port(state, spare.network, node));
+    state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up()).chain(next)
+}
+
+/// Returns the networks on which a node has an interface of a container.
+pub(crate) fn local_networks(state: &State, node: NodeId) -> impl Iterator<Item = &Network> {
+    let endpoints = state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up());
+    let ids: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network).collect();
+    ids.into_iter().filter_map(|id| state.networks.get(&id))
+}
+
+/// Returns the node of each running container on the networks of a node.
+pub(crate) fn sharing_nodes(state: &State, node: NodeId) -> impl Iterator<Item = NodeId> {
+    let endpoints = local_networks(state, node).flat_map(|network| state.endpoints_of_network(network.id));
+    endpoints.filter(|endpoint| endpoint.is_up()).map(|endpoint| endpoint.node)
+}

@@ -1,0 +1,58 @@
+//! Warnings about labels without effect in the cluster's state.
+
+use pontoon_model::object::{Network, Node};
+use pontoon_model::owner::Owner;
+use pontoon_model::state::State;
+use pontoon_proto::{ShellCommand, value};
+
+use super::keys::{KeyPlace, PREFIX};
+use crate::dataplane::guard::ALLOW_ROUTERS;
+use crate::features::services::{describe, labelled};
+
+/// Returns a warning for each mistyped or misplaced label. An engine tells a network's labels too late for a refusal.
+pub fn idle_labels(state: &State) -> impl Iterator<Item = String> {
+    let of_networks = state.networks.values().flat_map(of_network);
+    let of_nodes = state.nodes.values().flat_map(|node| of_node(state, node));
+
+    of_networks.chain(of_nodes).chain(of_attached_containers(state))
+}
+
+fn of_network(network: &Network) -> impl Iterator<Item = String> {
+    let name = &network.name;
+    let place = KeyPlace::Network(name);
+
+    network.labels.iter().filter_map(move |(key, text)| {
+        if key == ALLOW_ROUTERS && value::switch(text).is_err() {
+            return Some(format!("label {key}={text} of network {name} has no effect: use {key}=true or false"));
+        }
+
+        place.ignores(key).then(|| {
+            let cure = place.cure(key);
+            let removal = ShellCommand::new("pontoon network set").arg(name).option("--label", format!("{key}-"));
+            format!("label {key} of network {name} has no effect: {cure}; remove this label with {removal}")
+        })
+    })
+}
+
+fn of_node(state: &State, node: &Node) -> impl Iterator<Item = String> {
+    let selects_hosts = |key: &str| state.published().any(|(_, port)| port.nodes.keys().any(|used| used == key));
+    let ignored = node.labels.keys().filter(move |key| KeyPlace::Other.ignores(key) && !selects_hosts(key));
+
+    ignored.map(|key| {
+        let cure = KeyPlace::Other.cure(key);
+        let removal = ShellCommand::new("pontoon node label").arg(&node.name).arg(format!("{key}-"));
+        format!("label {key} of node {} has no effect: {cure}; remove this label with {removal}", node.name)
+    })
+}
+
+/// `pontoon attach` refuses an unknown key with the exact prefix, but stores a key such as `Pontoon.Service`.
+fn of_attached_containers(state: &State) -> impl Iterator<Item = String> {
+    let attached = labelled(state).into_iter().filter(|(endpoint, _)| endpoint.owner() != Owner::Engine);
+
+    attached.flat_map(move |(endpoint, labels)| {
+        let ignored = labels.keys().filter(|key| !key.starts_with(PREFIX) && KeyPlace::Container.ignores(key));
+        ignored.map(move |key| {
+            format!("label {key} of {} has no effect: {}", describe(state, endpoint), KeyPlace::Container.cure(key))
+        })
+    })
+}

@@ -1,0 +1,116 @@
+//! The list of Pontoon's labels, and the cure for a key that only looks like a label of the list.
+
+use pontoon_model::policy::PolicyMode;
+use pontoon_proto::ShellCommand;
+use pontoon_proto::value::keyword;
+
+use crate::dataplane::guard::ALLOW_ROUTERS;
+use crate::features::movable::MOVABLE_LABEL;
+use crate::features::policy::ALLOW_LABEL;
+use crate::features::services::{PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL};
+
+/// Start of the keys of Pontoon's labels.
+pub(crate) const PREFIX: &str = "pontoon.";
+
+/// Maximum number of wrong, missing or swapped characters in a mistyped key.
+const MAX_TYPOS: usize = 2;
+
+/// Meaning of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyKind {
+    /// A label of containers.
+    Container,
+    /// A label of networks.
+    Network,
+    /// No label, but a setting of a network. The text is the flag of `docker network create`.
+    NetworkFlag(&'static str),
+}
+
+/// All labels, and the settings that users mistake for labels.
+pub(crate) const KEYS: [(&str, KeyKind); 12] = [
+    (SERVICE_LABEL, KeyKind::Container),
+    (PUBLISH_LABEL, KeyKind::Container),
+    (PUBLISH_NETWORK_LABEL, KeyKind::Container),
+    (ALLOW_LABEL, KeyKind::Container),
+    (MOVABLE_LABEL, KeyKind::Container),
+    (PolicyMode::LABEL, KeyKind::Network),
+    (ALLOW_ROUTERS, KeyKind::Network),
+    ("pontoon.encrypted", KeyKind::NetworkFlag(ENCRYPTED_FLAG)),
+    ("pontoon.internal", KeyKind::NetworkFlag("--internal")),
+    ("pontoon.multicast", KeyKind::NetworkFlag("-o multicast=true")),
+    ("pontoon.mtu", KeyKind::NetworkFlag("-o mtu=N")),
+    ("pontoon.vni", KeyKind::NetworkFlag("-o vni=N")),
+];
+
+const ENCRYPTED_FLAG: &str = "-o encrypted";
+
+/// The place at which a user has written a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyPlace<'a> {
+    /// Among the labels of a container.
+    Container,
+    /// Among the labels of the network with this name.
+    Network(&'a str),
+    /// Among the labels of a node, or among the options of a driver.
+    Other,
+}
+
+impl KeyPlace<'_> {
+    fn takes(self, kind: KeyKind) -> bool {
+        matches!((self, kind), (Self::Container, KeyKind::Container) | (Self::Network(_), KeyKind::Network))
+    }
+
+    /// Returns whether a key has an effect at this place.
+    pub(crate) fn knows(self, key: &str) -> bool {
+        KEYS.iter().any(|&(known, kind)| known == key && self.takes(kind))
+    }
+
+    /// Returns whether a key is meant for Pontoon, but has no effect at this place.
+    pub(crate) fn ignores(self, key: &str) -> bool {
+        !self.knows(key) && is_meant_for_pontoon(key)
+    }
+
+    /// Returns the cure for a key without effect at this place.
+    pub(crate) fn cure(self, key: &str) -> String {
+        let Some((meant, kind)) = closest(key) else {
+            let known: Vec<&str> = KEYS.iter().map(|&(known, _)| known).filter(|known| self.knows(known)).collect();
+            return match self {
+                Self::Other => "Pontoon reads only labels of containers and networks".to_owned(),
+                _ => format!("use one of {}", known.join(", ")),
+            };
+        };
+
+        match (kind, self) {
+            _ if self.takes(kind) => format!("write the label as {meant}=VALUE"),
+            (KeyKind::Container, _) => format!("give containers the label {meant}"),
+            (KeyKind::Network, _) => format!("give the network the label {meant}"),
+            (KeyKind::NetworkFlag(ENCRYPTED_FLAG), Self::Network(name)) => {
+                format!("run {}", ShellCommand::new("pontoon network set").arg(name).option("--encrypted", "on"))
+            }
+            (KeyKind::NetworkFlag(flag), _) => format!("create the network in Docker with {flag}"),
+        }
+    }
+}
+
+/// Returns whether the key of a label or an option begins with `pontoon.` in any case, or resembles a label of Pontoon.
+pub fn is_meant_for_pontoon(key: &str) -> bool {
+    keyword(key).starts_with(PREFIX) || closest(key).is_some()
+}
+
+/// Returns whether the empty value of a container's label is a mistake. Usually, an empty value switches off a label
+/// of the image. But Docker also reads `KEY: VALUE` as a key with the empty value, and a flag seems to need no value.
+pub(crate) fn is_empty_by_mistake(key: &str) -> bool {
+    key.contains([':', ' ']) || matches!(closest(key), Some((_, KeyKind::NetworkFlag(_))))
+}
+
+/// Returns the entry of [`KEYS`] that the user has probably meant.
+fn closest(key: &str) -> Option<(&'static str, KeyKind)> {
+    let key = keyword(key);
+    let without_domain = key.find(PREFIX).map_or(key.as_str(), |start| &key[start..]);
+    let without_value = without_domain.split([':', ' ']).next().unwrap_or_default();
+
+    // The comparison of the lengths is cheap, and rules out most labels of other programs.
+    let candidates = KEYS.into_iter().filter(|(known, _)| known.len().abs_diff(without_value.len()) <= MAX_TYPOS);
+    let typos = |known: &str| strsim::osa_distance(known, without_value);
+    candidates.min_by_key(|(known, _)| typos(known)).filter(|(known, _)| typos(known) <= MAX_TYPOS)
+}

@@ -1,0 +1,26 @@
+//! The objects and rules in the kernel that every network needs.
+//!
+//! - [`object`]: objects in a node's kernel
+//! - [`desired`], [`observed`]: sets of objects that the kernel should have, and has
+//! - [`nft`]: tables, sets and elements of nftables
+//! - [`firewall`]: rules in the host's namespace
+//! - [`guard`]: source addresses that each container may use
+//! - [`egress`]: subnets and interfaces of the gateway bridge
+//! - [`fast_path`]: forwarding past the bridges
+//! - [`wireguard`]: tunnels of the encrypted networks
+//! - [`probe`]: network for probes between nodes
+//! - [`path_mtu`]: largest packet size between two nodes
+
+mod describe;
+pub mod desired;
+pub mod egress;
+pub mod fast_path;
+pub mod firewall;
+pub mod guard;
+pub mod nft;
+pub mod object;
+pub mod observed;
+pub mod path_mtu;
+mod place;
+pub mod probe;
+pub mod wireguard;

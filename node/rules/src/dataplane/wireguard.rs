@@ -1,0 +1,169 @@
+//! WireGuard devices in the daemon's own namespace, with their peers and routes. The namespace has no other routes, so
+//! the packets of an encrypted network either take a tunnel or get lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use ipnet::IpNet;
+use pontoon_model::encryption::{Slot, Transport, Tunnel, TunnelKey};
+use pontoon_model::id::NodeId;
+use pontoon_model::object::{Cluster, Node};
+use pontoon_model::state::State;
+use pontoon_model::time::Timestamp;
+
+/// Lifetime of a session: `REJECT_AFTER_TIME` (WireGuard paper, section 6.1).
+const SESSION_LIFE: Duration = Duration::from_secs(180);
+
+/// A WireGuard device. The device's UDP socket is in the host's namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WireGuard {
+    /// Slot.
+    pub slot: Slot,
+    /// Public half of the device's key. `None`: the device has no key.
+    pub key: Option<TunnelKey>,
+    /// UDP port.
+    pub port: u16,
+    /// MTU.
+    pub mtu: u32,
+    /// True if the device is administratively up.
+    pub up: bool,
+}
+
+/// Another node on a WireGuard device.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WireGuardPeer {
+    /// Slot of the device.
+    pub slot: Slot,
+    /// Public key.
+    pub key: TunnelKey,
+    /// Configured address and port. `None`: the device answers at the source of the peer's packets.
+    pub endpoint: Option<SocketAddr>,
+    /// Source addresses that the peer may use.
+    pub allowed: BTreeSet<IpNet>,
+    /// Interval of keepalive packets, in seconds.
+    pub keepalive: u16,
+    /// True if another program has set a preshared key.
+    pub preshared: bool,
+}
+
+/// Route through a WireGuard device.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TunnelRoute {
+    /// Address of another node inside the tunnels.
+    pub to: IpAddr,
+    /// Slot of the device.
+    pub slot: Slot,
+}
+
+/// Traffic between a WireGuard device and one peer.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct PeerSession {
+    /// Address and port to which the device sends.
+    pub endpoint: Option<SocketAddr>,
+    /// Time of the latest handshake.
+    pub handshake: Option<Timestamp>,
+    /// Received bytes.
+    pub received: u64,
+    /// Sent bytes.
+    pub sent: u64,
+}
+
+impl PeerSession {
+    /// Returns whether the latest handshake is still valid.
+    pub fn is_live(&self, now: Timestamp) -> bool {
+        self.handshake.is_some_and(|time| now.since(time) < SESSION_LIFE)
+    }
+
+    /// Returns the endpoint to compare with the desired endpoint. A peer with a live session may have roamed, so the
+    /// `configured` endpoint then counts as present.
+    pub fn observed_endpoint(&self, configured: Option<SocketAddr>, now: Timestamp) -> Option<SocketAddr> {
+        if self.is_live(now) || configured.is_none() { configured } else { self.endpoint }
+    }
+}
+
+/// Result of a test of this node's tunnels.
+#[derive(Debug, Default, Clone)]
+pub struct TunnelLook {
+    /// Time of the test.
+    pub time: Timestamp,
+    /// Nodes that have answered an echo request through the tunnel.
+    pub answered: BTreeSet<NodeId>,
+    /// Keys of this node's devices.
+    pub keys: BTreeMap<Slot, TunnelKey>,
+    /// Sessions, by device and key of the peer.
+    pub sessions: BTreeMap<(Slot, TunnelKey), PeerSession>,
+    /// Number of dropped plain packets of encrypted networks, by the other node's data address. `None`: strangers.
+    pub clear: BTreeMap<Option<IpAddr>, u64>,
+}
+
+impl TunnelLook {
+    /// Returns the session with another node on the device of a slot.
+    pub fn session(&self, cluster: &Cluster, slot: Slot, other: &Tunnel) -> PeerSession {
+        self.sessions.get(&(slot, cluster.rotations.key_of(other, slot))).copied().unwrap_or_default()
+    }
+
+    /// Returns the nodes that have a live session with the sending device of node `me`.
+    pub fn live_peers(&self, state: &State, me: NodeId) -> BTreeSet<NodeId> {
+        let Some(cluster) = &state.cluster else { return BTreeSet::new() };
+        let is_live =
+            |tunnel: &Tunnel| self.session(cluster, cluster.rotations.slots().sending, tunnel).is_live(self.time);
+        peers(state, me).filter(|(_, tunnel)| is_live(tunnel)).map(|(node, _)| node.id).collect()
+    }
+}
+
+/// Returns the name of a slot's device. Before Linux 6.15, no interface of the host may have the same name.
+pub fn device_name(slot: Slot) -> &'static str {
+    match slot {
+        Slot::First => "pontoon_wg0",
+        Slot::Second => "pontoon_wg1",
+    }
+}
+
+/// Returns the slot of the device with this name.
+pub fn slot_named(name: &str) -> Option<Slot> {
+    [Slot::First, Slot::Second].into_iter().find(|slot| device_name(*slot) == name)
+}
+
+/// Returns the end of the tunnels on node `me`, if the cluster needs tunnels.
+pub fn own(state: &State, me: NodeId) -> Option<&Tunnel> {
+    state.nodes.get(&me)?.tunnel.as_ref().filter(|_| state.uses_tunnels())
+}
+
+/// Returns the nodes to which node `me` has a tunnel.
+pub fn peers(state: &State, me: NodeId) -> impl Iterator<Item = (&Node, &Tunnel)> {
+    let has_tunnels = own(state, me).is_some();
+    state.tunnels().filter(move |(node, _)| has_tunnels && node.id != me)
+}
+
+/// Returns the address of a node's VXLAN devices. `None`: the node has no WireGuard.
+pub(crate) fn vtep(node: &Node, transport: Transport) -> Option<IpAddr> {
+    match transport {
+        Transport::Plain => Some(node.data_addr),
+        Transport::Encrypted => node.tunnel.as_ref().map(Tunnel::address),
+    }
+}
+
+impl fmt::Display for WireGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "WireGuard device {} (port {}, mtu {}", device_name(self.slot), self.port, self.mtu)?;
+        self.key.iter().try_for_each(|key| write!(f, ", public key {key}"))?;
+        f.write_str(if self.up { ", up)" } else { ", down)" })
+    }
+}
+
+impl fmt::Display for WireGuardPeer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "peer {} of {} (keepalive {}", self.key, device_name(self.slot), self.keepalive)?;
+        self.endpoint.iter().try_for_each(|endpoint| write!(f, ", at {endpoint}"))?;
+        self.allowed.iter().try_for_each(|allowed| write!(f, ", from {allowed}"))?;
+        f.write_str(if self.preshared { ", with a preshared key)" } else { ")" })
+    }
+}
+
+impl fmt::Display for TunnelRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "route to {} dev {}", self.to, device_name(self.slot))
+    }
+}

@@ -1,0 +1,20 @@
+//! Findings, explanations and events, for people. No diagnosis changes the cluster.
+//!
+//! - [`verdict`]: one line on whether this node works
+//! - [`doctor`]: problems of this host and of the cluster, with cures
+//! - [`why`]: the step at which a connection fails
+//! - [`trace`]: the place at which a probe is lost
+//! - [`ping`]: path of a ping
+//! - [`paths`]: hosts that reach each other
+//! - [`connections`]: present connections between containers
+//! - [`events`]: changes, by name
+
+pub mod connections;
+pub mod doctor;
+pub mod events;
+mod messages;
+pub mod paths;
+pub mod ping;
+pub mod trace;
+pub mod verdict;
+pub mod why;

@@ -1,0 +1,181 @@
+//! Joins the sums of all hosts. Both ends of a connection have a socket, and the client of a service does not know its
+//! backend.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use pontoon_model::id::{EndpointId, NetworkId};
+use pontoon_model::object::Endpoint;
+use pontoon_model::state::State;
+use pontoon_model::virtual_service::VirtualService;
+use pontoon_proto::v1::{Connection, ConnectionSample, ListDropsResponse, Party, PolicyMode, SocketCount, Talker};
+
+use super::count::is_on;
+use crate::features::services::{Candidates, ServiceFacts};
+
+/// Kind and name of the clients outside the networks.
+pub const OUTSIDE: &str = "outside";
+
+/// Returns the connections by network, client, server and port.
+pub fn join(state: &State, facts: &ServiceFacts, samples: &[ConnectionSample]) -> Vec<Connection> {
+    let groups =
+        samples.iter().flat_map(|sample| &sample.groups).map(|(id, group)| (EndpointId(*id), &**group)).collect();
+    let mut rows =
+        Rows { state, facts, groups, candidates: BTreeMap::new(), rows: BTreeMap::new(), open: BTreeMap::new() };
+
+    // The servers come first, so that a call of a service finds its backends' rows.
+    for inbound in [true, false] {
+        for count in samples.iter().flat_map(|sample| &sample.counts).filter(|count| count.inbound == inbound) {
+            rows.add(count);
+        }
+    }
+    samples.iter().flat_map(|sample| &sample.refusals).for_each(|list| rows.add_refusals(list));
+    rows.rows.into_values().collect()
+}
+
+/// The fields of a row that are not numbers, in the order of the list.
+type Key = [String; 7];
+
+fn key(network: &str, from: &Talker, to: &Talker, port: &str) -> Key {
+    [network, &from.name, &from.node_name, &from.address, &to.name, &to.node_name, port].map(str::to_owned)
+}
+
+fn talker(kind: &str, name: &str) -> Talker {
+    Talker { kind: kind.to_owned(), name: name.to_owned(), ..Talker::default() }
+}
+
+struct Rows<'a> {
+    state: &'a State,
+    facts: &'a ServiceFacts,
+    groups: BTreeMap<EndpointId, &'a str>,
+    candidates: BTreeMap<NetworkId, Candidates<'a>>,
+    rows: BTreeMap<Key, Connection>,
+    /// Open sockets of each row in all address families: at the server (true), and at the client.
+    open: BTreeMap<(Key, bool), u64>,
+}
+
+impl Rows<'_> {
+    fn row(&mut self, network: &str, from: Talker, to: Talker, port: &str) -> &mut Connection {
+        self.rows.entry(key(network, &from, &to, port)).or_insert_with(|| Connection {
+            network: network.to_owned(),
+            from: Some(from),
+            to: Some(to),
+            port: port.to_owned(),
+            ..Connection::default()
+        })
+    }
+
+    fn of_endpoint(&self, endpoint: &Endpoint) -> Talker {
+        Talker {
+            node_name: self.state.nodes.get(&endpoint.node).map(|node| node.name.clone()).unwrap_or_default(),
+            group: self.groups.get(&endpoint.id).copied().unwrap_or_default().to_owned(),
+            ..if endpoint.is_host() { talker("host", "host") } else { talker("container", &endpoint.name) }
+        }
+    }
+
+    fn add(&mut self, count: &SocketCount) -> Option<()> {
+        let state = self.state;
+        let endpoint = state.endpoints.get(&EndpointId(count.endpoint))?;
+        let network = &state.networks.get(&endpoint.network)?.name;
+        let own = self.of_endpoint(endpoint);
+
+        let other = match count.peer.parse::<IpAddr>().ok().filter(|peer| is_on(state, endpoint, *peer)) {
+            None => Talker { address: count.peer.clone(), ..talker(OUTSIDE, OUTSIDE) },
+            Some(peer) if let Some(other) = state.endpoint_with_address(endpoint.network, peer) => {
+                self.of_endpoint(other)
+            }
+            Some(peer) if let Some(shared) = self.shared(endpoint.network, peer).filter(|_| !count.inbound) => {
+                self.add_shared(network, own, shared, count);
+                return Some(());
+            }
+            // The last sockets of a job outlast its name.
+            Some(_) if count.open == 0 => return None,
+            Some(_) => talker("other", &count.peer),
+        };
+
+        let [from, to] = if count.inbound { [other, own] } else { [own, other] };
+        let at_this_end = self.open.entry((key(network, &from, &to, &count.port), count.inbound)).or_default();
+        *at_this_end += count.open;
+        let open = *at_this_end;
+
+        let row = self.row(network, from, to, &count.port);
+        row.open = row.open.max(open);
+        // Only the end that has closed first remembers a connection.
+        row.closed += count.closed;
+        Some(())
+    }
+
+    /// Returns the service or the movable address with an address.
+    fn shared(&mut self, network: NetworkId, address: IpAddr) -> Option<Shared> {
+        let Self { state, facts, .. } = *self;
+        let all =
+            self.candidates.entry(network).or_insert_with(|| Candidates::of(state, network, facts, &BTreeSet::new()));
+
+        let (itself, servers) = match state.services_of(network).find(|service| service.addresses.contains(&address)) {
+            Some(service @ VirtualService { name, .. }) => (talker("service", name), all.backends(service)),
+            None => {
+                let movable = state.movables_of(network).find(|movable| movable.addresses.contains(&address))?;
+                (talker("other", &address.to_string()), crate::features::movable::selected(all, movable))
+            }
+        };
+
+        let running = servers.iter().filter(|server| server.endpoint.is_up());
+        let servers: Vec<Talker> = running.map(|server| self.of_endpoint(server.endpoint)).collect();
+        let common = servers.first().filter(|first| servers.iter().all(|server| server.group == first.group));
+        Some(Shared {
+            itself: Talker { group: common.map(|of| of.group.clone()).unwrap_or_default(), ..itself },
+            servers,
+        })
+    }
+
+    /// Adds the calls of a shared address. Only what no server has counted gets a row of its own.
+    fn add_shared(&mut self, network: &str, client: Talker, Shared { itself, servers }: Shared, count: &SocketCount) {
+        let service = if itself.kind == "service" { itself.name.clone() } else { String::new() };
+        let mut open = count.open;
+
+        for server in &servers {
+            if let Some(row) = self.rows.get_mut(&key(network, &client, server, &count.port)) {
+                row.service.clone_from(&service);
+                open = open.saturating_sub(row.open);
+            }
+        }
+
+        if open + count.closed > 0 {
+            let to = if let [only] = &servers[..] { only.clone() } else { itself };
+            let row = self.row(network, client, to, &count.port);
+            row.service = service;
+            row.open += open;
+            row.closed += count.closed;
+        }
+    }
+
+    fn add_refusals(&mut self, list: &ListDropsResponse) {
+        let network = self.state.networks.values().find(|network| network.name == list.network_name);
+        let endpoints = network.into_iter().flat_map(|network| self.state.endpoints_of_network(network.id));
+        let known: BTreeMap<[String; 2], Talker> =
+            endpoints.map(|of| self.of_endpoint(of)).map(|of| ([of.name.clone(), of.node_name.clone()], of)).collect();
+
+        let of_party = |party: &Option<Party>| {
+            let Party { name, node_name, .. } = party.clone().unwrap_or_default();
+            match known.get(&[name.clone(), node_name.clone()]) {
+                Some(known) => known.clone(),
+                None if name == OUTSIDE => talker(OUTSIDE, OUTSIDE),
+                None if node_name.is_empty() => talker("other", &name),
+                None => Talker { node_name, ..talker("container", &name) },
+            }
+        };
+
+        for drop in &list.drops {
+            let row = self.row(&list.network_name, of_party(&drop.from), of_party(&drop.to), &drop.port);
+            // Both hosts of an audited connection record the same packets.
+            row.refused = row.refused.max(drop.packets);
+            row.audited = list.mode() == PolicyMode::Audit;
+        }
+    }
+}
+
+/// An address that leads to one of several containers.
+struct Shared {
+    itself: Talker,
+    servers: Vec<Talker>,
+}

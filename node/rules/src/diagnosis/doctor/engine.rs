@@ -1,0 +1,145 @@
+//! Checks of Docker: the engine, and Pontoon's drivers in the engine.
+
+use pontoon_model::id::NodeId;
+use pontoon_model::object::Network;
+use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
+
+use super::host::ENABLE_FORWARDING;
+use super::{Check, Finding, count};
+use crate::dataplane::egress::DOCKER_GATEWAY;
+use crate::engine::SeenNetwork;
+
+/// Path at which engines look for the drivers (moby: pkg/plugins/discovery.go).
+const PLUGIN_PATH: &str = "/run/docker/plugins/pontoon.sock";
+
+/// Observations of the engine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EngineLook {
+    /// The engine answers.
+    Answers {
+        /// Version of the engine.
+        version: String,
+        /// Newest API version of the engine.
+        api: String,
+        /// Firewall backend. `None`: the engine is too old to name its backend, which is iptables.
+        firewall: Option<String>,
+        /// Networks of the engine.
+        networks: Vec<SeenNetwork>,
+    },
+    /// The engine does not answer.
+    Silent {
+        /// Reason.
+        why: String,
+        /// True if the engine's socket exists.
+        socket: bool,
+        /// Path of the engine's program, if installed.
+        program: Option<String>,
+    },
+}
+
+impl EngineLook {
+    /// Returns whether this host has Docker, even if Docker does not answer now. `used`: true if the cluster knows
+    /// networks of this engine.
+    pub fn is_here(&self, used: bool) -> bool {
+        used || !matches!(self, Self::Silent { socket: false, program: None, .. })
+    }
+}
+
+/// Checks whether the engine answers at its socket. `look`: `None` if the daemon runs without Docker. `used`: as for
+/// [`EngineLook::is_here`].
+pub fn engine(socket: &str, look: Option<&EngineLook>, used: bool) -> Finding {
+    match look {
+        None => Finding::ok(Check::Engine, "disabled (--docker off)"),
+        Some(EngineLook::Answers { version, api, firewall, .. }) => {
+            let firewall = firewall.as_ref().map(|name| format!(", firewall {name}")).unwrap_or_default();
+            Finding::ok(Check::Engine, format!("Docker {version} (API {api}{firewall}) answers at {socket}"))
+        }
+        Some(look @ EngineLook::Silent { why, .. }) if !look.is_here(used) => {
+            let evidence = format!("Docker is not installed: neither dockerd nor {socket} exists: {why}");
+            let cure = "start pontoond with --docker off if this host needs no Docker, or with --docker PATH if \
+                        Docker's socket has another path";
+            Finding::warning(Check::Engine, evidence, cure)
+        }
+        Some(EngineLook::Silent { why, program, .. }) => {
+            let program = program.as_deref().map(|path| format!(" ({path} is installed)")).unwrap_or_default();
+            let cure = "systemctl start docker (journalctl -u docker shows why Docker stopped); start pontoond with \
+                        --docker PATH if Docker's socket has another path, or with --docker off to run without Docker";
+            Finding::failure(Check::Engine, format!("Docker does not answer at {socket}: {why}{program}"), cure)
+        }
+    }
+}
+
+/// Returns a failure if the engine lacks IPv4 forwarding for `docker_gwbridge`. With the backend nftables, Docker
+/// never enables forwarding, and refuses to create bridges without forwarding.
+pub fn docker_gateway(engine: &EngineLook, forwarding4: bool) -> Option<Finding> {
+    let EngineLook::Answers { firewall, networks, .. } = engine else { return None };
+    let is_nftables = firewall.as_ref().is_some_and(|name| name.starts_with("nftables"));
+    let is_missing = networks.iter().all(|network| network.name != DOCKER_GATEWAY);
+    let cause = if is_nftables { ", and Docker's firewall backend nftables does not set it" } else { "" };
+    let effect = if is_missing {
+        "Docker has no docker_gwbridge, so containers may fail to start"
+    } else {
+        "containers cannot connect to the outside"
+    };
+    let evidence = format!("net.ipv4.ip_forward is 0{cause}: {effect}");
+    let failure = Finding::failure(Check::Forwarding, evidence, ENABLE_FORWARDING).about(DOCKER_GATEWAY);
+    (!forwarding4 && (is_nftables || is_missing)).then_some(failure)
+}
+
+/// Observations of the drivers' socket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PluginLook {
+    /// Path of the socket, without symbolic links in the folder.
+    pub path: String,
+    /// Description of the problem. `None`: this daemon answers at the path as a driver.
+    pub problem: Option<String>,
+    /// True if a file in Docker's configuration names the path of the socket.
+    pub configured: bool,
+}
+
+/// Checks whether Docker finds the drivers and has the cluster's networks. `cluster`: the state and this node's id.
+/// `trouble`: error of the loop that creates the networks in Docker.
+pub fn driver(
+    plugin: &PluginLook,
+    engine: &EngineLook,
+    cluster: Option<(&State, NodeId)>,
+    trouble: Option<&str>,
+) -> Finding {
+    let path = &plugin.path;
+    if let Some(problem) = &plugin.problem {
+        let evidence = format!("this daemon does not answer at {path}: {problem}");
+        let cure = "systemctl restart pontoond creates the socket again; stop any other program that uses the path";
+        return Finding::failure(Check::Driver, evidence, cure);
+    }
+    if path != PLUGIN_PATH && !plugin.configured {
+        let evidence = format!("this daemon answers at {path}, but Docker looks for the driver at {PLUGIN_PATH}");
+        let write =
+            ShellCommand::new("echo").value(format!("unix://{path}")).words(">/etc/docker/plugins/pontoon.spec");
+        let cure = format!("remove --docker-plugin from pontoond's options, or tell Docker the path: {write}");
+        return Finding::failure(Check::Driver, evidence, cure);
+    }
+    let mut evidence = format!("this daemon answers at {path}");
+    let EngineLook::Answers { networks, .. } = engine else { return Finding::ok(Check::Driver, evidence) };
+    let ours: Vec<&SeenNetwork> = networks.iter().filter(|network| network.ours).collect();
+    let missing: Vec<&str> = cluster.map_or_else(Vec::new, |(state, me)| {
+        let wanted = state.networks.values().filter(|network| !network.provisional);
+        wanted.filter(|network| !is_there(state, me, network, &ours)).map(|network| network.name.as_str()).collect()
+    });
+    evidence += &format!("; Docker has {} of the driver pontoon", count(ours.len(), "network"));
+    if missing.is_empty() {
+        return Finding::ok(Check::Driver, evidence);
+    }
+    let evidence = match trouble {
+        Some(trouble) => format!("{evidence}, but lacks {}: {trouble}", missing.join(", ")),
+        None => format!("{evidence}, but lacks {}", missing.join(", ")),
+    };
+    let cure = "wait a moment if the network is new; otherwise remove the conflicting Docker network (docker network \
+                ls: a network with the same name or subnet); see the log of pontoond";
+    Finding::warning(Check::Driver, evidence, cure)
+}
+
+fn is_there(state: &State, me: NodeId, network: &Network, ours: &[&SeenNetwork]) -> bool {
+    let known = |seen: &SeenNetwork| state.network_of_engine(me, &seen.id).is_some_and(|known| known.id == network.id);
+    ours.iter().any(|seen| seen.is_for(state, network.id) || known(seen))
+}

@@ -1,0 +1,206 @@
+//! The command that lets a dropped probe pass, in the chain that has dropped it.
+
+use std::net::IpAddr;
+
+use pontoon_model::port::Port;
+use pontoon_proto::ShellCommand;
+
+use super::filters::{in_policy, rich_family, trust, with_rich_rule};
+use super::{Filters, HostFirewall, in_zone, nft_insert, nft_interface, parts, reloaded};
+use crate::dataplane::desired::KernelNames;
+use crate::diagnosis::trace::{Dropped, Headers, Hook};
+
+/// One condition of a rule.
+#[derive(Debug, Clone)]
+pub(super) enum Term {
+    In(String),
+    Out(String),
+    From(IpAddr),
+    FromPort(Port),
+    ToPort(Port),
+    /// The name of ICMP in one family.
+    Ping(&'static str),
+    Established,
+}
+
+impl Filters {
+    /// Returns the commands that accept packets like the dropped probes. Empty: no tool can name the chain.
+    pub fn opening(&self, dropped: &Dropped, names: &KernelNames) -> Vec<ShellCommand> {
+        let rules = rules(dropped, names);
+        let hook = dropped.spot.hook.name().to_ascii_uppercase();
+        let each = |insert: ShellCommand| rules.iter().map(|terms| with_iptables(insert.clone(), terms)).collect();
+
+        let Some(chain) = &dropped.chain else { return each(legacy(dropped).option("-I", hook)) };
+        let Some([family, table, name]) = parts(chain) else { return Vec::new() };
+        if let Some(command) = self.with_own_tool(dropped, [table, name], &rules[0]) {
+            return vec![command];
+        }
+
+        let has_base_chain = self.chains.contains(&format!("{family} {table} {hook}"));
+        match self.iptables(family, table).filter(|_| has_base_chain) {
+            Some(iptables) => each(iptables.option("-I", name)),
+            None => rules.iter().filter_map(|terms| with_nft(nft_insert(chain)?, terms)).collect(),
+        }
+    }
+
+    fn iptables(&self, family: &str, table: &str) -> Option<ShellCommand> {
+        let program = super::iptables_for(&format!("{family} filter INPUT"), self.has_legacy)?;
+
+        match table {
+            "filter" => Some(program),
+            "raw" | "mangle" | "security" => Some(program.option("-t", table)),
+            _ => None,
+        }
+    }
+
+    /// Returns the command of ufw or of firewalld, if its rules precede the drop. Both accept answers by themselves.
+    fn with_own_tool(&self, dropped: &Dropped, [table, chain]: [&str; 2], terms: &[Term]) -> Option<ShellCommand> {
+        let is_of_ufw = dropped.handle.is_none() || chain.starts_with("ufw") && !chain.contains("-before-");
+
+        match self.tool {
+            _ if dropped.spot.is_reply && !dropped.spot.is_wrapped => None,
+            HostFirewall::Ufw if table == "filter" && is_of_ufw && !dropped.chain.as_ref()?.starts_with("inet") => {
+                with_ufw(dropped.spot.hook, terms, chain.contains("-user-"))
+            }
+            HostFirewall::Firewalld if table == "firewalld" => self.with_firewalld(dropped, chain, terms),
+            _ => None,
+        }
+    }
+
+    fn with_firewalld(&self, dropped: &Dropped, chain: &str, terms: &[Term]) -> Option<ShellCommand> {
+        let Headers { source, destination, protocol, incoming, .. } = &dropped.headers;
+        let mut rule = rich_family(source.ip()).to_owned();
+        for term in terms {
+            rule += &match term {
+                Term::ToPort(port) => format!(" port port={} protocol={}", port.number, port.protocol),
+                Term::Ping(icmp) => format!(" protocol value={icmp}"),
+                // A rich rule knows no interfaces.
+                Term::In(_) if dropped.spot.hook == Hook::Forward => format!(" source address={}", source.ip()),
+                Term::Out(_) => format!(" destination address={}", destination.ip()),
+                _ => String::new(),
+            };
+        }
+
+        let before_ports = ["_pre", "_deny"].into_iter().find_map(|part| chain.strip_suffix(part));
+        if let Some((_, policy)) = before_ports.unwrap_or(chain.trim_end_matches("_post")).split_once("_policy_") {
+            return Some(reloaded(with_rich_rule(in_policy(policy), &rule)));
+        }
+
+        let zone = in_zone(self.zone(incoming, source.ip()));
+        match (dropped.spot.hook, terms.first()?, protocol) {
+            (Hook::Forward, ..) => Some(self.forward("pontoon", [rule])),
+            (Hook::Input, Term::In(link), _) if before_ports.is_none() => Some(trust(link)),
+            (Hook::Input, _, Some(protocol)) if before_ports.is_none() => {
+                Some(reloaded(zone.value(format!("--add-port={}/{protocol}", destination.port()))))
+            }
+            (Hook::Input, ..) => Some(reloaded(with_rich_rule(zone, &rule))),
+            _ => None,
+        }
+    }
+}
+
+/// Returns narrow rules that survive a new address of a container, where that is safe.
+fn rules(Dropped { spot, headers, .. }: &Dropped, names: &KernelNames) -> Vec<Vec<Term>> {
+    let Headers { source, destination, incoming, outgoing, .. } = headers;
+    let is_inbound = spot.hook.is_inbound();
+    let [from_port, to_port] = match headers.protocol {
+        Some(protocol) => [
+            Term::FromPort(Port { number: source.port(), protocol }),
+            Term::ToPort(Port { number: destination.port(), protocol }),
+        ],
+        None => [(); 2].map(|()| Term::Ping(if source.is_ipv4() { "icmp" } else { "ipv6-icmp" })),
+    };
+
+    if spot.hook == Hook::Forward {
+        // The rules name the interface towards the containers.
+        let is_inner = |name: &str| names.is_host_link(name) || name == names.gateway || name.starts_with("docker");
+        let [there, back] = match is_inner(incoming) && !names.is_host_link(outgoing) {
+            true => [Term::In(incoming.clone()), Term::Out(incoming.clone())],
+            false => [Term::Out(outgoing.clone()), Term::In(outgoing.clone())],
+        };
+        return match spot.is_reply {
+            true => vec![vec![there, Term::Established]],
+            false => vec![vec![there, to_port], vec![back, Term::Established]],
+        };
+    }
+
+    vec![match is_inbound {
+        true if incoming == "lo" => vec![Term::In(incoming.clone())],
+        false if outgoing == "lo" => vec![Term::Out(outgoing.clone())],
+        // The rule must also serve the next host. The daemon's own table refuses strangers.
+        _ if spot.is_wrapped => vec![to_port],
+        true if spot.is_reply && spot.hook == Hook::Input => vec![from_port, Term::Established],
+        // Earlier hooks can precede connection tracking.
+        true if spot.is_reply => vec![Term::From(source.ip()), from_port],
+        false if spot.is_reply => vec![from_port],
+        true if names.is_host_link(incoming) => vec![Term::In(incoming.clone()), to_port],
+        _ => vec![to_port],
+    }]
+}
+
+/// Returns the program, with the usual table for filters at the hook.
+fn legacy(dropped: &Dropped) -> ShellCommand {
+    let program =
+        ShellCommand::new(if dropped.headers.source.is_ipv4() { "iptables-legacy" } else { "ip6tables-legacy" });
+
+    match dropped.spot.hook {
+        Hook::Prerouting => program.words("-t raw"),
+        Hook::Postrouting => program.words("-t mangle"),
+        _ => program,
+    }
+}
+
+pub(super) fn with_iptables(insert: ShellCommand, terms: &[Term]) -> ShellCommand {
+    let add = |command: ShellCommand, term: &Term| match term {
+        Term::In(name) => command.option("-i", name),
+        Term::Out(name) => command.option("-o", name),
+        Term::From(address) => command.option("-s", address),
+        Term::FromPort(port) => command.option("-p", port.protocol).option("--sport", port.number),
+        Term::ToPort(port) => command.option("-p", port.protocol).option("--dport", port.number),
+        Term::Ping(icmp) => command.option("-p", icmp),
+        Term::Established => command.words("-m conntrack --ctstate ESTABLISHED,RELATED"),
+    };
+    terms.iter().fold(insert, add).words("-j ACCEPT")
+}
+
+pub(super) fn with_nft(insert: ShellCommand, terms: &[Term]) -> Option<ShellCommand> {
+    let ip = |address: &IpAddr| if address.is_ipv4() { "ip" } else { "ip6" };
+    let add = |command: ShellCommand, term: &Term| {
+        Some(match term {
+            Term::In(name) => command.option("iifname", nft_interface(name)?),
+            Term::Out(name) => command.option("oifname", nft_interface(name)?),
+            Term::From(address) => command.words(ip(address)).option("saddr", address),
+            Term::FromPort(port) => command.value(port.protocol).option("sport", port.number),
+            Term::ToPort(port) => command.value(port.protocol).option("dport", port.number),
+            Term::Ping(icmp) => command.option("meta l4proto", icmp),
+            Term::Established => command.words("ct state established,related"),
+        })
+    };
+    Some(terms.iter().try_fold(insert, add)?.words("accept"))
+}
+
+/// `is_denied`: a rule of the user drops the packets, and not the default.
+fn with_ufw(hook: Hook, terms: &[Term], is_denied: bool) -> Option<ShellCommand> {
+    let mut words: Vec<String> = Vec::new();
+
+    for term in terms {
+        match term {
+            Term::In(name) => words.extend(["in", "on", name].map(str::to_owned)),
+            Term::Out(name) => words.extend(["out", "on", name].map(str::to_owned)),
+            Term::ToPort(port) => words.extend(
+                ["to", "any", "port", &port.number.to_string(), "proto", &port.protocol.to_string()].map(str::to_owned),
+            ),
+            Term::From(_) | Term::FromPort(_) | Term::Ping(_) | Term::Established => return None,
+        }
+    }
+
+    let starts = match hook {
+        Hook::Forward => ["ufw route prepend allow", "ufw route allow"],
+        Hook::Output => ["ufw prepend allow out", "ufw allow out"],
+        _ => ["ufw prepend allow", "ufw allow"],
+    };
+    let [prepend, allow] = starts.map(|start| words.iter().fold(ShellCommand::new(start), ShellCommand::value));
+
+    // `prepend` skips a rule if the denial has the same conditions. `allow` then replaces the denial.
+    Some(if is_denied { prepend.and(allow) } else { allow })
+}

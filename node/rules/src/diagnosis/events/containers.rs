@@ -1,0 +1,265 @@
+//! Events of networks, containers, services and backends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::mem;
+use std::net::IpAddr;
+
+use pontoon_model::id::{EndpointId, NetworkId, NodeId, ServiceId};
+use pontoon_model::service::Health;
+use pontoon_model::state::ObjectKey;
+use pontoon_model::virtual_service::VirtualService;
+use pontoon_proto::v1::{BackendState, Event, Level};
+
+use super::hosts::KnownHosts;
+use super::{Situation, event};
+use crate::features::services::{Backend, Candidates};
+
+#[derive(Debug, Default)]
+pub(super) struct KnownContainers {
+    networks: BTreeMap<NetworkId, String>,
+    running: BTreeMap<EndpointId, KnownContainer>,
+    services: BTreeMap<ServiceId, KnownService>,
+    /// Networks whose containers an observer knows.
+    followed: BTreeSet<NetworkId>,
+}
+
+#[derive(Debug, Clone)]
+struct KnownContainer {
+    name: Box<str>,
+    network: NetworkId,
+    node: NodeId,
+    health: Option<Health>,
+    addresses: Box<[IpAddr]>,
+    /// Hash of the engine's id of the endpoint. Each start has a new id.
+    start: u64,
+}
+
+#[derive(Debug)]
+struct KnownService {
+    name: String,
+    network: NetworkId,
+    /// Backends that are ready or stand by.
+    backends: BTreeMap<EndpointId, BackendState>,
+}
+
+/// Containers by endpoint, each with its present form. `None`: the container does not run.
+type Compared<'a> = BTreeMap<EndpointId, (KnownContainer, Option<Backend<'a>>)>;
+
+/// Collects events, and adds the names.
+struct Report<'a> {
+    now: &'a Situation<'a>,
+    hosts: &'a KnownHosts,
+    /// Names of the networks that have just been removed.
+    removed: BTreeMap<NetworkId, String>,
+    /// Networks that an observer has just entered or left. The containers of other nodes have not changed there.
+    muted: BTreeSet<NetworkId>,
+    events: &'a mut Vec<Event>,
+}
+
+impl KnownContainers {
+    pub(super) fn keys(&self) -> impl Iterator<Item = ObjectKey> {
+        let services = self.services.iter().map(|(id, known)| ObjectKey::VirtualService(known.network, *id));
+        let networks = self.networks.keys().copied().map(ObjectKey::Network);
+        networks.chain(self.running.keys().copied().map(ObjectKey::Endpoint)).chain(services)
+    }
+
+    pub(super) fn follow(
+        &mut self,
+        now: &Situation<'_>,
+        hosts: &KnownHosts,
+        changed: &BTreeSet<ObjectKey>,
+        events: &mut Vec<Event>,
+    ) {
+        let report = &mut Report { now, hosts, removed: BTreeMap::new(), muted: BTreeSet::new(), events };
+        if now.observes && !changed.is_empty() {
+            let before = mem::replace(&mut self.followed, now.state.networks_of_node(now.me));
+            report.muted = &before ^ &self.followed;
+        }
+        let mut touched = BTreeMap::<NetworkId, Compared<'_>>::new();
+        for key in changed {
+            match *key {
+                ObjectKey::Network(id) => self.follow_network(id, report),
+                ObjectKey::Endpoint(id) | ObjectKey::Workload(_, id) => {
+                    let backend = running(now, id);
+                    let Some(container) = self.follow_container(id, backend.as_ref(), report) else { continue };
+                    touched.entry(container.network).or_default().insert(id, (container, backend));
+                }
+                ObjectKey::VirtualService(network, id) => {
+                    self.follow_service(network, id, report);
+                    touched.entry(network).or_default();
+                }
+                _ => {}
+            }
+        }
+        for (network, compared) in &touched {
+            let mut candidates = None;
+            for service in now.state.services_of(*network) {
+                if changed.contains(&ObjectKey::VirtualService(*network, service.id)) {
+                    let all =
+                        candidates.get_or_insert_with(|| Candidates::of(now.state, *network, now.facts, now.stopped));
+                    let concerned = self.concerned(now, service, all, compared);
+                    self.follow_backends(service, &concerned, report);
+                } else {
+                    self.follow_backends(service, compared, report);
+                }
+            }
+        }
+    }
+
+    fn follow_network(&mut self, id: NetworkId, report: &mut Report<'_>) {
+        let (name, action) = match report.now.state.networks.get(&id) {
+            Some(network) if network.provisional || self.networks.contains_key(&id) => return,
+            Some(network) => (self.networks.entry(id).or_insert(network.name.clone()), "create"),
+            None => {
+                let Some(name) = self.networks.remove(&id) else { return };
+                (report.removed.entry(id).or_insert(name), "remove")
+            }
+        };
+        let event = event(["network", action], Level::Ok, format!("network {name} was {action}d"));
+        report.events.push(Event { network: name.clone(), ..event });
+    }
+
+    fn follow_service(&mut self, network: NetworkId, id: ServiceId, report: &mut Report<'_>) {
+        let (service, action) = match report.now.state.services.get(&(network, id)) {
+            Some(_) if self.services.contains_key(&id) => return,
+            Some(VirtualService { name, .. }) => {
+                self.services.insert(id, KnownService { name: name.clone(), network, backends: BTreeMap::new() });
+                (name.clone(), "create")
+            }
+            None => {
+                let Some(known) = self.services.remove(&id) else { return };
+                (known.name, "remove")
+            }
+        };
+        let network = report.network(network);
+        let event = event(["service", action], Level::Ok, format!("service {service}.{network} was {action}d"));
+        report.events.push(Event { service, network, ..event });
+    }
+
+    /// Returns the container that runs on an endpoint, or that has just stopped.
+    fn follow_container(
+        &mut self,
+        id: EndpointId,
+        backend: Option<&Backend<'_>>,
+        report: &mut Report<'_>,
+    ) -> Option<KnownContainer> {
+        let (mut before, after) = (self.running.remove(&id), backend.map(KnownContainer::of));
+        let stopped = before.take_if(|before| after.as_ref().is_none_or(|after| after.start != before.start));
+        if let Some(stopped) = &stopped {
+            report.container(stopped, "stop", Level::Ok, "has stopped");
+        }
+        let Some(after) = after else { return stopped };
+        match &before {
+            None => report.container(&after, "start", Level::Ok, "has started"),
+            Some(before) if before.name == after.name => {}
+            Some(before) => report.container(&after, "rename", Level::Ok, &format!("was named {}", before.name)),
+        }
+        match (before.and_then(|before| before.health), after.health) {
+            (before, after) if before == after => {}
+            (_, Some(Health::Unhealthy)) => {
+                report.container(&after, "unhealthy", Level::Warning, "is unhealthy or paused")
+            }
+            (_, Some(Health::Healthy)) | (Some(Health::Unhealthy), None) => {
+                report.container(&after, "healthy", Level::Ok, "is healthy");
+            }
+            _ => {}
+        }
+        self.running.insert(id, after.clone());
+        Some(after)
+    }
+
+    /// Returns the present and the former backends of a service that has changed.
+    fn concerned<'a>(
+        &self,
+        now: &Situation<'a>,
+        service: &VirtualService,
+        all: &Candidates<'_>,
+        compared: &Compared<'a>,
+    ) -> Compared<'a> {
+        let former = self.services.get(&service.id).into_iter().flat_map(|known| known.backends.keys().copied());
+        let ids = all.matching(&service.selector).into_iter().map(|backend| backend.endpoint.id).chain(former);
+        let unchanged = |id: EndpointId| Some((self.running.get(&id)?.clone(), running(now, id)));
+        ids.filter_map(|id| Some((id, compared.get(&id).cloned().or_else(|| unchanged(id))?))).collect()
+    }
+
+    fn follow_backends(&mut self, service: &VirtualService, compared: &Compared<'_>, report: &mut Report<'_>) {
+        let Some(KnownService { backends, .. }) = self.services.get_mut(&service.id) else { return };
+        let mut outs = Vec::new();
+        for (id, (container, backend)) in compared {
+            match backend.filter(|backend| backend.serves(service)).map(|backend| backend.in_service(service)) {
+                Some(selected) if backends.get(id) == Some(&selected.state) => {}
+                Some(selected) if selected.is_ready() => {
+                    backends.insert(*id, selected.state);
+                    report.backend(service, container, "in", Level::Ok, selected.reason());
+                }
+                Some(selected) if selected.state == BackendState::Standby => {
+                    backends.insert(*id, selected.state);
+                    let reason = "its node is down, so it serves only if no other backend is ready";
+                    report.backend(service, container, "standby", Level::Warning, reason);
+                }
+                _ if !backends.contains_key(id) => {}
+                Some(selected) => outs.push((id, container, selected.reason())),
+                None if backend.is_some() => outs.push((id, container, "the selector no longer matches")),
+                None => outs.push((id, container, "the container does not run")),
+            }
+        }
+        for (id, container, reason) in outs {
+            backends.remove(id);
+            // An observer that has left the network no longer knows the other backends.
+            let is_last = backends.is_empty() && !report.muted.contains(&service.network);
+            let (level, rest) = if is_last { (Level::Failure, "; no backend is left") } else { (Level::Warning, "") };
+            report.backend(service, container, "out", level, &format!("{reason}{rest}"));
+        }
+    }
+}
+
+/// Returns the container that runs on an endpoint, as soon as its name is known.
+fn running<'a>(now: &Situation<'a>, id: EndpointId) -> Option<Backend<'a>> {
+    let endpoint = now.state.endpoints.get(&id).filter(|endpoint| !endpoint.is_host())?;
+    let backend = Backend::of(now.state, endpoint, now.facts, now.stopped.contains(&id))?;
+    let is_about_to_start = endpoint.is_identified() && !endpoint.is_placed();
+    let has_name = backend.name != endpoint.name || endpoint.is_named();
+
+    (backend.state != BackendState::Stopped && has_name && !is_about_to_start).then_some(backend)
+}
+
+impl KnownContainer {
+    fn of(&Backend { endpoint, name, health, .. }: &Backend<'_>) -> Self {
+        let start = BuildHasherDefault::<DefaultHasher>::default().hash_one(&endpoint.engine_id);
+        Self {
+            name: name.into(),
+            network: endpoint.network,
+            node: endpoint.node,
+            health,
+            addresses: endpoint.addresses[..].into(),
+            start,
+        }
+    }
+}
+
+impl Report<'_> {
+    fn network(&self, id: NetworkId) -> String {
+        let name = self.now.state.networks.get(&id).map(|network| &network.name).or(self.removed.get(&id));
+        name.map_or_else(|| id.to_string(), Clone::clone)
+    }
+
+    fn container(&mut self, of: &KnownContainer, action: &str, level: Level, predicate: &str) {
+        let (node, network) = (self.hosts.name(of.node), self.network(of.network));
+        let text = format!("container {} on {node} {predicate} (network {network})", of.name);
+        let addresses = of.addresses.iter().map(IpAddr::to_string).collect();
+        self.add(of, Event { node, network, addresses, ..event(["container", action], level, text) });
+    }
+
+    fn backend(&mut self, service: &VirtualService, of: &KnownContainer, action: &str, level: Level, reason: &str) {
+        let (node, network, service) = (self.hosts.name(of.node), self.network(of.network), service.name.clone());
+        let text = format!("backend {} on {node} of service {service}.{network} is {action}: {reason}", of.name);
+        self.add(of, Event { node, network, service, ..event(["backend", action], level, text) });
+    }
+
+    fn add(&mut self, of: &KnownContainer, event: Event) {
+        if of.node == self.now.me || !self.muted.contains(&of.network) {
+            self.events.push(Event { container: of.name.to_string(), ..event });
+        }
+    }
+}

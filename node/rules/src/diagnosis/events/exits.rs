@@ -1,0 +1,108 @@
+//! Containers of this host that end by themselves: restart loops, and services whose containers have all failed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pontoon_model::state::State;
+use pontoon_model::time::Timestamp;
+use pontoon_proto::ShellCommand;
+use pontoon_proto::v1::{BackendState, ContainerRun, Event, Level};
+
+use super::event;
+use crate::features::services::{Candidates, ServiceFacts};
+
+/// Number of ends in a row that make a loop.
+const LOOP_ENDS: u32 = 3;
+/// Longest time between two ends of a loop. Docker waits up to a minute before a restart.
+const LOOP_GAP: Duration = Duration::from_secs(90);
+
+/// Returns whether a container has ended with an error. The codes of SIGINT, SIGKILL and SIGTERM mean a stop.
+pub fn has_failed(run: &ContainerRun) -> bool {
+    run.out_of_memory || !run.error.is_empty() || !matches!(run.exit_code, 0 | 130 | 137 | 143)
+}
+
+/// An end of a container that nobody has asked for.
+#[derive(Debug, Clone)]
+pub struct Exit {
+    /// The container after its end. Its restart policy may have started it again.
+    pub run: ContainerRun,
+    /// Value of the label `pontoon.service`.
+    pub service: String,
+    /// True for an error. An end by SIGKILL is one if no user of the engine has sent the signal.
+    pub is_failure: bool,
+    /// Time.
+    pub at: Timestamp,
+}
+
+#[derive(Debug)]
+struct Series {
+    latest: Exit,
+    ends: u32,
+}
+
+/// The latest ends, by the id of the container.
+#[derive(Debug, Default)]
+pub struct Exits(BTreeMap<String, Series>);
+
+impl Exits {
+    /// Notes an end on this node. Returns the event of a loop that begins, or of a failure without a restart.
+    pub fn add(&mut self, id: &str, exit: Exit, node: &str) -> Option<Event> {
+        let continued = self.0.get(id).filter(|known| exit.at < known.latest.at + LOOP_GAP && exit.run.restarts > 0);
+        let ends = continued.map_or(0, |known| known.ends) + 1;
+        let Exit { run, is_failure, .. } = exit.clone();
+        self.0.insert(id.to_owned(), Series { latest: exit, ends });
+
+        let [action, predicate] = match run.status.as_str() {
+            "exited" if is_failure => ["fail", "has failed"],
+            _ if ends == LOOP_ENDS => ["loop", "is in a restart loop"],
+            _ => return None,
+        };
+        let text = format!("container {} on {node} {predicate} ({})", run.name, cause(&run));
+        Some(Event { node: node.to_owned(), container: run.name, ..event(["container", action], Level::Failure, text) })
+    }
+
+    /// Forgets a container that a user has stopped or removed.
+    pub fn forget(&mut self, id: &str) {
+        self.0.remove(id);
+    }
+
+    /// Forgets the failure of a container that runs again. A loop goes on.
+    pub fn note_start(&mut self, id: &str) {
+        if self.0.get(id).is_some_and(|known| known.latest.run.status == "exited") {
+            self.forget(id);
+        }
+    }
+
+    /// Returns the warnings about loops, and about services without a running container after a failure.
+    pub fn warnings(&self, state: &State, facts: &ServiceFacts, now: Timestamp) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut services = BTreeSet::new();
+
+        for Series { latest: Exit { run, service, is_failure, at }, ends } in self.0.values() {
+            let logs = ShellCommand::new("docker logs --tail 20").arg(&run.name);
+            let has_ended = run.status == "exited";
+
+            if !has_ended && *ends >= LOOP_ENDS && now < *at + LOOP_GAP {
+                warnings.push(format!("container {} is in a restart loop ({}): see {logs}", run.name, cause(run)));
+            } else if has_ended && *is_failure && services.insert(service) && is_deserted(state, facts, service) {
+                warnings.push(format!(
+                    "service {service} has no running container, and {} has failed ({}): see {logs}",
+                    run.name,
+                    cause(run)
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+fn cause(run: &ContainerRun) -> String {
+    if run.out_of_memory { "out of memory".to_owned() } else { format!("exit code {}", run.exit_code) }
+}
+
+fn is_deserted(state: &State, facts: &ServiceFacts, name: &str) -> bool {
+    let named = state.services.values().filter(|service| service.name.eq_ignore_ascii_case(name.trim()));
+    let mut backends = named.flat_map(|of| Candidates::of(state, of.network, facts, &BTreeSet::new()).backends(of));
+
+    !name.is_empty() && backends.all(|backend| backend.state == BackendState::Stopped)
+}

@@ -1,0 +1,156 @@
+//! The hosts that trace, the probes, and the places that the probes must pass.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use pontoon_model::id::{EndpointId, NodeId};
+use pontoon_model::object::Endpoint;
+use pontoon_model::state::State;
+use pontoon_proto::v1::{ProbeQuestion, TraceRequest};
+
+use crate::dataplane::wireguard;
+
+/// A host, or a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Station {
+    pub(crate) node: NodeId,
+    pub(crate) node_name: String,
+    /// `None`: the host.
+    pub(super) container: Option<EndpointId>,
+    /// Name for people.
+    pub(crate) name: String,
+}
+
+impl Station {
+    pub(crate) fn host(node: NodeId, name: &str) -> Self {
+        Self { node, node_name: name.to_owned(), container: None, name: format!("host {name}") }
+    }
+
+    pub(crate) fn of(endpoint: &Endpoint, node: &str) -> Self {
+        let host = Self::host(endpoint.node, node);
+        if endpoint.is_host() {
+            return host;
+        }
+        Self { container: Some(endpoint.id), name: format!("container {} on {node}", endpoint.name), ..host }
+    }
+
+    pub(crate) fn its_host(&self) -> Self {
+        Self::host(self.node, &self.node_name)
+    }
+
+    /// Returns the value for a field `endpoint` of a message.
+    pub(crate) fn endpoint(&self) -> u64 {
+        self.container.map_or(0, |id| id.0)
+    }
+}
+
+/// Stations of which each probe passes one, such as the backends of a service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Stage {
+    pub(super) stations: Vec<Station>,
+    pub(super) is_wrapped: bool,
+    pub(super) is_reply: bool,
+}
+
+impl Stage {
+    pub(crate) fn plain(stations: impl IntoIterator<Item = Station>) -> Self {
+        Self { stations: stations.into_iter().collect(), is_wrapped: false, is_reply: false }
+    }
+
+    /// Returns a stage that no host traces. Probes that leave for it cannot count as lost.
+    pub(crate) fn unknown() -> Self {
+        Self::plain([])
+    }
+
+    pub(crate) fn wrapped(host: Station) -> Self {
+        Self { is_wrapped: true, ..Self::plain([host]) }
+    }
+}
+
+/// One trace.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TracePlan {
+    /// Probes without their tag, by the node that sends them.
+    pub probes: BTreeMap<NodeId, ProbeQuestion>,
+    request: TraceRequest,
+    /// Ways that lose packets independently: one round trip, or both directions of a tunnel.
+    pub(super) legs: Vec<Vec<Stage>>,
+}
+
+impl TracePlan {
+    /// Follows probes from a client through some stages, and back. A datagram needs no answer.
+    pub(crate) fn of_connection(client: &Station, probe: ProbeQuestion, further: Vec<Stage>) -> Self {
+        let mut leg = vec![Stage::plain([client.clone()])];
+        leg.extend(further);
+        if !probe.port.ends_with("/udp") {
+            leg.extend(back(&leg));
+        }
+
+        let request = TraceRequest {
+            port: probe.port.clone(),
+            ipv6: probe.address.contains(':'),
+            whole: probe.connects,
+            ..TraceRequest::default()
+        };
+        let probe = ProbeQuestion { endpoint: client.endpoint(), ..probe };
+        Self { probes: [(client.node, probe)].into(), request, legs: vec![leg] }
+    }
+
+    /// Follows the probes between two hosts, in both directions. `None`: NAT changes the addresses.
+    pub fn of_tunnel(state: &State, ends: [NodeId; 2], encrypted: bool) -> Option<Self> {
+        let cluster = state.cluster.as_ref()?;
+        let mut request = TraceRequest { encrypted, ..TraceRequest::default() };
+        let mut probes = BTreeMap::new();
+        let mut there = Vec::new();
+
+        for [own, other] in [ends, [ends[1], ends[0]]] {
+            let node = state.nodes.get(&own).filter(|node| node.is_direct())?;
+            let port = match encrypted {
+                true => wireguard::own(state, own)?.port_of(cluster.rotations.slots().sending),
+                false => cluster.vxlan_port,
+            };
+
+            request.tunnel.push(SocketAddr::new(node.data_addr, port).to_string());
+            probes.insert(own, ProbeQuestion { tunnel_to: other.0, encrypted, ..ProbeQuestion::default() });
+            there.push(Stage::wrapped(Station::host(own, &node.name)));
+        }
+
+        let back = back(&there);
+        Some(Self { probes, request, legs: vec![there, back] })
+    }
+
+    /// Returns the request for each node.
+    pub fn requests(&self, tag: u16) -> BTreeMap<NodeId, TraceRequest> {
+        let mut requests = BTreeMap::new();
+
+        for station in self.stations() {
+            let new = || TraceRequest { tag: tag.into(), ..self.request.clone() };
+            let endpoints = &mut requests.entry(station.node).or_insert_with(new).endpoints;
+            if let Some(id) = station.container.filter(|id| !endpoints.contains(&id.0)) {
+                endpoints.push(id.0);
+            }
+        }
+        requests
+    }
+
+    pub(super) fn stations(&self) -> impl Iterator<Item = &Station> {
+        self.legs.iter().flatten().flat_map(|stage| &stage.stations)
+    }
+
+    pub(crate) fn ends_in_container(&self) -> bool {
+        self.stations().last().is_some_and(|station| station.container.is_some())
+    }
+
+    pub(super) fn is_of_tunnel(&self) -> bool {
+        !self.request.tunnel.is_empty()
+    }
+
+    /// Returns whether each probe is one packet with one answer, so that the counts of all places must be equal.
+    pub(super) fn has_equal_counts(&self) -> bool {
+        !self.is_of_tunnel() && !self.request.whole
+    }
+}
+
+fn back(there: &[Stage]) -> Vec<Stage> {
+    there.iter().rev().map(|stage| Stage { is_reply: true, ..stage.clone() }).collect()
+}

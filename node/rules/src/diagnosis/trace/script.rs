@@ -1,0 +1,162 @@
+//! The temporary tables that mark probes for the trace of nftables. They accept every packet.
+
+use std::net::SocketAddr;
+
+use pontoon_model::port::Port;
+use pontoon_model::service::Protocol;
+use pontoon_proto::v1::TraceRequest;
+
+use super::{Hook, Marker, Spot, TAG_PORTS};
+use crate::diagnosis::doctor::nft_interface;
+
+/// Priority behind all usual chains. Its negative lies before them.
+const LAST: i32 = 2_000_000_000;
+/// Bytes of UDP, VXLAN and Ethernet before the packet in a tunnel.
+const WRAPPING: u32 = 30;
+/// Keeps a busy tunnel, or a stranger's flow on a port of the tag, from filling the trace.
+const LIMIT: &str = "limit rate 20/second burst 64 packets";
+
+/// Tables for one namespace.
+#[derive(Debug)]
+pub struct TraceScript {
+    table: String,
+    selections: Vec<Selection>,
+}
+
+/// Packets of one kind.
+#[derive(Debug)]
+struct Selection {
+    is_reply: bool,
+    is_wrapped: bool,
+    condition: String,
+}
+
+impl TraceScript {
+    /// Selects the packets of a request. `vxlan_port` also selects them inside VXLAN.
+    pub fn new(table: &str, request: &TraceRequest, vxlan_port: Option<u16>) -> Self {
+        let tunnel: Vec<SocketAddr> = request.tunnel.iter().flat_map(|end| end.parse()).collect();
+        let mut selections = Vec::new();
+
+        for is_reply in [false, true] {
+            let mut add = |is_wrapped, condition| selections.push(Selection { is_reply, is_wrapped, condition });
+            match tunnel[..] {
+                [first, second] if is_reply => add(true, in_tunnel(second, first, request.encrypted)),
+                [first, second] => add(true, in_tunnel(first, second, request.encrypted)),
+                _ => {
+                    add(false, format!("meta l4proto {} {}", protocol(request), tagged(request, is_reply, 0)));
+                    if let Some(port) = vxlan_port {
+                        add(true, wrapped(request, is_reply, port));
+                    }
+                }
+            }
+        }
+        Self { table: table.to_owned(), selections }
+    }
+
+    /// Returns the table for the hooks of IP.
+    pub fn of_ip(&self) -> String {
+        let mut chains = String::new();
+
+        for hook in Hook::OF_IP {
+            for (has_passed, priority) in [(false, -LAST), (true, LAST)] {
+                chains += &self.chains(hook, has_passed, &[format!("{} priority {priority}", hook.name())]);
+            }
+        }
+        self.table("inet", &chains)
+    }
+
+    /// Returns the table for the frames that interfaces receive. A frame on its way out keeps its mark from IP.
+    pub fn of_devices(&self, devices: &[String]) -> String {
+        let devices = devices.iter().filter_map(|name| nft_interface(name));
+        let places: Vec<String> = devices.map(|device| format!("ingress device {device} priority -{LAST}")).collect();
+
+        self.table("netdev", &self.chains(Hook::Ingress, false, &places))
+    }
+
+    /// Returns the table for the frames on bridges.
+    pub fn of_bridges(&self) -> String {
+        self.table("bridge", &self.chains(Hook::Ingress, false, &[format!("prerouting priority -{LAST}")]))
+    }
+
+    fn table(&self, family: &str, chains: &str) -> String {
+        format!("table {family} {} {{\n{chains}}}\n", self.table)
+    }
+
+    /// Returns the markers of one side of a hook, and a base chain for each place.
+    fn chains(&self, hook: Hook, has_passed: bool, places: &[String]) -> String {
+        let mut chains = String::new();
+        let mut rules = String::new();
+
+        for &Selection { is_reply, is_wrapped, ref condition } in &self.selections {
+            let marker = Marker { spot: Spot { hook, is_reply, is_wrapped }, has_passed }.chain();
+            chains += &format!("chain {marker} {{ meta nftrace set 1 accept; }}\n");
+            rules += &format!("{condition} {LIMIT} goto {marker}; ");
+        }
+
+        for (number, place) in places.iter().enumerate() {
+            chains += &format!("chain {}_{has_passed}{number} {{ type filter hook {place}; {rules}}}\n", hook.name());
+        }
+        chains
+    }
+}
+
+fn transport(request: &TraceRequest) -> Option<Protocol> {
+    request.port.parse::<Port>().ok().map(|port| port.protocol)
+}
+
+/// Returns the number of the protocol in IP.
+fn protocol(request: &TraceRequest) -> u8 {
+    match transport(request) {
+        Some(Protocol::Tcp) => 6,
+        Some(Protocol::Udp) => 17,
+        None if request.ipv6 => 58,
+        None => 1,
+    }
+}
+
+/// Returns the expression for some bytes behind the start of the outer transport header.
+fn bytes(offset: u32, length: u32) -> String {
+    format!("@th,{},{}", offset * 8, length * 8)
+}
+
+/// Returns the condition for a probe whose transport header begins at an offset.
+fn tagged(request: &TraceRequest, is_reply: bool, start: u32) -> String {
+    let Some(protocol) = transport(request) else {
+        let [echo, answer] = if request.ipv6 { [128, 129] } else { [8, 0] };
+        let kind = if is_reply { answer } else { echo };
+        return format!("{} {kind} {} {}", bytes(start, 1), bytes(start + 4, 2), request.tag);
+    };
+
+    let own_port = bytes(if is_reply { start + 2 } else { start }, 2);
+    let has_tag = format!("{own_port} & {} == {}", !(TAG_PORTS - 1), request.tag);
+    if protocol == Protocol::Udp || request.whole {
+        return has_tag;
+    }
+
+    // A request has SYN. An answer has SYN or RST.
+    format!("{has_tag} {} & {} != 0", bytes(start + 13, 1), if is_reply { 6 } else { 2 })
+}
+
+fn wrapped(request: &TraceRequest, is_reply: bool, port: u16) -> String {
+    let [ethertype, protocol_at, header] = if request.ipv6 { [0x86dd, 6, 40] } else { [0x0800, 9, 20] };
+
+    format!(
+        "udp dport {port} {} {ethertype} {} {} {}",
+        bytes(WRAPPING - 2, 2),
+        bytes(WRAPPING + protocol_at, 1),
+        protocol(request),
+        tagged(request, is_reply, WRAPPING + header)
+    )
+}
+
+/// Returns the condition for the probes between two hosts. WireGuard hides them among its other packets.
+fn in_tunnel(from: SocketAddr, to: SocketAddr, is_encrypted: bool) -> String {
+    let ip = if to.is_ipv4() { "ip" } else { "ip6" };
+    let between = format!("{ip} saddr {} {ip} daddr {} udp dport {}", from.ip(), to.ip(), to.port());
+
+    if is_encrypted {
+        between
+    } else {
+        format!("{between} {} {}", bytes(WRAPPING - 2, 2), crate::dataplane::probe::ETHERTYPE)
+    }
+}

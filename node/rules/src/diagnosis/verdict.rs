@@ -1,0 +1,299 @@
+//! The verdict on a node. `pontoon status`, `pontoon doctor`, the page, the metrics and the health checks all show the
+//! result of [`verdict`].
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use pontoon_model::id::RaftId;
+use pontoon_model::object::{Node, NodeState};
+use pontoon_model::voters;
+use pontoon_proto::ShellCommand;
+
+use crate::cluster::hosts::{Outage, Outages};
+use crate::diagnosis::doctor::{Check, ClusterView, Finding, Severity};
+
+/// Maximum number of nodes that a message names.
+const MAX_NAMES: usize = 5;
+
+/// Cure for a failure that a few seconds usually end.
+const WAIT_CURE: &str = "wait a few seconds; if the failure stays, pontoon doctor looks for the cause";
+
+/// Answers of the other nodes to this node.
+#[derive(Debug, Clone, Copy)]
+pub struct Reach<'a> {
+    /// Membership of this node. The leader is `None` unless the leader answers and has a majority.
+    pub place: ClusterView<'a>,
+    /// Nodes with the whole state: voters and learners.
+    pub members: &'a BTreeSet<RaftId>,
+    /// Voters that did not answer, or took no part, after a request to the leader had failed.
+    pub missing: &'a BTreeSet<RaftId>,
+    /// Nodes whose daemon did not answer the latest test.
+    pub outages: &'a Outages,
+}
+
+/// Condition of this node, apart from the answers of the other nodes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Condition {
+    /// True if this node takes no part in Raft, because its data folder may be outdated.
+    pub is_apart: bool,
+    /// True if the disk of the leader is too full for writes.
+    pub disk_full: bool,
+    /// True if writes have waited for the disks of a majority for seconds.
+    pub is_stalled: bool,
+    /// Number of failed steps in the latest pass of the reconcile loop. `None` before the end of the first pass.
+    pub failed_steps: Option<usize>,
+    /// Number of warnings of all nodes, with the failing background tasks.
+    pub warnings: usize,
+}
+
+/// Returns the verdict on a node in a cluster. A failure means that the node rejects changes, or cannot connect
+/// containers.
+pub fn verdict(reach: &Reach<'_>, condition: &Condition) -> Finding {
+    if let Some((summary, cure)) =
+        supersession(reach).or_else(|| rejection(reach)).or_else(|| obstacle(reach, condition))
+    {
+        return Finding::failure(Check::Status, summary, cure);
+    }
+    let nodes = &reach.place.state.nodes;
+    let ready = nodes.values().filter(|node| node.state == NodeState::Ready).count();
+    let warning = |summary: String| Finding::warning(Check::Status, summary, "pontoon status shows the details");
+    match (nodes.len(), condition.warnings) {
+        (all, _) if ready < all => warning(format!("{ready} of {all} nodes are ready")),
+        (1, 0) => Finding::ok(Check::Status, "the only node is ready"),
+        (_, 0) if reach.place.is_pair() => {
+            let voter = nodes.values().find(|node| reach.place.voters.contains(&node.raft_id));
+            let name = voter.map_or("one node", |node| &node.name);
+            Finding::ok(Check::Status, format!("both nodes are ready; {name} has the only vote"))
+        }
+        (all, 0) => Finding::ok(Check::Status, format!("all {all} nodes are ready")),
+        (_, 1) if reach.needs_voters() => {
+            warning("the cluster accepts changes, but tolerates no loss of a voter".into())
+        }
+        (_, 1) => warning("the cluster accepts changes, but has 1 problem".into()),
+        (_, problems) => warning(format!("the cluster accepts changes, but has {problems} problems")),
+    }
+}
+
+/// Returns the verdict on a daemon outside any cluster.
+pub fn without_cluster() -> Finding {
+    let cure = "pontoon init creates a cluster; pontoon join TOKEN joins an existing cluster";
+    Finding::failure(Check::Status, "this host is in no cluster: use pontoon init or pontoon join", cure)
+}
+
+/// Returns the verdict on a recovered cluster, while a host runs the cluster from before the recovery.
+pub fn returned_host(name: &str) -> Finding {
+    let summary = format!(
+        "host {name} is back with the cluster from before the recovery, so two clusters use the same addresses"
+    );
+
+    Finding::warning(Check::Status, summary, format!("run pontoon token create, and then its join command on {name}"))
+}
+
+/// Returns the failure of a node whose cluster another node has replaced, and the cure.
+fn supersession(reach: &Reach<'_>) -> Option<(String, String)> {
+    let name = &reach.successor()?.name;
+    let summary = format!("{name} has recovered the cluster without this host, so two clusters use the same addresses");
+
+    Some((summary, rejoin_cure(name)))
+}
+
+fn rejoin_cure(successor: &str) -> String {
+    format!(
+        "run pontoon token create on {successor}, and then its join command here; the containers come along, but not \
+         this side's changes of networks, services and rules"
+    )
+}
+
+/// Returns the reason why this node reaches no leader, and the cure.
+fn rejection(reach: &Reach<'_>) -> Option<(String, String)> {
+    let ClusterView { state, me, leader, stopped, standstill, .. } = reach.place;
+    // The id of a node is the index of its admission.
+    let is_removed = !state.nodes.contains_key(&me) && state.applied_index.0 >= me.0;
+    if is_removed || stopped.is_some_and(|reason| reason.contains("was removed from the cluster")) {
+        let cure = "run pontoon leave to clean up this host (--force: also if this host has containers); the node can \
+                    then join again";
+        return Some(("this node was removed from the cluster, and rejects changes".into(), cure.into()));
+    }
+    if stopped.is_some() {
+        return Some((
+            "the store of this node has stopped, and rejects changes".into(),
+            "see the log of pontoond".into(),
+        ));
+    }
+    if standstill.is_some_and(|standstill| standstill.unheard || leader.is_none()) {
+        let summary = "this node receives no entries from a leader, and rejects changes";
+        return Some((summary.into(), "pontoon doctor shows the cause".into()));
+    }
+    leader.is_none().then(|| ("the cluster has no leader, and rejects changes".into(), reach.leader_cure()))
+}
+
+/// Returns the reason why this node does not work although a leader answers, and the cure.
+fn obstacle(reach: &Reach<'_>, condition: &Condition) -> Option<(String, String)> {
+    let ClusterView { state, me, .. } = reach.place;
+    let (summary, cure) = match (state.nodes.get(&me).map(|node| node.state), condition.failed_steps) {
+        _ if condition.disk_full => {
+            ("the disk of the leader is full, and the cluster rejects changes".into(), "free disk space on the leader")
+        }
+        _ if condition.is_stalled => {
+            ("no majority of the voters stores changes, so writes fail".into(), "check the disks of the voters")
+        }
+        _ if condition.is_apart => ("this node takes no part in the cluster yet".into(), WAIT_CURE),
+        (None | Some(NodeState::Joining), _) => ("this node is still joining the cluster".into(), WAIT_CURE),
+        (Some(NodeState::Down), _) => ("the leader still lists this node as down".into(), WAIT_CURE),
+        (_, None) => ("pontoond has not prepared the networks of this host yet".into(), WAIT_CURE),
+        (_, Some(0)) => return None,
+        (_, Some(failed)) => {
+            (format!("{failed} of the latest steps on this host failed"), "pontoon status lists the failed steps")
+        }
+    };
+    Some((summary, cure.to_owned()))
+}
+
+impl Reach<'_> {
+    /// Returns whether a node is down. Without a leader, the state is outdated, and the tests of this node count.
+    pub fn is_down(&self, node: &Node) -> bool {
+        let ClusterView { leader, me, older, voters, .. } = self.place;
+        match leader {
+            Some(_) => node.state == NodeState::Down,
+            None if node.id == me => false,
+            None => {
+                let is_missing = self.missing.contains(&node.raft_id) && !older.contains(&node.raft_id);
+                // No request has asked a node without a vote, so its last state counts too.
+                let was_down = node.state == NodeState::Down && !voters.contains(&node.raft_id);
+                is_missing || was_down || self.outages.contains_key(&node.id)
+            }
+        }
+    }
+
+    /// Returns the node that has recovered this cluster.
+    fn successor(&self) -> Option<&Node> {
+        let (id, _) = self.outages.iter().find(|(_, outage)| **outage == Outage::Recovered)?;
+        self.place.state.nodes.get(id)
+    }
+
+    /// Returns the number of further voters that may fail while the cluster accepts changes.
+    pub fn tolerated(&self) -> usize {
+        let ClusterView { leader, voters, .. } = self.place;
+        leader.map_or(0, |_| voters::tolerated_losses(voters.len(), self.lost_voters().count()))
+    }
+
+    /// Returns whether the loss of one more voter stops the changes of a cluster with several nodes.
+    pub fn is_fragile(&self) -> bool {
+        self.place.state.nodes.len() > 1 && self.place.leader.is_some() && self.tolerated() == 0
+    }
+
+    /// Returns whether the cluster [is fragile](Self::is_fragile), although its size would allow more voters.
+    pub fn needs_voters(&self) -> bool {
+        self.is_fragile() && !self.place.is_pair()
+    }
+
+    fn lost_voters(&self) -> impl Iterator<Item = &Node> {
+        let ClusterView { state, voters, older, .. } = self.place;
+        let voters = state.nodes.values().filter(move |node| voters.contains(&node.raft_id));
+        voters.filter(move |node| {
+            self.is_down(node) || self.missing.contains(&node.raft_id) || older.contains(&node.raft_id)
+        })
+    }
+
+    /// Returns whether too few voters answer for a majority.
+    pub fn lacks_majority(&self) -> bool {
+        let voters = self.place.voters.len();
+        self.place.leader.is_none() && voters.saturating_sub(self.lost_voters().count()) < voters::quorum(voters)
+    }
+
+    /// Returns the cure for a node without a leader.
+    pub fn leader_cure(&self) -> String {
+        if let Some(successor) = self.successor() {
+            return rejoin_cure(&successor.name);
+        }
+        if !self.lacks_majority() {
+            return "a majority of the voters answers, so an election may be in progress; if the failure stays, run \
+                    pontoon status on a voter: this node may be cut off from the leader, or may have to join again"
+                .to_owned();
+        }
+        let lost: Vec<&str> = self.lost_voters().map(|node| node.name.as_str()).take(MAX_NAMES).collect();
+        let (names, verb) = (lost.join(", "), if lost.len() == 1 { "is" } else { "are" });
+        let recovery = self.recovery();
+        if self.lost_voters().all(|node| self.outages.get(&node.id) == Some(&Outage::DataLost)) {
+            return format!("the data of {names} is lost: {recovery}");
+        }
+        format!("bring back {names}; if {names} {verb} lost for good, {recovery}")
+    }
+
+    /// Returns the command for a lost majority. Only one survivor may recover: two recoveries give two clusters.
+    fn recovery(&self) -> String {
+        let ClusterView { state, older, .. } = self.place;
+        let survives = |node: &&Node| {
+            let id = &node.raft_id;
+            self.members.contains(id) && !self.is_down(node) && !self.missing.contains(id) && !older.contains(id)
+        };
+        let names: Vec<&str> = state.nodes.values().filter(survives).map(|node| node.name.as_str()).collect();
+        match names.as_slice() {
+            [] => "run pontoon recover on a surviving voter or learner, or pontoon restore with a backup".to_owned(),
+            [only] => format!("run pontoon recover on {only}"),
+            several => {
+                format!(
+                    "run pontoon recover on {}, and add --force only on the node with the highest index",
+                    several.join(", ")
+                )
+            }
+        }
+    }
+
+    /// Returns the warning about a node that is down, or that does not answer this node.
+    pub fn warning_about(&self, node: &Node) -> Option<String> {
+        let (name, outage) = (&node.name, self.outages.get(&node.id));
+        let what = match (self.is_down(node), outage) {
+            (true, _) => "is down",
+            (false, Some(_)) => "does not answer this node",
+            (false, None) => return None,
+        };
+        let cause = outage.map_or("its containers keep their leases", |outage| outage.cause());
+        let cure = self.cure_for(node).map(|cure| format!("; {cure}")).unwrap_or_default();
+        Some(format!("node {name} {what}: {cause}{cure}"))
+    }
+
+    /// Returns the cure for a node that does not answer. Names only commands that work with the present majority.
+    fn cure_for(&self, node: &Node) -> Option<String> {
+        let (name, has_leader) = (&node.name, self.place.leader.is_some());
+        let repair = self.outages.get(&node.id).and_then(|outage| match outage {
+            Outage::HostDown => Some(format!("start the host of {name}, or repair its link")),
+            Outage::DaemonDown => Some(format!("start pontoond on {name} (systemctl status pontoond shows its state)")),
+            Outage::DaemonHung => Some(format!("restart pontoond on {name}")),
+            Outage::PortBlocked => Some(format!("allow TCP port {} between the hosts", node.advertise.port())),
+            Outage::DataLost => has_leader.then(|| {
+                format!("run {} on that host", ShellCommand::new("pontoon join TOKEN").option("--replace", name))
+            }),
+            Outage::OtherNode => Some(format!("give {name} its address back, or give the other host another address")),
+            Outage::Recovered => Some(rejoin_cure(name)),
+        });
+        let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
+        let removal = format!("if {name} is lost for good, run {remove}");
+        let is_removable = has_leader && self.is_down(node) && self.successor().is_none();
+        let cures: Vec<String> = repair.into_iter().chain(is_removable.then_some(removal)).collect();
+        (!cures.is_empty()).then(|| cures.join("; "))
+    }
+
+    /// Fits the findings of `pontoon doctor` to the outages: a host that is off needs no firewall rule, and a cluster
+    /// without a majority removes no node.
+    pub fn advise(&self, findings: &mut Vec<Finding>) {
+        let about = |finding: &Finding| self.place.state.nodes.values().find(|node| node.name == finding.subject);
+        let is_off = |node: &Node| matches!(self.outages.get(&node.id), Some(Outage::HostDown | Outage::Recovered));
+        let is_path = |check| matches!(check, Check::Encryption | Check::Vxlan);
+        findings.retain(|finding| !is_path(finding.check) || !about(finding).is_some_and(is_off));
+        for finding in findings.iter_mut().filter(|finding| finding.level == Severity::Failure) {
+            match (finding.check, about(finding)) {
+                (Check::Quorum, _) if self.place.leader.is_none() => finding.cure = self.leader_cure(),
+                (Check::Peers, Some(node)) => {
+                    if let Some(outage) = self.outages.get(&node.id) {
+                        finding.evidence += &format!("; {}", outage.cause());
+                        finding.cure = self.cure_for(node).unwrap_or_else(|| self.leader_cure());
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}

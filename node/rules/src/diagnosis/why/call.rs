@@ -1,0 +1,286 @@
+//! Connections that leave the networks: from outside, to a host's port, and to the outside.
+//!
+//! [`Knowledge::caller`] finds who sends the probes, [`Knowledge::callee`] finds the address, and [`Knowledge::call`] finds
+//! the published port behind the address.
+
+mod published;
+
+use std::net::IpAddr;
+
+use pontoon_model::id::NodeId;
+use pontoon_model::object::{Node, NodeState};
+use pontoon_proto::v1::{EndQuestion, ProbeQuestion, ProbeResult, Resolution, StepKind};
+
+use self::published::Published;
+use super::probes::{self, Probing};
+use super::{End, Gathered, Knowledge, Question, Silence, WalkStep, Way, hosts, names, until_failure};
+use crate::diagnosis::trace::{Stage, Station};
+
+/// The word for a client outside the cluster. A container with this name takes precedence.
+const OUTSIDE: &str = "outside";
+
+/// The client of a call.
+#[derive(Debug, Clone)]
+pub enum Caller {
+    /// A machine outside, for which another node stands in.
+    Outside,
+    /// A container.
+    Container(Box<End>),
+}
+
+/// The called address.
+#[derive(Debug, Clone)]
+pub struct Callee {
+    /// Address.
+    pub address: IpAddr,
+    /// Node with the address.
+    pub owner: Option<NodeId>,
+    /// Step of the client's resolver.
+    resolved: Option<WalkStep>,
+}
+
+/// A connection to an address outside the networks.
+#[derive(Debug, Clone)]
+pub struct Call {
+    /// Steps that the state decides.
+    known: Vec<WalkStep>,
+    probing: Probing,
+    published: Option<Published>,
+    /// True if a node has the address.
+    is_to_host: bool,
+    /// Step that replaces a success, because the probes have not come from outside.
+    doubt: Option<WalkStep>,
+}
+
+impl End {
+    /// Returns the question that resolves a name in this container.
+    pub fn resolving(&self, name: &str) -> EndQuestion {
+        let endpoint = self.endpoint.id.0;
+        let peer_address = self.address.to_string();
+        let name = if self.endpoint.owner().gets_dns() { name.to_owned() } else { String::new() };
+
+        EndQuestion { endpoint, peer: endpoint, peer_address, name, ..EndQuestion::default() }
+    }
+}
+
+fn failure(kind: StepKind, evidence: String, cure: &str) -> WalkStep {
+    WalkStep::failure(kind, evidence, cure)
+}
+
+impl Knowledge<'_> {
+    /// Returns the client, if the question may be about an address outside the client's networks.
+    pub fn caller(&self, question: &Question) -> Option<Caller> {
+        let Ok(clients) = self.clients(question) else {
+            return (question.from.name == OUTSIDE).then_some(Caller::Outside);
+        };
+
+        let to = &question.to;
+        let mut subnets = self.state.networks.values().flat_map(|network| &network.subnets);
+        let is_inside = to.address.is_some_and(|to| subnets.any(|subnet| subnet.cidr.contains(&to)));
+        if is_inside || to.node.is_some() {
+            return None;
+        }
+
+        let lacks_name = |own: &&Vec<_>| {
+            let found = self.find_for(own, to);
+            found.service.is_none() && found.running.is_empty() && found.stopped.is_none()
+        };
+        let endpoint = *clients.iter().find(lacks_name)?.first()?;
+        let node = self.node(endpoint).to_owned();
+        Some(Caller::Container(Box::new(End {
+            endpoint: endpoint.clone(),
+            node,
+            address: *endpoint.addresses.first()?,
+        })))
+    }
+
+    /// Returns the node that a question calls by its name.
+    pub fn called_node(&self, question: &Question) -> Option<&Node> {
+        self.state.node_named(&question.to.name)
+    }
+
+    /// Returns the called address. `found`: the answer of the client's resolver. `absent`: the step if the name is meant
+    /// for a container.
+    ///
+    /// # Errors
+    /// The failed step, if the name has no address.
+    pub fn callee(
+        &self,
+        question: &Question,
+        caller: &Caller,
+        found: Option<&Resolution>,
+        absent: WalkStep,
+    ) -> Result<Callee, WalkStep> {
+        let name = &question.to.name;
+        let answer = found.and_then(|found| found.addresses.first()?.parse::<IpAddr>().ok());
+        let of_node = self.called_node(question).map(|node| node.advertise.ip());
+
+        let Some(address) = question.to.address.or(answer).or(of_node) else {
+            let is_of_cluster = name.rsplit_once('.').is_none_or(|(_, last)| {
+                last == "pontoon" || self.state.networks.values().any(|network| network.name.eq_ignore_ascii_case(last))
+            });
+            return Err(match (caller, found) {
+                (Caller::Outside, _) => failure(
+                    StepKind::Name,
+                    format!("{name} is no node, and this host finds no address for that name"),
+                    "use a name of pontoon node ls, or the address that the clients call",
+                ),
+                (Caller::Container(client), Some(found)) if !is_of_cluster => names::unresolved(client, name, found),
+                _ => absent,
+            });
+        };
+
+        let resolved = match (caller, found.filter(|_| answer.is_some())) {
+            (Caller::Container(client), Some(found)) => {
+                Some(names::resolved(client, name, &address.to_string(), found))
+            }
+            _ => None,
+        };
+        let has_address = |node: &&Node| [node.advertise.ip(), node.data_addr].contains(&address);
+        let named = question.to.node.as_ref().and_then(|node| self.state.find_node(node));
+        let owner = self.state.nodes.values().find(has_address).or(named).map(|node| node.id);
+
+        Ok(Callee { address: address.to_canonical(), owner, resolved })
+    }
+
+    /// Returns the call. `may_leave`: the user may probe addresses and ports that are not the cluster's.
+    ///
+    /// # Errors
+    /// The failed step, if no probe can be sent.
+    pub fn call(
+        &self,
+        question: &Question,
+        caller: &Caller,
+        callee: Callee,
+        may_leave: bool,
+    ) -> Result<Call, WalkStep> {
+        let Callee { address, owner, resolved } = callee;
+        let owner = owner.and_then(|id| self.state.nodes.get(&id));
+        if address.is_loopback() && matches!(caller, Caller::Outside)
+            || address.is_unspecified()
+            || address.is_multicast()
+        {
+            let evidence = format!("cannot test {address}, which is no address of another machine");
+            return Err(failure(StepKind::Name, evidence, "use the address of the server's host"));
+        }
+
+        let published = owner.zip(question.port).and_then(|(node, port)| self.published(question, node, address, port));
+        if !may_leave && (published.is_none() || question.to.node.is_some()) {
+            let evidence =
+                format!("cannot test {}: a viewer may test only containers and published ports", question.target());
+            return Err(failure(StepKind::Name, evidence, "ask on a host, or with the role operator"));
+        }
+
+        let client = match caller {
+            Caller::Container(client) => client.station(),
+            Caller::Outside => self.stand_in(question, owner)?,
+        };
+        let entry = owner.map(|node| Station::host(node.id, &node.name));
+        let server = entry.as_ref().map_or(address.to_string(), |entry| format!("{} at {address}", entry.name));
+
+        let mut known =
+            vec![resolved.unwrap_or_else(|| WalkStep::ok(StepKind::Name, format!("{} calls {server}", client.name)))];
+        known.extend(self.called_host(question, caller, owner));
+
+        let mut hosts = Vec::from_iter(
+            [client.its_host()]
+                .into_iter()
+                .chain(entry.clone())
+                .filter(|host| *host != client && !address.is_loopback()),
+        );
+        hosts.dedup();
+        let mut stages: Vec<Stage> = hosts.into_iter().map(|host| Stage::plain([host])).collect();
+        stages.extend(published.as_ref().and_then(Published::stage));
+
+        let doubt = entry.filter(|entry| matches!(caller, Caller::Outside) && *entry == client).map(|entry| {
+            let evidence = format!("cannot test from outside: {} has only called itself, with success", entry.name);
+            failure(StepKind::Host, evidence, "call the port from another node or machine")
+        });
+        let probe = probes::to(address, question.port, published.as_ref().is_some_and(|of| !of.ways.is_empty()));
+        let probing = Probing { probe: ProbeQuestion { endpoint: client.endpoint(), ..probe }, client, stages, server };
+        Ok(Call { known, probing, published, is_to_host: owner.is_some(), doubt })
+    }
+
+    /// Returns the host that plays the outside client: best this host, and the called host only as the last choice.
+    fn stand_in(&self, question: &Question, owner: Option<&Node>) -> Result<Station, WalkStep> {
+        let is_me = |node: &Node| Some(node.id) == self.services.node;
+        let answers =
+            |node: &&Node| is_me(node) || node.state == NodeState::Ready && !node.behind_nat && !self.is_dead(node.id);
+        let best = || self.state.nodes.values().filter(answers).min_by_key(|node| (Some(*node) == owner, !is_me(node)));
+
+        let node = question.from.node.as_ref().and_then(|name| self.state.find_node(name)).or_else(best);
+        let station = node.map(|node| Station::host(node.id, &node.name));
+        station.ok_or_else(|| failure(StepKind::Host, "no node can send the probes".to_owned(), "see pontoon status"))
+    }
+
+    /// Returns the step for a called host that is dead or unknown.
+    fn called_host(&self, question: &Question, caller: &Caller, owner: Option<&Node>) -> Option<WalkStep> {
+        match (caller, owner) {
+            (_, Some(node)) if self.is_dead(node.id) => {
+                Some(hosts::silent(&node.name, Silence::Outage(crate::cluster::hosts::Outage::HostDown), ""))
+            }
+            (Caller::Outside, None) => {
+                let reason =
+                    format!("no node has this address; if a router leads it to a node, ask for {}@NODE", question.to);
+                Some(WalkStep::untested(StepKind::Host, reason))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Call {
+    /// Returns the node that sends the probes.
+    pub fn sender(&self) -> NodeId {
+        self.probing.client.node
+    }
+
+    /// Returns the probes.
+    pub fn probe(&self) -> ProbeQuestion {
+        self.probing.probe.clone()
+    }
+
+    /// Returns the ways from the called host to its backends, each with the questions for both ends.
+    pub fn backends(&self) -> Vec<(&Way, [EndQuestion; 2])> {
+        self.published.iter().flat_map(Published::questions).collect()
+    }
+
+    /// Returns the steps up to the first failure. `backends`: the answers to [`Self::backends`].
+    pub fn walk(&self, result: &Result<ProbeResult, Silence>, backends: &[[Gathered; 2]]) -> Vec<WalkStep> {
+        let works = result.as_ref().is_ok_and(probes::is_answered);
+        let mut steps: Vec<WalkStep> = self.known.iter().map(|step| step.clone().tolerated(works)).collect();
+        steps.extend(self.published.iter().flat_map(|published| published.steps(result.as_ref().ok(), backends)));
+
+        steps.push(match result {
+            Ok(result) => self.probe_step(result),
+            Err(silence) => hosts::silent(&self.probing.client.node_name, *silence, "cannot test the connection: "),
+        });
+        steps.extend(self.doubt.clone());
+        until_failure(steps)
+    }
+
+    fn probe_step(&self, result: &ProbeResult) -> WalkStep {
+        let guess = match result.error.as_str() {
+            _ if self.probing.probe.address.parse().is_ok_and(|address: IpAddr| address.is_loopback()) => {
+                "this address never leaves the client's own container, so call the server by its name"
+            }
+            "network unreachable" if self.probing.probe.endpoint > 0 => {
+                "the container has no route for this address, as on an --internal network or without --ipv6"
+            }
+            "connection refused" if self.is_to_host && self.published.is_none() => {
+                "no service, container or program has this port on that host; see pontoon publish ls"
+            }
+            "connection refused" if !self.is_to_host => "the machine answers, but no program listens on this port",
+            _ => "the server is down, or a firewall on the way refuses the packets",
+        };
+
+        if self.published.is_some() && result.refused > 0 && probes::is_answered(result) {
+            let evidence =
+                format!("{} of {} probes to {} are refused", result.refused, result.sent, self.probing.server);
+            let step =
+                failure(StepKind::Probe, evidence, "a guess: one of the backends refuses, or a rule limits the rate");
+            return step.tolerated(true).followed_by(self.probing.trace(result));
+        }
+        self.probing.step(result, guess)
+    }
+}

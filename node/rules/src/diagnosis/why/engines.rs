@@ -1,0 +1,129 @@
+//! What the engines know of a container that the state lacks, or that does not run.
+
+use pontoon_model::object::Endpoint;
+use pontoon_model::owner::Owner;
+use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
+use pontoon_proto::v1::{ContainerRun, StepKind};
+
+use super::question::Called;
+use super::{FollowUp, Question, WalkStep};
+
+/// Time after which Docker takes a start for a success, in milliseconds.
+const STABLE_MS: u64 = 10_000;
+
+/// A container to look for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Missing {
+    /// Name, alias, service or id.
+    pub name: String,
+    /// Name of the only node to ask.
+    pub node: Option<String>,
+}
+
+impl Missing {
+    pub(super) fn called(called: &Called) -> FollowUp {
+        FollowUp::Engines(Self { name: called.name.clone(), node: called.node.clone() })
+    }
+
+    pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> Option<FollowUp> {
+        let missing = Self { name: endpoint.name.clone(), node: Some(node.to_owned()) };
+        (endpoint.owner() == Owner::Engine).then_some(FollowUp::Engines(missing))
+    }
+
+    /// Returns the question for the container whose network a client uses.
+    pub fn through_owner(&self, question: &Question, run: &ContainerRun, node: &str) -> Option<Question> {
+        let from = Called { name: run.shares_with.to_ascii_lowercase(), address: None, node: Some(node.to_owned()) };
+        let applies = self.name == question.from.name && run.status == "running" && !from.name.is_empty();
+
+        applies.then(|| Question { from, ..question.clone() })
+    }
+
+    /// Makes a step exact with the container that the engine of a node has.
+    pub fn explain(&self, step: &mut WalkStep, state: &State, question: &Question, run: &ContainerRun, node: &str) {
+        let mut exact = match run.status.as_str() {
+            _ if is_in_loop(run) => restart_loop(run, node),
+            "running" | "paused" => running(state, question, run, node),
+            _ => ended(run, node),
+        };
+
+        // Such a client may still reach its server in another way.
+        if self.name == question.from.name && matches!(exact.shown.kind(), StepKind::Network | StepKind::Host) {
+            exact.shown.evidence = format!("cannot test the connection: {}", exact.shown.evidence);
+        }
+        if step.shown.kind() == StepKind::Service {
+            exact.shown.set_kind(StepKind::Service);
+            exact.shown.evidence = format!("the service has no ready backend; {}", exact.shown.evidence);
+        }
+        *step = exact;
+    }
+}
+
+/// A container in a loop also runs for moments.
+pub(super) fn is_in_loop(run: &ContainerRun) -> bool {
+    run.status == "restarting" || run.status == "running" && run.restarts >= 2 && run.age_ms < STABLE_MS
+}
+
+pub(super) fn restart_loop(run: &ContainerRun, node: &str) -> WalkStep {
+    let last = if run.status == "restarting" { format!("; {}", ending(run)) } else { String::new() };
+    let evidence = format!("{} on {node} is in a restart loop (restarts: {}{last})", run.name, run.restarts);
+
+    WalkStep::failure(StepKind::Container, evidence, "find the cause in the container's log").run(node, logs(run))
+}
+
+fn logs(run: &ContainerRun) -> ShellCommand {
+    ShellCommand::new("docker logs --tail 20").arg(&run.name)
+}
+
+fn ending(run: &ContainerRun) -> String {
+    match run.status.as_str() {
+        _ if !run.error.is_empty() => format!("its start has failed: {}", run.error),
+        _ if run.out_of_memory => "it has run out of memory".to_owned(),
+        "created" => "it has never started".to_owned(),
+        _ => format!("exit code {}", run.exit_code),
+    }
+}
+
+fn ended(run: &ContainerRun, node: &str) -> WalkStep {
+    let evidence = format!("{} on {node} does not run ({})", run.name, ending(run));
+    let step = match crate::diagnosis::events::has_failed(run) {
+        true => WalkStep::failure(StepKind::Container, evidence, "mend the cause, and start the container")
+            .run(node, logs(run)),
+        false => WalkStep::failure(StepKind::Container, evidence, "start the container"),
+    };
+    step.run(node, ShellCommand::new("docker start").arg(&run.name))
+}
+
+fn running(state: &State, question: &Question, run: &ContainerRun, node: &str) -> WalkStep {
+    let ContainerRun { name, shares_with: owner, networks, .. } = run;
+
+    if !owner.is_empty() {
+        let evidence = format!("{name} on {node} uses the network of {owner}, and has no name of its own");
+        let corrected = Question { to: question.to.renamed(owner), ..question.clone() };
+        return WalkStep::failure(StepKind::Name, evidence, format!("call {owner}, or give it the alias"))
+            .run("", corrected.command());
+    }
+    if state.networks.values().any(|network| networks.contains(&network.name)) {
+        let evidence = format!("{name} runs on {node}, but this node has not learnt of it under that name");
+        let cure = format!("ask again, or on {node}; pontoon status there shows whether the host is cut off");
+        return WalkStep::failure(StepKind::Host, evidence, cure);
+    }
+
+    let others = if networks.is_empty() { "none".to_owned() } else { networks.join(", ") };
+    let evidence = format!("{name} runs on {node}, but on no network of Pontoon (its networks: {others})");
+    if ["host", "none"].iter().any(|mode| networks.iter().any(|network| network == mode)) {
+        return WalkStep::failure(
+            StepKind::Network,
+            evidence,
+            "create the container on a network, without network_mode",
+        );
+    }
+
+    let step = WalkStep::failure(StepKind::Network, evidence, "connect the container, also in its compose file");
+    let is_other_end =
+        |of: &&Endpoint| of.called().any(|name| [&question.from.name, &question.to.name].contains(&&name));
+    match state.endpoints.values().find(is_other_end).and_then(|other| state.networks.get(&other.network)) {
+        Some(network) => step.run(node, ShellCommand::new("docker network connect").arg(&network.name).arg(name)),
+        None => step,
+    }
+}

@@ -1,0 +1,136 @@
+//! The steps of daemons, containers and kernels.
+
+use pontoon_model::id::Mac;
+use pontoon_model::object::Endpoint;
+use pontoon_model::owner::Owner;
+use pontoon_model::service::Health;
+use pontoon_proto::ShellCommand;
+use pontoon_proto::v1::{EndFacts, StepKind};
+
+use super::engines::{Missing, is_in_loop, restart_loop};
+use super::{End, Gathered, Silence, WalkStep, Way};
+use crate::cluster::hosts::Outage;
+
+/// Adds a command of Docker, if the container is Docker's.
+pub(super) fn docker(step: WalkStep, verb: &'static str, endpoint: &Endpoint, node: &str) -> WalkStep {
+    if endpoint.owner() == Owner::Engine {
+        step.run(node, ShellCommand::new("docker").words(verb).arg(&endpoint.name))
+    } else {
+        step
+    }
+}
+
+pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> WalkStep {
+    let evidence = format!("{} on {node} does not run", endpoint.name);
+    docker(WalkStep::failure(StepKind::Container, evidence, "start the container"), "start", endpoint, node)
+        .followed_by(Missing::stopped(endpoint, node))
+}
+
+/// Returns the start of a command that runs in the network namespace of a container.
+fn inside(end: &End) -> Option<ShellCommand> {
+    let sandbox = end.endpoint.sandbox().filter(|of| !of.is_host())?;
+    Some(ShellCommand::new("nsenter").value(format!("--net={}", sandbox.netns)))
+}
+
+/// Only the client's daemon can send the probe.
+pub(super) fn daemons(way: &Way, gathered: &[Gathered; 2], works: bool) -> WalkStep {
+    let [client, server] = way.ends.each_ref().map(|end| &end.node);
+    match gathered {
+        [_, Err(silence @ Silence::Outage(Outage::HostDown))] if !works => silent(server, *silence, ""),
+        [Err(silence @ Silence::Outage(Outage::HostDown)), _] => silent(client, *silence, ""),
+        [Err(silence), _] => silent(client, *silence, "cannot test the connection: "),
+        [_, Err(silence)] => silent(server, *silence, "").tolerated(works),
+        _ if client == server => WalkStep::ok(StepKind::Host, format!("{client} answers")),
+        _ => WalkStep::ok(StepKind::Host, format!("{client} and {server} answer")),
+    }
+}
+
+pub(super) fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
+    let failure =
+        |why: &str, cure: String| WalkStep::failure(StepKind::Host, format!("{effect}node {node} {why}"), cure);
+    match silence {
+        Silence::Older => failure("has an older daemon", format!("upgrade pontoond on {node}")),
+        Silence::Unexplained => failure("does not answer this node", format!("ask on {node}")),
+        Silence::Outage(outage) => {
+            let down = |cure| failure(&format!("is down: {}", outage.cause()), cure);
+            match outage {
+                Outage::HostDown => down(format!("start the host of {node}, or repair its link")),
+                Outage::DaemonDown | Outage::DaemonHung => {
+                    down("start the daemon; new containers and their names need it".to_owned())
+                        .run(node, "systemctl restart pontoond".to_owned())
+                }
+                Outage::PortBlocked | Outage::DataLost | Outage::OtherNode | Outage::Recovered => {
+                    down("see pontoon status".to_owned())
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn containers(way: &Way, facts: [Option<&EndFacts>; 2], works: bool) -> WalkStep {
+    if let Some((end, _)) = way.ends.iter().zip(facts).find(|(_, facts)| facts.is_some_and(|facts| !facts.runs)) {
+        return stopped(&end.endpoint, &end.node);
+    }
+    if let Some((end, _)) = way.ends.iter().zip(facts).find(|(_, facts)| facts.is_some_and(|facts| facts.paused)) {
+        let step = WalkStep::failure(StepKind::Container, format!("{end} is paused"), "resume the container");
+        return docker(step, "unpause", &end.endpoint, &end.node);
+    }
+    let server = &way.ends[1];
+    let Some(of_server) = facts[1] else {
+        return WalkStep::untested(StepKind::Container, format!("could not ask {}", server.node));
+    };
+    if let Some(run) = of_server.run.as_ref().filter(|run| is_in_loop(run)) {
+        return restart_loop(run, &server.node).tolerated(works);
+    }
+
+    let warning =
+        |state, cure| WalkStep::failure(StepKind::Container, format!("{server} {state}"), cure).tolerated(true);
+    let run = if facts[0].is_some() { "both run".to_owned() } else { format!("{server} runs") };
+    match server.endpoint.service.health {
+        Some(Health::Unhealthy) => {
+            docker(warning("is unhealthy", "read its log, and restart it"), "restart", &server.endpoint, &server.node)
+        }
+        Some(Health::Starting) => warning("has not passed a health check yet", "wait for the container"),
+        Some(Health::Healthy) => WalkStep::ok(StepKind::Container, format!("{run}, and the server is healthy")),
+        None => WalkStep::ok(StepKind::Container, run),
+    }
+}
+
+/// Checks the objects of one end, and the container's own route to the other end.
+pub(super) fn kernel(kind: StepKind, own: &End, peer: &End, facts: Option<&EndFacts>) -> WalkStep {
+    let (node, doctor) = (&own.node, format!("run pontoon doctor on {}", own.node));
+    let Some(facts) = facts else { return WalkStep::untested(kind, format!("could not ask {node}")) };
+    if !facts.knows_peer {
+        WalkStep::failure(kind, format!("{node} has not learnt of {peer}"), doctor)
+    } else if !facts.failure.is_empty() {
+        WalkStep::failure(kind, format!("the kernel of {node} lacks an object: {}", facts.failure), doctor)
+    } else if facts.source.parse() != Ok(own.address) {
+        let evidence = format!("a route in {own} leads {} away from the network", peer.address);
+        let step = WalkStep::failure(
+            kind,
+            evidence,
+            "correct the route or its rule, and the program that has set it, such as a VPN",
+        );
+        let command = inside(own).zip(own.endpoint.placement.as_ref()).map(|(inside, at)| {
+            let route = inside.clone().words("ip route replace").value(peer.address).option("dev", &at.ifname);
+            // A VPN has its routes in a table of its own.
+            let rule = inside.words(if peer.address.is_ipv4() { "ip rule add" } else { "ip -6 rule add" });
+            route.option("src", own.address).and(rule.option("to", peer.address).words("lookup main"))
+        });
+        command.into_iter().fold(step, |step, command| step.run(node, command))
+    } else if facts.static_mac.parse().is_ok_and(|mac: Mac| mac != peer.endpoint.mac) {
+        wrong_neighbour(kind, own, peer, &facts.static_mac)
+    } else {
+        let repaired = if facts.repairs > 0 { ", after an update just now" } else { "" };
+        WalkStep::ok(kind, format!("{node} has its interfaces, entries and routes{repaired}"))
+    }
+}
+
+fn wrong_neighbour(kind: StepKind, own: &End, peer: &End, mac: &str) -> WalkStep {
+    let evidence =
+        format!("a static ARP entry in {own} leads {} to {mac}, but {peer} has {}", peer.address, peer.endpoint.mac);
+    let step = WalkStep::failure(kind, evidence, "remove the entry, and correct the program that has set it");
+
+    let command = inside(own).map(|inside| inside.words("ip neigh flush nud permanent to").value(peer.address));
+    command.into_iter().fold(step, |step, command| step.run(&own.node, command))
+}

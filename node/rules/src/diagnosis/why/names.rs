@@ -1,0 +1,100 @@
+//! The step of the client's resolver.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use pontoon_model::port::Port;
+use pontoon_model::service::Protocol;
+use pontoon_proto::v1::{EndFacts, ProbeResult, Resolution, StepKind};
+
+use super::probes::{self, Probing};
+use super::{End, Question, WalkStep, Way};
+
+/// Address of the resolver in Docker's containers.
+pub const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
+
+const RESOLVER_CURE: &str = "leave /etc/resolv.conf to Docker: remove its volume, or the program that writes it, and \
+                             create the container again; dns: in the compose file sets your own servers";
+
+/// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a reason.
+pub(super) fn of_server(question: &Question, way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
+    let [client, server] = &way.ends;
+    let name = &question.to.name;
+    if !way.rivals.is_empty() {
+        let evidence = format!("several containers hold the movable address {name}: {}", way.rivals.join(", "));
+        return failure(evidence, crate::features::movable::RIVALS_CURE).tolerated(true);
+    }
+
+    let is_comparable = |own: &&EndFacts| own.knows_peer && facts[1].is_none_or(|server| server.runs);
+    let Some(found) = facts[0].filter(is_comparable).and_then(|facts| facts.resolution.as_ref()) else {
+        return WalkStep::ok(StepKind::Name, format!("{client} calls {server}"));
+    };
+
+    let is_right = |address: &&String| address.parse().is_ok_and(|address| way.expected.contains(&address));
+    let right = found.addresses.iter().find(is_right);
+    match (right, found.addresses.iter().find(|address| !is_right(address))) {
+        (_, Some(wrong)) if found.from_hosts => {
+            let evidence =
+                format!("/etc/hosts of {client} leads {name} to {wrong}, but {server} has {}", server.address);
+            let cure =
+                "remove the name from the client's extra_hosts, --add-host or hostname, and create the container again";
+            failure(evidence, cure).tolerated(right.is_some())
+        }
+        (Some(right), _) => resolved(client, name, &format!("{right}, for {server}"), found),
+        (None, _) if let Some(foreign) = foreign_server(found) => {
+            let evidence =
+                format!("/etc/resolv.conf of {client} has the name server {foreign}, which does not know {server}");
+            failure(evidence, RESOLVER_CURE)
+        }
+        (None, Some(wrong)) => {
+            let to = question.to.renamed(&format!("{name}.{}", way.network.name));
+            let evidence = format!("{client} resolves {name} to {wrong}, and not to {server}");
+            let cure = format!("another network or a search domain of the client has the name too: call {}", to.name);
+            failure(evidence, &cure).run("", Question { to, ..question.clone() }.command())
+        }
+        (None, None) if !found.unread.is_empty() && found.server.is_empty() && found.silent.is_empty() => {
+            WalkStep::untested(StepKind::Name, format!("could not look {name} up in {client}: {}", found.unread))
+        }
+        (None, None) => unresolved(client, name, found),
+    }
+}
+
+fn failure(evidence: String, cure: &str) -> WalkStep {
+    WalkStep::failure(StepKind::Name, evidence, cure)
+}
+
+/// Returns the name server that has answered in place of Docker's resolver, or that is the only one.
+fn foreign_server(found: &Resolution) -> Option<&String> {
+    let mut asked = [&found.server].into_iter().chain(&found.silent).filter(|server| !server.is_empty());
+    let has_docker = asked.clone().any(|server| server.parse() == Ok(RESOLVER));
+
+    asked.next().filter(|_| !has_docker)
+}
+
+/// Returns the step for a name with a right address.
+pub(super) fn resolved(client: &End, name: &str, address: &str, found: &Resolution) -> WalkStep {
+    let source = if found.from_hosts { ", by its /etc/hosts" } else { "" };
+    let evidence = format!("{client} resolves {name} to {address}{source}");
+
+    match found.silent.first() {
+        Some(silent) => {
+            let evidence = format!("each lookup of {client} first waits for the silent name server {silent}");
+            failure(evidence, RESOLVER_CURE).tolerated(true)
+        }
+        None if found.unread.is_empty() => WalkStep::ok(StepKind::Name, evidence),
+        None => WalkStep::untested(StepKind::Name, format!("{evidence}, unless its files differ: {}", found.unread)),
+    }
+}
+
+/// Returns the step for a name without an address.
+pub(super) fn unresolved(client: &End, name: &str, found: &Resolution) -> WalkStep {
+    let cure =
+        format!("a guess: check the name and the host's name servers, and run pontoon doctor on {}", client.node);
+    let Some(silent) = found.silent.iter().find_map(|server| server.parse::<IpAddr>().ok()) else {
+        return failure(format!("the resolver of {client} has no address for {name}"), &cure);
+    };
+
+    let probe = probes::to(silent, Some(Port { number: 53, protocol: Protocol::Udp }), false);
+    let probing = Probing { client: client.station(), probe, stages: Vec::new(), server: silent.to_string() };
+    let evidence = format!("the name server {silent} of {client} does not answer for {name}");
+    failure(evidence, &cure).followed_by(probing.trace(&ProbeResult::default()))
+}

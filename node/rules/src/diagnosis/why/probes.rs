@@ -1,0 +1,126 @@
+//! The step of the real packets.
+
+use std::net::IpAddr;
+
+use pontoon_model::port::Port;
+use pontoon_model::service::Protocol;
+use pontoon_proto::v1::{ProbeQuestion, ProbeResult, StepKind};
+
+use super::{FollowUp, Question, WalkStep, Way};
+use crate::diagnosis::trace::{Stage, Station, TracePlan};
+
+/// Number of probes that measure the loss.
+const SAMPLES: u32 = 20;
+/// Number of probes in a trace, if no probe has got an answer.
+const FEW_SAMPLES: u32 = 2;
+/// Loss from which a connection counts as failed, in percent.
+const FATAL_LOSS: u32 = 80;
+
+/// Returns the probes to an address. Only a container gets many: a host's `ufw limit` would lock the client out, and a
+/// foreign server has not asked for them.
+pub(super) fn to(address: IpAddr, port: Option<Port>, is_container: bool) -> ProbeQuestion {
+    let must_answer = port.is_none_or(|port| port.protocol == Protocol::Tcp);
+
+    ProbeQuestion {
+        address: address.to_string(),
+        port: port.map(|port| port.to_string()).unwrap_or_default(),
+        connects: true,
+        samples: if is_container && must_answer { SAMPLES } else { 0 },
+        ..ProbeQuestion::default()
+    }
+}
+
+/// Returns whether any probe has got a positive answer.
+pub(super) fn is_answered(result: &ProbeResult) -> bool {
+    result.round_trip_us.is_some() || result.sent > result.lost + result.refused
+}
+
+/// Returns whether only some probes are lost.
+pub(super) fn is_lossy(result: &ProbeResult) -> bool {
+    is_answered(result) && result.lost > 0
+}
+
+/// Probes, and the places that they must pass.
+#[derive(Debug, Clone)]
+pub(super) struct Probing {
+    pub(super) client: Station,
+    pub(super) probe: ProbeQuestion,
+    /// Stages behind the client.
+    pub(super) stages: Vec<Stage>,
+    /// The server, for people.
+    pub(super) server: String,
+}
+
+impl Probing {
+    /// Returns the step for a result. `guess`: the likely cause of a failure that no trace explains.
+    pub(super) fn step(&self, result: &ProbeResult, guess: &str) -> WalkStep {
+        let protocol = self.probe.port.parse::<Port>().ok().map(|port| port.protocol);
+        let probe = match protocol {
+            Some(Protocol::Tcp) => "a connection",
+            Some(Protocol::Udp) => "an empty datagram",
+            None => "a ping",
+        };
+        let failure = |evidence: String| WalkStep::failure(StepKind::Probe, evidence, format!("a guess: {guess}"));
+        let fails = |how: &str| failure(format!("{probe} to {} fails: {how}", self.server));
+        let ProbeResult { sent, lost, .. } = *result;
+
+        let step = match result.round_trip_us {
+            _ if is_lossy(result) => {
+                let percent = 100 * lost / sent.max(1);
+                let evidence = format!("{lost} of {sent} probes to {} are lost ({percent} %)", self.server);
+                failure(evidence).tolerated(percent < FATAL_LOSS)
+            }
+            Some(_) if result.stalls => fails("it opens, but its next packet gets no answer"),
+            Some(micros) => {
+                let loss = if sent > 0 { format!(", and 0 of {sent} probes are lost") } else { String::new() };
+                return WalkStep::ok(StepKind::Probe, format!("{probe} takes {:.2} ms{loss}", micros as f64 / 1000.0));
+            }
+            None if is_answered(result) => {
+                failure(format!("the first probe to {} has failed", self.server)).tolerated(true)
+            }
+            None if result.error == "address not available" => {
+                let cure = "close the client's unused connections, or widen its net.ipv4.ip_local_port_range";
+                let evidence = format!("{} has no free source port or address for {}", self.client.name, self.server);
+                return WalkStep::failure(StepKind::Probe, evidence, cure);
+            }
+            None if !result.error.is_empty() => fails(&result.error),
+            None if protocol == Some(Protocol::Udp) => {
+                WalkStep::untested(StepKind::Probe, "an empty datagram was not refused; UDP need not answer")
+            }
+            None => fails("no answer"),
+        };
+        step.followed_by(self.trace(result))
+    }
+
+    /// Returns the trace that repeats the probes which have failed.
+    pub(super) fn trace(&self, result: &ProbeResult) -> FollowUp {
+        let connects = result.stalls && !is_lossy(result);
+        let samples = match is_answered(result) {
+            _ if connects => 0,
+            true => SAMPLES,
+            false => FEW_SAMPLES,
+        };
+
+        let probe = ProbeQuestion { connects, samples, ..self.probe.clone() };
+        FollowUp::Trace(TracePlan::of_connection(&self.client, probe, self.stages.clone()))
+    }
+}
+
+/// Returns the step for the probes to the server, and then to its service.
+pub(super) fn of_way(question: &Question, way: &Way, results: &[ProbeResult]) -> WalkStep {
+    let Some(result) = results.first() else { return WalkStep::untested(StepKind::Probe, "not sent") };
+    let direct = way.probing(question);
+    let step = direct.step(result, "look for an overloaded server, or for a firewall inside a container");
+
+    let Some(((address, _), result)) = way.service.as_ref().zip(results.get(1)) else { return step };
+    let probe = ProbeQuestion { address: address.to_string(), ..direct.probe };
+    // The service may choose any backend, so only the client is certain to see the probes.
+    let of_service =
+        Probing { probe, stages: vec![Stage::unknown()], server: "its service".to_owned(), client: direct.client };
+    let guess =
+        format!("another backend fails; see pontoon service inspect, and run pontoon doctor on {}", way.ends[0].node);
+
+    let mut second = of_service.step(result, &guess);
+    second.shown.evidence = format!("{} answers, but {}", way.ends[1], second.shown.evidence);
+    if step.shown.cure.is_empty() && second.fails() { second } else { step }
+}

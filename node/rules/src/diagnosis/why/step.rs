@@ -1,0 +1,104 @@
+//! A step with its result, and the further question that can make the result more exact.
+
+use std::net::IpAddr;
+
+use pontoon_proto::v1::{self, Level, StepKind};
+
+use super::engines::Missing;
+use crate::diagnosis::trace::{Located, TracePlan};
+
+/// A step with its result.
+#[derive(Debug, Clone, PartialEq)]
+pub struct WalkStep {
+    pub(super) shown: v1::WhyStep,
+    follow_up: Option<Box<FollowUp>>,
+}
+
+/// A question that costs too much for a connection that works.
+#[derive(Debug, Clone, PartialEq)]
+pub enum FollowUp {
+    /// Where do the probes end? [`WalkStep::locate`] takes the answer.
+    Trace(TracePlan),
+    /// What do the engines know of a container? [`Missing::explain`] takes the answer.
+    Engines(Missing),
+    /// Which container had an address? [`WalkStep::name_last_holder`] takes the answer.
+    History(IpAddr),
+}
+
+impl WalkStep {
+    fn new(kind: StepKind, level: Level, evidence: String, cure: String) -> Self {
+        let shown = v1::WhyStep { kind: kind.into(), level: level.into(), evidence, cure, commands: Vec::new() };
+        Self { shown, follow_up: None }
+    }
+
+    pub(super) fn ok(kind: StepKind, evidence: impl Into<String>) -> Self {
+        Self::new(kind, Level::Ok, evidence.into(), String::new())
+    }
+
+    pub(super) fn untested(kind: StepKind, reason: impl Into<String>) -> Self {
+        Self::new(kind, Level::Unspecified, reason.into(), String::new())
+    }
+
+    pub(super) fn failure(kind: StepKind, evidence: impl Into<String>, cure: impl Into<String>) -> Self {
+        Self::new(kind, Level::Failure, evidence.into(), cure.into())
+    }
+
+    /// Adds a command for a node, or for any node.
+    pub(super) fn run(mut self, node: &str, line: impl Into<String>) -> Self {
+        self.shown.commands.push(v1::CureCommand { node_name: node.to_owned(), line: line.into() });
+        self
+    }
+
+    /// Turns a failure into a warning if the connection works all the same.
+    pub(super) fn tolerated(mut self, works: bool) -> Self {
+        if works && self.fails() {
+            self.shown.set_level(Level::Warning);
+        }
+        self
+    }
+
+    pub(super) fn followed_by(self, follow_up: impl Into<Option<FollowUp>>) -> Self {
+        Self { follow_up: follow_up.into().map(Box::new), ..self }
+    }
+
+    pub(super) fn fails(&self) -> bool {
+        self.shown.level() == Level::Failure
+    }
+
+    /// Returns the question that can make this step more exact.
+    pub fn follow_up(&self) -> Option<&FollowUp> {
+        self.follow_up.as_deref()
+    }
+
+    /// Replaces the step's guess with the result of its trace.
+    pub fn locate(&mut self, located: Located) {
+        let is_silent_datagram = self.shown.level() == Level::Unspecified;
+        let sees_server = matches!(self.follow_up(), Some(FollowUp::Trace(plan)) if plan.ends_in_container());
+
+        match located {
+            Located::Lost(losses) => {
+                if is_silent_datagram {
+                    *self = Self::failure(StepKind::Probe, "an empty datagram does not arrive", "");
+                }
+                let places: Vec<&str> = losses.iter().map(|loss| loss.evidence.as_str()).collect();
+                let mut cures: Vec<&str> = losses.iter().map(|loss| loss.cure.as_str()).collect();
+                cures.dedup();
+
+                self.shown.evidence += &format!("; {}", places.join("; "));
+                self.shown.cure = cures.join("; ");
+                self.shown.commands = losses.into_iter().filter_map(|loss| loss.command).collect();
+            }
+            Located::Passed if is_silent_datagram && sees_server => {
+                *self =
+                    Self::ok(StepKind::Probe, "an empty datagram arrives; without an answer, the way back is untested");
+            }
+            Located::Passed | Located::Unknown => {}
+        }
+    }
+}
+
+/// Returns the steps up to the first failure.
+pub(super) fn until_failure(mut steps: Vec<WalkStep>) -> Vec<WalkStep> {
+    steps.truncate(steps.iter().position(WalkStep::fails).map_or(steps.len(), |failed| failed + 1));
+    steps
+}

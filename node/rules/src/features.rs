@@ -1,0 +1,17 @@
+//! The features of a network. Each module has the decisions of one feature, and its rules for the kernel.
+//!
+//! - [`dns`]: names of containers, and the networks on which they resolve
+//! - [`services`]: backends, published ports, and hosts on networks
+//! - [`policy`]: connections that the containers of a network may make
+//! - [`movable`]: addresses that pass between containers
+//! - [`multicast`]: frames to all hosts
+//! - [`switching`]: tunnel keys of this node, and its confirmations in switches of the encryption
+//! - [`admission`]: requests that the state would accept, but that cannot work on the hosts
+
+pub mod admission;
+pub mod dns;
+pub mod movable;
+pub mod multicast;
+pub mod policy;
+pub mod services;
+pub mod switching;

@@ -1,0 +1,124 @@
+//! Movable addresses: the containers that may take an address, and the addresses that labels declare.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use pontoon_model::command::Command;
+use pontoon_model::id::EndpointId;
+use pontoon_model::movable::{CreateMovable, MovableAddress, RemoveMovable};
+use pontoon_model::object::{Endpoint, Labels, Network};
+use pontoon_model::rejection::{Reason, Rejection};
+use pontoon_model::selector::{Selector, Term};
+use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
+use pontoon_proto::v1::MovableHolder;
+use pontoon_proto::value;
+
+use crate::containers::labels::lists;
+use crate::features::services::{Backend, Candidates, Declarations, GRACE, labelled, on_all_networks};
+
+/// Remedy for an address that several containers hold.
+pub const RIVALS_CURE: &str = "their programs do not agree on one holder: compare the settings, such as \
+                               virtual_router_id and the password, and allow vrrp in each policy and firewall";
+
+/// Label with the movable addresses that a container may take.
+pub const MOVABLE_LABEL: &str = "pontoon.movable";
+
+/// Returns the addresses of a label, and an error for each malformed entry.
+pub(crate) fn parse(label: &str) -> impl Iterator<Item = Result<IpAddr, Rejection>> {
+    lists::parse(label, parse_address).into_iter()
+}
+
+/// Parses an address of a label. Ignores a prefix length or a netmask, which keepalived's settings have.
+pub(crate) fn parse_address(text: &str) -> Result<IpAddr, Rejection> {
+    let is_netmask = |text: &str| text.parse().is_ok_and(|mask| ipnet::ip_mask_to_prefix(mask).is_ok());
+    let address = match value::trimmed(text).split_once('/') {
+        Some((address, suffix)) if suffix.parse::<u8>().is_ok() || is_netmask(suffix) => address,
+        _ => text,
+    };
+
+    value::address(address).ok_or_else(|| {
+        let hint = "use addresses of the container's networks, such as 10.0.1.200";
+        Rejection::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint)
+    })
+}
+
+fn declared(labels: &Labels) -> impl Iterator<Item = IpAddr> {
+    labels.get(MOVABLE_LABEL).into_iter().flat_map(|label| parse(label).flatten())
+}
+
+/// Returns the containers that may take an address, running or stopped.
+pub fn selected<'a>(containers: &Candidates<'a>, movable: &MovableAddress) -> Vec<Backend<'a>> {
+    if !movable.declared {
+        return containers.matching(&movable.selector);
+    }
+    let mut labelled = containers.matching(&Selector(vec![Term::Label(MOVABLE_LABEL.to_owned(), None)]));
+    labelled.retain(|container| declared(container.labels).any(|address| movable.addresses.contains(&address)));
+    labelled
+}
+
+/// Compares the labels of all containers, running or stopped, with the movable addresses.
+pub fn declarations(state: &State) -> Declarations {
+    let (mut found, mut wanted) = (Declarations::default(), BTreeSet::new());
+    for (endpoint, labels) in labelled(state) {
+        for address in declared(labels) {
+            match missing(state, endpoint, labels, address) {
+                // The other networks of a starting container are not known yet.
+                Err(_) if endpoint.is_up() && !endpoint.is_placed() => {}
+                Err(why) => {
+                    found.warn(state, endpoint, None, &format!("label {MOVABLE_LABEL}={address} has no effect: {why}"))
+                }
+                Ok(creation) => {
+                    let is_first = wanted.insert((endpoint.network, address));
+                    found
+                        .commands
+                        .extend(creation.filter(|_| is_first).map(|new| (Command::CreateMovable(new), Duration::ZERO)));
+                }
+            }
+        }
+    }
+    for &MovableAddress { network, id, ref addresses, .. } in state.movables.values().filter(|movable| movable.declared)
+    {
+        if !addresses.iter().any(|address| wanted.contains(&(network, *address))) {
+            found.commands.push((Command::RemoveMovable(RemoveMovable { network, movable: id }), GRACE));
+        }
+    }
+    found
+}
+
+/// Returns the reservation that an address of a label lacks on the endpoint's network, or the problem of the label.
+fn missing(
+    state: &State,
+    endpoint: &Endpoint,
+    labels: &Labels,
+    address: IpAddr,
+) -> Result<Option<CreateMovable>, String> {
+    let has_address = |network: &&Network| network.subnets.iter().any(|subnet| subnet.cidr.contains(&address));
+    let network = on_all_networks(state, endpoint).filter_map(|of| state.networks.get(&of.network)).find(has_address);
+    let network = network.ok_or("no network of the container has the address; see pontoon network ls")?;
+    network.check_multicast().map_err(|refused| format!("{refused}; {}", refused.hint))?;
+    match state.movables_of(network.id).find(|movable| movable.addresses.contains(&address)) {
+        _ if network.id != endpoint.network => Ok(None),
+        Some(known) if known.selector.matches(&endpoint.name, &endpoint.aliases, labels) => Ok(None),
+        Some(MovableAddress { name, selector, .. }) => Err(format!(
+            "movable address {name} selects {selector}; remove the label, or run {}",
+            ShellCommand::new("pontoon address rm").arg(address)
+        )),
+        None => {
+            let (name, selector) = (address.to_string(), Selector::default());
+            Ok(Some(CreateMovable { network: network.id, name, selector, addresses: vec![address], declared: true }))
+        }
+    }
+}
+
+/// Returns the holders of an address by name, if there are several.
+pub fn rivals(state: &State, movable: &MovableAddress, holders: &[MovableHolder]) -> Vec<String> {
+    let name = |holder: &MovableHolder| {
+        let endpoint = state.endpoints.get(&EndpointId(holder.endpoint))?;
+        Some(format!("{} on {}", endpoint.name, state.nodes.get(&endpoint.node)?.name))
+    };
+
+    let names: Vec<String> = holders.iter().filter(|holder| holder.movable == movable.id.0).filter_map(name).collect();
+    if names.len() > 1 { names } else { Vec::new() }
+}

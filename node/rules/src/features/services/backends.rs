@@ -1,0 +1,218 @@
+//! The containers that a service selects, and why each is in or out.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use pontoon_model::id::{EndpointId, NetworkId, NodeId};
+use pontoon_model::object::{Endpoint, EndpointState, Labels, NodeState, Sandbox};
+use pontoon_model::selector::{Selector, Term};
+use pontoon_model::service::{Health, Protocol};
+use pontoon_model::state::State;
+use pontoon_model::virtual_service::VirtualService;
+use pontoon_proto::v1::BackendState;
+
+use super::{NO_LABELS, ServiceFacts};
+use crate::containers::compose;
+
+/// A container that a service may select.
+#[derive(Debug, Clone, Copy)]
+pub struct Backend<'a> {
+    /// Endpoint.
+    pub endpoint: &'a Endpoint,
+    /// Name of the container.
+    pub name: &'a str,
+    /// State.
+    pub state: BackendState,
+    container_id: Option<&'a String>,
+    pub(crate) aliases: &'a [String],
+    pub(crate) labels: &'a Labels,
+    pub(crate) health: Option<Health>,
+    doubt: Option<&'static str>,
+}
+
+impl<'a> Backend<'a> {
+    /// Returns the container of an endpoint. `None`: the endpoint may have passed to a container that is not known yet.
+    pub(crate) fn of(
+        state: &'a State,
+        endpoint: &'a Endpoint,
+        facts: &'a ServiceFacts,
+        has_ended: bool,
+    ) -> Option<Self> {
+        let (is_own, workload) = (facts.node == Some(endpoint.node), state.workload(endpoint));
+        let engine = facts.containers.as_ref().filter(|_| is_own).zip(endpoint.engine_id.as_ref());
+        let local = engine.and_then(|(running, id)| running.get(id));
+        if local.is_none() && endpoint.is_up() && !endpoint.is_identified() {
+            return None;
+        }
+        let health = local.map_or(endpoint.service.health, |local| local.health);
+        let is_down = !is_own && state.nodes.get(&endpoint.node).is_some_and(|node| node.state == NodeState::Down);
+        let is_gone = engine.is_some() && local.is_none() && endpoint.is_placed();
+        let doubt = facts.doubts.about(state, endpoint);
+        let state = match health {
+            _ if !endpoint.is_up() || has_ended || is_gone => BackendState::Stopped,
+            _ if facts.dead.contains(&endpoint.node) => BackendState::HostDown,
+            _ if local.map_or(workload.is_some_and(|of| of.stopping), |of| of.stopping) => BackendState::Stopping,
+            _ if local.is_none() && endpoint.state == EndpointState::Pending => BackendState::Starting,
+            Some(Health::Starting) => BackendState::Starting,
+            Some(Health::Unhealthy) => BackendState::Unhealthy,
+            _ if doubt.is_some() => BackendState::Unreachable,
+            _ if is_down => BackendState::Standby,
+            _ => BackendState::Ready,
+        };
+        let labels = workload.map_or(&NO_LABELS, |workload| &workload.labels);
+        let (name, container_id, aliases, labels) = match local {
+            Some(local) => (&local.name, Some(&local.id), &local.aliases, &local.labels.effective),
+            None => (&endpoint.name, endpoint.container_id.as_ref(), &endpoint.aliases, labels),
+        };
+        Some(Self { endpoint, name, state, container_id, aliases, labels, health, doubt })
+    }
+
+    /// Returns the container with its state in a service, which may have drained the container.
+    pub(crate) fn in_service(self, service: &VirtualService) -> Self {
+        let is_drained = !service.drained.is_empty() && service.drained.contains(&self.key());
+        if is_drained && self.state != BackendState::Stopped {
+            Self { state: BackendState::Drained, ..self }
+        } else {
+            self
+        }
+    }
+
+    /// Returns whether the backend gets new connections.
+    pub fn is_ready(&self) -> bool {
+        self.state == BackendState::Ready
+    }
+
+    /// Returns the container's key in [`VirtualService::drained`].
+    pub fn key(&self) -> String {
+        self.container_id.cloned().unwrap_or_else(|| self.endpoint.container_key())
+    }
+
+    /// Returns the reason for the state, for people.
+    pub fn reason(&self) -> &'static str {
+        match self.state {
+            BackendState::Ready if let Some(doubt) = self.doubt => doubt,
+            BackendState::Ready | BackendState::Unspecified if self.health.is_some() => "the health check passes",
+            BackendState::Ready | BackendState::Unspecified => "the container runs, and has no health check",
+            BackendState::Starting => "the container starts, and has not passed a health check yet",
+            BackendState::Unhealthy => "the health check fails, or the container is paused",
+            BackendState::Drained => "pontoon service drain has taken the container out; --undo ends that",
+            BackendState::Stopping => "the engine has sent the stop signal",
+            BackendState::Stopped => "the container does not run",
+            BackendState::Standby => "pontoond is down on the host, and other backends are ready",
+            BackendState::HostDown => "the host does not answer",
+            BackendState::Unreachable => self.doubt.unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn is_in(&self, selector: &Selector) -> bool {
+        selector.matches(self.name, self.aliases, self.labels)
+    }
+
+    pub(crate) fn serves(&self, service: &VirtualService) -> bool {
+        let is_job = compose::is_job(self.aliases, self.labels);
+        service.selector.matches(self.name, self.aliases, if is_job { &NO_LABELS } else { self.labels })
+    }
+}
+
+/// The containers of a network, with lookup tables, so that the cost of a service depends on its own backends only.
+#[derive(Debug, Default)]
+pub struct Candidates<'a> {
+    all: Vec<Backend<'a>>,
+    /// Positions in `all`, by name or alias in lower case.
+    names: BTreeMap<Cow<'a, str>, Vec<usize>>,
+    /// Positions in `all`, by the key and the value of a label.
+    labels: BTreeMap<&'a str, BTreeMap<&'a str, Vec<usize>>>,
+}
+
+impl<'a> Candidates<'a> {
+    /// Collects the containers. `ended`: endpoints of this node that have ended, although the state may not say so yet.
+    pub fn of(state: &'a State, network: NetworkId, facts: &'a ServiceFacts, ended: &BTreeSet<EndpointId>) -> Self {
+        Self::among(state, state.containers_of_network(network), facts, ended)
+    }
+
+    pub(crate) fn among(
+        state: &'a State,
+        endpoints: impl Iterator<Item = &'a Endpoint>,
+        facts: &'a ServiceFacts,
+        ended: &BTreeSet<EndpointId>,
+    ) -> Self {
+        let mut found = Self::default();
+        let known = |endpoint: &'a Endpoint| Backend::of(state, endpoint, facts, ended.contains(&endpoint.id));
+        for (at, backend) in Endpoint::oldest_first(endpoints).into_iter().filter_map(known).enumerate() {
+            for name in backend.aliases.iter().map(String::as_str).chain([backend.name]) {
+                let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
+                let name = if is_lower { Cow::Borrowed(name) } else { Cow::Owned(name.to_ascii_lowercase()) };
+                found.names.entry(name).or_default().push(at);
+            }
+            for (key, value) in backend.labels {
+                found.labels.entry(key).or_default().entry(value).or_default().push(at);
+            }
+            found.all.push(backend);
+        }
+        found
+    }
+
+    /// Returns all containers, the oldest first.
+    pub fn all(&self) -> &[Backend<'a>] {
+        &self.all
+    }
+
+    /// Returns the different values of a label.
+    pub(crate) fn values_of(&self, key: &str) -> impl Iterator<Item = &'a str> {
+        self.labels.get(key).into_iter().flat_map(|values| values.keys().copied())
+    }
+
+    /// Returns the containers that a selector finds, the oldest first.
+    pub(crate) fn matching(&self, selector: &Selector) -> Vec<Backend<'a>> {
+        let mut positions = BTreeSet::<usize>::new();
+        for term in &selector.0 {
+            match term {
+                Term::Name(name) | Term::Alias(name) => positions.extend(self.names.get(&**name).into_iter().flatten()),
+                Term::Label(key, value) => match (self.labels.get(&**key), value) {
+                    (Some(values), Some(value)) => positions.extend(values.get(&**value).into_iter().flatten()),
+                    (Some(values), None) => positions.extend(values.values().flatten()),
+                    (None, _) => {}
+                },
+            }
+        }
+        positions.into_iter().map(|at| self.all[at]).filter(|backend| backend.is_in(selector)).collect()
+    }
+
+    /// Returns the backends of a service, the oldest first.
+    pub fn backends(&self, service: &VirtualService) -> Vec<Backend<'a>> {
+        let mut backends = self.matching(&service.selector);
+        backends.retain(|backend| backend.serves(service));
+        backends.iter_mut().for_each(|backend| *backend = backend.in_service(service));
+        with_last_resort(backends)
+    }
+}
+
+/// A host without its daemon cannot report a failed container, so its backends serve only without a ready one.
+/// An unreachable backend comes last: the test of its path can be wrong.
+pub(super) fn with_last_resort(mut backends: Vec<Backend<'_>>) -> Vec<Backend<'_>> {
+    for next_best in [BackendState::Standby, BackendState::Unreachable] {
+        if !backends.iter().any(Backend::is_ready) {
+            let chosen = backends.iter_mut().filter(|backend| backend.state == next_best);
+            chosen.for_each(|backend| backend.state = BackendState::Ready);
+        }
+    }
+    backends
+}
+
+/// Returns the running containers of node `me` to which a published UDP port leads.
+pub fn udp_backends(state: &State, me: NodeId, facts: &ServiceFacts) -> BTreeMap<EndpointId, Sandbox> {
+    let mut found = BTreeMap::new();
+    let mut candidates = BTreeMap::new();
+
+    let has_udp = |service: &&VirtualService| service.published.iter().any(|of| of.port.protocol == Protocol::Udp);
+    for service in state.services.values().filter(has_udp) {
+        let own = state.containers_of_network(service.network).filter(|own| own.node == me && own.is_up());
+        let own =
+            candidates.entry(service.network).or_insert_with(|| Candidates::among(state, own, facts, &BTreeSet::new()));
+
+        for Backend { endpoint, .. } in own.backends(service) {
+            found.extend(endpoint.sandbox().map(|sandbox| (endpoint.id, sandbox.clone())));
+        }
+    }
+    found
+}

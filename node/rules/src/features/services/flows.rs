@@ -1,0 +1,83 @@
+//! Tracked flows that outlast their backend. The kernel consults the rules only for the first packet of a flow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use pontoon_model::port::{HostAddresses, Port};
+
+use crate::dataplane::object::Place;
+
+/// A flow of UDP, or an unanswered attempt of TCP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Flow {
+    /// Address to which the client sends.
+    pub address: IpAddr,
+    /// Port to which the client sends.
+    pub port: Port,
+    /// Address that gets the packets.
+    pub backend: IpAddr,
+}
+
+/// Destination of a published port.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct PortTarget {
+    /// Port of the backends.
+    pub(crate) port: u16,
+    /// Addresses at which the port answers.
+    pub(crate) addresses: HostAddresses,
+    /// Ready backends.
+    pub(crate) backends: Vec<IpAddr>,
+}
+
+/// Ready backends of everything that this node translates, and the namespaces whose flows may be stale.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Translations {
+    /// Namespaces to examine.
+    pub places: BTreeSet<Place>,
+    /// Further namespaces, which need no look unless they have called an address in `shrunk`.
+    pub callers: BTreeSet<Place>,
+    /// Addresses of the services that have lost a backend.
+    pub shrunk: BTreeSet<IpAddr>,
+    pub(crate) services: BTreeMap<IpAddr, Vec<IpAddr>>,
+    pub(crate) ports: BTreeMap<Port, PortTarget>,
+    /// Addresses of the host.
+    pub(crate) local: Vec<IpAddr>,
+}
+
+impl Translations {
+    /// Adds the work of an earlier value. A service or port that has gone since then has no backends.
+    #[must_use]
+    pub fn after(mut self, earlier: Self) -> Self {
+        earlier.services.into_keys().for_each(|address| _ = self.services.entry(address).or_default());
+        for (port, PortTarget { addresses, .. }) in earlier.ports {
+            self.ports.entry(port).or_insert(PortTarget { addresses, ..PortTarget::default() });
+        }
+        self.local
+            .extend(earlier.local.into_iter().filter(|address| !self.local.contains(address)).collect::<Vec<_>>());
+        self.places.extend(earlier.places);
+        self.callers.extend(earlier.callers);
+        self.shrunk.extend(earlier.shrunk);
+        self
+    }
+
+    /// Returns whether an address belongs to a service.
+    pub fn is_service(&self, address: IpAddr) -> bool {
+        self.services.contains_key(&address)
+    }
+
+    /// Returns whether a flow in a namespace must get another backend.
+    pub fn is_stale(&self, place: &Place, flow: Flow) -> bool {
+        let published = || Some(&self.target(place, flow)?.backends);
+        self.services.get(&flow.address).or_else(published).is_some_and(|ready| !ready.contains(&flow.backend))
+    }
+
+    /// Returns whether a flow leads to another port of its backend than its published port does now.
+    pub fn has_other_target(&self, place: &Place, flow: Flow, backend_port: u16) -> bool {
+        self.target(place, flow).is_some_and(|target| target.port != backend_port)
+    }
+
+    fn target(&self, place: &Place, flow: Flow) -> Option<&PortTarget> {
+        let is_to_host = *place == Place::Host && (flow.address.is_loopback() || self.local.contains(&flow.address));
+        self.ports.get(&flow.port).filter(|target| is_to_host && target.addresses.covers(flow.address))
+    }
+}

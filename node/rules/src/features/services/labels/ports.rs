@@ -1,0 +1,204 @@
+//! The commands that the label `pontoon.publish` causes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pontoon_model::command::Command;
+use pontoon_model::id::{EndpointId, NodeId};
+use pontoon_model::object::{Endpoint, Labels};
+use pontoon_model::port::{HostAddresses, Port};
+use pontoon_model::state::State;
+use pontoon_model::virtual_service::{PublishPorts, PublishedPort, UnpublishPorts, VirtualService};
+use pontoon_proto::ShellCommand;
+
+use super::{Declarations, PUBLISH_LABEL};
+use crate::features::services::projects::port_networks;
+use crate::features::services::warnings::describe;
+
+/// Time for which a port stays published after its last container, unless a running container waits for it.
+const PORT_GRACE: Duration = Duration::from_secs(5);
+/// Time for which a free port waits for its service on a better network of the container.
+const NETWORK_PATIENCE: Duration = Duration::from_secs(10);
+
+/// A port that the label of a container asks for.
+pub(super) struct Wish<'a> {
+    pub(super) endpoint: &'a Endpoint,
+    pub(super) labels: &'a Labels,
+    pub(super) service: &'a VirtualService,
+    pub(super) port: PublishedPort,
+}
+
+impl Wish<'_> {
+    fn leads_to(&self, service: &VirtualService, target: u16) -> bool {
+        self.service.id == service.id && self.port.target == target
+    }
+}
+
+/// The reason why adjacent ports of a container do not get their wish.
+struct Problem<'a> {
+    endpoint: &'a Endpoint,
+    service: &'a VirtualService,
+    first: Port,
+    text: String,
+}
+
+/// Problems by their last port and their container, so that a range gets one warning.
+#[derive(Default)]
+struct Problems<'a>(BTreeMap<(Port, EndpointId), Problem<'a>>);
+
+impl<'a> Problems<'a> {
+    fn add(&mut self, wish: &Wish<'a>, text: String) {
+        let Wish { endpoint, service, .. } = *wish;
+        let port = wish.port.port;
+
+        let begun = self.0.remove(&(Port { number: port.number - 1, ..port }, endpoint.id));
+        self.0.insert((port, endpoint.id), begun.unwrap_or(Problem { endpoint, service, first: port, text }));
+    }
+}
+
+impl Declarations {
+    /// A published port stays while any container asks for the port.
+    pub(super) fn add_ports(&mut self, state: &State, mut wishes: BTreeMap<Port, Vec<Wish<'_>>>) {
+        let mut problems = Problems::default();
+
+        for (service, published) in state.published() {
+            let is_met = |wish: &Wish<'_>| wish.leads_to(service, published.target);
+            let (met, unmet): (Vec<_>, Vec<_>) = wishes.remove(&published.port).into_iter().flatten().partition(is_met);
+            if published.declared && met.is_empty() {
+                let ports = [published.port].into();
+                let removal = UnpublishPorts { network: service.network, service: service.id, ports, declared: true };
+                let grace = if unmet.iter().any(|wish| wish.endpoint.is_up()) { Duration::ZERO } else { PORT_GRACE };
+                self.add_port_command(Command::UnpublishPorts(removal), grace);
+                continue;
+            }
+            self.follow_addresses(state, service, published, &met, &mut problems);
+
+            // A container on several networks needs its port on one network only.
+            let identity = |wish: &Wish<'_>| (wish.endpoint.node, wish.endpoint.name.clone(), wish.port.target);
+            let served: BTreeSet<_> = met.iter().map(identity).collect();
+            for wish in unmet.iter().filter(|wish| !served.contains(&identity(wish))) {
+                let name = state.full_name(service);
+                let cure = match met.first().filter(|_| published.declared) {
+                    Some(_) if wish.service.name == service.name && wish.service.id != service.id => {
+                        format!("connect the container to the network of {name}")
+                    }
+                    Some(older) => format!("change the label of {}", describe(state, older.endpoint)),
+                    None => format!("run {}", ShellCommand::new("pontoon publish rm").arg(&name).arg(published.port)),
+                };
+                let text = format!(
+                    "label {PUBLISH_LABEL}={} has no effect: service {name} publishes {published}; use another port, or {cure}",
+                    wish.port
+                );
+                problems.add(wish, text);
+            }
+        }
+        wishes.values().for_each(|wishes| self.add_free_port(state, wishes));
+
+        for ((last, _), Problem { endpoint, service, first, text }) in problems.0 {
+            let range = if first == last { String::new() } else { format!("; likewise for the ports up to {last}") };
+            self.warn(state, endpoint, Some(service), &(text + &range));
+        }
+    }
+
+    /// Gives a published port the addresses of its labels. Warns of each label whose addresses do not count.
+    fn follow_addresses<'a>(
+        &mut self,
+        state: &State,
+        service: &VirtualService,
+        published: &PublishedPort,
+        met: &[Wish<'a>],
+        problems: &mut Problems<'a>,
+    ) {
+        let follows_labels = published.declared && met.iter().any(|wish| wish.endpoint.is_up());
+        let addresses = if follows_labels { wished_addresses(met.iter()) } else { published.addresses.clone() };
+        let wanted = PublishedPort { addresses, ..published.clone() };
+
+        let is_overruled = |wish: &&Wish<'_>| {
+            !has_wildcard(&wish.port) && (has_wildcard(&wanted) || !wanted.addresses.covers_all(&wish.port.addresses))
+        };
+        for wish in met.iter().filter(is_overruled) {
+            let name = state.full_name(service);
+            let cure = match published.declared {
+                true => "name an address in the labels of all its containers".to_owned(),
+                false => format!("run {}", ShellCommand::new("pontoon publish rm").arg(&name).arg(published.port)),
+            };
+            let text = format!(
+                "label {PUBLISH_LABEL}={} does not decide the port's addresses: service {name} publishes {wanted}; {cure}",
+                wish.port
+            );
+            problems.add(wish, text);
+        }
+
+        if wanted != *published {
+            // The address of one host outlasts the replacement of that host's container.
+            let loses_host = !has_wildcard(published) && published.addresses.covers_all(&wanted.addresses);
+            let change = PublishPorts { network: service.network, service: service.id, ports: vec![wanted] };
+            self.add_port_command(Command::PublishPorts(change), if loses_host { PORT_GRACE } else { Duration::ZERO });
+        }
+    }
+
+    /// Adds the command for one port. A range gets one command, also if ports of the other protocol lie in between.
+    fn add_port_command(&mut self, command: Command, delay: Duration) {
+        let mut latest = self.commands.iter_mut().rev().take(2).filter(|(_, other)| *other == delay);
+        if !latest.any(|(range, _)| extend_range(range, &command)) {
+            self.commands.push((command, delay));
+        }
+    }
+
+    /// A free port goes to the container of the first wish, on its best network.
+    fn add_free_port(&mut self, state: &State, wishes: &[Wish<'_>]) {
+        let Some(Wish { endpoint, labels, service, port }) = wishes.first() else { return };
+        if state.needs_port(port.port) {
+            let text = format!("label {PUBLISH_LABEL}={port} has no effect: pontoond needs the port; use another one");
+            return self.warn(state, endpoint, Some(service), &text);
+        }
+
+        let is_own = |wish: &&Wish<'_>| wish.endpoint.node == endpoint.node && wish.endpoint.name == endpoint.name;
+        for (rank, network) in port_networks(state, endpoint, labels).into_iter().enumerate() {
+            if let Some(wish) = wishes.iter().filter(is_own).find(|wish| wish.service.network == network.id) {
+                let alike = wishes.iter().filter(|other| other.leads_to(wish.service, wish.port.target));
+                let ports = vec![PublishedPort { addresses: wished_addresses(alike), ..wish.port.clone() }];
+                let publication = PublishPorts { network: network.id, service: wish.service.id, ports };
+                let delay = if rank == 0 { Duration::ZERO } else { NETWORK_PATIENCE };
+                return self.add_port_command(Command::PublishPorts(publication), delay);
+            }
+        }
+    }
+}
+
+/// Returns the addresses of all wishes, because the containers of each host can name that host's address. A stopped
+/// container must not open a running one, so it keeps only the named addresses of a host without a running container.
+fn wished_addresses<'a>(wishes: impl Iterator<Item = &'a Wish<'a>> + Clone) -> HostAddresses {
+    let running: BTreeSet<NodeId> =
+        wishes.clone().filter(|wish| wish.endpoint.is_up()).map(|wish| wish.endpoint.node).collect();
+    let keeps =
+        |wish: &Wish<'_>| running.is_empty() || !running.contains(&wish.endpoint.node) && !has_wildcard(&wish.port);
+    let counting = wishes.filter(|wish| wish.endpoint.is_up() || keeps(wish));
+
+    counting.map(|wish| wish.port.addresses.clone()).reduce(|all, next| all.union(&next)).unwrap_or_default()
+}
+
+fn has_wildcard(port: &PublishedPort) -> bool {
+    port.addresses.listed().iter().any(|address| address.is_unspecified())
+}
+
+/// Adds the port of `next` to a command that ends just before this port. Returns whether that was possible.
+fn extend_range(command: &mut Command, next: &Command) -> bool {
+    let follows = |last: &Port, next: &Port| last.protocol == next.protocol && last.number == next.number - 1;
+
+    match (command, next) {
+        (Command::PublishPorts(range), Command::PublishPorts(next)) if range.service == next.service => {
+            let ends = range.ports.last().zip(next.ports.first());
+            let fits =
+                ends.is_some_and(|(last, next)| follows(&last.port, &next.port) && last.addresses == next.addresses);
+            range.ports.extend(next.ports.iter().filter(|_| fits).cloned());
+            fits
+        }
+        (Command::UnpublishPorts(range), Command::UnpublishPorts(next)) if range.service == next.service => {
+            let fits = range.ports.last().zip(next.ports.first()).is_some_and(|(last, next)| follows(last, next));
+            range.ports.extend(next.ports.iter().filter(|_| fits));
+            fits
+        }
+        _ => false,
+    }
+}

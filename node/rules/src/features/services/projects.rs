@@ -1,0 +1,111 @@
+//! Keeps Compose projects apart, although they share a network and the name of a service.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use pontoon_model::object::{Endpoint, Labels, Network};
+use pontoon_model::port::PortMapping;
+use pontoon_model::state::State;
+use pontoon_model::virtual_service::{PublishedPort, VirtualService};
+use pontoon_proto::ShellCommand;
+use pontoon_proto::value::trimmed;
+
+use super::backends::with_last_resort;
+use super::{Backend, PUBLISH_LABEL, SERVICE_LABEL, describe, on_all_networks};
+use crate::containers::compose;
+use crate::containers::labels::lists;
+
+/// Label with the network of a container's published ports.
+pub const PUBLISH_NETWORK_LABEL: &str = "pontoon.publish-network";
+
+/// Returns the networks that may carry a container's ports, the best one first. On a network outside the container's
+/// project, a second project can take the port over, as in a blue-green deployment.
+pub(super) fn port_networks<'a>(state: &'a State, endpoint: &'a Endpoint, labels: &Labels) -> Vec<&'a Network> {
+    let project = compose::project(labels);
+    let mut networks = networks_of(state, endpoint);
+
+    networks.retain(|network| may_carry_ports(network, labels));
+    networks.sort_by_key(|network| {
+        let is_private = project.is_some() && compose::project(&network.labels) == project;
+        (is_private, Reverse(network.subnets.len()), &network.name)
+    });
+    networks
+}
+
+/// An engine lists a container on all its networks before the first endpoint exists.
+fn networks_of<'a>(state: &'a State, endpoint: &'a Endpoint) -> Vec<&'a Network> {
+    let attached: BTreeSet<_> = on_all_networks(state, endpoint).map(|own| own.network).collect();
+    let is_listed = |network: &Network| {
+        let copy = state.engine_networks.get(&(network.id, endpoint.node));
+        copy.is_some_and(|copy| copy.containers.iter().any(|listed| Some(&listed.id) == endpoint.container_id.as_ref()))
+    };
+
+    state.networks.values().filter(|network| attached.contains(&network.id) || is_listed(network)).collect()
+}
+
+/// Returns whether [`PUBLISH_NETWORK_LABEL`] is missing, or has a network's name in Docker or in the compose file.
+pub(super) fn may_carry_ports(network: &Network, labels: &Labels) -> bool {
+    let Some(wanted) = labels.get(PUBLISH_NETWORK_LABEL).map(|name| trimmed(name)) else { return true };
+
+    network.name == wanted
+        || compose::project(labels).is_some_and(|project| network.name == format!("{project}_{wanted}"))
+}
+
+/// Returns the backends behind a port. A port from a label leaves out the projects that have not asked for the port.
+pub(crate) fn behind_port<'a>(published: &PublishedPort, backends: &[Backend<'a>]) -> Vec<Backend<'a>> {
+    let wishes: BTreeSet<(&str, &String)> = backends
+        .iter()
+        .filter_map(|backend| compose::project(backend.labels).zip(backend.labels.get(PUBLISH_LABEL)))
+        .collect();
+    let has_port = |list: &str| {
+        let mut mappings = lists::parse(list, str::parse::<PortMapping>).into_iter().flatten();
+        mappings.any(|mapping| mapping.target_of(published.port) == Some(published.target))
+    };
+    let askers: BTreeSet<&str> =
+        wishes.into_iter().filter(|(_, list)| has_port(list)).map(|(project, _)| project).collect();
+
+    if askers.is_empty() && !published.declared {
+        return backends.to_vec();
+    }
+
+    // Other hosts know the project only of a container with the service's label.
+    let is_foreign = |backend: &Backend<'_>| {
+        backend.labels.contains_key(SERVICE_LABEL)
+            && compose::project(backend.labels).is_some_and(|project| !askers.contains(project))
+    };
+    with_last_resort(backends.iter().filter(|backend| !is_foreign(backend)).copied().collect())
+}
+
+/// Returns the reason why a port refuses connections although its service has a ready backend.
+pub(crate) fn port_refusal(state: &State, published: &PublishedPort, backends: &[Backend<'_>]) -> Option<String> {
+    let best = behind_port(published, backends).into_iter().min_by_key(|backend| backend.state)?;
+
+    (!best.is_ready() && backends.iter().any(Backend::is_ready)).then(|| {
+        format!(
+            "refuses connections to port {} until a backend of that port's project is ready; {}: {}",
+            published.port,
+            describe(state, best.endpoint),
+            best.reason()
+        )
+    })
+}
+
+/// Returns the warning about a declared service with running containers of several projects.
+pub(super) fn mixture(state: &State, service: &VirtualService, backends: &[Backend<'_>]) -> Option<String> {
+    let running = backends.iter().filter(|backend| backend.endpoint.is_up());
+    let projects: BTreeSet<&str> = running.filter_map(|backend| compose::project(backend.labels)).collect();
+    if !service.declared || projects.len() < 2 {
+        return None;
+    }
+
+    let names: Vec<String> = projects.iter().map(|project| format!("{project:?}")).collect();
+    let confirm = ShellCommand::new("pontoon service create")
+        .arg(&service.name)
+        .option("--network", &state.networks.get(&service.network)?.name)
+        .option("--select", &service.selector);
+    Some(format!(
+        "mixes the Compose projects {}: give each project its own value of {SERVICE_LABEL}, or keep the mixture with \
+         {confirm}",
+        names.join(", ")
+    ))
+}

@@ -1,0 +1,171 @@
+//! Rules that send a new connection to a backend. Clients and hosts have these rules in one table for each family.
+//!
+//! A verdict map leads to the chain for the number of backends. The chain draws a slot, and a map has the backend of
+//! each slot. The slot travels in the packet's priority, because nft 0.9.8 has no random number in a joined key. The
+//! kernel clears the priority at the next veth.
+
+use std::net::IpAddr;
+use std::sync::LazyLock;
+
+use pontoon_model::object::Family;
+
+use crate::dataplane::nft::{self, Set, Table, Type, Value};
+use crate::dataplane::object::Place;
+
+/// Word for the tables in messages.
+const TITLE: &str = "service";
+/// Set of the addresses to which the table has translated a connection.
+pub const CALLED: &str = "called";
+/// Maximum number of backends that get connections.
+pub(crate) const MAX_BACKENDS: usize = 512;
+/// Number of slots over which a host spreads the clients of a sticky service.
+pub(super) const BUCKETS: u32 = 256;
+
+/// Chain for each number of backends, from 1. A pass needs the text twice for each client.
+static PICKS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let pick = |n| format!("\n    chain pick{n} {{ meta priority set numgen random mod {n} goto translate; }}");
+    (1..=MAX_BACKENDS).map(pick).collect()
+});
+
+/// Words and sets of one address family.
+pub(super) struct Dialect {
+    pub(super) family: Family,
+    /// Name of the protocol in a rule.
+    pub(super) ip: &'static str,
+    pub(super) address: &'static [Type],
+    /// Chain for each address of a service.
+    services: Set,
+    /// Backend for each address of a service and each slot.
+    backends: Set,
+}
+
+impl Dialect {
+    pub(super) fn of(family: Family) -> Self {
+        let (ip, address, slot): (_, &[Type], &[Type]) = match family {
+            Family::V4 => ("ip", &[Type::Ipv4], &[Type::Ipv4, Type::Slot]),
+            Family::V6 => ("ip6", &[Type::Ipv6], &[Type::Ipv6, Type::Slot]),
+        };
+        let (services, backends) =
+            (Set::map("services", address, Type::Verdict), Set::map("backends", slot, address[0]));
+        Self { family, ip, address, services, backends }
+    }
+
+    /// Returns the addresses of this family.
+    pub(super) fn only<'a>(&self, addresses: &'a [IpAddr]) -> impl Iterator<Item = IpAddr> + use<'a> {
+        let family = self.family;
+        addresses.iter().copied().filter(move |address| Family::of(*address) == family)
+    }
+
+    /// Returns a set of addresses, each with a protocol and a port.
+    pub(super) fn sockets(&self, name: &'static str) -> Set {
+        match self.family {
+            Family::V4 => Set::new(name, &[Type::Ipv4, Type::Protocol, Type::Port]),
+            Family::V6 => Set::new(name, &[Type::Ipv6, Type::Protocol, Type::Port]),
+        }
+    }
+
+    /// Returns a set of flows that the rules fill: an address and two ports.
+    pub(super) fn flows(&self, name: &'static str, options: &'static str) -> Set {
+        let key: &[Type] = match self.family {
+            Family::V4 => &[Type::Ipv4, Type::Port, Type::Port],
+            Family::V6 => &[Type::Ipv6, Type::Port, Type::Port],
+        };
+        Set { dynamic: Some(options), size: Some(65_536), ..Set::new(name, key) }
+    }
+
+    /// Returns a table with the chains for up to `slots` backends, and without hooks for NAT. `more`: further rules
+    /// that translate a slot. `ours`: condition for the replies of backends.
+    ///
+    /// A server can close its listener before the other hosts learn that its container stops. Chain `refused` hides the
+    /// first reset of a connection attempt. That reset has ended the tracking entry, so the client's next SYN draws
+    /// another slot.
+    pub(super) fn table(&self, place: Place, slots: usize, more: &str, ours: &str) -> Table {
+        let ip = self.ip;
+        let picks = PICKS[..slots].concat();
+        let rules = format!(
+            "    chain translate {{
+        meta l4proto {{ tcp, udp }} add @{CALLED} {{ {ip} daddr }}
+        dnat to {ip} daddr . meta priority map @backends{more}
+    }}
+    chain pick0 {{
+        meta l4proto tcp reject with tcp reset
+        reject
+    }}{picks}
+    chain refused {{
+        {ip} daddr . tcp dport . tcp sport @retried accept
+        add @retried {{ {ip} daddr . tcp dport . tcp sport }} drop
+    }}
+    chain replies {{
+        type filter hook prerouting priority -150; policy accept;
+        tcp sequence 0 tcp flags & rst == rst ct direction reply ct status dnat {ours} goto refused
+    }}"
+        );
+        let called = Set { key: self.address, ..self.flows(CALLED, "flags dynamic") };
+        let sets =
+            vec![self.services, self.backends, called, self.flows("retried", "flags dynamic, timeout; timeout 4s")];
+        let family = if self.family == Family::V4 { nft::Family::Ip } else { nft::Family::Ip6 };
+        Table::new(place, family, TITLE, sets, rules)
+    }
+
+    /// Returns the maps for the addresses of services.
+    pub(super) fn maps(&self) -> [Set; 2] {
+        [self.services, self.backends]
+    }
+}
+
+/// Returns the number of chains for services of up to this size. The number grows in large steps, because a change
+/// rewrites the table of each client.
+pub(crate) fn slots_for(containers: usize) -> usize {
+    [32, 128].into_iter().find(|slots| containers <= *slots).unwrap_or(MAX_BACKENDS)
+}
+
+/// A service as the kernel needs it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Pool {
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) sticky: bool,
+    /// Addresses of the ready backends, of both families.
+    pub(crate) backends: Vec<IpAddr>,
+}
+
+impl Pool {
+    /// Adds the elements that lead from `key` to the backends. `client`: the only address that uses the table.
+    pub(super) fn add(
+        &self,
+        table: &mut Table,
+        dialect: &Dialect,
+        [chains, slots]: [Set; 2],
+        key: &Value,
+        client: Option<IpAddr>,
+    ) {
+        let ready = || dialect.only(&self.backends);
+        // Rendezvous hashing: a change moves only the clients of the backend that comes or goes.
+        let favourite = |seed: u64| ready().max_by_key(|backend| mix(number(*backend) ^ mix(seed)));
+        let backends: Vec<IpAddr> = match client {
+            _ if !self.sticky => ready().collect(),
+            Some(client) => favourite(number(client)).into_iter().collect(),
+            None => (0..BUCKETS).filter_map(|bucket| favourite(bucket.into())).collect(),
+        };
+        let is_hashed = self.sticky && backends.len() > 1;
+        let chain = if is_hashed { "sticky".to_owned() } else { format!("pick{}", backends.len()) };
+        table.elements.insert(chains.element([key.clone()]), Some(Value::Goto(chain)));
+        for (slot, backend) in (0..).zip(backends) {
+            table.elements.insert(slots.element([key.clone(), Value::Slot(slot)]), Some(Value::Address(backend)));
+        }
+    }
+}
+
+/// Returns the part of an address that differs within a network.
+fn number(address: IpAddr) -> u64 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits() as u64,
+    }
+}
+
+/// The finaliser of SplitMix64. All hosts and all releases must hash alike, which the standard library does not promise.
+fn mix(value: u64) -> u64 {
+    let value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ value >> 31
+}

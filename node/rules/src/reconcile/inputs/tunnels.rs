@@ -1,0 +1,55 @@
+//! Objects of the tunnels: WireGuard devices, peers and routes.
+
+use std::net::{IpAddr, SocketAddr};
+
+use pontoon_model::encryption::Tunnel;
+use pontoon_model::object::{Cluster, Family, Node};
+use pontoon_model::state::State;
+
+use crate::dataplane::desired::Desired;
+use crate::dataplane::object::{Address, Object, Place};
+use crate::dataplane::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name, own, peers};
+
+/// Interval of keepalive packets, in seconds, as recommended by wg(8). The packets keep NAT mappings open. A new peer
+/// with a keepalive also begins its handshake at once, before a container needs the tunnel.
+const KEEPALIVE: u16 = 25;
+/// MTU of a device without networks: the kernel's default.
+const DEFAULT_MTU: u32 = 1420;
+
+/// Returns the address at which node `me` reaches the tunnel ports of another node.
+fn endpoint(me: &Node, other: &Node, tunnel: &Tunnel) -> Option<IpAddr> {
+    tunnel.public_addr.or(match (me.behind_nat, other.behind_nat) {
+        (false, true) => None,
+        // A node behind NAT reaches the other daemon there, so the address is public.
+        (true, false) => Some(other.advertise.ip()),
+        (false, false) | (true, true) => Some(other.data_addr),
+    })
+}
+
+/// Adds the devices, a peer for each other node, and the routes.
+pub(super) fn add(desired: &mut Desired, state: &State, cluster: &Cluster, me: &Node) {
+    let Some(own) = own(state, me.id) else { return };
+    // WireGuard pads packets up to the MTU, so a larger MTU could exceed a narrow path.
+    let largest = state.networks.values().filter(|network| network.needs_tunnel()).map(|network| network.mtu).max();
+    let mtu = largest.map_or(DEFAULT_MTU, |mtu| mtu + Family::V4.vxlan_overhead());
+    let rotations = &cluster.rotations;
+    for slot in rotations.slots().all() {
+        let (key, port) = (Some(rotations.key_of(own, slot)), own.port_of(slot));
+        desired.insert(Object::WireGuard(WireGuard { slot, key, port, mtu, up: true }));
+        let (place, ifname, address) = (Place::Overlay, device_name(slot).to_owned(), own.address().into());
+        desired.insert(Object::Address(Address { place, ifname, address, broadcast: None, endpoint: None }));
+        for (other, tunnel) in peers(state, me.id) {
+            desired.insert(Object::WireGuardPeer(Box::new(WireGuardPeer {
+                slot,
+                key: rotations.key_of(tunnel, slot),
+                endpoint: endpoint(me, other, tunnel).map(|address| SocketAddr::new(address, tunnel.port_of(slot))),
+                allowed: [tunnel.address().into()].into(),
+                keepalive: KEEPALIVE,
+                preshared: false,
+            })));
+        }
+    }
+    for (_, tunnel) in peers(state, me.id) {
+        desired.insert(Object::TunnelRoute(TunnelRoute { to: tunnel.address(), slot: rotations.slots().sending }));
+    }
+}

@@ -1,0 +1,71 @@
+//! Scopes of a pass. An event or a commit marks scopes, and a pass reads and plans only the marked scopes. Every pass
+//! includes the objects of the host, whose number does not grow with the containers.
+
+use std::net::IpAddr;
+
+use pontoon_model::id::{EndpointId, Mac, Vni};
+
+use crate::dataplane::object::{BridgeUse, Object, Place, Scope};
+use crate::reconcile::diff::Step;
+
+/// Part of the kernel that may have changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mark {
+    /// All scopes.
+    Everything,
+    /// All scopes except containers. Finds the objects that belong to no scope.
+    Listing,
+    /// Facts about the host: its interfaces, addresses, routes and rules.
+    Host,
+    /// Tables and tunnels in the daemon's own namespace, which every pass reads.
+    Overlay,
+    /// The service tables and return paths of all containers.
+    Clients,
+    /// Bridge and VXLAN devices of a network.
+    Devices(Vni),
+    /// A network with all its endpoints.
+    Network(Vni),
+    /// An endpoint, and the other endpoints of its container.
+    Endpoint(EndpointId),
+    /// An entry on a network. True: the entry is permanent and new, so it is a stray if no endpoint owns it.
+    Entry(Vni, Entry, bool),
+}
+
+/// Key of a forwarding entry or of a neighbour.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs, reason = "the names say it")]
+pub enum Entry {
+    Mac(Mac),
+    Address(IpAddr),
+}
+
+impl Mark {
+    /// Returns the scopes whose objects a step affects besides its own object. For example, the kernel removes the
+    /// entries of a VXLAN device together with the device.
+    pub fn affected_by(step: &Step) -> Option<Self> {
+        match (step, step.object()) {
+            (Step::Change { from: Object::Table(from), .. }, _) if from.altered.is_none() => None,
+            _ if step.scope() == Scope::Services => None,
+            (_, Object::Namespace(_) | Object::Table(_) | Object::Guard(_)) => Some(Self::Everything),
+            (_, Object::Bridge(bridge)) => match bridge.purpose {
+                BridgeUse::Gateway => Some(Self::Everything),
+                BridgeUse::Overlay(vni) => Some(Self::Network(vni)),
+            },
+            (_, Object::Vxlan(vxlan)) => Some(Self::Network(vxlan.vni)),
+            (_, Object::Address(address)) if address.place == Place::Host => Some(Self::Everything),
+            _ => None,
+        }
+        .filter(|_| step.object().sandbox().is_none())
+    }
+
+    /// Returns the scopes in which a later pass finds the object of a step again.
+    pub fn containing(step: &Step) -> Vec<Self> {
+        match (step.scope(), step.object()) {
+            (Scope::Services, _) if step.target().is_some() => vec![Self::Clients],
+            (Scope::Services, _) | (_, Object::Table(_) | Object::Guard(_)) => vec![Self::Everything],
+            (Scope::Endpoint(id), _) => vec![Self::Endpoint(id)],
+            (Scope::Network(vni) | Scope::FastPath(vni), _) => vec![Self::Listing, Self::Network(vni)],
+            (Scope::Node | Scope::Egress | Scope::Tunnel(_), _) => Vec::new(),
+        }
+    }
+}
