@@ -111,6 +111,7 @@ pub enum DataDirError {
     },
 }
 
+/// Returns a function for `map_err` that adds the operation and the path to an I/O error.
 pub(super) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
     let path = path.to_owned();
     move |source| DataDirError::Io { operation, path, source }

@@ -19,6 +19,7 @@ use super::{DataDirError, FORMAT, IDENTITY, Membership, NODE_KEY, Record, io_err
 /// Mode of the lock file.
 const MODE: u32 = 0o600;
 
+/// Content of `identity.json`. [`Record`] explains the fields. Keys and certificates are in hexadecimal.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct IdentityFile {
     pub(super) format: u32,
@@ -42,6 +43,7 @@ pub(super) struct IdentityFile {
     pub(super) certificate: Vec<u8>,
     #[serde(default)]
     pub(super) authorities: Vec<String>,
+    /// Cross-signed certificate of the authority.
     #[serde(default, with = "hex::serde")]
     pub(super) crossed: Vec<u8>,
     #[serde(default)]
@@ -52,17 +54,20 @@ pub(super) struct IdentityFile {
     pub(super) journal: bool,
 }
 
+/// Member of the cluster, as stored in `identity.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct PeerFile {
     pub(super) address: String,
     pub(super) public_key: String,
 }
 
+/// Locks the data folder against other daemons, until the returned file is closed.
 pub(super) fn lock(dir: &Path) -> Result<File, DataDirError> {
     let path = dir.join("lock");
     let mut options = OpenOptions::new();
     let file =
         options.create(true).truncate(false).write(true).mode(MODE).open(&path).map_err(io_error("open", &path))?;
+
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(DataDirError::InUse { path: dir.into() }),
@@ -70,11 +75,13 @@ pub(super) fn lock(dir: &Path) -> Result<File, DataDirError> {
     }
 }
 
+/// Returns the content of a file. `None`: the file does not exist.
 fn read_optional(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
     // Reading a pipe would block forever.
     if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(io_error("read", path)(io::Error::other("not a regular file")));
     }
+
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -87,9 +94,12 @@ pub(super) fn read_identity(dir: &Path) -> Result<Option<IdentityFile>, DataDirE
     struct Header {
         format: u32,
     }
+
     let path = dir.join(IDENTITY);
     let Some(bytes) = read_optional(&path)? else { return Ok(None) };
     let corrupt = |error: serde_json::Error| DataDirError::Corrupt { path: path.clone(), why: error.to_string() };
+
+    // Check the format first: a newer file may not decode as an `IdentityFile`.
     let header: Header = serde_json::from_slice(&bytes).map_err(corrupt)?;
     if header.format > FORMAT {
         return Err(DataDirError::NewerFormat { path: dir.into(), found: header.format });
@@ -98,16 +108,21 @@ pub(super) fn read_identity(dir: &Path) -> Result<Option<IdentityFile>, DataDirE
 }
 
 pub(super) fn record_of(file: &IdentityFile, dir: &Path) -> Result<Record, DataDirError> {
-    let member = |(id, peer): (&u64, &PeerFile)| {
+    let membership = membership_of(file, dir)?;
+
+    let mut members = BTreeMap::new();
+    for (id, peer) in &file.members {
         let mut key = PublicKey::default();
-        let decoded = hex::decode_to_slice(&peer.public_key, &mut key);
-        decoded.map(|()| (RaftId(*id), RaftPeer { address: peer.address.clone(), key })).map_err(|error| {
-            DataDirError::Corrupt { path: dir.join(IDENTITY), why: format!("the key of member {id}: {error}") }
-        })
-    };
+        hex::decode_to_slice(&peer.public_key, &mut key).map_err(|error| DataDirError::Corrupt {
+            path: dir.join(IDENTITY),
+            why: format!("the key of member {id}: {error}"),
+        })?;
+        members.insert(RaftId(*id), RaftPeer { address: peer.address.clone(), key });
+    }
+
     Ok(Record {
-        membership: membership_of(file, dir)?,
-        members: file.members.iter().map(member).collect::<Result<_, _>>()?,
+        membership,
+        members,
         attempt: file.attempt,
         unclean: file.unclean,
         begun: file.begun,
@@ -122,13 +137,19 @@ fn certificate_of(file: &IdentityFile, dir: &Path) -> Result<Option<Certificate>
     if file.certificate.is_empty() {
         return Ok(None);
     }
+
     let authorities = file.authorities.iter().map(hex::decode).collect::<Result<_, _>>();
     let authorities = authorities.map_err(|error| DataDirError::Corrupt {
         path: dir.join(IDENTITY),
         why: format!("an authority's certificate: {error}"),
     })?;
-    let (own, cross_signed) = (file.certificate.clone(), file.crossed.clone());
-    Ok(Some(Certificate { own, authorities, cross_signed, authority: file.authority }))
+
+    Ok(Some(Certificate {
+        own: file.certificate.clone(),
+        authorities,
+        cross_signed: file.crossed.clone(),
+        authority: file.authority,
+    }))
 }
 
 fn membership_of(file: &IdentityFile, dir: &Path) -> Result<Option<Membership>, DataDirError> {
@@ -145,6 +166,7 @@ fn membership_of(file: &IdentityFile, dir: &Path) -> Result<Option<Membership>, 
 
 pub(super) fn read_cluster_key(path: &Path) -> Result<Option<ClusterKey>, DataDirError> {
     let Some(text) = read_optional(path)?.map(Zeroizing::new) else { return Ok(None) };
+
     let mut key = Zeroizing::new([0; 32]);
     hex::decode_to_slice(text.trim_ascii(), &mut *key)
         .map_err(|error| DataDirError::Corrupt { path: path.into(), why: error.to_string() })?;
@@ -161,9 +183,10 @@ pub(super) fn read_key(dir: &Path) -> Result<Option<NodeKey>, DataDirError> {
 /// Creates a key pair, both as PKCS #8 for the disk and in its usable form.
 pub(super) fn make_key(dir: &Path) -> Result<(Zeroizing<Vec<u8>>, NodeKey), DataDirError> {
     let failed = |why: String| io_error("create a key for", &dir.join(NODE_KEY))(io::Error::other(why));
-    let made = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
-    let made = made.map_err(|_| failed("the system returned no random numbers".to_owned()))?;
-    let pkcs8 = Zeroizing::new(made.as_ref().to_vec());
+
+    let generated = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new())
+        .map_err(|_| failed("the system returned no random numbers".to_owned()))?;
+    let pkcs8 = Zeroizing::new(generated.as_ref().to_vec());
     let key = NodeKey::from_pkcs8(&pkcs8).map_err(|error| failed(pontoon_store::error_chain(&error)))?;
     Ok((pkcs8, key))
 }

@@ -19,7 +19,9 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Debug)]
 pub(crate) struct RuntimeRecord {
     path: PathBuf,
+    /// Start of the file, before the record. Empty if the kernel's boot id cannot be read.
     boot_id: String,
+    /// Open file. `None` before the first write.
     file: Mutex<Option<File>>,
 }
 
@@ -45,17 +47,23 @@ impl LastVoteRecord for RuntimeRecord {
         if self.boot_id.is_empty() {
             return Err(io::Error::other(format!("{BOOT_ID} cannot be read")));
         }
+
         let mut file = self.file.lock();
         if let Some(file) = file.as_ref() {
             // A single call: a killed process leaves either the old or the new record.
             return file.write_all_at(record, self.boot_id.len() as u64);
         }
+
         // The folder may not exist yet: the admin socket is created later.
-        self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let new = self.path.with_extension("confirmed.new");
-        let mut first = File::create(&new)?;
+        if let Some(folder) = self.path.parent() {
+            fs::create_dir_all(folder)?;
+        }
+
+        // With the rename, a killed process leaves no incomplete file.
+        let temporary = self.path.with_extension("confirmed.new");
+        let mut first = File::create(&temporary)?;
         first.write_all(&[self.boot_id.as_bytes(), record].concat())?;
-        fs::rename(&new, &self.path)?;
+        fs::rename(&temporary, &self.path)?;
         *file = Some(first);
         Ok(())
     }

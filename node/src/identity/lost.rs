@@ -21,9 +21,11 @@ pub(crate) struct LostNodes {
     pub(crate) nodes: Vec<LostNode>,
 }
 
+/// Node of the cluster before the recovery.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LostNode {
     pub(crate) name: String,
+    /// Advertise address.
     pub(crate) address: SocketAddr,
     #[serde(with = "hex::serde")]
     pub(crate) public_key: PublicKey,

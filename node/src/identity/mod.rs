@@ -106,9 +106,13 @@ struct Record {
     membership: Option<Membership>,
     /// Members of the cluster when this node was admitted.
     members: BTreeMap<RaftId, RaftPeer>,
+    /// Number of the unfinished attempt to enter a cluster, see [`DataDir::attempt`].
     attempt: Option<u64>,
+    /// True if the host still has objects of a previous cluster.
     unclean: bool,
+    /// True if this member has had a log.
     begun: bool,
+    /// Last state index that the node had reconciled before its role changed.
     reached: LogIndex,
     certificate: Option<Certificate>,
     /// True until the recovered store has replaced the previous store.
@@ -145,12 +149,17 @@ impl DataDir {
         modes::make(path)?;
         let lock = lock(path)?;
         modes::tighten(path)?;
+
         // Read the header first: a newer format may have another key file.
         let identity = read_identity(path)?;
         let record = match &identity {
             Some(file) => record_of(file, path)?,
-            None => traces::none(path).map(|()| Record::default())?,
+            None => {
+                traces::require_none(path)?;
+                Record::default()
+            }
         };
+
         let key = match (read_key(path)?, &identity) {
             (Some(key), Some(file)) if file.public_key == hex::encode(key.public()) => key,
             (Some(_), Some(file)) => {
@@ -159,17 +168,21 @@ impl DataDir {
             (None, Some(_)) if record.membership.is_some() => {
                 return Err(DataDirError::KeyMissing { path: path.into() });
             }
+            // The folder is empty, or has no key after a reset.
             _ => Self::begin_folder(path, &record)?,
         };
         match (&record.certificate, record.membership) {
-            (Some(certificate), Some(_)) => show(&key, certificate, path)?,
+            (Some(certificate), Some(_)) => install_certificate(&key, certificate, path)?,
             (None, Some(_)) => return Err(DataDirError::NoCertificate { path: path.into() }),
             (_, None) => {}
         }
+
         // After an interrupted recovery, the new key is in `cluster.key.next`, or already in `cluster.key`.
-        let next = path.join(NEXT_CLUSTER_KEY);
-        let recovering = record.recovering && next.exists();
-        let cluster_key = read_cluster_key(&if recovering { next } else { path.join(CLUSTER_KEY) })?;
+        let next_key = path.join(NEXT_CLUSTER_KEY);
+        let key_file = if record.recovering && next_key.exists() { next_key } else { path.join(CLUSTER_KEY) };
+        let cluster_key = read_cluster_key(&key_file)?;
+
+        // From now on, an older daemon must refuse the folder.
         if identity.is_some_and(|file| file.format < FORMAT) {
             write_record(path, &key, &record)?;
         }
@@ -273,12 +286,14 @@ impl DataDir {
         credentials: Credentials,
     ) -> Result<(), DataDirError> {
         let Credentials { certificate, cluster_key } = credentials;
-        show(&self.key, &certificate, &self.path)?;
+        install_certificate(&self.key, &certificate, &self.path)?;
+
         match &cluster_key {
             Some(key) => self.write_cluster_key(CLUSTER_KEY, key)?,
             None => remove_if_there(&self.path.join(CLUSTER_KEY))?,
         }
         self.cluster_key.set(cluster_key);
+
         let certificate = Some(certificate);
         // The new record does not keep `unclean`: the first pass of the new membership removes leftovers of an earlier
         // membership.
@@ -286,7 +301,8 @@ impl DataDir {
     }
 
     fn write_cluster_key(&self, name: &str, key: &ClusterKey) -> Result<(), DataDirError> {
-        let (path, text) = (self.path.join(name), Zeroizing::new(hex::encode(key.bytes())));
+        let path = self.path.join(name);
+        let text = Zeroizing::new(hex::encode(key.bytes()));
         write_durably(&path, text.as_bytes()).map_err(io_error("write", &path))
     }
 
@@ -305,22 +321,22 @@ impl DataDir {
     /// this cluster, once [`DataDir::finish_recovery`] has moved the store from [`DataDir::recovered_path`].
     pub fn begin_recovery(&mut self, membership: Membership, credentials: Credentials) -> Result<(), DataDirError> {
         let Credentials { certificate, cluster_key } = credentials;
+
         // The current files stay unchanged until the record is written.
         if let Some(key) = &cluster_key {
             self.write_cluster_key(NEXT_CLUSTER_KEY, key)?;
         }
-        let (membership, known) = (Some(membership), Some(certificate.clone()));
-        let journal = self.record.journal;
         self.write(Record {
-            membership,
-            certificate: known,
+            membership: Some(membership),
+            certificate: Some(certificate.clone()),
             recovering: true,
             begun: true,
-            journal,
+            journal: self.record.journal,
             ..Record::default()
         })?;
+
         self.cluster_key = cluster_key.into();
-        show(&self.key, &certificate, &self.path)
+        install_certificate(&self.key, &certificate, &self.path)
     }
 
     /// Replaces the store with the recovered store, if a recovery is unfinished. The old store stays beside the new
@@ -329,18 +345,27 @@ impl DataDir {
         if !self.record.recovering {
             return Ok(());
         }
-        let (new, store) = (self.recovered_path(), self.store_path());
-        if new.exists() {
-            let old = (1..).map(|number| self.path.join(format!("{OLD_STORE}{number}"))).find(|path| !path.exists());
-            if let Some(old) = old.filter(|_| store.exists()) {
+
+        // An interrupted call may have done some of the renames.
+        let recovered = self.recovered_path();
+        let store = self.store_path();
+        if recovered.exists() {
+            let mut old_paths = (1..).map(|number| self.path.join(format!("{OLD_STORE}{number}")));
+            if let Some(old) = old_paths.find(|path| !path.exists())
+                && store.exists()
+            {
                 fs::rename(&store, &old).map_err(io_error("rename to", &old))?;
             }
-            fs::rename(&new, &store).map_err(io_error("rename to", &store))?;
+            fs::rename(&recovered, &store).map_err(io_error("rename to", &store))?;
         }
-        let (next, key) = (self.path.join(NEXT_CLUSTER_KEY), self.path.join(CLUSTER_KEY));
-        if next.exists() {
-            fs::rename(&next, &key).map_err(io_error("rename to", &key))?;
+
+        let next_key = self.path.join(NEXT_CLUSTER_KEY);
+        let key = self.path.join(CLUSTER_KEY);
+        if next_key.exists() {
+            fs::rename(&next_key, &key).map_err(io_error("rename to", &key))?;
         }
+
+        // The renames must be durable before the record calls the recovery finished.
         File::open(&self.path).and_then(|dir| dir.sync_all()).map_err(io_error("sync", &self.path))?;
         self.write(Record { recovering: false, ..self.record.clone() })
     }
@@ -358,7 +383,7 @@ impl DataDir {
 
     /// Replaces the node's certificate and the trusted authorities, durably.
     pub fn renew(&mut self, certificate: Certificate) -> Result<(), DataDirError> {
-        show(&self.key, &certificate, &self.path)?;
+        install_certificate(&self.key, &certificate, &self.path)?;
         self.write(Record { certificate: Some(certificate), ..self.record.clone() })
     }
 
@@ -374,6 +399,7 @@ impl DataDir {
         if let Some(attempt) = self.record.attempt {
             return Ok(attempt);
         }
+
         // 0 means no attempt.
         let attempt = rand::random::<u64>().max(1);
         self.write(Record { attempt: Some(attempt), ..self.record.clone() })?;
@@ -383,6 +409,7 @@ impl DataDir {
     /// Forgets the cluster and removes the store. The key pair stays. `unclean` records that the host still has objects
     /// of the cluster.
     pub fn leave(&mut self, unclean: bool) -> Result<(), DataDirError> {
+        // The record comes first: after a crash, the next start removes a store without a membership.
         self.write(Record { unclean, ..Record::default() })?;
         self.key.decertify();
         self.cluster_key = HeldKey::default();
@@ -404,7 +431,8 @@ impl DataDir {
         self.write(Record { unclean: false, ..self.record.clone() })
     }
 
-    /// Removes store, table, journal, cluster key and tunnel keys when no membership needs them, as after an unfinished join.
+    /// Removes store, table, journal, cluster key and tunnel keys when no membership needs them, as after an unfinished
+    /// join.
     pub fn remove_store(&self) -> Result<(), DataDirError> {
         remove_if_there(&self.path.join(CLUSTER_KEY))?;
         self.remove_recovered()?;
@@ -429,11 +457,15 @@ impl DataDir {
         {
             return Err(DataDirError::OtherLog { path: self.path.clone(), cluster, raft_id });
         }
+
         // The files `differs` and `rewound` describe the removed replica.
         for mark in ["differs", "rewound"] {
             remove_if_there(&self.store_path().join(mark))?;
         }
-        ["log", "state", "snapshots"].iter().try_for_each(|part| self.remove_from_store(part))
+        for part in ["log", "state", "snapshots"] {
+            self.remove_from_store(part)?;
+        }
+        Ok(())
     }
 
     /// Removes the replica that a member had as an observer.
@@ -443,7 +475,9 @@ impl DataDir {
 
     /// Removes a part of the store, durably: after a power cut the old part must not reappear beside newer data.
     fn remove_from_store(&self, part: &str) -> Result<(), DataDirError> {
-        let (store, path) = (self.store_path(), self.store_path().join(part));
+        let store = self.store_path();
+        let path = store.join(part);
+
         let sync = || File::open(&store).and_then(|dir| dir.sync_all());
         match fs::remove_dir_all(&path).and_then(|()| sync()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("remove", &path)(error)),
@@ -451,6 +485,7 @@ impl DataDir {
         }
     }
 
+    /// Replaces the record on disk, and then in memory.
     fn write(&mut self, record: Record) -> Result<(), DataDirError> {
         write_record(&self.path, &self.key, &record)?;
         self.record = record;
@@ -461,35 +496,39 @@ impl DataDir {
 /// Writes the identity file, durably.
 fn write_record(dir: &Path, key: &NodeKey, record: &Record) -> Result<(), DataDirError> {
     let membership = record.membership;
-    let member = |(id, peer): (&RaftId, &RaftPeer)| {
-        (id.0, PeerFile { address: peer.address.clone(), public_key: hex::encode(peer.key) })
-    };
+    let certificate = record.certificate.as_ref();
+    let members = record
+        .members
+        .iter()
+        .map(|(id, peer)| (id.0, PeerFile { address: peer.address.clone(), public_key: hex::encode(peer.key) }));
+
     let file = IdentityFile {
         format: FORMAT,
         public_key: hex::encode(key.public()),
-        cluster_id: membership.map(|m| m.cluster.to_string()),
-        node_id: membership.map(|m| m.node.0),
-        raft_id: membership.map(|m| m.raft_id.0),
-        members: record.members.iter().map(member).collect(),
+        cluster_id: membership.map(|own| own.cluster.to_string()),
+        node_id: membership.map(|own| own.node.0),
+        raft_id: membership.map(|own| own.raft_id.0),
+        members: members.collect(),
         attempt: record.attempt,
         unclean: record.unclean,
         begun: record.begun,
-        observer: membership.is_some_and(|m| m.observer),
+        observer: membership.is_some_and(|own| own.observer),
         reached: record.reached.0,
         recovering: record.recovering,
         journal: record.journal,
-        certificate: record.certificate.as_ref().map(|known| known.own.clone()).unwrap_or_default(),
-        authority: record.certificate.as_ref().map_or(0, |known| known.authority),
-        crossed: record.certificate.as_ref().map(|known| known.cross_signed.clone()).unwrap_or_default(),
-        authorities: record.certificate.iter().flat_map(|known| &known.authorities).map(hex::encode).collect(),
+        certificate: certificate.map(|chain| chain.own.clone()).unwrap_or_default(),
+        authority: certificate.map_or(0, |chain| chain.authority),
+        crossed: certificate.map(|chain| chain.cross_signed.clone()).unwrap_or_default(),
+        authorities: certificate.into_iter().flat_map(|chain| &chain.authorities).map(hex::encode).collect(),
     };
+
     let text = serde_json::to_string_pretty(&file).expect("strings and numbers always serialise");
     let path = dir.join(IDENTITY);
     write_durably(&path, text.as_bytes()).map_err(io_error("write", &path))
 }
 
 /// Installs the node's certificate in the key.
-fn show(key: &NodeKey, certificate: &Certificate, dir: &Path) -> Result<(), DataDirError> {
+fn install_certificate(key: &NodeKey, certificate: &Certificate, dir: &Path) -> Result<(), DataDirError> {
     key.certify(certificate.clone()).map_err(|error| DataDirError::Corrupt {
         path: dir.join(IDENTITY),
         why: format!("the node's certificate: {error}"),

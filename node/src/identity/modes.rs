@@ -1,6 +1,6 @@
 //! File modes in the data folder: only the owner may read the files, regardless of the umask.
 
-use std::fs::{self, DirBuilder, Metadata, Permissions};
+use std::fs::{self, DirBuilder, DirEntry, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -14,6 +14,10 @@ use super::{
 
 /// Mode of the data folder and of each subfolder.
 const FOLDER_MODE: u32 = 0o700;
+/// Mode of missing folders above the data folder.
+const PARENT_MODE: u32 = 0o755;
+/// Bits of a mode without the type of the file.
+const PERMISSION_BITS: u32 = 0o7777;
 /// Permission bits of group and others. The daemon clears these bits on all its files.
 const FOREIGN_BITS: u32 = 0o077;
 /// Sticky bit, set on shared folders such as /tmp.
@@ -21,20 +25,24 @@ const STICKY_BIT: u32 = 0o1000;
 
 /// Creates the data folder for its owner only, unless the folder exists. Parent folders get mode 0755.
 pub(super) fn make(dir: &Path) -> Result<(), DataDirError> {
-    let made = dir.parent().map_or(Ok(()), |above| DirBuilder::new().recursive(true).mode(0o755).create(above));
-    let made = made.and_then(|()| match DirBuilder::new().mode(FOLDER_MODE).create(dir) {
+    if let Some(parent) = dir.parent() {
+        DirBuilder::new().recursive(true).mode(PARENT_MODE).create(parent).map_err(io_error("create", dir))?;
+    }
+
+    match DirBuilder::new().mode(FOLDER_MODE).create(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => Ok(()),
-        made => made,
-    });
-    made.map_err(io_error("create", dir))
+        created => created.map_err(io_error("create", dir)),
+    }
 }
 
 /// Removes the permissions of group and others from existing files. Earlier versions created files that every user
 /// could read.
 pub(super) fn tighten(dir: &Path) -> Result<(), DataDirError> {
     tighten_folder(dir)?;
+
+    // The folder may be shared, so files with other names stay unchanged.
     let names = [IDENTITY, NODE_KEY, CLUSTER_KEY, NEXT_CLUSTER_KEY, STORE, NEXT_STORE, JOURNAL, TUNNEL, "lock"];
-    for entry in fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(io_error("list", dir))? {
+    for entry in entries(dir)? {
         let name = entry.file_name();
         if name.to_str().is_some_and(|name| names.contains(&name) || name.starts_with(OLD_STORE)) {
             tighten_all(&entry.path())?;
@@ -51,6 +59,7 @@ fn tighten_folder(dir: &Path) -> Result<(), DataDirError> {
         tracing::warn!(%path, "other users can access the data folder: use a separate folder for pontoond (--data-dir)");
         return Ok(());
     }
+
     restrict(dir, &found)
 }
 
@@ -63,18 +72,23 @@ fn tighten_all(path: &Path) -> Result<(), DataDirError> {
     if found.is_symlink() {
         return Ok(());
     }
+
     restrict(path, &found)?;
     if found.is_dir() {
-        let entries = fs::read_dir(path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        for entry in entries.map_err(io_error("list", path))? {
+        for entry in entries(path)? {
             tighten_all(&entry.path())?;
         }
     }
     Ok(())
 }
 
+fn entries(dir: &Path) -> Result<Vec<DirEntry>, DataDirError> {
+    fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(io_error("list", dir))
+}
+
+/// Clears the permissions of group and others on one file or folder.
 fn restrict(path: &Path, found: &Metadata) -> Result<(), DataDirError> {
-    let mode = found.mode() & 0o7777;
+    let mode = found.mode() & PERMISSION_BITS;
     if mode & FOREIGN_BITS == 0 {
         return Ok(());
     }

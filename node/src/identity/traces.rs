@@ -12,7 +12,7 @@ use super::{CLUSTER_KEY, DataDirError, JOURNAL, NEXT_CLUSTER_KEY, NEXT_STORE, NO
 /// # Errors
 ///
 /// The error lists the names of the files.
-pub(super) fn none(dir: &Path) -> Result<(), DataDirError> {
+pub(super) fn require_none(dir: &Path) -> Result<(), DataDirError> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let names = entries.map_err(io_error("list", dir))?.into_iter().map(|entry| entry.file_name());
     let mut found: Vec<String> =
@@ -20,6 +20,7 @@ pub(super) fn none(dir: &Path) -> Result<(), DataDirError> {
     if found.is_empty() {
         return Ok(());
     }
+
     found.sort();
     Err(DataDirError::IdentityMissing { path: dir.into(), found: found.join(", ") })
 }

@@ -16,12 +16,16 @@ use zeroize::Zeroizing;
 
 use super::{DataDirError, TUNNEL, io_error, modes, remove_if_there};
 
+/// Length of a private X25519 key, in bytes.
+const KEY_BYTES: usize = 32;
+
 /// The folder `tunnel` in a data folder.
 #[derive(Debug, Clone)]
 pub struct TunnelFolder(PathBuf);
 
+/// Returns the public half of a private key. `None`: the length is wrong.
 fn public_half(private: &[u8]) -> Option<TunnelKey> {
-    let private = StaticSecret::from(<[u8; 32]>::try_from(private).ok()?);
+    let private = StaticSecret::from(<[u8; KEY_BYTES]>::try_from(private).ok()?);
     Some(TunnelKey(PublicKey::from(&private).to_bytes()))
 }
 
@@ -37,6 +41,7 @@ impl TunnelFolder {
 
     fn write(&self, path: &Path, content: &[u8]) -> Result<(), DataDirError> {
         modes::make(&self.0)?;
+        // A new folder survives a power cut only after a sync of its parent.
         File::open(self.0.join("..")).and_then(|parent| parent.sync_all()).map_err(io_error("sync", &self.0))?;
         write_durably(path, content).map_err(io_error("write", path))
     }
@@ -47,6 +52,8 @@ impl TunnelFolder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             entries => entries.map_err(io_error("list", &self.0))?,
         };
+
+        // The records of confirmed steps are in the same folder, and their names are not hexadecimal.
         let key = |entry: fs::DirEntry| FromHex::from_hex(entry.file_name().as_encoded_bytes()).ok().map(TunnelKey);
         Ok(entries.into_iter().filter_map(key).collect())
     }
@@ -57,11 +64,13 @@ impl TunnelFolder {
     ///
     /// The key cannot be written.
     pub fn create(&self) -> Result<TunnelKey, DataDirError> {
-        let mut private = Zeroizing::new(vec![0; 32]);
+        let mut private = Zeroizing::new(vec![0; KEY_BYTES]);
         let filled = SystemRandom::new().fill(&mut private).map_err(|_| io::Error::other("no random numbers"));
         filled.map_err(io_error("create a key in", &self.0))?;
+
         let key = public_half(&private).expect("the key has 32 bytes");
-        self.write(&self.key_path(key), &private).map(|()| key)
+        self.write(&self.key_path(key), &private)?;
+        Ok(key)
     }
 
     /// Returns the private half of a key, 32 bytes.
@@ -92,7 +101,8 @@ impl TunnelFolder {
 
     /// Records durably that this node is about to confirm a step.
     pub(crate) fn confirm(&self, cluster: ClusterId, since: LogIndex) -> Result<(), DataDirError> {
-        self.write(&self.confirmed_path(cluster), since.max(self.confirmed(cluster)).to_string().as_bytes())
+        let latest = since.max(self.confirmed(cluster));
+        self.write(&self.confirmed_path(cluster), latest.to_string().as_bytes())
     }
 }
 

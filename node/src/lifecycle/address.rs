@@ -21,43 +21,53 @@ pub(super) fn first_advertise(daemon: &Daemon, text: &str) -> Result<SocketAddr,
     if !listen.ip().is_unspecified() {
         return Ok(listen);
     }
+
     let names = daemon.config.names();
     let inside = kernel::facts_now(&names, &HostFacts::default(), None)?.inside;
-    let mut found = host::interface_addresses()?;
-    found
-        .retain(|known| known.is_reachable() && known.interface != names.gateway && !inside.contains(&known.interface));
+    let mut candidates = host::interface_addresses()?;
+    candidates.retain(|own| own.is_reachable() && own.interface != names.gateway && !inside.contains(&own.interface));
+
     // Most hosts have IPv6 addresses beside their IPv4 address.
-    if found.iter().any(|known| known.address.addr().is_ipv4()) {
-        found.retain(|known| known.address.addr().is_ipv4());
+    if candidates.iter().any(|own| own.address.addr().is_ipv4()) {
+        candidates.retain(|own| own.address.addr().is_ipv4());
     }
-    let listed: Vec<String> =
-        found.iter().map(|known| format!("{} ({})", known.address.addr(), known.interface)).collect();
-    let (message, hint) = match found.as_slice() {
-        [only] => return Ok(SocketAddr::new(only.address.addr(), listen.port())),
-        [] => ("this host has no address for other hosts".to_owned(), "connect the host, or use --advertise 127.0.0.1"),
-        _ => (
-            format!("this host has several addresses: {}", listed.join(", ")),
-            "choose the address that the other hosts reach, with --advertise ADDR or --advertise INTERFACE",
-        ),
-    };
-    Err(DaemonError::new(Reason::InvalidNodeAddress, message, hint))
+
+    match candidates.as_slice() {
+        [only] => Ok(SocketAddr::new(only.address.addr(), listen.port())),
+        [] => {
+            let message = "this host has no address for other hosts";
+            let hint = "connect the host, or use --advertise 127.0.0.1";
+            Err(DaemonError::new(Reason::InvalidNodeAddress, message, hint))
+        }
+        several => {
+            let listed: Vec<String> =
+                several.iter().map(|own| format!("{} ({})", own.address.addr(), own.interface)).collect();
+            let message = format!("this host has several addresses: {}", listed.join(", "));
+            let hint = "choose the address that the other hosts reach, with --advertise ADDR or --advertise INTERFACE";
+            Err(DaemonError::new(Reason::InvalidNodeAddress, message, hint))
+        }
+    }
 }
 
 /// Returns the data address: the address in the text, or else the advertise address. This host must have the address.
 pub(super) fn data_address(text: &str, advertise: SocketAddr) -> Result<IpAddr, DaemonError> {
     if trimmed(text).is_empty() {
-        return host::require_local(advertise.ip()).map(|()| advertise.ip()).map_err(|error| {
+        if let Err(error) = host::require_local(advertise.ip()) {
+            // The error speaks of the data address, but the user has set only the advertise address.
             let message = format!("the advertise address {} is not an address of this host", advertise.ip());
-            let own = error.hint.replace("--data-addr", "--advertise");
-            let hint = format!("{own}; if a router forwards the address to this host, add --data-addr");
-            DaemonError { message, hint, ..error }
-        });
+            let choices = error.hint.replace("--data-addr", "--advertise");
+            let hint = format!("{choices}; if a router forwards the address to this host, add --data-addr");
+            return Err(DaemonError { message, hint, ..error });
+        }
+        return Ok(advertise.ip());
     }
+
     let address = value::address(text).ok_or_else(|| {
         let hint = "use an address or an interface of this host, without a port, such as 192.168.140.200";
         DaemonError::new(Reason::InvalidNodeAddress, format!("{text:?} is not an address"), hint)
     })?;
-    host::require_local(address).map(|()| address)
+    host::require_local(address)?;
+    Ok(address)
 }
 
 /// Parses an address or an interface, with an optional port.

@@ -17,6 +17,8 @@ const CHECKSUM: usize = 32;
 /// Maximum size of an accepted file, in bytes. Some hundred times the size for a cluster with 1,000 nodes and 100,000
 /// container addresses.
 pub(crate) const MAX_BYTES: usize = 1 << 30;
+/// Advice for a file with a correct checksum that this version cannot decode.
+const NEWER_HINT: &str = "restore the backup with the pontoond version that wrote it, or a later version";
 
 /// Returns the content of a backup file. Without keys and tokens, the file is readable but gives no access to the
 /// cluster.
@@ -25,10 +27,12 @@ pub(crate) fn write(state: &State) -> Vec<u8> {
     state.sealed_key.clear();
     state.tokens.clear();
     state.sessions.clear();
+
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let backup = v1::Backup { format: FORMAT, version, snapshot: encode_snapshot(&state) };
     let mut file = MAGIC.to_vec();
     file.extend(backup.encode_to_vec());
+
     let checksum = Sha256::digest(&file);
     file.extend(checksum);
     file
@@ -40,38 +44,45 @@ pub(crate) fn write(state: &State) -> Vec<u8> {
 ///
 /// When the file is no backup, is damaged, or was written by a later version.
 pub(crate) fn read(file: &[u8]) -> Result<State, DaemonError> {
-    let refuse = |what: String, hint: &str| Err(DaemonError::new(ErrorKind::InvalidBackup, what, hint));
-    let Some(rest) = file.strip_prefix(MAGIC.as_slice()) else {
-        return refuse("the file is no backup".to_owned(), "use a file that pontoon backup has written");
-    };
-    let checked = file.split_last_chunk::<CHECKSUM>();
-    if checked.is_none_or(|(content, checksum)| Sha256::digest(content).as_slice() != checksum) {
-        let what = format!("the backup is damaged or cut off: the checksum of its {} bytes does not match", file.len());
-        return refuse(what, "use another copy of the backup");
-    }
-    let decoded = v1::Backup::decode(rest.get(..rest.len() - CHECKSUM).unwrap_or_default());
-    let newer = "restore the backup with the pontoond version that wrote it, or a later version";
-    let backup = match decoded {
-        Ok(backup) if backup.format == FORMAT => backup,
-        Ok(backup) => {
-            let (found, version) = (backup.format, backup.version);
-            return refuse(
-                format!(
-                    "the backup has format {found} (version {version}), but this pontoond supports only format \
-                     {FORMAT}"
-                ),
-                newer,
-            );
-        }
-        Err(error) => return refuse(format!("cannot decode the backup: {error}"), newer),
-    };
+    let backup = decode(file)?;
+
     match decode_snapshot(&backup.snapshot) {
         Ok(state) if state.cluster.is_some() => Ok(state),
-        Ok(_) => {
-            Err(DaemonError::new(ErrorKind::InvalidBackup, "the backup contains no cluster", "use another backup"))
+        Ok(_) => Err(invalid("the backup contains no cluster", "use another backup")),
+        Err(error) => {
+            Err(invalid(format!("cannot decode the backup of version {}: {error}", backup.version), NEWER_HINT))
         }
-        Err(error) => refuse(format!("cannot decode the backup of version {}: {error}", backup.version), newer),
     }
+}
+
+/// Returns the message in a backup file, after a check of the file's start, checksum and format.
+fn decode(file: &[u8]) -> Result<v1::Backup, DaemonError> {
+    let Some(rest) = file.strip_prefix(MAGIC.as_slice()) else {
+        return Err(invalid("the file is no backup", "use a file that pontoon backup has written"));
+    };
+
+    let parts = file.split_last_chunk::<CHECKSUM>();
+    if parts.is_none_or(|(content, checksum)| Sha256::digest(content).as_slice() != checksum) {
+        let message =
+            format!("the backup is damaged or cut off: the checksum of its {} bytes does not match", file.len());
+        return Err(invalid(message, "use another copy of the backup"));
+    }
+
+    let encoded = rest.get(..rest.len() - CHECKSUM).unwrap_or_default();
+    let backup = v1::Backup::decode(encoded)
+        .map_err(|error| invalid(format!("cannot decode the backup: {error}"), NEWER_HINT))?;
+    if backup.format != FORMAT {
+        let message = format!(
+            "the backup has format {} (version {}), but this pontoond supports only format {FORMAT}",
+            backup.format, backup.version
+        );
+        return Err(invalid(message, NEWER_HINT));
+    }
+    Ok(backup)
+}
+
+fn invalid(message: impl Into<String>, hint: &str) -> DaemonError {
+    DaemonError::new(ErrorKind::InvalidBackup, message, hint)
 }
 
 #[cfg(test)]

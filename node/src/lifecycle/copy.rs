@@ -10,8 +10,8 @@ use pontoon_store::rt::sleep_until;
 use pontoon_store::{Cadence, Store, has_same_key};
 use tracing::{info, warn};
 
-use super::exclusive;
 use super::leave::clean_host;
+use super::lock_data_dir;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::host;
@@ -26,14 +26,17 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn check(store: &Store, node: NodeId) -> Result<(), DaemonError> {
     let own = store.state().nodes.get(&node).map(|own| (own.name.clone(), own.advertise, own.data_addr));
     let Some((name, advertise, data_addr)) = own else { return Ok(()) };
+
     // A lookup of the route is much cheaper than a list of the interfaces, and finds each primary address.
     if host::source_address((data_addr, advertise.port()).into()).is_ok_and(|source| source == data_addr) {
         return Ok(());
     }
+
     let is_here = [advertise.ip(), data_addr].into_iter().any(|address| host::require_local(address).is_ok());
     if is_here || !has_same_key(store.key(), advertise, ANSWER_TIMEOUT).await {
         return Ok(());
     }
+
     let message =
         format!("the data folder of this host is a copy of node {name}'s, and the original answers at {advertise}");
     let hint = format!(
@@ -48,15 +51,17 @@ pub(crate) async fn watch(daemon: Arc<Daemon>) {
     let watching = async {
         loop {
             sleep_until(Cadence::default().after(CHECK_INTERVAL)).await;
+
             let Some(member) = daemon.try_member() else { continue };
             let Err(copy) = check(member.store(), member.node()).await else { continue };
-            let Ok(_alone) = exclusive(&daemon).await else { continue };
+            let Ok(_data) = lock_data_dir(&daemon).await else { continue };
             if let Some(member) = daemon.set_member(None) {
                 set_aside(&daemon, copy);
                 member.stop().await;
             }
         }
     };
+
     daemon.stop.run_until_cancelled(watching).await;
 }
 
@@ -68,14 +73,16 @@ pub(super) fn set_aside(daemon: &Daemon, copy: DaemonError) {
 
 /// Gives this host a new identity, and sends nothing to any cluster. The daemon restarts afterwards.
 pub async fn reset(daemon: &Arc<Daemon>, force: bool) -> Result<v1::ResetResponse, DaemonError> {
-    let mut data = exclusive(daemon).await?;
-    if let Some(member) = daemon.try_member().filter(|_| !force)
+    let mut data = lock_data_dir(daemon).await?;
+    if let Some(member) = daemon.try_member()
+        && !force
         && check(member.store(), member.node()).await.is_ok()
     {
         let message = "this host is a node of a cluster, and no other host with the same identity answers";
         let hint = "use pontoon leave; if this host is a copy and the original is off, use pontoon reset --force";
         return Err(DaemonError::new(ErrorKind::AlreadyInCluster, message, hint));
     }
+
     let linux = match daemon.set_member(None) {
         Some(member) => member.stop().await,
         None => Some(Linux::open(daemon.config.names())?),
@@ -83,6 +90,7 @@ pub async fn reset(daemon: &Arc<Daemon>, force: bool) -> Result<v1::ResetRespons
     let warnings = clean_host(daemon, &mut data, linux, &[]).await?;
     data.remove_key()?;
     info!("removed the identity of this host");
+
     // The folder stays locked until the restart: this process still has the old key.
     std::mem::forget(data);
     daemon.restart.cancel();

@@ -13,9 +13,10 @@ use pontoon_store::rt::wall_clock;
 use pontoon_store::{Certificate, ReadError, Requests, Store, StoreOptions};
 use tracing::{info, warn};
 
-use super::init::{New, clean_up_on_error, welcome};
+use super::init::{FirstToken, NewCluster, clean_up_on_error, finish_founding};
 use super::{
-    Entrant, admission, enter, entrant, exclusive, first_advertise, open_store, options, outside_any_cluster, resume_as,
+    Entrant, admit_command, entrant, first_advertise, lock_data_dir, lock_outside_cluster, open_store, options,
+    resume_as, start_member,
 };
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
@@ -27,16 +28,31 @@ use crate::member::Member;
 /// Timeout for the other voters to answer.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl New {
+/// Beginning of a cluster that continues an old cluster.
+struct Refounded {
+    /// Old state, with the new id and authority.
+    state: State,
+    /// First and only node.
+    node: Node,
+}
+
+impl NewCluster {
+    /// Turns an old state into the state of this cluster. `audit`: author and description for the audit log.
     fn refound(
         &self,
         state: State,
         first: FirstNode,
         audit: Option<(Origin, &'static str)>,
-    ) -> Result<(State, Node), DaemonError> {
-        let (authority, sealed_key) = (self.authority.certificate().to_vec(), self.sealed_key());
-        let now = wall_clock();
-        Ok(state.refound(Refounding { cluster: self.id, authority, sealed_key, first, request: audit, now })?)
+    ) -> Result<Refounded, DaemonError> {
+        let (state, node) = state.refound(Refounding {
+            cluster: self.id,
+            authority: self.authority.certificate().to_vec(),
+            sealed_key: self.sealed_key(),
+            first,
+            request: audit,
+            now: wall_clock(),
+        })?;
+        Ok(Refounded { state, node })
     }
 }
 
@@ -47,7 +63,7 @@ pub async fn restore(
     file: &[u8],
     origin: Option<&Origin>,
 ) -> Result<v1::RestoreResponse, DaemonError> {
-    let mut data = outside_any_cluster(daemon).await?;
+    let mut data = lock_outside_cluster(daemon).await?;
     let old = backup::read(file)?;
     let advertise = first_advertise(daemon, &request.advertise)?;
     let entrant = Entrant { voter_only: request.voter_only, ..entrant(&request.name, advertise, &request.data_addr)? };
@@ -59,62 +75,78 @@ pub async fn restore(
         nodes: count(old.nodes.len()),
         ..v1::RestoreResponse::default()
     };
-    let new = New::random()?;
-    let first = FirstNode::Enters(admission(&data, &entrant, None, 0).into());
+
+    let new = NewCluster::random()?;
+    let first = FirstNode::Enters(admit_command(&data, &entrant, None, 0).into());
     let audit = origin.map(|origin| (origin.clone(), "restored this cluster from a backup"));
-    let (state, node) = new.refound(old, first, audit)?;
-    let (membership, token) = (new.membership(&node), new.token(advertise));
+    let refounded = new.refound(old, first, audit)?;
+    let membership = new.membership(&refounded.node);
+    let token = new.token(advertise);
+
     data.remove_store()?;
     data.set_cluster_key(new.cluster_key.clone());
     let store = open_store(daemon, &data, membership).await?;
-    let begun = begin(&store, (&state, &node), (&token, request.token_uses), origin).await;
-    let (store, certificate) = clean_up_on_error(store, &data, begun).await?;
+    let first_token = FirstToken { token: &token, uses: request.token_uses };
+    let seeded = seed_store(&store, &refounded, first_token, origin).await;
+    let (store, certificate) = clean_up_on_error(store, &data, seeded).await?;
+    let node = refounded.node;
     info!(cluster = %new.id, node = %node.id, of = response.old_cluster_id, "restored a cluster from a backup");
+
     data.enter(membership, BTreeMap::new(), new.credentials(certificate))?;
-    let node = enter(daemon, &mut data, store)?.ready().await.unwrap_or(node);
-    (response.cluster_id, response.node) = (membership.cluster.to_string(), Some((&node).into()));
+    let member = start_member(daemon, &mut data, store)?;
+    let node = member.ready().await.unwrap_or(node);
+
+    response.cluster_id = membership.cluster.to_string();
+    response.node = Some((&node).into());
     response.join_token = token.to_string();
     Ok(response)
 }
 
-async fn begin(
+/// Writes the state and the join token into an empty store. Returns the certificate of the first node.
+async fn seed_store(
     store: &Store,
-    (state, node): (&State, &Node),
-    token: (&JoinToken, u32),
+    refounded: &Refounded,
+    first_token: FirstToken<'_>,
     origin: Option<&Origin>,
 ) -> Result<Certificate, DaemonError> {
-    store.begin_with(state, node.advertise).await?;
-    welcome(store, node, token, origin).await
+    store.begin_with(&refounded.state, refounded.node.advertise).await?;
+    finish_founding(store, &refounded.node, first_token, origin).await
 }
 
-/// Creates a new cluster from this node's state, after most voters of the old cluster are permanently lost.
+/// Creates a new cluster from this node's state, after most voters of the old cluster are permanently lost. Without
+/// `force`, returns only a preview.
 pub async fn recover(
     daemon: &Arc<Daemon>,
     force: bool,
     origin: Option<&Origin>,
 ) -> Result<v1::RecoverResponse, DaemonError> {
-    let mut data = exclusive(daemon).await?;
+    let mut data = lock_data_dir(daemon).await?;
     let member = daemon.member()?;
     check_lost(&member).await?;
+
     let (latest, unconfirmed) = member.store().latest().map_err(|reason| {
         let message = format!("this node cannot continue with its data: {reason}");
         DaemonError::new(ErrorKind::NotRecoverable, message, "recover another node, or restore a backup")
     })?;
-    let mut response = outlook(&member, &latest, unconfirmed);
+    let mut response = preview(&member, &latest, unconfirmed);
     if !force {
         return Ok(response);
     }
+
     let lost = lost_nodes(&member, &latest);
-    let new = New::random()?;
+    let new = NewCluster::random()?;
     let audit = origin.map(|origin| (origin.clone(), "recovered this cluster"));
-    let (state, node) = new.refound(latest, FirstNode::Stays(member.node()), audit)?;
-    let (membership, token) = (new.membership(&node), new.token(node.advertise));
+    let refounded = new.refound(latest, FirstNode::Stays(member.node()), audit)?;
+    let membership = new.membership(&refounded.node);
+    let token = new.token(refounded.node.advertise);
+
     let before = data.membership();
     daemon.set_member(None);
     // The kernel keeps its configuration, so containers keep their network.
     drop(member.stop().await);
+
     let cluster = new.id;
-    let begun = match prepare(daemon, &data, &new, (&state, &node), &token, origin).await {
+    let begun = match prepare(daemon, &data, &new, &refounded, &token, origin).await {
         Ok(certificate) => data.begin_recovery(membership, new.credentials(certificate)).map_err(DaemonError::from),
         Err(error) => Err(error),
     };
@@ -125,15 +157,19 @@ pub async fn recover(
         }
         return Err(error);
     }
+
     data.finish_recovery()?;
     if let Err(error) = lost.write(&daemon.config.data_dir) {
         warn!(%error, "cannot record the lost nodes: only their own hosts will tell of their return");
     }
     warn!(%cluster, index = response.index, "recovered the data of this node into a new cluster");
+
     resume_as(daemon, &mut data, membership).await?;
     daemon.member()?.ready().await;
+
     response.done = true;
-    (response.cluster_id, response.join_token) = (cluster.to_string(), token.to_string());
+    response.cluster_id = cluster.to_string();
+    response.join_token = token.to_string();
     Ok(response)
 }
 
@@ -148,23 +184,25 @@ fn lost_nodes(member: &Member, latest: &State) -> LostNodes {
 async fn prepare(
     daemon: &Daemon,
     data: &DataDir,
-    new: &New,
-    first: (&State, &Node),
+    new: &NewCluster,
+    refounded: &Refounded,
     token: &JoinToken,
     origin: Option<&Origin>,
 ) -> Result<Certificate, DaemonError> {
     data.remove_recovered()?;
+
     let options = StoreOptions {
         dir: data.recovered_path(),
         members: BTreeMap::new(),
         begun: false,
         cluster_key: Some(new.cluster_key.clone()).into(),
-        ..options(daemon, data, new.membership(first.1), Requests::of_run(rand::random()))
+        ..options(daemon, data, new.membership(&refounded.node), Requests::of_run(rand::random()))
     };
     let store = Store::open(options).await?;
-    let begun = begin(&store, first, (token, 1), origin).await;
+
+    let seeded = seed_store(&store, refounded, FirstToken { token, uses: 1 }, origin).await;
     store.shutdown().await;
-    begun
+    seeded
 }
 
 /// Returns an error unless the majority is lost and this node has the cluster's full state. Observers have only a part
@@ -179,6 +217,7 @@ async fn check_lost(member: &Member) -> Result<(), DaemonError> {
         let message = format!("this node was removed from its cluster: {reason}");
         return refuse(message, "run pontoon leave --force, then join again");
     }
+
     match member.store().read_barrier(VOTERS_TIMEOUT).await {
         Err(ReadError::NoQuorum { missing }) if !member.store().majority_answers(&missing) => Ok(()),
         Err(ReadError::NoQuorum { .. }) => {
@@ -196,7 +235,7 @@ async fn check_lost(member: &Member) -> Result<(), DaemonError> {
 }
 
 /// Returns a preview of the recovery, with its losses.
-fn outlook(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResponse {
+fn preview(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResponse {
     let removed = latest.nodes.values().filter(|node| node.id != member.node()).map(|node| node.name.clone());
     let warnings = vec![
         format!(
@@ -208,6 +247,7 @@ fn outlook(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResp
          daemons stopped, or run pontoon join there at once, which takes a host into the new cluster with its containers"
             .to_owned(),
     ];
+
     v1::RecoverResponse {
         index: latest.applied_index.0,
         time_ms: latest.clock.0,
@@ -220,6 +260,7 @@ fn outlook(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResp
     }
 }
 
+/// Converts a number for a response, saturating.
 fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -21,7 +21,9 @@ use pontoon_store::model::time::Timestamp;
 use pontoon_store::{Authority, AuthorityError, Certificate, ClusterKey, Store, hello};
 use tracing::info;
 
-use super::{Entrant, admission, enter, entrant, first_advertise, open_store, outside_any_cluster, parse_address};
+use super::{
+    Entrant, admit_command, entrant, first_advertise, lock_outside_cluster, open_store, parse_address, start_member,
+};
 use crate::daemon::Daemon;
 use crate::diagnosis::advice;
 use crate::error::{DaemonError, ErrorKind};
@@ -36,19 +38,30 @@ const FOUND_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout for a seed host to report its cluster.
 const SEED_DEADLINE: Duration = Duration::from_secs(2);
 
+/// Prefix length of the subnets in a pool, if the request names none.
+const DEFAULT_SUBNET_PREFIX: u8 = 24;
+
+/// First byte of a unique local IPv6 address (RFC 4193, section 3.1).
+const ULA_FIRST_BYTE: u8 = 0xfd;
+
+/// Prefix length of a unique local prefix: the first byte and the random global id.
+const ULA_PREFIX: u8 = 48;
+
 /// Identity and keys of a new cluster.
-pub(super) struct New {
+pub(super) struct NewCluster {
     pub(super) id: ClusterId,
     pub(super) authority: Authority,
+    /// Encryption key for the authority's private key.
     pub(super) cluster_key: ClusterKey,
 }
 
-impl New {
+impl NewCluster {
     pub(super) fn random() -> Result<Self, DaemonError> {
         let id = ClusterId(rand::random());
         Ok(Self { id, authority: Authority::found(id)?, cluster_key: ClusterKey::random()? })
     }
 
+    /// Returns the authority's private key, encrypted with the cluster key.
     pub(super) fn sealed_key(&self) -> Vec<u8> {
         self.authority.seal(&self.cluster_key)
     }
@@ -66,26 +79,70 @@ impl New {
     }
 }
 
+/// Join token with which a new cluster begins.
+#[derive(Clone, Copy)]
+pub(super) struct FirstToken<'a> {
+    pub(super) token: &'a JoinToken,
+    /// Number of hosts that may use the token. 0 means the default.
+    pub(super) uses: u32,
+}
+
 /// Creates a cluster with this node as its first member.
 pub async fn init(
     daemon: &Arc<Daemon>,
     request: v1::InitRequest,
     origin: Option<&Origin>,
 ) -> Result<v1::InitResponse, DaemonError> {
-    let mut data = outside_any_cluster(daemon).await?;
+    let mut data = lock_outside_cluster(daemon).await?;
     let advertise = first_advertise(daemon, &request.advertise)?;
     let entrant = Entrant { voter_only: request.voter_only, ..entrant(&request.name, advertise, &request.data_addr)? };
-    refuse_a_second(&data, &request.seeds).await?;
+    refuse_second_cluster(&data, &request.seeds).await?;
+
     let (pools, mut warnings) = choose_pools(daemon, &request.pools).await?;
-    let new = New::random()?;
-    let cluster = Cluster {
+    let new = NewCluster::random()?;
+    let cluster = initial_settings(daemon, &new, &entrant, pools);
+    let token = new.token(entrant.advertise);
+
+    data.remove_store()?;
+    data.set_cluster_key(new.cluster_key.clone());
+    // The node's id is the index of the entry that creates the node, so the store opens without the id.
+    let without_id = Membership { cluster: new.id, node: NodeId(0), raft_id: FOUNDER, observer: false };
+    let store = open_store(daemon, &data, without_id).await?;
+
+    let first_token = FirstToken { token: &token, uses: request.token_uses };
+    let founding = Founding { cluster, sealed_key: new.sealed_key(), first_token, origin };
+    let founded = found(&store, &data, founding, &entrant).await;
+    let (store, (node, certificate)) = clean_up_on_error(store, &data, founded).await?;
+
+    let membership = new.membership(&node);
+    data.enter(membership, BTreeMap::new(), new.credentials(certificate))?;
+    info!(cluster = %membership.cluster, node = %node.id, name = node.name, "created a cluster");
+
+    let member = start_member(daemon, &mut data, store)?;
+    switching::first_key(&member).await;
+    let node = member.ready().await.unwrap_or(node);
+
+    warnings.extend(doctor::pools(&member.store().state()).map(Finding::warning_text));
+    warnings.extend(advice::before_join(&member).await.map(Finding::warning_text));
+    if advertise.ip().is_loopback() {
+        let cure = "before another host joins, run pontoon node move --advertise ADDR and pontoon token create";
+        warnings.push(format!("no other host can reach this node at {advertise}: {cure}"));
+    }
+
+    let cluster_id = membership.cluster.to_string();
+    Ok(v1::InitResponse { cluster_id, node: Some((&node).into()), join_token: token.to_string(), warnings })
+}
+
+/// Returns the settings with which a cluster begins.
+fn initial_settings(daemon: &Daemon, new: &NewCluster, founder: &Entrant, pools: Vec<Pool>) -> Cluster {
+    Cluster {
         id: new.id,
         created: Timestamp(0),
         pools,
         pool6: random_ula(),
         vxlan_port: daemon.config.vxlan_port,
         feature_level: FEATURE_LEVEL,
-        underlay: Family::of(entrant.data_addr),
+        underlay: Family::of(founder.data_addr),
         voters: None,
         replace_after: None,
         authorities: vec![new.authority.certificate().to_vec()],
@@ -95,72 +152,61 @@ pub async fn init(
         fast_path: true,
         encryption: Encryption::Off,
         rotations: Rotations::default(),
-    };
-    let token = new.token(entrant.advertise);
-    data.remove_store()?;
-    data.set_cluster_key(new.cluster_key.clone());
-    let unnamed = Membership { cluster: new.id, node: NodeId(0), raft_id: FOUNDER, observer: false };
-    let store = open_store(daemon, &data, unnamed).await?;
-    let founding = Founding { cluster, sealed_key: new.sealed_key(), token: &token, uses: request.token_uses, origin };
-    let founded = found(&store, &data, founding, &entrant).await;
-    let (store, (node, certificate)) = clean_up_on_error(store, &data, founded).await?;
-    let membership = new.membership(&node);
-    data.enter(membership, BTreeMap::new(), new.credentials(certificate))?;
-    info!(cluster = %membership.cluster, node = %node.id, name = node.name, "created a cluster");
-    let member = enter(daemon, &mut data, store)?;
-    switching::first_key(&member).await;
-    let node = member.ready().await.unwrap_or(node);
-    let cluster_id = membership.cluster.to_string();
-    warnings.extend(doctor::pools(&member.store().state()).map(Finding::warning_text));
-    warnings.extend(advice::before_join(&member).await.map(Finding::warning_text));
-    if advertise.ip().is_loopback() {
-        let cure = "before another host joins, run pontoon node move --advertise ADDR and pontoon token create";
-        warnings.push(format!("no other host can reach this node at {advertise}: {cure}"));
     }
-    Ok(v1::InitResponse { cluster_id, node: Some((&node).into()), join_token: token.to_string(), warnings })
 }
 
 /// Returns the requested pools, or else a pool that this host does not use. Warns if that pool is not the usual one.
 async fn choose_pools(daemon: &Daemon, requested: &[v1::Pool]) -> Result<(Vec<Pool>, Vec<String>), DaemonError> {
+    // Read the engine's pools in any case: the first report of this node needs them.
     let mut used = docker::read_pools(daemon).await;
     if !requested.is_empty() {
-        return Ok((requested.iter().map(parse_pool).collect::<Result<_, _>>()?, Vec::new()));
+        let pools = requested.iter().map(parse_pool).collect::<Result<_, _>>()?;
+        return Ok((pools, Vec::new()));
     }
+
     let facts = kernel::facts_now(&daemon.config.names(), &HostFacts::default(), None)?;
     used.extend(facts.routes.iter().map(|route| route.destination));
     let pool = Pool::with_room(&used).unwrap_or(Pool::DEFAULT);
+    if pool == Pool::DEFAULT {
+        return Ok((vec![pool], Vec::new()));
+    }
+
     let warning = format!(
         "this host or its Docker uses most of {}, so networks get their subnets from {}; pontoon cluster set changes the \
          pools",
         Pool::DEFAULT.cidr,
         pool.cidr
     );
-    Ok((vec![pool], Vec::from_iter((pool != Pool::DEFAULT).then_some(warning))))
+    Ok((vec![pool], vec![warning]))
 }
 
 /// Returns an error if one of the seed hosts already belongs to a cluster.
-async fn refuse_a_second(data: &DataDir, seeds: &[String]) -> Result<(), DaemonError> {
+async fn refuse_second_cluster(data: &DataDir, seeds: &[String]) -> Result<(), DaemonError> {
     let seeds = seeds.iter().map(|seed| parse_address(seed, DEFAULT_PEER_PORT));
     let seeds = seeds.collect::<Result<Vec<_>, _>>()?;
     let requests = seeds.iter().map(|seed| hello(data.key(), *seed, SEED_DEADLINE));
     let answers = join_all(requests).await;
-    let found = seeds.iter().zip(answers).find_map(|(seed, answer)| Some((seed, answer.as_ref().ok()?.cluster?)));
-    let Some((seed, cluster)) = found else { return Ok(()) };
-    let message = format!("created no cluster: the node at {seed} is already in cluster {cluster}");
-    let hint = "join this cluster: pontoon token create on a node of the cluster prints the command";
-    Err(DaemonError::new(ErrorKind::ClusterExists, message, hint))
+
+    for (seed, answer) in seeds.iter().zip(answers) {
+        if let Some(cluster) = answer.ok().and_then(|answer| answer.cluster) {
+            let message = format!("created no cluster: the node at {seed} is already in cluster {cluster}");
+            let hint = "join this cluster: pontoon token create on a node of the cluster prints the command";
+            return Err(DaemonError::new(ErrorKind::ClusterExists, message, hint));
+        }
+    }
+    Ok(())
 }
 
 /// Initial content of a new cluster.
 struct Founding<'a> {
     cluster: Cluster,
+    /// Encrypted private key of the authority.
     sealed_key: Vec<u8>,
-    /// Join token for further hosts, with the number of its uses.
-    token: &'a JoinToken,
-    uses: u32,
+    first_token: FirstToken<'a>,
     origin: Option<&'a Origin>,
 }
 
+/// Writes the first entries of a new cluster. Returns the first node and its certificate.
 async fn found(
     store: &Store,
     data: &DataDir,
@@ -168,25 +214,27 @@ async fn found(
     entrant: &Entrant,
 ) -> Result<(Node, Certificate), DaemonError> {
     store.initialize(entrant.advertise).await?;
-    let node = admission(data, entrant, Some(FOUNDER), 0);
-    let Founding { cluster, sealed_key, token, uses, origin } = founding;
+
+    let node = admit_command(data, entrant, Some(FOUNDER), 0);
+    let Founding { cluster, sealed_key, first_token, origin } = founding;
     let command = Command::FoundCluster { cluster: cluster.into(), node, sealed_key };
     let node = match store.propose(command.by(origin), FOUND_DEADLINE).await? {
         Outcome::Node(node) => node,
         other => return Err(DaemonError::unexpected(&other)),
     };
-    let certificate = welcome(store, &node, (token, uses), origin).await?;
+
+    let certificate = finish_founding(store, &node, first_token, origin).await?;
     Ok((node, certificate))
 }
 
-/// Returns the store and the value in `begun`. If `begun` is an error, shuts down the store and removes its files.
+/// Returns the store and the value in `result`. If `result` is an error, shuts down the store and removes its files.
 pub(super) async fn clean_up_on_error<T>(
     store: Store,
     data: &DataDir,
-    begun: Result<T, DaemonError>,
+    result: Result<T, DaemonError>,
 ) -> Result<(Store, T), DaemonError> {
-    match begun {
-        Ok(begun) => Ok((store, begun)),
+    match result {
+        Ok(value) => Ok((store, value)),
         Err(error) => {
             store.shutdown().await;
             data.remove_store()?;
@@ -196,13 +244,15 @@ pub(super) async fn clean_up_on_error<T>(
 }
 
 /// Adds the join token to a new cluster, and returns the certificate of its first node.
-pub(super) async fn welcome(
+pub(super) async fn finish_founding(
     store: &Store,
     node: &Node,
-    (token, uses): (&JoinToken, u32),
+    first_token: FirstToken<'_>,
     origin: Option<&Origin>,
 ) -> Result<Certificate, DaemonError> {
-    store.propose(token::creation(token, TokenRole::Voter, uses, Duration::ZERO).by(origin), FOUND_DEADLINE).await?;
+    let creation = token::creation(first_token.token, TokenRole::Voter, first_token.uses, Duration::ZERO);
+    store.propose(creation.by(origin), FOUND_DEADLINE).await?;
+
     store.certify(node.id).map_err(|error| {
         DaemonError::bug(format!("cannot issue a certificate for this node: {}", pontoon_store::error_chain(&error)))
     })
@@ -223,15 +273,23 @@ pub(crate) fn parse_pool(pool: &v1::Pool) -> Result<Pool, DaemonError> {
         |what: String| DaemonError::new(Reason::InvalidCluster, what, "use a range such as 10.0.0.0/8, in /24s");
     let cidr: Ipv4Net =
         trimmed(&pool.cidr).parse().map_err(|_| invalid(format!("{:?} is not an IPv4 prefix", pool.cidr)))?;
-    let prefix = u8::try_from(pool.prefix).map_err(|_| invalid(format!("{} is not a prefix length", pool.prefix)))?;
-    Ok(Pool { cidr, prefix: if prefix == 0 { cidr.prefix_len().max(24) } else { prefix } })
+    let prefix = match u8::try_from(pool.prefix) {
+        Ok(0) => cidr.prefix_len().max(DEFAULT_SUBNET_PREFIX),
+        Ok(prefix) => prefix,
+        Err(_) => return Err(invalid(format!("{} is not a prefix length", pool.prefix))),
+    };
+
+    Ok(Pool { cidr, prefix })
 }
 
 /// Returns a random /48 of fd00::/8, with 40 random bits (RFC 4193, section 3.2).
 fn random_ula() -> Ipv6Net {
-    let [a, b, c, d, e] = rand::random::<[u8; 5]>();
-    let pair = |high, low| u16::from_be_bytes([high, low]);
-    Ipv6Net::new_assert(Ipv6Addr::new(pair(0xfd, a), pair(b, c), pair(d, e), 0, 0, 0, 0, 0), 48)
+    let global_id = rand::random::<[u8; 5]>();
+
+    let mut octets = [0_u8; 16];
+    octets[0] = ULA_FIRST_BYTE;
+    octets[1..=global_id.len()].copy_from_slice(&global_id);
+    Ipv6Net::new_assert(Ipv6Addr::from(octets), ULA_PREFIX)
 }
 
 #[cfg(test)]

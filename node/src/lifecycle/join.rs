@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use super::{
-    Entrant, admission, enter, entrant, exclusive, listening_port, open_store, outside_any_cluster, parse_address,
-    rejoin,
+    Entrant, admit_command, entrant, listening_port, lock_data_dir, lock_outside_cluster, open_store, parse_address,
+    rejoin, start_member,
 };
 use crate::daemon::Daemon;
 use crate::diagnosis::advice;
@@ -30,9 +30,9 @@ use crate::{docker, host};
 const HELLO_DEADLINE: Duration = Duration::from_secs(3);
 /// Timeout for an admission.
 const ADMIT_DEADLINE: Duration = Duration::from_secs(10);
-/// Maximum time of the retries while the cluster still considers the replaced node alive, and delay between the
-/// retries.
+/// Maximum time of the retries while the cluster still considers the replaced node alive.
 const DOWN_DEADLINE: Duration = Duration::from_secs(15);
+/// Delay between these retries.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for the first log entries on the new node.
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(30);
@@ -41,8 +41,8 @@ const CATCH_UP_DEADLINE: Duration = Duration::from_secs(30);
 pub async fn join(daemon: &Arc<Daemon>, request: v1::JoinRequest) -> Result<v1::JoinResponse, DaemonError> {
     let old = superseded_member(daemon, &request).await?;
     let (mut data, request) = match &old {
-        Some(old) => (exclusive(daemon).await?, rejoin::with_old_settings(old, request)),
-        None => (outside_any_cluster(daemon).await?, request),
+        Some(old) => (lock_data_dir(daemon).await?, rejoin::with_old_settings(old, request)),
+        None => (lock_outside_cluster(daemon).await?, request),
     };
 
     // A refusal must leave an old host as it was.
@@ -69,7 +69,8 @@ async fn superseded_member(daemon: &Daemon, request: &v1::JoinRequest) -> Result
 
     let (token, peers) = destination(request)?;
     let (client, _) = first_client(&peers, member.store().key(), &token).await?;
-    Ok(client.host.cluster.is_some_and(|cluster| successors.contains(&cluster)).then_some(member))
+    let is_successor = client.host.cluster.is_some_and(|cluster| successors.contains(&cluster));
+    Ok(is_successor.then_some(member))
 }
 
 /// Returns the token of a request, and the addresses to try.
@@ -87,11 +88,13 @@ fn destination(request: &v1::JoinRequest) -> Result<(JoinToken, Vec<SocketAddr>)
 
 /// A cluster's consent to this node.
 struct Admission {
+    /// Ids and credentials that the cluster has assigned.
     admitted: Admitted,
     /// Address of the node that has answered.
     peer: SocketAddr,
     /// Warning about the clocks.
     warning: Option<String>,
+    /// True if this node can run containers, but its kernel has no WireGuard.
     lacks_wireguard: bool,
 }
 
@@ -103,27 +106,27 @@ async fn ask_for_admission(
     let (token, peers) = destination(&request)?;
     let (mut client, peer) = first_client(&peers, data.key(), &token).await?;
     let warning = compare_clocks(&client, peer)?;
+
     let port = listening_port(daemon);
     let advertise = match request.advertise.as_str() {
         "" => SocketAddr::new(host::source_address(peer)?, port),
         given => parse_address(given, port)?,
     };
     let mut entrant = entrant(&request.name, advertise, &request.data_addr)?;
+    entrant.voter_only = request.voter_only;
+    entrant.behind_nat = request.behind_nat;
     if request.name.is_empty() && !request.replaces.is_empty() {
         // The node takes over the name of the replaced node.
         entrant.name = String::new();
     }
-    let entrant = Entrant {
-        voter_only: request.voter_only,
-        replaces: request.replaces,
-        behind_nat: request.behind_nat,
-        ..entrant
-    };
+    entrant.replaces = request.replaces;
+
+    // The first report of this node must already have the engine's pools.
     docker::read_pools(daemon).await;
     let attempt = data.attempt()?;
-    let node = admission(data, &entrant, None, attempt);
+    let node = admit_command(data, &entrant, None, attempt);
     let lacks_wireguard = !node.wireguard && !node.voter_only;
-    let admitted = admitted(&mut client, &node, &token).await?;
+    let admitted = admit_with_retries(&mut client, &node, &token).await?;
     Ok(Admission { admitted, peer, warning, lacks_wireguard })
 }
 
@@ -136,12 +139,15 @@ async fn arrive(
     let Admission { admitted, peer, warning, lacks_wireguard } = admission;
     let Admitted { cluster, node, raft_id, members, observer, certificate, cluster_key } = admitted;
     let membership = Membership { cluster, node, raft_id, observer };
+
     data.remove_store()?;
     data.enter(membership, members, Credentials { certificate, cluster_key })?;
     info!(%cluster, %node, through = %peer, "joined a cluster");
+
     let store = open_store(daemon, data, membership).await?;
-    let member = enter(daemon, data, store)?;
+    let member = start_member(daemon, data, store)?;
     let node = caught_up(&member).await?;
+
     let mut warnings: Vec<String> = warning.into_iter().collect();
     switching::first_key(&member).await;
     if lacks_wireguard && member.store().state().uses_tunnels() {
@@ -150,12 +156,17 @@ async fn arrive(
     let node = member.ready().await.unwrap_or(node);
     warnings.extend(advice::after_arrival(daemon, &member, false).await);
     warnings.extend(pools(&member.store().state()).map(Finding::warning_text));
+
     Ok(v1::JoinResponse { cluster_id: cluster.to_string(), node: Some((&node).into()), warnings })
 }
 
 /// Requests the admission to the cluster. Retries while the cluster still considers the replaced node alive: the
 /// cluster notices a failure after a few seconds.
-async fn admitted(client: &mut JoinClient, node: &AdmitNode, token: &JoinToken) -> Result<Admitted, DaemonError> {
+async fn admit_with_retries(
+    client: &mut JoinClient,
+    node: &AdmitNode,
+    token: &JoinToken,
+) -> Result<Admitted, DaemonError> {
     let end = Instant::now() + DOWN_DEADLINE;
     loop {
         match client.admit(node, token, ADMIT_DEADLINE).await {
@@ -188,27 +199,36 @@ async fn first_client(
             Err(error) => errors.push(error),
         }
     }
+
+    Err(contact_error(peers, me, &errors))
+}
+
+/// Returns one error for the failed connections to all addresses.
+fn contact_error(peers: &[SocketAddr], me: &NodeKey, errors: &[AdmitError]) -> DaemonError {
     let reasons: Vec<String> = errors.iter().map(|error| reason(error, me)).collect();
-    let message = match reasons.len() {
-        0 => "the token contains no node address, and no address was given".to_owned(),
-        _ => format!("cannot join: {}", reasons.join("; ")),
+    let message = if reasons.is_empty() {
+        "the token contains no node address, and no address was given".to_owned()
+    } else {
+        format!("cannot join: {}", reasons.join("; "))
     };
+
     // Look for errors from reachable nodes first, because they explain more than a missing answer.
-    let has_error = |wanted: fn(&AdmitError) -> bool| errors.iter().any(wanted);
-    if has_error(|error| matches!(error, AdmitError::Certificate { .. })) {
+    if errors.iter().any(|error| matches!(error, AdmitError::Certificate { .. })) {
         let hint = "correct the clocks of both hosts (timedatectl set-ntp true), then join again";
-        return Err(DaemonError::new(ErrorKind::Certificate, message, hint));
+        return DaemonError::new(ErrorKind::Certificate, message, hint);
     }
-    if has_error(|error| matches!(error, AdmitError::OtherCluster { .. })) {
+    if errors.iter().any(|error| matches!(error, AdmitError::OtherCluster { .. })) {
         let hint = "this node has not sent the token; use a token of that cluster, or the address of a node in the \
                     token's cluster";
-        return Err(DaemonError::new(ErrorKind::TokenOtherCluster, message, hint));
+        return DaemonError::new(ErrorKind::TokenOtherCluster, message, hint);
     }
-    let mut hint =
-        "add the advertise address of a node of the cluster after the token; pontoon node ls on a node of the \
-                    cluster shows the addresses"
-            .to_owned();
-    if let Some(peer) = peers.first().filter(|_| has_error(|error| matches!(error, AdmitError::Unreachable { .. }))) {
+
+    let mut hint = "add the advertise address of a node of the cluster after the token; pontoon node ls on a node of \
+                    the cluster shows the addresses"
+        .to_owned();
+    if let Some(peer) = peers.first()
+        && errors.iter().any(|error| matches!(error, AdmitError::Unreachable { .. }))
+    {
         hint = format!(
             "a firewall may close {}/tcp: pontoon doctor on that host prints the command that opens it; if the address \
              is wrong, {hint}",
@@ -218,9 +238,10 @@ async fn first_client(
     if errors.iter().any(|error| matches!(error, AdmitError::NoCluster { key, .. } if *key == me.public())) {
         hint.push_str("; if this host was the only voter and has lost its data, run pontoon recover on another host");
     }
-    Err(DaemonError::new(ErrorKind::NoMember, message, hint))
+    DaemonError::new(ErrorKind::NoMember, message, hint)
 }
 
+/// Describes a failed connection. An answer with this node's own key comes from this daemon.
 fn reason(error: &AdmitError, me: &NodeKey) -> String {
     match error {
         AdmitError::NoCluster { address, key } if *key == me.public() => {
@@ -233,11 +254,13 @@ fn reason(error: &AdmitError, me: &NodeKey) -> String {
 /// Compares this host's clock with the clock of the contacted node. Returns a warning for a small difference. Returns
 /// an error if certificates would be valid on only one of the hosts.
 fn compare_clocks(client: &JoinClient, peer: SocketAddr) -> Result<Option<String>, DaemonError> {
-    let (theirs, ours) = (client.host.time, wall_clock());
+    let theirs = client.host.time;
+    let ours = wall_clock();
     let ahead_ms = clock::ahead(ours, theirs, ours);
     if ahead_ms.unsigned_abs() < MAX_SKEW_MS {
         return Ok(clock::warning(&client.host.name, ahead_ms));
     }
+
     let message = format!(
         "cannot join: the clock of {} at {peer} shows {}, but this host's clock shows {}: certificates would be valid \
          on only one of the two hosts",
@@ -250,20 +273,19 @@ fn compare_clocks(client: &JoinClient, peer: SocketAddr) -> Result<Option<String
 /// Waits until the local state contains this node.
 async fn caught_up(member: &Member) -> Result<Node, DaemonError> {
     let mut applied = member.store().applied();
-    let own = async {
+    let waiting = async {
         loop {
-            {
-                let state = member.store().state();
-                if let Some(node) = state.nodes.get(&member.node()).filter(|_| member.store().is_known_in(&state)) {
-                    return node.clone();
-                }
+            if let Some(node) = own_node(member) {
+                return node;
             }
+            // Without further states, only the timeout ends the wait.
             if applied.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
         }
     };
-    tokio::time::timeout(CATCH_UP_DEADLINE, own).await.map_err(|_| {
+
+    tokio::time::timeout(CATCH_UP_DEADLINE, waiting).await.map_err(|_| {
         DaemonError::new(
             ErrorKind::NotCaughtUp,
             format!(
@@ -274,4 +296,11 @@ async fn caught_up(member: &Member) -> Result<Node, DaemonError> {
              address",
         )
     })
+}
+
+/// Returns this node, once the local state knows the node.
+fn own_node(member: &Member) -> Option<Node> {
+    let state = member.store().state();
+    let node = state.nodes.get(&member.node())?;
+    member.store().is_known_in(&state).then(|| node.clone())
 }

@@ -9,7 +9,7 @@ use pontoon_store::model::command::Command;
 use pontoon_store::model::rejection::Reason;
 use tracing::info;
 
-use super::{clean_up, copy, exclusive};
+use super::{clean_up, copy, lock_data_dir};
 use crate::daemon::Daemon;
 use crate::docker;
 use crate::error::{DaemonError, ErrorKind};
@@ -24,9 +24,10 @@ pub async fn leave(
     force: bool,
     origin: Option<&Origin>,
 ) -> Result<v1::LeaveResponse, DaemonError> {
-    let mut data = exclusive(daemon).await?;
+    let mut data = lock_data_dir(daemon).await?;
     let member = daemon.member()?;
     copy::check(member.store(), member.node()).await?;
+
     if !force && is_alone(&member) {
         let message = "this is the last node: the departure deletes the cluster with its networks and leases";
         return Err(DaemonError::new(ErrorKind::LastNode, message, "use --force to delete the cluster"));
@@ -34,6 +35,7 @@ pub async fn leave(
     if !force {
         member.spare(member.node(), VotingEnd::Leaves).await?;
     }
+
     // Read the names before the removal of this node, because the removal deletes the engine's networks from the state.
     let networks = engine_networks(&member);
     let mut warnings = Vec::new();
@@ -45,24 +47,29 @@ pub async fn leave(
             if !force || error.is(Reason::NodeInUse) {
                 return Err(error);
             }
-            let name = member
-                .store()
-                .state()
-                .nodes
-                .get(&member.node())
-                .map_or_else(|| member.node().to_string(), |n| n.name.clone());
-            let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
-            warnings.push(format!(
-                "the cluster does not know that this node has left ({}): run {remove} on a \
-                 member; if the majority is lost for good, run pontoon recover on a remaining member instead",
-                error.message
-            ));
+            warnings.push(unrecorded_departure(&member, &error));
         }
     }
+
     daemon.set_member(None);
-    warnings.extend(clean_host(daemon, &mut data, member.stop().await, &networks).await?);
+    let linux = member.stop().await;
+    warnings.extend(clean_host(daemon, &mut data, linux, &networks).await?);
+
     info!(cluster = %member.cluster(), node = %member.node(), "left the cluster");
     Ok(v1::LeaveResponse { warnings })
+}
+
+/// Returns the warning for a forced departure that the cluster has not recorded.
+fn unrecorded_departure(member: &Member, error: &DaemonError) -> String {
+    let name = member.store().state().nodes.get(&member.node()).map(|node| node.name.clone());
+    let name = name.unwrap_or_else(|| member.node().to_string());
+    let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
+
+    format!(
+        "the cluster does not know that this node has left ({}): run {remove} on a member; if the majority is lost \
+         for good, run pontoon recover on a remaining member instead",
+        error.message
+    )
 }
 
 /// Removes the cluster from this host's kernel, engine and data folder, after the member has stopped. `networks`: names
@@ -74,10 +81,11 @@ pub(super) async fn clean_host(
     networks: &[String],
 ) -> Result<Vec<String>, DaemonError> {
     let mut warnings = Vec::new();
-    let left = match linux {
+    let leftovers = match linux {
         Some(linux) => clean_up(linux).await,
         None => vec!["the bridges and interfaces of this node still exist".to_owned()],
     };
+
     // The engine calls this daemon during the cleanup. The daemon no longer has a member, so these calls do not delete
     // networks of the cluster, and no loop creates the networks again. Record the departure in the data folder last: an
     // interrupted `leave` can then be repeated.
@@ -85,9 +93,10 @@ pub(super) async fn clean_host(
         daemon.names.give_back();
         warnings.extend(docker::clean_up(&docker.socket, networks).await);
     }
-    data.leave(!left.is_empty())?;
-    if !left.is_empty() {
-        warnings.extend(left);
+    data.leave(!leftovers.is_empty())?;
+
+    if !leftovers.is_empty() {
+        warnings.extend(leftovers);
         warnings.push("pontoond removes the remaining objects at its next start".to_owned());
     }
     Ok(warnings)
@@ -96,8 +105,8 @@ pub(super) async fn clean_host(
 /// Returns the names of the cluster's networks in this node's engine.
 fn engine_networks(member: &Member) -> Vec<String> {
     let state = member.store().state();
-    let here = state.engine_networks.keys().filter(|(_, node)| *node == member.node());
-    here.filter_map(|(network, _)| Some(state.networks.get(network)?.name.clone())).collect()
+    let on_this_node = state.engine_networks.keys().filter(|(_, node)| *node == member.node());
+    on_this_node.filter_map(|(network, _)| Some(state.networks.get(network)?.name.clone())).collect()
 }
 
 /// Returns whether this node is the only node of its cluster. Compares the ids, because the state of a removed node can
@@ -114,7 +123,8 @@ fn has_ended(member: &Member) -> bool {
 
 /// Removes this node from the cluster. Returns a warning if the node still counts as a voter.
 async fn leave_cluster(member: &Member, force: bool, origin: Option<&Origin>) -> Result<Option<String>, DaemonError> {
-    let last = is_alone(member);
+    let was_alone = is_alone(member);
+
     // If an earlier `leave` was interrupted, the cluster may have removed the node already.
     if !is_removed(member) {
         match member.propose(Command::RemoveNode { node: member.node(), force }, origin).await {
@@ -125,10 +135,12 @@ async fn leave_cluster(member: &Member, force: bool, origin: Option<&Origin>) ->
             _ => {}
         }
     }
+
     // An observer is outside the Raft membership, and no member talks to a removed observer.
-    if last || has_ended(member) || member.store().observes() {
+    if was_alone || has_ended(member) || member.store().observes() {
         return Ok(None);
     }
+
     match member.expel(member.raft_id()).await {
         Ok(()) => Ok(None),
         Err(error) if force => Ok(Some(still_voting(&error))),
@@ -145,6 +157,7 @@ async fn leave_cluster(member: &Member, force: bool, origin: Option<&Origin>) ->
 /// [`Member::expel`].
 fn is_removed(member: &Member) -> bool {
     let state = member.store().state();
+    // An earlier state lacks the node only because the node had not joined yet.
     state.applied_index >= member.raft_id().index() && !state.nodes.contains_key(&member.node())
 }
 

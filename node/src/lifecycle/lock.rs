@@ -22,29 +22,30 @@ pub(crate) async fn lock(
     origin: Option<&Origin>,
 ) -> Result<v1::LockResponse, DaemonError> {
     let member = daemon.member()?;
-    let command = if key.is_empty() {
+    if key.is_empty() {
         if member.store().is_locked(&member.store().state()) {
             return Err(no_key(&CertifyError::NoKey));
         }
-        Command::ConfigureCluster(ConfigureCluster { lock_off: true, ..ConfigureCluster::default() })
-    } else {
-        let key = cluster_key(&key)?;
-        let next = member.store().next_authority(Some(&key)).map_err(|error| no_key(&error))?;
-        // The old cluster key is needed until the command is committed. After that, only this daemon has the new key
-        // and must keep it, even if the answer is lost.
-        let data = daemon.data.lock().await;
-        let written = member.propose(Command::RotateAuthority(next), origin).await;
-        if member.store().opens(&key) {
-            data.cluster_key().set(Some(key));
-        }
-        return Ok(v1::LockResponse { cluster: Some(settings(written?)?) });
-    };
-    Ok(v1::LockResponse { cluster: Some(settings(member.propose(command, origin).await?)?) })
+        let command = Command::ConfigureCluster(ConfigureCluster { lock_off: true, ..ConfigureCluster::default() });
+        return lock_response(member.propose(command, origin).await?);
+    }
+
+    let key = cluster_key(&key)?;
+    let next = member.store().next_authority(Some(&key)).map_err(|error| no_key(&error))?;
+
+    // The old cluster key is needed until the command is committed. After that, only this daemon has the new key and
+    // must keep it, even if the answer is lost.
+    let data = daemon.data.lock().await;
+    let written = member.propose(Command::RotateAuthority(next), origin).await;
+    if member.store().opens(&key) {
+        data.cluster_key().set(Some(key));
+    }
+    lock_response(written?)
 }
 
-fn settings(outcome: Outcome) -> Result<v1::Cluster, DaemonError> {
+fn lock_response(outcome: Outcome) -> Result<v1::LockResponse, DaemonError> {
     match outcome {
-        Outcome::Cluster(cluster) => Ok((&cluster).into()),
+        Outcome::Cluster(cluster) => Ok(v1::LockResponse { cluster: Some((&cluster).into()) }),
         other => Err(DaemonError::unexpected(&other)),
     }
 }
@@ -56,17 +57,26 @@ pub(crate) async fn unlock(daemon: &Daemon, key: Zeroizing<Vec<u8>>) -> Result<(
         return Err(no_key(&CertifyError::Observer));
     }
     let key = cluster_key(&key)?;
-    member.refresh().await.or_else(|error| if error.is(ErrorKind::NoQuorum) { Ok(()) } else { Err(error) })?;
+
+    // Test the key on the latest state. Without a majority, the local state must do.
+    if let Err(error) = member.refresh().await
+        && !error.is(ErrorKind::NoQuorum)
+    {
+        return Err(error);
+    }
     if !member.store().opens(&key) {
         let message = "this key does not decrypt the private key of the cluster's authority";
         let hint = "use the key that the latest pontoon cluster lock has printed";
         return Err(DaemonError::new(ErrorKind::WrongKey, message, hint));
     }
+
     let data = daemon.data.lock().await;
     data.cluster_key().set(Some(key));
+    // The key goes to the disk only if the state proves that the cluster is not locked.
     if is_locked(&member) == Some(false) {
         data.keep_cluster_key()?;
     }
+
     info!("received the unlock key");
     Ok(())
 }
@@ -75,21 +85,25 @@ pub(crate) async fn unlock(daemon: &Daemon, key: Zeroizing<Vec<u8>>) -> Result<(
 /// but deletes the file only if the cluster is locked.
 pub(crate) async fn keep(daemon: &Daemon, member: &Member, locked: bool) -> Result<(), DataDirError> {
     let data = daemon.data.lock().await;
-    let Some(known) = data.membership().filter(|known| known.cluster == member.cluster()) else { return Ok(()) };
+    let Some(membership) = data.membership().filter(|own| own.cluster == member.cluster()) else { return Ok(()) };
+
     // An observer has no encrypted key to test with.
-    let is_good = |key: &ClusterKey| if known.observer { !locked } else { member.store().opens(key) };
+    let is_good = |key: &ClusterKey| if membership.observer { !locked } else { member.store().opens(key) };
     let held = data.cluster_key();
     if held.get().is_some_and(|key| !is_good(&key)) {
         held.set(None);
     }
+
     if locked { data.remove_cluster_key() } else { data.keep_cluster_key() }
 }
 
 /// Returns whether the cluster is locked. `None`: this node's state is too old to tell.
 pub(crate) fn is_locked(member: &Member) -> Option<bool> {
     let state = member.store().state();
-    let known = member.store().is_known_in(&state).then_some(state.cluster.as_ref()).flatten();
-    known.map(|cluster| cluster.locked)
+    if !member.store().is_known_in(&state) {
+        return None;
+    }
+    state.cluster.as_ref().map(|cluster| cluster.locked)
 }
 
 /// Returns a warning if this daemon lacks the cluster key and cannot issue certificates.
@@ -99,6 +113,7 @@ pub(crate) fn warning(member: &Member, state: &State) -> Option<String> {
                        daemon cannot issue certificates (pontoon cluster unlock)";
         return Some(warning.to_owned());
     }
+
     member.store().lacks_key(state).then(|| {
         "cluster.key in the data folder is missing, or belongs to another cluster: this node cannot issue \
          certificates, and no node can join through this node. Copy cluster.key from the data folder of another voter, \
@@ -108,11 +123,12 @@ pub(crate) fn warning(member: &Member, state: &State) -> Option<String> {
 }
 
 fn cluster_key(bytes: &[u8]) -> Result<ClusterKey, DaemonError> {
-    let wrong = |_| {
+    let Ok(key) = bytes.try_into() else {
         let message = format!("the unlock key must have 32 bytes, but has {}", bytes.len());
-        DaemonError::new(ErrorKind::MalformedKey, message, "use the key that pontoon cluster lock has printed")
+        let hint = "use the key that pontoon cluster lock has printed";
+        return Err(DaemonError::new(ErrorKind::MalformedKey, message, hint));
     };
-    bytes.try_into().map(ClusterKey::new).map_err(wrong)
+    Ok(ClusterKey::new(key))
 }
 
 /// Returns the error for a node that cannot issue certificates.

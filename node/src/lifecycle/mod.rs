@@ -63,7 +63,8 @@ struct Entrant {
     behind_nat: bool,
 }
 
-fn admission(data: &DataDir, entrant: &Entrant, raft_id: Option<RaftId>, attempt: u64) -> AdmitNode {
+/// Returns the command that admits this node to a cluster.
+fn admit_command(data: &DataDir, entrant: &Entrant, raft_id: Option<RaftId>, attempt: u64) -> AdmitNode {
     AdmitNode {
         name: entrant.name.clone(),
         advertise: entrant.advertise,
@@ -89,13 +90,15 @@ async fn clean_up(mut linux: Linux) -> Vec<String> {
         Ok(Err(error)) => vec![error],
         Err(error) => return vec![format!("the cleanup of this host was interrupted: {error}")],
     };
+
     failures.iter().map(|error| format!("could not remove an object from this host: {error}")).collect()
 }
 
 /// Resumes the membership that the data folder records.
 pub async fn resume(daemon: &Arc<Daemon>) -> Result<(), DaemonError> {
-    let mut data = exclusive(daemon).await?;
+    let mut data = lock_data_dir(daemon).await?;
     data.finish_recovery()?;
+
     let Some(membership) = data.membership() else {
         // Remove the store of an unfinished init, join or leave.
         data.remove_store()?;
@@ -104,56 +107,66 @@ pub async fn resume(daemon: &Arc<Daemon>) -> Result<(), DaemonError> {
         }
         return Ok(());
     };
+
     resume_as(daemon, &mut data, membership).await?;
 
     tokio::spawn(rejoin::finish(daemon.clone()));
     Ok(())
 }
 
+/// Opens the store and starts the member, unless the data folder is a copy of another host's folder.
 async fn resume_as(daemon: &Arc<Daemon>, data: &mut DataDir, membership: Membership) -> Result<(), DaemonError> {
     if membership.observer {
         data.remove_log()?;
     }
+
     let store = open_store(daemon, data, membership).await?;
     if let Err(copied) = copy::check(&store, membership.node).await {
         store.shutdown().await;
         copy::set_aside(daemon, copied);
         return Ok(());
     }
-    enter(daemon, data, store)?;
+
+    start_member(daemon, data, store)?;
     Ok(())
 }
 
 /// Repeats the cleanup that failed when this node left its cluster.
 async fn clean_up_later(daemon: &Daemon, data: &mut DataDir) -> Result<(), DaemonError> {
-    let left = clean_up(Linux::open(daemon.config.names())?).await;
-    if left.is_empty() {
+    let failures = clean_up(Linux::open(daemon.config.names())?).await;
+    if failures.is_empty() {
         info!("removed the remaining objects of a former cluster from this host");
         return Ok(data.cleaned()?);
     }
-    for what in left {
+
+    for what in failures {
         warn!(what, "could not remove an object of a former cluster from this host");
     }
     Ok(())
 }
 
-fn enter(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Result<Arc<Member>, DaemonError> {
+/// Starts the member on an open store, with all background tasks. The data folder must already record the membership.
+fn start_member(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Result<Arc<Member>, DaemonError> {
     let membership = data.membership().ok_or_else(|| DaemonError::bug("the data folder contains no cluster id"))?;
     if !membership.observer {
         // Record that the log exists. No candidate can have asked this node for a vote yet, because peers reach the
         // store only after `set_member`.
         data.begin()?;
     }
+
     let journal = open_journal(data, membership, &store)?;
     if store.may_be_older() {
         journal.forget_rebound()?;
     }
+
     daemon.neighbours.raise();
     let containers = Containers::open(&data.table_path(), membership.cluster, membership.node)?;
     let own = Arc::new(LocalEndpoints::new(journal, containers));
-    own.services.is_rejoining.store(rejoin::unfinished(daemon, membership.cluster).is_some(), Ordering::Relaxed);
-    let at_work = CarriedState { own, undone: Arc::default(), events: Arc::default(), reached: data.reached() };
-    let member = background::start(daemon, membership, store, at_work)?;
+    let is_rejoining = rejoin::unfinished(daemon, membership.cluster).is_some();
+    own.services.is_rejoining.store(is_rejoining, Ordering::Relaxed);
+    let carried = CarriedState { own, undone: Arc::default(), events: Arc::default(), reached: data.reached() };
+
+    let member = background::start(daemon, membership, store, carried)?;
     daemon.set_member(Some(member.clone()));
     role::follow(daemon, &member);
     renewal::follow(daemon, member.cluster(), member.node());
@@ -173,6 +186,7 @@ fn open_journal(data: &mut DataDir, membership: Membership, store: &Store) -> Re
     } else {
         Journal::open(&path)?
     };
+
     if let Err(error) = data.begin_journal() {
         warn!(%error, "cannot record the creation of the journal: a later loss of the journal will go unnoticed");
     }
@@ -215,16 +229,18 @@ fn end_process(reason: &str) {
     std::process::abort();
 }
 
-async fn exclusive(daemon: &Daemon) -> Result<MutexGuard<'_, DataDir>, DaemonError> {
+/// Locks the data folder. The lock allows only one change of the membership at a time.
+async fn lock_data_dir(daemon: &Daemon) -> Result<MutexGuard<'_, DataDir>, DaemonError> {
     timeout(FOLDER_TIMEOUT, daemon.data.lock()).await.map_err(|_| {
         let message = "another init, join, leave, restore, recovery or role change is in progress on this node";
         DaemonError::new(ErrorKind::Busy, message, "wait for its end; pontoon status shows the result")
     })
 }
 
-async fn outside_any_cluster(daemon: &Daemon) -> Result<MutexGuard<'_, DataDir>, DaemonError> {
+/// Locks the data folder, and returns an error if this node is in a cluster.
+async fn lock_outside_cluster(daemon: &Daemon) -> Result<MutexGuard<'_, DataDir>, DaemonError> {
     daemon.check_original()?;
-    let data = exclusive(daemon).await?;
+    let data = lock_data_dir(daemon).await?;
     match data.membership() {
         None => Ok(data),
         Some(membership) => Err(DaemonError::new(
@@ -239,6 +255,7 @@ fn listening_port(daemon: &Daemon) -> u16 {
     daemon.config.listen.port()
 }
 
+/// Returns the settings of an ordinary node. An empty name stands for the host name.
 fn entrant(name: &str, advertise: SocketAddr, data_addr: &str) -> Result<Entrant, DaemonError> {
     let data_addr = data_address(data_addr, advertise)?;
     let name = if trimmed(name).is_empty() { host::name()? } else { trimmed(name).to_owned() };

@@ -8,7 +8,7 @@ use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, MoveNode, Outcome};
 use tracing::info;
 
-use super::{copy, data_address, exclusive, listening_port, parse_address};
+use super::{copy, data_address, listening_port, lock_data_dir, parse_address};
 use crate::daemon::Daemon;
 use crate::diagnosis::advice;
 use crate::error::{DaemonError, ErrorKind};
@@ -20,9 +20,10 @@ pub async fn move_to(
     request: v1::MoveRequest,
     origin: Option<&Origin>,
 ) -> Result<v1::MoveResponse, DaemonError> {
-    let _alone = exclusive(daemon).await?;
+    let _data = lock_data_dir(daemon).await?;
     let member = daemon.member()?;
     copy::check(member.store(), member.node()).await?;
+
     let own = objects::find_node(&member.store().state(), &member.node().to_string())?.clone();
     let advertise = match request.advertise.as_str() {
         "" => own.advertise,
@@ -34,6 +35,7 @@ pub async fn move_to(
         "" => data_address(&own.data_addr.to_string(), advertise)?,
         text => data_address(text, advertise)?,
     };
+
     member.store().answers_at(advertise).await?;
     let command = Command::MoveNode(MoveNode { node: own.id, advertise, data_addr });
     let moved = match member.propose(command.clone(), origin).await {
@@ -43,6 +45,7 @@ pub async fn move_to(
         }
         answer => answer?,
     };
+
     match moved {
         Outcome::Node(node) => {
             info!(
@@ -52,6 +55,7 @@ pub async fn move_to(
                 data_addr_was = %own.data_addr,
                 "changed the addresses of this node"
             );
+
             let warnings = if data_addr == own.data_addr {
                 Vec::new()
             } else {

@@ -52,6 +52,7 @@ pub(super) async fn successors(member: &Member) -> BTreeSet<ClusterId> {
     let outages = member.outages();
     let mut others: Vec<NodeId> = member.store().state().nodes.keys().copied().collect();
     others.retain(|node| *node != member.node());
+    // The number of questions is limited, so the nodes with a known recovery come first.
     others.sort_by_key(|node| outages.get(node) != Some(&Outage::Recovered));
 
     let answers = join_all(others.into_iter().take(MAX_TESTS).map(|node| recovered_cluster(member, node))).await;
@@ -102,6 +103,7 @@ pub(super) async fn depart(
     Ok(data.leave(false)?)
 }
 
+/// Writes the files of a move. [`MOVE`] comes last, because [`finish`] then expects the old state.
 fn save(folder: &Path, member: &Member, old: &State, new: ClusterId) -> io::Result<()> {
     let table = member.table().unwrap_or_default();
     let handles = table.holdings.iter().map(|(network, holding)| (network.0, holding.stock.handles.clone())).collect();
@@ -111,14 +113,17 @@ fn save(folder: &Path, member: &Member, old: &State, new: ClusterId) -> io::Resu
     write_durably(&folder.join(MOVE), &serde_json::to_vec(&facts)?)
 }
 
+/// Hands the labels of the old workloads to the sync with the engine.
 fn carry_labels(daemon: &Daemon, old: &State) {
-    let labelled = old.workloads.values().filter_map(|of| Some((of.container_id.clone()?, of.labels.clone())));
+    let labelled =
+        old.workloads.values().filter_map(|workload| Some((workload.container_id.clone()?, workload.labels.clone())));
     daemon.engine.carried_labels.lock().extend(labelled);
 }
 
 /// Returns the unfinished move into a cluster.
 pub(super) fn unfinished(daemon: &Daemon, cluster: ClusterId) -> Option<Move> {
-    let facts: Move = serde_json::from_slice(&fs::read(daemon.config.data_dir.join(MOVE)).ok()?).ok()?;
+    let content = fs::read(daemon.config.data_dir.join(MOVE)).ok()?;
+    let facts: Move = serde_json::from_slice(&content).ok()?;
     (facts.cluster == cluster.to_string()).then_some(facts)
 }
 
@@ -134,7 +139,9 @@ pub(super) async fn finish(daemon: Arc<Daemon>) -> Vec<String> {
     let Some(mut warnings) = restored else {
         return vec!["the containers of this host get their networks at the next start of pontoond".to_owned()];
     };
-    warnings.extend(fs::remove_file(&file).err().map(|error| format!("cannot remove {}: {error}", file.display())));
+    if let Err(error) = fs::remove_file(&file) {
+        warnings.push(format!("cannot remove {}: {error}", file.display()));
+    }
 
     // The command may have ended already.
     for warning in &warnings {
@@ -143,6 +150,7 @@ pub(super) async fn finish(daemon: Arc<Daemon>) -> Vec<String> {
     warnings
 }
 
+/// Brings this host's containers, node labels and exposures into the new cluster. Returns the warnings.
 async fn restore(daemon: &Daemon, member: &Member, facts: &Move) -> Vec<String> {
     let file = daemon.config.data_dir.join(OLD_STATE);
     let old = match backup::read(&fs::read(&file).unwrap_or_default()) {
@@ -159,12 +167,14 @@ async fn restore(daemon: &Daemon, member: &Member, facts: &Move) -> Vec<String> 
     let labels = old.nodes.get(&me).map(|node| Labels::clone(&node.labels)).unwrap_or_default();
     if !labels.is_empty() {
         let command = Command::LabelNode { node: member.node(), set: labels, remove: Vec::new() };
-        let failure = member.propose(command, None).await.err();
-        warnings.extend(failure.map(|error| format!("this node has lost its labels: {error}; set them again")));
+        if let Err(error) = member.propose(command, None).await {
+            warnings.push(format!("this node has lost its labels: {error}; set them again"));
+        }
     }
 
     for link in Vec::from_iter(old.links_on(me)) {
-        let Some((network, exposure)) = old.networks.get(&link.network).zip(link.exposure.clone()) else { continue };
+        let Some(network) = old.networks.get(&link.network) else { continue };
+        let Some(exposure) = link.exposure.clone() else { continue };
         if let Err(error) = expose_again(daemon, member, &network.name, exposure).await {
             let command = ShellCommand::new("pontoon expose").arg(&network.name);
             warnings.push(format!("this host is no longer on network {}: {error}; repeat {command}", network.name));

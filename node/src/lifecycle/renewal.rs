@@ -2,6 +2,7 @@
 //! that the renewals are spread out. A node whose certificate has expired can still renew, because the cluster knows
 //! the node's public key.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REJECTED_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Part of a certificate's lifetime in which the renewal is due.
+const RENEWAL_WINDOW: Range<f64> = 0.5..0.8;
 
 /// Next action for the certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,112 +44,141 @@ enum RenewalStep {
 /// Renews the node's certificate and updates the trusted authorities. Ends when this daemon is no longer this node of
 /// the cluster.
 pub(crate) fn follow(daemon: &Arc<Daemon>, cluster: ClusterId, node: NodeId) {
-    let renewing = Arc::clone(daemon);
-    let task = tokio::spawn(async move {
-        let daemon = renewing;
-        let task = daemon.tasks.task("certificate");
-        // Part of a certificate's lifetime after which this daemon renews the certificate.
-        let place = rand::random_range(0.5..0.8);
-        // Time of the latest renewal because of a rejected certificate. Such renewals are limited, because a new
-        // certificate may be rejected too.
-        let mut doubted = None::<Instant>;
-        // Latest lock setting that was applied to the cluster key on disk.
-        let mut saved = None;
-        loop {
-            let same = |member: &Arc<Member>| member.cluster() == cluster && member.node() == node;
-            let Some(member) = daemon.try_member().filter(same) else { return };
-            let mut applied = member.store().applied();
-            applied.borrow_and_update();
-            let locked = lock::is_locked(&member);
-            if let Some(wanted) = locked.filter(|_| saved != locked) {
-                match lock::keep(&daemon, &member, wanted).await {
-                    Ok(()) => saved = locked,
-                    Err(error) => warn!(%error, "cannot update the file with the cluster key: trying again"),
-                }
-            }
-            // Observers and locked daemons cannot issue the certificate, and serve only clients with Ed25519.
-            let _ = member.store().certify_for_clients();
-            let may_doubt = doubted.is_none_or(|since| since.elapsed() >= REJECTED_INTERVAL);
-            let next = |member: &Member| next(member, place, may_doubt);
-            let wait = match next(&member) {
-                None => {
-                    // A step that failed for want of an answer may have had its effect.
-                    task.end(Ok::<(), DaemonError>(()));
-                    CHECK_INTERVAL
-                }
-                Some(step) => {
-                    if member.store().is_certificate_rejected() {
-                        doubted = Some(Instant::now());
-                    }
-                    task.begin();
-                    let done = carry_out(&daemon, &member, step).await;
-                    let wait = if done.is_ok() { Duration::ZERO } else { RETRY_DELAY };
-                    task.end(done);
-                    wait
-                }
-            };
-            // Most state changes need no action.
-            let action_needed = async {
-                while applied.changed().await.is_ok() {
-                    if wait == CHECK_INTERVAL && (next(&member).is_some() || lock::is_locked(&member) != locked) {
-                        return;
-                    }
-                }
-                std::future::pending().await
-            };
-            tokio::select! {
-                () = daemon.stop.cancelled() => return,
-                () = sleep(wait) => {}
-                () = action_needed => {}
-            }
-        }
-    });
+    let task = tokio::spawn(keep_renewed(Arc::clone(daemon), cluster, node));
     daemon.set_renewal(task.abort_handle());
 }
 
-fn next(member: &Member, place: f64, may_doubt: bool) -> Option<RenewalStep> {
+async fn keep_renewed(daemon: Arc<Daemon>, cluster: ClusterId, node: NodeId) {
+    let task = daemon.tasks.task("certificate");
+    // Part of a certificate's lifetime after which this daemon renews the certificate.
+    let renew_after = rand::random_range(RENEWAL_WINDOW);
+    // Time of the latest renewal because of a rejected certificate. Such renewals are limited, because a new
+    // certificate may be rejected too.
+    let mut last_rejection = None::<Instant>;
+    // Latest lock setting that was applied to the cluster key on disk.
+    let mut saved_lock = None;
+
+    loop {
+        // Get the member in each round, because a change of the role replaces the member.
+        let Some(member) = daemon.try_member() else { return };
+        if member.cluster() != cluster || member.node() != node {
+            return;
+        }
+        let mut applied = member.store().applied();
+        applied.borrow_and_update();
+
+        let locked = lock::is_locked(&member);
+        if let Some(wanted) = locked
+            && saved_lock != locked
+        {
+            match lock::keep(&daemon, &member, wanted).await {
+                Ok(()) => saved_lock = locked,
+                Err(error) => warn!(%error, "cannot update the file with the cluster key: trying again"),
+            }
+        }
+
+        // Observers and locked daemons cannot issue the certificate, and serve only clients with Ed25519.
+        let _ = member.store().certify_for_clients();
+
+        let renews_if_rejected = last_rejection.is_none_or(|since| since.elapsed() >= REJECTED_INTERVAL);
+        let step = next_step(&member, renew_after, renews_if_rejected);
+        let is_idle = step.is_none();
+        let wait = match step {
+            None => {
+                // A step that failed for want of an answer may have had its effect.
+                task.end(Ok::<(), DaemonError>(()));
+                CHECK_INTERVAL
+            }
+            Some(step) => {
+                if member.store().is_certificate_rejected() {
+                    last_rejection = Some(Instant::now());
+                }
+                task.begin();
+                let done = carry_out(&daemon, &member, step).await;
+                let wait = if done.is_ok() { Duration::ZERO } else { RETRY_DELAY };
+                task.end(done);
+                wait
+            }
+        };
+
+        // Most state changes need no action, and no change shortens the delay before a retry.
+        let has_work =
+            || next_step(&member, renew_after, renews_if_rejected).is_some() || lock::is_locked(&member) != locked;
+        let action_needed = async {
+            while applied.changed().await.is_ok() {
+                if is_idle && has_work() {
+                    return;
+                }
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = daemon.stop.cancelled() => return,
+            () = sleep(wait) => {}
+            () = action_needed => {}
+        }
+    }
+}
+
+/// Returns the next action for the certificate. `renew_after` is a part of the certificate's lifetime.
+fn next_step(member: &Member, renew_after: f64, renews_if_rejected: bool) -> Option<RenewalStep> {
     let key = member.store().key();
-    let (own, certificate) = (key.certified()?, key.certificate()?);
-    let rejected = may_doubt && member.store().is_certificate_rejected();
-    let is_due = wall_clock() >= due(&own, place);
+    let own = key.certified()?;
+    let certificate = key.certificate()?;
+    let is_rejected = renews_if_rejected && member.store().is_certificate_rejected();
+    let is_due = wall_clock() >= due(&own, renew_after);
+
     let state = member.store().state();
     let cluster = state.cluster.as_ref().filter(|cluster| !cluster.authorities.is_empty());
-    let Some(cluster) = cluster else { return (is_due || rejected).then_some(RenewalStep::Renew) };
-    if is_due || rejected || certificate.authority < cluster.authority {
+    let Some(cluster) = cluster else { return (is_due || is_rejected).then_some(RenewalStep::Renew) };
+    if is_due || is_rejected || certificate.authority < cluster.authority {
         return Some(RenewalStep::Renew);
     }
     if certificate.authority > cluster.authority {
         // The cluster has rotated the authority, and the log entry has not arrived yet.
         return None;
     }
+
     if certificate.authorities != cluster.authorities || certificate.cross_signed != cluster.cross_signed {
-        let (authorities, cross_signed) = (cluster.authorities.clone(), cluster.cross_signed.clone());
+        let authorities = cluster.authorities.clone();
+        let cross_signed = cluster.cross_signed.clone();
         return Some(RenewalStep::Trust(Certificate { authorities, cross_signed, ..certificate }));
     }
-    let (node, authority, until) = (member.node(), cluster.authority, own.until);
+
+    let node = member.node();
+    let authority = cluster.authority;
+    let until = own.until;
     if state.nodes.get(&node)?.certificate != Some(NodeCertificate { authority, until }) {
         return Some(RenewalStep::Propose(Box::new(Command::ReportCertificate { node, authority, until })));
     }
-    let over = cluster.authorities.len() > 1 && state.without_new_certificate().next().is_none();
+
+    let is_rotation_over = cluster.authorities.len() > 1 && state.without_new_certificate().next().is_none();
     drop(state);
     // This function runs after every state change, so the status is only read if there are old authorities to drop.
-    (over && member.store().status().is_leader).then(|| RenewalStep::Propose(Box::new(Command::DropAuthorities)))
+    if is_rotation_over && member.store().status().is_leader {
+        return Some(RenewalStep::Propose(Box::new(Command::DropAuthorities)));
+    }
+    None
 }
 
 /// Returns the renewal time of a certificate.
-fn due(own: &Certified, place: f64) -> Timestamp {
-    own.from + own.until.since(own.from).mul_f64(place)
+fn due(own: &Certified, renew_after: f64) -> Timestamp {
+    own.from + own.until.since(own.from).mul_f64(renew_after)
 }
 
 async fn carry_out(daemon: &Daemon, member: &Member, step: RenewalStep) -> Result<(), DaemonError> {
     let certificate = match step {
-        RenewalStep::Propose(command) => return member.propose(*command, None).await.map(drop),
+        RenewalStep::Propose(command) => {
+            member.propose(*command, None).await?;
+            return Ok(());
+        }
         RenewalStep::Trust(certificate) => certificate,
         RenewalStep::Renew => member.store().certificate_of(member.node()).await.map_err(|status| {
             let hint = "pontoon status on a member shows the state of the cluster; the node tries again by itself";
             DaemonError::new(ErrorKind::RenewalFailed, status.message(), hint)
         })?,
     };
+
     let mut data = daemon.data.lock().await;
     // The node may have left the cluster in the meantime.
     if data.membership().is_some_and(|known| known.cluster == member.cluster() && known.node == member.node()) {
@@ -162,6 +194,7 @@ async fn carry_out(daemon: &Daemon, member: &Member, step: RenewalStep) -> Resul
 pub(crate) fn warning(own: Option<&Certified>, now: Timestamp) -> Option<String> {
     let own = own?;
     let left = own.until.since(now);
+
     if now < own.from {
         let from = own.from;
         return Some(format!(
@@ -175,6 +208,8 @@ pub(crate) fn warning(own: Option<&Certified>, now: Timestamp) -> Option<String>
              this node until the task certificate renews the certificate"
         ));
     }
+
+    // The renewal is due after four fifths of the lifetime at the latest, so the last tenth means a failure.
     let tenth = own.until.since(own.from) / 10;
     (left < tenth).then(|| {
         let until = own.until;

@@ -24,11 +24,14 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Changes the node's role whenever the leader requests another role.
 pub(crate) fn follow(daemon: &Arc<Daemon>, member: &Arc<Member>) {
-    let (daemon, member) = (Arc::clone(daemon), Arc::clone(member));
+    let daemon = Arc::clone(daemon);
+    let member = Arc::clone(member);
+
     tokio::spawn(async move {
         if member.unless_stopped(member.store().other_role()).await.is_none() {
             return;
         }
+
         let task = daemon.tasks.task("role");
         loop {
             task.begin();
@@ -37,6 +40,8 @@ pub(crate) fn follow(daemon: &Arc<Daemon>, member: &Arc<Member>) {
             let changed = change(&daemon, &member, role).await;
             let failed = changed.is_err();
             task.end(changed);
+
+            // After a success, the new member has a task of its own.
             if !failed || daemon.stop.run_until_cancelled(sleep(RETRY_DELAY)).await.is_none() {
                 return;
             }
@@ -44,6 +49,7 @@ pub(crate) fn follow(daemon: &Arc<Daemon>, member: &Arc<Member>) {
     });
 }
 
+/// Replaces the member with a member in the new role.
 async fn change(daemon: &Arc<Daemon>, member: &Arc<Member>, role: NextRole) -> Result<(), DaemonError> {
     // The previous holder of the lock may have taken the node out of its cluster: check the membership again.
     let Some(mut data) = daemon.stop.run_until_cancelled(daemon.data.lock()).await else { return Ok(()) };
@@ -52,12 +58,14 @@ async fn change(daemon: &Arc<Daemon>, member: &Arc<Member>, role: NextRole) -> R
         NextRole::Member => Membership { observer: false, ..before },
         NextRole::Observer { raft_id } => Membership { observer: true, raft_id, ..before },
     };
+
     if member.store().observes() && membership.observer {
         // The node stays an observer, but gets another Raft id. Both stores use the same files, so stop the old store
         // first.
         member.stop().await;
     }
     let store = open(daemon, &mut data, member, membership).await?;
+
     member.end_work().await;
     let changed = background::start(daemon, membership, store, member.at_work())?;
     daemon.set_member(Some(changed.clone()));
@@ -67,9 +75,11 @@ async fn change(daemon: &Arc<Daemon>, member: &Arc<Member>, role: NextRole) -> R
         observer = membership.observer,
         "the role of this node has changed"
     );
+
     // Keep the old store open for a while, so that pending requests still get their answers.
     let _ = timeout(REQUESTS_TIMEOUT, daemon.stop.cancelled()).await;
     member.store().clone().shutdown().await;
+
     let removed = if membership.observer { data.remove_log() } else { data.remove_copy() };
     if let Err(error) = removed {
         warn!(%error, "cannot remove the data of the former role: the data stays until the next start or role change");
@@ -92,20 +102,24 @@ async fn open(
         }
         data.become_other(membership, member.store().peers(), reached)?;
     }
+
     let options = lifecycle::options(daemon, data, membership, member.store().requests());
     if membership.observer {
         // The old log is removed later, at the latest at the next start, so that the node cannot vote with the log. If
         // the old store has stopped applying entries, its state must not be reused.
-        let sound = member.store().status().stopped.is_none();
-        let seed = sound.then(|| member.store().state().clone());
+        let is_sound = member.store().status().stopped.is_none();
+        let seed = is_sound.then(|| member.store().state().clone());
         return Ok(Store::observe(options, seed).await?);
     }
+
     let store = Store::open(options).await?;
     data.begin()?;
+    // The leader sends the log through the peer port, so the port must serve the new store during the wait.
     daemon.slot.set(Some(store.clone()));
     if timeout(CATCH_UP_TIMEOUT, store.applied().wait_for(|applied| *applied >= reached)).await.is_ok() {
         return Ok(store);
     }
+
     // The node keeps its old role and tries again.
     daemon.slot.set(Some(member.store().clone()));
     store.shutdown().await;
