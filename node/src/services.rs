@@ -1,6 +1,7 @@
 //! Background work for services. On a node without services and labels, only the first loop wakes.
 //!
-//! - `facts`: gathers what this node knows ahead of the cluster, and holds the published ports; never waits for a majority
+//! - `facts`: gathers what this node knows ahead of the cluster, and holds the published ports; never waits for a
+//!   majority
 //! - `backends`: reads what the rules in a backend need from the kernel
 //! - `overflows`: warns of full tables
 //! - `report`: writes the labels and the ports of this node
@@ -27,13 +28,15 @@ use crate::periodic::repeat;
 
 /// Runs until the member stops.
 pub(crate) async fn run(member: Arc<Member>, resolver: Arc<Resolver>, names: KernelNames, task: Task) {
+    // Each round of `facts` wakes the other loops.
     let (gathered, rounds) = watch::channel(None);
-    let reports = report::Reports::new(member.clone(), names.clone(), rounds.clone());
+    let writer = report::ServiceWriter::new(member.clone(), names.clone(), rounds.clone());
     let backends = backends::run(&member, rounds.clone());
     let overflows = overflows::run(&member, &names, rounds.clone());
     let listeners = dns::host::run(&member, &resolver, &names, rounds);
+
     let all = async {
-        tokio::join!(facts::run(&member, &resolver, gathered), repeat(task, reports), listeners, backends, overflows)
+        tokio::join!(facts::run(&member, &resolver, gathered), repeat(task, writer), listeners, backends, overflows)
     };
     member.unless_stopped(Box::pin(all)).await;
 }

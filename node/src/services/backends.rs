@@ -16,17 +16,20 @@ use super::ports::is_routable;
 use crate::kernel;
 use crate::member::Member;
 
-/// Least interval of the looks at unchanged backends. A VPN client can add an address at any time.
+/// Least interval of the reads of unchanged backends. A VPN client can add an address at any time.
 const PERIOD: Duration = Duration::from_secs(3);
+/// Note in `pontoon status` if [`LACKS_RULES`] is true.
 const LACKS_RULES_NOTE: &str = "this kernel lacks some rules for published ports, so a client of several hosts can lose \
                                 connections, and a server with connected UDP sockets can lose datagrams: follow pontoon \
                                 doctor, and restart pontoond";
 
+/// True if the kernel refuses the trial of the rules for services. The trial runs once for each process.
 static LACKS_RULES: LazyLock<bool> = LazyLock::new(|| kernel::service_trial().error.is_some());
 
 /// This node's backends of UDP ports. `None`: the cluster has no way in for outside clients.
 type UdpBackends = Option<BTreeMap<EndpointId, Sandbox>>;
 
+/// Updates the facts after the rounds, and requests a pass when the facts change.
 pub(super) async fn run(member: &Member, mut rounds: watch::Receiver<Round>) {
     let mut known = None;
     let mut latest = Instant::now();
@@ -59,16 +62,16 @@ fn list(member: &Member) -> UdpBackends {
     has_clients.then(|| udp_backends(&state, member.node(), &facts))
 }
 
-/// Returns whether the facts have changed.
+/// Reads the facts from the kernel, and stores them. Returns whether the facts have changed.
 async fn read(member: &Member, backends: UdpBackends) -> bool {
     let mut facts = BackendFacts::default();
     if let Some(backends) = backends {
-        // A container can end at any time.
+        // A container can end at any time. The iterator is lazy, so only the blocking thread enters the namespaces.
         let addresses = backends.into_iter().filter_map(|(id, sandbox)| {
             Some((id, kernel::addresses_in(&sandbox).ok()?.into_iter().filter(is_routable).collect()))
         });
-        let look = spawn_blocking(|| BackendFacts { lacks_rules: *LACKS_RULES, addresses: addresses.collect() });
-        facts = look.await.unwrap_or_default();
+        let reading = spawn_blocking(|| BackendFacts { lacks_rules: *LACKS_RULES, addresses: addresses.collect() });
+        facts = reading.await.unwrap_or_default();
     }
 
     member.own.services.set_notes("kernel", facts.lacks_rules.then(|| LACKS_RULES_NOTE.to_owned()));

@@ -1,34 +1,42 @@
 //! Creates and removes the services, ports and movable addresses that labels declare. Only the leader does so.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pontoon_rules::movable;
 use pontoon_rules::services::declarations;
 use pontoon_store::model::admin::Origin;
+use pontoon_store::model::command::Command;
 use pontoon_store::model::state::State;
 use tokio::time::Instant;
 
 use crate::error::DaemonError;
 use crate::member::{Member, WRITE_DEADLINE};
 
-/// Time since which each command is due, by the command as text. A new leader begins the times anew.
+/// Proposes the commands that follow from labels, each after its grace period.
 #[derive(Default)]
-pub(super) struct Declarer(BTreeMap<String, Instant>);
+pub(super) struct Declarer {
+    /// Time since which each command is due, by the command as text. A new leader begins the times anew.
+    due_since: BTreeMap<String, Instant>,
+}
 
 impl Declarer {
     pub(super) async fn run(&mut self, member: &Member) -> Result<(), DaemonError> {
         let leads = member.store().live_leader() == Some(member.raft_id());
-        let commands = |state: &State| [declarations(state).commands, movable::declarations(state).commands].concat();
-        let due = if leads { commands(&member.store().state()) } else { Vec::new() };
-        let (before, mut notes) = (std::mem::take(&mut self.0), Vec::new());
+        let due = if leads { due_commands(&member.store().state()) } else { Vec::new() };
+
+        // A command that is no longer due loses its time.
+        let before = std::mem::take(&mut self.due_since);
         let origin = Origin { who: "pontoond".to_owned(), from: "labels of containers".to_owned() };
+        let mut notes = Vec::new();
         for (command, grace) in due {
             let key = format!("{command:?}");
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
-            self.0.insert(key, since);
+            self.due_since.insert(key, since);
             if since.elapsed() < grace {
                 continue;
             }
+
             match member.propose_reserving(Instant::now() + WRITE_DEADLINE, command, Some(&origin)).await {
                 Err(error) if error.is_unanswered() => return Err(error),
                 Err(error) if !error.is_not_found() => {
@@ -37,7 +45,13 @@ impl Declarer {
                 _ => {}
             }
         }
+
         member.own.services.set_notes("declarations", notes);
         Ok(())
     }
+}
+
+/// Returns the commands for services and movable addresses, each with its grace period.
+fn due_commands(state: &State) -> Vec<(Command, Duration)> {
+    [declarations(state).commands, movable::declarations(state).commands].concat()
 }

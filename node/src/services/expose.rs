@@ -14,6 +14,7 @@ use pontoon_store::model::object::{Endpoint, Network};
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::{Member, attach};
 
+/// Returns this host's link to a network, with the link's endpoint.
 fn own_link(member: &Member, network: NetworkId) -> Option<(HostLink, Endpoint)> {
     let state = member.store().state();
     let link = state.host_links.get(&(network, member.node()))?;
@@ -31,33 +32,52 @@ pub(crate) async fn set(
 ) -> Result<(), DaemonError> {
     let _linking = member.own.services.linking.lock().await;
     end_unused_link(member, network.id).await?;
-    let (old, exposes) = (own_link(member, network.id), exposure.is_some());
+
+    let old = own_link(member, network.id);
+    let exposes = exposure.is_some();
     if old.is_none() && exposes {
+        // The check needs the present routes of the host, which a pass reads.
         member.reconciler.begin_pass_over(vec![Mark::Host]).await?.report().await?;
         check_routes(network, &member.reconciler.status().borrow().facts)?;
         check_port(&member.view(), network.id, member.node())?;
     }
-    let write = async |exposure| {
-        let (node, ifname) = (member.node(), names.host_link(network.vni));
-        member.propose(Command::ExposeHost(ExposeHost { network: network.id, node, ifname, exposure }), origin).await?;
-        end_unused_link(member, network.id).await
-    };
-    write(exposure).await?;
-    let made = carry_out(member, network).await;
-    if made.is_err() && exposes {
-        write(old.and_then(|(link, _)| link.exposure)).await?;
+
+    write_exposure(member, names, network, exposure, origin).await?;
+    let applied = wait_for_kernel(member, network).await;
+    if applied.is_err() && exposes {
+        let former = old.and_then(|(link, _)| link.exposure);
+        write_exposure(member, names, network, former, origin).await?;
     }
-    made
+    applied
 }
 
-async fn carry_out(member: &Member, network: &Network) -> Result<(), DaemonError> {
+/// Writes the exposure of this host to the log, and ends the link if it is then unused.
+async fn write_exposure(
+    member: &Member,
+    names: &KernelNames,
+    network: &Network,
+    exposure: Option<Exposure>,
+    origin: Option<&Origin>,
+) -> Result<(), DaemonError> {
+    let ifname = names.host_link(network.vni);
+    let command = Command::ExposeHost(ExposeHost { network: network.id, node: member.node(), ifname, exposure });
+    member.propose(command, origin).await?;
+
+    end_unused_link(member, network.id).await
+}
+
+/// Waits for a pass over this host's link, and returns an error if the pass could not set up the link.
+async fn wait_for_kernel(member: &Member, network: &Network) -> Result<(), DaemonError> {
     let Some((_, endpoint)) = own_link(member, network.id) else { return Ok(()) };
     let report = member.reconciler.pass_for([endpoint.id]).await?;
-    let rules = report.failures.iter().find(|failure| failure.scope == Scope::Services).map(ToString::to_string);
-    let problem = rules.or_else(|| report.problem_of(endpoint.id, network.vni, false));
-    let Some(problem) = problem.or_else(|| report.tunnel_problem(&member.store().state(), &endpoint)) else {
-        return Ok(());
-    };
+
+    let failed_rules = report.failures.iter().find(|failure| failure.scope == Scope::Services);
+    let problem = failed_rules
+        .map(ToString::to_string)
+        .or_else(|| report.problem_of(endpoint.id, network.vni, false))
+        .or_else(|| report.tunnel_problem(&member.store().state(), &endpoint));
+    let Some(problem) = problem else { return Ok(()) };
+
     let message = format!("cannot set up this host on network {}: {problem}", network.name);
     Err(DaemonError::new(ErrorKind::Kernel, message, "run pontoon doctor"))
 }

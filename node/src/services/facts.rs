@@ -1,13 +1,14 @@
 //! Gathers the [`ServiceFacts`], and requests a pass when they change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pontoon_rules::dns::Observation;
 use pontoon_rules::services::{ContainerLabels, ServiceFacts, running_containers};
 use pontoon_store::model::id::EndpointId;
-use pontoon_store::model::object::{Network, Sandbox};
+use pontoon_store::model::object::{Endpoint, Network, Sandbox};
 use pontoon_store::model::port::Port;
+use pontoon_store::model::state::State;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -20,42 +21,54 @@ use crate::periodic::changed;
 
 /// Interval of the rounds without an event. A round tries the taken ports again.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Least time between two rounds, and the interval of looks for the namespace of a starting container.
+/// Least time between two rounds, and the interval of the polls for the namespace of a starting container.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Time after which a container no longer counts as starting.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Result of a round: for each port that this node must publish, true if the daemon holds the port. `None`: no round yet.
+/// Result of a round: for each port that this node must publish, true if the daemon holds the port. `None`: no round
+/// yet.
 pub(super) type Round = Option<BTreeMap<Port, bool>>;
 
+/// Gathers the facts forever, and sends the result of each round.
 pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sender<Round>) {
-    let (mut applied, mut observed) = (member.changes(), resolver.observations());
-    let (mut ports, mut starting, mut was_needed, mut has_labels) =
-        (Ports::default(), Starting::default(), true, false);
+    let mut applied = member.changes();
+    let mut observed = resolver.observations();
+    let mut ports = Ports::default();
+    let mut starting = Starting::default();
+    let mut was_needed = true;
+    let mut has_labels = false;
+    // `has_labels` must also reflect an observation from before this task.
     observed.mark_changed();
+
     loop {
         applied.borrow_and_update();
-        let (is_needed, has_objects) = {
+        let has_objects;
+        let is_needed;
+        {
             let state = member.state();
-            let has_objects = !state.services.is_empty()
-                || !state.host_links.is_empty()
-                || !state.movables.is_empty()
-                || !state.rules.is_empty()
-                || state.networks.values().any(Network::is_policed);
-            (has_labels || has_objects || !state.workloads.is_empty(), has_objects)
-        };
+            has_objects = has_objects_with_rules(&state);
+            is_needed = has_labels || has_objects || !state.workloads.is_empty();
+        }
+
         // Names need these facts also without a service.
         let basic = ServiceFacts { doubts: member.doubts(), ..ServiceFacts::default() };
-        if is_needed || std::mem::replace(&mut was_needed, false) {
-            was_needed = is_needed;
+
+        // One more round follows the end of the need: it releases the ports, and wakes the other loops.
+        if is_needed || was_needed {
             let wanted = ports::wanted(&member.state(), member.node());
             let held = ports.hold(wanted);
-            let taken: BTreeSet<Port> = held.iter().filter(|(_, is_held)| !**is_held).map(|(port, _)| *port).collect();
+            let taken = held.iter().filter(|(_, is_held)| !**is_held).map(|(port, _)| *port).collect();
+
             let containers = observed.borrow().as_deref().map(running_containers);
-            let (node, dead, fences) = (Some(member.node()), member.dead_hosts(), member.own.services.fences());
-            let mut facts = ServiceFacts { node, dead, taken, containers, fences, ..basic.clone() };
+            let dead = member.dead_hosts();
+            let fences = member.own.services.fences();
+            let mut facts =
+                ServiceFacts { node: Some(member.node()), dead, taken, containers, fences, ..basic.clone() };
             facts.sandboxes = starting.sandboxes(member, &facts).await;
-            if member.own.services.set_facts(if is_needed { facts } else { basic }) && has_objects {
+
+            let has_changed = member.own.services.set_facts(if is_needed { facts } else { basic });
+            if has_changed && has_objects {
                 // The loop ends only with the member.
                 let _ = member.reconciler.begin_pass_over(Vec::new()).await;
             }
@@ -63,12 +76,14 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
         } else {
             member.own.services.set_facts(basic);
         }
+        was_needed = is_needed;
+
         sleep(PAUSE).await;
         tokio::select! {
             biased;
             _ = observed.changed() => {
-                let look = observed.borrow().clone().unwrap_or_default();
-                has_labels = concerns_pontoon(&look);
+                let observation = observed.borrow().clone().unwrap_or_default();
+                has_labels = concerns_pontoon(&observation);
             }
             () = changed(&mut applied) => {}
             () = member.own.services.changed.notified() => {}
@@ -77,31 +92,57 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
     }
 }
 
+/// Returns whether the cluster has objects whose kernel rules depend on the facts.
+fn has_objects_with_rules(state: &State) -> bool {
+    !state.services.is_empty()
+        || !state.host_links.is_empty()
+        || !state.movables.is_empty()
+        || !state.rules.is_empty()
+        || state.networks.values().any(Network::is_policed)
+}
+
+/// Returns whether a container of the engine has labels for Pontoon.
 fn concerns_pontoon(observed: &Observation) -> bool {
     let mut all = observed.inspected.values().map(|inspected| &inspected.labels);
     all.any(|labels| !labels.inherited.is_empty() || ContainerLabels::concern_pontoon(&labels.effective))
 }
 
-/// Namespaces of the containers that the cluster has not placed yet, by their files, with the time of the first look.
-/// The engine names the file before the file is a namespace. A container needs its tables before its first packet.
+/// Containers that the cluster has not placed yet. A container needs its tables before its first packet.
 #[derive(Default)]
-struct Starting(BTreeMap<String, (Instant, Option<Sandbox>)>);
+struct Starting {
+    /// Namespaces, by their files.
+    namespaces: BTreeMap<String, StartingNamespace>,
+}
+
+/// Namespace of a starting container.
+struct StartingNamespace {
+    /// Time of the first attempt to open the namespace.
+    since: Instant,
+    /// `None`: the file is no namespace yet. The engine names the file earlier.
+    sandbox: Option<Sandbox>,
+}
 
 impl Starting {
+    /// Returns whether a namespace is expected to appear soon.
     fn is_waiting(&self) -> bool {
-        self.0.values().any(|(since, sandbox)| sandbox.is_none() && since.elapsed() < START_TIMEOUT)
+        self.namespaces.values().any(|known| known.sandbox.is_none() && known.since.elapsed() < START_TIMEOUT)
     }
 
+    /// Returns the namespaces of the starting containers, as far as the namespaces exist.
     async fn sandboxes(&mut self, member: &Member, facts: &ServiceFacts) -> BTreeMap<EndpointId, Sandbox> {
         let files = unplaced(member, facts);
-        self.0.retain(|known, _| files.values().any(|netns| netns == known));
+        self.namespaces.retain(|known, _| files.values().any(|netns| netns == known));
+
         let mut found = BTreeMap::new();
         for (id, netns) in files {
-            let (_, sandbox) = self.0.entry(netns.clone()).or_insert((Instant::now(), None));
-            if sandbox.is_none() {
-                *sandbox = spawn_blocking(move || kernel::sandbox(&netns).ok()).await.ok().flatten();
+            let unopened = StartingNamespace { since: Instant::now(), sandbox: None };
+            let namespace = self.namespaces.entry(netns.clone()).or_insert(unopened);
+            if namespace.sandbox.is_none() {
+                namespace.sandbox = spawn_blocking(move || kernel::sandbox(&netns).ok()).await.ok().flatten();
             }
-            found.extend(sandbox.clone().map(|sandbox| (id, sandbox)));
+            if let Some(sandbox) = &namespace.sandbox {
+                found.insert(id, sandbox.clone());
+            }
         }
         found
     }
@@ -112,9 +153,18 @@ fn unplaced(member: &Member, facts: &ServiceFacts) -> BTreeMap<EndpointId, Strin
     let view = member.view();
     let mut joined = member.own.joined(&view);
     let unplaced = view.endpoints_of_node(member.node()).filter(|endpoint| endpoint.is_up() && !endpoint.is_placed());
-    let files = unplaced.filter_map(|endpoint| {
-        let reported = || Some(facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?.netns.clone());
-        Some((endpoint.id, joined.remove(&endpoint.id).or_else(reported)?))
-    });
-    files.collect()
+
+    let mut files = BTreeMap::new();
+    for endpoint in unplaced {
+        if let Some(netns) = joined.remove(&endpoint.id).or_else(|| observed_netns(facts, endpoint)) {
+            files.insert(endpoint.id, netns);
+        }
+    }
+    files
+}
+
+/// Returns the namespace file that the engine shows for the container of an endpoint.
+fn observed_netns(facts: &ServiceFacts, endpoint: &Endpoint) -> Option<String> {
+    let container = facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?;
+    Some(container.netns.clone())
 }

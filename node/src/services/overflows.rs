@@ -15,11 +15,12 @@ use super::facts::Round;
 use crate::kernel;
 use crate::member::Member;
 
-/// Least interval of the looks.
+/// Least interval of the checks.
 const PERIOD: Duration = Duration::from_secs(10);
 /// Least interval for each namespace, so that a full host spends no more time than a host with 50 containers.
 const PERIOD_PER_PLACE: Duration = Duration::from_millis(200);
 
+/// Checks the tables after the rounds, and sets the notes about full tables.
 pub(super) async fn run(member: &Member, names: &KernelNames, mut rounds: watch::Receiver<Round>) {
     let mut overflows = Overflows::default();
 
@@ -33,9 +34,10 @@ pub(super) async fn run(member: &Member, names: &KernelNames, mut rounds: watch:
 
         let pause = PERIOD.max(PERIOD_PER_PLACE * places.len() as u32);
         let table = names.client_table();
-        // A container can end at any time.
-        let figures =
-            places.into_iter().filter_map(move |(place, of)| Some((place, kernel::table_use(&of, &table).ok()?)));
+        // A container can end at any time. The iterator is lazy, so only the blocking thread enters the namespaces.
+        let figures = places
+            .into_iter()
+            .filter_map(move |(place, sandbox)| Some((place, kernel::table_use(&sandbox, &table).ok()?)));
 
         overflows.note(spawn_blocking(|| figures.collect()).await.unwrap_or_default(), wall_clock());
         member.own.services.set_notes("overflows", overflows.warnings());
@@ -52,6 +54,7 @@ fn places(member: &Member) -> BTreeMap<String, Sandbox> {
     }
 
     let endpoints = clients.iter().filter_map(|id| state.endpoints.get(id));
-    let containers = endpoints.filter_map(|own| Some((format!("container {}", own.name), own.sandbox()?.clone())));
+    let containers =
+        endpoints.filter_map(|endpoint| Some((format!("container {}", endpoint.name), endpoint.sandbox()?.clone())));
     containers.chain([("this host".to_owned(), Sandbox::host())]).collect()
 }

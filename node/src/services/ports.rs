@@ -24,15 +24,16 @@ use crate::host;
 const RESTART_TIME: Duration = Duration::from_secs(8);
 /// Time for which a taken port must be free after a start of the daemon. At a boot, its program may start later.
 const BOOT_TIME: Duration = Duration::from_secs(60);
-/// Time after which the host's addresses are read again. The look lists all interfaces.
+/// Time after which the host's addresses are read again. Each read lists all interfaces.
 const ADDRESSES_LIFE: Duration = Duration::from_secs(5);
-/// Addresses that no program uses. A socket there collides with wildcard sockets only. The second is for discarded
-/// traffic (RFC 6666).
-const ANCHORS: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(127, 80, 84, 1)), IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0x5054))];
+/// Anchor for IPv4: an address that no program uses. A socket there collides with wildcard sockets only.
+const ANCHOR_V4: Ipv4Addr = Ipv4Addr::new(127, 80, 84, 1);
+/// Anchor for IPv6, from the range for discarded traffic (RFC 6666).
+const ANCHOR_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0x5054);
 
 /// A port that selects this node.
 pub(super) struct Wanted {
+    /// Addresses of the host at which the port is published.
     addresses: HostAddresses,
     /// True if the node has reported the port as taken.
     was_taken: bool,
@@ -41,15 +42,15 @@ pub(super) struct Wanted {
 /// Returns the ports that select node `me`.
 pub(super) fn wanted(state: &State, me: NodeId) -> BTreeMap<Port, Wanted> {
     let ports: BTreeSet<Port> = wanted_ports(state, me).into_values().flatten().collect();
-    let selecting =
-        state.published().map(|(_, published)| published).filter(|published| ports.contains(&published.port));
 
-    selecting
-        .map(|published| {
+    let mut wanted = BTreeMap::new();
+    for (_, published) in state.published() {
+        if ports.contains(&published.port) {
             let was_taken = state.links_on(me).any(|link| link.taken.contains(&published.port));
-            (published.port, Wanted { addresses: published.addresses.clone(), was_taken })
-        })
-        .collect()
+            wanted.insert(published.port, Wanted { addresses: published.addresses.clone(), was_taken });
+        }
+    }
+    wanted
 }
 
 /// Addresses of a port, each with true if the daemon keeps the socket after its test.
@@ -58,21 +59,37 @@ type Claims = BTreeMap<IpAddr, bool>;
 /// Sockets that never get a connection. `None`: the address was free at its test.
 type Sockets = BTreeMap<IpAddr, Option<Socket>>;
 
+/// Returns the addresses at which to bind a port. The sockets at the anchors and at the named addresses always stay,
+/// and the sockets at the other `local` addresses only with `keeps_all`.
 fn claims(addresses: &HostAddresses, local: &[IpAddr], keeps_all: bool) -> Claims {
-    let covered = local.iter().filter(|address| addresses.covers(**address)).map(|address| (*address, keeps_all));
-    let anchored =
-        |address: &IpAddr| if address.is_unspecified() { ANCHORS[usize::from(address.is_ipv6())] } else { *address };
+    let covered = local.iter().filter(|address| addresses.covers(**address));
+    let mut claims: Claims = covered.map(|address| (*address, keeps_all)).collect();
 
-    covered.chain(addresses.listed().iter().map(|address| (anchored(address), true))).collect()
+    for address in addresses.listed() {
+        claims.insert(anchored(*address), true);
+    }
+    claims
 }
 
+/// Replaces a wildcard address with the anchor of its family.
+fn anchored(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => ANCHOR_V4.into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => ANCHOR_V6.into(),
+        named => named,
+    }
+}
+
+/// State of a wanted port.
 enum Hold {
+    /// The daemon has the port.
     Held(Sockets),
     /// The port belongs to another program, at least until this time.
     Taken(Instant),
 }
 
 impl Hold {
+    /// Tries to bind the port at all claimed addresses, and returns the next state.
     fn renewed(self, port: Port, claims: &Claims, now: Instant) -> Self {
         let (sockets, until) = match self {
             Self::Held(sockets) => (sockets, now),
@@ -81,6 +98,7 @@ impl Hold {
 
         match reserve(sockets, port, claims) {
             Ok(sockets) if now >= until => Self::Held(sockets),
+            // The port is free, but its program may return. The sockets close again.
             Ok(_) => Self::Taken(until),
             Err(_) => Self::Taken(now + RESTART_TIME),
         }
@@ -93,7 +111,7 @@ pub(super) struct Ports {
     holds: BTreeMap<Port, Hold>,
     /// Addresses of the host.
     local: Vec<IpAddr>,
-    /// Time of the latest look at these addresses.
+    /// Time of the latest listing of these addresses.
     listed: Option<Instant>,
 }
 
@@ -114,10 +132,15 @@ impl Ports {
         // Beyond this number of sockets, further ports keep only their anchors and their named addresses.
         let budget = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(files, _)| files as usize / 4);
         for (position, (port, Wanted { addresses, was_taken })) in wanted.into_iter().enumerate() {
-            let claims = claims(&addresses, &self.local, position * self.local.len() < budget);
-            let hold = before.remove(&port).unwrap_or(Hold::Taken(if was_taken { now + BOOT_TIME } else { now }));
+            let keeps_all = position * self.local.len() < budget;
+            let claims = claims(&addresses, &self.local, keeps_all);
+
+            // A new port may be held at once, unless the node has reported the port as taken.
+            let free_from = if was_taken { now + BOOT_TIME } else { now };
+            let hold = before.remove(&port).unwrap_or(Hold::Taken(free_from));
             self.holds.insert(port, hold.renewed(port, &claims, now));
         }
+
         self.holds.iter().map(|(port, hold)| (*port, matches!(hold, Hold::Held(_)))).collect()
     }
 }
@@ -143,14 +166,16 @@ fn reserve(mut sockets: Sockets, port: Port, claims: &Claims) -> io::Result<Sock
     Ok(sockets)
 }
 
-fn bind(address: IpAddr, Port { number, protocol }: Port) -> io::Result<Socket> {
-    let address = SocketAddr::new(address, number);
-    let is_tcp = protocol == Protocol::Tcp;
+/// Returns a socket that occupies the port at an address, and accepts no connection.
+fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
+    let address = SocketAddr::new(address, port.number);
+    let is_tcp = port.protocol == Protocol::Tcp;
     let socket = Socket::new(Domain::for_address(address), if is_tcp { Type::STREAM } else { Type::DGRAM }, None)?;
 
     // A floating address may come later.
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
     socket.set_recv_buffer_size(0)?;
+
     match socket.bind(&address.into()) {
         // The closed connections of a former server block the port for a minute, except for a socket with
         // SO_REUSEADDR. Only `listen` makes the kernel check such a socket against later ones; `shutdown` ends the

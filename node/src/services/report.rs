@@ -21,26 +21,26 @@ use crate::error::DaemonError;
 use crate::member::Member;
 use crate::periodic::{PERIOD, Periodic};
 
-/// The writes for services. A refusal becomes a note, and delays no other write.
-pub(super) struct Reports {
+/// Periodic task that does the writes for services. A refusal becomes a note, and delays no other write.
+pub(super) struct ServiceWriter {
     member: Arc<Member>,
     names: KernelNames,
     rounds: watch::Receiver<Round>,
     declarer: Declarer,
 }
 
-impl Periodic for Reports {
+impl Periodic for ServiceWriter {
     const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         let Some(held) = self.rounds.borrow_and_update().clone() else { return Ok(PERIOD) };
-        self.workloads().await?;
+        self.report_workloads().await?;
 
         // Without a leader, these writes would only delay the labels of the next container.
         let is_rejoining = self.member.own.services.is_rejoining.load(Ordering::Relaxed);
         if self.member.store().live_leader().is_some() && !is_rejoining {
             self.declarer.run(&self.member).await?;
-            self.links(&held).await?;
+            self.report_links(&held).await?;
         }
         Ok(PERIOD)
     }
@@ -51,36 +51,54 @@ impl Periodic for Reports {
     }
 }
 
-impl Reports {
+impl ServiceWriter {
     pub(super) fn new(member: Arc<Member>, names: KernelNames, rounds: watch::Receiver<Round>) -> Self {
         Self { member, names, rounds, declarer: Declarer::default() }
     }
 
-    async fn workloads(&self) -> Result<(), DaemonError> {
-        let (member, facts) = (&self.member, self.member.own.services.facts());
+    /// Writes the labels of the running containers, where the state has other labels.
+    async fn report_workloads(&self) -> Result<(), DaemonError> {
+        let member = &self.member;
+        let facts = member.own.services.facts();
         let due = facts.containers.as_ref().map(|running| reports(&member.state(), member.node(), running));
         let (workloads, notes) = due.unwrap_or_default();
         member.own.services.set_notes("labels", notes);
+
         for workload in workloads {
-            let written = match member.has_table() {
-                true => member.record(workload.network, Event::Labelled(workload)).await.map(drop),
-                false => member.propose(Command::ReportWorkload(workload), None).await.map(drop),
+            let failure = if member.has_table() {
+                member.record(workload.network, Event::Labelled(workload)).await.err()
+            } else {
+                member.propose(Command::ReportWorkload(workload), None).await.err()
             };
-            match written {
-                Err(error) if !error.is_over() => return Err(error),
-                _ => {}
+
+            // The endpoint may have ended in the meantime.
+            if let Some(error) = failure
+                && !error.is_over()
+            {
+                return Err(error);
             }
         }
         Ok(())
     }
 
-    async fn links(&self, held: &BTreeMap<Port, bool>) -> Result<(), DaemonError> {
-        let (member, mut notes) = (&self.member, Vec::new());
+    /// Writes the ports of this host for each network. `held` is the result of the latest round.
+    async fn report_links(&self, held: &BTreeMap<Port, bool>) -> Result<(), DaemonError> {
+        let member = &self.member;
         let mut wanted = wanted_ports(&member.store().state(), member.node());
-        member.store().state().links_on(member.node()).for_each(|link| _ = wanted.entry(link.network).or_default());
-        // The next round tries the ports that are newer than `held`.
-        for (network, ports) in wanted.iter().filter(|(_, ports)| ports.iter().all(|port| held.contains_key(port))) {
-            match self.link(*network, ports.iter().partition(|port| held[port])).await {
+        // A link without wanted ports must lose its former ports.
+        for link in member.store().state().links_on(member.node()) {
+            wanted.entry(link.network).or_default();
+        }
+
+        let mut notes = Vec::new();
+        for (network, ports) in &wanted {
+            // The next round tries the ports that are newer than `held`.
+            if !ports.iter().all(|port| held.contains_key(port)) {
+                continue;
+            }
+
+            let (open, taken) = ports.iter().copied().partition(|port| held[port]);
+            match self.report_link(*network, open, taken).await {
                 Err(error) if error.is_unanswered() => return Err(error),
                 Err(error) if !error.is_not_found() => {
                     let ports: Vec<String> = ports.iter().map(Port::to_string).collect();
@@ -89,17 +107,23 @@ impl Reports {
                 _ => {}
             }
         }
+
         member.own.services.set_notes("links", notes);
         Ok(())
     }
 
-    async fn link(
+    /// Writes the ports of one host link, and ends the link if it is unused. The daemon holds the `open` ports, and
+    /// other programs have the `taken` ports.
+    async fn report_link(
         &self,
         network: NetworkId,
-        (open, taken): (BTreeSet<Port>, BTreeSet<Port>),
+        open: BTreeSet<Port>,
+        taken: BTreeSet<Port>,
     ) -> Result<(), DaemonError> {
-        let (member, node) = (&self.member, self.member.node());
+        let member = &self.member;
+        let node = member.node();
         let _linking = member.own.services.linking.lock().await;
+
         let Some(known) = member.store().state().networks.get(&network).cloned() else { return Ok(()) };
         let old = member.store().state().host_links.get(&(network, node)).cloned();
         if old.is_none() {
@@ -107,10 +131,16 @@ impl Reports {
             member.reconciler.pass_for([]).await?;
             check_routes(&known, &member.reconciler.status().borrow().facts)?;
         }
-        if old.map(|old| (old.open, old.taken)).unwrap_or_default() != (open.clone(), taken.clone()) {
+
+        let is_reported = match old {
+            Some(old) => old.open == open && old.taken == taken,
+            None => open.is_empty() && taken.is_empty(),
+        };
+        if !is_reported {
             let ifname = self.names.host_link(known.vni);
             member.propose(Command::ReportPorts(ReportPorts { network, node, ifname, open, taken }), None).await?;
         }
+
         end_unused_link(member, network).await
     }
 }
