@@ -42,7 +42,7 @@ struct Source {
     store: Store,
     node: NodeId,
     own: Arc<LocalEndpoints>,
-    /// Revision of the tables at the latest look at the state.
+    /// Revision of the tables at the latest read of the state.
     revision: AtomicU64,
 }
 
@@ -68,15 +68,16 @@ impl StateSource for Source {
         self.own.services.facts()
     }
 
-    fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
+    fn with_state<R>(&self, read: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
         self.revision.store(self.own.containers.revision(), Ordering::Relaxed);
         let view = self.own.view(&self.store);
-        look(&view, &view.ended())
+        read(&view, &view.ended())
     }
 }
 
 /// Opens the host's kernel with the daemon's options.
-fn open_kernel(Daemon { config, .. }: &Daemon) -> Result<Linux, KernelError> {
+fn open_kernel(daemon: &Daemon) -> Result<Linux, KernelError> {
+    let config = &daemon.config;
     Ok(Linux::open(config.names())?.with_fast_path(config.fast_path).with_docker(config.docker.is_some()))
 }
 
@@ -89,29 +90,46 @@ pub(crate) fn start(
     daemon: &Daemon,
     membership: Membership,
     store: Store,
-    at_work: CarriedState,
+    carried: CarriedState,
 ) -> Result<Arc<Member>, KernelError> {
-    let in_kernel = daemon.config.names();
-    let folder = TunnelFolder::of(&daemon.config.data_dir);
-    let linux = open_kernel(daemon)?.with_tunnel_keys(folder.clone());
-    let stop = CancellationToken::new();
-    let own = at_work.own.clone();
+    let tunnel_keys = TunnelFolder::of(&daemon.config.data_dir);
+    let linux = open_kernel(daemon)?.with_tunnel_keys(tunnel_keys.clone());
+
+    let own = carried.own.clone();
     let changes = own.containers.changes();
     let source = Arc::new(Source { store: store.clone(), node: membership.node, own, revision: AtomicU64::new(0) });
-    let tasks = &daemon.tasks;
-    let (reconciler, run) =
-        reconcile::new(linux, in_kernel.clone(), source, changes, Arc::default(), tasks.task("reconcile"));
-    let run = run.not_before(at_work.reached.max(folder.confirmed(membership.cluster)));
-    let member = Arc::new(Member::new(membership, store, at_work, reconciler.clone(), stop.clone()));
-    let (opened, ending) = (member.clone(), stop.clone());
+    let (reconciler, reconcile_loop) =
+        reconcile::new(linux, daemon.config.names(), source, changes, Arc::default(), daemon.tasks.task("reconcile"));
+    // The replica can be older than the kernel, after a change of the role or a crash. The kernel must not go back.
+    let reconcile_loop = reconcile_loop.not_before(carried.reached.max(tunnel_keys.confirmed(membership.cluster)));
+
+    let stop = CancellationToken::new();
+    let member = Arc::new(Member::new(membership, store, carried, reconciler, stop.clone()));
+
+    let preparation = prepare_first_pass(member.clone());
+    let stop_loop = stop.clone();
     let reconcile = tokio::spawn(async move {
-        let prepared = async move {
-            recovered(opened.clone()).await;
-            services::backends::prepare(&opened).await;
-        };
-        ending.run_until_cancelled(prepared).await;
-        run.run(ending).await
+        stop_loop.run_until_cancelled(preparation).await;
+        // The loop also runs after a stop, because the loop returns the handle of the kernel.
+        reconcile_loop.run(stop_loop).await
     });
+
+    let mut others = spawn_for_host(daemon, &member, tunnel_keys, stop);
+    others.extend(spawn_for_containers(daemon, &member));
+    member.set_background(Background { reconcile, others });
+    Ok(member)
+}
+
+/// Starts the tasks that watch the kernel, test the network and report to the cluster.
+fn spawn_for_host(
+    daemon: &Daemon,
+    member: &Arc<Member>,
+    tunnel_keys: TunnelFolder,
+    stop: CancellationToken,
+) -> Vec<JoinHandle<()>> {
+    let names = daemon.config.names();
+    let tasks = &daemon.tasks;
+
     let foreign = ForeignSubnets::of(daemon);
     let reporter = member.clone();
     let reports = report::Reports {
@@ -124,31 +142,30 @@ pub(crate) fn start(
     let collector = attach::Collector { member: member.clone(), passes: member.reconciler.status() };
     let comparisons =
         clock::Comparisons { member: member.clone(), applied: member.store().applied(), nodes: BTreeMap::new() };
-    let switching = Switching::new(member.clone(), in_kernel.clone(), daemon.config.tunnel, folder);
-    let tunnels = TunnelTests { member: member.clone(), names: in_kernel.clone(), woken: None };
-    let mut others = vec![
+    let switching = Switching::new(member.clone(), names.clone(), daemon.config.tunnel, tunnel_keys);
+    let tunnels = TunnelTests { member: member.clone(), names: names.clone(), woken: None };
+    let reconciler = member.reconciler.clone();
+
+    vec![
         tokio::spawn(kernel::watch::mark_scopes(
-            in_kernel.clone(),
+            names.clone(),
             move |mark| reconciler.mark(mark),
             tasks.task("watch"),
-            stop.clone(),
+            stop,
         )),
-        spawn_periodic(&member, tasks.task("report"), reports),
-        spawn_periodic(&member, tasks.task("collect"), collector),
-        spawn_periodic(&member, tasks.task("clock"), comparisons),
-        spawn_periodic(&member, tasks.task("path-mtu"), path_mtu::PathProbes::new(member.clone(), in_kernel.clone())),
-        spawn_periodic(&member, tasks.task("encryption"), switching),
-        spawn_periodic(&member, tasks.task("tunnels"), tunnels),
-        tokio::spawn(probe::run(member.clone(), in_kernel.clone(), tasks.task("probe"))),
-        tokio::spawn(drops::run(member.clone(), in_kernel.clone())),
+        spawn_periodic(member, tasks.task("report"), reports),
+        spawn_periodic(member, tasks.task("collect"), collector),
+        spawn_periodic(member, tasks.task("clock"), comparisons),
+        spawn_periodic(member, tasks.task("path-mtu"), path_mtu::PathProbes::new(member.clone(), names.clone())),
+        spawn_periodic(member, tasks.task("encryption"), switching),
+        spawn_periodic(member, tasks.task("tunnels"), tunnels),
+        tokio::spawn(probe::run(member.clone(), names.clone(), tasks.task("probe"))),
+        tokio::spawn(drops::run(member.clone(), names.clone())),
         tokio::spawn(hosts::run(member.clone(), daemon.slot.clone())),
         tokio::spawn(lost::run(member.clone(), LostNodes::read(&daemon.config.data_dir))),
         tokio::spawn(events::run(member.clone(), daemon.names.observations(), daemon.config.data_dir.join(EVENTS))),
-        tokio::spawn(services::run(member.clone(), daemon.names.clone(), in_kernel.clone(), tasks.task("services"))),
-    ];
-    others.extend(spawn_for_containers(daemon, &member));
-    member.set_background(Background { reconcile, others });
-    Ok(member)
+        tokio::spawn(services::run(member.clone(), daemon.names.clone(), names, tasks.task("services"))),
+    ]
 }
 
 /// Starts the tasks for the view and for the container engine.
@@ -181,14 +198,16 @@ fn spawn_for_containers(daemon: &Daemon, member: &Arc<Member>) -> Vec<JoinHandle
     spawned
 }
 
-/// Waits until the replica is new enough for the first pass, or until the timeouts.
-async fn recovered(member: Arc<Member>) {
+/// Waits until the replica is new enough for the first pass, or until the timeouts. Then reads the facts for the pass.
+async fn prepare_first_pass(member: Arc<Member>) {
     let store = member.store();
     store.recovered(RECOVERY_TIMEOUT).await;
     if may_have_missed_a_switch(&member.state(), member.node()) {
         // Without a majority, containers must still get their networks.
         let _ = store.read_barrier(RECOVERY_TIMEOUT).await;
     }
+
+    services::backends::prepare(&member).await;
 }
 
 /// Repeats a periodic task until the member stops.

@@ -8,23 +8,29 @@ use tokio::time::Instant;
 /// Backoff for each input whose latest attempt failed. A changed input is a new key, so its first attempt has no delay.
 #[derive(Debug)]
 pub(crate) struct Backoff<K> {
+    /// Delay after the first failure.
     first: Duration,
-    most: Duration,
+    /// Maximum delay.
+    max: Duration,
     failures: BTreeMap<K, Failure>,
 }
 
+/// Latest failure of an input.
 #[derive(Debug)]
 struct Failure {
+    /// Text of the error.
     why: String,
+    /// Delay after this failure.
     pause: Duration,
+    /// End of the delay.
     due: Instant,
 }
 
 impl<K: Ord> Backoff<K> {
     /// Creates a backoff. The delay begins with `first`, doubles with each failure of the same input, and is limited to
-    /// `most`.
-    pub(crate) fn new(first: Duration, most: Duration) -> Self {
-        Self { first, most, failures: BTreeMap::new() }
+    /// `max`.
+    pub(crate) fn new(first: Duration, max: Duration) -> Self {
+        Self { first, max, failures: BTreeMap::new() }
     }
 
     /// Returns the latest error of an input if the delay after this error has not ended. `None`: the input may be
@@ -33,11 +39,14 @@ impl<K: Ord> Backoff<K> {
         self.failures.get(input).filter(|failure| now < failure.due).map(|failure| failure.why.as_str())
     }
 
-    /// Records a failure, and returns the delay. After a `passing` failure, which can end by itself, the delay is
+    /// Records a failure, and returns the delay. After a transient failure, which can end by itself, the delay is
     /// always `first`.
-    pub(crate) fn failed(&mut self, input: K, why: String, passing: bool, now: Instant) -> Duration {
-        let before = self.failures.get(&input).map(|failure| failure.pause).filter(|_| !passing);
-        let pause = before.map_or(self.first, |pause| (pause * 2).min(self.most));
+    pub(crate) fn failed(&mut self, input: K, why: String, is_transient: bool, now: Instant) -> Duration {
+        let pause = match self.failures.get(&input) {
+            Some(previous) if !is_transient => (previous.pause * 2).min(self.max),
+            _ => self.first,
+        };
+
         self.failures.insert(input, Failure { why, pause, due: now + pause });
         pause
     }

@@ -5,7 +5,7 @@ pub mod manual;
 pub mod units;
 pub(crate) mod value;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::{env, fmt, fs, io};
 
@@ -39,6 +39,12 @@ const DEFAULT_METRICS_PORT: u16 = DEFAULT_PEER_PORT + 2;
 /// Default socket of Docker's API.
 const DOCKER_SOCKET: &str = "/run/docker.sock";
 
+/// Maximum length of the namespace's name, in bytes.
+const MAX_NETNS_NAME: usize = 200;
+
+/// Maximum length of an interface's name, in bytes. IFNAMSIZ is 16 with the closing zero (linux/if.h).
+const MAX_INTERFACE_NAME: usize = 15;
+
 /// All arguments of `pontoond`.
 #[derive(Debug, Parser)]
 #[command(name = "pontoond", version, about = "Pontoon's daemon: one on each host")]
@@ -63,18 +69,18 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Parses the arguments and the environment of this process, and exits after an error. An empty variable sets nothing.
+    /// Parses the arguments and the environment of this process, and exits after an error. An empty variable sets
+    /// nothing.
     pub fn of_process() -> Self {
-        let is_empty = |name| env::var(name).is_ok_and(|value| trimmed(&value).is_empty());
-        let command = Self::command().mut_args(|option| {
-            if option.get_env().map(ToOwned::to_owned).is_some_and(is_empty) {
-                option.env(None::<&str>)
-            } else {
-                option
-            }
-        });
+        let command = Self::command().mut_args(ignore_empty_variable);
         Self::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
     }
+}
+
+/// Detaches an option from its environment variable, if the variable is empty.
+fn ignore_empty_variable(option: clap::Arg) -> clap::Arg {
+    let value = option.get_env().and_then(|name| env::var(name).ok());
+    if value.is_some_and(|value| trimmed(&value).is_empty()) { option.env(None::<&str>) } else { option }
 }
 
 /// The command line of `pontoond`.
@@ -279,8 +285,13 @@ impl fmt::Display for Config {
             ("log_format", Some(format!("{:?}", self.log_format).to_lowercase())),
             ("log_level", Some(self.log_level.clone())),
         ];
-        let mut set = options.into_iter().filter_map(|(key, value)| Some((key, toml::Value::String(value?))));
-        set.try_for_each(|(key, value)| writeln!(f, "{key} = {value}"))
+
+        for (key, value) in options {
+            if let Some(value) = value {
+                writeln!(f, "{key} = {}", toml::Value::String(value))?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -332,17 +343,19 @@ pub fn load(command_line: CommandLine) -> Result<Config, ConfigError> {
 }
 
 fn read_file(path: &Path) -> Result<Options, ConfigError> {
-    let unread = |source| ConfigError::Read { path: path.into(), source };
-    let bytes = fs::read(path).map_err(unread)?;
-    let text = text(&bytes).map_err(|error| unread(io::Error::new(io::ErrorKind::InvalidData, error)))?;
+    let read_error = |source| ConfigError::Read { path: path.into(), source };
+    let bytes = fs::read(path).map_err(read_error)?;
+    let text = text(&bytes).map_err(|error| read_error(io::Error::new(io::ErrorKind::InvalidData, error)))?;
+
     toml::from_str(&text).map_err(|source| ConfigError::Parse { path: path.into(), source: Box::new(source) })
 }
 
+/// Combines the flags and variables in `given` with the file and the defaults, and checks the result.
 fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
     let config = Config {
         data_dir: given.data_dir.or(file.data_dir).map_or_else(|| "/var/lib/pontoon".into(), value::path),
         socket: socket_path(given.socket.or(file.socket), "/run/pontoon/pontoon.sock"),
-        listen: given.listen.or(file.listen).unwrap_or_else(|| ([0u16; 8], DEFAULT_PEER_PORT).into()),
+        listen: given.listen.or(file.listen).unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, DEFAULT_PEER_PORT).into()),
         vxlan_port: given.vxlan_port.or(file.vxlan_port).unwrap_or(DEFAULT_VXLAN_PORT),
         tunnel: TunnelOptions {
             port: given.tunnel_port.or(file.tunnel_port).unwrap_or(DEFAULT_TUNNEL_PORT),
@@ -358,6 +371,7 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
         log_format: given.log_format.or(file.log_format).unwrap_or_default(),
         log_level: log_level(given.log_level.or(file.log_level))?,
     };
+
     check(&config)?;
     Ok(config)
 }
@@ -365,15 +379,20 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
 /// Returns the path of a socket. The path may be written as an address for clients.
 fn socket_path(given: Option<PathBuf>, default: &str) -> PathBuf {
     let path = given.map_or_else(|| default.into(), value::path);
-    path.to_str().and_then(|text| text.strip_prefix("unix://")).map(PathBuf::from).unwrap_or(path)
+    match path.to_str().and_then(|text| text.strip_prefix("unix://")) {
+        Some(bare) => bare.into(),
+        None => path,
+    }
 }
 
+/// Returns the sockets for Docker. Instead of a path, `socket` may be `off`, or `on` for the default socket.
 fn docker(socket: Option<PathBuf>, plugin: Option<PathBuf>) -> Option<DockerConfig> {
     let plugin = socket_path(plugin, "/run/docker/plugins/pontoon.sock");
     let socket = socket_path(socket, DOCKER_SOCKET);
 
     match switch(&socket.to_string_lossy()) {
-        Ok(on) => on.then(|| DockerConfig { socket: DOCKER_SOCKET.into(), plugin }),
+        Ok(true) => Some(DockerConfig { socket: DOCKER_SOCKET.into(), plugin }),
+        Ok(false) => None,
         Err(_) => Some(DockerConfig { socket, plugin }),
     }
 }
@@ -409,13 +428,17 @@ fn page(given: Option<String>) -> Result<Option<PageConfig>, ConfigError> {
     let Some(value) = given else {
         return Ok(Some(PageConfig { address: (Ipv4Addr::LOCALHOST, DEFAULT_PAGE_PORT).into(), given: false }));
     };
+
     let why = "use an address and a port, such as 127.0.0.1:7301, or off";
-    Ok(address("page", value, DEFAULT_PAGE_PORT, why)?.map(|address| PageConfig { address, given: true }))
+    let listen = address("page", value, DEFAULT_PAGE_PORT, why)?;
+    Ok(listen.map(|address| PageConfig { address, given: true }))
 }
 
 fn metrics(given: Option<String>) -> Result<Option<SocketAddr>, ConfigError> {
+    let Some(value) = given else { return Ok(None) };
+
     let why = "use an address and a port, such as 127.0.0.1:7302, or off";
-    given.map_or(Ok(None), |value| address("metrics", value, DEFAULT_METRICS_PORT, why))
+    address("metrics", value, DEFAULT_METRICS_PORT, why)
 }
 
 /// Returns the address and the port in a value. `on` stands for loopback, and `off` for no address.
@@ -426,7 +449,8 @@ fn address(
     why: &'static str,
 ) -> Result<Option<SocketAddr>, ConfigError> {
     match switch(&value) {
-        Ok(on) => Ok(on.then(|| (Ipv4Addr::LOCALHOST, port).into())),
+        Ok(true) => Ok(Some((Ipv4Addr::LOCALHOST, port).into())),
+        Ok(false) => Ok(None),
         Err(_) => value::socket_address(&value, port).map(Some).ok_or(ConfigError::Value { option, value, why }),
     }
 }
@@ -435,14 +459,20 @@ fn log_level(given: Option<String>) -> Result<String, ConfigError> {
     let given = given.filter(|text| !text.trim().is_empty());
     let Some(value) = given else { return Ok(DEFAULT_LOG_LEVEL.into()) };
 
+    if let Some(level) = value::log_level(&value) {
+        return Ok(level);
+    }
+
     // The filter takes an unknown word for the only source to log. The default keeps the other sources.
-    let with_default = || EnvFilter::try_new(&value).is_ok().then(|| format!("{DEFAULT_LOG_LEVEL},{value}"));
-    let level = value::log_level(&value).or_else(with_default);
-    level.ok_or(ConfigError::Value { option: "log-level", value, why: LOG_LEVEL_HINT })
+    if EnvFilter::try_new(&value).is_ok() {
+        return Ok(format!("{DEFAULT_LOG_LEVEL},{value}"));
+    }
+    Err(ConfigError::Value { option: "log-level", value, why: LOG_LEVEL_HINT })
 }
 
 fn check(config: &Config) -> Result<(), ConfigError> {
     let refuse = |option, value: &dyn ToString, why| Err(ConfigError::Value { option, value: value.to_string(), why });
+
     if config.vxlan_port == 0 {
         return refuse("vxlan-port", &config.vxlan_port, "use a port from 1 to 65535");
     }
@@ -453,18 +483,19 @@ fn check(config: &Config) -> Result<(), ConfigError> {
             "use a port from 1 to 65534: the tunnels also need the next port",
         );
     }
-    if let Some(address) =
-        config.tunnel.public_addr.filter(|address| address.is_unspecified() || address.is_multicast())
+    if let Some(address) = config.tunnel.public_addr
+        && (address.is_unspecified() || address.is_multicast())
     {
         return refuse("tunnel-addr", &address, "use an address that the other hosts can send to");
     }
-    if !is_plain_name(&config.netns, 200) {
+
+    if !is_plain_name(&config.netns, MAX_NETNS_NAME) {
         return refuse("netns", &config.netns, "use a file name of letters, digits, '.', '_' and '-'");
     }
-    // IFNAMSIZ is 16 with the closing zero (linux/if.h).
-    if !is_plain_name(&config.gateway_bridge, 15) {
+    if !is_plain_name(&config.gateway_bridge, MAX_INTERFACE_NAME) {
         return refuse("gateway-bridge", &config.gateway_bridge, "use an interface name of at most 15 bytes");
     }
+
     match config.egress_subnet {
         Some(IpNet::V4(net)) if net.trunc() == net && (8..=28).contains(&net.prefix_len()) => Ok(()),
         Some(net) => refuse("egress-subnet", &net, "use an IPv4 prefix of /8 to /28 without host bits"),
@@ -472,9 +503,10 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
 }
 
-fn is_plain_name(name: &str, max: usize) -> bool {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-    !name.is_empty() && name.len() <= max && !name.starts_with('.') && name.bytes().all(plain)
+/// Returns whether a name is safe as the name of a file or an interface.
+fn is_plain_name(name: &str, max_bytes: usize) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    !name.is_empty() && name.len() <= max_bytes && !name.starts_with('.') && name.bytes().all(is_plain)
 }
 
 #[cfg(test)]

@@ -21,8 +21,6 @@ use crate::identity::DataDir;
 use crate::kernel::NeighbourLimits;
 use crate::member::Member;
 
-type Renewing = parking_lot::Mutex<Option<AbortHandle>>;
-
 /// Daemon, inside or outside a cluster.
 #[derive(Debug)]
 pub struct Daemon {
@@ -48,7 +46,8 @@ pub struct Daemon {
     pub(crate) data: Mutex<DataDir>,
     member: RwLock<Option<Arc<Member>>>,
     /// Task that renews this member's certificate.
-    renewal: Renewing,
+    renewal: parking_lot::Mutex<Option<AbortHandle>>,
+    /// Set once the daemon knows whether it is a member.
     settled: SetOnce<()>,
     /// Answer to all requests, if the data folder is a copy of another host's folder.
     copy: SetOnce<DaemonError>,
@@ -67,7 +66,7 @@ impl Daemon {
             names: Arc::default(),
             data: Mutex::new(data),
             member: RwLock::new(None),
-            renewal: Renewing::default(),
+            renewal: parking_lot::Mutex::default(),
             settled: SetOnce::new(),
             copy: SetOnce::new(),
             restart: CancellationToken::new(),
@@ -89,7 +88,10 @@ impl Daemon {
 
     /// Returns an error if the data folder is a copy of another host's folder.
     pub(crate) fn check_original(&self) -> Result<(), DaemonError> {
-        self.copy.get().cloned().map_or(Ok(()), Err)
+        match self.copy.get() {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Records that the data folder is a copy, until the process ends.
@@ -112,11 +114,12 @@ impl Daemon {
 
     /// Returns this node's name in its cluster, or the host name outside a cluster.
     pub(crate) fn name(&self) -> String {
-        let named = |member: &Member| {
-            let state = member.store().state();
-            state.nodes.get(&member.node()).map(|node| node.name.clone())
-        };
-        self.try_member().and_then(|member| named(&member)).or_else(|| host::name().ok()).unwrap_or_default()
+        if let Some(member) = self.try_member()
+            && let Some(node) = member.store().state().nodes.get(&member.node())
+        {
+            return node.name.clone();
+        }
+        host::name().unwrap_or_default()
     }
 
     /// Waits until the daemon knows whether it is a member. After a start, the daemon needs a moment to resume its

@@ -94,6 +94,7 @@ impl From<DaemonError> for Status {
         if !error.hint.is_empty() {
             metadata.insert("hint".to_owned(), error.hint);
         }
+
         let details = ErrorDetails::with_error_info(error.kind.as_str(), DOMAIN, metadata);
         Self::with_error_details(error.kind.code(), error.message, details)
     }
@@ -122,10 +123,7 @@ impl From<ProposeError> for DaemonError {
                 Self::new(ErrorKind::NotHeard, message, NOT_HEARD_HINT)
             }
             ProposeError::TooLarge { .. } => Self::new(Reason::TooLarge, message, "use a smaller request"),
-            ProposeError::NotFeature { .. } => {
-                Self::new(ErrorKind::FeatureLevel, message, "pontoon node ls shows every node's version")
-            }
-            ProposeError::NotUnderstood { .. } => {
+            ProposeError::NotFeature { .. } | ProposeError::NotUnderstood { .. } => {
                 Self::new(ErrorKind::FeatureLevel, message, "pontoon node ls shows every node's version")
             }
             ProposeError::DiskFull { .. } => {
@@ -166,6 +164,7 @@ impl From<WatchError> for DaemonError {
                 (ErrorKind::ShuttingDown, hint)
             }
         };
+
         Self::new(kind, error.to_string(), hint)
     }
 }

@@ -1,6 +1,6 @@
 //! Facts about this host that need no netlink.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 use ipnet::IpNet;
@@ -19,6 +19,7 @@ pub fn name() -> Result<String, DaemonError> {
         let message = format!("cannot read the name of this host: {why}");
         DaemonError::new(Reason::InvalidName, message, "set the name of the node with --name")
     };
+
     let name = gethostname().map_err(|error| failed(error.to_string()))?;
     let name = name.into_string().map_err(|name| failed(format!("{name:?} is not text")))?;
     Ok(name.split('.').next().unwrap_or_default().to_owned())
@@ -26,12 +27,15 @@ pub fn name() -> Result<String, DaemonError> {
 
 /// Returns the source address of packets from this host to `peer`.
 pub fn source_address(peer: SocketAddr) -> Result<IpAddr, DaemonError> {
-    let unspecified: SocketAddr = if peer.is_ipv4() { ([0u8; 4], 0).into() } else { ([0u16; 8], 0).into() };
+    let unspecified: SocketAddr =
+        if peer.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
+
     // Connecting a UDP socket only looks up the route and sends nothing.
     let address = UdpSocket::bind(unspecified).and_then(|socket| {
         socket.connect(peer)?;
         socket.local_addr()
     });
+
     address.map(|address| address.ip()).map_err(|error| {
         let message = format!("cannot determine the address of this host on the way to {peer}: {error}");
         DaemonError::new(Reason::InvalidNodeAddress, message, "set the address with --advertise")
@@ -44,6 +48,7 @@ pub fn require_local(address: IpAddr) -> Result<(), DaemonError> {
     if local.iter().any(|known| known.address.addr() == address) {
         return Ok(());
     }
+
     let usable = local.iter().filter(|known| known.is_reachable());
     let usable: Vec<String> = usable.map(|known| known.address.addr().to_string()).collect();
     let message = format!("the data address {address} is not an address of this host");
@@ -59,19 +64,22 @@ pub fn interface_addresses() -> Result<Vec<HostAddress>, DaemonError> {
     let interfaces = getifaddrs().map_err(|error| {
         DaemonError::new(ErrorKind::Kernel, format!("cannot list this host's addresses: {error}"), "")
     })?;
-    let address = |found: InterfaceAddress| {
-        let address = ip(found.address?)?;
-        // Without a mask, the subnet contains only the address.
-        let mask = found.netmask.and_then(ip);
-        let address = mask.and_then(|mask| IpNet::with_netmask(address, mask).ok()).unwrap_or_else(|| address.into());
-        Some(HostAddress {
-            address,
-            up: found.flags.contains(InterfaceFlags::IFF_UP),
-            bridge: Path::new("/sys/class/net").join(&found.interface_name).join("bridge").exists(),
-            interface: found.interface_name,
-        })
-    };
-    Ok(interfaces.filter_map(address).collect())
+    Ok(interfaces.filter_map(host_address).collect())
+}
+
+/// Converts an entry of `getifaddrs`. `None`: the entry has no IP address.
+fn host_address(entry: InterfaceAddress) -> Option<HostAddress> {
+    let address = ip(entry.address?)?;
+    // Without a mask, the subnet contains only the address.
+    let mask = entry.netmask.and_then(ip);
+    let address = mask.and_then(|mask| IpNet::with_netmask(address, mask).ok()).unwrap_or_else(|| address.into());
+
+    Some(HostAddress {
+        address,
+        up: entry.flags.contains(InterfaceFlags::IFF_UP),
+        bridge: Path::new("/sys/class/net").join(&entry.interface_name).join("bridge").exists(),
+        interface: entry.interface_name,
+    })
 }
 
 #[cfg(test)]

@@ -56,6 +56,7 @@ use thiserror::Error;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
@@ -74,6 +75,9 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum time to wait for a data folder that is in use.
 const FOLDER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Delay between two attempts to lock the data folder.
+const FOLDER_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Errors that end the daemon.
 #[derive(Debug, Error)]
@@ -141,16 +145,21 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
     let stop = CancellationToken::new();
     let slot = StoreSlot::new(host::name().unwrap_or_default(), data.key().clone(), wall_clock);
     let daemon = Arc::new(Daemon::new(config, data, slot.clone(), stop.clone()));
-    let (admins, of_admins) = mpsc::channel(serve::ADMINS);
-    let serving = PeerServer::with_admins(slot, admins).serve(peer, stop.clone().cancelled_owned());
+
+    // Remote administrators connect to the peer port, which hands their connections to the admin API.
+    let (admin_sender, remote_admins) = mpsc::channel(serve::ADMINS);
+    let serving = PeerServer::with_admins(slot, admin_sender).serve(peer, stop.clone().cancelled_owned());
     let serving = serving.map_err(|source| ServeError::Broke { listener: "peer port", source: source.into() });
-    let mut peers = tokio::spawn(shown(daemon.tasks.task("peers"), serving));
+    let mut peers = tokio::spawn(run_as_task(daemon.tasks.task("peers"), serving));
+
     // The plugin socket must be served before the member starts: a starting engine waits for the socket.
-    let mut plugins = tokio::spawn(shown(daemon.tasks.task("docker-plugin"), serve_plugin(daemon.clone(), plugin)));
+    let serving = serve_plugin(daemon.clone(), plugin);
+    let mut plugins = tokio::spawn(run_as_task(daemon.tasks.task("docker-plugin"), serving));
     lifecycle::resume(&daemon).await.map_err(|error| RunError::Resume { message: error.message, hint: error.hint })?;
     daemon.settle();
-    let serving = serve::serve_admin(daemon.clone(), admin, of_admins, stop.clone());
-    let mut admins = tokio::spawn(shown(daemon.tasks.task("admin"), serving));
+
+    let serving = serve::serve_admin(daemon.clone(), admin, remote_admins, stop.clone());
+    let mut admins = tokio::spawn(run_as_task(daemon.tasks.task("admin"), serving));
     tokio::spawn(lifecycle::copy::watch(daemon.clone()));
     tokio::spawn(http::page::run(daemon.clone(), page));
     tokio::spawn(http::metrics::run(daemon.clone(), metrics));
@@ -160,27 +169,35 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
     let (ended, reason) = tokio::select! {
         reason = stop_signal => (Ok(()), reason),
         () = daemon.restart.cancelled() => (Err(RunError::Restart), StopReason::Unknown),
-        result = &mut peers => (served(result), StopReason::Unknown),
-        result = &mut admins => (served(result), StopReason::Unknown),
-        result = &mut plugins => (served(result), StopReason::Unknown),
+        result = &mut peers => (server_result(result), StopReason::Unknown),
+        result = &mut admins => (server_result(result), StopReason::Unknown),
+        result = &mut plugins => (server_result(result), StopReason::Unknown),
     };
+
     systemd::notify(NotifyState::Stopping);
     resign(&daemon, reason).await;
     stop.cancel();
-    let drain = async {
-        for server in [admins, peers, plugins] {
+    let drained = drain([admins, peers, plugins]).await;
+    stop_member(&daemon).await;
+    ended.and(drained)
+}
+
+/// Waits until the servers have answered their pending requests, for at most [`REQUESTS_TIMEOUT`].
+async fn drain(servers: [JoinHandle<Result<(), ServeError>>; 3]) -> Result<(), RunError> {
+    let all_ended = async {
+        for server in servers {
+            // The caller may already have taken the result of a finished server, and a second await would panic.
             if !server.is_finished() {
-                served(server.await)?;
+                server_result(server.await)?;
             }
         }
         Ok::<(), RunError>(())
     };
-    let drained = tokio::time::timeout(REQUESTS_TIMEOUT, drain).await.unwrap_or_else(|_| {
+
+    tokio::time::timeout(REQUESTS_TIMEOUT, all_ended).await.unwrap_or_else(|_| {
         warn!("interrupted pending requests");
         Ok(())
-    });
-    stop_member(&daemon).await;
-    ended.and(drained)
+    })
 }
 
 async fn stop_member(daemon: &Daemon) {
@@ -206,6 +223,7 @@ fn stop_signal() -> std::io::Result<impl Future<Output = StopReason>> {
     let mut shutdown = signal(SignalKind::user_defined1())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+
     Ok(async move {
         let (name, reason) = tokio::select! {
             biased;
@@ -223,6 +241,7 @@ fn stop_signal() -> std::io::Result<impl Future<Output = StopReason>> {
 async fn resign(daemon: &Daemon, reason: StopReason) {
     let Some(member) = daemon.try_member() else { return };
     let store = member.store();
+
     if store.has_only_vote() && (reason == StopReason::Shutdown || systemd::host_shuts_down().await) {
         match store.hand_over_vote().await {
             Ok(Some(successor)) => info!(successor, "the host shuts down: handed over the only vote"),
@@ -230,6 +249,7 @@ async fn resign(daemon: &Daemon, reason: StopReason) {
             Err(error) => warn!("the host shuts down: {error}"),
         }
     }
+
     store.resign().await;
 }
 
@@ -237,15 +257,17 @@ async fn resign(daemon: &Daemon, reason: StopReason) {
 async fn serve_plugin(daemon: Arc<Daemon>, listener: Option<UnixListener>) -> Result<(), ServeError> {
     let stop = daemon.stop.clone();
     let Some(listener) = listener else {
+        // The end of a server would stop the daemon.
         stop.cancelled().await;
         return Ok(());
     };
+
     let served = docker::serve(daemon, listener, stop).await;
     served.map_err(|source| ServeError::Broke { listener: "plugin socket", source: source.into() })
 }
 
 /// Runs a server and shows it on the task board.
-async fn shown(task: Task, serving: impl Future<Output = Result<(), ServeError>>) -> Result<(), ServeError> {
+async fn run_as_task(task: Task, serving: impl Future<Output = Result<(), ServeError>>) -> Result<(), ServeError> {
     task.begin();
     serving.await
 }
@@ -256,14 +278,14 @@ async fn open_data_dir(path: &Path) -> Result<DataDir, DataDirError> {
     let end = Instant::now() + FOLDER_TIMEOUT;
     loop {
         match DataDir::open(path) {
-            Err(DataDirError::InUse { .. }) if Instant::now() < end => tokio::time::sleep(FOLDER_TIMEOUT / 40).await,
+            Err(DataDirError::InUse { .. }) if Instant::now() < end => tokio::time::sleep(FOLDER_RETRY_DELAY).await,
             result => return result,
         }
     }
 }
 
 /// Returns the error of a server that has ended. The failure of its task is only logged.
-fn served(result: Result<Result<(), ServeError>, tokio::task::JoinError>) -> Result<(), RunError> {
+fn server_result(result: Result<Result<(), ServeError>, JoinError>) -> Result<(), RunError> {
     match result {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(error.into()),

@@ -25,13 +25,15 @@ use crate::config::{Config, LogFormat};
 pub fn start(config: &Config) -> Result<(), String> {
     let filter = EnvFilter::try_new(&config.log_level)
         .map_err(|error| format!("invalid log-level {:?}: {error}; use a level such as info", config.log_level))?;
+
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| Printable(io::stderr()));
     // Disable colours, because `Printable` would replace their escape sequences.
     let builder = builder.with_ansi(false);
+
     match config.log_format {
-        LogFormat::Text => builder.map_event_format(|text| Quiet::new(text.with_ansi(false), false)).init(),
+        LogFormat::Text => builder.map_event_format(|text| Throttled::new(text.with_ansi(false), false)).init(),
         LogFormat::Json => {
-            builder.json().flatten_event(true).map_event_format(|json| Quiet::new(json, true)).init();
+            builder.json().flatten_event(true).map_event_format(|json| Throttled::new(json, true)).init();
         }
     }
     Ok(())
@@ -55,28 +57,30 @@ impl<W: Write> Write for Printable<W> {
 }
 
 /// Formats events with the inner `format`. Writes a repeated warning or error at most once a minute.
-struct Quiet<F> {
+struct Throttled<F> {
     format: F,
     /// True if the lines are JSON objects.
     json: bool,
+    /// Repetitions, by the hash of the event.
     repeats: Repeats<u64>,
 }
 
-impl<F> Quiet<F> {
+impl<F> Throttled<F> {
     fn new(format: F, json: bool) -> Self {
         Self { format, json, repeats: Repeats::default() }
     }
 }
 
-impl<S, N, F> FormatEvent<S, N> for Quiet<F>
+impl<S, N, F> FormatEvent<S, N> for Throttled<F>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
     F: FormatEvent<S, N>,
 {
     fn format_event(&self, ctx: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        // In `tracing`, the more severe level is the smaller one.
         let repeated = if *event.metadata().level() <= Level::WARN {
-            let Some(repeated) = self.repeats.count(&content(event), now()) else { return Ok(()) };
+            let Some(repeated) = self.repeats.count(&content_hash(event), now()) else { return Ok(()) };
             repeated
         } else {
             0
@@ -84,6 +88,7 @@ where
         if repeated == 0 {
             return self.format.format_event(ctx, writer, event);
         }
+
         let mut line = String::new();
         self.format.format_event(ctx, Writer::new(&mut line), event)?;
         writer.write_str(&with_count(&line, repeated, self.json))
@@ -93,20 +98,21 @@ where
 /// Returns the line with the number of suppressed repetitions.
 fn with_count(line: &str, repeated: u64, json: bool) -> String {
     let line = line.trim_end();
-    match line.strip_suffix('}').filter(|_| json) {
-        Some(object) => format!("{object},\"repeated\":{repeated}}}\n"),
-        None => format!("{line} (and {repeated} times since the last such line)\n"),
+    match line.strip_suffix('}') {
+        Some(object) if json => format!("{object},\"repeated\":{repeated}}}\n"),
+        _ => format!("{line} (and {repeated} times since the last such line)\n"),
     }
 }
 
 /// Returns a hash of an event's source location and content.
-fn content(event: &Event<'_>) -> u64 {
+fn content_hash(event: &Event<'_>) -> u64 {
     let mut hasher = ContentHasher(DefaultHasher::new());
     event.metadata().callsite().hash(&mut hasher.0);
     event.record(&mut hasher);
     hasher.0.finish()
 }
 
+/// Visitor that hashes the fields of an event.
 struct ContentHasher(DefaultHasher);
 
 impl Visit for ContentHasher {
@@ -121,11 +127,20 @@ impl Visit for ContentHasher {
 /// Returns the text without durations in seconds and milliseconds. Repeated messages often differ only in a duration.
 fn without_durations(text: &str) -> String {
     let words: Vec<&str> = text.split(' ').collect();
-    let is_unit = |word: &&str| matches!(word.trim_end_matches(|c: char| !c.is_alphanumeric()), "s" | "ms");
-    let is_duration =
-        |(at, word): &(usize, &&str)| word.parse::<f64>().is_ok() && words.get(at + 1).is_some_and(is_unit);
-    let rest = words.iter().enumerate().filter(|word| !is_duration(word)).map(|(_, word)| *word);
-    rest.collect::<Vec<_>>().join(" ")
+
+    let mut kept = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        let is_duration = word.parse::<f64>().is_ok() && words.get(at + 1).is_some_and(|next| is_time_unit(next));
+        if !is_duration {
+            kept.push(*word);
+        }
+    }
+    kept.join(" ")
+}
+
+/// Returns whether a word is `s` or `ms`, apart from the punctuation at its end.
+fn is_time_unit(word: &str) -> bool {
+    matches!(word.trim_end_matches(|c: char| !c.is_alphanumeric()), "s" | "ms")
 }
 
 #[cfg(test)]
@@ -158,7 +173,7 @@ mod tests {
         let subscriber = tracing_subscriber::fmt()
             .with_writer(move || writer.clone())
             .with_ansi(false)
-            .map_event_format(|text| Quiet::new(text, false))
+            .map_event_format(|text| Throttled::new(text, false))
             .finish();
         tracing::subscriber::with_default(subscriber, || {
             for round in 0..100 {

@@ -45,7 +45,9 @@ fn start() -> Result<(), String> {
         return manual::write(folder)
             .map_err(|error| format!("cannot write the manual pages into {}: {error}", folder.display()));
     }
+
     let config = config::load(command_line);
+    // The examination also covers an invalid configuration.
     if examine {
         return print(&runtime()?.block_on(api::stopped::examine(config)));
     }
@@ -53,13 +55,17 @@ fn start() -> Result<(), String> {
     if check_config {
         return print(format!("# The configuration is valid.\n{config}").as_bytes());
     }
+
     log::start(&config)?;
     forbid_core_files();
     raise_file_limit();
     end_on_panic();
+
+    // The first call fixes the origin of the beat that the periodic tasks share.
     pontoon_store::rt::origin();
     let runtime = runtime()?;
     let result = runtime.block_on(pontoon_node::run(config));
+
     // Tasks that still block a thread have had enough time to end.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
     match result {
@@ -95,8 +101,12 @@ fn restart() -> Result<(), String> {
     if env::var_os("LISTEN_FDS").is_some() {
         return Ok(());
     }
-    let error =
-        env::current_exe().map_or_else(|error| error, |own| Command::new(own).args(env::args_os().skip(1)).exec());
+
+    // `exec` returns only after a failure.
+    let error = match env::current_exe() {
+        Ok(program) => Command::new(program).args(env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
     Err(format!("{}: {error}", RunError::Restart))
 }
 
@@ -106,7 +116,10 @@ fn write_units(folder: &Path) -> Result<(), String> {
         let hint = "copy pontoond to /usr/local/bin, and run this copy as root";
         format!("cannot write the units into {}: {error}; {hint}", folder.display())
     })?;
-    files.iter().for_each(|file| println!("{}", file.display()));
+
+    for file in &files {
+        println!("{}", file.display());
+    }
     println!("Start the daemon: systemd-sysusers && systemctl daemon-reload && systemctl enable --now pontoond");
     Ok(())
 }

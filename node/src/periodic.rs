@@ -37,19 +37,21 @@ pub(crate) trait Periodic: Send {
 /// Runs the task forever, and reports each run to the task board. After a failed run, the next run starts when the
 /// backoff ends or the input changes. [`Periodic::wake`] has no effect during the backoff.
 pub(crate) async fn repeat<W: Periodic>(task: Task, mut work: W) {
-    let mut failures = Backoff::new(RETRY_DELAY, W::MAX_RETRY_DELAY);
+    let mut backoff = Backoff::new(RETRY_DELAY, W::MAX_RETRY_DELAY);
+
     loop {
         task.begin();
         let result = work.run().await;
         let failed = result.is_err();
         let pause = match &result {
             Ok(period) => {
-                failures.succeeded(&());
+                backoff.succeeded(&());
                 *period
             }
-            Err(error) => failures.failed((), error.to_string(), error.is_transient(), Instant::now()),
+            Err(error) => backoff.failed((), error.to_string(), error.is_transient(), Instant::now()),
         };
         task.end(result.map(drop));
+
         let due = async { if failed { work.input_changed().await } else { work.wake().await } };
         tokio::select! {
             () = sleep(pause) => {}

@@ -29,6 +29,7 @@ pub(crate) fn notify(state: NotifyState<'_>) {
 /// queries, so that a blocked runtime ends the feeding.
 pub(crate) async fn feed_watchdog(daemon: Arc<Daemon>) {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
+
     loop {
         // Takes the locks that a DNS answer needs. None of these locks waits for the disk or for a majority.
         if let Some(member) = daemon.try_member() {
@@ -44,9 +45,11 @@ pub(crate) async fn host_shuts_down() -> bool {
     if !sd_notify::booted().unwrap_or(false) {
         return false;
     }
+
     let mut command = Command::new("systemctl");
     // With the variable, systemctl would send notifications of its own.
     command.arg("is-system-running").env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
+
     let reason = match timeout(SYSTEMCTL_TIMEOUT, command.output()).await {
         Ok(Ok(output)) if !output.stdout.is_empty() => return output.stdout.trim_ascii() == b"stopping",
         Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),

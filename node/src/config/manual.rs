@@ -46,7 +46,7 @@ const EXIT_STATUS: [(&str, &str); 3] = [
 ///
 /// A folder or a file cannot be written.
 pub fn write(folder: &Path) -> io::Result<()> {
-    for (section, name, page) in [("man8", "pontoond.8", daemon()?), ("man5", "pontoon.toml.5", file()?)] {
+    for (section, name, page) in [("man8", "pontoond.8", daemon_page()?), ("man5", "pontoon.toml.5", file_page()?)] {
         let section = folder.join(section);
         fs::create_dir_all(&section)?;
         fs::write(section.join(name), page)?;
@@ -55,9 +55,10 @@ pub fn write(folder: &Path) -> io::Result<()> {
 }
 
 /// Returns pontoond(8).
-fn daemon() -> io::Result<Vec<u8>> {
+fn daemon_page() -> io::Result<Vec<u8>> {
     let mut page = Vec::new();
     Man::new(Arguments::command().long_about(format!("{ABOUT}\n\n{PRIORITY}"))).section("8").render(&mut page)?;
+
     let mut rest = Roff::new();
     list(&mut rest, "FILES", &FILES);
     list(&mut rest, "SIGNALS", &SIGNALS);
@@ -68,24 +69,28 @@ fn daemon() -> io::Result<Vec<u8>> {
 }
 
 /// Returns pontoon.toml(5).
-fn file() -> io::Result<Vec<u8>> {
+fn file_page() -> io::Result<Vec<u8>> {
     let mut page = Roff::new();
     page.control("TH", ["pontoon.toml", "5", "", concat!("pontoond ", env!("CARGO_PKG_VERSION")), ""]);
     page.control("SH", ["NAME"]).text([roman("pontoon.toml - configuration of pontoond")]);
+
     page.control("SH", ["DESCRIPTION"]);
     page.text([roman(format!("pontoond reads {DEFAULT_FILE} at its start. The format is TOML. {PRIORITY}"))]);
     page.control("PP", []).text([roman(
         "Strings are in quotation marks, and numbers are not. Unknown keys are rejected; the error names them.",
     )]);
+
     page.control("SH", ["KEYS"]);
     for option in Options::augment_args(Command::new("pontoond")).get_arguments() {
         let value = option.get_value_names().and_then(|names| names.first()).map_or("VALUE", |name| name.as_str());
         page.control("TP", []).text([bold(option.get_id().as_str()), roman(" = "), italic(value)]);
         page.text([roman(option.get_help().map(ToString::to_string).unwrap_or_default())]);
     }
+
     page.control("SH", ["EXAMPLE"]).control("EX", []);
     page.text([roman("listen = \"192.168.140.200:7300\"\nlog_format = \"json\"")]).control("EE", []);
     page.control("SH", ["SEE ALSO"]).text([roman("pontoond(8)")]);
+
     let mut bytes = Vec::new();
     page.to_writer(&mut bytes)?;
     Ok(bytes)

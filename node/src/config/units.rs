@@ -19,17 +19,20 @@ const DEFAULT_PROGRAM: &str = "/usr/local/bin/pontoond";
 /// systemd would misread the path of the program, or a file cannot be written.
 pub fn write(folder: &Path, program: &Path) -> io::Result<Vec<PathBuf>> {
     let service = service(program)?;
-    let files = [
-        ("systemd/system", "pontoond.service", service.as_str()),
-        ("systemd/system", "pontoond-docker.socket", SOCKET),
-        ("sysusers.d", "pontoon.conf", GROUP),
-    ];
-    let write = |(below, name, text): (&str, &str, &str)| {
-        let path = folder.join(below).join(name);
-        fs::create_dir_all(folder.join(below))?;
-        fs::write(&path, text).map(|()| path)
-    };
-    files.into_iter().map(write).collect()
+
+    Ok(vec![
+        write_file(&folder.join("systemd/system"), "pontoond.service", &service)?,
+        write_file(&folder.join("systemd/system"), "pontoond-docker.socket", SOCKET)?,
+        write_file(&folder.join("sysusers.d"), "pontoon.conf", GROUP)?,
+    ])
+}
+
+/// Writes a file, and creates its folder if necessary. Returns the path of the file.
+fn write_file(folder: &Path, name: &str, text: &str) -> io::Result<PathBuf> {
+    let path = folder.join(name);
+    fs::create_dir_all(folder)?;
+    fs::write(&path, text)?;
+    Ok(path)
 }
 
 /// Returns the unit of a service that starts `program`.

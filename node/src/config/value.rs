@@ -19,6 +19,9 @@ use super::{LogFormat, Switch};
 const LOG_TARGETS: [&str; 12] =
     ["pontoon", "pontoond", "openraft", "sled", "tonic", "h2", "hyper", "tower", "rustls", "axum", "aya", "rtnetlink"];
 
+/// Directives for all other sources, if a log level names only single sources.
+const OTHER_SOURCES_LEVEL: &str = "warn,openraft=error,netlink_proto=off";
+
 /// Value of an option.
 pub(super) trait FromText: Sized {
     /// Parses the value. The error is the cure.
@@ -52,7 +55,8 @@ impl FromText for IpNet {
 
 impl FromText for Switch {
     fn from_text(text: &str) -> Result<Self, String> {
-        Ok(if value::switch(text).map_err(|error| error.to_string())? { Self::On } else { Self::Off })
+        let is_on = value::switch(text).map_err(|error| error.to_string())?;
+        Ok(if is_on { Self::On } else { Self::Off })
     }
 }
 
@@ -82,6 +86,7 @@ pub(super) fn from_file<'de, D: Deserializer<'de>, T: FromText>(deserializer: D)
         toml::Value::Boolean(switch) => switch.to_string(),
         other => return Err(D::Error::custom(format!("invalid type: {}; use a text in quotes", other.type_str()))),
     };
+
     T::from_text(&text).map(Some).map_err(|cure| D::Error::custom(format!("invalid value {text:?}: {cure}")))
 }
 
@@ -101,8 +106,12 @@ pub(crate) fn socket_address(text: &str, default_port: u16) -> Option<SocketAddr
 
 /// Returns the first IPv4 address of an interface, or else its first IPv6 address that is not link-local.
 fn of_interface(name: &str) -> Option<IpAddr> {
-    let found = getifaddrs().ok()?.filter(|found| found.interface_name == name).filter_map(|found| ip(found.address?));
-    found.filter(|found| !matches!(found, IpAddr::V6(v6) if v6.is_unicast_link_local())).min_by_key(IpAddr::is_ipv6)
+    let entries = getifaddrs().ok()?.filter(|entry| entry.interface_name == name);
+    let addresses = entries.filter_map(|entry| ip(entry.address?));
+    let usable = addresses.filter(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
+
+    // `false` sorts first, and the first of several minima wins.
+    usable.min_by_key(IpAddr::is_ipv6)
 }
 
 /// Returns the IP address of a socket address.
@@ -113,28 +122,44 @@ pub(crate) fn ip(address: SockaddrStorage) -> Option<IpAddr> {
 
 /// Returns a path without invisible characters at its ends, unless a file has such a name.
 pub(super) fn path(path: PathBuf) -> PathBuf {
-    path.to_str().filter(|_| !path.exists()).map(|text| trimmed(text).into()).unwrap_or(path)
+    match path.to_str() {
+        Some(text) if !path.exists() => trimmed(text).into(),
+        _ => path,
+    }
 }
 
 /// Returns the directives of a log level. `None`: a directive is invalid, or is a word that names neither a level nor a
 /// source. The filter would take such a word for a source, and log nothing.
 pub(super) fn log_level(text: &str) -> Option<String> {
-    let level = |word: &str| {
-        let word = keyword(word).replace("warning", "warn").replace("false", "off");
-        (!word.is_empty() && word.parse::<LevelFilter>().is_ok()).then_some(word)
-    };
-    let directive = |text: &str| match text.rsplit_once('=') {
-        Some((target, word)) => {
-            Some(level(word).map_or_else(|| text.to_owned(), |level| format!("{}={level}", trimmed(target))))
-        }
-        None if LOG_TARGETS.contains(&text) || text.contains(['_', ':', '[']) => Some(text.to_owned()),
-        None => level(text),
-    };
-    let directives = text.split(',').map(trimmed).filter(|text| !text.is_empty()).map(directive);
+    let directives = text.split(',').map(trimmed).filter(|text| !text.is_empty()).map(parse_directive);
     let mut directives = directives.collect::<Option<Vec<_>>>()?;
+
     // Without a level for all sources, a mistyped source would silence the warnings, too.
-    if directives.iter().all(|directive| level(directive).is_none()) {
-        directives.insert(0, "warn,openraft=error,netlink_proto=off".to_owned());
+    if directives.iter().all(|directive| parse_level(directive).is_none()) {
+        directives.insert(0, OTHER_SOURCES_LEVEL.to_owned());
     }
-    Some(directives.join(",")).filter(|spec| EnvFilter::try_new(spec).is_ok())
+
+    let spec = directives.join(",");
+    EnvFilter::try_new(&spec).is_ok().then_some(spec)
+}
+
+/// Returns a directive in the spelling of the filter: `SOURCE=LEVEL`, a source, or a level. `None`: an unknown word.
+fn parse_directive(text: &str) -> Option<String> {
+    if let Some((target, word)) = text.rsplit_once('=') {
+        return match parse_level(word) {
+            Some(level) => Some(format!("{}={level}", trimmed(target))),
+            // The filter decides whether such a directive is valid.
+            None => Some(text.to_owned()),
+        };
+    }
+
+    let is_source = LOG_TARGETS.contains(&text) || text.contains(['_', ':', '[']);
+    if is_source { Some(text.to_owned()) } else { parse_level(text) }
+}
+
+/// Returns a level in the spelling of the filter. `None`: the word is no level.
+fn parse_level(word: &str) -> Option<String> {
+    let word = keyword(word).replace("warning", "warn").replace("false", "off");
+    let is_level = !word.is_empty() && word.parse::<LevelFilter>().is_ok();
+    is_level.then_some(word)
 }
