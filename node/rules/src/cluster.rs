@@ -1,9 +1,9 @@
 //! The other hosts, and this node's part of the cluster's state.
 //!
 //! - [`hosts`]: outages of other hosts, and the hosts to test
-//! - `local`: endpoints and networks that have interfaces on a node
+//! - [`local`]: endpoints and networks that have interfaces on a node
 //! - [`rejoin`]: differences between an old host and the cluster that was recovered without it
 
 pub mod hosts;
-pub(crate) mod local;
+pub mod local;
 pub mod rejoin;

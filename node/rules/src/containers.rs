@@ -1,9 +1,20 @@
 //! Containers and their labels, as the engine and the cluster know them. All features build on this view.
 //!
-//! - [`compose`]: labels that Docker Compose sets
-//! - [`labels`]: keys and syntax of Pontoon's labels
+//! - [`seen`]: networks and containers as an engine reports them
 //! - [`table`]: containers and addresses that this node owns
+//! - [`labels`], [`compose`]: Pontoon's labels, and the labels that Docker Compose sets
+//! - [`facts`]: facts that this node knows without the cluster
+//! - [`workloads`]: labels in the cluster's state
+//! - [`candidates`]: the containers that a selector finds, and their states
+//! - [`declarations`]: commands and warnings that labels cause
+//! - [`ineffective`]: warnings about labels without effect
 
+pub mod candidates;
 pub mod compose;
+pub mod declarations;
+pub mod facts;
+pub mod ineffective;
 pub mod labels;
+pub mod seen;
 pub mod table;
+pub mod workloads;

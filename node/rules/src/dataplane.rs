@@ -2,6 +2,7 @@
 //!
 //! - [`object`]: objects in a node's kernel
 //! - [`desired`], [`observed`]: sets of objects that the kernel should have, and has
+//! - [`naming`]: names of interfaces and tables
 //! - [`nft`]: tables, sets and elements of nftables
 //! - [`firewall`]: rules in the host's namespace
 //! - [`guard`]: source addresses that each container may use
@@ -11,12 +12,12 @@
 //! - [`probe`]: network for probes between nodes
 //! - [`path_mtu`]: largest packet size between two nodes
 
-mod describe;
 pub mod desired;
 pub mod egress;
 pub mod fast_path;
 pub mod firewall;
 pub mod guard;
+pub mod naming;
 pub mod nft;
 pub mod object;
 pub mod observed;

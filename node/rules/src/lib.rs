@@ -23,4 +23,5 @@ pub mod reconcile;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
 pub use compat::paths::*;

@@ -30,12 +30,14 @@ use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Family, Netw
 use pontoon_model::state::State;
 use proptest::prelude::*;
 
-use crate::dataplane::desired::{Desired, KernelNames, desired};
+use crate::dataplane::desired::Desired;
+use crate::dataplane::naming::KernelNames;
 use crate::dataplane::object::{BridgeUse, Ipv6, Key, Kind, Object};
 use crate::dataplane::observed::{Forwarding6, HostFacts, Observed, SandboxState};
 pub(crate) use crate::fixtures::*;
 use crate::reconcile::diff::{Step, plan};
 use crate::reconcile::drift::drift;
+use crate::reconcile::inputs::desired;
 use crate::reconcile::memory::Memory;
 
 fn want(state: &State) -> Desired {

@@ -6,13 +6,11 @@ use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::state::State;
 
-use crate::features::admission;
-
 /// Returns the endpoints of a node that have an interface: running containers, and the next spare on each of their
 /// networks.
 pub(crate) fn with_interface(state: &State, node: NodeId) -> impl Iterator<Item = &Endpoint> {
     let next = local_networks(state, node).filter_map(move |network| state.spares(network.id, node).next());
-    let next = next.filter(move |spare| refusals::has_port(state, spare.network, node));
+    let next = next.filter(move |spare| has_port(state, spare.network, node));
     state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up()).chain(next)
 }
 
@@ -27,4 +25,13 @@ pub(crate) fn local_networks(state: &State, node: NodeId) -> impl Iterator<Item 
 pub(crate) fn sharing_nodes(state: &State, node: NodeId) -> impl Iterator<Item = NodeId> {
     let endpoints = local_networks(state, node).flat_map(|network| state.endpoints_of_network(network.id));
     endpoints.filter(|endpoint| endpoint.is_up()).map(|endpoint| endpoint.node)
+}
+
+/// Maximum number of running containers of one network on one host. A bridge has 1,023 ports (`BR_PORT_BITS` of
+/// net/bridge/br_private.h), and the VXLAN device needs one.
+pub const MAX_PORTS: usize = 1_022;
+
+/// Returns whether the bridge of a network on a node has a port for one more container.
+pub fn has_port(state: &State, network: NetworkId, node: NodeId) -> bool {
+    state.endpoints_of_node(node).filter(|endpoint| endpoint.network == network && endpoint.is_up()).count() < MAX_PORTS
 }

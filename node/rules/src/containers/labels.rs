@@ -1,15 +1,15 @@
 //! Pontoon's labels (docs/labels.md).
 //!
-//! - `keys`: the list of all labels, and the cure for a wrong key
-//! - `lists`: the syntax of values with several entries
+//! - [`keys`]: the list of all labels, and the cure for a wrong key
+//! - `lists`, `allow`, `addresses`: the syntax of lists, of rules, and of movable addresses
+//! - [`values`]: the labels of a container that count
+//! - [`meaning`]: the service and the ports that the labels of a container declare
 //! - `limits`: labels that the cluster cannot use
-//! - `cluster`, `engine`: warnings about settings without effect, in the cluster's state and in this host's engine
 
-pub(crate) mod cluster;
-mod engine;
-pub(crate) mod keys;
+pub(crate) mod addresses;
+pub(crate) mod allow;
+pub mod keys;
 pub(crate) mod limits;
 pub(crate) mod lists;
-
-pub use self::engine::{ContainerSettings, engine_warnings};
-pub use self::keys::is_meant_for_pontoon;
+pub mod meaning;
+pub mod values;

@@ -1,7 +1,6 @@
 //! Objects that the cluster's state requires in this node's kernel.
 
 mod extent;
-mod naming;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +9,7 @@ use pontoon_model::log_index::LogIndex;
 use pontoon_model::object::Sandbox;
 
 pub use self::extent::Extent;
-pub use self::naming::{KernelNames, bridge_name, bridge_named, vxlan_name, vxlan_named};
-pub use crate::compat::Names;
 use crate::dataplane::object::{Firewall, Key, Object};
-pub use crate::reconcile::inputs::desired;
 
 /// Objects that this node's kernel should have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -1,17 +1,16 @@
 //! The anti-spoofing tables in the daemon's own namespace. The guard table drops frames that a container sends from a
 //! forged address. Its elements are the MAC and the addresses of each port, and the leased addresses of each network.
 
+mod text;
+
 use std::net::IpAddr;
 
 use pontoon_model::id::{Mac, Vni};
 use pontoon_model::object::Network;
 
-pub use crate::compat::{Guard, GuardSet as Set, guard};
+use crate::containers::labels::keys::ALLOW_ROUTERS;
 use crate::dataplane::nft::{self, Elements, Family, Table, Type, Value};
 use crate::dataplane::object::Place;
-
-/// Label of a network whose containers may serve as routers and DHCP servers, if the value is `true`.
-pub const ALLOW_ROUTERS: &str = "pontoon.allow-routers";
 
 /// Cure for a host that cannot load the table.
 pub(crate) const CURE: &str = "install nftables 0.9.8 or later, use a kernel with nftables for bridges (CONFIG_NF_TABLES_BRIDGE), and restart pontoond";

@@ -291,3 +291,18 @@ impl fmt::Display for Table {
         }
     }
 }
+
+/// Returns the name of an interface in nft's language, which has no escape for a double quote.
+pub(crate) fn nft_interface(name: &str) -> Option<String> {
+    // A name without an underscore may be a keyword, such as `gateway`.
+    if is_nft_identifier(name) && name.contains('_') {
+        return Some(name.to_owned());
+    }
+    (!name.contains('"')).then(|| format!("\"{name}\""))
+}
+
+/// Returns whether nft reads a name as one word.
+pub fn is_nft_identifier(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphabetic() || "_.".contains(c))
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
+}

@@ -1,5 +1,12 @@
 //! Objects that a node keeps in its kernel. The desired and the observed state are maps of these objects.
 
+mod describe;
+mod fast_path;
+mod flood;
+mod guard;
+mod return_path;
+mod wireguard;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -8,14 +15,13 @@ use pontoon_model::encryption::{Slot, Transport, TunnelKey};
 use pontoon_model::id::{EndpointId, Mac, Vni};
 use pontoon_model::object::{Family, Sandbox};
 
-use crate::compat::Guard;
-pub use crate::compat::{Peer, Tunnel};
-use crate::dataplane::fast_path::{Accelerator, Shortcut};
+pub use self::fast_path::{Accelerator, Shortcut};
+pub use self::flood::Flood;
+pub use self::guard::{Guard, GuardSet};
+pub use self::return_path::ReturnPath;
+pub use self::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name, slot_named};
 use crate::dataplane::nft::{self, Table};
 pub use crate::dataplane::place::Place;
-use crate::dataplane::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, slot_named};
-use crate::features::multicast::Flood;
-use crate::features::services::ReturnPath;
 
 /// Purpose of a bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -16,14 +16,12 @@ mod speed;
 #[cfg(test)]
 mod tests;
 mod vxlan;
-pub use crate::compat::{ClusterPlace, Level};
 
 pub use address::{HostAddress, addresses};
 pub use cluster::{CLOCK_TOLERATED_MS, ClusterView, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
 pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineLook, PluginLook, docker_gateway, driver, engine};
-pub(crate) use firewall::nft_interface;
-pub use firewall::{Filters, HostFirewall, is_nft_identifier};
+pub use firewall::{Filters, HostFirewall};
 pub use host::{
     Chain, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel, peer_port,
     vxlan_port,

@@ -23,7 +23,7 @@ use pontoon_proto::v1::{Event, EventFilter, Level};
 pub use self::exits::{Exit, Exits, has_failed};
 pub use self::hosts::{PathResults, RepairCount};
 use crate::cluster::hosts::Outages;
-use crate::features::services::ServiceFacts;
+use crate::containers::facts::ServiceFacts;
 
 /// Type of an event about missing events.
 pub const GAP: &str = "gap";

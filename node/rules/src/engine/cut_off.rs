@@ -2,7 +2,8 @@
 
 use pontoon_proto::ShellCommand;
 
-use super::{EnginePlan, EngineStep, EngineView, SeenAttachment, SeenContainer, SeenNetwork};
+use super::{EnginePlan, EngineStep, EngineView};
+use crate::containers::seen::{SeenAttachment, SeenContainer, SeenNetwork};
 
 impl EngineView<'_> {
     /// Plans reconnections for stopped containers whose network is gone. `docker network rm` removes a network that

@@ -4,7 +4,7 @@ use pontoon_model::id::NodeId;
 use pontoon_model::service::Health;
 use pontoon_model::state::State;
 
-use super::{SeenContainer, SeenEngine};
+use crate::containers::seen::{SeenContainer, SeenEngine};
 
 /// Returns whether the engine has forgotten that a container was healthy in its present run. `before` is the previous
 /// look at the engine.
@@ -38,7 +38,7 @@ mod tests {
     use pontoon_model::service::Health::{Healthy, Starting, Unhealthy};
 
     use super::*;
-    use crate::engine::SeenAttachment;
+    use crate::containers::seen::SeenAttachment;
     use crate::fixtures::small_state;
 
     fn look(endpoint: &str, health: Health) -> SeenEngine {

@@ -2,7 +2,8 @@
 
 use pontoon_proto::ShellCommand;
 
-use super::{EnginePlan, EngineStep, SeenEngine, names_on};
+use super::{EnginePlan, EngineStep, names_on};
+use crate::containers::seen::SeenEngine;
 
 /// Removes the networks of Pontoon's driver, which no daemon serves any more. A network with containers stays, even if
 /// the containers do not run, and is reported as a problem: the owner of the containers has to decide.

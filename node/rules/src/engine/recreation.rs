@@ -13,7 +13,8 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
-use crate::dataplane::guard::{ALLOW_ROUTERS, allows_routers};
+use crate::containers::labels::keys::ALLOW_ROUTERS;
+use crate::dataplane::guard::allows_routers;
 use crate::features::{admission, policy};
 
 /// A user's creation of a network in an engine.
@@ -82,7 +83,7 @@ impl Creation<'_> {
         }
 
         let encrypts = self.request.encrypted == Some(true) && !existing.encrypted;
-        refusals::check_encryption(state, Some(encrypts), "omit the option encrypted")?;
+        admission::check_encryption(state, Some(encrypts), "omit the option encrypted")?;
         policy::check_level(state, &set_labels)?;
 
         let mtu = self.request.mtu.filter(|mtu| *mtu != existing.mtu);

@@ -7,8 +7,8 @@ use pontoon_model::object::Network;
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
-use super::SeenEngine;
 use crate::containers::compose;
+use crate::containers::seen::SeenEngine;
 
 /// Label by which a recent Compose finds a changed network. Compose then removes the network, and creates it at once.
 const HASH_LABEL: &str = "com.docker.compose.config-hash";

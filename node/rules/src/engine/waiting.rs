@@ -9,7 +9,8 @@ use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
-use super::{EngineStep, EngineView, SeenAttachment};
+use super::{EngineStep, EngineView};
+use crate::containers::seen::SeenAttachment;
 
 /// Maximum number of stopped containers of one node that keep their endpoints on a network.
 const MAX_RETAINED: usize = 64;

@@ -7,22 +7,13 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_proto::value;
 
-pub use crate::containers::labels::cluster::idle_labels;
+use crate::cluster::local::{MAX_PORTS, has_port};
+use crate::containers::labels::keys::ALLOW_ROUTERS;
 use crate::dataplane::egress::DOCKER_GATEWAY;
-use crate::dataplane::guard::ALLOW_ROUTERS;
 use crate::features::multicast::{self, MAX_HOSTS};
-
-/// Maximum number of running containers of one network on one host. A bridge has 1,023 ports (`BR_PORT_BITS` of
-/// net/bridge/br_private.h), and the VXLAN device needs one.
-pub const MAX_PORTS: usize = 1_022;
 
 /// Names of networks that every engine has or reserves (moby: `IsPredefined`), and the bridge of the way out.
 const RESERVED_NAMES: [&str; 5] = ["bridge", "host", "none", "default", DOCKER_GATEWAY];
-
-/// Returns whether the bridge of a network on a node has a port for one more container.
-pub fn has_port(state: &State, network: NetworkId, node: NodeId) -> bool {
-    state.endpoints_of_node(node).filter(|endpoint| endpoint.network == network && endpoint.is_up()).count() < MAX_PORTS
-}
 
 /// Refuses a further host on a network with multicast.
 fn check_hosts(state: &State, network: NetworkId, node: NodeId) -> Result<(), Rejection> {
@@ -77,6 +68,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::local::with_interface;
+    use crate::containers::ineffective::idle_labels;
     use crate::tests::small_state;
 
     #[test]

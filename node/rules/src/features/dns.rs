@@ -18,11 +18,13 @@ use pontoon_model::virtual_service::VirtualService;
 use pontoon_model::workload::Workload;
 use pontoon_proto::v1::BackendState;
 
-use crate::engine::Links;
-use crate::features::services::{Backend, Candidates, NO_LABELS, SERVICE_LABEL, ServiceFacts};
-pub use fence::{Fence, Fences};
+use crate::containers::candidates::{Backend, Candidates, NO_LABELS};
+use crate::containers::facts::ServiceFacts;
+use crate::containers::labels::keys::SERVICE_LABEL;
+use crate::containers::seen::Links;
+pub use fence::Fences;
+pub use local::LocalNames;
 use local::Rank;
-pub use local::{Inspected, LocalNames, NetworkKind, Observation};
 
 /// Returns the domain in which an exposed host finds the names of a network.
 pub fn domain(network: &Network) -> String {

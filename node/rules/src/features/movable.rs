@@ -8,44 +8,23 @@ use pontoon_model::command::Command;
 use pontoon_model::id::EndpointId;
 use pontoon_model::movable::{CreateMovable, MovableAddress, RemoveMovable};
 use pontoon_model::object::{Endpoint, Labels, Network};
-use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::MovableHolder;
-use pontoon_proto::value;
 
-use crate::containers::labels::lists;
-use crate::features::services::{Backend, Candidates, Declarations, GRACE, labelled, on_all_networks};
+use crate::containers::candidates::{Backend, Candidates};
+use crate::containers::declarations::{Declarations, GRACE};
+use crate::containers::labels::addresses;
+use crate::containers::labels::keys::MOVABLE_LABEL;
+use crate::containers::workloads::{labelled, on_all_networks};
 
 /// Remedy for an address that several containers hold.
 pub const RIVALS_CURE: &str = "their programs do not agree on one holder: compare the settings, such as \
                                virtual_router_id and the password, and allow vrrp in each policy and firewall";
 
-/// Label with the movable addresses that a container may take.
-pub const MOVABLE_LABEL: &str = "pontoon.movable";
-
-/// Returns the addresses of a label, and an error for each malformed entry.
-pub(crate) fn parse(label: &str) -> impl Iterator<Item = Result<IpAddr, Rejection>> {
-    lists::parse(label, parse_address).into_iter()
-}
-
-/// Parses an address of a label. Ignores a prefix length or a netmask, which keepalived's settings have.
-pub(crate) fn parse_address(text: &str) -> Result<IpAddr, Rejection> {
-    let is_netmask = |text: &str| text.parse().is_ok_and(|mask| ipnet::ip_mask_to_prefix(mask).is_ok());
-    let address = match value::trimmed(text).split_once('/') {
-        Some((address, suffix)) if suffix.parse::<u8>().is_ok() || is_netmask(suffix) => address,
-        _ => text,
-    };
-
-    value::address(address).ok_or_else(|| {
-        let hint = "use addresses of the container's networks, such as 10.0.1.200";
-        Rejection::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint)
-    })
-}
-
 fn declared(labels: &Labels) -> impl Iterator<Item = IpAddr> {
-    labels.get(MOVABLE_LABEL).into_iter().flat_map(|label| parse(label).flatten())
+    labels.get(MOVABLE_LABEL).into_iter().flat_map(|label| addresses::parse(label).flatten())
 }
 
 /// Returns the containers that may take an address, running or stopped.

@@ -1,16 +1,13 @@
 //! Multicast and broadcast between hosts: flood entries, routes, and the rate limit of each sender.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use pontoon_model::encryption::Transport;
-use pontoon_model::id::{NetworkId, NodeId, Vni};
+use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::state::State;
 
-use crate::dataplane::desired::vxlan_name;
 use crate::dataplane::guard::GROUP_FRAME;
 use crate::dataplane::nft::{Elements, Set, Table, Type, Value};
 
@@ -28,23 +25,6 @@ pub const ROUTES: [IpNet; 2] = [
 const SENDERS: Set = Set::new("senders", &[Type::Ifname]);
 /// Sets with a limit for each port. A flood of one kind leaves room for the other kinds.
 const LIMITS: [&str; 4] = ["advert_rates", "control_rates", "frame_rates", "byte_rates"];
-
-/// A VTEP that gets a copy of each multicast frame: `bridge fdb append 00:00:00:00:00:00 dev VXLAN dst VTEP`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Flood {
-    /// Network.
-    pub vni: Vni,
-    /// Transport of the VXLAN device.
-    pub transport: Transport,
-    /// VTEP of the other node.
-    pub vtep: IpAddr,
-}
-
-impl fmt::Display for Flood {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "flood entry of {} to {}", vxlan_name(self.vni, self.transport), self.vtep)
-    }
-}
 
 /// Returns the nodes with an endpoint on a network. A stopped container can start without a majority, and so counts too.
 pub fn hosts(state: &State, network: NetworkId) -> BTreeSet<NodeId> {

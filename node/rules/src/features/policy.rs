@@ -8,7 +8,6 @@
 
 pub(crate) mod classes;
 mod drops;
-pub(crate) mod label;
 pub(crate) mod table;
 mod view;
 
@@ -24,13 +23,14 @@ use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
 
 pub use self::drops::{DropLog, Refusal, RefusalKey, merge_drops, suggestions};
-pub use self::label::ALLOW_LABEL;
 pub use self::table::{EXCUSED, MAX_REFUSALS, PROBE_DSCP, REFUSAL_LIFE, REFUSAL_SETS, REFUSED_COUNTER};
 pub use self::view::{audited, warnings};
+use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::compose;
+use crate::containers::facts::ServiceFacts;
+use crate::containers::labels::allow;
+use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL};
 use crate::dataplane::observed::HostFacts;
-use crate::features::movable::MOVABLE_LABEL;
-use crate::features::services::{Backend, Candidates, ServiceFacts};
 
 /// Cure for a host that cannot load the rules of policies and of multicast.
 pub(crate) const CURE: &str = "install nftables 0.9.8 or later, use a kernel with CONFIG_NF_TABLES_BRIDGE and \
@@ -113,7 +113,7 @@ impl<'a> Policy<'a> {
             |origin, from, to, ports| rules.push((origin, Cow::Owned(PolicyRule::derived(id, from, to, ports))));
         let labelled = |key: &str, value| Peers::Selected(Selector(vec![Term::Label(key.to_owned(), value)]));
         for text in containers.values_of(ALLOW_LABEL) {
-            for (from, ports) in label::parse(text).flatten() {
+            for (from, ports) in allow::parse(text).flatten() {
                 add(RuleOrigin::Label, from, labelled(ALLOW_LABEL, Some(text.to_owned())), ports);
             }
         }

@@ -9,10 +9,9 @@ use pontoon_model::object::Sandbox;
 
 use crate::dataplane::desired::Desired;
 use crate::dataplane::object::{
-    Address, Bridge, BridgeUse, Key, Object, Place, Route, Scope, SubnetRoute, Veth, Vxlan,
+    Address, Bridge, BridgeUse, Key, Object, Place, Route, Scope, SubnetRoute, Veth, Vxlan, WireGuard, device_name,
 };
 use crate::dataplane::observed::{Observed, SandboxState};
-use crate::dataplane::wireguard::{WireGuard, device_name};
 
 /// Step that creates, changes or removes one object in the kernel. The step contains the complete object, so the
 /// execution makes no decisions.

@@ -29,12 +29,13 @@ pub use self::select::{Difference, Plan};
 use self::services::ServiceInputs;
 pub use self::sweep::Sweep;
 use crate::cluster::local::local_networks;
-use crate::dataplane::desired::{Desired, KernelNames};
+use crate::containers::facts::ServiceFacts;
+use crate::dataplane::desired::Desired;
+use crate::dataplane::naming::KernelNames;
 use crate::dataplane::nft::Elements;
 use crate::dataplane::object::{Address, Key, Object, OurNamespace, Place, SubnetRoute};
 use crate::dataplane::observed::HostFacts;
 use crate::dataplane::{egress, fast_path};
-use crate::features::services::ServiceFacts;
 
 /// Minimum MTU of an interface with IPv6 (IPV6_MIN_MTU).
 const MIN_MTU_V6: u32 = 1280;

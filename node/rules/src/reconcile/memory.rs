@@ -6,10 +6,8 @@ use std::collections::BTreeMap;
 use pontoon_model::object::Sandbox;
 
 use crate::dataplane::desired::Desired;
-use crate::dataplane::object::{BridgeUse, Key, Object, Place, Veth};
+use crate::dataplane::object::{BridgeUse, Flood, Key, Object, Place, Veth, device_name, slot_named};
 use crate::dataplane::observed::{HostFacts, Observed, SandboxState};
-use crate::dataplane::wireguard::{device_name, slot_named};
-use crate::features::multicast::Flood;
 use crate::reconcile::diff::{Effect, Step};
 
 /// State of the kernel.

@@ -8,7 +8,7 @@ use pontoon_model::switch::{Switch, SwitchStep};
 use pontoon_model::time::Timestamp;
 
 use super::*;
-use crate::dataplane::desired::vxlan_named;
+use crate::dataplane::naming::vxlan_named;
 use crate::dataplane::wireguard::{PeerSession, TunnelLook};
 use crate::dataplane::{path_mtu, probe};
 use crate::diagnosis::doctor::{self, Finding, Severity};

@@ -14,8 +14,8 @@ use super::scopes::crowd;
 use super::services::add_service;
 use super::*;
 use crate::cluster::hosts::{Outage, Outages};
+use crate::containers::facts::{RunningContainer, ServiceFacts};
 use crate::diagnosis::events::{Exit, Exits, PathResults, RepairCount, Situation, Tracker, has_failed, selects};
-use crate::features::services::{RunningContainer, ServiceFacts};
 
 const OTHER: NodeId = NodeId(2);
 const NEAR: EndpointId = EndpointId(2);

@@ -1,8 +1,9 @@
 //! Objects and steps of the fast path.
 
 use super::*;
-use crate::dataplane::desired::vxlan_name;
-use crate::dataplane::fast_path::{MAX_SHORTCUTS, Support, data_paths};
+use crate::dataplane::fast_path::{MAX_SHORTCUTS, data_paths};
+use crate::dataplane::naming::vxlan_name;
+use crate::dataplane::observed::Support;
 
 /// Returns the desired objects with or without the fast path.
 pub(super) fn want_if(fast: bool, state: &State) -> Desired {

@@ -3,7 +3,8 @@
 use pontoon_model::log_index::LogIndex;
 
 use super::*;
-use crate::dataplane::guard::{ALLOW_ROUTERS, Set, guard, socket_table};
+use crate::containers::labels::keys::ALLOW_ROUTERS;
+use crate::dataplane::guard::{Set, guard, socket_table};
 use crate::dataplane::probe;
 
 /// Returns the keys of all objects except the objects of the probe network.

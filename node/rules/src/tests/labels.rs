@@ -8,11 +8,13 @@ use pontoon_model::object::Labels;
 use pontoon_model::workload::Workload;
 
 use super::*;
-use crate::containers::labels::keys::{KEYS, KeyKind, KeyPlace};
-use crate::containers::labels::limits;
-use crate::features::movable::{self, MOVABLE_LABEL};
-use crate::features::policy::{ALLOW_LABEL, label};
-use crate::features::services::{ContainerLabels, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL, declarations};
+use crate::containers::labels::keys::{
+    ALLOW_LABEL, KEYS, KeyKind, KeyPlace, MOVABLE_LABEL, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL,
+};
+use crate::containers::labels::values::ContainerLabels;
+use crate::containers::labels::{allow, limits};
+use crate::features::movable;
+use crate::features::services::declarations;
 
 fn labels(service: &str, ports: &str) -> Labels {
     [(SERVICE_LABEL.into(), service.into()), (PUBLISH_LABEL.into(), ports.into())].into()
@@ -162,7 +164,7 @@ fn an_image_declares_nothing_and_can_still_be_selected() {
 fn a_renamed_service_gets_its_port_at_once_and_the_old_name_returns_to_the_container() {
     let (mut world, network) = World::with_network();
     let is_service = |state: &State| {
-        let (ended, facts) = (BTreeSet::new(), crate::features::services::ServiceFacts::default());
+        let (ended, facts) = (BTreeSet::new(), crate::containers::facts::ServiceFacts::default());
         crate::features::dns::Directory::of_network(state, &network, &ended)
             .with_services(&facts)
             .service("web")
@@ -180,7 +182,7 @@ fn a_renamed_service_gets_its_port_at_once_and_the_old_name_returns_to_the_conta
 
 #[test]
 fn a_label_outside_our_networks_is_named() {
-    use crate::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
+    use crate::containers::seen::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
     let on = |name: &str| {
         let attachments = vec![SeenAttachment { name: name.into(), ..Default::default() }];
         SeenContainer { id: name.into(), name: format!("on-{name}"), attachments, ..Default::default() }
@@ -191,7 +193,7 @@ fn a_label_outside_our_networks_is_named() {
         labelled: ["app".into(), "bridge".into()].into(),
         ..Default::default()
     };
-    let notes: Vec<_> = crate::features::services::without_network(&seen).collect();
+    let notes: Vec<_> = crate::compat::without_network(&seen).collect();
     assert!(notes.len() == 1 && notes[0].contains("on-bridge"), "{notes:?}");
 }
 
@@ -329,6 +331,6 @@ fn a_mistyped_label_of_an_attached_container_is_named() {
     let (mut world, network) = World::with_network();
     run(&mut world, &network, "c1", [("Pontoon.Allow".into(), "any:80".into())].into());
 
-    let warnings: Vec<String> = crate::features::admission::idle_labels(&world.state).collect();
+    let warnings: Vec<String> = crate::containers::ineffective::idle_labels(&world.state).collect();
     assert!(matches!(&warnings[..], [only] if only.starts_with("label Pontoon.Allow of container c1")), "{warnings:?}");
 }

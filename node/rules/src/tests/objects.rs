@@ -1,7 +1,8 @@
 //! Tests of the names, attributes and descriptions of desired objects.
 
 use super::*;
-use crate::dataplane::guard::{ALLOW_ROUTERS, Set, guard};
+use crate::containers::labels::keys::ALLOW_ROUTERS;
+use crate::dataplane::guard::{Set, guard};
 use crate::dataplane::probe;
 
 fn want_on(facts: &HostFacts) -> Desired {

@@ -12,11 +12,13 @@ use pontoon_proto::v1;
 use super::scopes::{crowd, inputs, pass, settled};
 use super::services::add_service;
 use super::*;
+use crate::containers::facts::ServiceFacts;
+use crate::containers::labels::allow;
+use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL};
 use crate::features::admission::check_port;
-use crate::features::movable::{MOVABLE_LABEL, declarations};
+use crate::features::movable::declarations;
 use crate::features::policy::classes::Numbers;
-use crate::features::policy::{ALLOW_LABEL, DropLog, Policy, Refusal, RefusalKey, label, suggestions};
-use crate::features::services::ServiceFacts;
+use crate::features::policy::{DropLog, Policy, Refusal, RefusalKey, suggestions};
 
 const NET: NetworkId = NetworkId(1);
 

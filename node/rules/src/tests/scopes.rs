@@ -3,9 +3,9 @@
 use std::convert::Infallible;
 
 use super::*;
-use crate::dataplane::desired::vxlan_named;
-use crate::dataplane::fast_path::Support;
+use crate::dataplane::naming::vxlan_named;
 use crate::dataplane::object::{Neighbour, Scope};
+use crate::dataplane::observed::Support;
 use crate::reconcile::inputs::{Difference, Inputs, Plan, Sweep};
 use crate::reconcile::scope::{Entry, Mark};
 

@@ -12,11 +12,12 @@ use pontoon_proto::v1::BackendState::{self, *};
 
 use super::scopes::{crowd, inputs, pass, settled};
 use super::*;
+use crate::containers::candidates::Candidates;
+use crate::containers::facts::{RunningContainer, ServiceFacts};
+use crate::containers::labels::keys::{PUBLISH_LABEL, SERVICE_LABEL};
 use crate::dataplane::nft::{self, Value};
 use crate::dataplane::object::{Place, Scope};
-use crate::features::services::{
-    Candidates, Flow, PUBLISH_LABEL, RunningContainer, SERVICE_LABEL, ServiceFacts, behind_port, warnings,
-};
+use crate::features::services::{Flow, behind_port, warnings};
 use crate::reconcile::inputs::Plan;
 use crate::reconcile::scope::Mark;
 
@@ -268,7 +269,7 @@ fn a_fenced_backend_replies_only_through_the_hosts_that_know_its_container() {
     add_service(&mut state, 2, &[2]);
     (1..=2).for_each(|node| add_link(&mut state, node, None));
     let addresses = |id| state.endpoints[&EndpointId(id)].addresses.iter().copied().collect();
-    let fence = crate::features::dns::Fence { fenced: addresses(2), admitted: addresses(232), subnets: [].into() };
+    let fence = crate::containers::facts::Fence { fenced: addresses(2), admitted: addresses(232), subnets: [].into() };
     let links = [Vec::new(), vec![fence]].map(|fences| {
         let own = (&facts(), &ServiceFacts { fences, ..ServiceFacts::default() });
         let kernel = settled(&crate::reconcile::inputs::Inputs::with_own_facts(

@@ -14,11 +14,11 @@ use pontoon_proto::v1::{EndFacts, EndQuestion, Level, PathTest, ProbeResult, Res
 use super::services::add_service;
 use super::{BTreeMap, BTreeSet, endpoint, network, state};
 use crate::cluster::hosts::Outage;
+use crate::containers::facts::ServiceFacts;
 use crate::diagnosis::why::{
     Gathered, Knowledge, MAX_WAYS, Question, Silence, WalkStep, Way, of_families, verdict, walk, ways,
 };
 use crate::features::dns::{LocalNames, OwnFacts};
-use crate::features::services::ServiceFacts;
 
 const NET: NetworkId = NetworkId(1);
 const WEB: EndpointId = EndpointId(2);

@@ -4,10 +4,18 @@ use pontoon_model::policy::PolicyMode;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::keyword;
 
-use crate::dataplane::guard::ALLOW_ROUTERS;
-use crate::features::movable::MOVABLE_LABEL;
-use crate::features::policy::ALLOW_LABEL;
-use crate::features::services::{PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL};
+/// Label that declares a service, and makes the container a backend.
+pub const SERVICE_LABEL: &str = "pontoon.service";
+/// Label that publishes ports of the container's service.
+pub const PUBLISH_LABEL: &str = "pontoon.publish";
+/// Label with the network of a container's published ports.
+pub const PUBLISH_NETWORK_LABEL: &str = "pontoon.publish-network";
+/// Label with the clients that may connect to a container.
+pub const ALLOW_LABEL: &str = "pontoon.allow";
+/// Label with the movable addresses that a container may take.
+pub const MOVABLE_LABEL: &str = "pontoon.movable";
+/// Label of a network whose containers may serve as routers and DHCP servers, if the value is `true`.
+pub const ALLOW_ROUTERS: &str = "pontoon.allow-routers";
 
 /// Start of the keys of Pontoon's labels.
 pub(crate) const PREFIX: &str = "pontoon.";

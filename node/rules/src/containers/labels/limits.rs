@@ -6,12 +6,13 @@ use pontoon_model::object::Labels;
 use pontoon_model::rejection::Rejection;
 use pontoon_model::workload::Workload;
 
+use super::addresses;
+use super::keys::MOVABLE_LABEL;
 use super::keys::{KeyPlace, PREFIX};
-use crate::features::movable::{self, MOVABLE_LABEL};
-use crate::features::services::ContainerLabels;
+use crate::containers::labels::values::ContainerLabels;
 
 /// Returns the keys of Pontoon's labels of which no part counts, each with the reason.
-pub(super) fn unusable<'a>(container: &'a str, labels: &'a Labels) -> impl Iterator<Item = (&'a String, Rejection)> {
+pub(crate) fn unusable<'a>(container: &'a str, labels: &'a Labels) -> impl Iterator<Item = (&'a String, Rejection)> {
     let ours = labels.iter().filter(|(key, _)| key.starts_with(PREFIX));
     ours.filter_map(move |(key, value)| Some((key, check_usable(container, key, value).err()?)))
 }
@@ -20,8 +21,8 @@ fn check_usable(container: &str, key: &str, value: &str) -> Result<(), Rejection
     Workload::check_labels(container, &[(key.to_owned(), value.to_owned())].into())?;
 
     // A policy allows VRRP between all containers with this label, whatever the value is.
-    if key == MOVABLE_LABEL && movable::parse(value).all(|address| address.is_err()) {
-        movable::parse(value).next().transpose()?;
+    if key == MOVABLE_LABEL && addresses::parse(value).all(|address| address.is_err()) {
+        addresses::parse(value).next().transpose()?;
     }
     Ok(())
 }
@@ -57,6 +58,6 @@ pub(crate) fn cut_to_fit(container: &str, labels: &mut Labels) -> Vec<String> {
     warnings
 }
 
-pub(super) fn warning(container: &str, key: &str, reason: &Rejection) -> String {
+pub(crate) fn warning(container: &str, key: &str, reason: &Rejection) -> String {
     format!("label {key:?} of container {container} has no effect: {reason}; {}", reason.hint)
 }

@@ -11,7 +11,8 @@ use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::{Connection, ConnectionSample, ListDropsResponse, Party, PolicyMode, SocketCount, Talker};
 
 use super::count::is_on;
-use crate::features::services::{Candidates, ServiceFacts};
+use crate::containers::candidates::Candidates;
+use crate::containers::facts::ServiceFacts;
 
 /// Kind and name of the clients outside the networks.
 pub const OUTSIDE: &str = "outside";

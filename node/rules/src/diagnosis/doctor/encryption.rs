@@ -10,7 +10,8 @@ use pontoon_proto::ShellCommand;
 
 use super::firewall::open_port;
 use super::{Check, Finding, count};
-use crate::dataplane::wireguard::{TunnelLook, device_name, own};
+use crate::dataplane::object::device_name;
+use crate::dataplane::wireguard::{TunnelLook, own};
 use crate::features::switching::missing_handshakes;
 
 /// Returns the names of the nodes. `None`: there are no nodes.

@@ -7,8 +7,8 @@ use pontoon_proto::ShellCommand;
 
 use super::host::ENABLE_FORWARDING;
 use super::{Check, Finding, count};
+use crate::containers::seen::SeenNetwork;
 use crate::dataplane::egress::DOCKER_GATEWAY;
-use crate::engine::SeenNetwork;
 
 /// Path at which engines look for the drivers (moby: pkg/plugins/discovery.go).
 const PLUGIN_PATH: &str = "/run/docker/plugins/pontoon.sock";

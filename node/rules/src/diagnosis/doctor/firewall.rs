@@ -9,6 +9,8 @@ mod opening;
 use pontoon_model::object::Family;
 use pontoon_proto::ShellCommand;
 
+use crate::dataplane::nft::{is_nft_identifier, nft_interface};
+
 pub use self::filters::Filters;
 
 /// Start of the command in `open_port`.
@@ -94,21 +96,6 @@ pub(super) fn iptables_for(chain: &str, has_legacy: bool) -> Option<ShellCommand
 pub(super) fn nft_insert(chain: &str) -> Option<ShellCommand> {
     let parts = parts(chain)?;
     parts.into_iter().all(is_nft_identifier).then(|| ShellCommand::new("nft insert rule").args(parts))
-}
-
-/// Returns the name of an interface in nft's language, which has no escape for a double quote.
-pub(crate) fn nft_interface(name: &str) -> Option<String> {
-    // A name without an underscore may be a keyword, such as `gateway`.
-    if is_nft_identifier(name) && name.contains('_') {
-        return Some(name.to_owned());
-    }
-    (!name.contains('"')).then(|| format!("\"{name}\""))
-}
-
-/// Returns whether nft reads a name as one word.
-pub fn is_nft_identifier(name: &str) -> bool {
-    name.starts_with(|c: char| c.is_ascii_alphabetic() || "_.".contains(c))
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
 }
 
 /// Returns the start of a command for a zone of firewalld, or for its default zone.

@@ -14,8 +14,9 @@ use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::ProbeResult;
 
-use super::firewall::{iptables_for, nft_insert, nft_interface};
+use super::firewall::{iptables_for, nft_insert};
 use super::{Check, Finding, HostFirewall};
+use crate::dataplane::nft::nft_interface;
 
 /// The host's filters for forwarded packets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -14,9 +14,9 @@ use pontoon_model::health::{TaskReport, TaskState};
 use pontoon_model::time::Timestamp;
 
 use super::*;
+use crate::containers::seen::SeenNetwork;
 use crate::dataplane::egress::DOCKER_GATEWAY;
 use crate::dataplane::observed::HostFacts;
-use crate::engine::SeenNetwork;
 use crate::tests;
 
 const ME: NodeId = NodeId(1);

@@ -13,7 +13,7 @@ use pontoon_proto::v1::{BackendState, Event, Level};
 
 use super::hosts::KnownHosts;
 use super::{Situation, event};
-use crate::features::services::{Backend, Candidates};
+use crate::containers::candidates::{Backend, Candidates};
 
 #[derive(Debug, Default)]
 pub(super) struct KnownContainers {

@@ -9,7 +9,8 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{BackendState, ContainerRun, Event, Level};
 
 use super::event;
-use crate::features::services::{Candidates, ServiceFacts};
+use crate::containers::candidates::Candidates;
+use crate::containers::facts::ServiceFacts;
 
 /// Number of ends in a row that make a loop.
 const LOOP_ENDS: u32 = 3;

@@ -7,7 +7,7 @@ use pontoon_model::service::Protocol;
 use pontoon_proto::v1::TraceRequest;
 
 use super::{Hook, Marker, Spot, TAG_PORTS};
-use crate::diagnosis::doctor::nft_interface;
+use crate::dataplane::nft::nft_interface;
 
 /// Priority behind all usual chains. Its negative lies before them.
 const LAST: i32 = 2_000_000_000;

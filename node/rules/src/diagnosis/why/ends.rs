@@ -14,11 +14,12 @@ use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 use super::hosts::stopped;
 use super::question::Called;
 use super::{End, MAX_WAYS, Question, WalkStep, Way};
+use crate::containers::candidates::{Backend, Candidates};
+use crate::containers::facts::ServiceFacts;
 use crate::diagnosis::trace::TracePlan;
 use crate::features::dns::{Directory, OwnFacts};
 use crate::features::movable::rivals;
 use crate::features::policy::{Identity, Policy};
-use crate::features::services::{Backend, Candidates, ServiceFacts};
 
 /// Everything that the asked node knows without a further question.
 #[derive(Debug, Clone, Copy)]
@@ -166,7 +167,7 @@ impl<'a> Knowledge<'a> {
                 .flat_map(|of| of.running)
                 .chain([client])
                 .collect(),
-            None => crate::features::services::on_all_networks(self.state, client).collect(),
+            None => crate::containers::workloads::on_all_networks(self.state, client).collect(),
         }
     }
 

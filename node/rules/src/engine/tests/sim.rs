@@ -12,9 +12,8 @@ use pontoon_model::object::{Family, Labels, Sandbox};
 use pontoon_model::rejection::Reason;
 
 use super::{CLUSTER, World, container};
-use crate::engine::{
-    EngineStep, Orphan, SeenAttachment, SeenContainer, SeenEngine, SeenNetwork, Waiting, gone, likeliest, plan,
-};
+use crate::containers::seen::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
+use crate::engine::{EngineStep, Orphan, Waiting, gone, likeliest, plan};
 
 /// Maximum number of rounds until no step is left. Each round plans the steps and executes the steps.
 const ROUNDS: usize = 4;

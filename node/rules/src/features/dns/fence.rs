@@ -6,29 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ipnet::IpNet;
 use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::{Endpoint, NodeState};
 use pontoon_model::state::State;
 
 use super::OwnFacts;
+use crate::containers::facts::Fence;
 
 /// Time for the cluster to notice a node that has missed a change.
 const NOTICING: Duration = Duration::from_secs(10);
 /// Time for a node that is back to get the entries that it lacks.
 const CATCHING_UP: Duration = Duration::from_secs(3);
-
-/// Addresses of a container that accept new TCP connections only from some addresses.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Fence {
-    /// Addresses of the container.
-    pub fenced: BTreeSet<IpAddr>,
-    /// Addresses that may connect.
-    pub admitted: BTreeSet<IpAddr>,
-    /// Subnets of the fenced addresses. Clients outside these subnets come through a host link, and get replies only if
-    /// the link is admitted.
-    pub subnets: BTreeSet<IpNet>,
-}
 
 /// Endpoint that may have another container than before.
 #[derive(Debug)]

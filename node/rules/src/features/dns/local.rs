@@ -10,50 +10,11 @@ use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 
 use super::{Scope, Source};
-use crate::engine::{Links, SeenAttachment, SeenContainer, SeenEngine};
-use crate::features::services::ContainerLabels;
+use crate::containers::labels::values::ContainerLabels;
+use crate::containers::seen::{Links, NetworkKind, Observation, SeenAttachment, SeenContainer};
 
 /// Docker's default network. Docker's resolver has no names there.
 const DEFAULT_BRIDGE: &str = "bridge";
-
-/// Facts of an engine's endpoint that only the inspection of its container has.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Inspected {
-    /// File of the container's network namespace.
-    pub netns: String,
-    /// Priority of the network among those of the container (`gw-priority`).
-    pub priority: i64,
-    /// Address families of the endpoint.
-    pub families: Vec<Family>,
-    /// Labels of the container.
-    pub labels: Arc<ContainerLabels>,
-    /// Number of the signal with which the engine stops the container.
-    pub stop_signal: i32,
-    /// True if the engine has sent that signal.
-    pub stopping: bool,
-}
-
-/// Properties of an engine's network that decide its rank.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct NetworkKind {
-    /// True if the network has no way out.
-    pub internal: bool,
-    /// True for a network of Swarm.
-    pub of_swarm: bool,
-}
-
-/// Result of a look at the engine.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Observation {
-    /// Networks and containers.
-    pub seen: SeenEngine,
-    /// Further facts, by the engine's id of the endpoint.
-    pub inspected: BTreeMap<String, Inspected>,
-    /// Kinds of the networks, by the engine's id.
-    pub kinds: BTreeMap<String, NetworkKind>,
-    /// True if an internal bridge has a gateway: before version 25.
-    pub internal_has_gateway: bool,
-}
 
 /// Place of a network among those of a container, as Docker would sort a bridge (moby: `Endpoint.Less`).
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,19 +41,6 @@ impl<'a> Rank<'a> {
 }
 
 impl Observation {
-    /// Returns whether two looks differ at most in containers that do not run.
-    pub fn has_same_running(&self, other: &Self) -> bool {
-        self.running().eq(other.running())
-            && self.inspected == other.inspected
-            && self.seen.networks == other.seen.networks
-            && self.kinds == other.kinds
-            && self.internal_has_gateway == other.internal_has_gateway
-    }
-
-    fn running(&self) -> impl Iterator<Item = &SeenContainer> {
-        self.seen.containers.iter().filter(|container| !container.idle)
-    }
-
     fn rank<'a>(&self, on: &'a SeenAttachment) -> Option<Rank<'a>> {
         let inspected = self.inspected.get(&on.endpoint)?;
         let NetworkKind { internal, of_swarm } = self.kinds.get(&on.network).copied().unwrap_or_default();

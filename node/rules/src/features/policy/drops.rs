@@ -13,8 +13,11 @@ use pontoon_model::time::{Timestamp, millis};
 use pontoon_proto::v1;
 
 use super::table::{ICMP, ICMPV6, TCP, UDP, VRRP};
-use super::{ALLOW_LABEL, Identity, Policy, label};
-use crate::features::services::{Backend, Candidates, ServiceFacts};
+use super::{Identity, Policy};
+use crate::containers::candidates::{Backend, Candidates};
+use crate::containers::facts::ServiceFacts;
+use crate::containers::labels::allow;
+use crate::containers::labels::keys::ALLOW_LABEL;
 
 /// Time for which the log keeps a refusal.
 const LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -198,7 +201,7 @@ impl DropLog {
 /// The label of a removed server counts too, because the next such container has the label again.
 fn is_allowed(policy: &Policy<'_>, from: &Identity, to: &Identity, traffic: Traffic) -> bool {
     let label = if let Identity::Container(.., labels) = to { labels.get(ALLOW_LABEL) } else { None };
-    let mut own = label.into_iter().flat_map(|text| label::parse(text).flatten());
+    let mut own = label.into_iter().flat_map(|text| allow::parse(text).flatten());
     own.any(|(peers, ports)| from.is_in(&peers) && ports.iter().any(|ports| ports.covers(traffic)))
         || policy.rule_for(from, to, traffic).is_some()
 }

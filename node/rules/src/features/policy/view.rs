@@ -7,8 +7,10 @@ use pontoon_model::policy::{Peers, PolicyMode, PolicyRule};
 use pontoon_model::state::State;
 use pontoon_proto::{ShellCommand, v1};
 
-use super::{ALLOW_LABEL, Policy, RuleOrigin, label, older_nodes};
-use crate::features::services::{describe, labelled, on_all_networks};
+use super::{Policy, RuleOrigin, older_nodes};
+use crate::containers::labels::allow;
+use crate::containers::labels::keys::ALLOW_LABEL;
+use crate::containers::workloads::{describe, labelled, on_all_networks};
 
 /// Maximum number of servers that a view names.
 const MAX_NAMES: usize = 3;
@@ -87,7 +89,7 @@ impl Policy<'_> {
     pub fn malformed(&self) -> Vec<String> {
         let running = self.containers.all().iter().filter(|container| container.endpoint.is_up());
         let labels = running.filter_map(|container| Some((container.endpoint, container.labels.get(ALLOW_LABEL)?)));
-        let wrong = labels.flat_map(|(of, text)| label::parse(text).filter_map(move |rule| Some((of, rule.err()?))));
+        let wrong = labels.flat_map(|(of, text)| allow::parse(text).filter_map(move |rule| Some((of, rule.err()?))));
         wrong
             .map(|(of, wrong)| format!("{}: label {ALLOW_LABEL}: {wrong}; {}", describe(self.state, of), wrong.hint))
             .collect()

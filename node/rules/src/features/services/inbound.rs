@@ -13,9 +13,9 @@ use pontoon_model::id::Mac;
 use pontoon_model::object::Family;
 use pontoon_model::port::Port;
 
-use super::ReturnPath;
 use super::table::Dialect;
 use crate::dataplane::nft::{Set, Table, Type, Value};
+use crate::dataplane::object::ReturnPath;
 
 /// Counter of the datagrams whose flow has found no room in its set.
 pub const OVERFLOW_COUNTER: &str = "overflow";

@@ -10,13 +10,11 @@ use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::trimmed;
 
-use super::backends::with_last_resort;
-use super::{Backend, PUBLISH_LABEL, SERVICE_LABEL, describe, on_all_networks};
+use crate::containers::candidates::{Backend, with_last_resort};
 use crate::containers::compose;
+use crate::containers::labels::keys::{PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL};
 use crate::containers::labels::lists;
-
-/// Label with the network of a container's published ports.
-pub const PUBLISH_NETWORK_LABEL: &str = "pontoon.publish-network";
+use crate::containers::workloads::{describe, on_all_networks};
 
 /// Returns the networks that may carry a container's ports, the best one first. On a network outside the container's
 /// project, a second project can take the port over, as in a blue-green deployment.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use pontoon_model::id::{NetworkId, ServiceId};
+use pontoon_model::id::NetworkId;
 use pontoon_model::object::{Endpoint, Node};
 use pontoon_model::port::{Port, PortMapping};
 use pontoon_model::rejection::{Reason, Rejection};
@@ -12,22 +12,13 @@ use pontoon_model::state::State;
 use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
 
+use super::declarations;
 use super::projects::{mixture, port_refusal};
 use super::table::MAX_BACKENDS;
-use super::{Backend, Candidates, ServiceFacts, declarations};
-
-/// A problem with its cure.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Warning {
-    /// Affected service, if the service exists.
-    pub service: Option<ServiceId>,
-    /// Text for people.
-    pub text: String,
-}
-
-pub(crate) fn describe(state: &State, endpoint: &Endpoint) -> String {
-    format!("container {} on node {}", endpoint.name, state.nodes.get(&endpoint.node).map_or("?", |node| &node.name))
-}
+use crate::containers::candidates::{Backend, Candidates};
+use crate::containers::declarations::Warning;
+use crate::containers::facts::ServiceFacts;
+use crate::containers::workloads::describe;
 
 /// Returns the problems of all services. `is_partial`: the state has the containers of some networks only.
 pub fn warnings(state: &State, facts: &ServiceFacts, is_partial: bool) -> Vec<Warning> {

@@ -8,13 +8,14 @@ use pontoon_model::object::Network;
 use pontoon_model::policy::PolicyMode;
 
 use super::{Inputs, Part, Site};
-use crate::dataplane::desired::vxlan_name;
+use crate::containers::candidates::Candidates;
+use crate::containers::facts::ServiceFacts;
 use crate::dataplane::guard;
+use crate::dataplane::naming::vxlan_name;
 use crate::dataplane::nft::{Elements, Table};
 use crate::dataplane::object::Key;
 use crate::features::policy::classes::{Classes, Numbers};
 use crate::features::policy::{self, Policy, table};
-use crate::features::services::{Candidates, ServiceFacts};
 use crate::features::{movable, multicast};
 
 /// Returns the guard table with the rules of policies and of multicast, as far as the cluster has such networks.

@@ -12,11 +12,11 @@ use pontoon_model::object::{Endpoint, Family, Network, Placement, Sandbox};
 use super::access::Access;
 use super::{MIN_MTU_V6, Part, Site};
 use crate::cluster::local::with_interface;
-use crate::dataplane::desired::{KernelNames, bridge_name, vxlan_name};
 use crate::dataplane::egress::{Egress, host_of};
-use crate::dataplane::fast_path::{Accelerator, MAX_SHORTCUTS, Shortcut};
+use crate::dataplane::fast_path::MAX_SHORTCUTS;
+use crate::dataplane::naming::{KernelNames, bridge_name, vxlan_name};
 use crate::dataplane::object::{
-    Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Station, SubnetRoute, Veth, VethPeer,
+    Accelerator, Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Shortcut, Station, SubnetRoute, Veth, VethPeer,
 };
 use crate::dataplane::{guard, wireguard};
 use crate::features::multicast;

@@ -10,9 +10,9 @@ use pontoon_model::object::{Family, Network};
 
 use super::services::routes;
 use super::{Part, Site};
-use crate::dataplane::desired::KernelNames;
 use crate::dataplane::egress::{Egress, gateway_mtu, host_of};
 use crate::dataplane::guard::{self, CURE};
+use crate::dataplane::naming::KernelNames;
 use crate::dataplane::object::{Bridge, BridgeUse, DockerUser, Firewall, Forwarding, Object, Place};
 use crate::dataplane::observed::{Forwarding6, HostFacts};
 use crate::dataplane::{probe, wireguard};
@@ -48,7 +48,7 @@ fn add_guard(part: &mut Part, Site { state, node, facts, local, .. }: &Site<'_>)
         )),
     }
     for network in local {
-        let wrong = refusals::check_labels(&network.labels).err();
+        let wrong = admission::check_labels(&network.labels).err();
         part.notes
             .extend(wrong.map(|wrong| format!("network {}: {wrong}, and counts as off; {}", network.name, wrong.hint)));
     }

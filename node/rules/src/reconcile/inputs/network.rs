@@ -7,11 +7,10 @@ use pontoon_model::id::{Mac, NodeId, Vni};
 use pontoon_model::object::Network;
 
 use super::{Part, Site};
-use crate::dataplane::desired::{bridge_name, vxlan_name};
-use crate::dataplane::fast_path::Accelerator;
-use crate::dataplane::object::{Bridge, BridgeUse, Fdb, Key, Object, Vxlan, VxlanSettings};
+use crate::dataplane::naming::{bridge_name, vxlan_name};
+use crate::dataplane::object::{Accelerator, Bridge, BridgeUse, Fdb, Flood, Key, Object, Vxlan, VxlanSettings};
 use crate::dataplane::{guard, probe, wireguard};
-use crate::features::multicast::{self, Flood};
+use crate::features::multicast;
 
 /// Returns the objects of each network with a container on this node, and of the probe network.
 pub(super) fn objects(site: &Site<'_>) -> BTreeMap<Vni, Part> {

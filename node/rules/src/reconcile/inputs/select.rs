@@ -8,7 +8,8 @@ use pontoon_model::object::Sandbox;
 
 use super::Inputs;
 use super::endpoint::EndpointInputs;
-use crate::dataplane::desired::{Desired, Extent, vxlan_name};
+use crate::dataplane::desired::{Desired, Extent};
+use crate::dataplane::naming::vxlan_name;
 use crate::dataplane::object::{BridgeUse, Key, Object, Scope};
 use crate::dataplane::observed::Observed;
 use crate::features::services::Translations;

@@ -13,6 +13,8 @@ use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::BackendState;
 
 use super::{MIN_MTU_V6, Part, Site};
+use crate::containers::candidates::{Backend, Candidates};
+use crate::containers::facts::ServiceFacts;
 use crate::dataplane::desired::Desired;
 use crate::dataplane::object::{LinkInterface, LinkRoute, Object, Place, Scope};
 use crate::dataplane::observed::Forwarding6;
@@ -20,7 +22,7 @@ use crate::features::services::client::{Client, Interface, Pools};
 use crate::features::services::host::{Host, Link};
 use crate::features::services::inbound::{Inbound, Ingress};
 use crate::features::services::table::{MAX_BACKENDS, Pool, slots_for};
-use crate::features::services::{Backend, Candidates, PortTarget, ServiceFacts, Translations, behind_port};
+use crate::features::services::{PortTarget, Translations, behind_port};
 use crate::reconcile::diff::Step;
 
 const AWAITS_ENGINE_NOTE: &str = "published ports and routed clients wait for Docker, because the firewall of this host \

@@ -7,8 +7,8 @@ use pontoon_model::object::{Cluster, Family, Node};
 use pontoon_model::state::State;
 
 use crate::dataplane::desired::Desired;
-use crate::dataplane::object::{Address, Object, Place};
-use crate::dataplane::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name, own, peers};
+use crate::dataplane::object::{Address, Object, Place, TunnelRoute, WireGuard, WireGuardPeer, device_name};
+use crate::dataplane::wireguard::{own, peers};
 
 /// Interval of keepalive packets, in seconds, as recommended by wg(8). The packets keep NAT mappings open. A new peer
 /// with a keepalive also begins its handshake at once, before a container needs the tunnel.

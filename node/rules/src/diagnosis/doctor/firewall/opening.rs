@@ -6,8 +6,9 @@ use pontoon_model::port::Port;
 use pontoon_proto::ShellCommand;
 
 use super::filters::{in_policy, rich_family, trust, with_rich_rule};
-use super::{Filters, HostFirewall, in_zone, nft_insert, nft_interface, parts, reloaded};
-use crate::dataplane::desired::KernelNames;
+use super::{Filters, HostFirewall, in_zone, nft_insert, parts, reloaded};
+use crate::dataplane::naming::KernelNames;
+use crate::dataplane::nft::nft_interface;
 use crate::diagnosis::trace::{Dropped, Headers, Hook};
 
 /// One condition of a rule.

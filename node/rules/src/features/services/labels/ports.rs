@@ -11,9 +11,10 @@ use pontoon_model::state::State;
 use pontoon_model::virtual_service::{PublishPorts, PublishedPort, UnpublishPorts, VirtualService};
 use pontoon_proto::ShellCommand;
 
-use super::{Declarations, PUBLISH_LABEL};
+use crate::containers::declarations::Declarations;
+use crate::containers::labels::keys::PUBLISH_LABEL;
+use crate::containers::workloads::describe;
 use crate::features::services::projects::port_networks;
-use crate::features::services::warnings::describe;
 
 /// Time for which a port stays published after its last container, unless a running container waits for it.
 const PORT_GRACE: Duration = Duration::from_secs(5);

@@ -6,10 +6,9 @@ use pontoon_model::object::{Endpoint, Labels};
 use pontoon_model::service::HealthAndPorts;
 use pontoon_proto::value::trimmed;
 
-use super::keys::{KeyPlace, PREFIX, is_empty_by_mistake, is_meant_for_pontoon};
-use super::limits;
-use crate::engine::{SeenContainer, SeenEngine, SeenNetwork};
-use crate::features::dns::Observation;
+use crate::containers::labels::keys::{KeyPlace, PREFIX, is_empty_by_mistake, is_meant_for_pontoon};
+use crate::containers::labels::limits;
+use crate::containers::seen::{Observation, SeenContainer, SeenEngine, SeenNetwork};
 
 /// Maximum length of a quoted name, in characters.
 const MAX_QUOTED: usize = 80;

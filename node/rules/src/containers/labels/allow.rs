@@ -5,9 +5,6 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::Term;
 use pontoon_proto::value::trimmed;
 
-/// Label with the clients that may connect to a container.
-pub const ALLOW_LABEL: &str = "pontoon.allow";
-
 /// Returns each rule, or its error with its place.
 pub(crate) fn parse(label: &str) -> impl Iterator<Item = Result<(Peers, Vec<Traffic>), Rejection>> {
     let rules = label.split(';').map(trimmed).filter(|text| !text.is_empty());

@@ -5,9 +5,8 @@ use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 use pontoon_proto::{ShellCommand, value};
 
-use super::keys::{KeyPlace, PREFIX};
-use crate::dataplane::guard::ALLOW_ROUTERS;
-use crate::features::services::{describe, labelled};
+use crate::containers::labels::keys::{ALLOW_ROUTERS, KeyPlace, PREFIX};
+use crate::containers::workloads::{describe, labelled};
 
 /// Returns a warning for each mistyped or misplaced label. An engine tells a network's labels too late for a refusal.
 pub fn idle_labels(state: &State) -> impl Iterator<Item = String> {

@@ -3,16 +3,18 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use pontoon_model::id::{EndpointId, NetworkId, NodeId};
-use pontoon_model::object::{Endpoint, EndpointState, Labels, NodeState, Sandbox};
+use pontoon_model::id::{EndpointId, NetworkId};
+use pontoon_model::object::{Endpoint, EndpointState, Labels, NodeState};
 use pontoon_model::selector::{Selector, Term};
-use pontoon_model::service::{Health, Protocol};
+use pontoon_model::service::Health;
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::BackendState;
 
-use super::{NO_LABELS, ServiceFacts};
-use crate::containers::compose;
+use super::compose;
+use super::facts::ServiceFacts;
+
+pub(crate) static NO_LABELS: Labels = Labels::new();
 
 /// A container that a service may select.
 #[derive(Debug, Clone, Copy)]
@@ -189,7 +191,7 @@ impl<'a> Candidates<'a> {
 
 /// A host without its daemon cannot report a failed container, so its backends serve only without a ready one.
 /// An unreachable backend comes last: the test of its path can be wrong.
-pub(super) fn with_last_resort(mut backends: Vec<Backend<'_>>) -> Vec<Backend<'_>> {
+pub(crate) fn with_last_resort(mut backends: Vec<Backend<'_>>) -> Vec<Backend<'_>> {
     for next_best in [BackendState::Standby, BackendState::Unreachable] {
         if !backends.iter().any(Backend::is_ready) {
             let chosen = backends.iter_mut().filter(|backend| backend.state == next_best);
@@ -197,22 +199,4 @@ pub(super) fn with_last_resort(mut backends: Vec<Backend<'_>>) -> Vec<Backend<'_
         }
     }
     backends
-}
-
-/// Returns the running containers of node `me` to which a published UDP port leads.
-pub fn udp_backends(state: &State, me: NodeId, facts: &ServiceFacts) -> BTreeMap<EndpointId, Sandbox> {
-    let mut found = BTreeMap::new();
-    let mut candidates = BTreeMap::new();
-
-    let has_udp = |service: &&VirtualService| service.published.iter().any(|of| of.port.protocol == Protocol::Udp);
-    for service in state.services.values().filter(has_udp) {
-        let own = state.containers_of_network(service.network).filter(|own| own.node == me && own.is_up());
-        let own =
-            candidates.entry(service.network).or_insert_with(|| Candidates::among(state, own, facts, &BTreeSet::new()));
-
-        for Backend { endpoint, .. } in own.backends(service) {
-            found.extend(endpoint.sandbox().map(|sandbox| (endpoint.id, sandbox.clone())));
-        }
-    }
-    found
 }

@@ -1,0 +1,39 @@
+//! The result of a comparison of labels with the cluster's objects. Services and movable addresses share the form.
+
+use std::time::Duration;
+
+use pontoon_model::command::Command;
+use pontoon_model::id::ServiceId;
+use pontoon_model::object::Endpoint;
+use pontoon_model::state::State;
+use pontoon_model::virtual_service::VirtualService;
+
+use super::workloads::describe;
+
+/// Time for which a declared address stays after its last container, so that a deployment keeps the address.
+pub(crate) const GRACE: Duration = Duration::from_secs(600);
+
+/// Difference between the labels and the cluster's services.
+#[derive(Debug, Default)]
+pub struct Declarations {
+    /// Commands, each with the time for which the command must be due before the leader proposes it.
+    pub commands: Vec<(Command, Duration)>,
+    /// Labels without effect.
+    pub warnings: Vec<Warning>,
+}
+
+/// A problem with its cure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Warning {
+    /// Affected service, if the service exists.
+    pub service: Option<ServiceId>,
+    /// Text for people.
+    pub text: String,
+}
+
+impl Declarations {
+    pub(crate) fn warn(&mut self, state: &State, endpoint: &Endpoint, service: Option<&VirtualService>, text: &str) {
+        let text = format!("{}: {text}", describe(state, endpoint));
+        self.warnings.extend(endpoint.is_up().then(|| Warning { service: service.map(|service| service.id), text }));
+    }
+}

@@ -1,0 +1,97 @@
+//! Facts about containers that this node knows without the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use pontoon_model::id::{EndpointId, NodeId};
+use pontoon_model::object::Sandbox;
+use pontoon_model::port::Port;
+use pontoon_model::service::Health;
+
+use super::labels::limits;
+use super::labels::values::ContainerLabels;
+use super::seen::Observation;
+use crate::cluster::hosts::Doubts;
+
+/// Facts of this node that take precedence over the cluster's state. The facts need no majority.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceFacts {
+    /// This node.
+    pub node: Option<NodeId>,
+    /// Nodes whose host does not answer.
+    pub dead: Arc<BTreeSet<NodeId>>,
+    /// Published ports that another program of this host uses.
+    pub taken: BTreeSet<Port>,
+    /// Running containers of the engine, by the engine's id of each endpoint. `None`: the engine has not answered.
+    pub containers: Option<BTreeMap<String, RunningContainer>>,
+    /// Namespaces of the endpoints whose placement the cluster does not know yet.
+    pub sandboxes: BTreeMap<EndpointId, Sandbox>,
+    /// Fences of this node's containers. A host outside a fence may still take the container for another backend.
+    pub fences: Vec<Fence>,
+    /// Hosts whose containers are the last choice.
+    pub doubts: Doubts,
+    /// Facts from the kernel about this node's backends.
+    pub backends: BackendFacts,
+}
+
+/// Facts for the rules in the backends of published ports.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BackendFacts {
+    /// True if the kernel lacks the zones of connection tracking, or the rules for sockets.
+    pub lacks_rules: bool,
+    /// Addresses of all interfaces, for each backend of a UDP port. Without loopback and link-local addresses.
+    pub addresses: BTreeMap<EndpointId, Vec<IpAddr>>,
+}
+
+/// A container on one network, as this node's engine reports the container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RunningContainer {
+    /// The engine's id.
+    pub id: String,
+    /// Name.
+    pub name: String,
+    /// Aliases on the network.
+    pub aliases: Vec<String>,
+    /// File of the network namespace.
+    pub netns: String,
+    /// Health. `None`: the container has no health check.
+    pub health: Option<Health>,
+    /// Labels.
+    pub labels: Arc<ContainerLabels>,
+    /// True if the engine has sent the stop signal.
+    pub stopping: bool,
+}
+
+/// Addresses of a container that accept new TCP connections only from some addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Fence {
+    /// Addresses of the container.
+    pub fenced: BTreeSet<IpAddr>,
+    /// Addresses that may connect.
+    pub admitted: BTreeSet<IpAddr>,
+    /// Subnets of the fenced addresses. Clients outside these subnets come through a host link, and get replies only if
+    /// the link is admitted.
+    pub subnets: BTreeSet<IpNet>,
+}
+
+/// Returns the value for [`ServiceFacts::containers`].
+pub fn running_containers(observed: &Observation) -> BTreeMap<String, RunningContainer> {
+    let running = observed.seen.containers.iter().filter(|container| !container.idle);
+    let attached = running.flat_map(|container| container.attachments.iter().map(move |on| (container, on)));
+    let inspected = attached.filter_map(|(container, on)| {
+        let inspected = observed.inspected.get(&on.endpoint)?;
+        let running = RunningContainer {
+            id: container.id.clone(),
+            name: container.name.clone(),
+            aliases: on.aliases.clone(),
+            netns: inspected.netns.clone(),
+            health: container.service.health,
+            labels: limits::usable(&container.name, &inspected.labels),
+            stopping: inspected.stopping,
+        };
+        Some((on.endpoint.clone(), running))
+    });
+    inspected.collect()
+}

@@ -1,0 +1,45 @@
+//! The labels of a container that count, in their stored form.
+
+use pontoon_model::object::Labels;
+use pontoon_model::port::PortMapping;
+use pontoon_proto::value::{keyword, trimmed};
+
+use super::keys::{ALLOW_LABEL, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, SERVICE_LABEL};
+use super::{addresses, lists};
+
+/// Labels of a container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ContainerLabels {
+    /// Labels that count.
+    pub effective: Labels,
+    /// Keys of Pontoon's labels that may come from the image. An image must not publish a port on every host.
+    pub inherited: Vec<String>,
+}
+
+impl ContainerLabels {
+    /// Sorts out Pontoon's labels that are empty, or that `is_inherited` reports.
+    pub fn new(mut effective: Labels, is_inherited: impl Fn(&str, &str) -> bool) -> Self {
+        effective.retain(|key, value| !key.starts_with(PREFIX) || !trimmed(value).is_empty());
+        let inherited = effective.extract_if(.., |key, value| key.starts_with(PREFIX) && is_inherited(key, value));
+        let inherited = inherited.map(|(key, _)| key).collect();
+
+        for (key, value) in &mut effective {
+            *value = match key.as_str() {
+                SERVICE_LABEL => keyword(value).replace(['\r', '\n', '\t'], " "),
+                PUBLISH_LABEL => lists::list_on_one_line(value, str::parse::<PortMapping>),
+                MOVABLE_LABEL => lists::list_on_one_line(value, addresses::parse_address),
+                ALLOW_LABEL => lists::rules_on_one_line(value),
+                _ => continue,
+            };
+        }
+
+        // A label with nothing but comments is empty by now.
+        effective.retain(|key, value| !key.starts_with(PREFIX) || !value.is_empty());
+        Self { effective, inherited }
+    }
+
+    /// Returns whether any of these labels is Pontoon's.
+    pub fn concern_pontoon(labels: &Labels) -> bool {
+        labels.keys().any(|key| key.starts_with(PREFIX))
+    }
+}
