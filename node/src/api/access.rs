@@ -93,11 +93,12 @@ where
         // `poll_ready` has prepared only this service, not its clone. The clone serves the next call.
         let next = self.inner.clone();
         let mut inner = mem::replace(&mut self.inner, next);
+
         let daemon = self.daemon.clone();
-        let by = Caller::of(&request);
+        let caller = Caller::of(&request);
         let path = request.uri().path().to_owned();
         let answered = async move {
-            match by.check(&daemon, &path).await {
+            match caller.check(&daemon, &path).await {
                 Ok((origin, role)) => {
                     request.extensions_mut().insert(role);
                     request.extensions_mut().insert(origin);
@@ -126,7 +127,7 @@ enum Caller {
 impl Caller {
     fn of<B>(request: &http::Request<B>) -> Self {
         match request.extensions().get::<PresentedChain>() {
-            Some(shown) => Self::Remote(shown.address.ip().to_canonical(), shown.key),
+            Some(chain) => Self::Remote(chain.address.ip().to_canonical(), chain.key),
             None => {
                 let credentials = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred);
                 Self::Host(credentials.map(|credentials| Uid::from_raw(credentials.uid())))
@@ -138,14 +139,20 @@ impl Caller {
     async fn check(self, daemon: &Daemon, path: &str) -> Result<(Origin, Role), DaemonError> {
         let needs = needs(path);
         let (from, key) = match self {
-            Self::Host(uid) => return Ok((of_host(uid, needs != Needs::Role(Role::Viewer)).await, Role::Admin)),
+            Self::Host(uid) => {
+                // The audit log records no reads, so a read needs no user name.
+                let needs_name = needs != Needs::Role(Role::Viewer);
+                return Ok((local_origin(uid, needs_name).await, Role::Admin));
+            }
             Self::Remote(from, key) => (from, key),
         };
+
         let member = daemon.try_member();
         if let (Some(member), Needs::Role(Role::Operator | Role::Admin)) = (&member, needs) {
             // A removal of the admin must take effect at once, even if this node's state is behind.
             member.refresh().await?;
         }
+
         let known = member.and_then(|member| {
             let state = member.store().state();
             // A slow clock on this host must not prolong a certificate.
@@ -156,8 +163,10 @@ impl Caller {
     }
 }
 
+/// Checks a remote call. `known`: the admin with the caller's key, and the present time.
 fn allowed(known: Option<(Admin, Timestamp)>, needs: Needs, from: IpAddr) -> Result<(Origin, Role), DaemonError> {
     const NEW_CERTIFICATE_HINT: &str = "request another certificate: pontoon admin cert create";
+
     let Some((admin, now)) = known else {
         let message = "this cluster does not know the certificate, or the admin was removed".to_owned();
         return Err(DaemonError::new(ErrorKind::AdminUnknown, message, NEW_CERTIFICATE_HINT));
@@ -166,6 +175,7 @@ fn allowed(known: Option<(Admin, Timestamp)>, needs: Needs, from: IpAddr) -> Res
         let message = format!("the certificate of {} has expired", admin.name);
         return Err(DaemonError::new(ErrorKind::AdminEnded, message, NEW_CERTIFICATE_HINT));
     }
+
     match needs {
         Needs::Host => {
             let message = "this command affects the host of the daemon, and works only on that host".to_owned();
@@ -183,16 +193,19 @@ fn allowed(known: Option<(Admin, Timestamp)>, needs: Needs, from: IpAddr) -> Res
 
 /// Returns the origin of a local call. The user name is looked up only with `by_name`, because the lookup may need the
 /// network.
-async fn of_host(uid: Option<Uid>, by_name: bool) -> Origin {
+async fn local_origin(uid: Option<Uid>, by_name: bool) -> Origin {
     let who = match uid {
         None => "somebody".to_owned(),
         Some(uid) if uid.is_root() => "root".to_owned(),
         Some(uid) => {
-            let look =
-                tokio::task::spawn_blocking(move || by_name.then(|| User::from_uid(uid).ok().flatten()).flatten());
-            look.await.ok().flatten().map_or_else(|| format!("uid {uid}"), |user| user.name)
+            let lookup = move || if by_name { User::from_uid(uid).ok().flatten() } else { None };
+            match tokio::task::spawn_blocking(lookup).await {
+                Ok(Some(user)) => user.name,
+                Ok(None) | Err(_) => format!("uid {uid}"),
+            }
         }
     };
+
     Origin { who, from: "the admin socket".to_owned() }
 }
 
@@ -202,19 +215,21 @@ const ADMIN_KINDS: [ObjectKind; 3] = [ObjectKind::Token, ObjectKind::Admin, Obje
 /// Returns the kinds of objects to send to a watcher: the requested kinds, or by default all kinds that the role may
 /// see, without the audit log. Fails if the role may not see a requested kind.
 pub(crate) fn kinds(wanted: Vec<i32>, role: Role) -> Result<Vec<i32>, DaemonError> {
-    let may = |kind: &i32| role == Role::Admin || !ADMIN_KINDS.iter().any(|of_admins| *kind == i32::from(*of_admins));
-    if let Some(kind) = wanted.iter().find(|kind| !may(kind)) {
+    let may_watch = |kind: &i32| role == Role::Admin || !ADMIN_KINDS.map(i32::from).contains(kind);
+    if let Some(kind) = wanted.iter().find(|kind| !may_watch(kind)) {
         let kind = ObjectKind::try_from(*kind).map_or_else(|_| kind.to_string(), |kind| kind.short_name());
         let message = format!("objects of kind {kind} need the role admin, but the caller has the role {role}");
         let hint = "watch other kinds, or request another role: pontoon admin cert create";
         return Err(DaemonError::new(ErrorKind::RoleTooLow, message, hint));
     }
+
     if !wanted.is_empty() {
         return Ok(wanted);
     }
+
     // The audit log can have thousands of old entries, and is sent only on request.
     let known = (1..).map_while(|kind| ObjectKind::try_from(kind).ok()).filter(|kind| *kind != ObjectKind::Audited);
-    Ok(known.map(i32::from).filter(may).collect())
+    Ok(known.map(i32::from).filter(may_watch).collect())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pontoon_proto::v1::address_service_server::AddressService;
 use pontoon_proto::{ShellCommand, shell_word, v1, value};
-use pontoon_rules::movable::{MOVABLE_LABEL, declarations, selected};
+use pontoon_rules::movable::{MOVABLE_LABEL, RIVALS_CURE, declarations, selected};
 use pontoon_rules::multicast::hosts;
 use pontoon_rules::services::{Candidates, ServiceFacts};
 use pontoon_store::model::command::{Command, Outcome};
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::access::origin;
 use super::inquiry::{ask, settle};
-use super::service::addresses;
+use super::service::parse_addresses;
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::objects::find_network;
@@ -34,16 +34,23 @@ pub(crate) struct Addresses(pub(crate) Arc<Daemon>);
 #[tonic::async_trait]
 impl AddressService for Addresses {
     async fn create_address(&self, request: Request<v1::CreateAddressRequest>) -> Answer {
-        let (member, end) = (self.0.member()?, Instant::now() + WRITE_DEADLINE);
+        let member = self.0.member()?;
+        let deadline = Instant::now() + WRITE_DEADLINE;
         member.refresh().await?;
-        let command = creation(&member.store().state(), request.get_ref())?;
-        let outcome = member.propose_reserving(end, command, origin(&request).as_ref()).await?;
+
+        let command = create_command(&member.store().state(), request.get_ref())?;
+        let outcome = member.propose_reserving(deadline, command, origin(&request).as_ref()).await?;
         let Outcome::MovableAddress(movable) = outcome else { return Err(DaemonError::unexpected(&outcome).into()) };
+
         let nodes = hosts(&member.read_services(None).await.look(&member), movable.network);
-        let unsettled = settle(&self.0, &member, &nodes, movable.selector.keys().count() > 0).await;
-        let (basis, own) = (member.read_services(None).await, member.own.services.facts());
-        let view = view(&basis.look(&member), &own, &movable, &[]);
-        let warnings = problem(&movable, &view).into_iter().chain(unsettled).collect();
+        let needs_labels = movable.selector.keys().count() > 0;
+        let host_warnings = settle(&self.0, &member, &nodes, needs_labels).await;
+
+        // Read again: the hosts may have reported labels meanwhile.
+        let basis = member.read_services(None).await;
+        let facts = member.own.services.facts();
+        let view = view(&basis.look(&member), &facts, &movable, &[]);
+        let warnings = problem(&movable, &view).into_iter().chain(host_warnings).collect();
         Ok(Response::new(v1::AddressResponse { address: Some(view), warnings }))
     }
 
@@ -51,39 +58,40 @@ impl AddressService for Addresses {
         &self,
         request: Request<v1::ListAddressesRequest>,
     ) -> Result<Response<v1::ListAddressesResponse>, Status> {
-        let (member, v1::ListAddressesRequest { network, read }) = (self.0.member()?, request.into_inner());
+        let member = self.0.member()?;
+        let v1::ListAddressesRequest { network, read } = request.into_inner();
+
         let basis = member.read_services(read).await;
         let movables: Vec<MovableAddress> = match &*basis.look(&member) {
             state if network.is_empty() => state.movables.values().cloned().collect(),
             state => state.movables_of(find_network(state, &network)?.id).cloned().collect(),
         };
         let (addresses, mut warnings) = self.with_holders(&member, &basis, &movables).await;
+
         let state = basis.look(&member);
         warnings.extend(movables.iter().zip(&addresses).filter_map(|(movable, view)| problem(movable, view)));
-        let declared = declarations(&state);
-        warnings.extend(declared.warnings.into_iter().map(|warning| warning.text));
-        warnings.extend(declared.commands.iter().filter_map(|(command, _)| match command {
-            Command::CreateMovable(new) => {
-                Some(format!("label {MOVABLE_LABEL}={} has no reservation yet: see pontoon status", new.name))
-            }
-            _ => None,
-        }));
+        warnings.extend(label_warnings(&state));
         Ok(Response::new(v1::ListAddressesResponse { addresses, freshness: Some(basis.of(&state)), warnings }))
     }
 
     async fn remove_address(&self, request: Request<v1::RemoveAddressRequest>) -> Answer {
         let member = self.0.member()?;
         member.refresh().await?;
+
         let basis = member.read_services(None).await;
         let movable = find(&basis.look(&member), &request.get_ref().address)?.clone();
         check_undeclared(&basis.look(&member), &movable)?;
+
         let (mut views, warnings) = self.with_holders(&member, &basis, std::slice::from_ref(&movable)).await;
-        if let Some(holder) = views.iter().flat_map(|view| &view.holders).next().filter(|_| !request.get_ref().force) {
+        let holder = views.iter().flat_map(|view| &view.holders).next();
+        if let Some(holder) = holder
+            && !request.get_ref().force
+        {
             let message = format!("movable address {} cannot be removed: container {holder} has it", movable.name);
-            return Err(
-                DaemonError::new(Reason::AddressTaken, message, "stop its containers first, or use --force").into()
-            );
+            let hint = "stop its containers first, or use --force";
+            return Err(DaemonError::new(Reason::AddressTaken, message, hint).into());
         }
+
         let command = Command::RemoveMovable(RemoveMovable { network: movable.network, movable: movable.id });
         member.propose(command, origin(&request).as_ref()).await?;
         Ok(Response::new(v1::AddressResponse { address: views.pop(), warnings }))
@@ -98,94 +106,149 @@ impl Addresses {
         basis: &ReadBasis,
         movables: &[MovableAddress],
     ) -> (Vec<v1::AddressView>, Vec<String>) {
-        let (holders, warnings) = holders(&self.0, member, basis, movables).await;
-        let (own, state) = (member.own.services.facts(), basis.look(member));
-        (movables.iter().map(|movable| view(&state, &own, movable, &holders)).collect(), warnings)
+        let Holders { holders, warnings } = ask_holders(&self.0, member, basis, movables).await;
+
+        let facts = member.own.services.facts();
+        let state = basis.look(member);
+        let views = movables.iter().map(|movable| view(&state, &facts, movable, &holders)).collect();
+        (views, warnings)
     }
 }
 
-/// Asks the hosts of some movable addresses for the holders. Also returns warnings about the hosts.
-pub(super) async fn holders(
+/// Answers of the hosts about movable addresses.
+pub(super) struct Holders {
+    /// Containers that have an address at present.
+    pub(super) holders: Vec<v1::MovableHolder>,
+    /// Silent hosts, and the problems in the answers.
+    pub(super) warnings: Vec<String>,
+}
+
+/// Asks the hosts of some movable addresses for the holders.
+pub(super) async fn ask_holders(
     daemon: &Daemon,
     member: &Member,
     basis: &ReadBasis,
     movables: &[MovableAddress],
-) -> (Vec<v1::MovableHolder>, Vec<String>) {
+) -> Holders {
     let nodes = movables.iter().flat_map(|movable| hosts(&basis.look(member), movable.network)).collect();
     let request = v1::InquireRequest { holders: true, ..Default::default() };
     let answers = ask(daemon, member, &nodes, request, "a holder may be missing").await;
-    (answers.given.into_iter().flat_map(|answer| answer.holders).collect(), answers.warnings)
+
+    let holders = answers.given.into_iter().flat_map(|answer| answer.holders).collect();
+    Holders { holders, warnings: answers.warnings }
 }
 
-fn creation(state: &State, request: &v1::CreateAddressRequest) -> Result<Command, DaemonError> {
-    let (network, name) = (find_network(state, &request.network)?.id, request.name.to_ascii_lowercase());
+fn create_command(state: &State, request: &v1::CreateAddressRequest) -> Result<Command, DaemonError> {
+    let network = find_network(state, &request.network)?.id;
+    let name = request.name.to_ascii_lowercase();
     MovableAddress::check_name(&name)?;
+
     let selector = if request.selector.is_empty() {
         Selector(vec![Term::Name(name.clone())])
     } else {
         Selector::parse(&request.selector)?
     };
-    let addresses = addresses(&request.addresses)?;
+    let addresses = parse_addresses(&request.addresses)?;
     Ok(Command::CreateMovable(CreateMovable { network, name, selector, addresses, declared: false }))
 }
 
-fn view(state: &State, own: &ServiceFacts, movable: &MovableAddress, holders: &[v1::MovableHolder]) -> v1::AddressView {
+/// Converts a movable address to an API message, with the selected containers and the holders among these containers.
+fn view(
+    state: &State,
+    facts: &ServiceFacts,
+    movable: &MovableAddress,
+    holders: &[v1::MovableHolder],
+) -> v1::AddressView {
     let network_name = state.networks.get(&movable.network).map(|network| network.name.clone()).unwrap_or_default();
     let mut view = v1::AddressView { address: Some(movable.into()), network_name, ..Default::default() };
-    for container in selected(&Candidates::of(state, movable.network, own, &BTreeSet::new()), movable) {
-        let (endpoint, node) = (container.endpoint, state.nodes.get(&container.endpoint.node));
-        let text = format!("{} on {}", container.name, node.map_or("?", |node| &node.name));
-        let holder = v1::MovableHolder { movable: movable.id.0, endpoint: endpoint.id.0 };
-        view.holders.extend(holders.contains(&holder).then(|| text.clone()));
-        view.selected.extend(endpoint.is_up().then_some(text));
+
+    for container in selected(&Candidates::of(state, movable.network, facts, &BTreeSet::new()), movable) {
+        let endpoint = container.endpoint;
+        let node_name = state.nodes.get(&endpoint.node).map_or("?", |node| &node.name);
+        let text = format!("{} on {node_name}", container.name);
+
+        if holders.contains(&v1::MovableHolder { movable: movable.id.0, endpoint: endpoint.id.0 }) {
+            view.holders.push(text.clone());
+        }
+        if endpoint.is_up() {
+            view.selected.push(text);
+        }
     }
     view
 }
 
-fn problem(MovableAddress { name, selector, declared, .. }: &MovableAddress, view: &v1::AddressView) -> Option<String> {
-    let network = &view.network_name;
+/// Returns a warning if several containers have an address, or if the selector matches no container.
+fn problem(movable: &MovableAddress, view: &v1::AddressView) -> Option<String> {
+    let MovableAddress { name, selector, declared, .. } = movable;
     if view.holders.len() > 1 {
+        return Some(format!("several containers have movable address {name}: {RIVALS_CURE}"));
+    }
+
+    if view.selected.is_empty() && !declared {
+        let network = &view.network_name;
+        let inspect = ShellCommand::new("pontoon network inspect").arg(network);
         return Some(format!(
-            "several containers have movable address {name}: {}",
-            pontoon_rules::movable::RIVALS_CURE
+            "movable address {name}: {selector} matches no container on network {network}; see {inspect}"
         ));
     }
-    (view.selected.is_empty() && !declared).then(|| {
-        let inspect = ShellCommand::new("pontoon network inspect").arg(network);
-        format!("movable address {name}: {selector} matches no container on network {network}; see {inspect}")
-    })
+    None
+}
+
+/// Returns the warnings about the labels that declare movable addresses.
+fn label_warnings(state: &State) -> Vec<String> {
+    let declared = declarations(state);
+    let mut warnings: Vec<String> = declared.warnings.into_iter().map(|warning| warning.text).collect();
+
+    for (command, _) in &declared.commands {
+        if let Command::CreateMovable(new) = command {
+            warnings.push(format!("label {MOVABLE_LABEL}={} has no reservation yet: see pontoon status", new.name));
+        }
+    }
+    warnings
 }
 
 /// Refuses the removal of an address that a label would create again.
 fn check_undeclared(state: &State, movable: &MovableAddress) -> Result<(), DaemonError> {
-    let own = ServiceFacts::default();
-    let all = selected(&Candidates::of(state, movable.network, &own, &BTreeSet::new()), movable);
-    let Some(container) = all.first().filter(|_| movable.declared) else { return Ok(()) };
-    let message = format!("the label {MOVABLE_LABEL} of container {} declares {}", container.name, movable.name);
-    Err(DaemonError::new(Reason::DeclaredByLabel, message, "remove the containers with this label first"))
+    let no_facts = ServiceFacts::default();
+    let containers = selected(&Candidates::of(state, movable.network, &no_facts, &BTreeSet::new()), movable);
+
+    if movable.declared
+        && let Some(container) = containers.first()
+    {
+        let message = format!("the label {MOVABLE_LABEL} of container {} declares {}", container.name, movable.name);
+        return Err(DaemonError::new(Reason::DeclaredByLabel, message, "remove the containers with this label first"));
+    }
+    Ok(())
 }
 
 /// Returns the object for `NAME`, `NAME.NETWORK`, an address or an id.
 fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a MovableAddress, DaemonError> {
-    let full_name =
-        |of: &MovableAddress| format!("{}.{}", of.name, state.networks.get(&of.network).map_or("?", |on| &on.name));
-    let is_meant = |of: &&MovableAddress| {
-        [&of.name, &full_name(of)].iter().any(|name| name.eq_ignore_ascii_case(wanted))
-            || value::address(wanted).is_some_and(|address| of.addresses.contains(&address))
+    let is_wanted = |movable: &&MovableAddress| {
+        movable.name.eq_ignore_ascii_case(wanted)
+            || full_name(state, movable).eq_ignore_ascii_case(wanted)
+            || value::address(wanted).is_some_and(|address| movable.addresses.contains(&address))
     };
-    match state.movables.values().filter(is_meant).collect::<Vec<_>>()[..] {
+    let matches: Vec<_> = state.movables.values().filter(is_wanted).collect();
+
+    match matches[..] {
         [only] => Ok(only),
-        [] => state.movables.values().find(|of| wanted.parse() == Ok(of.id.0)).ok_or_else(|| {
-            DaemonError::new(
-                Reason::AddressNotFound,
-                format!("there is no movable address {wanted:?}"),
-                "see pontoon address ls",
-            )
-        }),
-        ref several => {
-            let names: Vec<String> = several.iter().map(|of| shell_word(&full_name(of))).collect();
+        [] => {
+            let by_id = state.movables.values().find(|movable| wanted.parse() == Ok(movable.id.0));
+            by_id.ok_or_else(|| {
+                let message = format!("there is no movable address {wanted:?}");
+                DaemonError::new(Reason::AddressNotFound, message, "see pontoon address ls")
+            })
+        }
+        _ => {
+            let names: Vec<String> = matches.iter().map(|movable| shell_word(&full_name(state, movable))).collect();
             let message = format!("{} networks have a movable address {wanted}", names.len());
             Err(DaemonError::new(Reason::InvalidName, message, format!("use {}", names.join(" or "))))
         }
     }
+}
+
+/// Returns `NAME.NETWORK`.
+fn full_name(state: &State, movable: &MovableAddress) -> String {
+    let network = state.networks.get(&movable.network).map_or("?", |network| &network.name);
+    format!("{}.{network}", movable.name)
 }

@@ -25,6 +25,8 @@ use crate::member::read::ReadExtent;
 const REFUSAL_AGE_MS: u64 = 300_000;
 /// Maximum number of rows in an answer, which must fit into one message.
 const MAX_ROWS: usize = 10_000;
+/// Maximum number of counts in the sample of a host. Both ends of a connection can be on the same host.
+const MAX_COUNTS: usize = 2 * MAX_ROWS;
 
 /// Connection service of the admin API.
 #[derive(Debug)]
@@ -39,10 +41,12 @@ impl ConnectionService for Connections {
         let member = self.0.member()?;
         let mut listed = survey(&self.0, &member).await.listed;
 
-        if !request.get_ref().network.is_empty() {
-            let name = find_network(&member.store().state(), &request.get_ref().network)?.name.clone();
+        let network = &request.get_ref().network;
+        if !network.is_empty() {
+            let name = find_network(&member.store().state(), network)?.name.clone();
             listed.connections.retain(|connection| connection.network == name);
         }
+
         if listed.connections.len() > MAX_ROWS {
             listed.connections.truncate(MAX_ROWS);
             listed.warnings.push(format!("the list has only its first {MAX_ROWS} rows: name a network"));
@@ -51,10 +55,12 @@ impl ConnectionService for Connections {
     }
 }
 
-/// What only the kernels of the hosts know.
+/// Facts that only the kernels of the hosts have.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
+    /// Connections of all containers.
     pub(crate) listed: v1::ListConnectionsResponse,
+    /// Containers that have a movable address.
     pub(crate) holders: Vec<v1::MovableHolder>,
 }
 
@@ -63,7 +69,13 @@ pub(crate) async fn survey(daemon: &Daemon, member: &Member) -> Survey {
     // Only an observer lacks the names of other networks.
     let stale = !member.store().observes() || member.store().live_leader().is_none();
     let basis = member.read(Some(v1::ReadOptions { stale }), ReadExtent::Everything).await;
-    let nodes: BTreeSet<_> = basis.look(member).endpoints.values().filter(|of| of.is_up()).map(|of| of.node).collect();
+    let nodes: BTreeSet<_> = basis
+        .look(member)
+        .endpoints
+        .values()
+        .filter(|endpoint| endpoint.is_up())
+        .map(|endpoint| endpoint.node)
+        .collect();
 
     let request = v1::InquireRequest { connections: true, holders: true, ..Default::default() };
     let answers = ask(daemon, member, &nodes, request, "the connections of its containers may be missing").await;
@@ -85,65 +97,73 @@ pub(super) async fn add_sample(daemon: &Daemon, member: &Arc<Member>, answer: &m
         answer.problems.extend(drops::collect(member, &daemon.config.names()).await.err());
     }
 
-    let reading = member.clone();
-    let read = blocking(move || Ok(read_sockets(&reading))).await;
+    let reader = member.clone();
+    let result = blocking(move || Ok(read_sockets(&reader))).await;
     let Reading { sample, problems } =
-        read.unwrap_or_else(|error| Reading { problems: vec![error], ..Reading::default() });
+        result.unwrap_or_else(|error| Reading { problems: vec![error], ..Reading::default() });
 
     answer.problems.extend(problems);
     answer.connections = Some(v1::ConnectionSample { refusals: refusals(member), ..sample });
 }
 
+/// Result of reading the sockets of this host's containers.
 #[derive(Default)]
 struct Reading {
     sample: v1::ConnectionSample,
+    /// Reasons why the sample may be incomplete.
     problems: Vec<String>,
 }
 
+/// Counts the connections of this host's containers. Blocks.
 fn read_sockets(member: &Member) -> Reading {
     let facts = member.own.services.facts();
-    let mut read = Reading::default();
+    let mut reading = Reading::default();
+    // A container on several networks has several endpoints, but one set of sockets.
     let mut containers = BTreeMap::<Sandbox, Vec<Endpoint>>::new();
 
     let view = member.view();
-    for endpoint in Endpoint::oldest_first(view.containers_of_node(member.node()).filter(|own| own.is_up())) {
-        let of_engine = || Some(&facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?.labels.effective);
-        let labels = of_engine().or(view.workload(endpoint).map(|workload| &workload.labels));
-        read.sample.groups.extend(labels.and_then(compose::group).map(|group| (endpoint.id.0, group)));
+    let running = view.containers_of_node(member.node()).filter(|endpoint| endpoint.is_up());
+    for endpoint in Endpoint::oldest_first(running) {
+        let engine_labels = || Some(&facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?.labels.effective);
+        let labels = engine_labels().or(view.workload(endpoint).map(|workload| &workload.labels));
+        reading.sample.groups.extend(labels.and_then(compose::group).map(|group| (endpoint.id.0, group)));
 
         if let Some(sandbox) = endpoint.sandbox().or(facts.sandboxes.get(&endpoint.id)) {
             containers.entry(sandbox.clone()).or_default().push(endpoint.clone());
         }
     }
+    // Release the state: the next loop waits for the kernel, and locks the state again.
     drop(view);
 
     for (sandbox, endpoints) in &containers {
         let sockets = kernel::sockets_in(sandbox).unwrap_or_default();
         if sockets.len() >= MAX_SOCKETS {
-            read.problems
-                .push(format!("{} has {MAX_SOCKETS} sockets or more, and some may not be counted", endpoints[0].name));
+            let name = &endpoints[0].name;
+            reading.problems.push(format!("{name} has {MAX_SOCKETS} sockets or more, and some may not be counted"));
         }
-        read.sample.counts.extend(count(&member.store().state(), endpoints, &sockets));
+        reading.sample.counts.extend(count(&member.store().state(), endpoints, &sockets));
     }
 
-    if read.sample.counts.len() > 2 * MAX_ROWS {
-        read.sample.counts.truncate(2 * MAX_ROWS);
-        read.problems.push("the connections are too many, and some are missing".to_owned());
+    if reading.sample.counts.len() > MAX_COUNTS {
+        reading.sample.counts.truncate(MAX_COUNTS);
+        reading.problems.push("the connections are too many, and some are missing".to_owned());
     }
-    read
+    reading
 }
 
+/// Returns this host's recent refusals, for each network with a policy.
 fn refusals(member: &Member) -> Vec<v1::ListDropsResponse> {
     let recorded = member.monitors.drops.lock();
     let facts = member.own.services.facts();
     let view = member.view();
 
-    let list = |network: &Network| {
+    let mut lists = Vec::new();
+    for network in view.networks.values().filter(|network| network.is_policed()) {
         let (mut drops, _) = recorded.log.list(&Policy::of(&view, network, &facts, &BTreeSet::new()), wall_clock());
         drops.retain(|drop| !drop.allowed && drop.age_ms < REFUSAL_AGE_MS);
 
         let mode = v1::PolicyMode::from(network.policy()).into();
-        v1::ListDropsResponse { network_name: network.name.clone(), mode, drops, ..Default::default() }
-    };
-    view.networks.values().filter(|network| network.is_policed()).map(list).collect()
+        lists.push(v1::ListDropsResponse { network_name: network.name.clone(), mode, drops, ..Default::default() });
+    }
+    lists
 }

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 
 use super::ping::ping;
 use super::status::{self, Answers};
-use super::{LOG_HINT, warnings};
+use super::{LOG_HINT, firewall, warnings};
 use crate::daemon::Daemon;
 use crate::diagnosis::{advice, blocking, locate};
 use crate::member::Member;
@@ -49,15 +49,19 @@ impl DiagnosisService for Diagnosis {
 /// Timeout for an answer of another node.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Name of the background task that synchronizes the engine with the cluster.
+const ENGINE_TASK: &str = "docker";
+
 /// Results of all checks.
-struct Seen {
+struct CheckResults {
     host: Result<HostLook, String>,
-    trials: Result<Vec<FeatureTest>, String>,
-    engine: Option<(EngineLook, PluginLook)>,
+    /// Tests of the kernel's features.
+    features: Result<Vec<FeatureTest>, String>,
+    /// `None`: the daemon runs without Docker.
+    docker: Option<DockerResults>,
     settings: EngineSettings,
     greetings: BTreeMap<NodeId, Result<Greeting, String>>,
-    /// Packet sizes sent to the other nodes, and packet sizes that were answered.
-    paths: (PathSizes, Result<PathSizes, String>),
+    paths: PathResults,
     /// Nodes that have answered VXLAN probes.
     probes: Result<BTreeSet<NodeId>, String>,
     /// True if the kernel has WireGuard.
@@ -67,61 +71,122 @@ struct Seen {
     answers: Answers,
 }
 
+/// Results of the checks of Docker.
+struct DockerResults {
+    /// Answer at the engine's socket.
+    engine: EngineLook,
+    /// Answer at the plugin socket.
+    plugin: PluginLook,
+}
+
+/// Results of the test of packet sizes.
+struct PathResults {
+    /// Packet sizes sent to the other nodes.
+    sent: PathSizes,
+    /// Packet sizes that were answered.
+    answered: Result<PathSizes, String>,
+}
+
+impl CheckResults {
+    fn engine(&self) -> Option<&EngineLook> {
+        self.docker.as_ref().map(|docker| &docker.engine)
+    }
+
+    /// Returns whether this host has an engine, even if the engine does not answer now.
+    fn has_engine(&self, view: Option<&ClusterView<'_>>) -> bool {
+        self.engine().is_some_and(|engine| engine.is_here(has_engine_networks(view)))
+    }
+}
+
 /// Examines everything that this daemon depends on, without changes.
 pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     let member = daemon.try_member();
-    let ports = OptionFuture::from(member.as_deref().map(|member| super::firewall::examine(daemon, member)));
-    let (seen, ports) = tokio::join!(look(daemon, member.as_deref()), ports);
-    let Some(member) = member else {
-        let mut found = findings(daemon, None, &seen);
-        if let Err(copy) = daemon.check_original() {
-            found[0] = Finding::failure(Check::Cluster, copy.message, copy.hint);
-        }
-        found.extend(of_tasks(daemon, None, &seen));
-        return found;
-    };
-    if let Ok(answered) = &seen.probes {
-        let greeted = seen.greetings.iter().filter(|(_, greeting)| greeting.is_ok()).map(|(node, _)| *node).collect();
-        locate::broken_paths(daemon, &member, &(&(&probe::targets(&member) - answered) & &greeted)).await;
+    let ports = OptionFuture::from(member.as_deref().map(|member| firewall::examine(daemon, member)));
+    let (results, port_findings) = tokio::join!(run_checks(daemon, member.as_deref()), ports);
+    let Some(member) = member else { return without_cluster(daemon, &results) };
+
+    // A node that answers at the peer port but not over VXLAN has a broken path. A trace locates the loss.
+    if let Ok(answered) = &results.probes {
+        let greeted =
+            results.greetings.iter().filter(|(_, greeting)| greeting.is_ok()).map(|(node, _)| *node).collect();
+        let silent = &probe::targets(&member) - answered;
+        locate::broken_paths(daemon, &member, &(&silent & &greeted)).await;
     }
-    let (mut found, tasks) =
-        with_place(&member, |place| (findings(daemon, Some(place), &seen), of_tasks(daemon, Some(place), &seen)));
-    found.iter_mut().for_each(|finding| member.monitors.losses.explain(finding));
-    found.extend(ports.into_iter().flatten());
-    let pass = member.reconciler.status().borrow().clone();
-    if pass.first_pass_done {
-        let state = member.store().state();
-        found.extend(data_paths(&state, member.node(), &pass.facts, &pass.fast_path_failures).map(doctor::data_path));
+
+    let (mut found, task_findings) =
+        with_place(&member, |view| (interpret(daemon, Some(view), &results), of_tasks(daemon, Some(view), &results)));
+    for finding in &mut found {
+        member.monitors.losses.explain(finding);
     }
-    found.extend(doctor::reconcile(pass.first_pass_done, pass.last_pass_steps, &pass.failures));
-    found.extend(tasks);
-    let answers = seen.answers;
+    found.extend(port_findings.into_iter().flatten());
+    found.extend(of_reconciler(&member));
+    found.extend(task_findings);
+
+    let answers = results.answers;
     member.with_reach(&answers.contact, |reach, _| reach.advise(&mut found));
     advice::fit_to_firewall(&member, found.iter_mut().map(|finding| &mut finding.cure).collect()).await;
+
     let (status, verdict) = status::describe(daemon, Some(&member), &answers);
     found.push(verdict);
     found.extend(pontoon_rules::paths::finding(&member.store().state(), &status.paths));
-    found.extend(answers.others.warnings.into_iter().map(|v1::NodeWarning { node, text }| {
-        let (evidence, cure) = (format!("on node {node}: {text}"), format!("run pontoon doctor on {node}"));
-        Finding::warning(Check::Status, evidence, cure).about(node)
-    }));
+    found.extend(answers.others.warnings.into_iter().map(of_other_node));
     found
 }
 
-async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
+/// Returns the findings of a daemon that is in no cluster.
+fn without_cluster(daemon: &Daemon, results: &CheckResults) -> Vec<Finding> {
+    let mut found = interpret(daemon, None, results);
+    if let Err(error) = daemon.check_original() {
+        // The first finding is about the cluster. A copied data folder is the reason why the daemon is in none.
+        found[0] = Finding::failure(Check::Cluster, error.message, error.hint);
+    }
+
+    found.extend(of_tasks(daemon, None, results));
+    found
+}
+
+/// Returns the findings about the data paths and the passes of the reconcile loop.
+fn of_reconciler(member: &Member) -> Vec<Finding> {
+    let status = member.reconciler.status().borrow().clone();
+
+    let mut found = Vec::new();
+    if status.first_pass_done {
+        let state = member.store().state();
+        let paths = data_paths(&state, member.node(), &status.facts, &status.fast_path_failures);
+        found.extend(paths.map(doctor::data_path));
+    }
+    found.extend(doctor::reconcile(status.first_pass_done, status.last_pass_steps, &status.failures));
+    found
+}
+
+fn of_other_node(warning: v1::NodeWarning) -> Finding {
+    let v1::NodeWarning { node, text } = warning;
+    let evidence = format!("on node {node}: {text}");
+    let cure = format!("run pontoon doctor on {node}");
+    Finding::warning(Check::Status, evidence, cure).about(node)
+}
+
+/// Runs all checks at the same time.
+async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
     let vtep = member.and_then(|member| Some(member.store().state().nodes.get(&member.node())?.data_addr));
-    let (names, port) = (daemon.config.names(), port(daemon, member));
-    let engine = async {
-        let docker = daemon.config.docker.as_ref()?;
-        Some(tokio::join!(docker::look_at_engine(&docker.socket), docker::look_at_plugin(&docker.plugin)))
+    let names = daemon.config.names();
+    let port = port(daemon, member);
+
+    let docker = async {
+        let config = daemon.config.docker.as_ref()?;
+        let (engine, plugin) =
+            tokio::join!(docker::look_at_engine(&config.socket), docker::look_at_plugin(&config.plugin));
+        Some(DockerResults { engine, plugin })
     };
     let settings = async {
-        let Some(docker) = &daemon.config.docker else { return EngineSettings::default() };
-        docker::look_at_settings(&docker.socket).await
+        let Some(config) = &daemon.config.docker else { return EngineSettings::default() };
+        docker::look_at_settings(&config.socket).await
     };
+
     let answers = async {
         let Some(member) = member else { return Answers::default() };
-        tokio::join!(status::ask(daemon, member), status::test_nodes(daemon, member)).0
+        let (answers, ()) = tokio::join!(status::ask(daemon, member), status::test_nodes(daemon, member));
+        answers
     };
     let probes = async {
         let Some(member) = member else { return Ok(BTreeSet::new()) };
@@ -132,25 +197,33 @@ async fn look(daemon: &Daemon, member: Option<&Member>) -> Seen {
         let Some(member) = member else { return Ok(TunnelLook::default()) };
         tunnels::test(member, &daemon.config.names()).await.map_err(|error| error.to_string())
     };
-    let balances = member.as_ref().is_some_and(|member| !member.store().state().services.is_empty());
-    let policies = member.and_then(policy_trial);
-    let (host, trials, engine, settings, greetings, paths, probes, wireguard, tunnels, answers) = tokio::join!(
+
+    let has_services = member.is_some_and(|member| !member.store().state().services.is_empty());
+    let policy_test = member.and_then(policy_trial);
+
+    let (host, features, docker, settings, greetings, paths, probes, wireguard, tunnels, answers) = tokio::join!(
         blocking(move || kernel::look(&names, vtep, port).map_err(|error| error.to_string())),
-        blocking(move || Ok(kernel::trials()
-            .into_iter()
-            .chain(balances.then(kernel::service_trial))
-            .chain(policies)
-            .collect::<Vec<_>>())),
-        engine,
+        blocking(move || Ok(test_features(has_services, policy_test))),
+        docker,
         settings,
         greetings(member),
-        paths(member, vtep),
+        test_paths(member, vtep),
         probes,
         switching::has_wireguard(),
         tunnels,
         answers,
     );
-    Seen { host, trials, engine, settings, greetings, paths, probes, wireguard, tunnels, answers }
+    CheckResults { host, features, docker, settings, greetings, paths, probes, wireguard, tunnels, answers }
+}
+
+/// Tests the features that the cluster needs from the kernel. Blocks.
+fn test_features(has_services: bool, policy_test: Option<FeatureTest>) -> Vec<FeatureTest> {
+    let mut tests = Vec::from_iter(kernel::trials());
+    if has_services {
+        tests.push(kernel::service_trial());
+    }
+    tests.extend(policy_test);
+    tests
 }
 
 /// Returns the result of the reconcile loop's test of the rules, if the cluster needs these rules.
@@ -172,48 +245,60 @@ async fn greetings(member: Option<&Member>) -> BTreeMap<NodeId, Result<Greeting,
     let is_reachable = |node: &&Node| !node.behind_nat || node.id == member.node();
     let nodes: Vec<(NodeId, SocketAddr)> =
         member.store().state().nodes.values().filter(is_reachable).map(|node| (node.id, node.advertise)).collect();
+
     let greet = async |node, address| {
         let greeting = clock::greet(member, address, GREETING_TIMEOUT).await;
         (node, greeting.map_err(|error| error.to_string()))
     };
     let requests = nodes.into_iter().map(|(node, address)| greet(node, address));
     let greetings: BTreeMap<_, _> = futures::future::join_all(requests).await.into_iter().collect();
+
     // The cure for a silent node depends on its outage.
-    let is_own = |id: NodeId, greeting: &Greeting| greeting.cluster == Some(member.cluster()) && greeting.node == id;
-    let silent = greetings.iter().filter(|(id, greeting)| !greeting.as_ref().is_ok_and(|answer| is_own(**id, answer)));
-    let silent: Vec<NodeId> = silent.map(|(id, _)| *id).collect();
+    let is_expected =
+        |id: NodeId, greeting: &Greeting| greeting.cluster == Some(member.cluster()) && greeting.node == id;
+    let mut silent = Vec::new();
+    for (id, greeting) in &greetings {
+        if !greeting.as_ref().is_ok_and(|greeting| is_expected(*id, greeting)) {
+            silent.push(*id);
+        }
+    }
     hosts::test_new(member, silent).await;
+
     greetings
 }
 
 /// Tests which packet sizes reach the other nodes from this node's data address.
-async fn paths(member: Option<&Member>, vtep: Option<IpAddr>) -> (PathSizes, Result<PathSizes, String>) {
-    let (Some(member), Some(vtep)) = (member, vtep) else { return (PathSizes::new(), Ok(PathSizes::new())) };
+async fn test_paths(member: Option<&Member>, vtep: Option<IpAddr>) -> PathResults {
+    let (Some(member), Some(vtep)) = (member, vtep) else {
+        return PathResults { sent: PathSizes::new(), answered: Ok(PathSizes::new()) };
+    };
+
     let mtu = member.reconciler.status().borrow().facts.underlay_mtu;
-    let tested = with_place(member, |place| doctor::path_sizes(place, mtu));
-    let sizes = tested.clone();
+    let sent = with_place(member, |view| doctor::path_sizes(view, mtu));
+
+    let sizes = sent.clone();
     let answered = blocking(move || kernel::answered(vtep, &sizes).map_err(|error| error.to_string())).await;
-    (tested, answered)
+    PathResults { sent, answered }
 }
 
-fn findings(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
-    let mut found = vec![doctor::cluster(place)];
-    found.extend(place.map(|place| doctor::quorum(place, seen.answers.contact.error.as_deref())));
-    found.extend(of_engine(daemon, place, seen));
-    found.extend(match &seen.trials {
-        Ok(trials) => doctor::kernel(&kernel::release(), trials),
+/// Turns the results of the checks into findings. `view` is `None` outside a cluster.
+fn interpret(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
+    let mut found = vec![doctor::cluster(view)];
+    found.extend(view.map(|view| doctor::quorum(view, results.answers.contact.error.as_deref())));
+    found.extend(of_engine(daemon, view, results));
+
+    match &results.features {
+        Ok(tests) => found.extend(doctor::kernel(&kernel::release(), tests)),
         Err(why) => {
-            vec![Finding::failure(
-                Check::Kernel,
-                format!("pontoond could not test the features of the kernel: {why}"),
-                LOG_HINT,
-            )]
+            let evidence = format!("pontoond could not test the features of the kernel: {why}");
+            found.push(Finding::failure(Check::Kernel, evidence, LOG_HINT));
         }
-    });
-    found.extend(of_encryption(place, seen));
-    found.push(of_peer_port(daemon, place, seen));
-    match &seen.host {
-        Ok(host) => found.extend(of_host(daemon, place, seen, host)),
+    }
+    found.extend(of_encryption(view, results));
+    found.push(of_peer_port(daemon, view, results));
+
+    match &results.host {
+        Ok(host) => found.extend(of_host(daemon, view, results, host)),
         Err(why) => {
             let evidence = format!(
                 "pontoond could not examine this host, and did not check ports, MTU, forwarding and routes: {why}"
@@ -221,100 +306,116 @@ fn findings(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Ve
             found.push(Finding::failure(Check::Kernel, evidence, LOG_HINT));
         }
     }
-    if let Some(place) = place {
-        found.push(doctor::copy(place));
-        found.extend(warnings::address_findings(place));
-        found.extend(doctor::peers(place, &seen.greetings));
-        found.extend(doctor::paths(place, &seen.paths.0, &seen.paths.1, &seen.probes, &seen.greetings));
-        found.extend(doctor::narrow_paths(place.state));
-        found.extend(doctor::clock(place, &seen.greetings));
-        found.extend(doctor::vxlan(
-            place,
-            &seen.probes,
-            &seen.greetings,
-            &host::interface_addresses().unwrap_or_default(),
+
+    if let Some(view) = view {
+        found.push(doctor::copy(view));
+        found.extend(warnings::address_findings(view));
+        found.extend(doctor::peers(view, &results.greetings));
+        found.extend(doctor::paths(
+            view,
+            &results.paths.sent,
+            &results.paths.answered,
+            &results.probes,
+            &results.greetings,
         ));
-        found.retain(|finding| place.concerns(finding.check));
+        found.extend(doctor::narrow_paths(view.state));
+        found.extend(doctor::clock(view, &results.greetings));
+
+        let own_addresses = host::interface_addresses().unwrap_or_default();
+        found.extend(doctor::vxlan(view, &results.probes, &results.greetings, &own_addresses));
+
+        found.retain(|finding| view.concerns(finding.check));
     }
+
     // The order of the output must not depend on the order of the checks above.
     found.sort_by_key(|finding| finding.check as u8);
     found
 }
 
-fn of_encryption(place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
-    let needed = place.is_some_and(|place| place.state.uses_tunnels());
-    let mut found = vec![doctor::wireguard(seen.wireguard, needed)];
-    let Some(&ClusterView { state, me, .. }) = place else { return found };
+fn of_encryption(view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
+    let needed = view.is_some_and(|view| view.state.uses_tunnels());
+    let mut found = vec![doctor::wireguard(results.wireguard, needed)];
+
+    let Some(&ClusterView { state, me, .. }) = view else { return found };
     found.extend(doctor::encryption(state));
-    match &seen.tunnels {
-        Ok(look) => {
-            found.extend(doctor::tunnel_keys(state, me, look));
-            found.extend(state.nodes.keys().filter_map(|other| doctor::tunnel(state, me, *other, look)));
-            found.extend(needed.then(|| doctor::clear_packets(look)));
+
+    match &results.tunnels {
+        Ok(tunnels) => {
+            found.extend(doctor::tunnel_keys(state, me, tunnels));
+            found.extend(state.nodes.keys().filter_map(|other| doctor::tunnel(state, me, *other, tunnels)));
+            if needed {
+                found.push(doctor::clear_packets(tunnels));
+            }
         }
-        Err(why) => found.push(Finding::failure(
-            Check::Encryption,
-            format!("pontoond could not test the tunnels: {why}"),
-            LOG_HINT,
-        )),
+        Err(why) => {
+            let evidence = format!("pontoond could not test the tunnels: {why}");
+            found.push(Finding::failure(Check::Encryption, evidence, LOG_HINT));
+        }
     }
     found
 }
 
-fn of_engine(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
-    let (Some(docker), Some((engine, plugin))) = (&daemon.config.docker, &seen.engine) else {
+fn of_engine(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
+    let (Some(docker), Some(DockerResults { engine, plugin })) = (&daemon.config.docker, &results.docker) else {
         return vec![doctor::engine("", None, false)];
     };
-    let used = has_engine_networks(place);
+
+    let used = has_engine_networks(view);
     let mut found = vec![doctor::engine(&docker.socket.display().to_string(), Some(engine), used)];
+
     if engine.is_here(used) {
-        let cluster = place.map(|place| (place.state, place.me));
+        let cluster = view.map(|view| (view.state, view.me));
         let tasks = daemon.tasks.reports();
-        let trouble = tasks.iter().find(|task| task.name == "docker").and_then(|task| task.last_error.as_deref());
-        found.push(doctor::driver(plugin, engine, cluster, trouble));
+        let task_error = tasks.iter().find(|task| task.name == ENGINE_TASK).and_then(|task| task.last_error.as_deref());
+        found.push(doctor::driver(plugin, engine, cluster, task_error));
     }
     found
 }
 
 /// Returns findings about the background tasks. Ignores the engine's task if the engine is unused and absent.
-fn of_tasks(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Vec<Finding> {
-    let engine = seen.engine.as_ref().is_some_and(|(engine, _)| engine.is_here(has_engine_networks(place)));
+fn of_tasks(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
+    let has_engine = results.has_engine(view);
     let mut tasks = daemon.tasks.reports();
-    tasks.retain(|task| task.name != "docker" || engine);
+    tasks.retain(|task| task.name != ENGINE_TASK || has_engine);
     doctor::tasks(&tasks, wall_clock())
 }
 
 /// Returns whether this host's engine has networks of the cluster.
-fn has_engine_networks(place: Option<&ClusterView<'_>>) -> bool {
-    place.is_some_and(|place| place.state.engine_networks.keys().any(|(_, node)| *node == place.me))
+fn has_engine_networks(view: Option<&ClusterView<'_>>) -> bool {
+    view.is_some_and(|view| view.state.engine_networks.keys().any(|(_, node)| *node == view.me))
 }
 
-fn of_peer_port(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen) -> Finding {
-    let greeting = place.and_then(|place| {
-        let node = place.state.nodes.get(&place.me)?;
-        Some((seen.greetings.get(&place.me)?, host::require_local(node.advertise.ip()).is_ok()))
+fn of_peer_port(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Finding {
+    let greeting = view.and_then(|view| {
+        let node = view.state.nodes.get(&view.me)?;
+        let own_greeting = results.greetings.get(&view.me)?;
+        let has_address = host::require_local(node.advertise.ip()).is_ok();
+        Some((own_greeting, has_address))
     });
-    peer_port(daemon.config.listen, place, greeting)
+    peer_port(daemon.config.listen, view, greeting)
 }
 
-fn of_host(daemon: &Daemon, place: Option<&ClusterView<'_>>, seen: &Seen, host: &HostLook) -> Vec<Finding> {
-    let cluster = place.and_then(|place| place.state.cluster.as_ref());
+fn of_host(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults, host: &HostLook) -> Vec<Finding> {
+    let cluster = view.and_then(|view| view.state.cluster.as_ref());
     let port = cluster.map_or(daemon.config.vxlan_port, |cluster| cluster.vxlan_port);
     let underlay = cluster.map_or(Family::V4, |cluster| cluster.underlay);
-    let docker = seen.engine.as_ref().is_some_and(|(engine, _)| engine.is_here(has_engine_networks(place)));
-    let mut found = vxlan_port(port, underlay, place.map(|place| place.state), &host.holders, &host.devices);
-    let runs = seen.engine.as_ref().is_some_and(|(engine, _)| matches!(engine, EngineLook::Answers { .. }));
-    let gateway = seen.engine.as_ref().and_then(|(engine, _)| doctor::docker_gateway(engine, host.facts.forwarding4));
-    match gateway.or_else(|| doctor::docker_rules(host).filter(|_| runs)) {
+    let mut found = vxlan_port(port, underlay, view.map(|view| view.state), &host.holders, &host.devices);
+
+    // A problem of Docker's gateway or rules replaces the general findings about forwarding.
+    let engine_runs = matches!(results.engine(), Some(EngineLook::Answers { .. }));
+    let gateway_problem = results.engine().and_then(|engine| doctor::docker_gateway(engine, host.facts.forwarding4));
+    match gateway_problem.or_else(|| doctor::docker_rules(host).filter(|_| engine_runs)) {
         Some(problem) => found.push(problem),
-        None => found.extend(doctor::forwarding(host, &daemon.config.gateway_bridge, docker, place)),
+        None => found.extend(doctor::forwarding(host, &daemon.config.gateway_bridge, results.has_engine(view), view)),
     }
-    found.extend(doctor::guard(place.map(|place| place.state), &host.facts, host.facts.guard_gap.as_deref()));
+
+    found.extend(doctor::guard(view.map(|view| view.state), &host.facts, host.facts.guard_gap.as_deref()));
     found.extend(daemon.neighbours.tables().iter().filter_map(doctor::overflow));
-    found.extend(seen.settings.findings(&host.facts));
-    if let Some(place) = place {
-        found.extend(doctor::mtu(place, &host.facts));
-        found.extend(doctor::routes(place, &host.facts));
+    found.extend(results.settings.findings(&host.facts));
+
+    if let Some(view) = view {
+        found.extend(doctor::mtu(view, &host.facts));
+        found.extend(doctor::routes(view, &host.facts));
         found.extend(host.offloads.iter().flat_map(|(interface, features)| doctor::offloads(interface, features)));
     }
     found

@@ -39,84 +39,105 @@ pub(super) async fn rotate(
     origin: Option<&Origin>,
 ) -> Result<v1::RotateKeysResponse, DaemonError> {
     member.refresh().await?;
-    let (nodes, wanted) = {
+    let (names, rotation) = {
         let state = member.store().state();
-        let (mut nodes, skip) = (find_nodes(&state, &request.nodes)?, find_nodes(&state, &request.force)?);
-        if request.all {
-            nodes.extend(state.tunnels().map(|(node, _)| node.id));
-        } else if nodes.is_empty() && skip.is_empty() {
-            nodes.insert(member.node());
-        }
-        if request.all && nodes.is_empty() {
-            return Err(DaemonError::new(Reason::NoTunnel, "no node has a tunnel key", NO_TUNNEL_HINT));
-        }
-        (names(&state, nodes.difference(&skip)), RotateKeys { nodes, skip })
+        let rotation = parse_rotation(&state, member.node(), &request)?;
+        let names = names(&state, rotation.nodes.difference(&rotation.skip));
+        (names, rotation)
     };
-    member.propose(Command::RotateKeys(wanted), origin).await?;
+
+    member.propose(Command::RotateKeys(rotation), origin).await?;
     if !request.detach {
         wait_for_switch(member, None).await?;
     }
-    Ok(v1::RotateKeysResponse { nodes })
+    Ok(v1::RotateKeysResponse { nodes: names })
+}
+
+/// Returns the rotation that a request asks for. A request without any node means node `me`.
+fn parse_rotation(state: &State, me: NodeId, request: &v1::RotateKeysRequest) -> Result<RotateKeys, DaemonError> {
+    let mut nodes = find_nodes(state, &request.nodes)?;
+    let skip = find_nodes(state, &request.force)?;
+
+    if request.all {
+        nodes.extend(state.tunnels().map(|(node, _)| node.id));
+        if nodes.is_empty() {
+            return Err(DaemonError::new(Reason::NoTunnel, "no node has a tunnel key", NO_TUNNEL_HINT));
+        }
+    } else if nodes.is_empty() && skip.is_empty() {
+        nodes.insert(me);
+    }
+    Ok(RotateKeys { nodes, skip })
 }
 
 /// Waits until a network has reached the goal of its switch, and returns the network.
 pub(super) async fn switched(member: &Member, network: &Network) -> Result<Network, DaemonError> {
     wait_for_switch(member, Some(network.id)).await?;
-    let now = objects::find_network(&member.store().state(), &network.name)?.clone();
-    if now.encrypted == network.encrypted {
-        return Ok(now);
+
+    let current = objects::find_network(&member.store().state(), &network.name)?.clone();
+    if current.encrypted == network.encrypted {
+        return Ok(current);
     }
+
     let message = format!("another request has switched the encryption of network {} back", network.name);
     Err(DaemonError::new(ErrorKind::Busy, message, "pontoon audit shows the author of that request"))
 }
 
 /// Waits for the end of a network's switch, or of the key rotation. Fails early if an awaited node is down.
 async fn wait_for_switch(member: &Member, network: Option<NetworkId>) -> Result<(), DaemonError> {
-    let (end, mut applied) = (Instant::now() + SWITCH_TIMEOUT, member.store().applied());
+    let deadline = Instant::now() + SWITCH_TIMEOUT;
+    let mut applied = member.store().applied();
+
     loop {
         let (pending, is_stuck) = {
             let state = member.store().state();
             let Some(switch) = state.switch_of(network).filter(|switch| !switch.is_overdue()) else { return Ok(()) };
-            let is_down = |id| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Down);
+
             let network = network.and_then(|id| state.networks.get(&id));
+            let is_down = |id| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Down);
             (doctor::switch(&state, network, switch), switch.waiting.iter().any(is_down))
         };
-        if is_stuck || timeout_at(end, changed(&mut applied)).await.is_err() {
+
+        if is_stuck || timeout_at(deadline, changed(&mut applied)).await.is_err() {
             return Err(DaemonError::new(ErrorKind::SwitchPending, pending.evidence, pending.cure));
         }
     }
 }
 
 /// Describes the tunnels of node `me`.
-pub(super) fn tunnels(state: &State, me: NodeId, look: &TunnelLook) -> Vec<v1::TunnelStatus> {
+pub(super) fn tunnels(state: &State, me: NodeId, observed: &TunnelLook) -> Vec<v1::TunnelStatus> {
     let Some(cluster) = &state.cluster else { return Vec::new() };
-    let described = wireguard::peers(state, me).map(|(node, tunnel)| {
-        let session = look.session(cluster, cluster.rotations.slots().sending, tunnel);
-        v1::TunnelStatus {
+
+    let mut statuses = Vec::new();
+    for (node, tunnel) in wireguard::peers(state, me) {
+        let session = observed.session(cluster, cluster.rotations.slots().sending, tunnel);
+        statuses.push(v1::TunnelStatus {
             node: node.name.clone(),
             endpoint: session.endpoint.map(|endpoint| endpoint.to_string()).unwrap_or_default(),
-            answers: look.answered.contains(&node.id),
+            answers: observed.answered.contains(&node.id),
             handshake_ms: session.handshake.map_or(0, |time| time.0),
             received_bytes: session.received,
             sent_bytes: session.sent,
-            clear_packets: look.clear.get(&Some(node.data_addr)).copied().unwrap_or_default(),
-        }
-    });
-    described.collect()
+            clear_packets: observed.clear.get(&Some(node.data_addr)).copied().unwrap_or_default(),
+        });
+    }
+    statuses
 }
 
 /// Returns the warnings about the encryption of the cluster.
 pub(super) fn warnings(state: &State) -> Vec<String> {
-    texts(doctor::encryption(state))
+    warning_texts(doctor::encryption(state))
 }
 
 /// Returns the warnings about this node's tunnels to the nodes whose daemon runs.
 pub(super) fn own_warnings(member: &Member, state: &State, runs: impl Fn(&NodeId) -> bool) -> Vec<String> {
-    let (look, silent) = (member.monitors.tunnels.latest(), member.monitors.tunnels.results.unreached());
-    let silent = silent.into_iter().filter(runs).filter_map(|other| doctor::tunnel(state, member.node(), other, &look));
-    texts(silent.chain([doctor::clear_packets(&look)]))
+    let observed = member.monitors.tunnels.latest();
+    let silent = member.monitors.tunnels.results.unreached().into_iter().filter(runs);
+
+    let findings = silent.filter_map(|other| doctor::tunnel(state, member.node(), other, &observed));
+    warning_texts(findings.chain([doctor::clear_packets(&observed)]))
 }
 
-fn texts(findings: impl IntoIterator<Item = Finding>) -> Vec<String> {
+/// Returns the texts of the findings that report a problem.
+fn warning_texts(findings: impl IntoIterator<Item = Finding>) -> Vec<String> {
     findings.into_iter().filter(|finding| finding.level != Severity::Ok).map(Finding::warning_text).collect()
 }

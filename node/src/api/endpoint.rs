@@ -1,5 +1,6 @@
 //! Attaching network namespaces of this host through the admin API.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -27,19 +28,22 @@ impl EndpointService for Endpoints {
         let origin = origin(&request);
         let labels = request.get_ref().labels.clone();
         let attachment = parse_attach(request.into_inner())?;
+
         let member = self.0.member()?;
         refuse_overlay(&self.0.config.names(), &attachment.netns)?;
+
         let work = async move { attach::attach_with_labels(&member, attachment, labels, origin.as_ref()).await };
-        let answer = super::to_the_end(work).await?;
+        let answer = super::run_to_completion(work).await?;
         Ok(Response::new(answer))
     }
 
     async fn detach(&self, request: Request<v1::DetachRequest>) -> Result<Response<v1::DetachResponse>, Status> {
         let origin = origin(&request);
         let selection = parse_detach(request.into_inner())?;
+
         let member = self.0.member()?;
         let work = async move { attach::detach(&member, selection, origin.as_ref()).await };
-        let endpoints = super::to_the_end(work).await?;
+        let endpoints = super::run_to_completion(work).await?;
         Ok(Response::new(v1::DetachResponse { endpoints }))
     }
 }
@@ -62,27 +66,32 @@ fn refuse_overlay(names: &KernelNames, netns: &str) -> Result<(), DaemonError> {
 
 fn parse_attach(request: v1::AttachRequest) -> Result<Attachment, DaemonError> {
     let netns = netns_path(&request.netns, request.pid)?;
-    let addresses = request.addresses.iter().map(|text| {
-        value::address(text).ok_or_else(|| {
-            let hint = "use an address such as 10.0.0.2";
-            DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint)
-        })
-    });
-    let mac = (!request.mac.is_empty()).then(|| {
-        value::trimmed(&request.mac).parse::<Mac>().map_err(|error| {
-            DaemonError::new(ErrorKind::InvalidMac, error.to_string(), "omit --mac to get a generated address")
-        })
-    });
+    let addresses = parse_addresses(&request.addresses)?;
+    let mac = if request.mac.is_empty() { None } else { Some(parse_mac(&request.mac)?) };
     let name = if request.name.is_empty() { default_name(&netns, request.pid) } else { request.name };
+
     Ok(Attachment {
         network: request.network,
         netns,
         name,
-        addresses: addresses.collect::<Result<_, _>>()?,
-        mac: mac.transpose()?,
+        addresses,
+        mac,
         ifname: (!request.ifname.is_empty()).then_some(request.ifname),
         aliases: request.aliases,
     })
+}
+
+fn parse_addresses(texts: &[String]) -> Result<Vec<IpAddr>, DaemonError> {
+    let hint = "use an address such as 10.0.0.2";
+    let invalid = |text| DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint);
+    texts.iter().map(|text| value::address(text).ok_or_else(|| invalid(text))).collect()
+}
+
+fn parse_mac(text: &str) -> Result<Mac, DaemonError> {
+    let hint = "omit --mac to get a generated address";
+    value::trimmed(text)
+        .parse::<Mac>()
+        .map_err(|error| DaemonError::new(ErrorKind::InvalidMac, error.to_string(), hint))
 }
 
 fn parse_detach(request: v1::DetachRequest) -> Result<Selection, DaemonError> {
@@ -93,6 +102,7 @@ fn parse_detach(request: v1::DetachRequest) -> Result<Selection, DaemonError> {
     Ok(Selection { network, netns: Some(netns_path(&request.netns, request.pid)?), name: None })
 }
 
+/// Returns the path of the namespace that a request names, by path or by process.
 fn netns_path(netns: &str, pid: u32) -> Result<String, DaemonError> {
     let invalid = |message: &str, hint: &str| Err(DaemonError::new(ErrorKind::InvalidNetns, message, hint));
     match (netns, pid) {
@@ -110,6 +120,7 @@ fn netns_path(netns: &str, pid: u32) -> Result<String, DaemonError> {
     }
 }
 
+/// Returns the name of a container without `--name`.
 fn default_name(netns: &str, pid: u32) -> String {
     let file = Path::new(netns).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     if pid != 0 { format!("pid-{pid}") } else { file.to_owned() }

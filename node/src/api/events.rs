@@ -53,11 +53,16 @@ impl EventService for Events {
         &self,
         request: Request<v1::StreamEventsRequest>,
     ) -> Result<Response<Self::StreamEventsStream>, Status> {
-        let (follow, mut reader) = (request.get_ref().follow, Reader::new(request.into_inner()));
-        let past = stream::iter([Ok(reader.read(&self.0, &*self.0.member()?).await)]);
+        let follow = request.get_ref().follow;
+        let mut reader = Reader::new(request.into_inner());
+
+        let first = reader.read(&self.0, &*self.0.member()?).await;
+        let past = stream::iter([Ok(first)]);
         if !follow {
             return Ok(Response::new(past.boxed()));
         }
+
+        // The client's limit applies only to the past.
         reader.limit = MAX_LIMIT;
         let news = stream::try_unfold((self.0.clone(), reader), |(daemon, mut reader)| async move {
             let stops = || DaemonError::new(ErrorKind::ShuttingDown, "pontoond stops", "try again when pontoond runs");
@@ -80,9 +85,11 @@ pub(crate) async fn list(
 /// Position of a client in the histories of all nodes.
 struct Reader {
     filter: v1::EventFilter,
+    /// Maximum number of events in an answer.
     limit: u32,
+    /// End of the part of each history that the client has.
     cursors: BTreeMap<NodeId, v1::HistoryCursor>,
-    /// Begin of each history.
+    /// Start time of each history, in milliseconds.
     known_since: BTreeMap<NodeId, u64>,
     /// Time of the next round of inquiries. `None`: the client needs no other node.
     next_round: Option<Instant>,
@@ -96,7 +103,9 @@ impl Reader {
     fn new(request: v1::StreamEventsRequest) -> Self {
         let filter = request.filter.unwrap_or_default();
         let limit = if request.limit == 0 { DEFAULT_LIMIT } else { request.limit.min(MAX_LIMIT) };
-        let next_round = (!request.local && Topic::Host.is_in(&filter)).then(Instant::now);
+        let needs_others = !request.local && Topic::Host.is_in(&filter);
+        let next_round = needs_others.then(Instant::now);
+
         Self {
             filter,
             limit,
@@ -119,32 +128,41 @@ impl Reader {
         }
     }
 
+    /// Returns the events and the warnings since the previous read.
     async fn read(&mut self, daemon: &Daemon, member: &Member) -> v1::StreamEventsResponse {
         let mut answer = v1::StreamEventsResponse::default();
         if self.next_round.is_some_and(|due| due <= Instant::now()) {
             self.ask_others(daemon, member, &mut answer).await;
         }
+
         let query = self.query(member.node());
-        let of_gaps = v1::EventFilter { since_ms: self.filter.since_ms, types: vec![GAP.into()], ..Default::default() };
-        let of_gaps = v1::HistoryQuery { filter: Some(of_gaps), limit: 1, after: query.after };
+        let gap_filter =
+            v1::EventFilter { since_ms: self.filter.since_ms, types: vec![GAP.into()], ..Default::default() };
+        let gap_query = v1::HistoryQuery { filter: Some(gap_filter), limit: 1, after: query.after };
+        // Both reads share a lock, so that the new cursor skips no gap.
         let [own, gaps] = {
             let history = member.events.history.lock();
-            [query, of_gaps].map(|query| history.read(&Topic::ALL, &query))
+            [query, gap_query].map(|query| history.read(&Topic::ALL, &query))
         };
+
         answer.known_since_ms = own.known_since_ms;
         self.merge(member, member.node(), own, &mut answer);
         answer.all_known_since_ms = self.known_since.values().copied().max().unwrap_or_default();
+
         // A filter must not hide a gap.
         for gap in gaps.events.iter().filter(|gap| !selects(&self.filter, gap)) {
             let time = Timestamp(gap.time_ms);
             answer.warnings.push(format!("at {time}: {}; pontoon events -f type=gap lists all gaps", gap.text));
         }
+
+        // A stream reports a lasting warning only when the warning begins.
         let lasting = self.lasting_warnings(member);
         let before = mem::replace(&mut self.warned, lasting);
         answer.warnings.extend(self.warned.iter().filter(|warning| !before.contains(warning)).cloned());
         answer
     }
 
+    /// Returns the question for the events of a node that the client lacks.
     fn query(&self, node: NodeId) -> v1::HistoryQuery {
         v1::HistoryQuery {
             filter: Some(self.filter.clone()),
@@ -155,22 +173,29 @@ impl Reader {
 
     /// Asks the nodes without a known outage. A node that answers in a later round sends the missed events then.
     async fn ask_others(&mut self, daemon: &Daemon, member: &Member, answer: &mut v1::StreamEventsResponse) {
+        // Every other node counts as silent until `merge` gets its excerpt.
         self.missing = member.store().state().nodes.keys().map(|id| (*id, SILENT)).collect();
         self.missing.remove(&member.node());
-        let (outages, mut calls) = (member.outages(), Vec::new());
+
+        let outages = member.outages();
+        let mut calls = Vec::new();
         for node in self.missing.keys().copied().filter(|node| !outages.contains_key(node)) {
             let request = v1::InquireRequest { history: Some(self.query(node)), ..Default::default() };
-            calls.push(daemon.slot.inquire(node, request, ANSWER_TIMEOUT).map(move |given| (node, given)).boxed());
+            calls.push(daemon.slot.inquire(node, request, ANSWER_TIMEOUT).map(move |result| (node, result)).boxed());
         }
         let pause = ANSWER_TIMEOUT.max(PAUSE_PER_NODE * calls.len() as u32);
-        let mut calls = stream::iter(calls).buffer_unordered(MAX_CALLS).take_until(sleep(ROUND_TIMEOUT)).boxed();
-        while let Some((node, given)) = calls.next().await {
-            match given.map(|given| given.history).map_err(|status| status.code()) {
+
+        let mut results = stream::iter(calls).buffer_unordered(MAX_CALLS).take_until(sleep(ROUND_TIMEOUT)).boxed();
+        while let Some((node, result)) = results.next().await {
+            match result.map(|response| response.history).map_err(|status| status.code()) {
                 Ok(Some(excerpt)) => self.merge(member, node, excerpt, answer),
-                Ok(None) | Err(Code::Unimplemented) => self.missing.extend([(node, TOO_OLD)]),
+                Ok(None) | Err(Code::Unimplemented) => {
+                    self.missing.insert(node, TOO_OLD);
+                }
                 Err(_) => {}
             }
         }
+
         self.next_round = Some(Instant::now() + pause);
     }
 
@@ -184,21 +209,17 @@ impl Reader {
     ) {
         self.missing.remove(&node);
         let end = excerpt.end.unwrap_or_default();
-        self.known_since.insert(node, if excerpt.known_since_ms > 0 { excerpt.known_since_ms } else { end.begin_ms });
-        let has_restarted = self.cursors.insert(node, end).is_some_and(|before| before.begin_ms != end.begin_ms);
-        for (is_lost, reason, time_ms) in [
-            (has_restarted, "pontoond has restarted", end.begin_ms),
-            (excerpt.dropped_ms > 0, "the history is full", excerpt.dropped_ms),
-        ] {
-            let warning = || {
-                format!(
-                    "{}: {reason}, so this list may lack events before {}",
-                    names(member, &[node].into()),
-                    Timestamp(time_ms)
-                )
-            };
-            answer.warnings.extend(is_lost.then(warning));
+        let known_since = if excerpt.known_since_ms > 0 { excerpt.known_since_ms } else { end.begin_ms };
+        self.known_since.insert(node, known_since);
+
+        let previous_end = self.cursors.insert(node, end);
+        if previous_end.is_some_and(|previous| previous.begin_ms != end.begin_ms) {
+            answer.warnings.push(loss_warning(member, node, "pontoond has restarted", Timestamp(end.begin_ms)));
         }
+        if excerpt.dropped_ms > 0 {
+            answer.warnings.push(loss_warning(member, node, "the history is full", Timestamp(excerpt.dropped_ms)));
+        }
+
         answer.events.extend(excerpt.events);
         answer.events.sort_by_key(|event| event.time_ms);
         let surplus = answer.events.len().saturating_sub(self.limit as usize);
@@ -208,17 +229,26 @@ impl Reader {
 
     /// Returns the present limits of this node's knowledge.
     fn lasting_warnings(&self, member: &Member) -> Vec<String> {
-        let (store, mut missing, mut warnings) = (member.store(), self.missing.clone(), Vec::new());
+        let store = member.store();
+        let mut missing = self.missing.clone();
         missing.extend(member.outages().into_keys().map(|id| (id, SILENT)));
-        missing.extend(store.state().nodes.values().filter(|of| of.state == NodeState::Down).map(|of| (of.id, SILENT)));
-        missing.remove(&member.node());
-        for reason in [SILENT, TOO_OLD] {
-            let nodes: BTreeSet<NodeId> = missing.iter().filter(|(_, of)| **of == reason).map(|(id, _)| *id).collect();
-            warnings.extend((!nodes.is_empty()).then(|| format!("{}: {reason}", names(member, &nodes))));
+        for node in store.state().nodes.values().filter(|node| node.state == NodeState::Down) {
+            missing.insert(node.id, SILENT);
         }
+        missing.remove(&member.node());
+
+        let mut warnings = Vec::new();
+        for reason in [SILENT, TOO_OLD] {
+            let nodes: BTreeSet<NodeId> =
+                missing.iter().filter(|(_, cause)| **cause == reason).map(|(id, _)| *id).collect();
+            if !nodes.is_empty() {
+                warnings.push(format!("{}: {reason}", names(member, &nodes)));
+            }
+        }
+
         if store.live_leader().is_none() || store.standstill().is_some() {
-            warnings
-                .push("this node follows no leader, and learns no changes of the containers on other hosts".to_owned());
+            let text = "this node follows no leader, and learns no changes of the containers on other hosts";
+            warnings.push(text.to_owned());
         }
         if store.observes() && Topic::Containers.is_in(&self.filter) {
             let text = "this node is an observer, and records containers only while it has one on their network; a voter \
@@ -229,11 +259,17 @@ impl Reader {
     }
 }
 
+/// Returns the warning about the lost events of a node.
+fn loss_warning(member: &Member, node: NodeId, reason: &str, before: Timestamp) -> String {
+    format!("{}: {reason}, so this list may lack events before {before}", names(member, &[node].into()))
+}
+
 /// Returns a phrase such as `node h1`, or `nodes h1, h2`.
 fn names(member: &Member, nodes: &BTreeSet<NodeId>) -> String {
     let state = member.store().state();
     let name = |id: &NodeId| state.nodes.get(id).map_or_else(|| id.to_string(), |node| node.name.clone());
     let names = nodes.iter().take(MAX_NAMES).map(name).collect::<Vec<_>>().join(", ");
+
     match nodes.len() {
         1 => format!("node {names}"),
         count if count > MAX_NAMES => format!("nodes {names} and {} more", count - MAX_NAMES),

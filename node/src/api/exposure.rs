@@ -19,6 +19,7 @@ use crate::daemon::Daemon;
 use crate::diagnosis::advice;
 use crate::dns::host::zones;
 use crate::error::DaemonError;
+use crate::member::Member;
 use crate::member::objects::find_network;
 use crate::services::expose;
 
@@ -29,9 +30,11 @@ pub(crate) struct Exposures(pub(crate) Arc<Daemon>);
 #[tonic::async_trait]
 impl ExposureService for Exposures {
     async fn expose(&self, request: Request<v1::ExposeRequest>) -> Result<Response<v1::ExposeResponse>, Status> {
-        let (daemon, origin) = (self.0.clone(), origin(&request));
+        let daemon = self.0.clone();
+        let origin = origin(&request);
+
         let work = async move { set(&daemon, request.into_inner(), origin.as_ref()).await };
-        Ok(Response::new(super::to_the_end(work).await?))
+        Ok(Response::new(super::run_to_completion(work).await?))
     }
 
     async fn list_exposures(
@@ -41,53 +44,71 @@ impl ExposureService for Exposures {
         let member = self.0.member()?;
         let basis = member.read_services(request.into_inner().read).await;
         let state = basis.look(&member);
+
         let exposures = state.host_links.values().filter_map(|link| view(&state, link)).collect();
         Ok(Response::new(v1::ListExposuresResponse { exposures, freshness: Some(basis.of(&state)) }))
     }
 }
 
+/// Puts this host on a network, changes the settings, or takes the host off the network.
 async fn set(
     daemon: &Daemon,
     request: v1::ExposeRequest,
     origin: Option<&Origin>,
 ) -> Result<v1::ExposeResponse, DaemonError> {
-    let (member, names) = (daemon.member()?, daemon.config.names());
+    let member = daemon.member()?;
+    let names = daemon.config.names();
     member.refresh().await?;
     let network = find_network(&member.store().state(), &request.network)?.clone();
+
     let exposure = Exposure {
         allow_in: request.allow_in.iter().map(|port| port.parse()).collect::<Result<_, _>>()?,
-        route_for: request.route_for.iter().map(|text| clients(text, &network)).collect::<Result<_, _>>()?,
+        route_for: request.route_for.iter().map(|text| parse_clients(text, &network)).collect::<Result<_, _>>()?,
     };
-    let own = || {
-        let state = member.store().state();
-        view(&state, state.host_links.get(&(network.id, member.node()))?)
-    };
-    let before = own();
-    expose::set(&member, &names, &network, (!request.undo).then_some(exposure), origin).await?;
+
+    let before = own_view(&member, &network);
+    let wanted = if request.undo { None } else { Some(exposure) };
+    expose::set(&member, &names, &network, wanted, origin).await?;
+
     let resolved = match zones(&member, &names).iter().find(|zone| zone.network == network.id) {
         Some(zone) => zone.register().await,
         None => false,
     };
-    let settings = |view: &Option<v1::ExposureView>| -> Vec<String> {
-        view.iter().flat_map(|view| view.exposure.clone()).flat_map(|of| [of.allow_in, of.route_for].concat()).collect()
-    };
-    let (mut closed, exposure) = (settings(&before), own().or(before));
-    closed.retain(|old| !settings(&exposure).contains(old));
 
-    let findings = advice::for_exposure(own().unwrap_or_default()).await;
+    // After an undo, the answer describes the removed exposure.
+    let mut closed = settings(before.as_ref());
+    let exposure = own_view(&member, &network).or(before);
+    let remaining = settings(exposure.as_ref());
+    closed.retain(|old| !remaining.contains(old));
+
+    let findings = advice::for_exposure(own_view(&member, &network).unwrap_or_default()).await;
     let warnings = findings.into_iter().map(Finding::warning_text).collect();
     Ok(v1::ExposeResponse { exposure, resolved, closed, warnings })
 }
 
+/// Returns the present exposure of this host on a network.
+fn own_view(member: &Member, network: &Network) -> Option<v1::ExposureView> {
+    let state = member.store().state();
+    view(&state, state.host_links.get(&(network.id, member.node()))?)
+}
+
+/// Returns the allowed ports and the routed prefixes of an exposure.
+fn settings(view: Option<&v1::ExposureView>) -> Vec<String> {
+    let Some(exposure) = view.and_then(|view| view.exposure.as_ref()) else { return Vec::new() };
+    exposure.allow_in.iter().chain(&exposure.route_for).cloned().collect()
+}
+
 /// Parses the prefix or the address of routed clients.
-fn clients(text: &str, network: &Network) -> Result<IpNet, DaemonError> {
+fn parse_clients(text: &str, network: &Network) -> Result<IpNet, DaemonError> {
     let refuse = |why: &str| {
         let hint = "use the prefix of the clients outside the network, such as 192.168.1.0/24";
         Err(DaemonError::new(Reason::InvalidSubnet, format!("this host cannot route for {text:?}: {why}"), hint))
     };
+
     let Some(prefix) = value::trimmed(text).parse().ok().or_else(|| value::address(text).map(IpNet::from)) else {
         return refuse("the text is no prefix");
     };
+
     match network.subnets.iter().find(|subnet| subnet.cidr.addr().is_ipv4() == prefix.addr().is_ipv4()) {
         None => refuse("the network lacks this address family"),
         Some(subnet) if subnet.cidr.contains(&prefix) => refuse("the prefix is a part of the network"),
@@ -98,7 +119,9 @@ fn clients(text: &str, network: &Network) -> Result<IpNet, DaemonError> {
 
 /// Converts the link of an exposed host.
 pub(crate) fn view(state: &State, link: &HostLink) -> Option<v1::ExposureView> {
-    let (network, endpoint) = (state.networks.get(&link.network)?, state.endpoints.get(&link.endpoint)?);
+    let network = state.networks.get(&link.network)?;
+    let endpoint = state.endpoints.get(&link.endpoint)?;
+
     Some(v1::ExposureView {
         network_name: network.name.clone(),
         node_name: state.nodes.get(&link.node)?.name.clone(),

@@ -1,4 +1,4 @@
-//! Looks for filters of the host that close its ports. A look runs nft, so only commands cause one.
+//! Finds filters of the host that close its ports. The check runs nft, so only commands cause a check.
 
 use std::time::Duration;
 
@@ -16,25 +16,28 @@ use crate::diagnosis::advice;
 use crate::kernel;
 use crate::member::Member;
 
-const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for the check of the filters, and for the test of a port.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of published ports that `pontoon doctor` tests.
 const MAX_TESTED: usize = 16;
+/// Number of probes for each tested port.
+const SAMPLES: u32 = 3;
 
 /// Returns the findings for `pontoon doctor`.
 pub(super) async fn examine(daemon: &Daemon, member: &Member) -> Vec<Finding> {
-    let links: Vec<_> = {
+    let link_checks: Vec<_> = {
         let state = member.store().state();
         let own = state.host_links.values().filter(|link| link.node == member.node());
         own.filter_map(|link| exposure::view(&state, link)).map(advice::for_exposure).collect()
     };
 
-    let (of_rules, tested, of_first, of_links) = tokio::join!(
+    let (of_filters, of_ports, of_only_node, of_links) = tokio::join!(
         findings(daemon, member),
         test_ports(daemon, member),
         advice::before_join(member),
-        join_all(links)
+        join_all(link_checks)
     );
-    [of_rules, tested, Vec::from_iter(of_first), of_links.concat()].concat()
+    [of_filters, of_ports, Vec::from_iter(of_only_node), of_links.concat()].concat()
 }
 
 /// Lets another node call the published ports of this host.
@@ -48,17 +51,9 @@ async fn test_ports(daemon: &Daemon, member: &Member) -> Vec<Finding> {
     if let Some(caller) = caller {
         let ports: Vec<OwnPort> =
             untested.extract_if(.., |own| own.port.protocol == Protocol::Tcp).take(MAX_TESTED).collect();
-        let call = |own: &OwnPort| {
-            let probe = ProbeQuestion {
-                address: own.address.to_string(),
-                port: own.port.to_string(),
-                samples: 3,
-                ..Default::default()
-            };
-            daemon.slot.inquire(caller.id, InquireRequest { probe: Some(probe), ..Default::default() }, LOOK_TIMEOUT)
-        };
+        let calls = ports.iter().map(|own| daemon.slot.inquire(caller.id, probe_request(own), CHECK_TIMEOUT));
+        let answers = join_all(Vec::from_iter(calls)).await;
 
-        let answers = join_all(Vec::from_iter(ports.iter().map(call))).await;
         for (own, answer) in ports.into_iter().zip(answers) {
             match answer.ok().and_then(|answer| answer.probe).filter(|result| result.sent > 0) {
                 Some(result) => found.push(own.tested(&caller.name, &result)),
@@ -66,8 +61,19 @@ async fn test_ports(daemon: &Daemon, member: &Member) -> Vec<Finding> {
             }
         }
     }
+
     found.extend(untested_ports(&untested));
     found
+}
+
+fn probe_request(own: &OwnPort) -> InquireRequest {
+    let probe = ProbeQuestion {
+        address: own.address.to_string(),
+        port: own.port.to_string(),
+        samples: SAMPLES,
+        ..Default::default()
+    };
+    InquireRequest { probe: Some(probe), ..Default::default() }
 }
 
 /// Returns the filters that may close the published ports. The check of the host reports a failure of nft.
@@ -78,7 +84,7 @@ async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
     }
 
     let names = daemon.config.names();
-    let look = async {
+    let read_filters = async {
         // The daemon opens Docker's chain itself.
         member.reconciler.pass_for([]).await.ok()?;
         let awaits_engine = member.reconciler.status().borrow().facts.awaits_engine;
@@ -88,7 +94,8 @@ async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
 
         spawn_blocking(move || kernel::link_filters(&names)).await.ok()?.ok()
     };
-    let filters = timeout(LOOK_TIMEOUT, look).await.ok().flatten();
+
+    let filters = timeout(CHECK_TIMEOUT, read_filters).await.ok().flatten();
     closed_ports(&filters.unwrap_or_default(), &families)
 }
 

@@ -41,6 +41,8 @@ impl Health for HealthChecks {
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let writes = writes(request.get_ref())?;
+
+        // The stream sends the first status at once, and afterwards only changes.
         let changes = stream::unfold((self.0.clone(), None), move |(daemon, sent)| async move {
             loop {
                 let answer = check(&daemon, writes).await;
@@ -50,6 +52,7 @@ impl Health for HealthChecks {
                 sleep(WATCH_INTERVAL).await;
             }
         });
+
         Ok(Response::new(changes.take_until(self.0.stop.clone().cancelled_owned()).boxed()))
     }
 }
@@ -65,5 +68,6 @@ fn writes(request: &HealthCheckRequest) -> Result<bool, Status> {
 
 async fn check(daemon: &Daemon, writes: bool) -> HealthCheckResponse {
     let fails = writes && status::fails(daemon).await;
-    HealthCheckResponse { status: if fails { ServingStatus::NotServing } else { ServingStatus::Serving }.into() }
+    let status = if fails { ServingStatus::NotServing } else { ServingStatus::Serving };
+    HealthCheckResponse { status: status.into() }
 }

@@ -23,6 +23,7 @@ pub(super) const TOO_MANY_DROPS: &str =
 /// Answers of several nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
+    /// Answers in the order of the nodes' ids.
     pub(crate) given: Vec<v1::InquireResponse>,
     /// Silent nodes, and the problems in the answers.
     pub(crate) warnings: Vec<String>,
@@ -36,13 +37,17 @@ pub(crate) async fn ask(
     request: v1::InquireRequest,
     effect: &str,
 ) -> Answers {
-    let (dead, mut answers) = (member.dead_hosts(), Answers::default());
-    let call =
-        |node| (node, (!dead.contains(&node)).then(|| daemon.slot.inquire(node, request.clone(), ANSWER_TIMEOUT)));
-    let calls = Vec::from_iter(
-        nodes.iter().copied().map(call).map(async |(node, call)| (node, OptionFuture::from(call).await)),
-    );
-    for (node, answer) in stream::iter(calls).buffered(MAX_CALLS).collect::<Vec<_>>().await {
+    let dead = member.dead_hosts();
+    let mut calls = Vec::new();
+    for &node in nodes {
+        // A dead host gets no call, but keeps its place in the list for the warning.
+        let call = (!dead.contains(&node)).then(|| daemon.slot.inquire(node, request.clone(), ANSWER_TIMEOUT));
+        calls.push(async move { (node, OptionFuture::from(call).await) });
+    }
+    let results = stream::iter(calls).buffered(MAX_CALLS).collect::<Vec<_>>().await;
+
+    let mut answers = Answers::default();
+    for (node, answer) in results {
         let name = member.store().state().nodes.get(&node).map(|node| node.name.clone()).unwrap_or_default();
         if let Some(Ok(answer)) = answer {
             answers.warnings.extend(answer.problems.iter().map(|problem| format!("on node {name}: {problem}")));
@@ -54,7 +59,8 @@ pub(crate) async fn ask(
     answers
 }
 
-/// Waits until the kernels of the nodes have the present state, and the labels that its selectors need. Returns warnings.
+/// Waits until the kernels of the nodes have the present state, and the labels that its selectors need. Returns
+/// warnings.
 pub(super) async fn settle(
     daemon: &Daemon,
     member: &Member,
@@ -63,10 +69,14 @@ pub(super) async fn settle(
 ) -> Vec<String> {
     let effect = "its host may lack the change until its daemon is in contact again";
     let round = |index| ask(daemon, member, nodes, v1::InquireRequest { index, ..Default::default() }, effect);
+
     let index = member.store().state().applied_index.0;
     let first = round(index).await;
-    match first.given.iter().map(|answer| answer.index).max().filter(|reported| needs_labels && *reported > index) {
-        Some(reported) => round(reported).await.warnings,
-        None => first.warnings,
+
+    // The hosts report labels during the first round. A second round brings these later entries to every kernel.
+    let newest = first.given.iter().map(|answer| answer.index).max();
+    match newest {
+        Some(newest) if needs_labels && newest > index => round(newest).await.warnings,
+        _ => first.warnings,
     }
 }

@@ -17,43 +17,62 @@ pub(super) fn describe<'a>(
     status: &StoreStatus,
     nodes: impl IntoIterator<Item = &'a Node>,
 ) -> Vec<v1::Member> {
-    let (plain, tunnels) = (&own.monitors.probes.results, &own.monitors.tunnels.results);
-    let (round_trips, unreached) = (plain.round_trips(), &plain.unreached() | &tunnels.unreached());
-    let convert = |node: &Node| {
-        let (mut member, outage) = (member(node, status), reach.outages.get(&node.id).copied());
-        let runs = !reach.is_down(node) && outage.is_none();
-        if let Some(shown) = member.node.as_mut().filter(|_| reach.is_down(node)) {
-            shown.set_state(v1::NodeState::Down);
+    let probes = &own.monitors.probes.results;
+    let round_trips = probes.round_trips();
+    let unreached = &probes.unreached() | &own.monitors.tunnels.results.unreached();
+
+    let mut members = Vec::new();
+    for node in nodes {
+        let mut member = with_role(node, status);
+        let is_down = reach.is_down(node);
+        if is_down && let Some(message) = &mut member.node {
+            message.set_state(v1::NodeState::Down);
         }
+
+        let outage = reach.outages.get(&node.id).copied();
         member.set_outage(outage.map_or(v1::Outage::Unspecified, Into::into));
-        member.unreached = runs && unreached.contains(&node.id);
-        member.round_trip_us = round_trips.get(&node.id).filter(|_| runs).copied().map(micros);
-        member
-    };
-    nodes.into_iter().map(convert).collect()
+
+        // The probes describe the path only while the node runs.
+        if !is_down && outage.is_none() {
+            member.unreached = unreached.contains(&node.id);
+            member.round_trip_us = round_trips.get(&node.id).copied().map(micros);
+        }
+        members.push(member);
+    }
+    members
 }
 
 /// Converts a node to an API message, and adds its role in the Raft membership.
-fn member(node: &Node, status: &StoreStatus) -> v1::Member {
+fn with_role(node: &Node, status: &StoreStatus) -> v1::Member {
     let peer = status.members.get(&node.raft_id);
     let observer = status.observers.get(&node.raft_id);
+    let matched_index = peer.and_then(|peer| peer.matched_index).or(observer.map(|(_, index)| *index));
+    let last_heard = peer.and_then(|peer| peer.heard).or(observer.map(|(age, _)| *age));
+
     v1::Member {
         node: Some(node.into()),
         voter: status.voters.contains(&node.raft_id),
         leader: status.leader == Some(node.raft_id),
-        matched_index: peer.and_then(|p| p.matched_index).or(observer.map(|(_, index)| *index)).unwrap_or_default().0,
-        heard_ms: peer.and_then(|peer| peer.heard).or(observer.map(|(age, _)| *age)).map(millis),
+        matched_index: matched_index.unwrap_or_default().0,
+        heard_ms: last_heard.map(millis),
         observer: peer.is_none(),
-        missing: missing(node.raft_id, status),
+        missing: missing_entries(node.raft_id, status),
         standing: standing(node, status).into(),
         ..v1::Member::default()
     }
 }
 
+/// Returns whether a node's data folder is outdated, or awaits that check.
 fn standing(node: &Node, status: &StoreStatus) -> v1::Standing {
+    if status.rewound.contains(&node.raft_id) {
+        return v1::Standing::Older;
+    }
+    // `status.standing` describes only this node.
+    if node.raft_id != status.raft_id {
+        return v1::Standing::Unspecified;
+    }
+
     match &status.standing {
-        _ if status.rewound.contains(&node.raft_id) => v1::Standing::Older,
-        _ if node.raft_id != status.raft_id => v1::Standing::Unspecified,
         RollbackStatus::Sound | RollbackStatus::Alone { .. } => v1::Standing::Unspecified,
         RollbackStatus::Waiting { .. } | RollbackStatus::CatchingUp { .. } => v1::Standing::Waiting,
         RollbackStatus::Rewound { .. } => v1::Standing::Older,
@@ -61,7 +80,9 @@ fn standing(node: &Node, status: &StoreStatus) -> v1::Standing {
 }
 
 /// Returns the number of log entries that a node lacks, if the node's replica does not advance. Otherwise returns 0.
-fn missing(node: RaftId, status: &StoreStatus) -> u64 {
-    let own = status.standstill.filter(|_| node == status.raft_id).map(|standstill| standstill.missing());
-    own.or(status.standing_still.get(&node).copied()).unwrap_or_default()
+fn missing_entries(node: RaftId, status: &StoreStatus) -> u64 {
+    match status.standstill {
+        Some(standstill) if node == status.raft_id => standstill.missing(),
+        _ => status.standing_still.get(&node).copied().unwrap_or_default(),
+    }
 }

@@ -1,4 +1,15 @@
 //! The admin API. Translates requests to reads and commands, and results to messages.
+//!
+//! Imports run one way. A module imports only from the lines below its own line:
+//!
+//! 1. `cluster`, `doctor`, `health`, `network`, `node`
+//! 2. `responder`, `status`
+//! 3. `warnings`, `why`
+//! 4. `address`
+//! 5. `service`
+//! 6. `firewall`
+//! 7. `admin`, `connections`, `endpoint`, `events`, `exposure`, `policy`, `token`, `watch`
+//! 8. `access`, `encryption`, `inquiry`, `members`, `name`, `ping`, `stopped`, `tasks`, `voting`
 
 pub(crate) mod access;
 pub(crate) mod address;
@@ -41,19 +52,20 @@ use crate::member::Member;
 /// Advice after an internal failure.
 const LOG_HINT: &str = "see the log of pontoond";
 
+/// Converts a duration to microseconds. Saturates at `u64::MAX`.
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Returns the addresses of the cluster's nodes. The address of `member` comes first.
-fn addresses(state: &State, member: &Member) -> impl Iterator<Item = SocketAddr> {
+fn node_addresses(state: &State, member: &Member) -> impl Iterator<Item = SocketAddr> {
     let own = state.nodes.get(&member.node()).into_iter();
     let others = state.nodes.values().filter(|node| node.id != member.node());
     own.chain(others).map(|node| node.advertise)
 }
 
 /// Runs a request in its own task, so that a disconnected client cannot interrupt the request halfway.
-async fn to_the_end<T: Send + 'static>(
+async fn run_to_completion<T: Send + 'static>(
     request: impl Future<Output = Result<T, DaemonError>> + Send + 'static,
 ) -> Result<T, DaemonError> {
     tokio::spawn(request).await.unwrap_or_else(|error| {

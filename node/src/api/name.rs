@@ -28,35 +28,38 @@ impl NameService for NameQueries {
     ) -> Result<Response<v1::QueryNameResponse>, Status> {
         let v1::QueryNameRequest { name, network } = request.into_inner();
         let member = self.0.member()?;
-        let own = member.read_own(Some(v1::ReadOptions { stale: true })).await;
+        let basis = member.read_own(Some(v1::ReadOptions { stale: true })).await;
         let query = name.trim_end_matches('.').to_ascii_lowercase();
         let services = member.own.services.facts();
+
         self.0.names.with_facts(&member, |facts, ended| {
-            let state = own.look(&member);
+            let state = basis.look(&member);
             let network = objects::find_network(&state, &network)?;
             let directory = Directory::of_network(&state, network, ended).with(facts).with_services(&services);
-            let query = query
-                .parse()
-                .ok()
-                .and_then(|address| directory.service_at(address))
-                .map_or(&query, |service| &service.name);
+
+            // The address of a service stands for the service's name.
+            let service_at_address = query.parse().ok().and_then(|address| directory.service_at(address));
+            let query = service_at_address.map_or(&query, |service| &service.name);
+
             let service = directory.service(query);
-            let meant = match query.parse::<IpAddr>() {
+            let endpoints = match query.parse::<IpAddr>() {
                 Ok(address) => directory.holder(address).map(|(endpoint, _)| endpoint).into_iter().collect(),
                 Err(_) if service.is_some() => directory.called(query),
                 Err(_) => directory.serving(query),
             };
-            if meant.is_empty() && service.is_none() {
-                let is_in_part = member.store().observes() && state.endpoints_of_network(network.id).next().is_none();
+            if endpoints.is_empty() && service.is_none() {
+                let is_partial = member.store().observes() && state.endpoints_of_network(network.id).next().is_none();
                 let stopped = directory.ever_called(query).first().copied();
-                return Err(unknown(&state, network, &name, stopped, is_in_part).into());
+                return Err(unknown(&state, network, &name, stopped, is_partial).into());
             }
+
             Ok(Response::new(v1::QueryNameResponse {
                 network_name: network.name.clone(),
-                matches: meant.into_iter().map(|endpoint| name_match(&state, endpoint)).collect(),
+                matches: endpoints.into_iter().map(|endpoint| name_match(&state, endpoint)).collect(),
                 ttl_s: TTL,
-                service: service.filter(|(_, tasks)| !tasks).map(|(service, _)| service.into()),
-                freshness: Some(own.of(&state)),
+                // `tasks.NAME` resolves to the backends, not to the service's address.
+                service: service.filter(|(_, is_tasks)| !is_tasks).map(|(service, _)| service.into()),
+                freshness: Some(basis.of(&state)),
             }))
         })
     }
@@ -71,28 +74,28 @@ fn name_match(state: &State, endpoint: &Endpoint) -> v1::NameMatch {
 }
 
 /// Returns the error for a name without a running container. The container may be stopped, or unknown to an observer.
-fn unknown(state: &State, network: &Network, name: &str, stopped: Option<&Endpoint>, is_in_part: bool) -> DaemonError {
-    let node = stopped.and_then(|endpoint| state.nodes.get(&endpoint.node));
-    let (message, hint) = match (stopped, node) {
-        (Some(endpoint), Some(node)) => (
-            format!("container {} of node {} has the name {name:?}, but is stopped", endpoint.name, node.name),
-            format!("start the container: {}", ShellCommand::new("docker start").arg(&endpoint.name)),
-        ),
-        _ if is_in_part => (
-            format!(
-                "this node is an observer without a container on network {}, and does not know the containers on the \
-                 network",
-                network.name
-            ),
-            "ask a node with a container on the network, a voter or a learner".to_owned(),
-        ),
-        _ => (
-            format!("no container on network {} has the name {name:?}", network.name),
-            format!(
-                "{} lists the containers; Docker's resolver answers queries for all other names",
-                ShellCommand::new("pontoon network inspect").arg(&network.name)
-            ),
-        ),
-    };
+fn unknown(state: &State, network: &Network, name: &str, stopped: Option<&Endpoint>, is_partial: bool) -> DaemonError {
+    if let Some(endpoint) = stopped
+        && let Some(node) = state.nodes.get(&endpoint.node)
+    {
+        let message =
+            format!("container {} of node {} has the name {name:?}, but is stopped", endpoint.name, node.name);
+        let hint = format!("start the container: {}", ShellCommand::new("docker start").arg(&endpoint.name));
+        return DaemonError::new(ErrorKind::NameNotFound, message, hint);
+    }
+
+    if is_partial {
+        let message = format!(
+            "this node is an observer without a container on network {}, and does not know the containers on the \
+             network",
+            network.name
+        );
+        let hint = "ask a node with a container on the network, a voter or a learner";
+        return DaemonError::new(ErrorKind::NameNotFound, message, hint);
+    }
+
+    let message = format!("no container on network {} has the name {name:?}", network.name);
+    let inspect = ShellCommand::new("pontoon network inspect").arg(&network.name);
+    let hint = format!("{inspect} lists the containers; Docker's resolver answers queries for all other names");
     DaemonError::new(ErrorKind::NameNotFound, message, hint)
 }

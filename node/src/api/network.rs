@@ -17,9 +17,9 @@ use pontoon_store::model::rejection::{Reason, Rejection};
 use pontoon_store::model::state::State;
 use tonic::{Request, Response, Status};
 
-use crate::api::access::origin;
-use crate::api::status::data_paths;
-use crate::api::{encryption, responder};
+use super::access::origin;
+use super::status::data_paths;
+use super::{encryption, responder};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
@@ -38,11 +38,19 @@ impl NetworkService for Networks {
         &self,
         request: Request<v1::CreateNetworkRequest>,
     ) -> Result<Response<v1::CreateNetworkResponse>, Status> {
-        let (origin, request, member) = (origin(&request), request.into_inner(), self.0.member()?);
-        let (wait, mtu_auto) = (request.wait, request.mtu_auto && request.mtu == 0);
+        let origin = origin(&request);
+        let request = request.into_inner();
+        let member = self.0.member()?;
+
+        let wait = request.wait;
+        let mtu_auto = request.mtu_auto && request.mtu == 0;
         let description = Some(request.description.clone()).filter(|text| !text.is_empty());
         let wanted = parse_create(request)?;
-        description.as_deref().map_or(Ok(()), Network::check_description).map_err(DaemonError::from)?;
+
+        // A second command sets the description, so check the text before the network exists.
+        if let Some(description) = &description {
+            Network::check_description(description).map_err(DaemonError::from)?;
+        }
         check_policy(&member, &wanted.labels)?;
         let mut warnings = creation_warnings(&member.store().state(), &wanted);
 
@@ -54,9 +62,11 @@ impl NetworkService for Networks {
 
         let mut network = expect_network(member.propose(Command::CreateNetwork(wanted), origin.as_ref()).await?)?;
         if mtu_auto || description.is_some() {
-            let (network_id, mtu) = (network.id.0, mtu_auto.then_some(0));
-            let more = v1::ConfigureNetwork { network: network_id, mtu, description, ..Default::default() };
-            network = expect_network(member.propose(Command::ConfigureNetwork(more.into()), origin.as_ref()).await?)?;
+            // `CreateNetwork` has no fields for these settings. MTU 0 means automatic.
+            let mtu = mtu_auto.then_some(0);
+            let settings = v1::ConfigureNetwork { network: network.id.0, mtu, description, ..Default::default() };
+            let command = Command::ConfigureNetwork(settings.into());
+            network = expect_network(member.propose(command, origin.as_ref()).await?)?;
         }
 
         if let Some(engines) = engines {
@@ -70,16 +80,14 @@ impl NetworkService for Networks {
         request: Request<v1::ListNetworksRequest>,
     ) -> Result<Response<v1::ListNetworksResponse>, Status> {
         let member = self.0.member()?;
-        let (freshness, counts) = member.read_counts(request.into_inner().read).await;
-        let state = freshness.look(&member);
+        let (basis, counts) = member.read_counts(request.into_inner().read).await;
+        let state = basis.look(&member);
+
         let networks = state.networks.values().filter(|network| !is_placeholder(&state, network)).map(|network| {
             let view = objects::network(&state, network);
             v1::NetworkView { endpoints: counts.get(&network.id).copied().unwrap_or(view.endpoints), ..view }
         });
-        Ok(Response::new(v1::ListNetworksResponse {
-            networks: networks.collect(),
-            freshness: Some(freshness.of(&state)),
-        }))
+        Ok(Response::new(v1::ListNetworksResponse { networks: networks.collect(), freshness: Some(basis.of(&state)) }))
     }
 
     async fn inspect_network(
@@ -88,19 +96,21 @@ impl NetworkService for Networks {
     ) -> Result<Response<v1::InspectNetworkResponse>, Status> {
         let request = request.into_inner();
         let member = self.0.member()?;
-        let freshness = member.read(request.read, ReadExtent::Network(&request.network)).await;
-        let state = freshness.look(&member);
+        let basis = member.read(request.read, ReadExtent::Network(&request.network)).await;
+        let state = basis.look(&member);
         let network = objects::find_network(&state, &request.network)?;
+
         let endpoints = objects::endpoints(&state, state.containers_of_network(network.id));
         let leases = state.leases_of_network(network.id);
         let reserved = leases.filter(|lease| lease.state == LeaseState::Reserved);
+
         Ok(Response::new(v1::InspectNetworkResponse {
             network: Some(network.into()),
             endpoints: objects::with_dead_hosts(&member, endpoints),
             waiting_for: encryption::names(&state, network.switch.iter().flat_map(|switch| &switch.waiting)),
             data_path: data_paths(&member, &state).into_iter().find(|path| path.network == network.name),
             reserved: reserved.map(|lease| objects::lease(&state, lease)).filter_map(|view| view.lease).collect(),
-            freshness: Some(freshness.of(&state)),
+            freshness: Some(basis.of(&state)),
         }))
     }
 
@@ -108,19 +118,25 @@ impl NetworkService for Networks {
         &self,
         request: Request<v1::ConfigureNetworkRequest>,
     ) -> Result<Response<v1::ConfigureNetworkResponse>, Status> {
-        let (member, origin, request) = (self.0.member()?, origin(&request), request.into_inner());
+        let member = self.0.member()?;
+        let origin = origin(&request);
+        let request = request.into_inner();
+
         let warnings = label_warnings(&request.set_labels);
         check_policy(&member, &request.set_labels)?;
-        let write = async |end| {
+
+        let write = async |deadline| {
             let v1::ConfigureNetworkRequest { network, mtu, set_labels, remove_labels, description, encrypted, .. } =
                 request.clone();
-            let skip =
-                encryption::find_nodes(&member.store().state(), &request.force)?.iter().map(|node| node.0).collect();
+            let skipped_nodes = encryption::find_nodes(&member.store().state(), &request.force)?;
+            let skip = skipped_nodes.iter().map(|node| node.0).collect();
             let network = objects::find_network(&member.store().state(), &network)?.id.0;
+
             let wanted = v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description, encrypted, skip };
-            member.propose_until(end, Command::ConfigureNetwork(wanted.into()), origin.as_ref()).await
+            member.propose_until(deadline, Command::ConfigureNetwork(wanted.into()), origin.as_ref()).await
         };
         let mut network = expect_network(member.write_named(&request.network, write).await?)?;
+
         if request.encrypted.is_some() && !request.detach {
             network = encryption::switched(&member, &network).await?;
         }
@@ -131,11 +147,14 @@ impl NetworkService for Networks {
         &self,
         request: Request<v1::RemoveNetworkRequest>,
     ) -> Result<Response<v1::RemoveNetworkResponse>, Status> {
-        let (member, origin, wanted) = (self.0.member()?, origin(&request), request.into_inner().network);
-        let write = async |end| {
+        let member = self.0.member()?;
+        let origin = origin(&request);
+        let wanted = request.into_inner().network;
+
+        let write = async |deadline| {
             let network = objects::find_network(&member.store().state(), &wanted)?.id;
             let silent = removal::silent_holders(&member, &self.0.slot, network).await;
-            member.propose_until(end, removal::command(network, silent), origin.as_ref()).await
+            member.propose_until(deadline, removal::command(network, silent), origin.as_ref()).await
         };
         let network = expect_network(member.write_named(&wanted, write).await?)?;
         Ok(Response::new(v1::RemoveNetworkResponse { network: Some((&network).into()) }))
@@ -147,11 +166,14 @@ impl NetworkService for Networks {
     ) -> Result<Response<v1::ListLeasesResponse>, Status> {
         let request = request.into_inner();
         let member = self.0.member()?;
-        let freshness = member.read(request.read, ReadExtent::Network(&request.network)).await;
-        let own = freshness.is_unanswered().then(|| self.0.names.own_state(&member));
-        let state = freshness.look(&member);
-        let leases = objects::leases_with_dead_hosts(&member, select_leases(own.as_ref().unwrap_or(&state), &request)?);
-        Ok(Response::new(v1::ListLeasesResponse { leases, freshness: Some(freshness.of(&state)) }))
+        let basis = member.read(request.read, ReadExtent::Network(&request.network)).await;
+
+        // Without a majority, the log may lack the changes of this host's containers.
+        let local_state = basis.is_unanswered().then(|| self.0.names.own_state(&member));
+        let state = basis.look(&member);
+        let leases = select_leases(local_state.as_ref().unwrap_or(&state), &request)?;
+        let leases = objects::leases_with_dead_hosts(&member, leases);
+        Ok(Response::new(v1::ListLeasesResponse { leases, freshness: Some(basis.of(&state)) }))
     }
 
     async fn inspect_lease(
@@ -161,13 +183,16 @@ impl NetworkService for Networks {
         let request = request.into_inner();
         let address: IpAddr = parse_address("an address", Reason::InvalidAddress, &request.address)?;
         let member = self.0.member()?;
+
+        // An observer fetches only the objects of the address's network.
         let network = network_with(&member.store().state(), address).map(|network| network.name.clone());
-        let freshness = member.read(request.read, ReadExtent::Network(&network.unwrap_or_default())).await;
-        let state = freshness.look(&member);
+        let basis = member.read(request.read, ReadExtent::Network(&network.unwrap_or_default())).await;
+
+        let state = basis.look(&member);
         let lease = find_lease(&state, address)?;
         Ok(Response::new(v1::InspectLeaseResponse {
             lease: objects::leases_with_dead_hosts(&member, vec![objects::lease(&state, lease)]).pop(),
-            freshness: Some(freshness.of(&state)),
+            freshness: Some(basis.of(&state)),
         }))
     }
 }
@@ -179,6 +204,7 @@ fn expect_network(outcome: Outcome) -> Result<Network, DaemonError> {
     }
 }
 
+/// Refuses labels that set a policy while a node does not know policies.
 fn check_policy(member: &Member, labels: &Labels) -> Result<(), DaemonError> {
     let checked = pontoon_rules::policy::check_level(&member.store().state(), labels);
     checked.map_err(|refused| DaemonError::new(ErrorKind::FeatureLevel, refused.message, refused.hint))
@@ -201,6 +227,7 @@ fn creation_warnings(state: &State, wanted: &CreateNetwork) -> Vec<String> {
     warnings
 }
 
+/// Returns a warning about a label without effect.
 fn label_warnings(labels: &Labels) -> Vec<String> {
     let warning = |wrong: Rejection| format!("{}, and has no effect; {}", wrong.message, wrong.hint);
     Vec::from_iter(refusals::check_labels(labels).err().map(warning))
@@ -218,9 +245,11 @@ fn find_lease(state: &State, address: IpAddr) -> Result<&Lease, DaemonError> {
         let hint = "pontoon lease ls lists the leases; pontoon network ls lists the subnets";
         DaemonError::new(ErrorKind::LeaseNotFound, message, hint)
     };
+
     let Some(network) = network else {
         return Err(not_found(format!("no network has a subnet with the address {address}")));
     };
+
     state.leases.get(&(network.id, address)).ok_or_else(|| {
         not_found(format!("address {address} of network {:?} has no lease, and never had one", network.name))
     })
@@ -228,15 +257,21 @@ fn find_lease(state: &State, address: IpAddr) -> Result<&Lease, DaemonError> {
 
 /// Returns the leases that match the request, sorted by network and address.
 fn select_leases(state: &State, request: &v1::ListLeasesRequest) -> Result<Vec<v1::LeaseView>, DaemonError> {
-    let optional = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let network =
-        optional(&request.network).map(|name| objects::find_network(state, &name).map(|n| n.id)).transpose()?;
-    let node = optional(&request.node).map(|name| objects::find_node(state, &name).map(|n| n.id)).transpose()?;
+    let network = match request.network.as_str() {
+        "" => None,
+        name => Some(objects::find_network(state, name)?.id),
+    };
+    let node = match request.node.as_str() {
+        "" => None,
+        name => Some(objects::find_node(state, name)?.id),
+    };
+
     let wanted = v1::LeaseState::try_from(request.state).unwrap_or(v1::LeaseState::Unspecified);
     let has_state = |lease: &v1::Lease| match wanted {
         v1::LeaseState::Unspecified => !matches!(lease.state(), v1::LeaseState::Free | v1::LeaseState::Spare),
         wanted => lease.state() == wanted,
     };
+
     let unused = if wanted == v1::LeaseState::Spare { objects::unused_leases(state) } else { Vec::new() };
     let leases = state.leases.values().chain(&unused);
     let leases = leases.filter(|lease| network.is_none_or(|id| lease.network == id));
@@ -258,22 +293,20 @@ fn parse_prefixes(what: &str, reason: Reason, texts: &[String]) -> Result<Vec<Ip
 }
 
 fn parse_create(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, DaemonError> {
-    let vni = (request.vni != 0).then(|| {
-        Vni::new(request.vni).ok_or_else(|| {
-            let message = format!("VNI {} is out of range", request.vni);
-            DaemonError::new(ErrorKind::InvalidVni, message, format!("use a number from 1 to {}", Vni::MAX))
-        })
-    });
+    let subnets = parse_subnets(&request)?;
     let reservations = request.reservations.iter().map(|reservation| {
-        parse_address("an address", Reason::InvalidAddress, &reservation.address)
-            .map(|address| (reservation.name.clone(), address))
+        let address = parse_address("an address", Reason::InvalidAddress, &reservation.address)?;
+        Ok((reservation.name.clone(), address))
     });
+    let reservations = reservations.collect::<Result<_, DaemonError>>()?;
+    let vni = if request.vni == 0 { None } else { Some(parse_vni(request.vni)?) };
+
     Ok(CreateNetwork {
-        subnets: parse_subnets(&request)?,
-        reservations: reservations.collect::<Result<_, _>>()?,
+        subnets,
+        reservations,
         name: request.name,
         mtu: (request.mtu != 0).then_some(request.mtu),
-        vni: vni.transpose()?,
+        vni,
         internal: request.internal,
         labels: request.labels,
         ipv6: request.ipv6,
@@ -282,6 +315,13 @@ fn parse_create(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, Daem
         engine: None,
         encrypted: request.encrypted,
         multicast: request.multicast,
+    })
+}
+
+fn parse_vni(number: u32) -> Result<Vni, DaemonError> {
+    Vni::new(number).ok_or_else(|| {
+        let message = format!("VNI {number} is out of range");
+        DaemonError::new(ErrorKind::InvalidVni, message, format!("use a number from 1 to {}", Vni::MAX))
     })
 }
 
@@ -294,9 +334,11 @@ fn parse_subnets(request: &v1::CreateNetworkRequest) -> Result<Vec<WantedSubnet>
         .collect::<Result<_, _>>()?;
     let ranges: Vec<IpNet> = parse_prefixes("a range", Reason::InvalidRange, &request.ip_ranges)?;
     let cidrs: Vec<IpNet> = parse_prefixes("a subnet", Reason::InvalidSubnet, &request.subnets)?;
+
     let families: Vec<Family> = cidrs.iter().map(|cidr| Family::of(cidr.addr())).collect();
     one_per_family("gateway", Reason::InvalidGateway, &gateways, Family::of, &families)?;
     one_per_family("range", Reason::InvalidRange, &ranges, |range| Family::of(range.addr()), &families)?;
+
     let subnets = cidrs.iter().zip(&families).map(|(cidr, family)| WantedSubnet {
         cidr: *cidr,
         gateway: gateways.iter().copied().find(|gateway| Family::of(*gateway) == *family),
@@ -305,6 +347,7 @@ fn parse_subnets(request: &v1::CreateNetworkRequest) -> Result<Vec<WantedSubnet>
     Ok(subnets.collect())
 }
 
+/// Checks that each value has the address family of a subnet, and that no family has two values.
 fn one_per_family<T: Copy + ToString>(
     what: &str,
     reason: Reason,
@@ -315,13 +358,10 @@ fn one_per_family<T: Copy + ToString>(
     for (index, value) in values.iter().enumerate() {
         let text = value.to_string();
         if values[..index].iter().any(|earlier| family(*earlier) == family(*value)) {
-            let hint = format!("use one {what} for each subnet");
-            return Err(DaemonError::new(
-                reason,
-                format!("{what} {text} is the second {what} of its address family"),
-                hint,
-            ));
+            let message = format!("{what} {text} is the second {what} of its address family");
+            return Err(DaemonError::new(reason, message, format!("use one {what} for each subnet")));
         }
+
         if !subnets.contains(&family(*value)) {
             let message = format!("no subnet has the address family of {what} {text}");
             return Err(DaemonError::new(reason, message, "add a subnet of this family with --subnet"));

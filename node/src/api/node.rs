@@ -7,8 +7,8 @@ use pontoon_proto::v1::node_service_server::NodeService;
 use pontoon_store::model::command::{Command, Outcome};
 use tonic::{Request, Response, Status};
 
-use crate::api::access::origin;
-use crate::api::{encryption, members, token, voting};
+use super::access::origin;
+use super::{encryption, members, token, voting};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::lifecycle;
@@ -30,11 +30,14 @@ impl NodeService for Nodes {
         let member = self.0.member()?;
         let basis = member.read_own(request.into_inner().read).await;
         let has_read = basis.of(&member.store().state()).linearizable;
-        Ok(Response::new(member.with_reach(&member.heard_leader(has_read), |reach, status| {
+        let contact = member.heard_leader(has_read);
+
+        let response = member.with_reach(&contact, |reach, status| {
             let state = reach.place.state;
             let nodes = members::describe(&member, reach, status, state.nodes.values());
             v1::ListNodesResponse { nodes, freshness: Some(basis.of(state)) }
-        })))
+        });
+        Ok(Response::new(response))
     }
 
     async fn inspect_node(
@@ -43,31 +46,40 @@ impl NodeService for Nodes {
     ) -> Result<Response<v1::InspectNodeResponse>, Status> {
         let request = request.into_inner();
         let member = self.0.member()?;
-        let freshness = member.read(request.read, ReadExtent::Endpoints).await;
+        let basis = member.read(request.read, ReadExtent::Endpoints).await;
+
         // The task board reports a test that fails.
-        let look =
-            tunnels::test(&member, &self.0.config.names()).await.unwrap_or_else(|_| member.monitors.tunnels.latest());
-        let node = objects::find_node(&freshness.look(&member), &request.node)?.clone();
-        let has_read = freshness.of(&freshness.look(&member)).linearizable;
+        let tested = tunnels::test(&member, &self.0.config.names()).await;
+        let observed = tested.unwrap_or_else(|_| member.monitors.tunnels.latest());
+
+        // `with_reach` locks the state itself, so no guard may live until that call.
+        let node = objects::find_node(&basis.look(&member), &request.node)?.clone();
+        let has_read = basis.of(&basis.look(&member)).linearizable;
         let contact = member.heard_leader(has_read);
-        let shown =
+        let described =
             member.with_reach(&contact, |reach, status| members::describe(&member, reach, status, [&node]).pop());
-        let state = freshness.look(&member);
+
+        let state = basis.look(&member);
         let endpoints = objects::endpoints(&state, state.containers_of_node(node.id));
         let endpoints = objects::with_dead_hosts(&member, endpoints);
-        let mut tunnels = encryption::tunnels(&state, member.node(), &look);
+
+        // This node knows only its own tunnels, so another node has at most the tunnel to this node.
+        let mut tunnels = encryption::tunnels(&state, member.node(), &observed);
         tunnels.retain(|tunnel| node.id == member.node() || tunnel.node == node.name);
-        let freshness = Some(freshness.of(&state));
-        Ok(Response::new(v1::InspectNodeResponse { tunnels, node: shown, endpoints, freshness }))
+
+        let freshness = Some(basis.of(&state));
+        Ok(Response::new(v1::InspectNodeResponse { tunnels, node: described, endpoints, freshness }))
     }
 
     async fn remove_node(
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let member = self.0.member()?;
-        let write = async |end| {
+
+        let write = async |deadline| {
             let node = objects::find_node(&member.store().state(), &request.node)?.id;
             if node == member.node() {
                 return Err(DaemonError::new(
@@ -76,48 +88,59 @@ impl NodeService for Nodes {
                     "use pontoon leave to remove this node from the cluster and to clean up its host",
                 ));
             }
+
             member.spare(node, VotingEnd::Removed).await?;
-            member.propose_until(end, Command::RemoveNode { node, force: request.force }, origin.as_ref()).await
+            member.propose_until(deadline, Command::RemoveNode { node, force: request.force }, origin.as_ref()).await
         };
-        match member.write_named(&request.node, write).await? {
-            Outcome::Node(node) => {
-                let voting = member.expel(node.raft_id).await.map_err(|error| lifecycle::still_voting(&error)).err();
-                let tokens = if request.force { token::warning(&member, &node.name) } else { None };
-                let warnings = voting.into_iter().chain(tokens);
-                Ok(Response::new(v1::RemoveNodeResponse { node: Some((&node).into()), warnings: warnings.collect() }))
-            }
-            other => Err(DaemonError::unexpected(&other).into()),
+        let node = match member.write_named(&request.node, write).await? {
+            Outcome::Node(node) => node,
+            other => return Err(DaemonError::unexpected(&other).into()),
+        };
+
+        // The state no longer has the node, so a failure from here on is only a warning.
+        let mut warnings = Vec::new();
+        if let Err(error) = member.expel(node.raft_id).await {
+            warnings.push(lifecycle::still_voting(&error));
         }
+        if request.force {
+            warnings.extend(token::warning(&member, &node.name));
+        }
+        Ok(Response::new(v1::RemoveNodeResponse { node: Some((&node).into()), warnings }))
     }
 
     async fn label_node(
         &self,
         request: Request<v1::LabelNodeRequest>,
     ) -> Result<Response<v1::LabelNodeResponse>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let member = self.0.member()?;
-        let write = async |end| {
+
+        let write = async |deadline| {
             let node = objects::find_node(&member.store().state(), &request.node)?.id;
-            let (set, remove) = (request.set.clone(), request.remove.clone());
-            member.propose_until(end, Command::LabelNode { node, set, remove }, origin.as_ref()).await
+            let command = Command::LabelNode { node, set: request.set.clone(), remove: request.remove.clone() };
+            member.propose_until(deadline, command, origin.as_ref()).await
         };
-        match member.write_named(&request.node, write).await? {
-            Outcome::Node(node) => {
-                // The store's answer lacks the labels. During a change of this node's role, the state lacks the write.
-                let mut node = v1::Node::from(member.store().state().nodes.get(&node.id).unwrap_or(&node));
-                request.remove.iter().for_each(|key| drop(node.labels.remove(key)));
-                node.labels.extend(request.set);
-                Ok(Response::new(v1::LabelNodeResponse { node: Some(node) }))
-            }
-            other => Err(DaemonError::unexpected(&other).into()),
+        let node = match member.write_named(&request.node, write).await? {
+            Outcome::Node(node) => node,
+            other => return Err(DaemonError::unexpected(&other).into()),
+        };
+
+        // The store's answer lacks the labels. During a change of this node's role, the state lacks the write.
+        let mut node = v1::Node::from(member.store().state().nodes.get(&node.id).unwrap_or(&node));
+        for key in &request.remove {
+            node.labels.remove(key);
         }
+        node.labels.extend(request.set);
+        Ok(Response::new(v1::LabelNodeResponse { node: Some(node) }))
     }
 
     async fn rotate_keys(
         &self,
         request: Request<v1::RotateKeysRequest>,
     ) -> Result<Response<v1::RotateKeysResponse>, Status> {
-        let (member, origin) = (self.0.member()?, origin(&request));
+        let member = self.0.member()?;
+        let origin = origin(&request);
         Ok(Response::new(encryption::rotate(&member, request.into_inner(), origin.as_ref()).await?))
     }
 

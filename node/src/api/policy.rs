@@ -23,6 +23,9 @@ use crate::member::objects::find_network;
 
 type Answer = Result<Response<v1::PolicyResponse>, Status>;
 
+/// Id of each rule that the state does not store, such as the rule of a label.
+const DERIVED_RULE: RuleId = RuleId(0);
+
 /// Policy service of the admin API.
 #[derive(Debug)]
 pub(crate) struct Policies(pub(crate) Arc<Daemon>);
@@ -30,72 +33,94 @@ pub(crate) struct Policies(pub(crate) Arc<Daemon>);
 #[tonic::async_trait]
 impl PolicyService for Policies {
     async fn set_policy_mode(&self, request: Request<v1::SetPolicyModeRequest>) -> Answer {
-        let (member, v1::SetPolicyModeRequest { network, mode }) = (self.0.member()?, request.get_ref());
+        let member = self.0.member()?;
+        let v1::SetPolicyModeRequest { network, mode } = request.get_ref();
         let unknown =
             |_| DaemonError::new(Reason::InvalidMode, format!("{mode} is no mode"), "use off, audit or enforce");
+        // `write` supplies the id of the network.
         let wanted = SetPolicyMode::try_from(v1::SetPolicyMode { network: 0, mode: *mode }).map_err(unknown)?;
+
         let command = |network| Command::SetPolicyMode(SetPolicyMode { network, ..wanted });
-        let (outcome, unsettled) = self.write(&request, network, command).await?;
+        let Written { outcome, host_warnings } = self.write(&request, network, command).await?;
+
         let mut answer = view(&member, network, |_| true).await?;
-        if let Outcome::Network(set) = outcome
-            && set.engine.is_some()
+        if let Outcome::Network(changed) = outcome
+            && changed.engine.is_some()
             && wanted.mode == PolicyMode::Enforce
-            && member.store().state().rules_of(set.id).count() == 0
+            && member.store().state().rules_of(changed.id).count() == 0
         {
             let cure = format!("also give the network the label {}=enforce there", PolicyMode::LABEL);
-            answer
-                .warnings
-                .push(format!("after docker compose down, network {network} gets the mode of its file: {cure}"));
+            let warning = format!("after docker compose down, network {network} gets the mode of its file: {cure}");
+            answer.warnings.push(warning);
         }
         if answer.policy.iter().any(|policy| policy.mode() == v1::PolicyMode::Enforce && policy.rules.is_empty()) {
             let cure = format!("see {}", ShellCommand::new("pontoon policy drops").arg(network).words("--suggest"));
             answer.warnings.push(format!("network {network} has no rule, so no connection passes: {cure}"));
         }
-        answer.warnings.extend(unsettled);
+        answer.warnings.extend(host_warnings);
         Ok(Response::new(answer))
     }
 
     async fn create_rule(&self, request: Request<v1::CreateRuleRequest>) -> Answer {
-        let (member, network, wanted) = (self.0.member()?, &request.get_ref().network, parse_rule(request.get_ref())?);
+        let member = self.0.member()?;
+        let network = &request.get_ref().network;
+        let wanted = parse_rule(request.get_ref())?;
+
         let command = |network| Command::CreateRule(CreateRule { network, ..wanted });
-        let (outcome, unsettled) = self.write(&request, network, command).await?;
+        let Written { outcome, host_warnings } = self.write(&request, network, command).await?;
         let Outcome::PolicyRule(created) = outcome else { return Err(DaemonError::unexpected(&outcome).into()) };
+
         let mut answer = view(&member, network, |rule| rule.id == created.id).await?;
         if answer.policy.iter().any(|policy| policy.mode() == v1::PolicyMode::Off) {
             let cure = format!("run {}", ShellCommand::new("pontoon policy mode").arg(network).arg("enforce"));
             answer.warnings.push(format!("the policy of network {network} is off, so all connections pass: {cure}"));
         }
-        answer.warnings.extend(unsettled);
+        answer.warnings.extend(host_warnings);
         Ok(Response::new(answer))
     }
 
     async fn remove_rules(&self, request: Request<v1::RemoveRulesRequest>) -> Answer {
-        let (member, v1::RemoveRulesRequest { network, rules, all }) = (self.0.member()?, request.get_ref());
-        let policy =
-            view(&member, network, |rule| rule.id.0 != 0 && (*all || rules.contains(&rule.id.0))).await?.policy;
+        let member = self.0.member()?;
+        let v1::RemoveRulesRequest { network, rules: named, all } = request.get_ref();
+
+        // The answer lists the removed rules, so the view comes before the write.
+        let is_removed = |rule: &PolicyRule| rule.id != DERIVED_RULE && (*all || named.contains(&rule.id.0));
+        let policy = view(&member, network, is_removed).await?.policy;
+
+        // The command also gets the named ids without a rule, and refuses these ids.
         let found = policy.iter().flat_map(|policy| &policy.rules).flat_map(|view| &view.rule).map(|rule| &rule.id);
-        let rules = found.chain(rules).collect::<BTreeSet<_>>().into_iter().copied().map(RuleId).collect();
-        let (_, warnings) =
-            self.write(&request, network, |network| Command::RemoveRules(RemoveRules { network, rules })).await?;
-        Ok(Response::new(v1::PolicyResponse { policy, warnings }))
+        let ids: BTreeSet<_> = found.chain(named).collect();
+        let rules = ids.into_iter().copied().map(RuleId).collect();
+
+        let command = |network| Command::RemoveRules(RemoveRules { network, rules });
+        let written = self.write(&request, network, command).await?;
+        Ok(Response::new(v1::PolicyResponse { policy, warnings: written.host_warnings }))
     }
 
     async fn list_policies(
         &self,
         request: Request<v1::ListPoliciesRequest>,
     ) -> Result<Response<v1::ListPoliciesResponse>, Status> {
-        let (member, v1::ListPoliciesRequest { network, read }) = (self.0.member()?, request.into_inner());
-        let (basis, own) = (member.read_services(read).await, member.own.services.facts());
+        let member = self.0.member()?;
+        let v1::ListPoliciesRequest { network, read } = request.into_inner();
+
+        let basis = member.read_services(read).await;
+        let facts = member.own.services.facts();
         let state = basis.look(&member);
-        let only = (!network.is_empty()).then(|| find_network(&state, &network)).transpose()?;
+        let only = if network.is_empty() { None } else { Some(find_network(&state, &network)?) };
         let is_wanted = |network: &Network| only.is_none_or(|only| only.id == network.id);
-        let (mut policies, mut warnings) = (Vec::new(), warnings(&state, is_wanted));
+
+        let mut policies = Vec::new();
+        let mut warnings = warnings(&state, is_wanted);
         for network in state.networks.values().filter(|network| is_wanted(network)) {
-            let policy = Policy::of(&state, network, &own, &BTreeSet::new());
+            let policy = Policy::of(&state, network, &facts, &BTreeSet::new());
             let (view, unmatched) = policy.view(|_| true);
-            policies.extend((only.is_some() || policy.is_used()).then_some(view));
+            if only.is_some() || policy.is_used() {
+                policies.push(view);
+            }
             warnings.extend(policy.malformed().into_iter().chain(unmatched));
         }
+
         policies.sort_by(|a, b| a.network_name.cmp(&b.network_name));
         Ok(Response::new(v1::ListPoliciesResponse { policies, freshness: Some(basis.of(&state)), warnings }))
     }
@@ -108,39 +133,54 @@ impl PolicyService for Policies {
     }
 }
 
+/// Result of a change of a policy.
+struct Written {
+    outcome: Outcome,
+    /// Warnings about hosts that may lack the change.
+    host_warnings: Vec<String>,
+}
+
 impl Policies {
-    /// Proposes a command for a network, and waits for the kernels of its hosts. Also returns warnings about the hosts.
+    /// Proposes a command for a network, and waits for the kernels of its hosts.
     async fn write<R: Sync>(
         &self,
         request: &Request<R>,
         network: &str,
         command: impl FnOnce(NetworkId) -> Command,
-    ) -> Result<(Outcome, Vec<String>), DaemonError> {
+    ) -> Result<Written, DaemonError> {
         let member = self.0.member()?;
         member.refresh().await?;
         let network = find_network(&member.store().state(), network)?.id;
         let outcome = member.propose(command(network), origin(request).as_ref()).await?;
-        let needs_labels =
-            matches!(&outcome, Outcome::PolicyRule(of) if of.from.keys().chain(of.to.keys()).count() > 0);
+
+        let needs_labels = match &outcome {
+            Outcome::PolicyRule(rule) => rule.from.keys().chain(rule.to.keys()).count() > 0,
+            _ => false,
+        };
         let nodes = hosts(&member.read_services(None).await.look(&member), network);
-        Ok((outcome, settle(&self.0, &member, &nodes, needs_labels).await))
+        let host_warnings = settle(&self.0, &member, &nodes, needs_labels).await;
+        Ok(Written { outcome, host_warnings })
     }
 }
 
+/// Parses a rule. The caller must set the id of the network.
 fn parse_rule(request: &v1::CreateRuleRequest) -> Result<CreateRule, DaemonError> {
     let ports =
         if request.ports.is_empty() { vec![Traffic::All] } else { Traffic::parse_list(&request.ports.join(","))? };
     Ok(CreateRule { network: NetworkId(0), from: Peers::parse(&request.from)?, to: Peers::parse(&request.to)?, ports })
 }
 
+/// Reads the policy of a network, with the wanted rules and the warnings about the policy.
 async fn view(
     member: &Member,
     network: &str,
     is_wanted: impl Fn(&PolicyRule) -> bool,
 ) -> Result<v1::PolicyResponse, DaemonError> {
-    let (basis, own) = (member.read_services(None).await, member.own.services.facts());
+    let basis = member.read_services(None).await;
+    let facts = member.own.services.facts();
     let state = basis.look(member);
-    let policy = Policy::of(&state, find_network(&state, network)?, &own, &BTreeSet::new());
+
+    let policy = Policy::of(&state, find_network(&state, network)?, &facts, &BTreeSet::new());
     let (view, unmatched) = policy.view(is_wanted);
     Ok(v1::PolicyResponse { policy: Some(view), warnings: [policy.malformed(), unmatched].concat() })
 }
@@ -149,24 +189,33 @@ async fn view(
 pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDropsResponse, DaemonError> {
     let member = daemon.member()?;
     let network = find_network(&member.store().state(), network)?.clone();
+
     let nodes = member.store().state().nodes.values().filter(|node| !node.voter_only).map(|node| node.id).collect();
     let request = v1::InquireRequest { drops_of: network.id.0, ..Default::default() };
     let answers = ask(daemon, &member, &nodes, request, "its refusals are missing").await;
-    let (drops, is_cut) = merge_drops(answers.given.into_iter().flat_map(|answer| answer.drops));
-    let (mut warnings, name) = (answers.warnings, &network.name);
-    warnings.extend(is_cut.then(|| TOO_MANY_DROPS.to_owned()));
+    let (drops, is_truncated) = merge_drops(answers.given.into_iter().flat_map(|answer| answer.drops));
+
+    let mut warnings = answers.warnings;
+    if is_truncated {
+        warnings.push(TOO_MANY_DROPS.to_owned());
+    }
     if !network.is_policed() {
+        let name = &network.name;
         let audit = ShellCommand::new("pontoon policy mode").arg(name).arg("audit");
         warnings.push(format!("the policy of network {name} is off, and records nothing: run {audit}"));
     }
+
     // The refusals need no majority, so the suggestions wait for no missing leader.
     let read = v1::ReadOptions { stale: member.store().live_leader().is_none() };
-    let (basis, own) = (member.read_services(Some(read)).await, member.own.services.facts());
+    let basis = member.read_services(Some(read)).await;
+    let facts = member.own.services.facts();
     let (suggestions, left_out) =
-        suggestions(&Policy::of(&basis.look(&member), &network, &own, &BTreeSet::new()), &drops);
+        suggestions(&Policy::of(&basis.look(&member), &network, &facts, &BTreeSet::new()), &drops);
     if left_out > 0 {
-        warnings.push(format!("no rule is suggested for {left_out} of the refusals: a container is unknown, or the protocol needs --port all"));
+        let reason = "a container is unknown, or the protocol needs --port all";
+        warnings.push(format!("no rule is suggested for {left_out} of the refusals: {reason}"));
     }
+
     let mode = v1::PolicyMode::from(network.policy()).into();
     Ok(v1::ListDropsResponse { network_name: network.name, mode, drops, suggestions, warnings })
 }

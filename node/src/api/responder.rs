@@ -25,11 +25,12 @@ use crate::member::containers::{introduction, removal, sharing};
 use crate::member::events::history::Topic;
 use crate::member::monitors::{drops, holders, returns};
 
-/// Maximum time for a look at the engine and the report of this host.
+/// Maximum time to inspect the engine and to report this host.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lets this daemon answer inquiries.
 pub(crate) fn serve(daemon: &Arc<Daemon>) {
+    // The daemon owns the slot, so a strong reference would form a cycle.
     let weak = Arc::downgrade(daemon);
     daemon.slot.answer_inquiries(move |request| {
         let daemon = weak.upgrade().ok_or_else(|| Status::unavailable("the daemon stops"));
@@ -37,9 +38,13 @@ pub(crate) fn serve(daemon: &Arc<Daemon>) {
     });
 }
 
+/// Answers each question that the request contains.
 async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::InquireResponse, DaemonError> {
-    let (member, mut answer) = (daemon.member()?, v1::InquireResponse::default());
-    for_why(daemon, &member, &request, &mut answer).await?;
+    let member = daemon.member()?;
+    let mut answer = v1::InquireResponse::default();
+
+    answer_why(daemon, &member, &request, &mut answer).await?;
+
     for rows in request.unreported {
         sharing::receive(&member, rows)?;
     }
@@ -52,9 +57,11 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     if !request.running.is_empty() {
         answer.not_running = returns::not_running(&member, request.running).await?;
     }
+
     if request.index > 0 {
         catch_up(daemon, &member, LogIndex(request.index), &mut answer).await?;
     }
+
     if request.drops_of > 0 {
         answer.problems.extend(drops::collect(&member, &daemon.config.names()).await.err());
         add_drops(&member, NetworkId(request.drops_of), &mut answer);
@@ -69,11 +76,12 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     if request.holders {
         answer.holders = blocking(move || Ok(holders::own(&member))).await.unwrap_or_default();
     }
+
     Ok(answer)
 }
 
 /// Answers the questions about a connection.
-async fn for_why(
+async fn answer_why(
     daemon: &Daemon,
     member: &Member,
     request: &v1::InquireRequest,
@@ -105,16 +113,18 @@ async fn for_why(
     Ok(())
 }
 
-/// Looks at the engine, and reports this host's newest routes and subnets. Returns the engine, if it runs or starts.
+/// Inspects the engine, and reports this host's newest routes and subnets. Returns the engine, if it runs or starts.
 pub(super) async fn report_engine(daemon: &Daemon, member: &Member) -> Option<v1::RunningEngine> {
-    let end = tokio::time::Instant::now() + REPORT_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + REPORT_TIMEOUT;
     let engine = docker::foreign::look(daemon).await;
 
     // The task that reports the host shows a failure.
-    let _ = tokio::time::timeout_at(end, docker::report_host(daemon, member)).await;
+    let _ = tokio::time::timeout_at(deadline, docker::report_host(daemon, member)).await;
     engine
 }
 
+/// Waits until this host has reported its labels, and its kernel has the state of `index`. Adds the reached index and
+/// the problems of the host to the answer.
 async fn catch_up(
     daemon: &Daemon,
     member: &Member,
@@ -124,25 +134,39 @@ async fn catch_up(
     if member.store().state().applied_index < index {
         member.refresh().await?;
     }
+
     let running = daemon.names.observations().borrow().as_deref().map(running_containers).unwrap_or_default();
-    let is_reported = || reports(&member.store().state(), member.node(), &running).0.is_empty();
+    let is_reported = || {
+        let (unreported, _) = reports(&member.store().state(), member.node(), &running);
+        unreported.is_empty()
+    };
     // The labels of a container that stops meanwhile are never reported.
     let _ = tokio::time::timeout(ANSWER_TIMEOUT / 3, member.store().applied().wait_for(|_| is_reported())).await;
+
     let report = member.reconciler.pass_for([]).await?;
     answer.index = report.index.0;
-    answer.problems.extend(report.failures.iter().filter(|of| of.scope == Scope::Node).map(ToString::to_string));
-    let unpoliced = member.reconciler.status().borrow().facts.unpoliced.clone();
-    answer.problems.extend(unpoliced.map(|_| {
-        "the host cannot load the rules, and disconnects its containers from enforced networks; run pontoon doctor there".to_owned()
-    }));
+    let host_failures = report.failures.iter().filter(|failure| failure.scope == Scope::Node);
+    answer.problems.extend(host_failures.map(ToString::to_string));
+
+    let lacks_rules = member.reconciler.status().borrow().facts.unpoliced.is_some();
+    if lacks_rules {
+        let problem = "the host cannot load the rules, and disconnects its containers from enforced networks; run \
+                       pontoon doctor there";
+        answer.problems.push(problem.to_owned());
+    }
     Ok(())
 }
 
+/// Adds this host's refusals on a network to the answer.
 fn add_drops(member: &Member, network: NetworkId, answer: &mut v1::InquireResponse) {
-    let (drops, own) = (member.monitors.drops.lock(), member.own.services.facts());
+    let drops = member.monitors.drops.lock();
+    let facts = member.own.services.facts();
     let view = member.view();
     let Some(network) = view.networks.get(&network) else { return };
-    let (listed, is_cut) = drops.log.list(&Policy::of(&view, network, &own, &BTreeSet::new()), wall_clock());
+
+    let (listed, is_truncated) = drops.log.list(&Policy::of(&view, network, &facts, &BTreeSet::new()), wall_clock());
     answer.drops = listed;
-    answer.problems.extend((is_cut || drops.is_full).then(|| TOO_MANY_DROPS.to_owned()));
+    if is_truncated || drops.is_full {
+        answer.problems.push(TOO_MANY_DROPS.to_owned());
+    }
 }

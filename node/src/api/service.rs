@@ -44,12 +44,10 @@ pub(crate) struct Services(pub(crate) Arc<Daemon>);
 impl BalancerService for Services {
     async fn create_service(&self, request: Request<v1::CreateServiceRequest>) -> Answer {
         let member = self.0.member()?;
-        let service = write(&member, &request, creation).await?;
-        let has_labels = |state: &State| {
-            let mut known = state.workloads.values().filter(|workload| workload.network == service.network);
-            service.selector.keys().next().is_none_or(|key| known.any(|workload| workload.labels.contains_key(key)))
-        };
-        wait(&member, LABEL_TIMEOUT, has_labels).await;
+        let service = write(&member, &request, create_command).await?;
+
+        // The nodes report a label only after a selector uses its key.
+        wait(&member, LABEL_TIMEOUT, |state| has_labels(state, &service)).await;
         answer(&member, &service).await
     }
 
@@ -57,25 +55,31 @@ impl BalancerService for Services {
         &self,
         request: Request<v1::ListServicesRequest>,
     ) -> Result<Response<v1::ListServicesResponse>, Status> {
-        let (member, v1::ListServicesRequest { network, read, backends }) = (self.0.member()?, request.into_inner());
-        let (basis, of_firewall) = tokio::join!(member.read_services(read), firewall::warnings(&self.0, &member));
+        let member = self.0.member()?;
+        let v1::ListServicesRequest { network, read, backends } = request.into_inner();
+        let (basis, firewall_warnings) = tokio::join!(member.read_services(read), firewall::warnings(&self.0, &member));
+
         with_viewer(&member, &basis, |viewer| {
-            let only = (!network.is_empty()).then(|| find_network(viewer.state, &network)).transpose()?;
-            let mut services = viewer.all(only.map(|network| network.id));
+            let only = if network.is_empty() { None } else { Some(find_network(viewer.state, &network)?.id) };
+            let mut services = viewer.all(only);
             if !backends {
                 services.iter_mut().for_each(|view| view.backends.clear());
             }
+
             let is_listed = |id| services.iter().flat_map(|view| &view.service).any(|service| service.id == id);
             let mut warnings = viewer.warnings(|service| service.is_none_or(|id| is_listed(id.0)));
             warnings.extend(member.own.services.notes());
-            warnings.extend(of_firewall);
+            warnings.extend(firewall_warnings);
+
             Ok(Response::new(v1::ListServicesResponse { services, freshness: Some(basis.of(viewer.state)), warnings }))
         })
     }
 
     async fn inspect_service(&self, request: Request<v1::InspectServiceRequest>) -> Answer {
-        let (member, request) = (self.0.member()?, request.into_inner());
+        let member = self.0.member()?;
+        let request = request.into_inner();
         let basis = member.read_services(request.read).await;
+
         with_viewer(&member, &basis, |viewer| {
             let response = viewer.response(find(viewer.state, &request.service)?);
             Ok(Response::new(v1::ServiceResponse { freshness: Some(basis.of(viewer.state)), ..response }))
@@ -84,53 +88,71 @@ impl BalancerService for Services {
 
     async fn drain_backend(&self, request: Request<v1::DrainBackendRequest>) -> Answer {
         let member = self.0.member()?;
-        answer(&member, &write(&member, &request, drain).await?).await
+        let service = write(&member, &request, drain_command).await?;
+        answer(&member, &service).await
     }
 
     async fn remove_service(&self, request: Request<v1::RemoveServiceRequest>) -> Answer {
         let member = self.0.member()?;
-        answer(&member, &write(&member, &request, removal).await?).await
+        let service = write(&member, &request, remove_command).await?;
+        answer(&member, &service).await
     }
 
     async fn publish_ports(&self, request: Request<v1::PublishPortsRequest>) -> Answer {
         let member = self.0.member()?;
         let before = find(&member.state(), &request.get_ref().service).map(|known| known.published.clone());
-        let service = write(&member, &request, publication).await?;
-        let is_reported = |state: &State, published: &PublishedPort| {
-            let hosts = published.selected(state).take(PublishedPort::MAX_HOSTS);
-            let mut links = hosts
-                .filter(|node| node.state != NodeState::Down)
-                .map(|node| state.host_links.get(&(service.network, node.id)));
-            links.all(|link| {
-                link.is_some_and(|link| link.open.contains(&published.port) || link.taken.contains(&published.port))
-            })
-        };
-        wait(&member, PORT_TIMEOUT, |state| service.published.iter().all(|published| is_reported(state, published)))
-            .await;
+        let service = write(&member, &request, publish_command).await?;
+
+        wait(&member, PORT_TIMEOUT, |state| {
+            service.published.iter().all(|published| is_reported(state, &service, published))
+        })
+        .await;
 
         let mut response = answer(&member, &service).await?;
-        response.get_mut().warnings.extend(firewall::warnings(&self.0, &member).await);
-        response.get_mut().warnings.extend(lost_address(&before.unwrap_or_default(), &service.published));
+        let warnings = &mut response.get_mut().warnings;
+        warnings.extend(firewall::warnings(&self.0, &member).await);
+        warnings.extend(lost_address(&before.unwrap_or_default(), &service.published));
         Ok(response)
     }
 
     async fn unpublish_ports(&self, request: Request<v1::UnpublishPortsRequest>) -> Answer {
         let member = self.0.member()?;
-        answer(&member, &write(&member, &request, withdrawal).await?).await
+        let service = write(&member, &request, unpublish_command).await?;
+        answer(&member, &service).await
     }
+}
+
+/// Returns whether a node has reported the first label of a service's selector, or the selector has no label.
+fn has_labels(state: &State, service: &VirtualService) -> bool {
+    let Some(key) = service.selector.keys().next() else { return true };
+    state.workloads.values().any(|workload| workload.network == service.network && workload.labels.contains_key(key))
+}
+
+/// Returns whether each host of a published port has reported the port as open or as taken. Ignores hosts that are
+/// down.
+fn is_reported(state: &State, service: &VirtualService, published: &PublishedPort) -> bool {
+    let hosts = published.selected(state).take(PublishedPort::MAX_HOSTS);
+    hosts.filter(|node| node.state != NodeState::Down).all(|node| {
+        let link = state.host_links.get(&(service.network, node.id));
+        link.is_some_and(|link| link.open.contains(&published.port) || link.taken.contains(&published.port))
+    })
 }
 
 /// Proposes the command for a request, and returns the service.
 async fn write<R: Sync>(
     member: &Member,
     request: &Request<R>,
-    command: fn(&Viewer<'_>, &R) -> Result<Command, DaemonError>,
+    build_command: fn(&Viewer<'_>, &R) -> Result<Command, DaemonError>,
 ) -> Result<VirtualService, DaemonError> {
-    let end = Instant::now() + WRITE_DEADLINE;
+    let deadline = Instant::now() + WRITE_DEADLINE;
     member.refresh().await?;
-    let command = with_viewer(member, &member.read_services(None).await, |viewer| command(viewer, request.get_ref()))?;
-    let outcome = member.propose_reserving(end, command, origin(request).as_ref()).await?;
-    if let Outcome::VirtualService(service) = outcome { Ok(service) } else { Err(DaemonError::unexpected(&outcome)) }
+    let command =
+        with_viewer(member, &member.read_services(None).await, |viewer| build_command(viewer, request.get_ref()))?;
+
+    match member.propose_reserving(deadline, command, origin(request).as_ref()).await? {
+        Outcome::VirtualService(service) => Ok(service),
+        other => Err(DaemonError::unexpected(&other)),
+    }
 }
 
 /// Waits for reports of the nodes. The answer shows the reports that are missing.
@@ -142,7 +164,9 @@ async fn wait(member: &Member, limit: Duration, is_done: impl Fn(&State) -> bool
 async fn answer(member: &Member, service: &VirtualService) -> Answer {
     // The write has succeeded, and `status` shows a failed pass.
     let _ = member.reconciler.pass_for([]).await;
-    Ok(Response::new(with_viewer(member, &member.read_services(None).await, |viewer| viewer.response(service))))
+
+    let basis = member.read_services(None).await;
+    Ok(Response::new(with_viewer(member, &basis, |viewer| viewer.response(service))))
 }
 
 /// Returns the service for `NAME`, `NAME.NETWORK` or an id.
@@ -151,36 +175,44 @@ fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a VirtualService, Daemon
         Some((name, network)) => (name, Some(find_network(state, network)?.id)),
         None => (wanted, None),
     };
-    let all = || state.services.values().filter(|service| network.is_none_or(|network| service.network == network));
-    match all().filter(|service| service.name.eq_ignore_ascii_case(name)).collect::<Vec<_>>()[..] {
+
+    let candidates =
+        || state.services.values().filter(|service| network.is_none_or(|network| service.network == network));
+    let matches: Vec<_> = candidates().filter(|service| service.name.eq_ignore_ascii_case(name)).collect();
+
+    match matches[..] {
         [only] => Ok(only),
-        [] => all().find(|service| name.parse() == Ok(service.id.0)).ok_or_else(|| {
-            DaemonError::new(
-                Reason::ServiceNotFound,
-                format!("there is no service {wanted:?}"),
-                "pontoon service ls lists the services",
-            )
-        }),
-        ref several => {
-            let names: Vec<String> = several.iter().map(|service| shell_word(&state.full_name(service))).collect();
+        [] => {
+            let by_id = candidates().find(|service| name.parse() == Ok(service.id.0));
+            by_id.ok_or_else(|| {
+                let message = format!("there is no service {wanted:?}");
+                DaemonError::new(Reason::ServiceNotFound, message, "pontoon service ls lists the services")
+            })
+        }
+        _ => {
+            let names: Vec<String> = matches.iter().map(|service| shell_word(&state.full_name(service))).collect();
             let message = format!("{} networks have a service {name}", names.len());
             Err(DaemonError::new(Reason::InvalidName, message, format!("use {}", names.join(" or "))))
         }
     }
 }
 
-fn creation(Viewer { state, .. }: &Viewer<'_>, request: &v1::CreateServiceRequest) -> Result<Command, DaemonError> {
-    let (network, name) = (find_network(state, &request.network)?.id, request.name.to_ascii_lowercase());
+fn create_command(viewer: &Viewer<'_>, request: &v1::CreateServiceRequest) -> Result<Command, DaemonError> {
+    let state = viewer.state;
+    let network = find_network(state, &request.network)?.id;
+    let name = request.name.to_ascii_lowercase();
     VirtualService::check_name(&name)?;
-    let selector = if request.selector.is_empty() {
-        state
-            .service_named(network, &name)
-            .map_or_else(|| Selector(vec![Term::Name(name.clone())]), |old| old.selector.clone())
-    } else {
+
+    let selector = if !request.selector.is_empty() {
         Selector::parse(&request.selector)?
+    } else if let Some(existing) = state.service_named(network, &name) {
+        existing.selector.clone()
+    } else {
+        Selector(vec![Term::Name(name.clone())])
     };
     check_name(state, network, &name, &selector)?;
-    let addresses = addresses(&request.addresses)?;
+
+    let addresses = parse_addresses(&request.addresses)?;
     Ok(Command::CreateService(CreateService {
         network,
         name,
@@ -191,53 +223,65 @@ fn creation(Viewer { state, .. }: &Viewer<'_>, request: &v1::CreateServiceReques
     }))
 }
 
-fn removal(Viewer { state, .. }: &Viewer<'_>, request: &v1::RemoveServiceRequest) -> Result<Command, DaemonError> {
+/// Refuses the removal of a service that a label would create again.
+fn remove_command(viewer: &Viewer<'_>, request: &v1::RemoveServiceRequest) -> Result<Command, DaemonError> {
+    let state = viewer.state;
     let service = find(state, &request.service)?;
-    if let Some(container) = declarer(state, service).filter(|_| service.declared) {
+
+    if service.declared
+        && let Some(container) = declarer(state, service)
+    {
         let message = format!("the label pontoon.service of {container} declares service {}", service.name);
         let inspect = ShellCommand::new("pontoon service inspect").arg(state.full_name(service));
         let hint = format!("remove the containers with this label first: see {inspect}");
         return Err(DaemonError::new(Reason::DeclaredByLabel, message, hint));
     }
+
     Ok(Command::RemoveService(RemoveService { network: service.network, service: service.id, declared: false }))
 }
 
-fn drain(viewer: &Viewer<'_>, request: &v1::DrainBackendRequest) -> Result<Command, DaemonError> {
-    let (state, wanted) = (viewer.state, &request.container);
+fn drain_command(viewer: &Viewer<'_>, request: &v1::DrainBackendRequest) -> Result<Command, DaemonError> {
+    let state = viewer.state;
+    let wanted = &request.container;
     let service = find(state, &request.service)?;
-    let node = (!request.node.is_empty()).then(|| find_node(state, &request.node)).transpose()?;
-    let is_meant = |backend: &Backend<'_>| {
-        backend.name == wanted
-            || wanted.len() >= Endpoint::SHORT_ID && backend.key().starts_with(wanted)
-            || value::address(wanted).is_some_and(|address| backend.endpoint.addresses.contains(&address))
-    };
-    let mut meant = viewer.candidates(service.network).backends(service);
-    meant.retain(|backend| is_meant(backend) && node.is_none_or(|node| node.id == backend.endpoint.node));
-    match meant[..] {
-        [only] => {
-            let (network, undo) = (service.network, request.undo);
-            Ok(Command::DrainBackend(DrainBackend { network, service: service.id, container: only.key(), undo }))
-        }
+    let node = if request.node.is_empty() { None } else { Some(find_node(state, &request.node)?) };
+
+    let mut matches = viewer.candidates(service.network).backends(service);
+    matches.retain(|backend| is_called(backend, wanted) && node.is_none_or(|node| node.id == backend.endpoint.node));
+
+    match matches[..] {
+        [only] => Ok(Command::DrainBackend(DrainBackend {
+            network: service.network,
+            service: service.id,
+            container: only.key(),
+            undo: request.undo,
+        })),
         [] => {
-            let place = node.map(|node| format!(" on node {}", node.name)).unwrap_or_default();
+            let on_node = node.map(|node| format!(" on node {}", node.name)).unwrap_or_default();
+            let message = format!("service {} has no backend {wanted:?}{on_node}", service.name);
             let inspect = ShellCommand::new("pontoon service inspect").arg(state.full_name(service));
-            let hint = format!("{inspect} lists the backends");
-            Err(DaemonError::new(
-                Reason::EndpointNotFound,
-                format!("service {} has no backend {wanted:?}{place}", service.name),
-                hint,
-            ))
+            Err(DaemonError::new(Reason::EndpointNotFound, message, format!("{inspect} lists the backends")))
         }
         _ => {
-            let nodes: Vec<String> = meant.iter().map(|backend| viewer.node_name(backend.endpoint.node)).collect();
+            let nodes: Vec<String> = matches.iter().map(|backend| viewer.node_name(backend.endpoint.node)).collect();
             let message = format!("service {} has a backend {wanted} on {} nodes", service.name, nodes.len());
             Err(DaemonError::new(Reason::InvalidName, message, format!("add --node {}", nodes.join(" or --node "))))
         }
     }
 }
 
-fn publication(Viewer { state, .. }: &Viewer<'_>, request: &v1::PublishPortsRequest) -> Result<Command, DaemonError> {
-    let (service, nodes) = (find(state, &request.service)?, Selector::parse(&request.nodes)?);
+/// Returns whether a text is the name of a backend, the start of its id, or an address of the backend.
+fn is_called(backend: &Backend<'_>, wanted: &str) -> bool {
+    backend.name == wanted
+        || (wanted.len() >= Endpoint::SHORT_ID && backend.key().starts_with(wanted))
+        || value::address(wanted).is_some_and(|address| backend.endpoint.addresses.contains(&address))
+}
+
+fn publish_command(viewer: &Viewer<'_>, request: &v1::PublishPortsRequest) -> Result<Command, DaemonError> {
+    let state = viewer.state;
+    let service = find(state, &request.service)?;
+
+    let nodes = Selector::parse(&request.nodes)?;
     for term in &nodes.0 {
         if let Term::Name(name) = term
             && !state.nodes.values().any(|node| node.name.eq_ignore_ascii_case(name))
@@ -246,14 +290,17 @@ fn publication(Viewer { state, .. }: &Viewer<'_>, request: &v1::PublishPortsRequ
             return Err(DaemonError::new(Reason::NodeNotFound, format!("there is no node {name:?}"), hint));
         }
     }
-    let ports = PublishedPort::of_mappings(&mappings(&request.ports)?, &nodes, false);
+
+    let ports = PublishedPort::of_mappings(&parse_mappings(&request.ports)?, &nodes, false);
     Ok(Command::PublishPorts(PublishPorts { network: service.network, service: service.id, ports }))
 }
 
-fn withdrawal(Viewer { state, .. }: &Viewer<'_>, request: &v1::UnpublishPortsRequest) -> Result<Command, DaemonError> {
-    let service = find(state, &request.service)?;
-    let named = PublishedPort::of_mappings(&mappings(&request.ports)?, &Selector::default(), false);
-    named.iter().try_for_each(|named| check_whole_port(service, named))?;
+fn unpublish_command(viewer: &Viewer<'_>, request: &v1::UnpublishPortsRequest) -> Result<Command, DaemonError> {
+    let service = find(viewer.state, &request.service)?;
+    let named = PublishedPort::of_mappings(&parse_mappings(&request.ports)?, &Selector::default(), false);
+    for port in &named {
+        check_whole_port(service, port)?;
+    }
 
     let ports = named.iter().map(|named| named.port).collect();
     Ok(Command::UnpublishPorts(UnpublishPorts {
@@ -274,31 +321,36 @@ fn lost_address(before: &[PublishedPort], now: &[PublishedPort]) -> Option<Strin
 
 /// Refuses the removal of a port that also answers at other addresses than the named ones.
 fn check_whole_port(service: &VirtualService, named: &PublishedPort) -> Result<(), DaemonError> {
-    let is_wider = |old: &&PublishedPort| old.port == named.port && !named.addresses.covers_all(&old.addresses);
-    let Some(old) = service.published.iter().find(is_wider).filter(|_| !named.addresses.is_default()) else {
+    // A request without addresses means the whole port.
+    if named.addresses.is_default() {
         return Ok(());
-    };
+    }
+
+    let is_wider = |old: &&PublishedPort| old.port == named.port && !named.addresses.covers_all(&old.addresses);
+    let Some(old) = service.published.iter().find(is_wider) else { return Ok(()) };
 
     let message = format!("service {} publishes {old}, not only {named}", service.name);
     let hint = "leave the address out to remove the port, or give the remaining addresses to pontoon publish add";
     Err(DaemonError::new(Reason::PortNotFound, message, hint))
 }
 
-fn mappings(texts: &[String]) -> Result<Vec<PortMapping>, DaemonError> {
+fn parse_mappings(texts: &[String]) -> Result<Vec<PortMapping>, DaemonError> {
     if texts.is_empty() {
         return Err(DaemonError::new(Reason::InvalidPort, "no port was given", "give a port such as 443:8443/tcp"));
     }
     let mappings: Vec<PortMapping> = texts.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
 
     // A short request can stand for millions of ports. Each port may come once for each host.
-    if mappings.iter().flat_map(PortMapping::pairs).nth(PortMapping::MAX_PORTS * PublishedPort::MAX_HOSTS).is_some() {
+    let max_ports = PortMapping::MAX_PORTS * PublishedPort::MAX_HOSTS;
+    if mappings.iter().flat_map(PortMapping::pairs).nth(max_ports).is_some() {
         let hint = format!("use {} at most", PortMapping::MAX_PORTS);
         return Err(DaemonError::new(Reason::TooLarge, "the request has too many ports", hint));
     }
     Ok(mappings)
 }
 
-pub(super) fn addresses(texts: &[String]) -> Result<Vec<IpAddr>, DaemonError> {
+/// Parses the addresses that a request wants to reserve.
+pub(super) fn parse_addresses(texts: &[String]) -> Result<Vec<IpAddr>, DaemonError> {
     let hint = "use an address such as 10.0.0.200";
     let refusal = |text| DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint);
     texts.iter().map(|text| value::address(text).ok_or_else(|| refusal(text))).collect()

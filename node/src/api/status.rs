@@ -26,6 +26,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Answers of the cluster to the requests for a status.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
+    /// Result of the request to the leader.
     pub(super) contact: Contact,
     /// Warnings and paths of the other nodes.
     pub(super) others: v1::ListWarningsResponse,
@@ -35,22 +36,29 @@ pub(crate) struct Answers {
 pub fn status(daemon: &Daemon) -> v1::StatusResponse {
     let member = daemon.try_member();
     let contact = member.as_ref().map(|member| member.heard_leader(false)).unwrap_or_default();
-    describe(daemon, member.as_deref(), &Answers { contact, ..Answers::default() }).0
+    let (status, _) = describe(daemon, member.as_deref(), &Answers { contact, ..Answers::default() });
+    status
 }
 
 /// Returns the status of this daemon and its cluster, after a request to the leader and tests of the other nodes. Takes
 /// milliseconds in a healthy cluster, and eight seconds at most.
 pub(crate) async fn current(daemon: &Daemon) -> v1::StatusResponse {
     let Some(member) = daemon.try_member() else { return status(daemon) };
+
     let (answers, ()) = tokio::join!(ask(daemon, &member), test_nodes(daemon, &member));
     if answers.contact.answered {
         locate::broken_paths(daemon, &member, &member.monitors.probes.results.unreached()).await;
     }
+
     // A node that has changed its role meanwhile has another store.
-    let mut status = match daemon.try_member() {
-        Some(now) if !std::ptr::eq(&*now, &*member) => describe(daemon, Some(&now), &ask(daemon, &now).await).0,
-        now => describe(daemon, now.as_deref(), &answers).0,
+    let (mut status, _) = match daemon.try_member() {
+        Some(current) if !std::ptr::eq(&*current, &*member) => {
+            let answers = ask(daemon, &current).await;
+            describe(daemon, Some(&current), &answers)
+        }
+        current => describe(daemon, current.as_deref(), &answers),
     };
+
     advice::fit_to_firewall(&member, status.warnings.iter_mut().collect()).await;
     status
 }
@@ -58,9 +66,12 @@ pub(crate) async fn current(daemon: &Daemon) -> v1::StatusResponse {
 /// Returns whether the verdict is a failure. Omits the tests that can only cause a warning.
 pub(super) async fn fails(daemon: &Daemon) -> bool {
     let Some(member) = daemon.try_member() else { return true };
-    describe(daemon, Some(&member), &ask(daemon, &member).await).1.level == Severity::Failure
+    let answers = ask(daemon, &member).await;
+    let (_, verdict) = describe(daemon, Some(&member), &answers);
+    verdict.level == Severity::Failure
 }
 
+/// Contacts the leader, and fetches the warnings and paths of the other nodes from the leader.
 pub(crate) async fn ask(daemon: &Daemon, member: &Member) -> Answers {
     let contact = member.ask_leader().await;
     let others = if contact.answered { daemon.slot.warnings_of_others().await } else { None };
@@ -72,47 +83,58 @@ pub(crate) async fn test_nodes(daemon: &Daemon, member: &Member) {
     if member.store().live_leader().is_none() || !member.reconciler.status().borrow().first_pass_done {
         return;
     }
+
     let names = daemon.config.names();
     let is_ready = |id: &_| member.store().state().nodes.get(id).is_some_and(|node| node.state == NodeState::Ready);
-    let returned = hosts::test_all(member, member.outages().into_keys().filter(is_ready).collect());
+    let silent_hosts = hosts::test_all(member, member.outages().into_keys().filter(is_ready).collect());
     let silent_tunnels = async {
         if member.monitors.tunnels.results.unreached().iter().any(is_ready) {
             let _ = tunnels::test_in_turn(member, &names).await;
         }
     };
+
     // The task board reports a test that fails.
-    let _ = timeout(TEST_TIMEOUT, async { tokio::join!(returned, probe::test(member, &names), silent_tunnels) }).await;
+    let tests = async { tokio::join!(silent_hosts, probe::test(member, &names), silent_tunnels) };
+    let _ = timeout(TEST_TIMEOUT, tests).await;
 }
 
 /// Returns the status, and its verdict.
 pub(crate) fn describe(daemon: &Daemon, member: Option<&Member>, answers: &Answers) -> (v1::StatusResponse, Finding) {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let mut response = v1::StatusResponse { version, tasks: tasks::describe(daemon), ..v1::StatusResponse::default() };
+
     let verdict = match (member, daemon.check_original()) {
         (Some(member), _) => describe_member(daemon, member, answers, &mut response),
-        (None, Err(copy)) => Finding::failure(Check::Status, copy.message, copy.hint),
+        (None, Err(error)) => Finding::failure(Check::Status, error.message, error.hint),
         (None, Ok(())) => verdict::without_cluster(),
     };
+
     let v1::Finding { level, evidence: summary, cure, .. } = verdict.clone().into();
     let cure = if verdict.level == Severity::Failure { cure } else { String::new() };
     response.verdict = Some(v1::Verdict { level, summary, cure });
     (response, verdict)
 }
 
+/// Fills in the status of a cluster's member. Returns the verdict.
 fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response: &mut v1::StatusResponse) -> Finding {
-    let (outlook, is_stalled) = (member.store().outlook(), member.store().is_commit_stalled());
+    let outlook = member.store().outlook();
+    let is_stalled = member.store().is_commit_stalled();
+
     member.with_reach(&answers.contact, |reach, status| {
         let state = reach.place.state;
         describe_store(member, state, status, response);
         response.members = members::describe(member, reach, status, state.nodes.values());
         response.tolerates = count(reach.tolerated());
+
         response.warnings = warnings::of_cluster(member, reach, status, &outlook);
         response.warnings.extend(warnings::of_own_host(daemon, member, reach, status));
         response.warnings.extend(warnings::of_others(&answers.others));
-        let mut known = paths::own(reach, &member.measurements());
-        known.extend(&answers.others.paths);
-        (response.paths, response.omitted_paths) = paths::table(state, known);
+
+        let mut known_paths = paths::own(reach, &member.measurements());
+        known_paths.extend(&answers.others.paths);
+        (response.paths, response.omitted_paths) = paths::table(state, known_paths);
         response.omitted_paths += answers.others.omitted_paths;
+
         let plane = response.data_plane.insert(data_plane(member, state, daemon.config.names()));
         let condition = Condition {
             is_apart: !matches!(status.standing, RollbackStatus::Sound | RollbackStatus::Alone { .. }),
@@ -142,12 +164,15 @@ fn describe_store(member: &Member, state: &State, status: &StoreStatus, response
     response.cluster_id = member.cluster().to_string();
     response.node_id = member.node().0;
     response.term = status.term;
-    response.leader = state.nodes.values().find(|n| Some(n.raft_id) == status.leader).map_or(0, |n| n.id.0);
+    let leader = state.nodes.values().find(|node| Some(node.raft_id) == status.leader);
+    response.leader = leader.map_or(0, |node| node.id.0);
+
     response.last_index = status.last_index.0;
     response.committed_index = status.committed_index.0;
     // Take the index from `status`, as `state_hash` does: `state` may already be newer.
     response.applied_index = status.applied_index.0;
     response.applied_ms = state.clock.0;
+
     response.quorum = count(voters::quorum(status.voters.len()));
     response.cluster = state.cluster.as_ref().map(Into::into);
     response.state_hash = status.state_hash.map(|hash| hash.to_string()).unwrap_or_default();
@@ -157,8 +182,12 @@ fn describe_store(member: &Member, state: &State, status: &StoreStatus, response
 /// Returns the path of each network with a container on this node.
 pub(super) fn data_paths(member: &Member, state: &State) -> Vec<v1::DataPath> {
     let status = member.reconciler.status().borrow().clone();
+    if !status.first_pass_done {
+        return Vec::new();
+    }
+
     let paths = fast_path::data_paths(state, member.node(), &status.facts, &status.fast_path_failures);
-    let paths = paths.filter(|_| status.first_pass_done).map(|(network, obstacle)| v1::DataPath {
+    let paths = paths.map(|(network, obstacle)| v1::DataPath {
         network: network.name.clone(),
         fast: obstacle.is_none(),
         reason: obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default(),
@@ -168,9 +197,11 @@ pub(super) fn data_paths(member: &Member, state: &State) -> Vec<v1::DataPath> {
 
 fn data_plane(member: &Member, state: &State, names: KernelNames) -> v1::DataPlane {
     let status = member.reconciler.status().borrow().clone();
-    let (repairs, tunnels) = (member.repairs(), member.monitors.tunnels.latest());
+    let repairs = member.repairs();
+    let tunnels = member.monitors.tunnels.latest();
     let latest: Vec<&str> =
         [&status.last_drift, &repairs.latest].into_iter().map(String::as_str).filter(|text| !text.is_empty()).collect();
+
     v1::DataPlane {
         passes: status.passes,
         first_pass_steps: status.first_pass_steps,
@@ -190,6 +221,7 @@ fn data_plane(member: &Member, state: &State, names: KernelNames) -> v1::DataPla
     }
 }
 
+/// Converts a count for an API message. Saturates at `u32::MAX`.
 fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

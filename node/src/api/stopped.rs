@@ -20,17 +20,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn examine(config: Result<Config, ConfigError>) -> Vec<u8> {
     let cure = "systemctl start pontoond (journalctl -u pontoond shows why the daemon has stopped)";
     let mut found = vec![Finding::failure(Check::Cluster, "pontoond does not run", cure)];
+
     match config {
         Ok(config) => found.extend(of_host(&config).await),
         Err(error) => {
+            // The error can have several lines, and the evidence has only one line.
             let evidence = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
-            found.push(Finding::failure(
-                Check::Cluster,
-                evidence,
-                "correct the option; pontoond --check-config tests it",
-            ));
+            let cure = "correct the option; pontoond --check-config tests it";
+            found.push(Finding::failure(Check::Cluster, evidence, cure));
         }
     }
+
     v1::ExamineResponse { findings: found.into_iter().map(Into::into).collect() }.encode_to_vec()
 }
 
@@ -38,13 +38,16 @@ async fn of_host(config: &Config) -> Vec<Finding> {
     if kernel::check_privileges().is_err() {
         return vec![Finding::warning(Check::Kernel, "only root can examine this host", "sudo pontoon doctor")];
     }
+
     let mut found = Vec::new();
     if let Some(docker) = &config.docker {
-        let look = docker::look_at_engine(&docker.socket).await;
-        found.push(doctor::engine(&docker.socket.display().to_string(), Some(&look), false));
+        let engine = docker::look_at_engine(&docker.socket).await;
+        found.push(doctor::engine(&docker.socket.display().to_string(), Some(&engine), false));
     }
+
     found.extend(doctor::kernel(&kernel::release(), &kernel::trials()));
     found.push(of_peer_port(config.listen).await);
+
     match kernel::look(&config.names(), None, config.vxlan_port) {
         Ok(host) => {
             found.extend(doctor::guard(None, &host.facts, None));
@@ -59,7 +62,9 @@ async fn of_host(config: &Config) -> Vec<Finding> {
 async fn of_peer_port(listen: SocketAddr) -> Finding {
     let port = listen.port();
     let address = if listen.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, port).into() } else { listen };
-    let finding = if matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_))) {
+    let is_used = matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)));
+
+    let finding = if is_used {
         let list = ShellCommand::new("ss -tlpn").arg(format!("sport = :{port}"));
         let cure = format!("stop that program ({list} lists it), or set another port with listen");
         Finding::failure(Check::Ports, format!("another program uses TCP port {port}"), cure)

@@ -17,6 +17,7 @@ fn task(report: TaskReport) -> v1::TaskStatus {
         TaskState::Failing => v1::TaskState::Failing,
         TaskState::Stopped => v1::TaskState::Stopped,
     };
+
     v1::TaskStatus {
         name: report.name,
         state: state.into(),

@@ -29,7 +29,8 @@ impl TokenService for Tokens {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let (member, origin) = (self.0.member()?, origin(&request));
+        let member = self.0.member()?;
+        let origin = origin(&request);
         Ok(Response::new(create(&member, request.into_inner(), origin.as_ref()).await?))
     }
 
@@ -38,18 +39,20 @@ impl TokenService for Tokens {
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let member = self.0.member()?;
-        let freshness = member.read_own(request.into_inner().read).await;
+        let basis = member.read_own(request.into_inner().read).await;
         let state = member.store().state();
+
         let mut tokens: Vec<v1::Token> = state.tokens.values().map(Into::into).collect();
         tokens.sort_by_key(|token| token.created_ms);
-        Ok(Response::new(v1::ListTokensResponse { tokens, freshness: Some(freshness.of(&state)) }))
+        Ok(Response::new(v1::ListTokensResponse { tokens, freshness: Some(basis.of(&state)) }))
     }
 
     async fn rotate_token(
         &self,
         request: Request<v1::RotateTokenRequest>,
     ) -> Result<Response<v1::RotateTokenResponse>, Status> {
-        let (member, origin) = (self.0.member()?, origin(&request));
+        let member = self.0.member()?;
+        let origin = origin(&request);
         Ok(Response::new(rotate(&member, request.into_inner(), origin.as_ref()).await?))
     }
 
@@ -57,13 +60,14 @@ impl TokenService for Tokens {
         &self,
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
-        let (member, origin) = (self.0.member()?, origin(&request));
+        let member = self.0.member()?;
+        let origin = origin(&request);
         Ok(Response::new(revoke(&member, &request.into_inner().token, origin.as_ref()).await?))
     }
 }
 
 /// Maximum number of addresses in a token. A joining host needs only one reachable node.
-const ADDRESSES: usize = 3;
+const MAX_ADDRESSES: usize = 3;
 
 /// Creates a join token.
 pub(crate) async fn create(
@@ -75,11 +79,11 @@ pub(crate) async fn create(
         v1::TokenRole::Unspecified | v1::TokenRole::Voter => TokenRole::Voter,
         v1::TokenRole::Observer => TokenRole::Observer,
     };
-    let token = of_cluster(member, request.without_addresses)?;
-    let made =
-        outcome(member, token::creation(&token, role, request.uses, Duration::from_millis(request.life_ms)), origin)
-            .await?;
-    Ok(v1::CreateTokenResponse { join_token: token.to_string(), token: Some((&made).into()) })
+    let token = generate(member, request.without_addresses)?;
+
+    let command = token::creation(&token, role, request.uses, Duration::from_millis(request.life_ms));
+    let created = propose(member, command, origin).await?;
+    Ok(v1::CreateTokenResponse { join_token: token.to_string(), token: Some((&created).into()) })
 }
 
 /// Replaces a join token.
@@ -89,10 +93,11 @@ pub(crate) async fn rotate(
     origin: Option<&Origin>,
 ) -> Result<v1::RotateTokenResponse, DaemonError> {
     let id = find(member, &request.token)?;
-    let token = of_cluster(member, request.without_addresses)?;
-    let made =
-        outcome(member, Command::RotateToken { token: id, hash: TokenHash(token.secret.hash()) }, origin).await?;
-    Ok(v1::RotateTokenResponse { join_token: token.to_string(), token: Some((&made).into()) })
+    let token = generate(member, request.without_addresses)?;
+
+    let command = Command::RotateToken { token: id, hash: TokenHash(token.secret.hash()) };
+    let rotated = propose(member, command, origin).await?;
+    Ok(v1::RotateTokenResponse { join_token: token.to_string(), token: Some((&rotated).into()) })
 }
 
 /// Revokes a token.
@@ -102,12 +107,12 @@ pub(crate) async fn revoke(
     origin: Option<&Origin>,
 ) -> Result<v1::RevokeTokenResponse, DaemonError> {
     let token = find(member, wanted)?;
-    let revoked = outcome(member, Command::RevokeToken { token }, origin).await?;
+    let revoked = propose(member, Command::RevokeToken { token }, origin).await?;
     Ok(v1::RevokeTokenResponse { token: Some((&revoked).into()) })
 }
 
 /// Returns a new token for the member's cluster, with addresses of nodes. This node's address comes first.
-fn of_cluster(member: &Member, without_addresses: bool) -> Result<JoinToken, DaemonError> {
+fn generate(member: &Member, without_addresses: bool) -> Result<JoinToken, DaemonError> {
     let state = member.store().state();
     let authority = state.cluster.as_ref().and_then(|cluster| cluster.authorities.last());
     let authority = authority.ok_or_else(|| {
@@ -115,9 +120,10 @@ fn of_cluster(member: &Member, without_addresses: bool) -> Result<JoinToken, Dae
                        cluster";
         DaemonError::new(ErrorKind::NoAuthorityKey, message, "create a new cluster")
     })?;
+
     let mut addresses = Vec::new();
     if !without_addresses {
-        addresses.extend(super::addresses(&state, member).take(ADDRESSES));
+        addresses.extend(super::node_addresses(&state, member).take(MAX_ADDRESSES));
     }
     Ok(token::random(authority, addresses))
 }
@@ -139,15 +145,13 @@ pub(crate) fn warning(member: &Member, removed: &str) -> Option<String> {
 fn find(member: &Member, wanted: &str) -> Result<TokenId, DaemonError> {
     let state = member.store().state();
     let mut found = state.tokens.keys().filter(|id| !wanted.is_empty() && id.to_string().starts_with(wanted));
+
     match (found.next(), found.next()) {
         (Some(id), None) => Ok(*id),
         (Some(_), Some(_)) => {
             let message = format!("several tokens begin with {wanted}");
-            Err(DaemonError::new(
-                ErrorKind::AmbiguousToken,
-                message,
-                "use more characters of the token's id: see `pontoon token ls`",
-            ))
+            let hint = "use more characters of the token's id: see `pontoon token ls`";
+            Err(DaemonError::new(ErrorKind::AmbiguousToken, message, hint))
         }
         (None, _) => {
             let message = format!("there is no token {wanted:?}");
@@ -157,7 +161,8 @@ fn find(member: &Member, wanted: &str) -> Result<TokenId, DaemonError> {
     }
 }
 
-async fn outcome(member: &Member, command: Command, origin: Option<&Origin>) -> Result<Token, DaemonError> {
+/// Proposes a command, and returns the token that the command has changed.
+async fn propose(member: &Member, command: Command, origin: Option<&Origin>) -> Result<Token, DaemonError> {
     match member.propose(command, origin).await? {
         Outcome::Token(token) => Ok(token),
         other => Err(DaemonError::unexpected(&other)),

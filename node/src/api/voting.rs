@@ -34,17 +34,19 @@ pub(crate) async fn set(
         let message = format!("{} is not a valid voting setting", request.voting);
         DaemonError::new(ErrorKind::InvalidVoting, message, "use VOTING_AUTO, VOTING_PROMOTED or VOTING_DEMOTED")
     })?;
-    let write = async |end| {
+
+    let write = async |deadline| {
         let node = objects::find_node(&member.store().state(), &request.node)?.id;
         if voting == Voting::Demoted {
             member.spare(node, VotingEnd::Demoted).await?;
         }
-        member.propose_until(end, Command::SetVoting { node, voting }, origin).await
+        member.propose_until(deadline, Command::SetVoting { node, voting }, origin).await
     };
     let node = match member.write_named(&request.node, write).await? {
         Outcome::Node(node) => node,
         other => return Err(DaemonError::unexpected(&other)),
     };
+
     let mut warnings = Vec::new();
     if voting != Voting::Auto && timeout(VOTING_TIMEOUT, wait_voting(daemon, &node)).await.is_err() {
         warnings.push(pending(&node));
@@ -52,18 +54,18 @@ pub(crate) async fn set(
     Ok(v1::SetVotingResponse { node: Some((&node).into()), warnings })
 }
 
-/// Waits until a promoted node votes, or until a demoted node no longer votes. A change of role gives the node a new Raft
-/// id, or this daemon a new store, so each round looks both up again.
+/// Waits until a promoted node votes, or until a demoted node no longer votes. A change of role gives the node a new
+/// Raft id, or this daemon a new store, so each round looks both up again.
 async fn wait_voting(daemon: &Daemon, node: &Node) {
     loop {
-        let end = Instant::now() + ROUND;
+        let round_end = Instant::now() + ROUND;
         if let Some(member) = daemon.try_member() {
             let raft_id = member.store().state().nodes.get(&node.id).unwrap_or(node).raft_id;
             if member.store().wait_voting(raft_id, node.voting == Voting::Promoted, ROUND).await {
                 return;
             }
         }
-        sleep_until(end).await;
+        sleep_until(round_end).await;
     }
 }
 
@@ -95,6 +97,7 @@ pub(crate) async fn configure(
         v1::ConfigureCluster { voters, replace_after_ms, lock_off: false, fast_path, encryption, rotate_keys_days };
     let wanted = ConfigureCluster::try_from(wanted)
         .map_err(|error| DaemonError::new(Reason::InvalidCluster, error.to_string(), "see docs/api.md"))?;
+
     match member.propose(Command::ConfigureCluster(wanted), origin).await? {
         Outcome::Cluster(cluster) => Ok(v1::ConfigureResponse { cluster: Some((&cluster).into()) }),
         other => Err(DaemonError::unexpected(&other)),
@@ -112,10 +115,12 @@ fn warning(state: &State, outlook: &Outlook, after: Duration) -> Option<String> 
     let name = |id: RaftId| state.node_with_raft_id(id).map(|node| node.name.as_str());
     let voter = name(outlook.voter)?;
     let successor = outlook.successor.and_then(name);
+
     let silent = match outlook.silent {
         Some(silent) => format!("voter {voter} has not answered for {}", rounded(silent)),
         None => format!("voter {voter} does not answer"),
     };
+
     Some(match (outlook.demoted, successor) {
         // Another node is already replacing the voter.
         (true, Some(_)) => return None,

@@ -9,7 +9,7 @@ use pontoon_rules::hosts::Outage;
 use pontoon_rules::verdict::Reach;
 use pontoon_rules::{movable, paths, policy, refusals, services};
 use pontoon_store::model::id::{NodeId, RaftId};
-use pontoon_store::model::object::NodeState;
+use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{sleep_until, wall_clock};
 use pontoon_store::{Cadence, DiskLevel, Outlook, StoreStatus, WARNING_LIFE};
@@ -34,40 +34,48 @@ const POST_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatus, outlook: &[Outlook]) -> Vec<String> {
     let state = reach.place.state;
     let mut warnings = of_leader(member, reach);
+
     let down = state.nodes.values().filter(|node| reach.is_down(node));
     warnings.extend(limited(down.filter_map(|node| reach.warning_about(node)), "nodes that are down"));
+
     warnings.extend(state.nodes.values().filter_map(|node| small_mtu(node, state)));
     warnings.extend(narrow_paths(state).into_iter().map(Finding::warning_text));
-    warnings.extend(standing_still(state, status));
-    let addresses = address_findings(&reach.place).into_iter();
-    warnings.extend(addresses.map(|finding| format!("{}: {}", finding.evidence, finding.cure)));
-    let apart = rollback::apart(state, status).into_iter();
-    warnings.extend(apart.map(|apart| format!("{}; {}", apart.evidence, apart.cure)));
+
+    warnings.extend(stalled_replicas(state, status));
+    for finding in address_findings(&reach.place) {
+        warnings.push(format!("{}: {}", finding.evidence, finding.cure));
+    }
+    for rollback in rollback::apart(state, status) {
+        warnings.push(format!("{}; {}", rollback.evidence, rollback.cure));
+    }
+
     // Most daemons of a locked cluster lack the unlock key on purpose.
     warnings.extend(lock::warning(member, state).filter(|_| member.store().is_locked(state)));
     if status.leader.is_some() && status.stopped.is_none() {
         warnings.extend(voting::warnings(state, outlook));
     }
+
     warnings.extend(encryption::warnings(state));
     warnings.extend(limited(refusals::idle_labels(state), "labels"));
+
     let of_addresses = movable::declarations(state).warnings.into_iter().map(|warning| warning.text);
-    warnings.extend(limited(
-        policy::warnings(state, |_| true).into_iter().chain(policy::audited(state)).chain(of_addresses),
-        "policies and addresses",
-    ));
+    let of_policies = policy::warnings(state, |_| true).into_iter().chain(policy::audited(state));
+    warnings.extend(limited(of_policies.chain(of_addresses), "policies and addresses"));
+
     let of_services = services::warnings(state, &member.own.services.facts(), member.store().observes());
     warnings.extend(limited(of_services.into_iter().map(|warning| warning.text), "services"));
     warnings
 }
 
 /// Returns problems with this node's addresses on this host.
-pub(super) fn address_findings(place: &ClusterView<'_>) -> Vec<Finding> {
+pub(super) fn address_findings(view: &ClusterView<'_>) -> Vec<Finding> {
     match host::interface_addresses() {
-        Ok(known) => doctor::addresses(place, &known),
+        Ok(known) => doctor::addresses(view, &known),
         Err(error) => vec![Finding::warning(Check::Ports, error.message, LOG_HINT)],
     }
 }
 
+/// Returns the warnings about a stopped store, a missing leader, and a majority without a reserve.
 fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<String> {
     if let Some(reason) = reach.place.stopped {
         return vec![
@@ -77,6 +85,7 @@ fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<String> {
                 .into(),
         ];
     }
+
     let mut warnings = Vec::new();
     if reach.needs_voters() {
         let text =
@@ -95,31 +104,40 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     let state = reach.place.state;
     let ready = reach.outages.keys().filter_map(|id| state.nodes.get(id)).filter(|node| !reach.is_down(node));
     let mut warnings = limited(ready.filter_map(|node| reach.warning_about(node)), "nodes that do not answer");
+
     // A node whose daemon or host is silent anyway needs no firewall rule.
     let runs = |id: &NodeId| status.leader.is_some() && !reach.outages.contains_key(id);
     let unreached = member.monitors.probes.results.unreached().into_iter().filter(runs).collect();
     warnings.extend(limited(cluster_view::unreached(member, &reach.place, &unreached).into_iter(), "VXLAN paths"));
     warnings.extend(encryption::own_warnings(member, state, runs));
+
     warnings.extend(renewal::warning(member.store().key().certified().as_ref(), wall_clock()));
     warnings.extend(lock::warning(member, state).filter(|_| !member.store().is_locked(state)));
     warnings.extend(disk_space_warning(status, member.store().observes()));
     warnings.extend(in_memory(status));
-    let named = |id: &NodeId| state.nodes.get(id).map(|node| node.name.as_str());
-    let compared = member.clocks();
-    warnings.extend(compared.ahead_ms.into_iter().filter_map(|(id, ahead)| clock::warning(named(&id)?, ahead)));
+
+    let name_of = |id: &NodeId| state.nodes.get(id).map(|node| node.name.as_str());
+    let clocks = member.clocks();
+    warnings.extend(clocks.ahead_ms.into_iter().filter_map(|(id, ahead)| clock::warning(name_of(&id)?, ahead)));
+
     let returned = member.monitors.returned.lock().clone();
     warnings.extend(limited(returned.values().cloned().map(Finding::warning_text), "returned hosts"));
     // After a recovery, both sides have a better cure.
     let is_split = !returned.is_empty() || reach.outages.values().any(|outage| *outage == Outage::Recovered);
-    let other_clusters = compared.other_clusters.into_iter().filter(|_| !is_split);
-    warnings.extend(other_clusters.filter_map(|(id, cluster)| Some(clock::rejoin_advice(named(&id)?, cluster))));
+    if !is_split {
+        let other_clusters = clocks.other_clusters.into_iter();
+        warnings.extend(other_clusters.filter_map(|(id, cluster)| Some(clock::rejoin_advice(name_of(&id)?, cluster))));
+    }
+
     warnings.extend(member.undone.warnings());
-    warnings
-        .extend(limited(daemon.engine.networks.vacancy_warnings(state, member.node()).into_iter(), "removed networks"));
+    let of_networks = daemon.engine.networks.vacancy_warnings(state, member.node());
+    warnings.extend(limited(of_networks.into_iter(), "removed networks"));
     warnings.extend(limited(member.own.services.notes().into_iter(), "services"));
+
     let facts = member.own.services.facts();
-    warnings
-        .extend(limited(member.events.exits.lock().warnings(state, &facts, wall_clock()).into_iter(), "containers"));
+    let of_exits = member.events.exits.lock().warnings(state, &facts, wall_clock());
+    warnings.extend(limited(of_exits.into_iter(), "containers"));
+
     warnings.extend(daemon.neighbours.tables().iter().filter_map(overflow).map(Finding::warning_text));
     warnings.extend(of_this_host(state, &member.reconciler.status().borrow()));
     warnings
@@ -147,6 +165,7 @@ pub(crate) async fn post(daemon: Arc<Daemon>) {
         loop {
             sleep_until(Cadence::default().after(POST_INTERVAL)).await;
             let Some(post) = to_post(&daemon).await else { continue };
+
             let is_known = posted.as_ref().is_some_and(|before| post.repeats(before));
             if !is_known && daemon.slot.post_warnings(post.content.clone()).await {
                 posted = Some(post);
@@ -158,8 +177,11 @@ pub(crate) async fn post(daemon: Arc<Daemon>) {
 
 /// Warnings and paths for the other nodes.
 struct Post {
-    /// Term and Raft id under which the leader keeps the post.
-    key: (u64, RaftId),
+    /// Raft term under which the leader keeps the post.
+    term: u64,
+    /// Raft id under which the leader keeps the post.
+    raft_id: RaftId,
+    /// Time at which this node has collected the content.
     at: Instant,
     content: v1::PostWarningsRequest,
 }
@@ -168,27 +190,38 @@ impl Post {
     /// Returns whether the leader has the content from an earlier post.
     fn repeats(&self, before: &Self) -> bool {
         let v1::PostWarningsRequest { warnings, paths } = &self.content;
+        let has_same_key = self.term == before.term && self.raft_id == before.raft_id;
+
+        // The leader forgets warnings after `WARNING_LIFE`, so the node renews its warnings well before.
         let is_kept = if warnings.is_empty() {
-            paths.is_empty() || self.key == before.key
+            paths.is_empty() || has_same_key
         } else {
-            self.key == before.key && self.at - before.at < WARNING_LIFE / 3
+            has_same_key && self.at - before.at < WARNING_LIFE / 3
         };
         is_kept && *warnings == before.content.warnings && paths::repeats(&before.content.paths, paths)
     }
 }
 
-/// Returns `None` without a leader.
+/// Collects the content of the next post. Returns `None` without a leader.
 async fn to_post(daemon: &Daemon) -> Option<Post> {
     let member = daemon.try_member()?;
-    let contact = Some(member.heard_leader(false)).filter(|contact| contact.answered)?;
-    let (key, mut warnings, paths) = member.with_reach(&contact, |reach, status| {
+    let contact = member.heard_leader(false);
+    if !contact.answered {
+        return None;
+    }
+
+    let (term, raft_id, mut content) = member.with_reach(&contact, |reach, status| {
         let paths = paths::report(reach.place.state, &paths::own(reach, &member.measurements()));
-        ((status.term, status.raft_id), of_own_host(daemon, &member, reach, status), paths)
+        let warnings = of_own_host(daemon, &member, reach, status);
+        (status.term, status.raft_id, v1::PostWarningsRequest { warnings, paths })
     });
+
+    let warnings = &mut content.warnings;
     warnings.extend(member.reconciler.status().borrow().failures.first().map(|step| format!("a step fails: {step}")));
     warnings.extend(of_tasks(&tasks::describe(daemon)));
     fit_to_firewall(&member, warnings.iter_mut().collect()).await;
-    Some(Post { key, at: Instant::now(), content: v1::PostWarningsRequest { warnings, paths } })
+
+    Some(Post { term, raft_id, at: Instant::now(), content })
 }
 
 /// Returns the first warnings, and a line with the number of the others.
@@ -204,11 +237,12 @@ fn limited(warnings: impl Iterator<Item = String>, about: &str) -> Vec<String> {
 
 /// Returns warnings about replicas that do not advance although the cluster has newer entries: the replica of this
 /// node, and replicas that the leader reports.
-fn standing_still(state: &State, status: &StoreStatus) -> Vec<String> {
+fn stalled_replicas(state: &State, status: &StoreStatus) -> Vec<String> {
     let own = status.standstill.iter().map(|standstill| {
         let cure = if standstill.unheard { NOT_HEARD_HINT } else { "run pontoon doctor for a solution" };
         format!("{standstill}: {cure}")
     });
+
     let others = status.standing_still.iter().filter_map(|(id, missing)| {
         let node = state.node_with_raft_id(*id).filter(|node| node.state == NodeState::Ready)?;
         Some(format!(
@@ -251,14 +285,16 @@ fn of_this_host(state: &State, status: &DataPlaneStatus) -> Vec<String> {
              namespace: {why}"
         )
     });
+
     limited(status.notes.iter().cloned().chain(hidden).chain(report::omission(&status.facts)), "this host")
 }
 
 /// Returns a warning about networks whose MTU is too large for a node's underlay.
-fn small_mtu(node: &pontoon_store::model::object::Node, state: &State) -> Option<String> {
+fn small_mtu(node: &Node, state: &State) -> Option<String> {
     let underlay = node.underlay_mtu?;
     let networks = state.networks.values().filter(|network| network.mtu + state.overhead_of(network) > underlay);
     let overhead = networks.clone().map(|network| state.overhead_of(network)).max()?;
+
     let networks: Vec<String> = networks.map(|network| format!("{} (MTU {})", network.name, network.mtu)).collect();
     let noun = if networks.len() == 1 { "network" } else { "networks" };
     Some(format!(

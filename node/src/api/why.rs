@@ -1,4 +1,9 @@
-//! `pontoon why`: gathers the facts about a connection from the nodes of its ends.
+//! `pontoon why`: gathers the facts about a connection from the nodes of its ends. `pontoon_rules::why` interprets the
+//! facts.
+//!
+//! - `call`: connections that enter or leave the cluster's networks
+//! - `follow_up`: further questions after a failed step
+//! - `end`: the answer of an asked node
 
 mod call;
 pub(super) mod end;
@@ -17,7 +22,7 @@ use pontoon_store::model::movable::MovableAddress;
 use pontoon_store::model::state::State;
 use tonic::{Code, Request, Response, Status};
 
-use super::address::holders;
+use super::address::{Holders, ask_holders};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
@@ -35,118 +40,166 @@ pub(crate) struct Explanations(pub(crate) Arc<Daemon>);
 #[tonic::async_trait]
 impl WhyService for Explanations {
     async fn why(&self, request: Request<v1::WhyRequest>) -> Result<Response<v1::WhyResponse>, Status> {
-        let may_leave = request.extensions().get::<Role>().is_some_and(|role| *role > Role::Viewer);
-        let question = Question::parse(&request.get_ref().from, &request.get_ref().to).map_err(DaemonError::from)?;
-        let mut inquiry = Inquiry::new(self.0.clone(), question.clone(), may_leave).await?;
+        let may_probe_outside = request.extensions().get::<Role>().is_some_and(|role| *role > Role::Viewer);
+        let request = request.get_ref();
+        let question = Question::parse(&request.from, &request.to).map_err(DaemonError::from)?;
 
-        let mut walks = inquiry.walks().await;
-        if inquiry.question != question {
-            inquiry
-                .warnings
-                .push("the client uses the network of another container, which stands in for it".to_owned());
-            walks = inquiry.walks().await;
+        let mut investigation = Investigation::new(self.0.clone(), question.clone(), may_probe_outside).await?;
+        let mut walks = investigation.walks().await;
+
+        // A follow-up has replaced the client, so the first walks have tested the wrong container.
+        if investigation.question != question {
+            let warning = "the client uses the network of another container, which stands in for it";
+            investigation.warnings.push(warning.to_owned());
+            walks = investigation.walks().await;
         }
-        Ok(Response::new(v1::WhyResponse { warnings: inquiry.warnings, ..verdict(&question, walks) }))
+
+        Ok(Response::new(v1::WhyResponse { warnings: investigation.warnings, ..verdict(&question, walks) }))
     }
 }
 
 /// The work on one question.
-struct Inquiry {
+struct Investigation {
     daemon: Arc<Daemon>,
     member: Arc<Member>,
     /// The question. It changes if the client turns out to use another container's network.
     question: Question,
     /// True if the user may probe addresses that are not the cluster's.
-    may_leave: bool,
+    may_probe_outside: bool,
+    /// Source of the cluster's state.
     basis: ReadBasis,
     /// The state with this node's own containers, if no majority has answered.
-    own: Option<State>,
+    local_state: Option<State>,
+    /// Holders of the movable addresses in the question.
     holders: Vec<v1::MovableHolder>,
+    /// Limits of the answer, such as nodes that could not be asked.
     warnings: Vec<String>,
 }
 
-impl Inquiry {
-    async fn new(daemon: Arc<Daemon>, question: Question, may_leave: bool) -> Result<Self, DaemonError> {
+impl Investigation {
+    /// Reads the state, and asks for the holders of movable addresses. Fails if the question names an unknown node.
+    async fn new(daemon: Arc<Daemon>, question: Question, may_probe_outside: bool) -> Result<Self, DaemonError> {
         let member = daemon.member()?;
+
+        // A diagnosis must work without a majority, so the read waits for no missing leader.
         let read = v1::ReadOptions { stale: member.store().live_leader().is_none() };
         let basis = member.read(Some(read), ReadExtent::Everything).await;
-        question.nodes().try_for_each(|node| find_node(&basis.look(&member), node).map(drop))?;
+        for node in question.nodes() {
+            find_node(&basis.look(&member), node)?;
+        }
 
-        let is_called = |of: &&MovableAddress| question.addresses().any(|address| of.addresses.contains(&address));
-        let movables: Vec<_> = basis.look(&member).movables.values().filter(is_called).cloned().collect();
-        let (holders, mut warnings) = holders(&daemon, &member, &basis, &movables).await;
+        let movables = movables_in(&basis.look(&member), &question);
+        let Holders { holders, mut warnings } = ask_holders(&daemon, &member, &basis, &movables).await;
 
         let is_current = basis.of(&basis.look(&member)).linearizable;
-        let own = (!is_current).then(|| daemon.names.own_state(&member));
+        let mut local_state = None;
         if !is_current {
+            local_state = Some(daemon.names.own_state(&member));
             let effect = "so the names, health and rules of other hosts may be outdated";
             warnings.push(format!("could not ask a majority, {effect}; see pontoon status"));
         }
-        Ok(Self { daemon, member, question, may_leave, basis, own, holders, warnings })
+
+        Ok(Self { daemon, member, question, may_probe_outside, basis, local_state, holders, warnings })
     }
 
-    fn knowing<T>(&self, decide: impl FnOnce(&Knowledge<'_>) -> T) -> T {
+    /// Calls a function with the facts that need no probe. The state is locked only during the call.
+    fn with_facts<T>(&self, decide: impl FnOnce(&Knowledge<'_>) -> T) -> T {
         let services = self.member.own.services.facts();
 
         self.daemon.names.with_facts(&self.member, |names, ended| {
             let state = self.basis.look(&self.member);
-            let state = self.own.as_ref().unwrap_or(&state);
+            let state = self.local_state.as_ref().unwrap_or(&state);
             decide(&Knowledge { state, names, services: &services, ended, holders: &self.holders })
         })
     }
 
-    /// Returns one walk for each tested pair.
+    /// Returns one walk for each tested pair of client and server. A walk is the list of steps up to the first failure.
     async fn walks(&mut self) -> Vec<Vec<WalkStep>> {
-        let mut pairs = match self.knowing(|known| ways(known, &self.question)) {
-            Err(absent) => vec![vec![self.call(absent).await.unwrap_or_else(|failed| vec![failed])]],
-            Ok((ways, all)) => {
-                if all > ways.len() {
-                    self.warnings.push(format!("tested {} of {all} pairs: use NAME@NODE for the others", ways.len()));
+        // A pair first gets a walk for each address family. `of_families` joins these walks.
+        let mut walks_by_pair = match self.with_facts(|facts| ways(facts, &self.question)) {
+            Ok((pairs, total)) => {
+                if total > pairs.len() {
+                    self.warnings
+                        .push(format!("tested {} of {total} pairs: use NAME@NODE for the others", pairs.len()));
                 }
-                let of_pair =
-                    ways.iter().map(|families| join_all(Vec::from_iter(families.iter().map(|way| self.walk(way)))));
-                join_all(Vec::from_iter(of_pair)).await
+
+                let mut tests = Vec::new();
+                for families in &pairs {
+                    let walks = Vec::from_iter(families.iter().map(|pair| self.walk(pair)));
+                    tests.push(join_all(walks));
+                }
+                join_all(tests).await
+            }
+            // The state has no such pair of containers, but an end may be outside the networks.
+            Err(absent) => {
+                let steps = self.walk_call(absent).await.unwrap_or_else(|failed| vec![failed]);
+                vec![vec![steps]]
             }
         };
 
-        self.follow_up(pairs.iter_mut().flatten().collect()).await;
-        pairs.into_iter().map(of_families).collect()
+        self.follow_up(walks_by_pair.iter_mut().flatten().collect()).await;
+        walks_by_pair.into_iter().map(of_families).collect()
     }
 
-    async fn walk(&self, way: &Way) -> Vec<WalkStep> {
-        walk(&self.question, way, &self.gather(way, way.questions(&self.question)).await)
+    /// Tests a pair in one address family.
+    async fn walk(&self, pair: &Way) -> Vec<WalkStep> {
+        let facts = self.gather(pair, pair.questions(&self.question)).await;
+        walk(&self.question, pair, &facts)
     }
 
-    async fn gather(&self, way: &Way, [sender, receiver]: [v1::EndQuestion; 2]) -> [Gathered; 2] {
-        let [client, server] = way.ends.each_ref().map(|end| end.endpoint.node);
+    /// Asks the nodes of client and server at the same time. In both arrays, the client comes first.
+    async fn gather(&self, pair: &Way, questions: [v1::EndQuestion; 2]) -> [Gathered; 2] {
+        let [client_node, server_node] = pair.ends.each_ref().map(|end| end.endpoint.node);
+        let [client_question, server_question] = questions;
 
-        if sender.excused {
-            let excuse = || v1::InquireRequest { excused: sender.endpoint, ..Default::default() };
+        // Both hosts check the policy, so both must know before the first probe that the audit skips the probes.
+        if client_question.excused {
+            let excuse = || v1::InquireRequest { excused: client_question.endpoint, ..Default::default() };
             // The next question reports a silent node.
-            let _ = tokio::join!(self.ask(client, excuse()), self.ask(server, excuse()));
+            let _ = tokio::join!(self.ask(client_node, excuse()), self.ask(server_node, excuse()));
         }
-        tokio::join!(self.ask_end(client, sender), self.ask_end(server, receiver)).into()
+
+        let (client, server) =
+            tokio::join!(self.ask_end(client_node, client_question), self.ask_end(server_node, server_question));
+        [client, server]
     }
 
-    async fn ask_end(&self, node: NodeId, end: v1::EndQuestion) -> Gathered {
-        self.ask(node, v1::InquireRequest { end: Some(end), ..Default::default() }).await?.end.ok_or(Silence::Older)
+    /// Asks a node for the facts about one end.
+    async fn ask_end(&self, node: NodeId, question: v1::EndQuestion) -> Gathered {
+        let answer = self.ask(node, v1::InquireRequest { end: Some(question), ..Default::default() }).await?;
+        // An older daemon ignores the unknown field of the request.
+        answer.end.ok_or(Silence::Older)
     }
 
+    /// Asks a node. The error is the reason for a missing answer.
     async fn ask(&self, node: NodeId, request: v1::InquireRequest) -> Result<v1::InquireResponse, Silence> {
-        let outage = || self.member.outages().remove(&node).map(Silence::Outage);
-        if outage().is_some() {
+        if self.outage(node).is_some() {
             // The user may have repaired the node a moment ago.
             hosts::test_all(&self.member, vec![node]).await;
-            outage().map_or(Ok(()), Err)?;
+            if let Some(outage) = self.outage(node) {
+                return Err(outage);
+            }
         }
 
         match self.daemon.slot.inquire(node, request, FACTS_TIMEOUT).await {
             Ok(answer) => Ok(answer),
             Err(status) if status.code() == Code::Unimplemented => Err(Silence::Older),
             Err(_) => {
+                // The node may have failed since its latest test.
                 hosts::test_new(&self.member, [node]).await;
-                Err(outage().unwrap_or(Silence::Unexplained))
+                Err(self.outage(node).unwrap_or(Silence::Unexplained))
             }
         }
     }
+
+    /// Returns the outage of a node, according to the latest test.
+    fn outage(&self, node: NodeId) -> Option<Silence> {
+        self.member.outages().remove(&node).map(Silence::Outage)
+    }
+}
+
+/// Returns the movable addresses that a question names.
+fn movables_in(state: &State, question: &Question) -> Vec<MovableAddress> {
+    let is_named = |movable: &&MovableAddress| question.addresses().any(|address| movable.addresses.contains(&address));
+    state.movables.values().filter(is_named).cloned().collect()
 }

@@ -1,6 +1,7 @@
 //! Wait until every engine has a new network.
 //!
-//! The state learns of an engine some time after the engine's start, and a script is faster. So the wait asks the hosts.
+//! The state learns of an engine some time after the engine's start, and a script is faster. So the wait asks the
+//! hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,6 +28,7 @@ const INQUIRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Engines that run or start, according to their hosts.
 #[derive(Debug, Default)]
 pub(super) struct RunningEngines {
+    /// Engines by node.
     running: BTreeMap<NodeId, v1::RunningEngine>,
     /// Nodes without an answer.
     silent: BTreeSet<NodeId>,
@@ -42,6 +44,7 @@ impl RunningEngines {
         engines
     }
 
+    /// Asks some nodes, and records the answers. Skips the nodes whose host is dead.
     async fn ask(&mut self, daemon: &Daemon, member: &Member, nodes: BTreeSet<NodeId>) {
         let dead = member.dead_hosts();
         let call = async |node| {
@@ -52,9 +55,15 @@ impl RunningEngines {
 
         for (node, answer) in stream::iter(calls).buffer_unordered(MAX_CALLS).collect::<Vec<_>>().await {
             match answer.map(|answer| answer.engine) {
-                Ok(Some(engine)) => drop(self.running.insert(node, engine)),
-                Ok(None) => drop(self.running.remove(&node)),
-                Err(_) => drop(self.silent.insert(node)),
+                Ok(Some(engine)) => {
+                    self.running.insert(node, engine);
+                }
+                Ok(None) => {
+                    self.running.remove(&node);
+                }
+                Err(_) => {
+                    self.silent.insert(node);
+                }
             }
         }
     }
@@ -66,32 +75,32 @@ impl RunningEngines {
         member: &Member,
         network: &Network,
     ) -> Result<Vec<String>, DaemonError> {
-        let end = Instant::now() + ENGINES_TIMEOUT;
+        let deadline = Instant::now() + ENGINES_TIMEOUT;
         let mut next_inquiry = Instant::now() + INQUIRY_INTERVAL;
         let mut applied = member.store().applied();
 
         loop {
-            let freshness = member.read(None, ReadExtent::Network(&network.name)).await;
-            let missing = self.without(&freshness.look(member), network);
+            let basis = member.read(None, ReadExtent::Network(&network.name)).await;
+            let missing = self.nodes_without(&basis.look(member), network);
             if missing.is_empty() {
-                return Ok(self.unknown(&member.store().state()));
+                return Ok(self.silence_warnings(&member.store().state()));
             }
 
             self.check_name_is_free(&network.name, &missing)?;
-            if Instant::now() >= end {
-                return Err(late(&network.name, &missing));
+            if Instant::now() >= deadline {
+                return Err(timeout_error(&network.name, &missing));
             }
 
-            let has_changed = matches!(timeout_at(next_inquiry.min(end), applied.changed()).await, Ok(Ok(())));
+            let has_changed = matches!(timeout_at(next_inquiry.min(deadline), applied.changed()).await, Ok(Ok(())));
             if !has_changed {
-                let _ = timeout_at(end, self.ask(daemon, member, missing.into_keys().collect())).await;
+                let _ = timeout_at(deadline, self.ask(daemon, member, missing.into_keys().collect())).await;
                 next_inquiry = Instant::now() + INQUIRY_INTERVAL;
             }
         }
     }
 
     /// Returns the names of the nodes whose engine lacks a network.
-    fn without(&self, state: &State, network: &Network) -> BTreeMap<NodeId, String> {
+    fn nodes_without(&self, state: &State, network: &Network) -> BTreeMap<NodeId, String> {
         // Only the state knows the engine of a silent node, or of an earlier version.
         let has_engine = |node: &&Node| node.engine.is_some() || self.running.contains_key(&node.id);
         let lacks_network = |node: &&Node| !state.engine_networks.contains_key(&(network.id, node.id));
@@ -99,7 +108,8 @@ impl RunningEngines {
         hosts(state).filter(has_engine).filter(lacks_network).map(|node| (node.id, node.name.clone())).collect()
     }
 
-    fn unknown(&self, state: &State) -> Vec<String> {
+    /// Returns a warning for each silent node without an engine in the state.
+    fn silence_warnings(&self, state: &State) -> Vec<String> {
         let unknown = hosts(state).filter(|node| node.engine.is_none() && self.silent.contains(&node.id));
         let warning = |node: &Node| {
             format!("node {} does not answer, so its engine may lack the network; see pontoon status", node.name)
@@ -138,7 +148,7 @@ fn hosts(state: &State) -> impl Iterator<Item = &Node> {
     state.nodes.values().filter(|node| !node.voter_only && matches!(node.state, NodeState::Joining | NodeState::Ready))
 }
 
-fn late(name: &str, missing: &BTreeMap<NodeId, String>) -> DaemonError {
+fn timeout_error(name: &str, missing: &BTreeMap<NodeId, String>) -> DaemonError {
     let message = format!(
         "network {name} exists, but the engines of some nodes did not get the network within {} s: {}",
         ENGINES_TIMEOUT.as_secs(),

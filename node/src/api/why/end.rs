@@ -15,6 +15,7 @@ use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::{Endpoint, Family, Network, Sandbox};
 use pontoon_store::model::port::Port;
 use pontoon_store::model::service::Protocol;
+use pontoon_store::model::state::State;
 use tokio::time::{sleep, timeout};
 
 use crate::daemon::Daemon;
@@ -25,11 +26,13 @@ use crate::error::DaemonError;
 use crate::kernel::container_files::ContainerRoot;
 use crate::kernel::{self, connection};
 use crate::member::Member;
+use crate::reconcile::PassReport;
 
 /// Maximum time to catch up with the cluster. Without a majority, the node answers from its own state.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
-/// Number of looks at a server's queue that stays, and the pause before each look.
-const QUEUE_LOOKS: u32 = 15;
+/// Number of checks of a server's accept queue.
+const QUEUE_CHECKS: u32 = 15;
+/// Pause before each check of the queue.
 const QUEUE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Repairs the objects of both endpoints, and then tests the container and the path.
@@ -38,102 +41,142 @@ pub(in crate::api) async fn facts(
     member: &Member,
     question: v1::EndQuestion,
 ) -> Result<v1::EndFacts, DaemonError> {
-    let (id, peer) = (EndpointId(question.endpoint), EndpointId(question.peer));
+    let id = EndpointId(question.endpoint);
+    let peer = EndpointId(question.peer);
     let _ = timeout(REFRESH_TIMEOUT, member.refresh()).await;
     let report = member.reconciler.pass_for([id, peer]).await?;
-    let found = running(daemon, member, id).filter(|_| !report.vanished.contains_key(&id));
-    let network = found.as_ref().and_then(|found| member.view().networks.get(&found.endpoint.network).cloned());
-    let Some((Running { endpoint, sandbox }, network)) = found.zip(network) else { return Ok(v1::EndFacts::default()) };
 
-    let (knows_peer, failure) = {
-        let (state, status) = (member.state(), member.reconciler.status());
-        let host = &status.borrow().facts;
-        let closed = host.unpoliced.as_ref().and_then(|_| check_enforceable(&state, &network, host).err());
-        let failure = report.problem_of(id, network.vni, false).or_else(|| report.tunnel_problem(&state, &endpoint));
-        (state.endpoints.contains_key(&peer), failure.or(closed.map(|refused| refused.message)))
+    // The default facts say that the container does not run.
+    let container = running(daemon, member, id).filter(|_| !report.vanished.contains_key(&id));
+    let Some(Running { endpoint, sandbox }) = container else { return Ok(v1::EndFacts::default()) };
+    let Some(network) = member.view().networks.get(&endpoint.network).cloned() else {
+        return Ok(v1::EndFacts::default());
     };
-    let (plan, names) = (PathPlan::of(member, &network, peer), daemon.config.names());
-    let of_process = of_process(daemon, &endpoint, sandbox.clone(), question.name.clone());
-    let (of_process, unaccepted, inside, path) = tokio::join!(
-        of_process,
-        unaccepted(sandbox.clone(), question.port.parse().ok().filter(|_| question.probed.is_empty())),
-        blocking(move || kernel::in_sandbox(&sandbox, || in_container(&question, &sandbox))
-            .map_err(|error| error.to_string())),
-        blocking(move || Ok(plan.and_then(|plan| plan.test(&names)))),
+
+    let (knows_peer, problem) = {
+        let state = member.state();
+        let problem = kernel_problem(member, &state, &report, &endpoint, &network);
+        (state.endpoints.contains_key(&peer), problem)
+    };
+
+    let path_plan = PathPlan::of(member, &network, peer);
+    let names = daemon.config.names();
+    // The client has addresses to probe. Only the server has a queue.
+    let server_port = if question.probed.is_empty() { question.port.parse().ok() } else { None };
+    let (process, unaccepted, inside, path) = tokio::join!(
+        process_facts(daemon, &endpoint, sandbox.clone(), question.name.clone()),
+        unaccepted(sandbox.clone(), server_port),
+        blocking(move || {
+            kernel::in_sandbox(&sandbox, || in_container(&question, &sandbox)).map_err(|error| error.to_string())
+        }),
+        blocking(move || Ok(path_plan.and_then(|plan| plan.test(&names)))),
     );
-    let (failure, path) = (failure.or(inside.clone().err()).unwrap_or_default(), path.ok().flatten());
+
     Ok(v1::EndFacts {
         runs: true,
-        paused: of_process.run.as_ref().is_some_and(|run| run.status == "paused"),
+        paused: process.run.as_ref().is_some_and(|run| run.status == "paused"),
         unaccepted: unaccepted.unwrap_or_default(),
-        run: of_process.run,
-        resolution: of_process.resolution,
+        run: process.run,
+        resolution: process.resolution,
         knows_peer,
         repairs: report.steps as u32,
-        failure,
-        path,
+        failure: problem.or(inside.as_ref().err().cloned()).unwrap_or_default(),
+        path: path.ok().flatten(),
         ..inside.unwrap_or_default()
     })
 }
 
-/// Returns the facts that need the engine: the container's run, and a lookup with the container's own files.
-async fn of_process(daemon: &Daemon, endpoint: &Endpoint, sandbox: Sandbox, name: String) -> v1::EndFacts {
-    let local = || {
-        Some(
-            daemon
-                .try_member()?
-                .own
-                .services
-                .facts()
-                .containers
-                .as_ref()?
-                .get(endpoint.engine_id.as_ref()?)?
-                .id
-                .clone(),
-        )
-    };
-    let process = match local().or(endpoint.container_id.clone()) {
+/// Returns the first reason why this host's kernel cannot serve an endpoint: a failed step of the pass, a problem of
+/// the tunnel, or a policy that the host cannot enforce.
+fn kernel_problem(
+    member: &Member,
+    state: &State,
+    report: &PassReport,
+    endpoint: &Endpoint,
+    network: &Network,
+) -> Option<String> {
+    let status = member.reconciler.status();
+    let host = &status.borrow().facts;
+    let refusal = if host.unpoliced.is_some() { check_enforceable(state, network, host).err() } else { None };
+
+    report
+        .problem_of(endpoint.id, network.vni, false)
+        .or_else(|| report.tunnel_problem(state, endpoint))
+        .or(refusal.map(|refusal| refusal.message))
+}
+
+/// Facts about a container that need the engine.
+struct ProcessFacts {
+    /// Latest run of the container. `None`: the engine does not report the container.
+    run: Option<v1::ContainerRun>,
+    /// Result of the lookup. `None`: the question has no name.
+    resolution: Option<v1::Resolution>,
+}
+
+/// Inspects the container, and looks a name up with the container's own files. An empty name needs no lookup.
+async fn process_facts(daemon: &Daemon, endpoint: &Endpoint, sandbox: Sandbox, name: String) -> ProcessFacts {
+    let process = match observed_container_id(daemon, endpoint).or(endpoint.container_id.clone()) {
         Some(id) => runs::process(daemon, &id).await,
         None => None,
     };
 
-    let pid = process.as_ref().map(|process| process.pid).ok_or_else(|| io::Error::other("the engine does not answer"));
-    let needs_lookup = !name.is_empty();
-    let lookup = move || {
-        let files = pid.and_then(|pid| ResolverFiles::read(&ContainerRoot::open(pid, &sandbox)?));
-        let unread = files.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        let files = files.unwrap_or_else(|_| ResolverFiles::usual());
+    let mut resolution = None;
+    if !name.is_empty() {
+        let pid = process.as_ref().map(|process| process.pid);
+        let result = blocking(move || resolve(pid, &sandbox, &name)).await;
+        resolution = Some(result.unwrap_or_else(|unread| v1::Resolution { unread, ..Default::default() }));
+    }
 
-        let found = kernel::in_sandbox(&sandbox, || Ok(files.resolve(&name))).map_err(|error| error.to_string())?;
-        Ok(v1::Resolution { unread, ..found })
-    };
-
-    let failed = |unread| v1::Resolution { unread, ..Default::default() };
-    let resolution = if needs_lookup { Some(blocking(lookup).await.unwrap_or_else(failed)) } else { None };
-    v1::EndFacts { run: process.map(|process| process.run), resolution, ..Default::default() }
+    ProcessFacts { run: process.map(|process| process.run), resolution }
 }
 
-/// Returns the length of a server's queue, if the queue does not shrink. The kernel also answers for a program that hangs.
+/// Returns the id of an endpoint's container, as this host's engine has last reported the id.
+fn observed_container_id(daemon: &Daemon, endpoint: &Endpoint) -> Option<String> {
+    let facts = daemon.try_member()?.own.services.facts();
+    let container = facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?;
+    Some(container.id.clone())
+}
+
+/// Looks a name up in a container. If the container's files are unreadable, uses the usual settings and reports the
+/// reason.
+fn resolve(pid: Option<u32>, sandbox: &Sandbox, name: &str) -> Result<v1::Resolution, String> {
+    let pid = pid.ok_or_else(|| io::Error::other("the engine does not answer"));
+    let files = pid.and_then(|pid| ResolverFiles::read(&ContainerRoot::open(pid, sandbox)?));
+    let unread = files.as_ref().err().map(ToString::to_string).unwrap_or_default();
+    let files = files.unwrap_or_else(|_| ResolverFiles::usual());
+
+    let found = kernel::in_sandbox(sandbox, || Ok(files.resolve(name))).map_err(|error| error.to_string())?;
+    Ok(v1::Resolution { unread, ..found })
+}
+
+/// Returns the length of a server's queue, if the queue does not shrink. The kernel also answers for a program that
+/// hangs.
 async fn unaccepted(sandbox: Sandbox, port: Option<Port>) -> Option<u32> {
     let number = port.filter(|port| port.protocol == Protocol::Tcp)?.number;
-    let mut length = 1;
 
-    for _ in 0..QUEUE_LOOKS {
+    // The start value makes an empty queue end the checks.
+    let mut previous = 1;
+    for _ in 0..QUEUE_CHECKS {
         // In the first pause, the probe arrives.
         sleep(QUEUE_PAUSE).await;
+
         let sandbox = sandbox.clone();
-        let look =
+        let measure =
             move || kernel::in_sandbox(&sandbox, || kernel::unaccepted(number)).map_err(|error| error.to_string());
-        length = blocking(look).await.ok().filter(|now| *now >= length)?;
+        let length = blocking(measure).await.ok()?;
+        if length < previous {
+            return None;
+        }
+        previous = length;
     }
-    Some(length)
+    Some(previous)
 }
 
-/// Runs in the container's namespace.
+/// Reads the route and the listeners, and sends the probes. Must run in the container's namespace.
 fn in_container(question: &v1::EndQuestion, sandbox: &Sandbox) -> io::Result<v1::EndFacts> {
     let peer: IpAddr = question.peer_address.parse().map_err(io::Error::other)?;
     let mut facts = v1::EndFacts {
-        source: connection::source(peer).map(|at| at.to_string()).unwrap_or_default(),
+        source: connection::source(peer).map(|source| source.to_string()).unwrap_or_default(),
         static_mac: kernel::static_mac(sandbox, peer).map(|mac| mac.to_string()).unwrap_or_default(),
         ..Default::default()
     };
@@ -146,6 +189,7 @@ fn in_container(question: &v1::EndQuestion, sandbox: &Sandbox) -> io::Result<v1:
         if facts.probes.iter().any(|result| result.lost > 0 || result.stalls) {
             break;
         }
+
         facts.probes.push(connection::probe(&v1::ProbeQuestion {
             address: address.clone(),
             port: question.port.clone(),
@@ -163,43 +207,64 @@ struct PathPlan {
     carrier: Carrier,
     /// Sizes of the containers' packets.
     sizes: BTreeSet<u32>,
+    /// UDP port of the carrier.
     port: u16,
+    /// Data address of this host.
     underlay: HostAddress,
 }
 
+/// Transport of the probes between two hosts.
 enum Carrier {
     /// The probe network, with the MACs of this node and of the other node.
-    Vxlan(Vni, Mac, Mac),
+    Vxlan { vni: Vni, own_mac: Mac, peer_mac: Mac },
+    /// The WireGuard tunnel.
     Tunnel(TunnelWay),
 }
 
 impl PathPlan {
+    /// Returns `None` if the peer is on this host, or if this host cannot send probes.
     fn of(member: &Member, network: &Network, peer: EndpointId) -> Option<Self> {
+        // This call locks the state itself, and so comes first.
         let underlay = advice::underlay(member)?;
-        let (state, me) = (member.state(), member.node());
-        let (peer, cluster) = (state.endpoints.get(&peer).filter(|peer| peer.node != me)?, state.cluster.as_ref()?);
+        let state = member.state();
+        let me = member.node();
+        let peer = state.endpoints.get(&peer).filter(|peer| peer.node != me)?;
+        let cluster = state.cluster.as_ref()?;
+
         let (carrier, port) = match tunnel_to(&state, me, &Target::Container(peer, network, None)) {
-            Some(way) => (Carrier::Tunnel(way), wireguard::own(&state, me)?.port_of(cluster.rotations.slots().sending)),
+            Some(tunnel) => {
+                let port = wireguard::own(&state, me)?.port_of(cluster.rotations.slots().sending);
+                (Carrier::Tunnel(tunnel), port)
+            }
             None => {
-                (Carrier::Vxlan(probe::vni(&state, me)?, probe::mac(me), probe::mac(peer.node)), cluster.vxlan_port)
+                let vni = probe::vni(&state, me)?;
+                let carrier = Carrier::Vxlan { vni, own_mac: probe::mac(me), peer_mac: probe::mac(peer.node) };
+                (carrier, cluster.vxlan_port)
             }
         };
+
         let overhead = state.overhead_of(network);
         let sizes = sizes_up_to(network.mtu + overhead, &[]).into_iter().map(|size| size - overhead).collect();
         Some(Self { carrier, sizes, port, underlay })
     }
 
+    /// Sends the probes. If nothing arrives from the other host, the result has the command that opens the port.
     fn test(&self, names: &KernelNames) -> Option<v1::PathTest> {
         let (largest, hears) = match self.carrier {
-            Carrier::Vxlan(vni, me, other) => kernel::probe_both_ways(names, vni, (me, other), &self.sizes).ok()?,
+            Carrier::Vxlan { vni, own_mac, peer_mac } => {
+                kernel::probe_both_ways(names, vni, (own_mac, peer_mac), &self.sizes).ok()?
+            }
             Carrier::Tunnel(TunnelWay { from, to, .. }) => {
-                let vxlan = Family::of(to).vxlan_overhead();
-                let sizes = PathSizes::from([(to, self.sizes.iter().map(|size| size + vxlan).collect())]);
-                let largest =
-                    kernel::in_overlay(names, || kernel::answered(from, &sizes)).ok()?.remove(&to)?.pop_last();
-                (largest.map_or(0, |size| size - vxlan), largest.is_some())
+                // In the tunnel, a container's packet has a VXLAN header. A probe has none, and must be as large.
+                let overhead = Family::of(to).vxlan_overhead();
+                let sizes = PathSizes::from([(to, self.sizes.iter().map(|size| size + overhead).collect())]);
+
+                let mut answered = kernel::in_overlay(names, || kernel::answered(from, &sizes)).ok()?;
+                let largest = answered.remove(&to)?.pop_last();
+                (largest.map_or(0, |size| size - overhead), largest.is_some())
             }
         };
+
         let port = Port { number: self.port, protocol: Protocol::Udp };
         let opening = if hears { String::new() } else { kernel::filters().open(port, &self.underlay) };
         Some(v1::PathTest { largest, hears, port: self.port.into(), opening })

@@ -5,20 +5,21 @@ use pontoon_proto::v1;
 use pontoon_rules::why::{FollowUp, Missing, WalkStep};
 use pontoon_store::model::object::Node;
 
-use super::Inquiry;
+use super::Investigation;
 use crate::api::inquiry::MAX_CALLS;
 use crate::diagnosis::locate;
 
 /// Maximum number of walks with a further question.
 const MAX_FOLLOW_UPS: usize = 4;
 
-impl Inquiry {
+impl Investigation {
     /// Asks the further questions of the shortest walks, because the answer shows the earliest failure.
     pub(super) async fn follow_up(&mut self, mut walks: Vec<&mut Vec<WalkStep>>) {
         walks.sort_by_key(|steps| steps.len());
-        let last = walks.into_iter().filter_map(|steps| steps.last_mut());
-        let mut steps: Vec<_> = last.filter(|step| step.follow_up().is_some()).take(MAX_FOLLOW_UPS).collect();
+        let last_steps = walks.into_iter().filter_map(|steps| steps.last_mut());
+        let mut steps: Vec<_> = last_steps.filter(|step| step.follow_up().is_some()).take(MAX_FOLLOW_UPS).collect();
 
+        // Traces run at the same time. A question to the engines can change `self`, so the other questions run in turn.
         join_all(Vec::from_iter(steps.iter_mut().map(|step| self.trace(step)))).await;
 
         for step in steps {
@@ -34,6 +35,7 @@ impl Inquiry {
         }
     }
 
+    /// Finds the place where the probes of a step are lost, if the step asks for a trace.
     async fn trace(&self, step: &mut WalkStep) {
         if let Some(FollowUp::Trace(plan)) = step.follow_up() {
             let located = locate::run(&self.daemon, &self.member, plan).await;
@@ -41,6 +43,7 @@ impl Inquiry {
         }
     }
 
+    /// Looks for a missing container in the engines. Explains the step with the latest run, or replaces the question.
     async fn ask_engines(&mut self, step: &mut WalkStep, missing: &Missing) {
         let request = v1::InquireRequest { container: missing.name.clone(), ..Default::default() };
         let answers = self.ask_all(missing.node.as_deref(), request).await;
@@ -50,7 +53,7 @@ impl Inquiry {
 
         match missing.through_owner(&self.question, run, node) {
             Some(question) => self.question = question,
-            None => self.knowing(|known| missing.explain(step, known.state, &self.question, run, node)),
+            None => self.with_facts(|facts| missing.explain(step, facts.state, &self.question, run, node)),
         }
     }
 
@@ -65,16 +68,18 @@ impl Inquiry {
         let outages = self.member.outages();
 
         let asked = nodes.iter().filter(|node| !outages.contains_key(&node.id)).take(MAX_CALLS);
-        let mut answers = locate::ask_each(&self.daemon, asked.map(|node| (node.id, request.clone())).collect()).await;
+        let requests = asked.map(|node| (node.id, request.clone())).collect();
+        let mut answers = locate::ask_each(&self.daemon, requests).await;
 
         if let Some(silent) = nodes.iter().find(|node| !answers.contains_key(&node.id)) {
             let more = match nodes.len() - answers.len() - 1 {
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
-            self.warnings
-                .push(format!("could not ask node {}{more}, which may have what is missing here", silent.name));
+            let warning = format!("could not ask node {}{more}, which may have what is missing here", silent.name);
+            self.warnings.push(warning);
         }
+
         nodes.into_iter().filter_map(|node| answers.remove(&node.id).map(|answer| (node, answer))).collect()
     }
 }
