@@ -23,10 +23,11 @@ const BLOCKING_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Runs a blocking function on a separate thread. After a timeout, the thread continues in the background.
 pub(crate) async fn blocking<T: Send + 'static>(
-    look: impl FnOnce() -> Result<T, String> + Send + 'static,
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    match timeout(BLOCKING_TIMEOUT, tokio::task::spawn_blocking(look)).await {
-        Ok(done) => done.unwrap_or_else(|error| Err(error.to_string())),
+    match timeout(BLOCKING_TIMEOUT, tokio::task::spawn_blocking(work)).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(join_error)) => Err(join_error.to_string()),
         Err(_) => Err(format!("no answer within {} s", BLOCKING_TIMEOUT.as_secs())),
     }
 }
@@ -34,16 +35,28 @@ pub(crate) async fn blocking<T: Send + 'static>(
 /// An endpoint of this node whose container runs.
 pub(crate) struct Running {
     pub(crate) endpoint: Endpoint,
+    /// Network namespace of the container.
     pub(crate) sandbox: Sandbox,
 }
 
-/// Without a majority, only the engine knows the namespace of a container that has started.
+/// Returns an endpoint of this node with its namespace, if the container runs.
 pub(crate) fn running(daemon: &Daemon, member: &Member, id: EndpointId) -> Option<Running> {
     let observed = daemon.names.observations().borrow().clone();
     let view = member.view();
-    let endpoint =
-        view.endpoints.get(&id).filter(|of| of.node == member.node() && of.is_up() && !view.ended().contains(&id))?;
 
-    let of_engine = || kernel::sandbox(&observed?.inspected.get(endpoint.engine_id.as_ref()?)?.netns).ok();
-    Some(Running { endpoint: endpoint.clone(), sandbox: endpoint.sandbox().cloned().or_else(of_engine)? })
+    let endpoint = view.endpoints.get(&id)?;
+    if endpoint.node != member.node() || !endpoint.is_up() || view.ended().contains(&id) {
+        return None;
+    }
+
+    let sandbox = match endpoint.sandbox() {
+        Some(sandbox) => sandbox.clone(),
+        // Without a majority, only the engine knows the namespace of a container that has started.
+        None => {
+            let observed = observed?;
+            let container = observed.inspected.get(endpoint.engine_id.as_ref()?)?;
+            kernel::sandbox(&container.netns).ok()?
+        }
+    };
+    Some(Running { endpoint: endpoint.clone(), sandbox })
 }

@@ -81,6 +81,9 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent requests and watchers per connection to the admin socket. Further requests wait.
 const MAX_STREAMS: u32 = 4_096;
 
+/// Umask during the creation of a unix socket. The socket gets mode 0660: for the owner and the group.
+const SOCKET_UMASK: Mode = Mode::from_bits_truncate(0o117);
+
 /// Unix socket of the daemon.
 #[derive(Debug)]
 pub struct DaemonSocket {
@@ -200,6 +203,7 @@ async fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
 /// Opens a TCP port at an address that the host does not have yet.
 fn bind_ahead(address: SocketAddr) -> io::Result<TcpListener> {
     warn!(%address, "no interface of this host has the address: the port opens when the address appears");
+
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     setsockopt(&socket, IpFreebind, &true)?;
     socket.set_reuseaddr(true)?;
@@ -213,8 +217,12 @@ pub async fn bind_peer(address: SocketAddr) -> Result<TcpListener, ServeError> {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => bind_ahead(address),
         bound => bound,
     };
-    let clamp = |listener| Ok(setsockopt(&listener, TcpMaxSeg, &PEER_MSS).map(|()| listener)?);
-    bound.and_then(clamp).map_err(|source| ServeError::Peer { address, source })
+
+    let with_mss = bound.and_then(|listener| {
+        setsockopt(&listener, TcpMaxSeg, &PEER_MSS)?;
+        Ok(listener)
+    });
+    with_mss.map_err(|source| ServeError::Peer { address, source })
 }
 
 /// Opens the port of the status page.
@@ -233,6 +241,7 @@ const ADMIN_GROUP: &str = "pontoon";
 /// Opens the admin socket for root and the group.
 pub fn bind_admin(path: &Path) -> Result<UnixListener, ServeError> {
     let listener = bind_unix(path, &ADMIN)?;
+
     match Group::from_name(ADMIN_GROUP) {
         Ok(Some(group)) => {
             if let Err(error) = chown(path, None, Some(group.gid)) {
@@ -246,15 +255,16 @@ pub fn bind_admin(path: &Path) -> Result<UnixListener, ServeError> {
         Ok(None) => {}
         Err(error) => warn!(%error, "only root can use the admin socket: cannot find the group {ADMIN_GROUP}"),
     }
+
     Ok(listener)
 }
 
 /// Opens Docker's plugin socket, for root and root's group. Prefers a socket from the supervisor, because requests may
 /// have waited on that socket since before the daemon's start. Must be called only once.
 pub fn bind_plugin(path: &Path) -> Result<UnixListener, ServeError> {
-    let passed = passed(PASSED_PLUGIN).and_then(|passed| passed.map(listener).transpose());
-    match passed.map_err(|source| ServeError::Passed { source })? {
-        Some(listener) => Ok(listener),
+    let unusable = |source| ServeError::Passed { source };
+    match passed(PASSED_PLUGIN).map_err(unusable)? {
+        Some(fd) => listener(fd).map_err(unusable),
         None => bind_unix(path, &PLUGIN),
     }
 }
@@ -276,18 +286,22 @@ fn listener(fd: OwnedFd) -> io::Result<UnixListener> {
     if !is_listener || listener.local_addr().is_err() {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a listening unix stream socket"));
     }
+
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)
 }
 
+/// Creates a unix socket. Replaces a stale socket, but no socket with a listener and no other file.
 fn bind_unix(path: &Path, socket: &'static DaemonSocket) -> Result<UnixListener, ServeError> {
     let failed = |source| ServeError::Unix { socket, path: path.into(), source };
     if UnixStream::connect(path).is_ok() {
         return Err(ServeError::UnixInUse { socket, path: path.into() });
     }
+
     if let Some(dir) = path.parent() {
         make_public(dir).map_err(failed)?;
     }
+
     match std::fs::symlink_metadata(path) {
         // Left by an earlier daemon.
         Ok(found) if found.file_type().is_socket() => std::fs::remove_file(path).map_err(failed)?,
@@ -295,9 +309,10 @@ fn bind_unix(path: &Path, socket: &'static DaemonSocket) -> Result<UnixListener,
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         Err(_) => {}
     }
+
     // The umask gives the socket its final mode at once, so no other user can connect early. The umask applies to the
     // whole process, which creates no other file in the meantime.
-    let before = umask(Mode::from_bits_truncate(0o117));
+    let before = umask(SOCKET_UMASK);
     let listener = UnixListener::bind(path);
     umask(before);
     listener.map_err(failed)
@@ -306,24 +321,26 @@ fn bind_unix(path: &Path, socket: &'static DaemonSocket) -> Result<UnixListener,
 /// Creates the folder of a socket and its parents, accessible to everybody. The mode of the socket restricts access.
 fn make_public(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists() && !dir.as_os_str().is_empty()).collect();
-    missing.into_iter().rev().try_for_each(|dir| {
+    for dir in missing.into_iter().rev() {
         std::fs::create_dir(dir)?;
         // `create_dir` applies the umask, so set the mode explicitly.
-        std::fs::set_permissions(dir, Permissions::from_mode(0o755))
-    })
+        std::fs::set_permissions(dir, Permissions::from_mode(0o755))?;
+    }
+    Ok(())
 }
 
 /// Describes the services of the admin API, and the details of its errors.
 fn reflection() -> tonic_reflection::server::Builder<'static> {
-    let general = ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"];
-    let builder = tonic_reflection::server::Builder::configure()
+    let mut builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(pontoon_proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET);
-    general
-        .into_iter()
-        .chain(pontoon_proto::ADMIN_SERVICES.split(' '))
-        .fold(builder, tonic_reflection::server::Builder::with_service_name)
+
+    let standard = ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"];
+    for name in standard.into_iter().chain(pontoon_proto::ADMIN_SERVICES.split(' ')) {
+        builder = builder.with_service_name(name);
+    }
+    builder
 }
 
 /// Serves the admin API until `stop`, on the admin socket and to remote administrators.
@@ -333,21 +350,25 @@ pub async fn serve_admin(
     remote_connections: mpsc::Receiver<Connection>,
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
-    let broke =
+    let failed =
         |source: Box<dyn std::error::Error + Send + Sync>| ServeError::Broke { listener: "admin socket", source };
-    let (current, older) = (reflection().build_v1(), reflection().build_v1alpha());
-    let (current, older) = (current.map_err(|error| broke(error.into()))?, older.map_err(|error| broke(error.into()))?);
+    let reflection_v1 = reflection().build_v1().map_err(|error| failed(error.into()))?;
+    let reflection_v1alpha = reflection().build_v1alpha().map_err(|error| failed(error.into()))?;
+
     responder::serve(&daemon);
     tokio::spawn(warnings::post(daemon.clone()));
-    let checked = daemon.clone();
-    let access = layer_fn(move |inner| Access { daemon: checked.clone(), inner });
+
+    let access = {
+        let daemon = daemon.clone();
+        layer_fn(move |inner| Access { daemon: daemon.clone(), inner })
+    };
     let server = Server::builder()
         .max_concurrent_streams(Some(MAX_STREAMS))
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .layer(access)
-        .add_service(current)
-        .add_service(older)
+        .add_service(reflection_v1)
+        .add_service(reflection_v1alpha)
         .add_service(HealthServer::new(HealthChecks(daemon.clone())))
         .add_service(AdminServiceServer::new(Admins(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(ClusterServiceServer::new(Cluster(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
@@ -367,11 +388,14 @@ pub async fn serve_admin(
         .add_service(EventServiceServer::new(Events(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(WatchServiceServer::new(Watch(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(DiagnosisServiceServer::new(Diagnosis(daemon)).max_decoding_message_size(MAX_ADMIN_REQUEST));
-    let remote = ReceiverStream::new(remote_connections).map(Ok::<_, io::Error>);
-    let remote = server.clone().serve_with_incoming_shutdown(remote, stop.clone().cancelled_owned());
-    let local = UnixListenerStream::new(listener).map_ok(AdminConnection::from);
-    let here = server.serve_with_incoming_shutdown(local, stop.cancelled_owned());
-    futures::future::try_join(here, remote).await.map(drop).map_err(|source| broke(source.into()))
+
+    let remote_connections = ReceiverStream::new(remote_connections).map(Ok::<_, io::Error>);
+    let remote = server.clone().serve_with_incoming_shutdown(remote_connections, stop.clone().cancelled_owned());
+    let local_connections = UnixListenerStream::new(listener).map_ok(AdminConnection::from);
+    let local = server.serve_with_incoming_shutdown(local_connections, stop.cancelled_owned());
+
+    futures::future::try_join(local, remote).await.map_err(|error| failed(error.into()))?;
+    Ok(())
 }
 
 #[cfg(test)]

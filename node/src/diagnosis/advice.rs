@@ -1,4 +1,4 @@
-//! Commands for this host's firewall. A look at the firewall runs nft, so a healthy daemon takes none by itself.
+//! Commands for this host's firewall. Reading the firewall runs nft, so a healthy daemon never reads it unasked.
 
 use pontoon_proto::v1;
 use pontoon_rules::doctor::{Finding, HostAddress, HostFirewall};
@@ -22,13 +22,19 @@ pub(crate) fn underlay(member: &Member) -> Option<HostAddress> {
     found.or(Some(HostAddress { address: address.into(), interface: String::new(), up: false, bridge: false }))
 }
 
-/// Adapts the commands that open a port to this host's firewall. Looks at the firewall only if there is such a command.
+/// Adapts the commands that open a port to this host's firewall. Reads the firewall only if there is such a command.
 pub(crate) async fn fit_to_firewall(member: &Member, mut texts: Vec<&mut String>) {
+    // The warning of another node is about the firewall of another host.
     texts.retain(|text| HostFirewall::is_needed_for(text) && !text.starts_with(OF_OTHER));
-    let Some(underlay) = texts.first().and_then(|_| underlay(member)) else { return };
+    if texts.is_empty() {
+        return;
+    }
+    let Some(underlay) = underlay(member) else { return };
 
     let filters = blocking(|| Ok(kernel::filters())).await.unwrap_or_default();
-    texts.into_iter().for_each(|text| *text = filters.fit(text, &underlay));
+    for text in texts {
+        *text = filters.fit(text, &underlay);
+    }
 }
 
 /// Tests the paths at this node's new data address. Returns a warning for each broken path.
@@ -56,12 +62,16 @@ pub(crate) async fn before_join(member: &Member) -> Option<Finding> {
     };
     let underlay = underlay(member)?;
 
-    let look = move || {
+    let check = move || {
+        // A port counts as closed if a refusing chain has no rule with the port's number.
         let closed = kernel::closed_inputs(underlay.address.addr().is_ipv4());
         ports.retain(|port| closed.iter().any(|chain| !chain.names(&port.number.to_string())));
-        Ok(ports.first().and_then(|_| kernel::filters().before_join(&ports, &underlay)))
+        if ports.is_empty() {
+            return Ok(None);
+        }
+        Ok(kernel::filters().before_join(&ports, &underlay))
     };
-    blocking(look).await.ok()?
+    blocking(check).await.ok()?
 }
 
 /// Returns the warnings about the settings of `pontoon expose` that the host's firewall may undo.
@@ -71,18 +81,19 @@ pub(crate) async fn for_exposure(link: v1::ExposureView) -> Vec<Finding> {
         return Vec::new();
     }
 
-    let look = move || {
+    let check = move || {
         let filters = kernel::filters();
         let subnets: Vec<ipnet::IpNet> = link.subnets.iter().flat_map(|subnet| subnet.parse()).collect();
-        let numbers = || allow_in.iter().filter_map(|port| port.split('/').next());
+        let port_numbers = || allow_in.iter().filter_map(|port| port.split('/').next());
 
+        // A refusing chain is harmless if its rules name the interface, or every allowed port.
         let mut closed = kernel::closed_inputs(subnets.iter().any(|subnet| subnet.addr().is_ipv4()));
-        closed.retain(|chain| !chain.names(&link.ifname) && numbers().any(|number| !chain.names(number)));
+        closed.retain(|chain| !chain.names(&link.ifname) && port_numbers().any(|number| !chain.names(number)));
         let closed: Vec<String> = closed.into_iter().map(|input| input.chain).collect();
 
-        let of_routes = route_for.first().and_then(|_| filters.for_route_for(&link.ifname, &subnets));
+        let of_routes = if route_for.is_empty() { None } else { filters.for_route_for(&link.ifname, &subnets) };
         let findings = filters.for_allow_in(&link.ifname, &closed).into_iter().chain(of_routes);
         Ok(findings.map(|finding| finding.about(&link.network_name)).collect())
     };
-    blocking(look).await.unwrap_or_default()
+    blocking(check).await.unwrap_or_default()
 }

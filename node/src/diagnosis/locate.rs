@@ -23,27 +23,36 @@ const TUNNELS_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_TUNNELS: usize = 3;
 
 /// Gives the traces of this daemon different tags, and most likely others than those of another daemon.
-static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
+static NEXT_TRACE: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
 
-/// Carries out a plan.
+/// Carries out a plan in three rounds. Every host must trace before the first probe, and until the last probe.
 pub(crate) async fn run(daemon: &Daemon, member: &Member, plan: &TracePlan) -> Located {
-    let tag = tag(NEXT.fetch_add(1, Ordering::Relaxed));
+    let tag = tag(NEXT_TRACE.fetch_add(1, Ordering::Relaxed));
     let outages = member.outages();
-    let nothing = InquireRequest::default;
 
-    let starts = plan.requests(tag).into_iter().filter(|(node, _)| !outages.contains_key(node));
-    let starts = starts.map(|(node, request)| (node, InquireRequest { start_trace: Some(request), ..nothing() }));
-    let started = ask_each(daemon, starts.collect()).await;
+    let mut starts = BTreeMap::new();
+    for (node, request) in plan.requests(tag) {
+        if !outages.contains_key(&node) {
+            starts.insert(node, InquireRequest { start_trace: Some(request), ..Default::default() });
+        }
+    }
+    let started = ask_each(daemon, starts).await;
 
     let tag = u32::from(tag);
-    let tagged =
-        |probe: &ProbeQuestion| InquireRequest { probe: Some(ProbeQuestion { tag, ..probe.clone() }), ..nothing() };
-    let senders = plan.probes.iter().filter(|(node, _)| started.contains_key(node));
-    ask_each(daemon, senders.map(|(node, probe)| (*node, tagged(probe))).collect()).await;
+    let mut probes = BTreeMap::new();
+    for (node, probe) in &plan.probes {
+        if started.contains_key(node) {
+            let probe = ProbeQuestion { tag, ..probe.clone() };
+            probes.insert(*node, InquireRequest { probe: Some(probe), ..Default::default() });
+        }
+    }
+    ask_each(daemon, probes).await;
 
-    let ends = started.into_keys().map(|node| (node, InquireRequest { finish_trace: tag, ..nothing() }));
-    let answers = ask_each(daemon, ends.collect()).await;
-    locate(plan, &answers.into_iter().map(|(node, answer)| (node, answer.traces)).collect())
+    let finishes = started.into_keys().map(|node| (node, InquireRequest { finish_trace: tag, ..Default::default() }));
+    let answers = ask_each(daemon, finishes.collect()).await;
+
+    let traces = answers.into_iter().map(|(node, answer)| (node, answer.traces)).collect();
+    locate(plan, &traces)
 }
 
 /// Asks nodes at the same time. Returns the answers that have come.
@@ -53,10 +62,10 @@ pub(crate) async fn ask_each(
 ) -> BTreeMap<NodeId, InquireResponse> {
     let mut calls = Vec::new();
     for (node, request) in requests {
-        calls.push(
-            daemon.slot.inquire(node, request, ROUND_TIMEOUT).map(move |answer| Some((node, answer.ok()?))).boxed(),
-        );
+        let call = daemon.slot.inquire(node, request, ROUND_TIMEOUT);
+        calls.push(call.map(move |answer| Some((node, answer.ok()?))).boxed());
     }
+
     join_all(calls).await.into_iter().flatten().collect()
 }
 
@@ -69,10 +78,11 @@ pub(crate) async fn broken_paths(daemon: &Daemon, member: &Member, silent: &BTre
     let _ = timeout(TUNNELS_TIMEOUT, join_all(traces)).await;
 }
 
-async fn broken_path(daemon: &Daemon, member: &Member, node: NodeId) -> Option<()> {
-    let plan = TracePlan::of_tunnel(&member.store().state(), [member.node(), node], false)?;
-    let name = member.store().state().nodes.get(&node)?.name.clone();
+/// Traces the VXLAN packets to a node, and records the place of the loss.
+async fn broken_path(daemon: &Daemon, member: &Member, node: NodeId) {
+    let Some(plan) = TracePlan::of_tunnel(&member.store().state(), [member.node(), node], false) else { return };
+    let Some(name) = member.store().state().nodes.get(&node).map(|node| node.name.clone()) else { return };
 
-    member.monitors.losses.note(name, run(daemon, member, &plan).await);
-    Some(())
+    let located = run(daemon, member, &plan).await;
+    member.monitors.losses.note(name, located);
 }

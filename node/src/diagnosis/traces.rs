@@ -23,9 +23,30 @@ use crate::member::Member;
 use crate::member::monitors::{probe, tunnels};
 
 /// Time after which a trace ends, although nobody has asked for its result.
-const LIFE: Duration = Duration::from_secs(12);
+const TRACE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum number of traces at a time.
 const MAX_TRACES: usize = 16;
+/// Maximum time to catch up with the cluster before the probes are excused.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Stands for the host's namespace, in place of an endpoint.
+const HOST: u64 = 0;
+/// Stands for the daemon's own namespace, in place of an endpoint.
+const OVERLAY: u64 = u64::MAX;
+
+/// A namespace to trace.
+struct TraceSite {
+    /// Id of the container's endpoint, or [`HOST`], or [`OVERLAY`].
+    endpoint: u64,
+    site: Site,
+}
+
+/// A running trace in a namespace.
+struct RunningTrace {
+    /// As in [`TraceSite`].
+    endpoint: u64,
+    trace: Trace,
+}
 
 /// Begins a trace. The result leaves out a namespace in which the trace cannot begin.
 pub(crate) async fn start(daemon: &Daemon, member: &Member, request: TraceRequest) -> Result<(), DaemonError> {
@@ -39,59 +60,75 @@ pub(crate) async fn start(daemon: &Daemon, member: &Member, request: TraceReques
         traces.insert(request.tag, finish);
     }
 
-    let begin = |(endpoint, site): (u64, Site)| {
+    let mut starts = Vec::new();
+    for TraceSite { endpoint, site } in sites(daemon, member, &request) {
         let names = daemon.config.names();
         let request = request.clone();
-        blocking(move || Ok((endpoint, Trace::start(site, &names, &request).map_err(|error| error.to_string())?)))
-    };
-    let begun = join_all(Vec::from_iter(sites(daemon, member, &request).into_iter().map(begin))).await;
-    let traces: Vec<_> =
-        begun.into_iter().flat_map(|of| of.inspect_err(|error| debug!(error, "cannot trace"))).collect();
+        starts.push(blocking(move || {
+            let trace = Trace::start(site, &names, &request).map_err(|error| error.to_string())?;
+            Ok(RunningTrace { endpoint, trace })
+        }));
+    }
 
+    let mut traces = Vec::new();
+    for result in join_all(starts).await {
+        match result {
+            Ok(trace) => traces.push(trace),
+            Err(error) => debug!(error, "cannot trace"),
+        }
+    }
+
+    // The task owns the traces, so that their tables go even if no node asks for the result.
     tokio::spawn(async move {
-        let asker = timeout(LIFE, finished).await;
+        let reply = timeout(TRACE_TIMEOUT, finished).await;
         let results = results(traces).await;
-        if let Ok(Ok(asker)) = asker {
-            let _ = asker.send(results);
+        if let Ok(Ok(reply)) = reply {
+            let _ = reply.send(results);
         }
     });
     Ok(())
 }
 
-/// Stands for the daemon's own namespace, in place of an endpoint.
-const OVERLAY: u64 = u64::MAX;
-
-fn sites(daemon: &Daemon, member: &Member, request: &TraceRequest) -> Vec<(u64, Site)> {
+/// Returns the namespaces of this host that the probes of a request can pass.
+fn sites(daemon: &Daemon, member: &Member, request: &TraceRequest) -> Vec<TraceSite> {
     let port = member.store().state().cluster.as_ref().map_or(daemon.config.vxlan_port, |cluster| cluster.vxlan_port);
-    let mut sites = vec![(0, Site::Host(port))];
-    sites.extend(request.tunnel.is_empty().then_some((OVERLAY, Site::Overlay)));
+    let mut sites = vec![TraceSite { endpoint: HOST, site: Site::Host(port) }];
+    if request.tunnel.is_empty() {
+        sites.push(TraceSite { endpoint: OVERLAY, site: Site::Overlay });
+    }
 
-    for id in request.endpoints.iter().take(MAX_WAYS + 1) {
-        sites.extend(running(daemon, member, EndpointId(*id)).map(|found| (*id, Site::Container(found.sandbox))));
+    for &endpoint in request.endpoints.iter().take(MAX_WAYS + 1) {
+        if let Some(container) = running(daemon, member, EndpointId(endpoint)) {
+            sites.push(TraceSite { endpoint, site: Site::Container(container.sandbox) });
+        }
     }
     sites
 }
 
-async fn results(traces: Vec<(u64, Trace)>) -> Vec<NamespaceTrace> {
-    let finish = |(endpoint, trace): (u64, Trace)| {
-        blocking(move || Ok(NamespaceTrace { endpoint, ..trace.finish().map_err(|error| error.to_string())? }))
-    };
-    let mut results: Vec<_> =
-        join_all(Vec::from_iter(traces.into_iter().map(finish))).await.into_iter().flatten().collect();
+/// Ends the traces, and returns a result for the host and for each container.
+async fn results(traces: Vec<RunningTrace>) -> Vec<NamespaceTrace> {
+    let mut finishes = Vec::new();
+    for RunningTrace { endpoint, trace } in traces {
+        finishes.push(blocking(move || {
+            let result = trace.finish().map_err(|error| error.to_string())?;
+            Ok(NamespaceTrace { endpoint, ..result })
+        }));
+    }
+    let mut results: Vec<_> = join_all(finishes).await.into_iter().flatten().collect();
 
     // Most frames skip the bridges, so only their drops tell anything.
-    let of_bridges: Vec<_> =
-        results.extract_if(.., |trace| trace.endpoint == OVERLAY).flat_map(|of| of.drops).collect();
-    if let Some(host) = results.iter_mut().find(|trace| trace.endpoint == 0) {
-        host.drops.extend(of_bridges);
+    let bridge_drops: Vec<_> =
+        results.extract_if(.., |trace| trace.endpoint == OVERLAY).flat_map(|trace| trace.drops).collect();
+    if let Some(host) = results.iter_mut().find(|trace| trace.endpoint == HOST) {
+        host.drops.extend(bridge_drops);
     }
     results
 }
 
 /// Ends a trace, and returns its result when its tables are gone.
 pub(crate) async fn finish(member: &Member, tag: u32) -> Option<Vec<NamespaceTrace>> {
-    let (asker, result) = oneshot::channel();
-    member.monitors.traces.lock().remove(&tag)?.send(asker).ok()?;
+    let (reply, result) = oneshot::channel();
+    member.monitors.traces.lock().remove(&tag)?.send(reply).ok()?;
     result.await.ok()
 }
 
@@ -100,10 +137,11 @@ pub(crate) async fn sweep(member: Arc<Member>, names: KernelNames) {
     let mut passes = member.reconciler.status();
     member.unless_stopped(async { passes.wait_for(|status| status.first_pass_done).await.is_ok() }).await;
 
+    // A sweep does not use the port of VXLAN.
     let mut sites = vec![Site::Host(0), Site::Overlay];
-    sites.extend(
-        member.view().containers_of_node(member.node()).filter_map(|own| own.sandbox().cloned()).map(Site::Container),
-    );
+    for endpoint in member.view().containers_of_node(member.node()) {
+        sites.extend(endpoint.sandbox().cloned().map(Site::Container));
+    }
 
     let sweep = move || {
         // A trace that has just begun needs its tables. A namespace that is gone has none.
@@ -118,28 +156,27 @@ pub(crate) async fn sweep(member: Arc<Member>, names: KernelNames) {
 pub(crate) async fn send(daemon: &Daemon, member: &Member, question: ProbeQuestion) -> Result<ProbeResult, String> {
     let names = daemon.config.names();
     if question.tunnel_to > 0 {
-        let sent = match question.encrypted {
-            true => tunnels::test(member, &names).await.map(drop),
-            false => probe::times(member, &names, &[NodeId(question.tunnel_to)].into())
-                .await
-                .map(drop)
-                .map_err(DaemonError::from),
-        };
-        return sent.map(|()| ProbeResult::default()).map_err(|error| error.to_string());
+        if question.encrypted {
+            tunnels::test(member, &names).await.map_err(|error| error.to_string())?;
+        } else {
+            let nodes = [NodeId(question.tunnel_to)].into();
+            probe::times(member, &names, &nodes).await.map_err(|error| DaemonError::from(error).to_string())?;
+        }
+        return Ok(ProbeResult::default());
     }
 
     let sandbox = match question.endpoint {
-        0 => Sandbox::host(),
+        HOST => Sandbox::host(),
         id => running(daemon, member, EndpointId(id)).ok_or("the container does not run")?.sandbox,
     };
-    blocking(move || kernel::in_sandbox(&sandbox, || connection::probe(&question)).map_err(|error| error.to_string()))
-        .await
+    let send = move || kernel::in_sandbox(&sandbox, || connection::probe(&question)).map_err(|error| error.to_string());
+    blocking(send).await
 }
 
 /// Keeps the next probes of a client out of the records of an audit.
 pub(crate) async fn excuse(daemon: &Daemon, member: &Member, client: EndpointId) -> Result<(), String> {
     // The audit may have begun a moment ago.
-    let _ = timeout(Duration::from_millis(300), member.refresh()).await;
+    let _ = timeout(REFRESH_TIMEOUT, member.refresh()).await;
     member.reconciler.pass_for([client]).await.map_err(|error| error.to_string())?;
 
     let mac = member.view().endpoints.get(&client).ok_or("the client is unknown")?.mac;

@@ -1,8 +1,9 @@
 //! Connections to the admin socket. The gRPC libraries of Python, C++ and Ruby send the socket's path as `:authority`,
-//! with `%2F` for each slash. The HTTP/2 library resets such a stream (hyperium/h2#442), so each connection replaces these
-//! characters first. The length of the header stays, and with it the client's picture of the header table.
+//! with `%2F` for each slash. The HTTP/2 library resets such a stream (hyperium/h2#442), so each connection replaces
+//! these characters first. The length of the header stays, and with it the client's picture of the header table.
 
 use std::io;
+use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -26,6 +27,12 @@ const FURTHER_FIELDS: u8 = 0x28;
 const MAX_FRAME_BYTES: usize = 16 << 10;
 /// Index of `:authority` in the static table (RFC 7541, appendix A).
 const AUTHORITY: usize = 1;
+/// Bit of an integer's further byte that announces another byte (RFC 7541, section 5.1).
+const CONTINUES: u8 = 0x80;
+/// Bit of a string's first byte that marks the Huffman code (RFC 7541, section 5.2).
+const HUFFMAN: u8 = 0x80;
+/// Number of bits for the length in a string's first byte.
+const LENGTH_BITS: u32 = 7;
 
 /// Connection whose requests have a valid authority.
 pub(super) struct AdminConnection {
@@ -38,7 +45,8 @@ impl From<UnixStream> for AdminConnection {
     fn from(stream: UnixStream) -> Self {
         let info = stream.connect_info();
         let (reader, writer) = stream.into_split();
-        Self { reader: StreamReader::new(FramedRead::new(reader, Frames { unread: PREFACE_BYTES })), writer, info }
+        let frames = FramedRead::new(reader, Frames { unread: PREFACE_BYTES });
+        Self { reader: StreamReader::new(frames), writer, info }
     }
 }
 
@@ -81,73 +89,111 @@ impl Decoder for Frames {
     type Error = io::Error;
 
     fn decode(&mut self, bytes: &mut BytesMut) -> io::Result<Option<BytesMut>> {
+        // Number of bytes that the server may get.
         let mut ready = 0;
         loop {
             let passed = self.unread.min(bytes.len() - ready);
-            (ready, self.unread) = (ready + passed, self.unread - passed);
-            let Some(&[a, b, c, kind, flags, ..]) = bytes.get(ready..ready + HEADER_BYTES) else { break };
-            let length = u32::from_be_bytes([0, a, b, c]) as usize;
+            ready += passed;
+            self.unread -= passed;
+
+            // A frame begins with three bytes of length, its type and its flags.
+            let Some(&[high, middle, low, kind, flags, ..]) = bytes.get(ready..ready + HEADER_BYTES) else { break };
+            let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+
             if kind == HEADERS && flags & FURTHER_FIELDS == 0 && length <= MAX_FRAME_BYTES {
-                let Some(block) = bytes.get_mut(ready + HEADER_BYTES..ready + HEADER_BYTES + length) else { break };
-                let invalid = authority(block).into_iter().flatten().filter(|byte| matches!(byte, b'%' | b'/'));
-                invalid.for_each(|byte| *byte = b'-');
+                // Hold the frame back until the frame is complete.
+                let start = ready + HEADER_BYTES;
+                let Some(block) = bytes.get_mut(start..start + length) else { break };
+                sanitize_authority(block);
             }
             self.unread = HEADER_BYTES + length;
         }
+
         Ok((ready > 0).then(|| bytes.split_to(ready)))
+    }
+}
+
+/// Replaces the characters of `:authority` that the HTTP/2 library refuses.
+fn sanitize_authority(block: &mut [u8]) {
+    let Some(value) = authority(block) else { return };
+    for byte in value {
+        if matches!(*byte, b'%' | b'/') {
+            *byte = b'-';
+        }
     }
 }
 
 /// Returns the value of `:authority` in a block of headers, if the block has the value as plain text (RFC 7541,
 /// section 6).
 fn authority(block: &mut [u8]) -> Option<&mut [u8]> {
-    let mut at = 0;
+    let mut position = 0;
     loop {
-        let (bits, is_literal) = match *block.get(at)? {
-            0x80.. => (7, false),
-            0x40.. => (6, true),
-            0x20.. => (5, false),
+        // The high bits of the first byte select the representation. The other bits begin an integer.
+        let (prefix_bits, is_literal) = match *block.get(position)? {
+            // Indexed field (section 6.1).
+            0b1000_0000.. => (7, false),
+            // Literal with incremental indexing (section 6.2.1).
+            0b0100_0000.. => (6, true),
+            // Update of the table's size (section 6.3).
+            0b0010_0000.. => (5, false),
+            // Literal without indexing, or never indexed (sections 6.2.2 and 6.2.3).
             _ => (4, true),
         };
-        let index = integer(block, &mut at, bits)?;
+        let index = integer(block, &mut position, prefix_bits)?;
         if !is_literal {
             continue;
         }
-        let name = if index == 0 { Some(string(block, &mut at)?.0) } else { None };
-        let (value, is_plain) = string(block, &mut at)?;
-        if index == AUTHORITY || name.is_some_and(|name| block.get(name) == Some(b":authority")) {
-            return block.get_mut(value).filter(|_| is_plain);
+
+        // After index 0, the name follows as a string.
+        let name = if index == 0 { Some(string(block, &mut position)?) } else { None };
+        let value = string(block, &mut position)?;
+
+        if index == AUTHORITY || name.is_some_and(|name| block.get(name.bytes) == Some(b":authority")) {
+            return if value.is_plain { block.get_mut(value.bytes) } else { None };
         }
     }
 }
 
 /// Reads an integer whose first byte has this number of bits (RFC 7541, section 5.1).
-fn integer(block: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
-    let mut next = || {
-        *at += 1;
-        block.get(*at - 1).map(|byte| usize::from(*byte))
+fn integer(block: &[u8], position: &mut usize, prefix_bits: u32) -> Option<usize> {
+    let mut next_byte = || {
+        *position += 1;
+        block.get(*position - 1).copied()
     };
-    let most = (1 << bits) - 1;
-    let mut value = next()? & most;
-    if value < most {
+
+    let prefix_max = (1 << prefix_bits) - 1;
+    let mut value = usize::from(next_byte()?) & prefix_max;
+    if value < prefix_max {
         return Some(value);
     }
+
+    // Each further byte has seven bits. Three bytes are enough for any length within a frame.
     for shift in [0, 7, 14] {
-        let byte = next()?;
-        value += (byte & 0x7f) << shift;
-        if byte < 0x80 {
+        let byte = next_byte()?;
+        value += usize::from(byte & !CONTINUES) << shift;
+        if byte & CONTINUES == 0 {
             return Some(value);
         }
     }
     None
 }
 
-/// Skips a string. Returns its place, and true if the string has no Huffman code (RFC 7541, section 5.2).
-fn string(block: &[u8], at: &mut usize) -> Option<(std::ops::Range<usize>, bool)> {
-    let is_plain = *block.get(*at)? < 0x80;
-    let length = integer(block, at, 7)?;
-    *at += length;
-    Some((*at - length..*at, is_plain))
+/// String in a block of headers.
+struct HeaderString {
+    /// Position of the content. The range can end behind the block.
+    bytes: Range<usize>,
+    /// True if the string has no Huffman code.
+    is_plain: bool,
+}
+
+/// Skips a string, and returns its position (RFC 7541, section 5.2).
+fn string(block: &[u8], position: &mut usize) -> Option<HeaderString> {
+    let is_plain = *block.get(*position)? & HUFFMAN == 0;
+    let length = integer(block, position, LENGTH_BITS)?;
+
+    let start = *position;
+    *position += length;
+    Some(HeaderString { bytes: start..*position, is_plain })
 }
 
 #[cfg(test)]
