@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use pontoon_rules::observed::HostFacts;
-pub(crate) use quorum::{CLUSTER_TIMEOUT, Silence};
+pub(crate) use quorum::{CLUSTER_TIMEOUT, QuorumMonitor};
 
 /// Maximum age of a created container that is expected to start next. `docker run` starts a container within a second,
 /// on a busy host within a few seconds.
@@ -34,16 +34,17 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Facts about this host's container engine that the cluster's state does not have.
 #[derive(Debug, Default)]
 pub(crate) struct EngineFacts {
-    /// Requests a look at all containers, after a change for which the engine sends no event.
+    /// Requests a scan of all containers, after a change for which the engine sends no event.
     pub(crate) unannounced: Notify,
     /// Containers that may start next.
     pub(crate) starts: Starts,
     /// Networks that are being created or removed.
     pub(crate) networks: NetworkChanges,
-    /// Whether the cluster answers the engine's requests.
-    pub(crate) silence: Silence,
+    /// Record of whether the cluster answers the engine's requests.
+    pub(crate) quorum: QuorumMonitor,
     /// Locked for writing during the creation of the table, which must not miss a start or a stop through the log.
     pub(crate) migration: tokio::sync::RwLock<()>,
+    /// Name and version of the engine; empty while the sync loop has no connection.
     version: Mutex<String>,
     /// Ranges from which the engine takes the subnets of its own networks.
     pub(crate) pools: Mutex<Vec<IpNet>>,
@@ -57,9 +58,11 @@ impl EngineFacts {
     /// Returns the labels that have counted for a container. Only those count once its image is gone.
     pub(crate) fn reported_labels(&self, state: &State, container: &str) -> Labels {
         let known = state.workloads.values().find(|workload| workload.container_id.as_deref() == Some(container));
-        let carried = || self.carried_labels.lock().get(container).cloned();
+        if let Some(workload) = known {
+            return workload.labels.clone();
+        }
 
-        known.map(|workload| workload.labels.clone()).or_else(carried).unwrap_or_default()
+        self.carried_labels.lock().get(container).cloned().unwrap_or_default()
     }
 
     /// Returns name and version of the engine. Empty if the engine is unreachable.
@@ -73,6 +76,7 @@ impl EngineFacts {
         facts.routes.extend(self.pools.lock().iter().map(route));
         facts.routes.sort();
         facts.routes.dedup();
+
         self.version()
     }
 
@@ -96,11 +100,20 @@ pub(crate) struct Starts {
 
 #[derive(Debug, Default)]
 struct StartFacts {
-    /// Containers that were created and have never started: id to name and creation time.
-    fresh: BTreeMap<String, (String, Instant)>,
+    /// Containers that were created and have never started, by id.
+    fresh: BTreeMap<String, CreatedContainer>,
     /// Addresses that the engine has received for restarting containers, with the time of the request. Each address
     /// belongs to the endpoint of a stopped container.
     handed: BTreeMap<(NetworkId, IpAddr), Instant>,
+}
+
+/// Container that was created and has never started.
+#[derive(Debug)]
+struct CreatedContainer {
+    /// Name; empty if the cluster cannot accept the name.
+    name: String,
+    /// Arrival of the engine's event.
+    since: Instant,
 }
 
 /// Created containers that have not started.
@@ -123,6 +136,7 @@ impl Starts {
     pub(crate) async fn wait_fresh(&self) -> Option<Fresh> {
         let created = async {
             loop {
+                // Subscribe before the test, so that an event in between is not lost.
                 let created = self.created.notified();
                 if let Some(fresh) = self.fresh() {
                     return fresh;
@@ -130,19 +144,22 @@ impl Starts {
                 created.await;
             }
         };
+
         timeout(EVENT_TIMEOUT, created).await.ok()
     }
 
     fn fresh_at(&self, now: Instant) -> Option<Fresh> {
         let fresh = &self.facts.lock().fresh;
-        let (name, _) = fresh.values().next()?;
-        let name = if fresh.len() == 1 { name.clone() } else { String::new() };
-        Some(Fresh { name, is_recent: fresh.values().any(|(_, since)| now.duration_since(*since) < FRESH_AGE) })
+        let first = fresh.values().next()?;
+
+        let name = if fresh.len() == 1 { first.name.clone() } else { String::new() };
+        let is_recent = fresh.values().any(|container| now.duration_since(container.since) < FRESH_AGE);
+        Some(Fresh { name, is_recent })
     }
 
     /// Returns the names of the created containers that have not started, by id.
     pub(crate) fn never_started(&self) -> BTreeMap<String, String> {
-        self.facts.lock().fresh.iter().map(|(id, (name, _))| (id.clone(), name.clone())).collect()
+        self.facts.lock().fresh.iter().map(|(id, container)| (id.clone(), container.name.clone())).collect()
     }
 
     /// Returns whether a container was created and has not started yet.
@@ -154,7 +171,8 @@ impl Starts {
     pub(crate) fn created(&self, id: &str, name: &str) {
         // An event without an id identifies no container.
         if !id.is_empty() {
-            self.facts.lock().fresh.insert(id.to_owned(), (name.to_owned(), Instant::now()));
+            let container = CreatedContainer { name: name.to_owned(), since: Instant::now() };
+            self.facts.lock().fresh.insert(id.to_owned(), container);
             self.created.notify_waiters();
         }
     }
@@ -191,8 +209,8 @@ impl Starts {
 pub(crate) struct NetworkChanges {
     /// Network that this daemon creates in the engine, until the cluster knows the engine's id of the network.
     creating: watch::Sender<Option<Network>>,
-    /// Engine ids of networks whose removal the engine has announced, with the time, and true once the driver has answered.
-    removed: Mutex<BTreeMap<String, (Instant, bool)>>,
+    /// Removals that the engine has announced, by the engine's id of the network.
+    removed: Mutex<BTreeMap<String, AnnouncedRemoval>>,
     /// Networks that a user has created as copies of networks of the cluster, by engine id, until the cluster knows.
     adopted: Mutex<BTreeMap<String, NetworkId>>,
     /// Subnets that the cluster has chosen for new networks of the engine, until the creation ends.
@@ -207,6 +225,15 @@ pub(crate) struct NetworkChanges {
     pub(crate) vacancies: Mutex<BTreeMap<NetworkId, Vacancy>>,
     /// Locked during a test for a running prune. Two tests at once would take each other for a prune.
     pub(crate) prune_test: tokio::sync::Mutex<()>,
+}
+
+/// Removal of a network that the engine has announced to the driver.
+#[derive(Debug)]
+struct AnnouncedRemoval {
+    /// Time of the announcement.
+    since: Instant,
+    /// True once the driver no longer tries to remove the network from the cluster.
+    has_ended: bool,
 }
 
 /// Request of the engine for a network whose name and labels are still unknown.
@@ -234,19 +261,22 @@ impl NetworkChanges {
     /// network.
     pub(crate) fn removes(&self, network: &str) {
         self.end_adoption(network);
+
         let mut removed = self.removed.lock();
-        removed.retain(|_, (since, _)| since.elapsed() < REMOVAL_TIMEOUT);
-        removed.insert(network.to_owned(), (Instant::now(), false));
+        removed.retain(|_, removal| removal.since.elapsed() < REMOVAL_TIMEOUT);
+        removed.insert(network.to_owned(), AnnouncedRemoval { since: Instant::now(), has_ended: false });
     }
 
     /// Records that the driver no longer tries to remove a network from the cluster.
     pub(crate) fn end_removal(&self, network: &str) {
-        self.removed.lock().entry(network.to_owned()).and_modify(|(_, has_ended)| *has_ended = true);
+        if let Some(removal) = self.removed.lock().get_mut(network) {
+            removal.has_ended = true;
+        }
     }
 
     /// Returns whether the engine has announced the removal of a network within [`REMOVAL_TIMEOUT`].
     pub(crate) fn is_removed(&self, network: &str) -> bool {
-        self.removed.lock().get(network).is_some_and(|(since, _)| since.elapsed() < REMOVAL_TIMEOUT)
+        self.removed.lock().get(network).is_some_and(|removal| removal.since.elapsed() < REMOVAL_TIMEOUT)
     }
 
     /// Returns whether the engine of node `me` has a network.
@@ -262,7 +292,7 @@ impl NetworkChanges {
 
     /// Returns whether the driver has handled the removal of a network.
     pub(crate) fn has_removed(&self, network: &str) -> bool {
-        self.removed.lock().get(network).is_some_and(|(_, has_ended)| *has_ended)
+        self.removed.lock().get(network).is_some_and(|removal| removal.has_ended)
     }
 
     /// Records that a user's network of the engine is the copy of a network of the cluster, if the names are equal.
@@ -285,15 +315,8 @@ impl NetworkChanges {
         let vacancies = self.vacancies.lock();
         let missing = vacancies.keys().filter(|id| !state.engine_networks.contains_key(&(**id, me)));
         let networks = missing.filter_map(|id| state.networks.get(id));
-        let warning = |network: &Network| {
-            format!(
-                "network {} is missing in Docker since its removal there, although the cluster still uses it; run docker \
-                 compose up for its project, or wait for its return",
-                network.name
-            )
-        };
 
-        networks.filter(|network| is_of_older_compose(network)).map(warning).collect()
+        networks.filter(|network| is_of_older_compose(network)).map(vacancy_warning).collect()
     }
 
     /// Forgets a new network of the engine and its request: the cluster knows the network, or the network is gone.
@@ -306,10 +329,10 @@ impl NetworkChanges {
     pub(crate) fn set_chosen(&self, subnet: IpNet, is_chosen: bool) {
         let mut chosen = self.chosen.lock();
         if is_chosen {
-            chosen.insert(subnet)
+            chosen.insert(subnet);
         } else {
-            chosen.remove(&subnet)
-        };
+            chosen.remove(&subnet);
+        }
     }
 
     /// Records that the engine has created a network with a subnet.
@@ -354,6 +377,14 @@ impl NetworkChanges {
             let _ = creating.changed().await;
         }
     }
+}
+
+fn vacancy_warning(network: &Network) -> String {
+    format!(
+        "network {} is missing in Docker since its removal there, although the cluster still uses it; run docker \
+         compose up for its project, or wait for its return",
+        network.name
+    )
 }
 
 /// Guard for a network that is being created in the engine.

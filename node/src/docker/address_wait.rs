@@ -12,21 +12,22 @@ use crate::member::Member;
 
 /// Maximum time to wait for a cooling address. A released address is usually free again after about six seconds.
 const COOLING_TIMEOUT: Duration = Duration::from_millis(6_500);
-/// Maximum time to wait for the address of a stopped container on another host. The user may have removed the container a
-/// moment ago, and that host has yet to report the removal.
+/// Maximum time to wait for the address of a stopped container on another host. The user may have removed the container
+/// a moment ago, and that host has yet to report the removal.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time for such a release and the cooling afterwards. A handler has 9 s.
 const MOVE_TIMEOUT: Duration = Duration::from_millis(8_400);
 /// Delay before another request for a cooling address.
 const COOLING_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The time that one request of an engine may wait.
-pub(super) struct Patience {
+/// Wait of one request of an engine for an address.
+pub(super) struct AddressWait {
     begun: Instant,
+    /// Maximum duration of the whole wait.
     limit: Duration,
 }
 
-impl Patience {
+impl AddressWait {
     pub(super) fn new() -> Self {
         Self { begun: Instant::now(), limit: COOLING_TIMEOUT }
     }
@@ -38,16 +39,17 @@ impl Patience {
         wanted: &HoldAddress,
         refusal: DaemonError,
     ) -> Result<(), DaemonError> {
-        let is_elsewhere = |address| is_kept_elsewhere(&member.state(), member.node(), wanted.network, address);
+        let is_on_other_host = |address| is_kept_elsewhere(&member.state(), member.node(), wanted.network, address);
         let is_taken = refusal.is(Reason::AddressTaken);
 
-        let has_hope = if is_taken && wanted.address.is_some_and(is_elsewhere) {
+        let may_become_free = if is_taken && wanted.address.is_some_and(is_on_other_host) {
+            // The address cools after its release, so the later attempts need the longer limit too.
             self.limit = MOVE_TIMEOUT;
             self.begun.elapsed() < RELEASE_TIMEOUT
         } else {
             (is_taken || refusal.is(Reason::NetworkFull)) && is_cooling(&member.state(), wanted.network, wanted.address)
         };
-        if !has_hope || self.begun.elapsed() >= self.limit {
+        if !may_become_free || self.begun.elapsed() >= self.limit {
             return Err(refusal);
         }
 

@@ -75,22 +75,34 @@ impl Api {
         Ok(StreamReader::new(body.into_data_stream().map_err(io::Error::other)).lines())
     }
 
+    /// Sends a request on a new connection. Returns the body of a successful answer.
     async fn send(&self, method: Method, path: &str, body: Option<Value>) -> Result<Incoming, ApiError> {
         let stream = TokioIo::new(UnixStream::connect(&self.0).await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
         // The task ends with the answer, and the answer reports any error of the connection.
         tokio::spawn(connection);
+
         let request = Request::builder().method(method).uri(path).header(HOST, "docker");
         let body = Full::new(Bytes::from(body.map(|body| body.to_string()).unwrap_or_default()));
         let request = request.header(CONTENT_TYPE, "application/json").body(body).map_err(io::Error::other)?;
         let response = sender.send_request(request).await?;
+
         let status = response.status();
+        // The engine answers the start of a running container with 304.
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             return Ok(response.into_body());
         }
-        let text = response.into_body().collect().await?.to_bytes();
-        let message =
-            serde_json::from_slice::<Value>(&text).ok().and_then(|error| Some(error["message"].as_str()?.into()));
-        Err(ApiError::Refused { status, message: message.unwrap_or_else(|| String::from_utf8_lossy(&text).into()) })
+
+        let body = response.into_body().collect().await?.to_bytes();
+        Err(ApiError::Refused { status, message: error_message(&body) })
+    }
+}
+
+/// Returns the message in the body of a refusal; the whole body if the body has no JSON message.
+fn error_message(body: &[u8]) -> String {
+    let error: Value = serde_json::from_slice(body).unwrap_or_default();
+    match error["message"].as_str() {
+        Some(message) => message.to_owned(),
+        None => String::from_utf8_lossy(body).into_owned(),
     }
 }

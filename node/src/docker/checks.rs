@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::engine::Engine;
+use super::engine::{Engine, EngineError};
 use crate::daemon::Daemon;
 
 /// Timeout of the engine.
@@ -29,15 +29,21 @@ const SPEC_FILES: [&str; 2] = ["/etc/docker/plugins/pontoon.spec", "/usr/lib/doc
 pub(crate) async fn engine(socket: &Path) -> EngineLook {
     let request = async {
         let engine = Engine::connect(socket).await?;
-        let (firewall, (networks, _)) = tokio::try_join!(engine.firewall(), engine.networks())?;
-        let (version, api) = (engine.version, engine.api_version);
-        Ok::<_, super::engine::EngineError>(EngineLook::Answers { version, api, firewall, networks })
+        let (firewall, list) = tokio::try_join!(engine.firewall(), engine.networks())?;
+        Ok::<_, EngineError>(EngineLook::Answers {
+            version: engine.version,
+            api: engine.api_version,
+            firewall,
+            networks: list.networks,
+        })
     };
+
     let why = match timeout(ENGINE_TIMEOUT, request).await {
-        Ok(Ok(look)) => return look,
+        Ok(Ok(answer)) => return answer,
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no answer within {} s", ENGINE_TIMEOUT.as_secs()),
     };
+
     let program = ENGINE_PROGRAMS.into_iter().find(|path| Path::new(path).exists());
     EngineLook::Silent { why, socket: socket.exists(), program: program.map(str::to_owned) }
 }
@@ -51,8 +57,13 @@ pub(crate) async fn settings(socket: &Path) -> EngineSettings {
 /// Requests the engine's pools and subnets before this node enters a cluster, so that its first report has both.
 /// Returns the pools.
 pub(crate) async fn read_pools(daemon: &Daemon) -> Vec<IpNet> {
-    let request = async { Engine::connect(&daemon.config.docker.as_ref()?.socket).await.ok()?.info().await.ok() };
+    let request = async {
+        let socket = &daemon.config.docker.as_ref()?.socket;
+        let engine = Engine::connect(socket).await.ok()?;
+        engine.info().await.ok()
+    };
     let (info, _) = tokio::join!(timeout(ENGINE_TIMEOUT, request), super::foreign::look(daemon));
+
     let pools = info.ok().flatten().map(|info| info.pools).unwrap_or_default();
     daemon.engine.pools.lock().clone_from(&pools);
     pools
@@ -61,19 +72,22 @@ pub(crate) async fn read_pools(daemon: &Daemon) -> Vec<IpNet> {
 /// Sends `Plugin.Activate`, the first request of each engine, to the plugin socket.
 pub(crate) async fn plugin(socket: &Path) -> PluginLook {
     let path = resolved(socket).display().to_string();
-    let address = format!("unix://{path}");
-    let configured = |spec: &&str| std::fs::read_to_string(spec).is_ok_and(|text| text.trim() == address);
+
     let problem = match timeout(PLUGIN_TIMEOUT, activate(socket)).await {
         Ok(Ok(problem)) => problem,
         Ok(Err(error)) => Some(error.to_string()),
         Err(_) => Some(format!("no answer within {} s", PLUGIN_TIMEOUT.as_secs())),
     };
-    PluginLook { path, problem, configured: SPEC_FILES.iter().any(configured) }
+
+    let address = format!("unix://{path}");
+    let has_address = |spec: &&str| std::fs::read_to_string(spec).is_ok_and(|text| text.trim() == address);
+    PluginLook { path, problem, configured: SPEC_FILES.iter().any(has_address) }
 }
 
 /// Returns the problem with the plugin socket; `None` if this process responds as a driver.
 async fn activate(socket: &Path) -> io::Result<Option<String>> {
     let mut stream = UnixStream::connect(socket).await?;
+
     // The peer of a connection is the process that opened the listener: this daemon, or the supervisor that passed the
     // socket to this daemon.
     if let Some(pid) = stream.peer_cred()?.pid()
@@ -81,11 +95,15 @@ async fn activate(socket: &Path) -> io::Result<Option<String>> {
     {
         return Ok(Some(format!("process {pid} uses the path")));
     }
+
+    // With HTTP/1.0, the server closes the connection after the answer.
     stream.write_all(b"POST /Plugin.Activate HTTP/1.0\r\nContent-Length: 0\r\n\r\n").await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
-    let whole = answer.starts_with("HTTP/1.0 200") && answer.contains("NetworkDriver") && answer.contains("IpamDriver");
-    Ok((!whole).then(|| format!("the answer is {answer:?}")))
+
+    let is_driver =
+        answer.starts_with("HTTP/1.0 200") && answer.contains("NetworkDriver") && answer.contains("IpamDriver");
+    if is_driver { Ok(None) } else { Ok(Some(format!("the answer is {answer:?}"))) }
 }
 
 /// Returns the path with the links of its folder resolved: `/var/run` is `/run`.

@@ -1,7 +1,6 @@
 //! The driver's calls for endpoints.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use pontoon_rules::engine::{Chosen, chosen};
 use pontoon_rules::multicast;
@@ -25,10 +24,11 @@ use crate::error::DaemonError;
 use crate::member::Member;
 use crate::member::containers::introduction;
 use crate::member::endpoints::attach;
-use crate::reconcile::PassReport;
 
 /// Option with the name of an interface. A plugin cannot set the name (moby: daemon/libnetwork/drivers/remote).
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
+/// Type of a route without a next hop, in the answer to `Join`.
+const ROUTE_WITHOUT_NEXT_HOP: u8 = 1;
 
 /// Creates an endpoint with the addresses that the engine requested before. After an error, the engine forgets the
 /// endpoint. If the cluster still creates the endpoint later, pontoond removes the endpoint.
@@ -42,21 +42,27 @@ pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoi
         warn!("{warning}");
         member.undone.add(warning);
     }
+
     let creating = member.own.begin_creating(&request.endpoint_id);
     let interface = make_endpoint(daemon, &member, request).await?;
     creating.created();
     Ok(interface)
 }
 
+/// Starts the endpoint and its interface. Returns the answer with the settings that the driver has chosen.
 async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
     let wire::CreateEndpoint { network_id, endpoint_id, interface, .. } = request;
     let network =
         network_of_engine(daemon, member, &network_id).await.ok_or_else(|| unknown_network(member, &network_id))?.id;
+
     let addresses = [&interface.address, &interface.address_ipv6].into_iter().filter(|address| !address.is_empty());
     let requested = addresses.map(|address| parse_address(address)).collect::<Result<Vec<IpAddr>, _>>()?;
-    let mac = (!interface.mac_address.is_empty()).then(|| parse_mac(&interface.mac_address)).transpose()?;
-    let has_addresses =
-        |e: &Endpoint| e.network == network && requested.iter().all(|address| e.addresses.contains(address));
+    let mac = if interface.mac_address.is_empty() { None } else { Some(parse_mac(&interface.mac_address)?) };
+
+    // A repeated request gets the same endpoint.
+    let has_addresses = |endpoint: &Endpoint| {
+        endpoint.network == network && requested.iter().all(|address| endpoint.addresses.contains(address))
+    };
     let known = member.view().endpoint_of_engine(member.node(), &endpoint_id).cloned();
     let known = known.filter(|known| known.is_up() && has_addresses(known));
 
@@ -70,20 +76,24 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
     if let Ok(pass) = member.reconciler.begin_pass_over(vec![Mark::Endpoint(endpoint.id)]).await {
         member.own.makes_interface(endpoint.id, pass);
     }
+
     let Chosen { address, address_ipv6, mac: mac_address } = chosen(&member.state(), &endpoint, &requested, mac);
     Ok(json!({ "Interface": Interface { address, address_ipv6, mac_address } }))
 }
 
+/// Starts an endpoint through the table, or through the log on a node without a table.
 async fn start(daemon: &Daemon, member: &Member, network: NetworkId, wanted: Start) -> Result<Endpoint, DaemonError> {
     check_port(&member.view(), network, member.node())?;
 
     let _no_migration = daemon.engine.migration.read().await;
-    match member.has_table() {
-        true => Starting { daemon, member, network }.endpoint(wanted).await,
-        false => legacy::start(daemon, member, network, wanted).await,
+    if member.has_table() {
+        Starting { daemon, member, network }.endpoint(wanted).await
+    } else {
+        legacy::start(daemon, member, network, wanted).await
     }
 }
 
+/// Returns the error for an engine's network that is no copy: the refusal of the network, if the sync loop has one.
 fn unknown_network(member: &Member, id: &str) -> DaemonError {
     if let Some(refused) = member.undone.refused.lock().get(id) {
         return refused.error.clone();
@@ -96,14 +106,10 @@ fn unknown_network(member: &Member, id: &str) -> DaemonError {
 }
 
 fn parse_mac(text: &str) -> Result<Mac, DaemonError> {
-    let wrong = |_| {
-        DaemonError::new(
-            Reason::InvalidAddress,
-            format!("{text:?} is not a MAC address"),
-            "use a MAC address such as 02:42:0a:00:00:02",
-        )
-    };
-    text.parse().map_err(wrong)
+    text.parse().map_err(|_| {
+        let message = format!("{text:?} is not a MAC address");
+        DaemonError::new(Reason::InvalidAddress, message, "use a MAC address such as 02:42:0a:00:00:02")
+    })
 }
 
 /// Returns the name of the interface that the engine moves into the container. Waits until the interface exists.
@@ -113,19 +119,9 @@ pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<
         let message = format!("there is no endpoint {:?}", Endpoint::short_id(&request.endpoint_id));
         DaemonError::new(Reason::EndpointNotFound, message, "create the endpoint first")
     })?;
-    let begun = match member.own.take_pass(endpoint.id) {
-        Some(pass) => pass.report().await.ok(),
-        None => None,
-    };
-    // Without a table, the pass may have begun before the local state contained the endpoint.
-    let is_made = |report: &Arc<PassReport>| {
-        let has_endpoint = member.has_table() || report.index >= endpoint.epoch.index();
-        has_endpoint && attach::made(&member, &endpoint, report).is_ok()
-    };
-    if !begun.as_ref().is_some_and(is_made) {
-        attach::made(&member, &endpoint, &*member.reconciler.pass_for([endpoint.id]).await?)?;
-    }
+    wait_for_interface(&member, &endpoint).await?;
 
+    // The container's rights must hold from its first packet (docs/decisions/ownership.md).
     if member.has_table() && member.state().networks.get(&endpoint.network).is_some_and(needs_rules) {
         identity::record(daemon, &member, &endpoint, &request).await;
         introduction::introduce(&member, &daemon.slot, &endpoint).await;
@@ -136,26 +132,52 @@ pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<
     // Register the container's network namespace now: the container may send DNS queries before the cluster knows the
     // namespace.
     member.own.joins(endpoint.id, &request.endpoint_id, request.sandbox_key);
+
     let internal = member.state().networks.get(&endpoint.network).is_some_and(|network| network.internal);
     let name = InterfaceName { src_name: daemon.config.names().offer(endpoint.id), dst_prefix: "eth" };
     Ok(json!({ "InterfaceName": name, "Gateway": "", "StaticRoutes": routes, "DisableGatewayService": internal }))
 }
 
-/// Returns the routes that a program needs if it joins a group as its first act. The engine fails on a route that exists,
-/// so the reconcile loop adds the routes of further networks.
+/// Waits until the interface of an endpoint exists. Runs a pass, unless the pass of [`create_endpoint`] has created the
+/// interface.
+async fn wait_for_interface(member: &Member, endpoint: &Endpoint) -> Result<(), DaemonError> {
+    if let Some(pass) = member.own.take_pass(endpoint.id)
+        && let Ok(report) = pass.report().await
+    {
+        // Without a table, the pass may have begun before the local state contained the endpoint.
+        let has_endpoint = member.has_table() || report.index >= endpoint.epoch.index();
+        if has_endpoint && attach::made(member, endpoint, &report).is_ok() {
+            return Ok(());
+        }
+    }
+
+    let report = member.reconciler.pass_for([endpoint.id]).await?;
+    attach::made(member, endpoint, &report)?;
+    Ok(())
+}
+
+/// Returns the routes that a program needs if it joins a group as its first act. The engine fails on a route that
+/// exists, so the reconcile loop adds the routes of further networks.
 fn multicast_routes(member: &Member, endpoint: &Endpoint, netns: &str) -> Vec<Value> {
     let view = member.view();
-    let has_routes = |of: &Endpoint| view.networks.get(&of.network).is_some_and(|on| multicast::has_routes(on, of));
+    let has_routes = |endpoint: &Endpoint| {
+        view.networks.get(&endpoint.network).is_some_and(|network| multicast::has_routes(network, endpoint))
+    };
     if !has_routes(endpoint) {
         return Vec::new();
     }
+
     let joined = member.own.joined(&view);
-    let is_inside =
-        |of: &Endpoint| joined.get(&of.id).or(of.sandbox().map(|at| &at.netns)).is_some_and(|at| at == netns);
-    let is_first =
-        !view.endpoints_of_node(member.node()).any(|of| of.id != endpoint.id && has_routes(of) && is_inside(of));
-    // The type 1 is a route without a next hop.
-    multicast::ROUTES.iter().filter(|_| is_first).map(|route| json!({ "Destination": route, "RouteType": 1 })).collect()
+    let is_in_container = |other: &Endpoint| {
+        let other_netns = joined.get(&other.id).or(other.sandbox().map(|sandbox| &sandbox.netns));
+        other_netns.is_some_and(|other_netns| other_netns == netns)
+    };
+    let mut others = view.endpoints_of_node(member.node()).filter(|other| other.id != endpoint.id);
+    if others.any(|other| has_routes(other) && is_in_container(other)) {
+        return Vec::new();
+    }
+
+    multicast::ROUTES.iter().map(|route| json!({ "Destination": route, "RouteType": ROUTE_WITHOUT_NEXT_HOP })).collect()
 }
 
 /// Removes the interface of an endpoint, and records the stop. The engine makes this call twice: when the container
@@ -163,6 +185,7 @@ fn multicast_routes(member: &Member, endpoint: &Endpoint, netns: &str) -> Vec<Va
 pub(super) async fn end_endpoint(daemon: &Daemon, request: wire::EndpointRef) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
     member.own.ended_in_engine(&request.endpoint_id);
+
     let Some(endpoint) = known_endpoint(&member, &request)?.filter(Endpoint::is_up) else { return Ok(()) };
     member.own.leaves(endpoint.id);
 
@@ -170,6 +193,7 @@ pub(super) async fn end_endpoint(daemon: &Daemon, request: wire::EndpointRef) ->
     if !member.has_table() {
         return legacy::stop(daemon, &member, &endpoint).await;
     }
+
     member.record_stop(&endpoint).await?;
     member.wait_reported(&endpoint).await;
     Ok(())
@@ -180,6 +204,7 @@ fn known_endpoint(member: &Member, request: &wire::EndpointRef) -> Result<Option
     let state = member.view();
     let endpoint = state.endpoint_of_engine(member.node(), &request.endpoint_id).cloned();
     let network = state.network_of_engine(member.node(), &request.network_id);
+
     match (&endpoint, network) {
         (Some(endpoint), Some(network)) if endpoint.network != network.id => {
             let message = format!("endpoint {} is not on network {}", endpoint.name, network.name);

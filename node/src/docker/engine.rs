@@ -9,7 +9,7 @@ use hyper::{Method, StatusCode};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use pontoon_rules::dns::{NetworkKind, Observation};
+use pontoon_rules::dns::{Inspected, NetworkKind, Observation};
 use pontoon_rules::doctor::EngineSettings;
 use pontoon_rules::egress::{DOCKER_GATEWAY, host_of};
 use pontoon_rules::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
@@ -30,6 +30,12 @@ use super::{CLUSTER_LABEL, DRIVER, DRIVER_MTU, NETWORK_LABEL};
 const MAX_IMAGES: usize = 512;
 /// Pools of an engine without `default-address-pools` (moby: libnetwork/ipamutils).
 const DEFAULT_POOLS: [&str; 5] = ["172.17.0.0/16", "172.18.0.0/15", "172.20.0.0/14", "172.24.0.0/13", "192.168.0.0/16"];
+/// Minor version of the API of Docker 25, whose internal bridges have no gateway.
+const API_INTERNAL_WITHOUT_GATEWAY: u32 = 44;
+/// Minor version of the API of Docker 28, whose networks need no IPv4 subnet.
+const API_OPTIONAL_IPV4: u32 = 48;
+/// Minor version of the API of Docker 28.1, which names its firewall backend.
+const API_FIREWALL_BACKEND: u32 = 49;
 
 /// Request to the engine that failed.
 #[derive(Debug, Error)]
@@ -40,17 +46,18 @@ pub(super) struct EngineError {
     source: ApiError,
 }
 
+/// Returns a function that adds the failed operation to an error of the API.
 fn failed(operation: impl Into<String>) -> impl FnOnce(ApiError) -> EngineError {
     let operation = operation.into();
     move |source| EngineError { operation, source }
 }
 
-/// Objects that a check of the engine lists.
+/// Objects that a scan of the engine lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum CheckScope {
+pub(super) enum ScanScope {
     /// Networks and containers.
     Everything,
-    /// Only containers. A check without a network event lists no networks, because engines such as 20.10 reopen their
+    /// Only containers. A scan without a network event lists no networks, because engines such as 20.10 reopen their
     /// network file for each list. A container that starts meanwhile waits 50 ms before the next attempt to open the
     /// file (bbolt: flock in `bolt_unix.go`).
     Containers,
@@ -58,17 +65,17 @@ pub(super) enum CheckScope {
     Only(BTreeSet<String>),
 }
 
-impl Default for CheckScope {
+impl Default for ScanScope {
     fn default() -> Self {
         Self::Only(BTreeSet::new())
     }
 }
 
-impl CheckScope {
+impl ScanScope {
     /// Maximum number of ids in a request.
     const MAX_IDS: usize = 32;
 
-    /// Returns the scope of one container.
+    /// Returns the scope of one container; of all containers if the id is empty.
     pub(super) fn of(container: &str) -> Self {
         if container.is_empty() { Self::Containers } else { Self::Only([container.to_owned()].into()) }
     }
@@ -91,6 +98,22 @@ pub(super) struct Info {
     pub(super) root: Option<PathBuf>,
 }
 
+/// Networks of an engine.
+pub(super) struct NetworkList {
+    /// Networks of all drivers.
+    pub(super) networks: Vec<SeenNetwork>,
+    /// Kinds of the networks, by id.
+    kinds: BTreeMap<String, NetworkKind>,
+}
+
+/// Network namespace of a running container.
+pub(super) struct ContainerSandbox {
+    /// File of the namespace.
+    pub(super) netns: String,
+    /// True if the user has given the container a value for `tcp_mtu_probing`.
+    pub(super) has_own_probing: bool,
+}
+
 /// Connection to an engine.
 #[derive(Debug, Clone)]
 pub(super) struct Engine {
@@ -109,33 +132,39 @@ impl Engine {
         let api = Api::new(socket);
         let found: listed::Version =
             api.get("/version").await.map_err(failed(format!("reach Docker at {}", socket.display())))?;
+
         // The package podman-docker links Docker's socket to Podman's.
         if found.components.iter().any(|component| component.name.starts_with("Podman")) {
             let why = "the socket belongs to Podman, which has no network plugins of Docker; start pontoond with \
                        --docker off, and use pontoon attach";
             return Err(failed("use the engine")(std::io::Error::other(why).into()));
         }
+
         Ok(Self { api, version: found.version, api_version: found.api_version, images: Arc::default() })
     }
 
     /// Returns the network and container events from now on. The stream ends when the connection fails.
     pub(super) async fn events(&self) -> Result<impl Stream<Item = Event> + use<>, EngineError> {
         // The engine answers before it subscribes. With `since`, the engine also sends the events in between.
-        let (now, filters) = (wall_clock().0, encoded(r#"{"type":["network","container"]}"#));
+        let now = wall_clock().0;
+        let filters = encoded(r#"{"type":["network","container"]}"#);
         let path = format!("/events?since={}.{:03}&filters={filters}", now / 1000, now % 1000);
         let lines = self.api.lines(&path).await.map_err(failed("subscribe to events"))?;
+
         Ok(stream::unfold(lines, async |mut lines| {
-            // An unreadable event is an empty event, and causes a check of everything.
-            let event = serde_json::from_str(&lines.next_line().await.ok()??).unwrap_or_default();
+            let line = lines.next_line().await.ok()??;
+            // An unreadable event is an empty event, and causes a scan of everything.
+            let event = serde_json::from_str(&line).unwrap_or_default();
             Some((event, lines))
         }))
     }
 
-    /// Returns the firewall backend, such as `nftables` or `iptables+firewalld`. `None` before version 28.1 (API 1.49).
+    /// Returns the firewall backend, such as `nftables` or `iptables+firewalld`. `None` before version 28.1.
     pub(super) async fn firewall(&self) -> Result<Option<String>, EngineError> {
-        if !self.has_api(49) {
+        if !self.has_api(API_FIREWALL_BACKEND) {
             return Ok(None);
         }
+
         let info: Value = self.api.get("/info").await.map_err(failed("read the engine's firewall backend"))?;
         Ok(info["FirewallBackend"]["Driver"].as_str().map(str::to_owned))
     }
@@ -148,43 +177,49 @@ impl Engine {
     /// Returns the engine's pools and its folder.
     pub(super) async fn info(&self) -> Result<Info, EngineError> {
         let info: Value = self.api.get("/info").await.map_err(failed("read the engine's address pools"))?;
-        let set = info["DefaultAddressPools"].as_array().into_iter().flatten().filter_map(|pool| pool["Base"].as_str());
-        let set = Some(set.collect::<Vec<_>>()).filter(|set| !set.is_empty());
 
-        let pools = set.unwrap_or_else(|| DEFAULT_POOLS.to_vec()).into_iter().flat_map(str::parse).collect();
+        let configured = info["DefaultAddressPools"].as_array().into_iter().flatten();
+        let mut bases: Vec<&str> = configured.filter_map(|pool| pool["Base"].as_str()).collect();
+        if bases.is_empty() {
+            bases = DEFAULT_POOLS.to_vec();
+        }
+
+        let pools = bases.into_iter().flat_map(str::parse).collect();
         Ok(Info { pools, root: info["DockerRootDir"].as_str().map(PathBuf::from) })
     }
 
     /// Returns the settings of the engine's own networks.
     pub(super) async fn settings(&self) -> Result<EngineSettings, EngineError> {
         let networks: Vec<listed::Network> = self.api.get("/networks").await.map_err(failed("list networks"))?;
-        let mtu = |name: &str| {
-            let network = networks.iter().find(|network| network.name == name)?;
-            let set = network.options.get(DRIVER_MTU).and_then(|mtu| mtu.parse().ok()).filter(|mtu| *mtu != 0);
-            Some(set.unwrap_or(EngineSettings::DEFAULT_MTU))
-        };
-        let half = networks.iter().filter(|network| network.ipam.driver == DRIVER && network.driver != DRIVER);
-        let half = half.map(|network| network.name.clone()).collect();
-        Ok(EngineSettings { mtu: mtu("bridge"), gateway_mtu: mtu(DOCKER_GATEWAY), half })
+        let has_only_ipam = |network: &&listed::Network| network.ipam.driver == DRIVER && network.driver != DRIVER;
+
+        Ok(EngineSettings {
+            mtu: mtu_of(&networks, "bridge"),
+            gateway_mtu: mtu_of(&networks, DOCKER_GATEWAY),
+            half: networks.iter().filter(has_only_ipam).map(|network| network.name.clone()).collect(),
+        })
     }
 
-    /// Returns whether the engine has at least version 1.`minor` of the API.
+    /// Returns whether the engine has at least version 1.`minor` of the API. A version of another form counts as newer.
     fn has_api(&self, minor: u32) -> bool {
-        self.api_version.strip_prefix("1.").and_then(|has| has.parse().ok()).is_none_or(|has: u32| has >= minor)
+        let own_minor = self.api_version.strip_prefix("1.").and_then(|text| text.parse::<u32>().ok());
+        own_minor.is_none_or(|own_minor| own_minor >= minor)
     }
 
-    /// Lists the networks, and their kinds by id.
-    pub(super) async fn networks(&self) -> Result<(Vec<SeenNetwork>, BTreeMap<String, NetworkKind>), EngineError> {
+    /// Lists the networks.
+    pub(super) async fn networks(&self) -> Result<NetworkList, EngineError> {
         let networks: Vec<listed::Network> = self.api.get("/networks").await.map_err(failed("list networks"))?;
+
         let kind =
             |network: &listed::Network| NetworkKind { internal: network.internal, of_swarm: network.scope == "swarm" };
         let kinds = networks.iter().map(|network| (network.id.clone(), kind(network))).collect();
-        Ok((networks.into_iter().map(SeenNetwork::from).collect(), kinds))
+        Ok(NetworkList { networks: networks.into_iter().map(SeenNetwork::from).collect(), kinds })
     }
 
     /// Lists networks and containers, without aliases and links.
     pub(super) async fn observe(&self) -> Result<SeenEngine, EngineError> {
-        self.containers(self.networks().await?.0).await
+        let networks = self.networks().await?.networks;
+        self.containers(networks).await
     }
 
     /// Lists the engine's containers. Returns the containers together with `networks`.
@@ -197,67 +232,79 @@ impl Engine {
         self.api.get("/containers/json?all=true").await.map_err(failed("list containers"))
     }
 
+    /// Converts the engine's list of containers.
     fn seen(&self, networks: Vec<SeenNetwork>, listed: Vec<listed::Container>) -> SeenEngine {
-        let declares =
+        let declares_service =
             |found: &&listed::Container| found.labels.get(SERVICE_LABEL).is_some_and(|name| !name.is_empty());
-        let labelled = listed.iter().filter(declares).map(|found| found.id.clone()).collect();
+        let labelled = listed.iter().filter(declares_service).map(|found| found.id.clone()).collect();
         let containers = listed.into_iter().map(|found| found.seen(&networks)).collect();
-        SeenEngine { networks, containers, labelled, needs_ipv4: !self.has_api(48), ..SeenEngine::default() }
+
+        let needs_ipv4 = !self.has_api(API_OPTIONAL_IPV4);
+        SeenEngine { networks, containers, labelled, needs_ipv4, ..SeenEngine::default() }
     }
 
     /// Returns `before` with the present facts of some containers.
     async fn updated(&self, before: &SeenEngine, ids: &BTreeSet<String>) -> Result<SeenEngine, EngineError> {
         let path = format!("/containers/json?all=true&filters={}", encoded(&json!({ "id": ids }).to_string()));
-        let listed: Vec<listed::Container> = match ids.is_empty() {
-            true => Vec::new(),
-            false => self.api.get(&path).await.map_err(failed("list containers"))?,
-        };
-        let mut seen =
-            self.seen(before.networks.clone(), listed.into_iter().filter(|new| ids.contains(&new.id)).collect());
+        let mut listed: Vec<listed::Container> =
+            if ids.is_empty() { Vec::new() } else { self.api.get(&path).await.map_err(failed("list containers"))? };
+        listed.retain(|new| ids.contains(&new.id));
+
+        let mut seen = self.seen(before.networks.clone(), listed);
         seen.containers.extend(before.containers.iter().filter(|old| !ids.contains(&old.id)).cloned());
         seen.labelled.extend(&before.labelled - ids);
         Ok(seen)
     }
 
-    /// Lists networks and containers, with the names on all networks of Pontoon's containers. The engine's container list
-    /// lacks these names, so each new or renamed container needs one more request.
+    /// Lists networks and containers, with the names on all networks of Pontoon's containers. The engine's container
+    /// list lacks these names, so each new or renamed container needs one more request. Objects outside `scope` come
+    /// from `before`.
     pub(super) async fn observe_after(
         &self,
         before: &Observation,
-        look: &CheckScope,
+        scope: &ScanScope,
         reported: &impl Fn(&str) -> Labels,
     ) -> Result<Observation, EngineError> {
-        let (networks, kinds) = match look {
-            CheckScope::Everything => self.networks().await?,
-            _ => (before.seen.networks.clone(), before.kinds.clone()),
+        let NetworkList { networks, kinds } = match scope {
+            ScanScope::Everything => self.networks().await?,
+            _ => NetworkList { networks: before.seen.networks.clone(), kinds: before.kinds.clone() },
         };
-        let mut seen = match look {
-            CheckScope::Only(ids) => self.updated(&before.seen, ids).await?,
+        let mut seen = match scope {
+            ScanScope::Only(ids) => self.updated(&before.seen, ids).await?,
             _ => self.containers(networks).await?,
         };
-        let (wanted, known, mut inspected) = (with_names(&seen), attachments(before), BTreeMap::new());
+
+        let needs_names = networks_with_names(&seen);
+        let known = attachments(before);
         let known_ports: BTreeMap<_, _> =
             before.seen.containers.iter().map(|old| (&old.id, &old.service.ports)).collect();
+        let mut inspected: BTreeMap<String, Inspected> = BTreeMap::new();
 
         for container in &mut seen.containers {
+            // One inspection serves all endpoints of a container. `Some(None)`: the inspection has failed.
             let mut inspection = None;
-            for on in container.attachments.iter_mut().filter(|on| !on.endpoint.is_empty()) {
-                let known = known.get(&(&*container.name, &*on.endpoint));
-                let facts = if let Some((known, facts)) = known.zip(before.inspected.get(&on.endpoint)) {
-                    on.aliases.clone_from(&known.aliases);
-                    on.links.clone_from(&known.links);
+
+            for attachment in container.attachments.iter_mut().filter(|attachment| !attachment.endpoint.is_empty()) {
+                let key = AttachmentKey { container: &container.name, endpoint: &attachment.endpoint };
+                let facts = if let Some(earlier) = known.get(&key)
+                    && let Some(facts) = before.inspected.get(&attachment.endpoint)
+                {
+                    attachment.aliases.clone_from(&earlier.aliases);
+                    attachment.links.clone_from(&earlier.links);
                     Some(facts.clone())
-                } else if wanted.contains(&on.network) {
+                } else if needs_names.contains(&attachment.network) {
                     if inspection.is_none() {
                         inspection = Some(self.inspect_for_names(&container.id, reported).await);
                     }
-                    inspection.iter().flatten().find_map(|found| found.complete(on))
+                    inspection.iter().flatten().find_map(|found| found.complete(attachment))
                 } else {
                     continue;
                 };
-                match facts {
-                    Some(facts) => drop(inspected.insert(on.endpoint.clone(), facts)),
-                    None => drop(seen.unanswered.insert(on.endpoint.clone())),
+
+                if let Some(facts) = facts {
+                    inspected.insert(attachment.endpoint.clone(), facts);
+                } else {
+                    seen.unanswered.insert(attachment.endpoint.clone());
                 }
             }
 
@@ -269,24 +316,30 @@ impl Engine {
                 };
             }
         }
-        Ok(Observation { seen, inspected, kinds, internal_has_gateway: !self.has_api(44) })
+
+        let internal_has_gateway = !self.has_api(API_INTERNAL_WITHOUT_GATEWAY);
+        Ok(Observation { seen, inspected, kinds, internal_has_gateway })
     }
 
-    /// Inspects a container. A failure does not end the check, because the container's network matters more than its names.
-    /// `reported` returns the labels that the cluster has for a container. Only those count if the image is gone.
+    /// Inspects a container. A failure does not end the scan, because the container's network matters more than its
+    /// names. `reported` returns the labels that the cluster has for a container. Only those count if the image is
+    /// gone.
     async fn inspect_for_names(&self, container: &str, reported: &impl Fn(&str) -> Labels) -> Option<Inspection> {
-        let failed = |error: &EngineError| warn!(container, %error, "cannot read the other names of a container");
-        let mut found = self.inspect(container).await.inspect_err(failed).ok().flatten()?;
+        let log_failure = |error: &EngineError| warn!(container, %error, "cannot read the other names of a container");
+        let mut found = self.inspect(container).await.inspect_err(log_failure).ok().flatten()?;
+
         let labels = std::mem::take(&mut found.config.labels);
-        let image = match ContainerLabels::concern_pontoon(&labels) {
-            true => self.image_labels(&found.image).await.inspect_err(failed).ok()?,
-            false => None,
+        let image = if ContainerLabels::concern_pontoon(&labels) {
+            self.image_labels(&found.image).await.inspect_err(log_failure).ok()?
+        } else {
+            None
         };
+
         found.labels = own_labels(labels, image.as_ref(), || reported(container));
         Some(found)
     }
 
-    /// Returns the labels of an image; `None` if the image was gone at the first look.
+    /// Returns the labels of an image; `None` if the image was gone at the first request.
     async fn image_labels(&self, image: &str) -> Result<Option<Labels>, EngineError> {
         if let Some(known) = self.images.lock().get(image) {
             return Ok(Some(known.clone()));
@@ -322,11 +375,12 @@ impl Engine {
     /// `--ip`, aliases and options. The request contains the name of the network, not the id: if the network is
     /// replaced once more, the container starts on the latest network.
     pub(super) async fn reconnect(&self, container: &str, network: &str) -> Result<(), EngineError> {
-        let stopped = self.inspect(container).await?.filter(|found| !found.state.running);
-        let Some(was) = stopped.and_then(|mut found| found.network_settings.networks.remove(network)) else {
+        let Some(mut stopped) = self.inspect(container).await?.filter(|found| !found.state.running) else {
             return Ok(());
         };
-        self.attach(container, network, was).await
+        let Some(settings) = stopped.network_settings.networks.remove(network) else { return Ok(()) };
+
+        self.attach(container, network, settings).await
     }
 
     /// Takes a container off a network.
@@ -350,12 +404,14 @@ impl Engine {
         self.api.call(Method::POST, &path, Some(request)).await.map(drop).map_err(failed(operation))
     }
 
-    /// Returns the file of a running container's network namespace, and whether the user has given the container a
-    /// value for `tcp_mtu_probing`.
-    pub(super) async fn sandbox(&self, container: &str) -> Result<Option<(String, bool)>, EngineError> {
+    /// Returns the network namespace of a container; `None` unless the container runs.
+    pub(super) async fn sandbox(&self, container: &str) -> Result<Option<ContainerSandbox>, EngineError> {
         let found = self.inspect(container).await?.filter(|found| !found.network_settings.sandbox_key.is_empty());
-        let has_probing = |found: &Inspection| found.host_config.sysctls.contains_key("net.ipv4.tcp_mtu_probing");
-        Ok(found.map(|found| (found.network_settings.sandbox_key.clone(), has_probing(&found))))
+
+        Ok(found.map(|found| ContainerSandbox {
+            netns: found.network_settings.sandbox_key,
+            has_own_probing: found.host_config.sysctls.contains_key("net.ipv4.tcp_mtu_probing"),
+        }))
     }
 
     /// Creates a network, and returns the engine's id of the network.
@@ -363,6 +419,7 @@ impl Engine {
         let mut request = json!(network);
         // Engines before version 25 would otherwise create a second network with the name.
         request["CheckDuplicate"] = true.into();
+
         let created = async {
             let answer = self.api.call(Method::POST, "/networks/create", Some(request)).await?;
             Ok(serde_json::from_slice::<listed::Network>(&answer)?.id)
@@ -388,30 +445,50 @@ impl Engine {
         if settings.gateway_mtu.is_some() {
             return Ok(());
         }
+
         let mtu = Some(settings.wanted_mtu(facts)).filter(|mtu| *mtu != EngineSettings::DEFAULT_MTU);
-        let options = [("name", DOCKER_GATEWAY), ("enable_icc", "false"), ("enable_ip_masquerade", "true")];
-        let options = options.map(|(key, value)| (format!("com.docker.network.bridge.{key}"), value.to_owned()));
-        let config = subnet.map(|subnet| IpamConfig {
-            subnet: subnet.to_string(),
-            gateway: host_of(subnet, 1).map(|gateway| gateway.to_string()).unwrap_or_default(),
-            ..IpamConfig::default()
-        });
-        let request = listed::Network {
-            name: DOCKER_GATEWAY.to_owned(),
-            driver: "bridge".to_owned(),
-            enable_ipv4: true,
-            // Name the IPAM driver, as the docker command does. Otherwise the engine logs an error about a plugin
-            // without a name.
-            ipam: Ipam { driver: "default".to_owned(), config: Vec::from_iter(config), ..Ipam::default() },
-            options: options.into_iter().chain(mtu.map(|mtu| (DRIVER_MTU.to_owned(), mtu.to_string()))).collect(),
-            ..listed::Network::default()
-        };
-        match self.create(request).await {
+        match self.create(gateway_bridge_request(subnet, mtu)).await {
             // The engine has created the bridge for a container in the meantime.
             Err(_) if self.settings().await?.gateway_mtu.is_some() => Ok(()),
             result => result.map(drop).map_err(|error| failed(format!("create {DOCKER_GATEWAY}"))(error.source)),
         }
     }
+}
+
+/// Returns the request that creates the bridge for external traffic. The engine chooses each missing value.
+fn gateway_bridge_request(subnet: Option<IpNet>, mtu: Option<u32>) -> listed::Network {
+    let settings = [("name", DOCKER_GATEWAY), ("enable_icc", "false"), ("enable_ip_masquerade", "true")];
+    let mut options = Labels::new();
+    for (key, value) in settings {
+        options.insert(format!("com.docker.network.bridge.{key}"), value.to_owned());
+    }
+    if let Some(mtu) = mtu {
+        options.insert(DRIVER_MTU.to_owned(), mtu.to_string());
+    }
+
+    let config = subnet.map(|subnet| IpamConfig {
+        subnet: subnet.to_string(),
+        gateway: host_of(subnet, 1).map(|gateway| gateway.to_string()).unwrap_or_default(),
+        ..IpamConfig::default()
+    });
+
+    listed::Network {
+        name: DOCKER_GATEWAY.to_owned(),
+        driver: "bridge".to_owned(),
+        enable_ipv4: true,
+        // Name the IPAM driver, as the docker command does. Otherwise the engine logs an error about a plugin without a
+        // name.
+        ipam: Ipam { driver: "default".to_owned(), config: Vec::from_iter(config), ..Ipam::default() },
+        options,
+        ..listed::Network::default()
+    }
+}
+
+/// Returns the MTU of the network with a name; `None` if the engine has no such network.
+fn mtu_of(networks: &[listed::Network], name: &str) -> Option<u32> {
+    let network = networks.iter().find(|network| network.name == name)?;
+    let configured = network.options.get(DRIVER_MTU).and_then(|mtu| mtu.parse().ok()).filter(|mtu| *mtu != 0);
+    Some(configured.unwrap_or(EngineSettings::DEFAULT_MTU))
 }
 
 /// Returns whether the engine at a socket is running a prune.
@@ -447,36 +524,63 @@ pub(super) fn own_labels(
     }))
 }
 
+/// Encodes a part of a request's path or query.
 pub(super) fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
 /// Returns the ids of the networks whose names matter: all networks of the containers on Pontoon's networks.
-fn with_names(seen: &SeenEngine) -> BTreeSet<String> {
-    let ours: BTreeSet<&str> = seen.networks.iter().filter(|net| net.ours).map(|net| net.id.as_str()).collect();
-    let is_ours = |on: &SeenAttachment| !on.endpoint.is_empty() && ours.contains(on.network.as_str());
+fn networks_with_names(seen: &SeenEngine) -> BTreeSet<String> {
+    let ours: BTreeSet<&str> =
+        seen.networks.iter().filter(|network| network.ours).map(|network| network.id.as_str()).collect();
+    let is_ours =
+        |attachment: &SeenAttachment| !attachment.endpoint.is_empty() && ours.contains(attachment.network.as_str());
     let clients = seen.containers.iter().filter(|container| container.attachments.iter().any(is_ours));
+
+    // A set of references first, so that each id is cloned only once.
     let networks: BTreeSet<&String> =
-        clients.flat_map(|container| &container.attachments).map(|on| &on.network).collect();
+        clients.flat_map(|container| &container.attachments).map(|attachment| &attachment.network).collect();
     networks.into_iter().cloned().collect()
 }
 
-/// Returns the endpoints of a check, by the name of the container and the id of the endpoint.
-fn attachments(observed: &Observation) -> BTreeMap<(&str, &str), &SeenAttachment> {
-    let containers = observed.seen.containers.iter();
-    containers.flat_map(|c| c.attachments.iter().map(move |on| ((&*c.name, &*on.endpoint), on))).collect()
+/// Identity of an attachment from scan to scan. The key has the name, so that a renamed container is inspected again.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct AttachmentKey<'a> {
+    /// Name of the container.
+    container: &'a str,
+    /// The engine's id of the endpoint.
+    endpoint: &'a str,
+}
+
+/// Returns the attachments of an observation.
+fn attachments(observed: &Observation) -> BTreeMap<AttachmentKey<'_>, &SeenAttachment> {
+    let entries = observed.seen.containers.iter().flat_map(|container| {
+        container.attachments.iter().map(move |attachment| {
+            (AttachmentKey { container: &container.name, endpoint: &attachment.endpoint }, attachment)
+        })
+    });
+    entries.collect()
 }
 
 /// Returns the request that creates a network of the cluster in an engine. The request has the original settings of the
 /// network's creator, and Pontoon's labels.
 pub(super) fn request(state: &State, wanted: &Network) -> listed::Network {
-    let cluster = state.cluster.as_ref().map(|cluster| (CLUSTER_LABEL.to_owned(), cluster.id.to_string()));
-    let network = (NETWORK_LABEL.to_owned(), wanted.id.to_string());
-    let labels = wanted.labels.clone().into_iter().chain(cluster).chain([network]).collect();
+    let mut labels = wanted.labels.clone();
+    if let Some(cluster) = &state.cluster {
+        labels.insert(CLUSTER_LABEL.to_owned(), cluster.id.to_string());
+    }
+    labels.insert(NETWORK_LABEL.to_owned(), wanted.id.to_string());
+
+    // The creator's form of the subnets counts only if that form names each subnet of the network.
     let EngineSpec { subnets, attachable, options, ipam_options } = wanted.written.clone().unwrap_or_default();
     let prefixes: Vec<IpNet> = subnets.iter().filter_map(|subnet| subnet.subnet.parse().ok()).collect();
     let has_all = wanted.subnets.iter().all(|subnet| prefixes.iter().any(|prefix| prefix.trunc() == subnet.cidr));
-    let config = if has_all { subnets.into_iter().map(config_of).collect() } else { configs(state, wanted) };
+    let config = if has_all {
+        subnets.into_iter().map(written_config).collect()
+    } else {
+        wanted.subnets.iter().map(|subnet| config_from_state(state, wanted, subnet)).collect()
+    };
+
     listed::Network {
         id: String::new(),
         scope: String::new(),
@@ -493,27 +597,24 @@ pub(super) fn request(state: &State, wanted: &Network) -> listed::Network {
 }
 
 /// Converts a subnet to the engine's form, with exactly the values that the network's creator gave.
-fn config_of(written: WrittenSubnet) -> IpamConfig {
+fn written_config(written: WrittenSubnet) -> IpamConfig {
     let WrittenSubnet { subnet, ip_range, gateway, aux_addresses } = written;
     IpamConfig { subnet, ip_range, gateway, auxiliary_addresses: aux_addresses }
 }
 
-/// Returns the subnets of a network in the engine's form, from the values in the cluster's state.
-fn configs(state: &State, wanted: &Network) -> Vec<IpamConfig> {
-    let config = |subnet: &Subnet| {
-        let leases = state.leases_of_network(wanted.id).filter(|lease| subnet.cidr.contains(&lease.address));
-        // Pass unused reserved addresses as auxiliary addresses. The engine requests these addresses at once, and again
-        // after each restart.
-        let reserved = leases.filter(|lease| lease.state == LeaseState::Reserved && lease.reserved_for.is_some());
-        let reserved: Labels = reserved.map(|lease| (lease.name.clone(), lease.address.to_string())).collect();
-        IpamConfig {
-            subnet: subnet.cidr.to_string(),
-            ip_range: subnet.ip_range.map(|range| range.to_string()).unwrap_or_default(),
-            gateway: subnet.gateway.to_string(),
-            auxiliary_addresses: reserved,
-        }
-    };
-    wanted.subnets.iter().map(config).collect()
+/// Converts a subnet of a network to the engine's form, with the values in the cluster's state.
+fn config_from_state(state: &State, network: &Network, subnet: &Subnet) -> IpamConfig {
+    // Pass unused reserved addresses as auxiliary addresses. The engine requests these addresses at once, and again
+    // after each restart.
+    let leases = state.leases_of_network(network.id).filter(|lease| subnet.cidr.contains(&lease.address));
+    let reserved = leases.filter(|lease| lease.state == LeaseState::Reserved && lease.reserved_for.is_some());
+
+    IpamConfig {
+        subnet: subnet.cidr.to_string(),
+        ip_range: subnet.ip_range.map(|range| range.to_string()).unwrap_or_default(),
+        gateway: subnet.gateway.to_string(),
+        auxiliary_addresses: reserved.map(|lease| (lease.name.clone(), lease.address.to_string())).collect(),
+    }
 }
 
 #[cfg(test)]

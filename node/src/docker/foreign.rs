@@ -34,7 +34,7 @@ pub(crate) async fn look(daemon: &Daemon) -> Option<RunningEngine> {
 
     // A starting engine accepts connections long before its first answer.
     let Ok(listed) = timeout(LIST_TIMEOUT, list).await else { return Some(RunningEngine::default()) };
-    let (networks, _) = listed.ok()?;
+    let networks = listed.ok()?.networks;
     *daemon.foreign_subnets.lock() = of_other_drivers(&networks);
 
     let foreign = networks.into_iter().filter(|network| !network.ours);
@@ -43,12 +43,15 @@ pub(crate) async fn look(daemon: &Daemon) -> Option<RunningEngine> {
 
 /// Source of the foreign subnets in the reports of this host.
 pub(crate) struct ForeignSubnets {
+    /// Subnets of the engine's networks with other drivers.
     of_other_drivers: Arc<Mutex<BTreeSet<IpNet>>>,
+    /// Results of the sync loop's scans.
     observations: watch::Receiver<Option<Arc<Observation>>>,
     engine: Arc<EngineFacts>,
 }
 
 impl ForeignSubnets {
+    /// Returns the source for a daemon.
     pub(crate) fn of(daemon: &Daemon) -> Self {
         Self {
             of_other_drivers: daemon.foreign_subnets.clone(),
@@ -63,7 +66,7 @@ impl ForeignSubnets {
         self.observations.mark_changed();
 
         while let Some(Ok(())) = member.unless_stopped(self.observations.changed()).await {
-            // A look at containers repeats an earlier list of networks, which can be older than the list of `look`.
+            // A scan of containers repeats an earlier list of networks, which can be older than the list of `look`.
             let observed = self.observations.borrow_and_update().clone();
             let Some(observed) = observed.filter(|observed| observed.seen.networks != networks) else { continue };
             networks.clone_from(&observed.seen.networks);
@@ -89,9 +92,8 @@ impl ForeignSubnets {
             subnets.remove(&route.destination);
         }
 
-        facts.routes.extend(
-            subnets.into_iter().map(|destination| HostRoute { destination, device: ENGINE_NETWORK.to_owned() }),
-        );
+        let route = |destination| HostRoute { destination, device: ENGINE_NETWORK.to_owned() };
+        facts.routes.extend(subnets.into_iter().map(route));
         self.engine.describe(facts)
     }
 }

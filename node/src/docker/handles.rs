@@ -1,7 +1,8 @@
 //! Pools for a network that Compose creates again without a majority.
 //!
-//! An engine requests a subnet first, and tells the network's name last. Without a majority, the engine gets a *handle*:
-//! a subnet that no container uses. Once the name is known, the handle stands for the subnet of the cluster's network.
+//! An engine requests a subnet first, and tells the network's name last. Without a majority, the engine gets a
+//! *handle*: a subnet that no container uses. Once the name is known, the handle stands for the subnet of the cluster's
+//! network.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -16,6 +17,14 @@ use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
 
+/// First address of the IPv4 handles. No host routes 240.0.0.0/5 (RFC 1112).
+const FIRST_V4: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
+/// First address of the IPv6 handles. No host routes 100::/64 (RFC 6666).
+const FIRST_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0);
+/// Number of host bits of a handle.
+const HOST_BITS: u8 = 8;
+/// Number of possible handles of a family: the subnets with [`HOST_BITS`] in a /5 of IPv4.
+const HANDLE_COUNT: u32 = 1 << 19;
 /// Maximum time for the sync loop to find the network of a handle.
 const NAME_TIMEOUT: Duration = Duration::from_secs(6);
 /// Cure for a handle without a network. Compose would drop the aliases of containers that survive their network.
@@ -30,12 +39,14 @@ pub(super) fn create(daemon: &Daemon, member: &Member, family: Family) -> Option
         return None;
     }
 
-    // No host routes 240.0.0.0/5 (RFC 1112) or 100::/64 (RFC 6666).
-    let number = rand::random_range(0..1_u32 << 19) << 8;
+    let offset = rand::random_range(0..HANDLE_COUNT) << HOST_BITS;
     let handle = match family {
-        Family::V4 => IpNet::new_assert(Ipv4Addr::from_bits(240 << 24 | number).into(), 24),
-        Family::V6 => IpNet::new_assert(Ipv6Addr::from_bits(0x100 << 112 | u128::from(number)).into(), 120),
+        Family::V4 => IpNet::new_assert(Ipv4Addr::from_bits(FIRST_V4.to_bits() | offset).into(), 32 - HOST_BITS),
+        Family::V6 => {
+            IpNet::new_assert(Ipv6Addr::from_bits(FIRST_V6.to_bits() | u128::from(offset)).into(), 128 - HOST_BITS)
+        }
     };
+
     daemon.engine.networks.handles.lock().insert(handle);
     Some(handle)
 }
@@ -54,14 +65,18 @@ pub(super) fn network(member: &Member, handle: IpNet) -> Option<NetworkId> {
 pub(super) async fn wait_network(daemon: &Daemon, member: &Member, handle: IpNet) -> Result<NetworkId, DaemonError> {
     let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| network(member, handle).is_some())).await;
 
-    network(member, handle).ok_or_else(|| {
-        let requests = daemon.engine.networks.requests.lock().clone();
-        let copy = requests.iter().find(|(_, request)| request.handles.contains(&handle.addr()));
-        let refusal = copy.and_then(|(id, _)| Some(member.undone.refused.lock().get(id)?.error.clone()));
+    network(member, handle).ok_or_else(|| no_network(daemon, member, handle))
+}
 
-        refusal.unwrap_or_else(|| {
-            let message = "Docker has created this network without a majority, which a new name or new settings need";
-            DaemonError::new(Reason::NetworkNotFound, message, CURE)
-        })
-    })
+/// Returns the error for a handle without a network: the refusal of the engine's network, if the sync loop has one.
+fn no_network(daemon: &Daemon, member: &Member, handle: IpNet) -> DaemonError {
+    let requests = daemon.engine.networks.requests.lock().clone();
+    if let Some((copy, _)) = requests.iter().find(|(_, request)| request.handles.contains(&handle.addr()))
+        && let Some(refused) = member.undone.refused.lock().get(copy)
+    {
+        return refused.error.clone();
+    }
+
+    let message = "Docker has created this network without a majority, which a new name or new settings need";
+    DaemonError::new(Reason::NetworkNotFound, message, CURE)
 }

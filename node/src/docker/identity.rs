@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::api::{Api, ApiError};
+use super::driver::connected_socket;
 use super::engine::{encoded, own_labels, read_image_labels};
 use super::listed::{self, NetworkSettings, aliases_of};
 use super::wire::{EndpointRef, none_is_empty};
@@ -40,9 +41,11 @@ struct InspectedNetwork {
     containers: BTreeMap<String, ListedEndpoint>,
 }
 
+/// Endpoint of an [`InspectedNetwork`].
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct ListedEndpoint {
+    /// Name of the container.
     name: String,
     #[serde(rename = "EndpointID")]
     id: String,
@@ -62,14 +65,14 @@ struct StoredConfig {
     hostname: String,
 }
 
-/// Writes the container of a new endpoint into the table. After a failure, the rights begin with the next look at the
+/// Writes the container of a new endpoint into the table. After a failure, the rights begin with the next scan of the
 /// engine.
 pub(super) async fn record(daemon: &Daemon, member: &Member, endpoint: &Endpoint, request: &EndpointRef) {
-    // An engine that is still starting answers no request.
-    let Some(docker) = daemon.config.docker.as_ref().filter(|_| !daemon.engine.version().is_empty()) else { return };
+    let Some(socket) = connected_socket(daemon) else { return };
 
-    let recorded = match timeout(SEARCH_TIMEOUT, find(&Api::new(&docker.socket), &daemon.engine, member, request)).await
-    {
+    let api = Api::new(socket);
+    let found = timeout(SEARCH_TIMEOUT, find(&api, &daemon.engine, member, request)).await;
+    let recorded = match found {
         Ok(Ok(Some(found))) => {
             write(member, endpoint, &request.endpoint_id, found).await.map_err(|error| error.message)
         }
@@ -77,11 +80,13 @@ pub(super) async fn record(daemon: &Daemon, member: &Member, endpoint: &Endpoint
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the engine has not answered in time".to_owned()),
     };
+
     if let Err(why) = recorded {
         warn!(endpoint = %endpoint.id, why, "a container gets its rights only after its start");
     }
 }
 
+/// Records the names and then the labels of the container with an endpoint.
 async fn write(
     member: &Member,
     endpoint: &Endpoint,
@@ -100,6 +105,7 @@ async fn write(
     Ok(())
 }
 
+/// Returns the container of an endpoint; `None` if the engine lists no container with a usable name.
 async fn find(
     api: &Api,
     engine: &EngineFacts,
@@ -119,15 +125,17 @@ async fn find(
 
     let id = container.id;
     let file = engine.root.lock().as_ref().map(|root| root.join("containers").join(&id).join("config.v2.json"));
-    let keys = [network.name, request.network_id.clone()];
-    let stored = spawn_blocking(move || stored_aliases(file?, &keys)).await.ok().flatten();
+    let network_keys = [network.name, request.network_id.clone()];
+    let stored = spawn_blocking(move || stored_aliases(file?, &network_keys)).await.ok().flatten();
     let aliases = aliases_of(&id, stored.unwrap_or_default());
 
-    let image = match ContainerLabels::concern_pontoon(&container.labels) {
-        true => read_image_labels(api, &container.image).await?,
-        false => None,
+    let image = if ContainerLabels::concern_pontoon(&container.labels) {
+        read_image_labels(api, &container.image).await?
+    } else {
+        None
     };
     let labels = own_labels(container.labels, image.as_ref(), || engine.reported_labels(&member.state(), &id));
+
     Ok(Some(RunningContainer { id, name, aliases, labels, ..RunningContainer::default() }))
 }
 

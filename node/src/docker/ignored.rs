@@ -1,5 +1,5 @@
 //! Finds the settings in the engine that have no effect. The task inspects each running container once, beside the
-//! looks, so that a warning never delays the start of a container.
+//! scans, so that a warning never delays the start of a container.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,7 @@ pub(super) struct IgnoredSettings {
 impl IgnoredSettings {
     /// Inspects the new and the changed containers of an observation, and returns all warnings.
     pub(super) async fn warnings(&mut self, engine: &Engine, observed: &Observation) -> Vec<String> {
+        // Only the running containers move back into `self`, so the others are forgotten.
         let mut before = std::mem::take(self);
 
         for container in &observed.seen.containers {
@@ -39,14 +40,17 @@ impl IgnoredSettings {
                 self.inspected.insert(container.id.clone(), container.clone());
             }
         }
+
         engine_warnings(observed, &self.settings)
     }
 
+    /// Takes the known settings of a container, unless its name or its networks have changed since the inspection.
     fn take_unchanged(&mut self, container: &SeenContainer) -> Option<ContainerSettings> {
         let old = self.inspected.get(&container.id)?;
         let is_unchanged = old.name == container.name && old.attachments == container.attachments;
 
-        self.settings.remove(&container.id).filter(|_| is_unchanged)
+        let settings = self.settings.remove(&container.id)?;
+        is_unchanged.then_some(settings)
     }
 }
 

@@ -46,43 +46,68 @@ const NAME_TIMEOUT: Duration = Duration::from_secs(4);
 /// Returns the subnet of a known network, or claims a subnet for a new network.
 pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Result<IpNet, DaemonError> {
     let member = daemon.member()?;
-    let cidr = (!request.pool.is_empty()).then(|| parse_cidr(&request.pool)).transpose()?;
-    let ip_range = (!request.sub_pool.is_empty()).then(|| parse_cidr(&request.sub_pool)).transpose()?;
+    let cidr = optional_cidr(&request.pool)?;
+    let ip_range = optional_cidr(&request.sub_pool)?;
     let family = if request.v6 { Family::V6 } else { Family::V4 };
+
     check_cluster(&member, request.options.get(CLUSTER_OPTION).map(String::as_str))?;
     if let Some(id) = request.options.get(NETWORK_OPTION) {
         return known_pool(&member, id, family, cidr).await;
     }
-    // A restarted engine requests its existing subnets again.
-    if let Some(cidr) = cidr.filter(|cidr| member.state().network_with_subnet(*cidr).is_some()) {
+
+    if let Some(cidr) = cidr
+        && needs_no_claim(daemon, &member, cidr)
+    {
         return Ok(cidr);
     }
-    if let Some(handle) = cidr.filter(|cidr| handles::contains(daemon, &member, *cidr)) {
-        return Ok(handle);
-    }
-    // The cluster can remove a network while this daemon creates its copy. A claim would block the successor.
-    if let Some(cidr) = cidr.filter(|cidr| daemon.engine.networks.creating(*cidr).is_some()) {
-        return Ok(cidr);
-    }
+
     // Restarted engines also request networks of earlier versions, with other options. Such networks are handled above.
     if let Some(unknown) = request.options.keys().find(|name| name.as_str() != CLUSTER_OPTION) {
         let message = format!("the IPAM driver {DRIVER} has no option {unknown:?}");
         return Err(DaemonError::new(Reason::InvalidName, message, "omit --ipam-opt"));
     }
 
-    let handle = || cidr.is_none_or(is_size).then(|| handles::create(daemon, &member, family)).flatten();
-    if let Some(handle) = daemon.engine.silence.lasts().then(handle).flatten() {
+    // Without a majority, a handle can stand in for a subnet that the cluster would choose.
+    let is_automatic = cidr.is_none_or(is_size);
+    if daemon.engine.quorum.is_lost()
+        && is_automatic
+        && let Some(handle) = handles::create(daemon, &member, family)
+    {
         return Ok(handle);
     }
+
     match claim(daemon, &member, ClaimSubnet { node: member.node(), family, cidr, ip_range }).await {
         Err(error) if error.is_unwritten() => {
+            if is_automatic && let Some(handle) = handles::create(daemon, &member, family) {
+                daemon.engine.quorum.mark_lost();
+                return Ok(handle);
+            }
+
             let message = format!("a new network needs a majority: {}", error.message);
-            handle().inspect(|_| daemon.engine.silence.begin()).ok_or(DaemonError { message, ..error })
+            Err(DaemonError { message, ..error })
         }
         claimed => claimed,
     }
 }
 
+/// Parses a subnet of a request; `None` for an empty field.
+fn optional_cidr(text: &str) -> Result<Option<IpNet>, DaemonError> {
+    if text.is_empty() { Ok(None) } else { parse_cidr(text).map(Some) }
+}
+
+/// Returns whether the engine gets a requested subnet without a write.
+fn needs_no_claim(daemon: &Daemon, member: &Member, cidr: IpNet) -> bool {
+    // A restarted engine requests its existing subnets again.
+    let has_network = member.state().network_with_subnet(cidr).is_some();
+    if has_network || handles::contains(daemon, member, cidr) {
+        return true;
+    }
+
+    // The cluster can remove a network while this daemon creates its copy. A claim would block the successor.
+    daemon.engine.networks.creating(cidr).is_some()
+}
+
+/// Claims a subnet through the log.
 async fn claim(daemon: &Daemon, member: &Member, wanted: ClaimSubnet) -> Result<IpNet, DaemonError> {
     // Report the current routes first. The engine would reject a subnet that overlaps a route, and request another
     // subnet.
@@ -95,10 +120,15 @@ async fn claim(daemon: &Daemon, member: &Member, wanted: ClaimSubnet) -> Result<
             Ok(claim.cidr)
         }
         Ok(other) => Err(DaemonError::unexpected(&other)),
-        Err(error) => match cidr.filter(|_| error.is(Reason::SubnetOverlap)) {
-            Some(cidr) if becomes_a_network(member, cidr).await => Ok(cidr),
-            _ => Err(for_docker(error)),
-        },
+        Err(error) => {
+            if let Some(cidr) = cidr
+                && error.is(Reason::SubnetOverlap)
+                && becomes_a_network(member, cidr).await
+            {
+                return Ok(cidr);
+            }
+            Err(for_docker(error))
+        }
     }
 }
 
@@ -108,8 +138,8 @@ fn for_docker(error: DaemonError) -> DaemonError {
     if error.is(Reason::RouteOverlap) { DaemonError { hint: hint.to_owned(), ..error } } else { error }
 }
 
-/// Returns whether a network has a subnet. Waits while the subnet is claimed: another engine may be creating the network
-/// that this engine is about to create.
+/// Returns whether a network has a subnet. Waits while the subnet is claimed: another engine may be creating the
+/// network that this engine is about to create.
 async fn becomes_a_network(member: &Member, cidr: IpNet) -> bool {
     let is_claimed = || member.state().claims.contains_key(&cidr);
     let _ = timeout(CLAIM_TIMEOUT, member.changes().wait_for(|_| !is_claimed())).await;
@@ -118,12 +148,15 @@ async fn becomes_a_network(member: &Member, cidr: IpNet) -> bool {
 
 /// Reports the current routes, name servers and pools of this host, before the cluster chooses a subnet.
 pub(crate) async fn report_host(daemon: &Daemon, member: &Member) -> Result<(), DaemonError> {
-    let known = || member.reconciler.status().borrow().facts.clone();
-    let (now, before) = (facts_now(member, daemon.config.names()).await?, known());
+    let facts_of_last_pass = || member.reconciler.status().borrow().facts.clone();
+
+    let now = facts_now(member, daemon.config.names()).await?;
+    let before = facts_of_last_pass();
     if now.routes != before.routes || now.addresses != before.addresses {
         member.reconciler.pass_now().await?;
     }
-    let mut facts = known();
+
+    let mut facts = facts_of_last_pass();
     let engine = ForeignSubnets::of(daemon).describe(member, &mut facts);
     report::report(member, &facts, &engine, daemon.config.egress_subnet).await
 }
@@ -132,8 +165,10 @@ pub(crate) async fn report_host(daemon: &Daemon, member: &Member) -> Result<(), 
 pub(super) async fn facts_now(member: &Member, names: KernelNames) -> Result<HostFacts, DaemonError> {
     let before = member.reconciler.status().borrow().facts.clone();
     let vtep = member.state().nodes.get(&member.node()).map(|node| node.data_addr);
-    let look = tokio::task::spawn_blocking(move || kernel::facts_now(&names, &before, vtep));
-    look.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())).map_err(|error| {
+
+    let gathered = tokio::task::spawn_blocking(move || kernel::facts_now(&names, &before, vtep)).await;
+    let facts = gathered.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+    facts.map_err(|error| {
         let message = format!("cannot list the routes of this host: {error}");
         DaemonError::new(ErrorKind::Kernel, message, "run pontoon doctor to examine the host")
     })
@@ -153,15 +188,19 @@ pub(super) fn pool(cidr: IpNet) -> Value {
 async fn known_pool(member: &Member, id: &str, family: Family, cidr: Option<IpNet>) -> Result<IpNet, DaemonError> {
     let network = network_of_option(member, id).await?;
     let subnet = network.subnets.iter().find(|subnet| Family::of(subnet.cidr.addr()) == family);
-    match subnet.filter(|subnet| cidr.is_none_or(|cidr| subnet.cidr == cidr)) {
-        Some(subnet) => Ok(subnet.cidr),
-        None => {
-            let has: Vec<String> = network.subnets.iter().map(|subnet| subnet.cidr.to_string()).collect();
-            let requested = cidr.map_or_else(|| format!("{family:?} subnet"), |cidr| format!("subnet {cidr}"));
-            let message = format!("network {} has no {requested}: its subnets are {}", network.name, has.join(", "));
-            Err(DaemonError::new(Reason::InvalidSubnet, message, "omit --subnet, or omit the option pontoon.network"))
-        }
+    if let Some(subnet) = subnet
+        && cidr.is_none_or(|cidr| subnet.cidr == cidr)
+    {
+        return Ok(subnet.cidr);
     }
+
+    let existing: Vec<String> = network.subnets.iter().map(|subnet| subnet.cidr.to_string()).collect();
+    let requested = match cidr {
+        Some(cidr) => format!("subnet {cidr}"),
+        None => format!("{family:?} subnet"),
+    };
+    let message = format!("network {} has no {requested}: its subnets are {}", network.name, existing.join(", "));
+    Err(DaemonError::new(Reason::InvalidSubnet, message, "omit --subnet, or omit the option pontoon.network"))
 }
 
 /// Returns the network with the id from an option. Refreshes the local state if the network is unknown.
@@ -171,6 +210,7 @@ pub(super) async fn network_of_option(member: &Member, id: &str) -> Result<Netwo
     if let Some(network) = known() {
         return Ok(network);
     }
+
     member.refresh().await?;
     known().ok_or_else(|| {
         let message = format!("no network has the id {id:?} of the option {NETWORK_OPTION}");
@@ -195,33 +235,48 @@ pub(super) async fn release_pool(daemon: &Daemon, request: ReleasePool) -> Resul
     if member.state().network_with_subnet(cidr).is_some() {
         return Ok(());
     }
+
     let release = member.propose(Command::ReleaseClaim { node: member.node(), cidr }, None);
-    daemon.engine.silence.unless(release).await.map(drop)
+    daemon.engine.quorum.unless_lost(release).await?;
+    Ok(())
 }
 
 /// Owner of a pool.
 enum Owner {
     Network(NetworkId),
+    /// A network that an engine is still creating.
     Claim,
 }
 
-fn owner(member: &Member, cidr: IpNet) -> Option<Owner> {
+/// Returns the owner of a pool in the local state.
+fn owner_of(member: &Member, cidr: IpNet) -> Option<Owner> {
     let state = member.state();
-    let network = state.network_with_subnet(cidr).map(|network| Owner::Network(network.id));
-    network.or_else(|| state.claims.contains_key(&cidr).then_some(Owner::Claim))
+    if let Some(network) = state.network_with_subnet(cidr) {
+        return Some(Owner::Network(network.id));
+    }
+    state.claims.contains_key(&cidr).then_some(Owner::Claim)
 }
 
 /// Returns an address for an engine: the gateway, an address reserved for a name, or an address for an endpoint.
 pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Result<Value, DaemonError> {
     let member = daemon.member()?;
     let mut cidr = parse_cidr(&request.pool_id)?;
-    let wanted = (!request.address.is_empty()).then(|| parse_address(&request.address)).transpose()?;
-    // A network can have an IPv4 and an IPv6 subnet. The address must be in the requested subnet.
-    let wanted = wanted.map(|wanted| inside(cidr, wanted)).transpose()?;
+    let wanted = if request.address.is_empty() {
+        None
+    } else {
+        // A network can have an IPv4 and an IPv6 subnet. The address must be in the requested subnet.
+        Some(inside(cidr, parse_address(&request.address)?)?)
+    };
     let is_gateway = request.options.get(ADDRESS_TYPE).is_some_and(|kind| kind == GATEWAY);
-    let owner = match owner(&member, cidr) {
+
+    let owner = match owner_of(&member, cidr) {
         Some(owner) => Some(owner),
-        None if !handles::contains(daemon, &member, cidr) => member.refresh().await.map(|()| owner(&member, cidr))?,
+        None if !handles::contains(daemon, &member, cidr) => {
+            // The local state may be behind the log.
+            member.refresh().await?;
+            owner_of(&member, cidr)
+        }
+        // The pool is a handle. The engine requests the gateway before the sync loop can find the handle's network.
         None if is_gateway => Some(Owner::Claim),
         None => Some(Owner::Network(handles::wait_network(daemon, &member, cidr).await?)),
     };
@@ -231,11 +286,16 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
         Some(Owner::Network(id)) if is_gateway => gateway(&member, id, cidr, wanted)?,
         Some(Owner::Network(id)) => {
             let name = request.options.get(CONTAINER_NAME).map(String::as_str).filter(|name| is_name(name));
-            let (network, family) = (wait_named(&member, id).await?, Family::of(cidr.addr()));
+            let network = wait_named(&member, id).await?;
+            let family = Family::of(cidr.addr());
+
+            // The pool may be a handle or the subnet of a placeholder. The answer needs the network's real subnet.
             cidr = subnet_of(&member, network, family).ok_or_else(|| no_pool(cidr))?;
-            match member.has_table() {
-                true => Starting { daemon, member: &member, network }.address(family, wanted, name).await?,
-                false => legacy::hold(daemon, &member, network, family, wanted, name).await?,
+
+            if member.has_table() {
+                Starting { daemon, member: &member, network }.address(family, wanted, name).await?
+            } else {
+                legacy::hold(daemon, &member, network, family, wanted, name).await?
             }
         }
         // Only a container needs any address. No request of the network driver has made the claim a network.
@@ -246,20 +306,19 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
         }
         // The engine is still creating the network, so there is nothing to record here. The creation of the network
         // also reserves this address.
-        Some(Owner::Claim) => wanted.map_or_else(|| first_host(cidr), Ok)?,
+        Some(Owner::Claim) => match wanted {
+            Some(wanted) => wanted,
+            None => first_host(cidr)?,
+        },
     };
+
     Ok(address_in(cidr, address))
 }
 
 fn subnet_of(member: &Member, network: NetworkId, family: Family) -> Option<IpNet> {
     let state = member.state();
-    state
-        .networks
-        .get(&network)?
-        .subnets
-        .iter()
-        .map(|subnet| subnet.cidr)
-        .find(|cidr| Family::of(cidr.addr()) == family)
+    let subnets = &state.networks.get(&network)?.subnets;
+    subnets.iter().map(|subnet| subnet.cidr).find(|cidr| Family::of(cidr.addr()) == family)
 }
 
 /// Returns the cure for a network with only one of the two drivers. `options`: further options of the command.
@@ -280,18 +339,22 @@ fn first_host(cidr: IpNet) -> Result<IpAddr, DaemonError> {
     cidr.hosts().find(|host| *host != cidr.network()).ok_or_else(|| no_pool(cidr))
 }
 
+/// Returns the address, or an error if the address is outside the subnet.
 fn inside(cidr: IpNet, wanted: IpAddr) -> Result<IpAddr, DaemonError> {
     if cidr.contains(&wanted) {
         return Ok(wanted);
     }
+
     let message = format!("address {wanted} is not in subnet {cidr}");
     Err(DaemonError::new(Reason::InvalidAddress, message, format!("use a host address of {cidr}")))
 }
 
+/// Returns the gateway of an existing subnet, or an error if the request names another gateway.
 fn gateway(member: &Member, id: NetworkId, cidr: IpNet, wanted: Option<IpAddr>) -> Result<IpAddr, DaemonError> {
     let state = member.state();
     let network = state.networks.get(&id).ok_or_else(|| no_pool(cidr))?;
     let subnet = network.subnets.iter().find(|subnet| subnet.cidr == cidr).ok_or_else(|| no_pool(cidr))?;
+
     match wanted {
         Some(wanted) if wanted != subnet.gateway => {
             let message = format!(
@@ -307,27 +370,19 @@ fn gateway(member: &Member, id: NetworkId, cidr: IpNet, wanted: Option<IpAddr>) 
 /// Waits until a network has its final name. Until then no endpoint gets an address, because another network may get
 /// the name first. Returns the network, or the equal network that got the name.
 pub(super) async fn wait_named(member: &Member, network: NetworkId) -> Result<NetworkId, DaemonError> {
-    let (end, mut applied) = (Instant::now() + NAME_TIMEOUT, member.changes());
-    let named = || {
-        let state = member.state();
-        let network = state.networks.get(&network)?;
-        Some(if network.provisional { stands_for(&state, network).map(|twin| twin.id) } else { Some(network.id) })
-    };
+    let end = Instant::now() + NAME_TIMEOUT;
+    let mut applied = member.changes();
+
     loop {
-        match named() {
-            Some(Some(network)) => return Ok(network),
-            Some(None) => {}
-            None => {
-                let message = "the network was removed: another network has the same name, or the engine did not \
-                               complete the creation";
-                let hint = "try again: the other network may be ready now";
-                return Err(DaemonError::new(Reason::NetworkNotFound, message, hint));
-            }
+        if let Some(named) = named_network(member, network)? {
+            return Ok(named);
         }
+
         if timeout_at(end, applied.changed()).await.is_err() {
             if let Some(refusal) = member.undone.refusal_of(network) {
                 return Err(refusal);
             }
+
             let message = format!(
                 "the engine has not reported the name of network {network} within {} s",
                 NAME_TIMEOUT.as_secs()
@@ -338,20 +393,42 @@ pub(super) async fn wait_named(member: &Member, network: NetworkId) -> Result<Ne
     }
 }
 
+/// Returns the network if its name is final, or the network that a placeholder stands for. `None`: no name yet.
+fn named_network(member: &Member, id: NetworkId) -> Result<Option<NetworkId>, DaemonError> {
+    let state = member.state();
+    let Some(network) = state.networks.get(&id) else {
+        let message = "the network was removed: another network has the same name, or the engine did not complete the \
+                       creation";
+        let hint = "try again: the other network may be ready now";
+        return Err(DaemonError::new(Reason::NetworkNotFound, message, hint));
+    };
+
+    if network.provisional { Ok(stands_for(&state, network).map(|named| named.id)) } else { Ok(Some(network.id)) }
+}
+
 /// Releases an address that has no endpoint yet. The address of an endpoint stays leased: the engine also sends this
 /// request after another container failed to get the address.
 pub(super) async fn release_address(daemon: &Daemon, request: PoolAddress) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
-    let (cidr, address) = (parse_cidr(&request.pool_id)?, parse_address(&request.address)?);
-    let network = handles::network(&member, cidr).or_else(|| {
-        let state = member.state();
-        let network = state.network_with_subnet(cidr).map(|network| stands_for(&state, network).unwrap_or(network))?;
-        (!network.provisional).then_some(network.id)
-    });
+    let cidr = parse_cidr(&request.pool_id)?;
+    let address = parse_address(&request.address)?;
+    let Some(network) = network_of_pool(&member, cidr) else { return Ok(()) };
 
-    match network {
-        None => Ok(()),
-        Some(network) if member.has_table() => member.record(network, Event::Declined(address)).await.map(drop),
-        Some(network) => legacy::release(daemon, &member, network, address).await,
+    if !member.has_table() {
+        return legacy::release(daemon, &member, network, address).await;
     }
+    member.record(network, Event::Declined(address)).await?;
+    Ok(())
+}
+
+/// Returns the network that gives out the addresses of a pool; `None` if no network with a final name does.
+fn network_of_pool(member: &Member, cidr: IpNet) -> Option<NetworkId> {
+    if let Some(network) = handles::network(member, cidr) {
+        return Some(network);
+    }
+
+    let state = member.state();
+    let network = state.network_with_subnet(cidr)?;
+    let network = stands_for(&state, network).unwrap_or(network);
+    (!network.provisional).then_some(network.id)
 }

@@ -18,7 +18,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// networks that the engine had according to the cluster.
 pub(crate) async fn clean_up(socket: &Path, known: &[String]) -> Vec<String> {
     let why = match timeout(CLEANUP_TIMEOUT, remove_all(socket)).await {
-        Ok(Ok(left)) => return left,
+        Ok(Ok(problems)) => return problems,
+        // The host has no engine, and the cluster knows no network in one.
         Ok(Err(_)) if known.is_empty() && !socket.exists() => return Vec::new(),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!(
@@ -27,24 +28,28 @@ pub(crate) async fn clean_up(socket: &Path, known: &[String]) -> Vec<String> {
             CLEANUP_TIMEOUT.as_secs()
         ),
     };
-    let left = format!("{why}; {}", left_behind(known));
-    warn!("{left}");
-    vec![left]
+
+    let problem = format!("{why}; {}", left_behind(known));
+    warn!("{problem}");
+    vec![problem]
 }
 
+/// Removes each network of the cluster that the engine can do without. Returns the problems.
 async fn remove_all(socket: &Path) -> Result<Vec<String>, EngineError> {
     let engine = Engine::connect(socket).await?;
     let planned = leaving(&engine.observe().await?);
-    let mut left = planned.problems;
+
+    let mut problems = planned.problems;
     for step in planned.steps {
         let EngineStep::Remove { id, name, .. } = step else { continue };
         match engine.remove(&id, &name).await {
             Ok(()) => info!(name, "removed a network from the engine, because this node has left its cluster"),
-            Err(error) => left.push(format!("{error}; run {}", ShellCommand::new("docker network rm").arg(&name))),
+            Err(error) => problems.push(format!("{error}; run {}", ShellCommand::new("docker network rm").arg(&name))),
         }
     }
-    for what in &left {
-        warn!("{what}");
+
+    for problem in &problems {
+        warn!("{problem}");
     }
-    Ok(left)
+    Ok(problems)
 }

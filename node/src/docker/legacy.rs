@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 use self::rebind::{rebind, waiting};
-use super::address_wait::Patience;
+use super::address_wait::AddressWait;
 use crate::daemon::Daemon;
 use crate::engine::{CLUSTER_TIMEOUT, EngineFacts};
 use crate::error::DaemonError;
@@ -50,9 +50,11 @@ pub(super) async fn migrate(member: &Member, engine: &EngineFacts) {
             }
         }
     }
+
     member.own.services.set_notes(NOTES, []);
 }
 
+/// Creates the table. Returns false if the log still lacks a start or a stop.
 async fn try_to_migrate(member: &Member, engine: &EngineFacts) -> Result<bool, DaemonError> {
     // Without a majority, the engine's requests must not wait for the lock below.
     member.refresh().await?;
@@ -62,7 +64,9 @@ async fn try_to_migrate(member: &Member, engine: &EngineFacts) -> Result<bool, D
     if !member.own.journal.rebound().is_empty() || !member.own.ending().is_empty() {
         return Ok(false);
     }
-    member.create_table().await.map(|()| true)
+
+    member.create_table().await?;
+    Ok(true)
 }
 
 /// Returns the address for a container.
@@ -75,46 +79,60 @@ pub(super) async fn hold(
     name: Option<&str>,
 ) -> Result<IpAddr, DaemonError> {
     let starts = &daemon.engine.starts;
+
     // A restarted engine requests the addresses of its running containers again.
     if address.is_none() {
         check_port(&member.view(), network, member.node())?;
     }
+
     let needs_name = name.is_none() && name_decides(&member.state(), member.node(), network, address);
     let fresh = if needs_name { starts.wait_fresh().await } else { starts.fresh() };
     let has_fresh = fresh.as_ref().is_some_and(|fresh| fresh.is_recent);
+
+    // A container that starts again gets the address of its stopped endpoint.
     let request = AddressRequest { network, family, address, name, has_fresh };
-    if let Some(had) = waiting(member, starts, |waiting| waiting.address_for(request)) {
-        starts.hand(network, had);
-        return Ok(had);
+    if let Some(previous) = waiting(member, starts, |waiting| waiting.address_for(request)) {
+        starts.hand(network, previous);
+        return Ok(previous);
     }
-    let stopped = || address.is_none().then(|| likeliest(&member.state(), member.node(), network)).flatten();
-    let fresh = fresh.map(|fresh| fresh.name);
-    let name = name.map(str::to_owned).or(fresh).or_else(stopped).unwrap_or_default();
-    if let Some(own) = address.filter(|address| may_have_again(&member.view(), member.node(), network, *address, &name))
+
+    // Before version 29, an engine does not name the container: assume a new one, else the one that stopped last.
+    let name = match (name, fresh) {
+        (Some(name), _) => name.to_owned(),
+        (None, Some(fresh)) => fresh.name,
+        (None, None) if address.is_none() => likeliest(&member.state(), member.node(), network).unwrap_or_default(),
+        (None, None) => String::new(),
+    };
+    if let Some(own) = address
+        && may_have_again(&member.view(), member.node(), network, own, &name)
     {
         return Ok(own);
     }
+
     // An engine creates the endpoints of a network one after the other (moby: `networkLocker`), so no other request
     // chooses the same spare.
-    let spare = || {
-        let spare = waiting(member, starts, |waiting| waiting.spare_address(request, &name));
-        spare.inspect(|spare| starts.hand(network, *spare))
+    let take_spare = || {
+        let spare = waiting(member, starts, |waiting| waiting.spare_address(request, &name))?;
+        starts.hand(network, spare);
+        Some(spare)
     };
+
     // A container gets its last address again, as long as the cluster answers.
     let had_address = member.state().has_released(network, member.node(), &name);
-    if (!had_address || daemon.engine.silence.lasts())
-        && let Some(spare) = spare()
+    if (!had_address || daemon.engine.quorum.is_lost())
+        && let Some(spare) = take_spare()
     {
         return Ok(spare);
     }
+
     debug!(%network, ?address, name, "an engine requests an address");
     let wanted = HoldAddress { network, node: member.node(), family, address, name: name.clone() };
-    match hold_once_cooled(member, wanted, daemon.engine.silence.timeout(WRITE_DEADLINE)).await {
+    match hold_once_cooled(member, wanted, daemon.engine.quorum.timeout(WRITE_DEADLINE)).await {
         Ok(Outcome::Lease(lease)) => Ok(lease.address),
         Ok(other) => Err(DaemonError::unexpected(&other)),
         Err(error) if error.is_unanswered() => {
-            daemon.engine.silence.begin();
-            spare().ok_or(error)
+            daemon.engine.quorum.mark_lost();
+            take_spare().ok_or(error)
         }
         Err(error) => Err(error),
     }
@@ -138,13 +156,14 @@ async fn hold_reserved(
 
 /// Holds an address, and waits if the address will be free soon.
 async fn hold_once_cooled(member: &Member, wanted: HoldAddress, timeout: Duration) -> Result<Outcome, DaemonError> {
-    let mut patience = Patience::new();
+    let mut address_wait = AddressWait::new();
+
     loop {
         let requested = (wanted.network, wanted.address.as_slice());
         let command = Command::HoldAddress(wanted.clone());
 
         match member.propose_with_addresses(Instant::now() + timeout, requested, command, None).await {
-            Err(error) => patience.wait(member, &wanted, error).await?,
+            Err(error) => address_wait.wait(member, &wanted, error).await?,
             held => return held,
         }
     }
@@ -158,6 +177,7 @@ pub(super) async fn release(
     address: IpAddr,
 ) -> Result<(), DaemonError> {
     daemon.engine.starts.take_back(network, address);
+
     let lease = member.state().leases.get(&(network, address)).cloned();
     let Some(lease) = lease.filter(|lease| lease.held_for() == Some(member.node())) else { return Ok(()) };
 
@@ -175,23 +195,27 @@ pub(super) async fn start(
     start: Start,
 ) -> Result<Endpoint, DaemonError> {
     let starts = &daemon.engine.starts;
-    let had = waiting(member, starts, |waiting| waiting.with_addresses(network, &start.addresses).cloned());
+    let unused = waiting(member, starts, |waiting| waiting.with_addresses(network, &start.addresses).cloned());
 
-    let endpoint = match had {
+    let endpoint = match unused {
         None => create(daemon, member, network, start).await?,
-        Some(had) => match rebind((member, &daemon.engine.silence), &had, &start.engine_id, start.mac).await {
+        Some(unused) => match rebind(member, &daemon.engine.quorum, &unused, &start.engine_id, start.mac).await {
             // The endpoint has ended. A new endpoint on this node may use the cooling addresses at once.
             Err(error) if error.is(Reason::EndpointNotFound) => create(daemon, member, network, start).await?,
             rebound => rebound?,
         },
     };
 
-    endpoint.addresses.iter().for_each(|address| starts.take_back(network, *address));
+    for address in &endpoint.addresses {
+        starts.take_back(network, *address);
+    }
     Ok(endpoint)
 }
 
+/// Creates a new endpoint through the log.
 async fn create(daemon: &Daemon, member: &Member, network: NetworkId, start: Start) -> Result<Endpoint, DaemonError> {
     hold_reserved(daemon, member, network, &start.addresses).await?;
+
     let command = Command::CreateEndpoint(CreateEndpoint {
         network,
         node: member.node(),
@@ -217,12 +241,16 @@ pub(super) async fn stop(daemon: &Daemon, member: &Member, endpoint: &Endpoint) 
     // If the endpoint was reused without a majority, only the journal has the reuse. Remove the journal entry, so that
     // the endpoint is stopped again.
     member.own.journal.settle(endpoint.id, endpoint.engine_id.as_deref().unwrap_or_default()).await?;
-    let endpoints = [(endpoint.id, endpoint.epoch)];
+
     if member.own.is_left(endpoint.id, endpoint.epoch) {
-        return Ok(member.reconciler.pass_for([endpoint.id]).await.map(drop)?);
+        member.reconciler.pass_for([endpoint.id]).await?;
+        return Ok(());
     }
-    let (by, origin) = (Instant::now() + CLUSTER_TIMEOUT, Origin::engine());
-    match daemon.engine.silence.unless(attach::end_until(by, member, &endpoints, Some(&origin))).await {
+
+    let endpoints = [(endpoint.id, endpoint.epoch)];
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
+    let origin = Origin::engine();
+    match daemon.engine.quorum.unless_lost(attach::end_until(deadline, member, &endpoints, Some(&origin))).await {
         // A container must be able to stop without a majority.
         Err(error) if error.is_unanswered() => attach::end_later(member, &endpoints).await,
         result => result,

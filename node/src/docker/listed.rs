@@ -1,5 +1,5 @@
-//! Objects of the engine's API. Only the fields that Pontoon needs are read, and keywords are plain text: an unusual value
-//! of one container must not make the whole list unreadable.
+//! Objects of the engine's API. Only the fields that Pontoon needs are read, and keywords are plain text: an unusual
+//! value of one container must not make the whole list unreadable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,6 +21,13 @@ use serde_json::Value;
 use super::ports::{exposed, published};
 use super::wire::none_is_empty;
 use super::{CLUSTER_LABEL, CLUSTER_OPTION, DRIVER, NETWORK_LABEL, NETWORK_OPTION};
+
+/// Number of `SIGRTMIN` in the engine (moby: sys/signal).
+const SIGRTMIN: i32 = 34;
+/// Number of `SIGRTMAX` in the engine.
+const SIGRTMAX: i32 = 64;
+/// Maximum length of an alias that the cluster accepts, in bytes.
+const MAX_ALIAS_BYTES: usize = 255;
 
 /// `GET /version`.
 #[derive(Debug, Default, Deserialize)]
@@ -202,9 +209,21 @@ pub(super) struct Config {
 fn signal_number(text: &str) -> i32 {
     let name = text.to_ascii_uppercase();
     let name = name.trim_start_matches("SIG");
-    let offset = |base, from: i32| name.strip_prefix(base).map(|rest| from + i32::from(rest.parse().unwrap_or(0_i8)));
-    let named = format!("SIG{name}").parse::<Signal>().ok().map(|signal| signal as i32);
-    name.parse().ok().or(named).or(offset("RTMIN", 34)).or(offset("RTMAX", 64)).unwrap_or(libc::SIGTERM)
+
+    if let Ok(number) = name.parse() {
+        return number;
+    }
+    if let Ok(signal) = format!("SIG{name}").parse::<Signal>() {
+        return signal as i32;
+    }
+    for (prefix, base) in [("RTMIN", SIGRTMIN), ("RTMAX", SIGRTMAX)] {
+        if let Some(offset) = name.strip_prefix(prefix) {
+            return base + i32::from(offset.parse().unwrap_or(0_i8));
+        }
+    }
+
+    // The engine stops a container without a stop signal with SIGTERM.
+    libc::SIGTERM
 }
 
 /// State of a container.
@@ -291,12 +310,15 @@ impl From<Network> for SeenNetwork {
     fn from(found: Network) -> Self {
         let Network { id, name, driver, attachable, ipam, mut options, mut labels, .. } = found;
         let mut ipam_options = ipam.options;
+
         // Earlier versions stored the ids of the network and the cluster in options instead of labels.
         let mut take = |label: &str, option: &str| {
-            let among = [labels.remove(label), options.remove(option), ipam_options.remove(option)];
-            among.into_iter().flatten().next()
+            let values = [labels.remove(label), options.remove(option), ipam_options.remove(option)];
+            values.into_iter().flatten().next()
         };
-        let (made_for, cluster) = (take(NETWORK_LABEL, NETWORK_OPTION), take(CLUSTER_LABEL, CLUSTER_OPTION));
+        let made_for = take(NETWORK_LABEL, NETWORK_OPTION);
+        let cluster = take(CLUSTER_LABEL, CLUSTER_OPTION);
+
         let subnets = ipam.config.into_iter().map(|config| WrittenSubnet {
             subnet: config.subnet,
             ip_range: config.ip_range,
@@ -304,6 +326,7 @@ impl From<Network> for SeenNetwork {
             gateway: config.gateway.split('/').next().unwrap_or_default().to_owned(),
             aux_addresses: config.auxiliary_addresses,
         });
+
         Self {
             made_for: made_for.and_then(|id| id.parse().ok()).map(NetworkId),
             cluster: cluster.and_then(|id| id.parse().ok()),
@@ -319,29 +342,35 @@ impl From<Network> for SeenNetwork {
 impl Container {
     /// Returns the container without aliases and links, which the list lacks.
     pub(super) fn seen(self, networks: &[SeenNetwork]) -> SeenContainer {
-        let attachment = |(name, settings): (String, Option<EndpointSettings>)| {
-            let settings = settings.unwrap_or_default();
-            let is_given = |family: &str| settings.ipam_config[family].as_str().is_some_and(|text| !text.is_empty());
-            let fixed = is_given("IPv4Address") || is_given("IPv6Address");
-            // A container that has never run lists its networks only by name.
-            let network = if settings.network_id.is_empty() { id_of(&name, networks) } else { settings.network_id };
-            SeenAttachment { network, name, endpoint: settings.endpoint_id, fixed, ..SeenAttachment::default() }
-        };
         // The engine also lists names from links, such as `/web/db`. In addition, an engine allows longer names than the
         // cluster. One such name would make the cluster reject the whole report.
         let name = self.names.iter().filter_map(|name| name.strip_prefix('/')).find(|name| is_name(name));
         let stopped = matches!(&*self.state, "created" | "exited");
+        let connections = self.network_settings.networks.into_iter();
+
         SeenContainer {
             name: name.map_or_else(|| Endpoint::short_id(&self.id), str::to_owned),
             stopped,
             // A container in an unknown state counts as running, so that its endpoints are kept.
             idle: stopped || matches!(&*self.state, "restarting" | "removing" | "dead"),
-            attachments: self.network_settings.networks.into_iter().map(attachment).collect(),
+            attachments: connections
+                .map(|(name, settings)| attachment(name, settings.unwrap_or_default(), networks))
+                .collect(),
             service: HealthAndPorts { health: health(&self.status), ports: exposed(&self.ports) },
             ports: published(self.ports),
             id: self.id,
         }
     }
+}
+
+/// Converts a container's connection to the network with a name.
+fn attachment(name: String, settings: EndpointSettings, networks: &[SeenNetwork]) -> SeenAttachment {
+    let is_given = |family: &str| settings.ipam_config[family].as_str().is_some_and(|text| !text.is_empty());
+    let fixed = is_given("IPv4Address") || is_given("IPv6Address");
+
+    // A container that has never run lists its networks only by name.
+    let network = if settings.network_id.is_empty() { id_of(&name, networks) } else { settings.network_id };
+    SeenAttachment { network, name, endpoint: settings.endpoint_id, fixed, ..SeenAttachment::default() }
 }
 
 /// Returns the id of the network with a name. Engines before version 25 can have several such networks, and then none.
@@ -387,23 +416,17 @@ impl Inspection {
 
     /// Returns the ports that the image and the user expose.
     pub(super) fn exposed_ports(&self) -> BTreeSet<(Protocol, u16)> {
-        let ports = self.config.exposed_ports.keys().filter_map(|port| {
-            let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
-            Some(Port {
-                private_port: number.parse().ok()?,
-                protocol: protocol.to_ascii_lowercase(),
-                ..Port::default()
-            })
-        });
-
-        exposed(&ports.collect::<Vec<_>>())
+        let ports: Vec<Port> = self.config.exposed_ports.keys().filter_map(|text| parse_port(text)).collect();
+        exposed(&ports)
     }
 
+    /// Returns the aliases and the further DNS names of an endpoint, without the name of the container.
     fn given_aliases(&self, endpoint: &EndpointSettings) -> Vec<String> {
         let further = endpoint.dns_names.iter().filter(|name| self.name.strip_prefix('/') != Some(name));
         endpoint.aliases.iter().chain(further).cloned().collect()
     }
 
+    /// Returns the aliases of an endpoint that the cluster cannot store.
     fn lost_aliases(&self, endpoint: &EndpointSettings) -> Vec<String> {
         let mut aliases = self.given_aliases(endpoint);
         let kept = aliases_of(&self.id, aliases.clone());
@@ -413,13 +436,15 @@ impl Inspection {
         aliases
     }
 
-    /// Adds the aliases and links to an endpoint of the container, and returns the endpoint's other facts. Returns `None`
-    /// if the container no longer has the endpoint.
-    pub(super) fn complete(&self, on: &mut SeenAttachment) -> Option<Inspected> {
-        let mut all = self.network_settings.networks.values().flatten();
-        let settings = all.find(|settings| settings.endpoint_id == on.endpoint)?;
-        on.aliases = aliases_of(&self.id, self.given_aliases(settings));
-        on.links = links_of(&settings.links);
+    /// Adds the aliases and links to an endpoint of the container, and returns the endpoint's other facts. Returns
+    /// `None` if the container no longer has the endpoint.
+    pub(super) fn complete(&self, attachment: &mut SeenAttachment) -> Option<Inspected> {
+        let mut endpoints = self.network_settings.networks.values().flatten();
+        let settings = endpoints.find(|settings| settings.endpoint_id == attachment.endpoint)?;
+
+        attachment.aliases = aliases_of(&self.id, self.given_aliases(settings));
+        attachment.links = links_of(&settings.links);
+
         let addresses = [(Family::V4, &settings.address), (Family::V6, &settings.address_ipv6)];
         let families = addresses.iter().filter(|(_, text)| !text.is_empty()).map(|(family, _)| *family).collect();
         Some(Inspected {
@@ -433,9 +458,17 @@ impl Inspection {
     }
 }
 
-/// Returns the health in a status such as `Up 3 minutes (healthy)`. Engines before version 29 list the health only there.
+/// Parses an exposed port such as `53/udp` or `80`.
+fn parse_port(text: &str) -> Option<Port> {
+    let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    Some(Port { private_port: number.parse().ok()?, protocol: protocol.to_ascii_lowercase(), ..Port::default() })
+}
+
+/// Returns the health in a status such as `Up 3 minutes (healthy)`. Engines before version 29 list the health only
+/// there.
 fn health(status: &str) -> Option<Health> {
-    match status.rsplit_once(" (")?.1 {
+    let (_, remark) = status.rsplit_once(" (")?;
+    match remark {
         "healthy)" => Some(Health::Healthy),
         "health: starting)" => Some(Health::Starting),
         "unhealthy)" | "Paused)" => Some(Health::Unhealthy),
@@ -448,6 +481,7 @@ pub(super) fn aliases_of(container: &str, mut aliases: Vec<String>) -> Vec<Strin
     aliases.retain(|alias| is_alias(alias) && *alias != Endpoint::short_id(container));
     aliases.sort();
     aliases.dedup();
+
     // With more aliases, the cluster would reject the report of the container.
     aliases.truncate(Endpoint::MAX_ALIASES);
     aliases
@@ -455,19 +489,24 @@ pub(super) fn aliases_of(container: &str, mut aliases: Vec<String>) -> Vec<Strin
 
 /// Returns the links of a container. A link is `NAME:ALIAS`, `NAME` or `/NAME:/ASKER/ALIAS`.
 fn links_of(links: &[String]) -> Links {
-    let parse = |link: &String| {
+    let mut names_by_alias = Links::new();
+
+    for link in links {
         let link = link.to_ascii_lowercase();
         let (name, alias) = link.split_once(':').unwrap_or((&link, &link));
         let alias = alias.rsplit('/').next().unwrap_or_default();
-        (alias.to_owned(), name.trim_start_matches('/').to_owned())
-    };
-    links.iter().map(parse).filter(|(alias, _)| !alias.is_empty()).collect()
+        if !alias.is_empty() {
+            names_by_alias.insert(alias.to_owned(), name.trim_start_matches('/').to_owned());
+        }
+    }
+
+    names_by_alias
 }
 
 /// Returns whether the cluster accepts an alias. The cluster accepts fewer aliases until every node supports the names
 /// that engines allow.
 fn is_alias(name: &str) -> bool {
-    !name.trim().is_empty() && name.len() <= 255 && !name.chars().any(char::is_control)
+    !name.trim().is_empty() && name.len() <= MAX_ALIAS_BYTES && !name.chars().any(char::is_control)
 }
 
 #[cfg(test)]

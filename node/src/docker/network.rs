@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::driver::{check_cluster, parse_address, parse_cidr};
+use super::driver::{check_cluster, connected_socket, parse_address, parse_cidr};
 use super::engine::is_pruning;
 use super::ipam::{both_drivers, network_of_option, wait_named};
 use super::wire::{self, IpamData};
@@ -46,36 +46,44 @@ const INTERNAL: &str = "com.docker.network.internal";
 pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork) -> Result<(), DaemonError> {
     let member = daemon.member()?;
     check_ipam(&request)?;
+
     let given = request.options.get(GENERIC).and_then(Value::as_object).into_iter().flatten();
     let options: &Map<String, Value> = &given.map(|(name, value)| (keyword(name), value.clone())).collect();
     if let Some(id) = options.get(NETWORK_OPTION) {
         check_cluster(&member, options.get(CLUSTER_OPTION).map(option_text).as_deref())?;
         let network = network_of_option(&member, &option_text(id)).await?;
         check_same(&request, &network)?;
-        if switch_of(options, "encrypted")? == Some(true) && !network.encrypted {
-            let encrypt = ShellCommand::new("pontoon network set").arg(&network.name).option("--encrypted", "on");
-            let hint = format!("run {encrypt}");
-            return Err(DaemonError::new(
-                Reason::EncryptionRequired,
-                format!("network {} is plain", network.name),
-                hint,
-            ));
-        }
-        if switch_of(options, "multicast")? == Some(true) {
-            network.check_multicast()?;
-        }
+        check_switches(options, &network)?;
         return report_made(&member, &network, request.network_id).await;
     }
 
+    // Invalid options fail only a user's network, and never this daemon's own copy.
     let wanted = wanted_network(&member, &request, options);
     let created = match copy_in_progress(daemon, &request) {
         Some(network) => accept_copy(daemon, &member, &request.network_id, &network, wanted.ok()),
         None => create_for_user(daemon, &member, &request.network_id, wanted?).await,
     };
-    created.inspect_err(|_| daemon.engine.networks.end_adoption(&request.network_id))?;
+    if created.is_err() {
+        daemon.engine.networks.end_adoption(&request.network_id);
+        return created;
+    }
 
     for subnet in request.subnets().flat_map(|data| parse_cidr(&data.pool)) {
         daemon.engine.networks.begin_use(subnet);
+    }
+    Ok(())
+}
+
+/// Returns an error if the options ask for encryption or multicast, and the existing network lacks the feature.
+fn check_switches(options: &Map<String, Value>, network: &Network) -> Result<(), DaemonError> {
+    if switch_of(options, "encrypted")? == Some(true) && !network.encrypted {
+        let message = format!("network {} is plain", network.name);
+        let encrypt = ShellCommand::new("pontoon network set").arg(&network.name).option("--encrypted", "on");
+        return Err(DaemonError::new(Reason::EncryptionRequired, message, format!("run {encrypt}")));
+    }
+
+    if switch_of(options, "multicast")? == Some(true) {
+        network.check_multicast()?;
     }
     Ok(())
 }
@@ -85,7 +93,8 @@ fn copy_in_progress(daemon: &Daemon, request: &wire::CreateNetwork) -> Option<Ne
     let first = parse_cidr(&request.subnets().next()?.pool).ok()?;
     let network = daemon.engine.networks.creating(first)?;
 
-    (check_same(request, &network).is_ok() && is_internal(request) == network.internal).then_some(network)
+    let fits = check_same(request, &network).is_ok() && is_internal(request) == network.internal;
+    fits.then_some(network)
 }
 
 /// Answers the request that this daemon's own copy causes. The sync loop reports the engine's id afterwards.
@@ -120,6 +129,8 @@ async fn create_for_user(
     mut wanted: CreateNetwork,
 ) -> Result<(), DaemonError> {
     let networks = &daemon.engine.networks;
+
+    // The user's own settings have neither the subnets that the cluster has chosen, nor the handles.
     let mut settings = wanted.clone();
     settings.subnets.retain(|subnet| !networks.is_chosen(subnet.cidr));
     let handles = settings.subnets.extract_if(.., |subnet| networks.handles.lock().contains(&subnet.cidr));
@@ -131,10 +142,12 @@ async fn create_for_user(
         let creation = Creation { request: &settings, labels: &Labels::new(), written: &EngineSpec::default() };
         creation.amend(&member.state(), original)?;
     }
+
     let original = original.map(|original| original.id);
     let has_handles = !handles.is_empty();
     networks.requests.lock().insert(id.to_owned(), NetworkRequest { settings, original, handles });
     if has_handles {
+        // The engine gets handles only without a majority, so a write would fail.
         return Ok(());
     }
 
@@ -145,6 +158,7 @@ async fn create_for_user(
             networks.adopt(id, original);
             return Ok(());
         }
+
         wanted.ipv6 = wanted.subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv6());
         wanted.no_ipv4 = wanted.subnets.iter().all(|subnet| subnet.cidr.addr().is_ipv6());
         wanted.vni = None;
@@ -161,7 +175,8 @@ async fn create_for_user(
     Ok(())
 }
 
-/// Returns the network that an engine has created with a requested subnet or the requested VNI, if this engine lacks it.
+/// Returns the network that an engine has created with a requested subnet or the requested VNI, if this engine lacks
+/// the network.
 async fn original_of(daemon: &Daemon, member: &Member, wanted: &CreateNetwork) -> Option<Network> {
     let original = {
         let state = member.state();
@@ -169,10 +184,16 @@ async fn original_of(daemon: &Daemon, member: &Member, wanted: &CreateNetwork) -
         let original = by_subnet.or_else(|| state.networks.values().find(|network| Some(network.vni) == wanted.vni))?;
 
         let is_missing = !daemon.engine.networks.has_copy(&state, member.node(), original.id);
-        (is_missing && original.engine.is_some()).then_some(original.id)?
+        if !is_missing || original.engine.is_none() {
+            return None;
+        }
+        original.id
     };
 
-    wait_named(member, original).await.ok().filter(|named| *named == original)?;
+    // A provisional network can lose its name to another network, and is then no original.
+    if wait_named(member, original).await.ok()? != original {
+        return None;
+    }
     member.state().networks.get(&original).cloned()
 }
 
@@ -180,14 +201,17 @@ fn is_internal(request: &wire::CreateNetwork) -> bool {
     request.options.get(INTERNAL).and_then(Value::as_bool).unwrap_or(false)
 }
 
-/// Returns the network with an id of the engine. The engine may use a new network before the sync loop has reported the id.
+/// Returns the network with an id of the engine. The engine may use a new network before the sync loop has reported the
+/// id.
 pub(super) async fn network_of_engine(daemon: &Daemon, member: &Member, id: &str) -> Option<Network> {
     let known = || member.state().network_of_engine(member.node(), id).cloned();
+
     if daemon.engine.networks.adopted(id).is_some() {
         let _ = timeout(CLUSTER_TIMEOUT, member.changes().wait_for(|_| known().is_some())).await;
     } else if known().is_none() {
         let _ = timeout(CLUSTER_TIMEOUT, daemon.engine.networks.wait_created()).await;
     }
+
     known()
 }
 
@@ -198,6 +222,7 @@ pub(super) async fn report_made(member: &Member, network: &Network, id: String) 
         let message = format!("an engine cannot create network {} with an empty id", network.name);
         return Err(DaemonError::new(Reason::InvalidName, message, "set NetworkID to the id of the network"));
     }
+
     let known = EngineNetwork { network: network.id, node: member.node(), id, containers: Vec::new() };
     member.record_copy(known, BTreeSet::new()).await
 }
@@ -208,6 +233,7 @@ fn check_ipam(request: &wire::CreateNetwork) -> Result<(), DaemonError> {
     if request.subnets().next().is_some() && request.subnets().all(|data| data.address_space == DRIVER) {
         return Ok(());
     }
+
     let families = match (request.ipv4_data.is_empty(), request.ipv6_data.is_empty()) {
         (_, true) => "",
         (false, false) => "--ipv6 ",
@@ -217,43 +243,41 @@ fn check_ipam(request: &wire::CreateNetwork) -> Result<(), DaemonError> {
     Err(DaemonError::new(Reason::InvalidSubnet, message, both_drivers(families)))
 }
 
+/// Returns an error unless the request has exactly the subnets of the network.
 fn check_same(request: &wire::CreateNetwork, network: &Network) -> Result<(), DaemonError> {
     let requested = request.subnets().map(|data| parse_cidr(&data.pool)).collect::<Result<Vec<_>, _>>()?;
     let has: Vec<_> = network.subnets.iter().map(|subnet| subnet.cidr).collect();
     if requested == has {
         return Ok(());
     }
+
     let message = format!("network {} has the subnets {has:?}, not {requested:?}", network.name);
     Err(DaemonError::new(Reason::InvalidSubnet, message, "omit the option pontoon.network to create a new network"))
 }
 
+/// Converts a request into the command for a new network.
 fn wanted_network(
     member: &Member,
     request: &wire::CreateNetwork,
     options: &Map<String, Value>,
 ) -> Result<CreateNetwork, DaemonError> {
-    let known = [DRIVER_MTU, "mtu", "vni", "encrypted", "multicast"];
-    if let Some((unknown, _)) = options.iter().find(|(name, _)| !known.contains(&name.as_str())) {
-        let message = format!("the network driver {DRIVER} has no option {unknown:?}");
-        return Err(DaemonError::new(
-            Reason::InvalidName,
-            message,
-            "use -o mtu=N, -o vni=N, -o encrypted, -o multicast, or these keys in driver_opts",
-        ));
-    }
-    let is_given = |value: &&Value| keyword(&option_text(value)) != "auto";
-    let number = |name: &str| options.get(name).filter(is_given).map(|value| number_of(name, value)).transpose();
-    let vni = number("vni")?.map(|vni| {
-        let message = format!("{vni} is not a valid VNI");
-        Vni::new(vni).ok_or_else(|| DaemonError::new(Reason::InvalidName, message, "use a number from 1 to 16777215"))
-    });
-    let reservations = request.subnets().flat_map(|data| &data.aux_addresses);
-    let reservations = reservations.map(|(name, at)| Ok((name.clone(), parse_address(&option_text(at))?)));
+    check_option_names(options)?;
+
+    let vni = number_option(options, "vni")?;
+    let subnets = request.subnets().map(wanted_subnet).collect::<Result<_, _>>()?;
+    let mtu = match number_option(options, "mtu")? {
+        Some(mtu) => Some(mtu),
+        None => number_option(options, DRIVER_MTU)?,
+    };
+    let aux_addresses = request.subnets().flat_map(|data| &data.aux_addresses);
+    let reservations = aux_addresses.map(|(name, address)| Ok((name.clone(), parse_address(&option_text(address))?)));
+
     Ok(CreateNetwork {
+        // The engine tells the name only after the creation. Until then, the network is provisional.
         name: Endpoint::short_id(&request.network_id),
-        subnets: request.subnets().map(wanted_subnet).collect::<Result<_, _>>()?,
-        mtu: number("mtu")?.map_or_else(|| number(DRIVER_MTU), |mtu| Ok(Some(mtu)))?,
-        vni: vni.transpose()?,
+        subnets,
+        mtu,
+        vni: vni.map(parse_vni).transpose()?,
         internal: is_internal(request),
         encrypted: switch_of(options, "encrypted")?,
         multicast: switch_of(options, "multicast")?.unwrap_or(false),
@@ -265,8 +289,25 @@ fn wanted_network(
     })
 }
 
+/// Returns an error for the first option that the driver does not have.
+fn check_option_names(options: &Map<String, Value>) -> Result<(), DaemonError> {
+    let known = [DRIVER_MTU, "mtu", "vni", "encrypted", "multicast"];
+    let Some(unknown) = options.keys().find(|name| !known.contains(&name.as_str())) else { return Ok(()) };
+
+    let message = format!("the network driver {DRIVER} has no option {unknown:?}");
+    let hint = "use -o mtu=N, -o vni=N, -o encrypted, -o multicast, or these keys in driver_opts";
+    Err(DaemonError::new(Reason::InvalidName, message, hint))
+}
+
+fn parse_vni(number: u32) -> Result<Vni, DaemonError> {
+    Vni::new(number).ok_or_else(|| {
+        let message = format!("{number} is not a valid VNI");
+        DaemonError::new(Reason::InvalidName, message, "use a number from 1 to 16777215")
+    })
+}
+
 fn wanted_subnet(data: &IpamData) -> Result<WantedSubnet, DaemonError> {
-    let gateway = (!data.gateway.is_empty()).then(|| parse_address(&data.gateway)).transpose()?;
+    let gateway = if data.gateway.is_empty() { None } else { Some(parse_address(&data.gateway)?) };
     Ok(WantedSubnet { cidr: parse_cidr(&data.pool)?, gateway, ip_range: None })
 }
 
@@ -278,22 +319,25 @@ fn option_text(value: &Value) -> String {
 /// Parses an option that is on or off. The option needs no value, as `encrypted` with Swarm.
 fn switch_of(options: &Map<String, Value>, name: &str) -> Result<Option<bool>, DaemonError> {
     let Some(text) = options.get(name).map(option_text) else { return Ok(None) };
-    switch(if trimmed(&text).is_empty() { "on" } else { &text }).map(Some).map_err(|_| {
+    let value = if trimmed(&text).is_empty() { "on" } else { &text };
+
+    switch(value).map(Some).map_err(|_| {
         let message = format!("the value {text:?} of the option {name} is neither true nor false");
         DaemonError::new(Reason::InvalidName, message, format!("use true or false, as in -o {name}=false"))
     })
 }
 
-fn number_of(name: &str, value: &Value) -> Result<u32, DaemonError> {
-    let text = option_text(value);
-    let wrong = || {
-        DaemonError::new(
-            Reason::InvalidName,
-            format!("the value {text:?} of the option {name} is not a number"),
-            "use a number",
-        )
-    };
-    trimmed(&text).parse().map_err(|_| wrong())
+/// Parses an option with a number; `None` if the option is missing or `auto`.
+fn number_option(options: &Map<String, Value>, name: &str) -> Result<Option<u32>, DaemonError> {
+    let Some(text) = options.get(name).map(option_text) else { return Ok(None) };
+    if keyword(&text) == "auto" {
+        return Ok(None);
+    }
+
+    trimmed(&text).parse().map(Some).map_err(|_| {
+        let message = format!("the value {text:?} of the option {name} is not a number");
+        DaemonError::new(Reason::InvalidName, message, "use a number")
+    })
 }
 
 /// Handles the removal of a network from the engine. The driver cannot prevent the removal.
@@ -305,10 +349,15 @@ fn number_of(name: &str, value: &Value) -> Result<u32, DaemonError> {
 pub(super) async fn delete_network(daemon: &Daemon, request: wire::NetworkRef) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
     let id = request.network_id;
+
     daemon.engine.networks.removes(&id);
-    let stays = remove_copy(daemon, &member, &id).await;
+    let returning = remove_copy(daemon, &member, &id).await;
     daemon.engine.networks.end_removal(&id);
-    if let Some(network) = stays?.filter(|_| !daemon.engine.version().is_empty()) {
+
+    // Without a connection to the engine, the sync loop cannot create the new copy.
+    if let Some(network) = returning?
+        && !daemon.engine.version().is_empty()
+    {
         let is_settled = || {
             let state = member.state();
             let copy = state.engine_networks.get(&(network, member.node()));
@@ -326,7 +375,7 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
     daemon.engine.networks.vacate(network.id, removal);
 
     if network.engine.is_some() {
-        match daemon.engine.silence.unless(remove_from_cluster(daemon, member, &network, removal)).await {
+        match daemon.engine.quorum.unless_lost(remove_from_cluster(daemon, member, &network, removal)).await {
             Ok(true) => return Ok(None),
             Ok(false) => {}
             Err(error) if error.is_unwritten() && member.has_table() => keep(member, &network, removal, &error),
@@ -339,6 +388,7 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
              pontoon network rm removes the network everywhere"
         );
     }
+
     member.forget_copy(network.id).await?;
     if is_of_compose(&network) {
         // Compose has waited for this answer, so its time for the creation begins now.
@@ -351,15 +401,13 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
     Ok(Some(network.id))
 }
 
+/// Returns the cause of the current removal. Without an answer of the engine, the cause is no prune.
 async fn cause_of_removal(daemon: &Daemon) -> Removal {
-    // An engine that is still starting answers no request.
-    let Some(docker) = daemon.config.docker.as_ref().filter(|_| !daemon.engine.version().is_empty()) else {
-        return Removal::Named;
-    };
+    let Some(socket) = connected_socket(daemon) else { return Removal::Named };
 
     let test = async {
         let _alone = daemon.engine.networks.prune_test.lock().await;
-        is_pruning(&docker.socket).await
+        is_pruning(socket).await
     };
     if timeout(PRUNE_TIMEOUT, test).await == Ok(true) { Removal::Pruned } else { Removal::Named }
 }
@@ -419,14 +467,18 @@ fn keep(member: &Member, network: &Network, removal: Removal, DaemonError { mess
 async fn remove_network(member: &Member, network: NetworkId, silent: BTreeSet<NodeId>) -> Result<(), DaemonError> {
     let command = removal::command(network, silent);
     let remove = async || member.propose(command.clone(), Some(&Origin::engine())).await.map(drop);
-    match remove().await {
-        Err(error) if error.is(Reason::NetworkInUse) => {
-            let mut applied = member.changes();
-            let unused = applied.wait_for(|_| is_unused(&member.store().state(), network));
-            let is_idle = is_idle(&member.state(), network);
-            let is_unused = is_idle && matches!(timeout(REMOVAL_TIMEOUT, unused).await, Ok(Ok(_)));
-            if is_unused { remove().await } else { Err(error) }
-        }
-        result => result,
+
+    let in_use = match remove().await {
+        Err(error) if error.is(Reason::NetworkInUse) => error,
+        result => return result,
+    };
+
+    let mut applied = member.changes();
+    if !is_idle(&member.state(), network) {
+        return Err(in_use);
     }
+
+    let unused = applied.wait_for(|_| is_unused(&member.store().state(), network));
+    let has_become_unused = matches!(timeout(REMOVAL_TIMEOUT, unused).await, Ok(Ok(_)));
+    if has_become_unused { remove().await } else { Err(in_use) }
 }

@@ -53,6 +53,7 @@ pub(crate) async fn serve(daemon: Arc<Daemon>, listener: UnixListener, stop: Can
     axum::serve(listener, router).with_graceful_shutdown(stop.cancelled_owned()).await
 }
 
+/// Handles a request. The path names the method.
 async fn call(
     State(Driver { daemon, replay }): State<Driver>,
     verb: Method,
@@ -63,6 +64,7 @@ async fn call(
     if verb != Method::POST {
         return unknown(&method);
     }
+
     let body = match body {
         Ok(body) => body,
         Err(rejection) => {
@@ -71,40 +73,50 @@ async fn call(
         }
     };
     debug!(%method, request = %String::from_utf8_lossy(&body), "request of an engine");
+
     // Run in a separate task, so that a closed connection cannot interrupt the work halfway.
     let called = method.clone();
     let work = tokio::spawn(async move {
-        let done = timeout(HANDLER_TIMEOUT, dispatch(&daemon, &replay, &called, &body)).await;
-        let done = done.unwrap_or(Err(CallError::Late));
-        if done.as_ref().is_err_and(CallError::is_unanswered) {
-            daemon.engine.silence.refused();
+        let dispatched = timeout(HANDLER_TIMEOUT, dispatch(&daemon, &replay, &called, &body)).await;
+        let result = dispatched.unwrap_or(Err(CallError::Late));
+        if result.as_ref().is_err_and(CallError::is_unanswered) {
+            daemon.engine.quorum.record_refusal();
         }
-        done
+        result
     });
+
     match work.await {
         Ok(Ok(value)) => answer(StatusCode::OK, &value),
-        Ok(Err(CallError::Unknown)) => unknown(&method),
-        Ok(Err(CallError::Malformed(message))) => answer(StatusCode::BAD_REQUEST, &failure(&method, message)),
-        Ok(Err(CallError::Late)) => {
+        Ok(Err(error)) => refusal(&method, error),
+        Err(error) => answer(StatusCode::INTERNAL_SERVER_ERROR, &failure(&method, error.to_string())),
+    }
+}
+
+/// Logs a failed call, and returns its response. The plugin protocol carries the failure of a valid request in the
+/// body, with status 200.
+fn refusal(method: &str, error: CallError) -> Response {
+    match error {
+        CallError::Unknown => unknown(method),
+        CallError::Malformed(message) => answer(StatusCode::BAD_REQUEST, &failure(method, message)),
+        CallError::Late => {
             let message = format!(
                 "{UNANSWERED}{method} was not complete within {} s; pontoon status may show the reason",
                 HANDLER_TIMEOUT.as_secs()
             );
             warn!("{message}");
-            answer(StatusCode::OK, &failure(&method, message))
+            answer(StatusCode::OK, &failure(method, message))
         }
-        Ok(Err(CallError::Lost)) => {
+        CallError::Lost => {
             let again = "the engine has repeated a request without its content, because pontoond stopped before the \
                          answer";
             let message = format!("{method}: {UNANSWERED}{again}; run the command again");
             warn!("{message}");
-            answer(StatusCode::OK, &failure(&method, message))
+            answer(StatusCode::OK, &failure(method, message))
         }
-        Ok(Err(CallError::Failed(error))) => {
+        CallError::Failed(error) => {
             warn!(%method, reason = %error.kind, error = %error.message, "refused a request of the engine");
-            answer(StatusCode::OK, &failure(&method, text(&error)))
+            answer(StatusCode::OK, &failure(method, text(&error)))
         }
-        Err(error) => answer(StatusCode::INTERNAL_SERVER_ERROR, &failure(&method, error.to_string())),
     }
 }
 
@@ -126,7 +138,8 @@ fn failure(method: &str, message: String) -> Value {
 /// Returns message and hint in a single line, as shown by an engine.
 fn text(error: &DaemonError) -> String {
     let start = if error.is_unanswered() { UNANSWERED } else { "" };
-    format!("{start}{}{}{}", error.message, if error.hint.is_empty() { "" } else { "; " }, error.hint)
+    let separator = if error.hint.is_empty() { "" } else { "; " };
+    format!("{start}{}{separator}{}", error.message, error.hint)
 }
 
 /// Reason why a call failed.
@@ -163,6 +176,7 @@ impl From<DaemonError> for CallError {
     }
 }
 
+/// Cuts a message after [`MAX_MESSAGE`] characters.
 fn shortened(message: String) -> String {
     match message.char_indices().nth(MAX_MESSAGE) {
         Some((end, _)) => format!("{}…", &message[..end]),
@@ -170,10 +184,12 @@ fn shortened(message: String) -> String {
     }
 }
 
+/// Parses the body of a request.
 fn read<T: DeserializeOwned>(method: &str, body: &[u8]) -> Result<T, CallError> {
     if body.is_empty() {
         return Err(CallError::Lost);
     }
+
     // Require an object: the derived deserializer of `T` would also accept a list.
     let fields: Result<Map<String, Value>, _> = serde_json::from_slice(body);
     let request = fields.and_then(|fields| serde_json::from_value(Value::Object(fields)));
@@ -197,13 +213,16 @@ fn fixed(method: &str) -> Option<Value> {
     Some(value)
 }
 
+/// Runs a method, and returns the body of the response.
 async fn dispatch(daemon: &Daemon, replay: &Replay, method: &str, body: &[u8]) -> Result<Value, CallError> {
     if let Some(value) = fixed(method) {
         return Ok(value);
     }
+
     // Wait until the daemon has resumed its membership. An engine that starts with the host sends requests at once.
     daemon.settled().await;
-    let done = |()| json!({});
+
+    let empty = |()| json!({});
     let value = match method {
         // A daemon that fails to resume must not have asked for a replay, because the replay would fail.
         "IpamDriver.GetCapabilities" => {
@@ -211,18 +230,18 @@ async fn dispatch(daemon: &Daemon, replay: &Replay, method: &str, body: &[u8]) -
             json!({ "RequiresMACAddress": false, "RequiresRequestReplay": true })
         }
         "IpamDriver.RequestPool" => replay.request_pool(daemon, read(method, body)?).await?,
-        "IpamDriver.ReleasePool" => ipam::release_pool(daemon, read(method, body)?).await.map(done)?,
+        "IpamDriver.ReleasePool" => ipam::release_pool(daemon, read(method, body)?).await.map(empty)?,
         "IpamDriver.RequestAddress" => replay.request_address(daemon, read(method, body)?).await?,
-        "IpamDriver.ReleaseAddress" => ipam::release_address(daemon, read(method, body)?).await.map(done)?,
+        "IpamDriver.ReleaseAddress" => ipam::release_address(daemon, read(method, body)?).await.map(empty)?,
         "NetworkDriver.CreateNetwork" => {
             let request = read(method, body)?;
             replay.check_new(daemon, &request)?;
-            network::create_network(daemon, request).await.map(done)?
+            network::create_network(daemon, request).await.map(empty)?
         }
-        "NetworkDriver.DeleteNetwork" => network::delete_network(daemon, read(method, body)?).await.map(done)?,
+        "NetworkDriver.DeleteNetwork" => network::delete_network(daemon, read(method, body)?).await.map(empty)?,
         "NetworkDriver.CreateEndpoint" => endpoint::create_endpoint(daemon, read(method, body)?).await?,
         "NetworkDriver.DeleteEndpoint" | "NetworkDriver.Leave" => {
-            endpoint::end_endpoint(daemon, read(method, body)?).await.map(done)?
+            endpoint::end_endpoint(daemon, read(method, body)?).await.map(empty)?
         }
         "NetworkDriver.Join" => endpoint::join(daemon, read(method, body)?).await?,
         _ => return Err(CallError::Unknown),

@@ -1,6 +1,7 @@
 //! Exposed ports, and the text form of published ports.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use pontoon_store::model::service::{HealthAndPorts, Protocol};
 
@@ -10,8 +11,53 @@ use super::listed::Port;
 /// of ports.
 const MAX_SHOWN_PORTS: usize = 64;
 
-/// Published port: address, protocol with a leading slash, public port and private port.
-type PublishedPort = (String, String, u16, u16);
+/// Port of the host that leads to a port of a container. The order of the fields sorts the ports of a range together.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PortBinding {
+    /// Address of the host.
+    ip: String,
+    protocol: String,
+    /// Port of the host.
+    public: u16,
+    /// Port of the container.
+    private: u16,
+}
+
+/// Bindings of adjacent ports.
+struct BindingRange {
+    first: PortBinding,
+    /// Number of ports; at least 1.
+    length: u16,
+}
+
+impl BindingRange {
+    /// Returns whether a binding directly follows the range, on the host and in the container.
+    fn continues_with(&self, next: &PortBinding) -> bool {
+        self.first.ip == next.ip
+            && self.first.protocol == next.protocol
+            && self.first.public.checked_add(self.length) == Some(next.public)
+            && self.first.private.checked_add(self.length) == Some(next.private)
+    }
+
+    /// Returns the numbers of one side of the range, such as `80` or `80-89`.
+    fn numbers(&self, first: u16) -> String {
+        if self.length == 1 { first.to_string() } else { format!("{first}-{}", first + (self.length - 1)) }
+    }
+}
+
+impl fmt::Display for BindingRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let PortBinding { ip, protocol, public, private } = &self.first;
+        let public = self.numbers(*public);
+        let private = self.numbers(*private);
+
+        if ip.contains(':') {
+            write!(f, "[{ip}]:{public}->{private}/{protocol}")
+        } else {
+            write!(f, "{ip}:{public}->{private}/{protocol}")
+        }
+    }
+}
 
 /// Returns the first [`HealthAndPorts::MAX_PORTS`] ports inside the container: TCP before UDP, and low numbers first.
 pub(super) fn exposed(ports: &[Port]) -> BTreeSet<(Protocol, u16)> {
@@ -20,6 +66,7 @@ pub(super) fn exposed(ports: &[Port]) -> BTreeSet<(Protocol, u16)> {
         "udp" => Some((Protocol::Udp, port.private_port)),
         _ => None,
     };
+
     // The engine lists a port that it cannot parse as 0.
     let sorted: BTreeSet<_> = ports.iter().filter(|port| port.private_port != 0).filter_map(inside).collect();
     sorted.into_iter().take(HealthAndPorts::MAX_PORTS).collect()
@@ -28,19 +75,20 @@ pub(super) fn exposed(ports: &[Port]) -> BTreeSet<(Protocol, u16)> {
 /// Returns published ports like `docker ps`, with adjacent ports as a range. Beyond [`MAX_SHOWN_PORTS`] ranges, only
 /// the number of remaining ports is given.
 pub(super) fn published(ports: Vec<Port>) -> Vec<String> {
-    let published = |port: Port| Some((port.ip, format!("/{}", port.protocol), port.public_port?, port.private_port));
-    let mut ports: Vec<PublishedPort> = ports.into_iter().filter_map(published).collect();
-    ports.sort();
-    ports.dedup();
-    let mut ranges: Vec<(PublishedPort, u16)> = Vec::new();
-    for port in ports {
+    let mut bindings: Vec<PortBinding> = ports.into_iter().filter_map(binding_of).collect();
+    bindings.sort();
+    bindings.dedup();
+
+    let mut ranges: Vec<BindingRange> = Vec::new();
+    for binding in bindings {
         match ranges.last_mut() {
-            Some((first, length)) if follows(first, *length, &port) => *length += 1,
-            _ => ranges.push((port, 1)),
+            Some(range) if range.continues_with(&binding) => range.length += 1,
+            _ => ranges.push(BindingRange { first: binding, length: 1 }),
         }
     }
-    let more: usize = ranges.iter().skip(MAX_SHOWN_PORTS).map(|(_, length)| usize::from(*length)).sum();
-    let mut texts: Vec<String> = ranges.iter().take(MAX_SHOWN_PORTS).map(text).collect();
+
+    let more: usize = ranges.iter().skip(MAX_SHOWN_PORTS).map(|range| usize::from(range.length)).sum();
+    let mut texts: Vec<String> = ranges.iter().take(MAX_SHOWN_PORTS).map(BindingRange::to_string).collect();
     texts.sort();
     if more > 0 {
         texts.push(format!("+{more} more"));
@@ -48,18 +96,9 @@ pub(super) fn published(ports: Vec<Port>) -> Vec<String> {
     texts
 }
 
-/// Returns whether a port extends a range of this length.
-fn follows((ip, kind, public, private): &PublishedPort, length: u16, port: &PublishedPort) -> bool {
-    (ip, kind) == (&port.0, &port.1)
-        && public.checked_add(length) == Some(port.2)
-        && private.checked_add(length) == Some(port.3)
-}
-
-fn text(((ip, kind, public, private), length): &(PublishedPort, u16)) -> String {
-    let numbers =
-        |first: u16| if *length == 1 { first.to_string() } else { format!("{first}-{}", first + (length - 1)) };
-    let ip = if ip.contains(':') { format!("[{ip}]") } else { ip.clone() };
-    format!("{ip}:{}->{}{kind}", numbers(*public), numbers(*private))
+/// Returns the binding of a port; `None` if the port is only exposed.
+fn binding_of(port: Port) -> Option<PortBinding> {
+    Some(PortBinding { ip: port.ip, protocol: port.protocol, public: port.public_port?, private: port.private_port })
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Takes the containers of an old host into a recovered cluster. A running container keeps its addresses and the name of
-//! its interface if the cluster can give them. Otherwise the engine connects the container again.
+//! Takes the containers of an old host into a recovered cluster. A running container keeps its addresses and the name
+//! of its interface if the cluster can give them. Otherwise the engine connects the container again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -28,6 +28,7 @@ use crate::member::Member;
 /// Maximum time until this node has its table, or the engine a new copy of a network.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Failure that ends the move of a network.
 #[derive(Debug, thiserror::Error)]
 enum MoveError {
     #[error(transparent)]
@@ -45,10 +46,13 @@ struct Detached {
 
 /// The move of the containers on one network.
 struct NetworkMove<'a> {
+    /// State of the cluster before the recovery.
     old: &'a State,
     /// The engine's network in the old state.
     copy: &'a EngineNetwork,
+    /// Name of the network.
     name: &'a str,
+    /// Starts on the network of the recovered cluster.
     new: Starting<'a>,
     /// True if the engine's network is a copy of the new network now.
     is_adopted: bool,
@@ -66,7 +70,11 @@ pub(crate) async fn restore(
     // The sync loop replaces the copies without containers.
     let copies: Vec<_> =
         old.engine_networks.values().filter(|copy| copy.node == me && !copy.containers.is_empty()).collect();
-    let Some(docker) = daemon.config.docker.as_ref().filter(|_| !copies.is_empty()) else { return Vec::new() };
+    let Some(docker) = &daemon.config.docker else { return Vec::new() };
+    if copies.is_empty() {
+        return Vec::new();
+    }
+
     let _ = timeout(TIMEOUT, member.changes().wait_for(|_| member.has_table())).await;
 
     // All networks come first, because no container can start before.
@@ -75,7 +83,13 @@ pub(crate) async fn restore(
     for copy in copies {
         let Some(before) = old.networks.get(&copy.network) else { continue };
         let after = successor(before, &member.state()).cloned();
-        let Ok(after) = after.inspect_err(|why| warnings.push(loss(&before.name, why))) else { continue };
+        let after = match after {
+            Ok(after) => after,
+            Err(why) => {
+                warnings.push(loss(&before.name, why));
+                continue;
+            }
+        };
 
         let fits = after.subnets == before.subnets && after.internal == before.internal;
         let handles = handles.get(&before.id.0).cloned().unwrap_or_default();
@@ -85,14 +99,21 @@ pub(crate) async fn restore(
         moves.push(NetworkMove { old, copy, name: &before.name, new, is_adopted, warnings: Vec::new() });
     }
 
-    for mut one in moves {
-        let moved = async { one.run(&Engine::connect(&docker.socket).await?).await }.await;
-        warnings.extend(moved.err().map(|error| loss(one.name, &error.to_string())));
-        warnings.extend(one.warnings);
+    for mut network_move in moves {
+        let moved = match Engine::connect(&docker.socket).await {
+            Ok(engine) => network_move.run(&engine).await,
+            Err(error) => Err(error.into()),
+        };
+        if let Err(error) = moved {
+            warnings.push(loss(network_move.name, &error.to_string()));
+        }
+        warnings.extend(network_move.warnings);
     }
+
     warnings
 }
 
+/// Records the engine's network as this node's copy of a network of the recovered cluster.
 async fn adopt(
     member: &Member,
     copy: &EngineNetwork,
@@ -102,6 +123,7 @@ async fn adopt(
     member.record_copy(EngineNetwork { network, node: member.node(), ..copy.clone() }, handles).await
 }
 
+/// Returns the warning for a network whose containers cannot move.
 fn loss(network: &str, why: &str) -> String {
     format!(
         "containers have lost the network {network}: {why}; remove them and create them again, for example with docker \
@@ -110,11 +132,13 @@ fn loss(network: &str, why: &str) -> String {
 }
 
 impl NetworkMove<'_> {
+    /// Keeps the endpoints of as many containers as possible, and connects the other containers again.
     async fn run(&mut self, engine: &Engine) -> Result<(), MoveError> {
-        let mut homeless = Vec::new();
+        let mut to_reconnect = Vec::new();
 
         for container in engine.observe().await?.containers {
-            let Some(on) = container.attachments.iter().find(|on| on.network == self.copy.id) else { continue };
+            let attachment = container.attachments.iter().find(|attachment| attachment.network == self.copy.id);
+            let Some(attachment) = attachment else { continue };
 
             let was_placed = |old: &Endpoint| old.is_placed() && old.container_id.as_ref() == Some(&container.id);
             if container.stopped && self.old.endpoints_of_network(self.copy.network).any(was_placed) {
@@ -122,40 +146,41 @@ impl NetworkMove<'_> {
                 self.warnings.push(format!("container {} has stopped meanwhile: run {start}", container.name));
             }
 
-            if !self.is_adopted || !self.stays(&container, on).await {
-                homeless.push(container);
+            if !self.is_adopted || !self.stays(&container, attachment).await {
+                to_reconnect.push(container);
             }
         }
 
-        self.reconnect(engine, &homeless).await
+        self.reconnect(engine, &to_reconnect).await
     }
 
     /// Gives a running container its old addresses. Returns false if the container needs other addresses.
-    async fn stays(&mut self, container: &SeenContainer, on: &SeenAttachment) -> bool {
+    async fn stays(&mut self, container: &SeenContainer, attachment: &SeenAttachment) -> bool {
         let member = self.new.member;
         if container.idle
-            || member.state().endpoint_of_engine(member.node(), &on.endpoint).is_some_and(Endpoint::is_placed)
+            || member.state().endpoint_of_engine(member.node(), &attachment.endpoint).is_some_and(Endpoint::is_placed)
         {
             return true;
         }
 
-        let old = self.old.endpoint_of_engine(self.copy.node, &on.endpoint);
+        let old = self.old.endpoint_of_engine(self.copy.node, &attachment.endpoint);
         let Some(old) = old.filter(|old| old.is_placed()) else { return false };
         let Err(error) = keep_endpoint(&self.new, old).await else { return true };
 
         // After a failed reconnection, the engine would forget the container's settings on this network.
-        if on.fixed {
+        if attachment.fixed {
             let restart = ShellCommand::new("docker restart").arg(&container.name);
             self.warnings.push(format!(
                 "container {} lacks the network {}: {}; remove one of the two containers, and run {restart} if this one stays",
                 container.name, self.name, error.message
             ));
         }
-        on.fixed
+        attachment.fixed
     }
 
     /// Takes containers off the network, and puts them on the cluster's network with their settings.
     async fn reconnect(&mut self, engine: &Engine, containers: &[SeenContainer]) -> Result<(), MoveError> {
+        // The file of an interrupted move has settings that the engine has forgotten, so its entries win.
         let file = self.new.daemon.config.data_dir.join(format!("rejoin-{}.json", self.copy.network));
         let earlier = fs::read(&file).unwrap_or_default();
         let mut detached: BTreeMap<String, Detached> = serde_json::from_slice(&earlier).unwrap_or_default();
@@ -168,8 +193,9 @@ impl NetworkMove<'_> {
         write_durably(&file, &serde_json::to_vec(&detached).map_err(io::Error::other)?)?;
 
         for container in containers {
-            let failure = engine.detach(&container.name, self.name).await.err();
-            self.warnings.extend(failure.map(|error| loss(self.name, &error.to_string())));
+            if let Err(error) = engine.detach(&container.name, self.name).await {
+                self.warnings.push(loss(self.name, &error.to_string()));
+            }
         }
 
         // The sync loop replaces a copy with other settings, now that no container uses it. The engine sends no event
@@ -180,9 +206,11 @@ impl NetworkMove<'_> {
         let _ = timeout(TIMEOUT, member.changes().wait_for(|_| has_copy())).await;
 
         for (id, container) in detached {
-            let failure = self.attach(engine, &id, container).await.err();
-            self.warnings.extend(failure.map(|error| loss(self.name, &error.to_string())));
+            if let Err(error) = self.attach(engine, &id, container).await {
+                self.warnings.push(loss(self.name, &error.to_string()));
+            }
         }
+
         self.new.daemon.engine.unannounced.notify_one();
         Ok(fs::remove_file(file)?)
     }
@@ -198,9 +226,10 @@ impl NetworkMove<'_> {
         let Some(found) = engine.inspect(id).await? else { return Ok(()) };
 
         let present = found.network_settings.networks.get(network).and_then(Option::as_ref);
-        if present.is_none_or(|on| on.endpoint_id.is_empty()) {
+        if present.is_none_or(|endpoint| endpoint.endpoint_id.is_empty()) {
             engine.attach(&name, network, settings).await?;
         }
+
         if found.state.running {
             self.warnings.push(format!(
                 "container {name} has another address and interface on network {network}; if its program depends on the \
@@ -235,6 +264,7 @@ async fn keep_endpoint(starting: &Starting<'_>, old: &Endpoint) -> Result<(), Da
         service: old.service.clone(),
     };
     starting.member.record(starting.network, Event::Placed(engine_id, Box::new(placed))).await?;
+
     starting.member.reconciler.pass_for([new.id]).await?;
     Ok(())
 }

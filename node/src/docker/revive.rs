@@ -1,5 +1,5 @@
-//! Containers that could not start, because pontoond or the majority did not answer. Docker never repeats a failed start,
-//! also with a restart policy.
+//! Containers that could not start, because pontoond or the majority did not answer. Docker never repeats a failed
+//! start, also with a restart policy.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use pontoon_rules::engine::SeenContainer;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::engine::{CheckScope, Engine, EngineError};
+use super::engine::{Engine, EngineError, ScanScope};
 use super::listed::Inspection;
 use super::plugin::UNANSWERED;
 use super::sync::EngineSync;
-use super::watcher::Observer;
+use super::watcher::EngineWatcher;
 
 /// Time for the engine to record a failed start.
 const RECORDING_TIME: Duration = Duration::from_secs(1);
@@ -32,27 +32,38 @@ enum Cure {
 /// Returns the treatment of a container; `None` unless its latest start has failed for want of an answer.
 fn cure(found: &Inspection) -> Option<Cure> {
     let has_failed = UNREACHED.iter().chain([&UNANSWERED]).any(|words| found.state.error.contains(words));
+    if !has_failed || found.state.running {
+        return None;
+    }
+
     // The user has seen the failure of a container that has never run.
-    let restarts = found.state.status == "exited" && !matches!(&*found.host_config.restart_policy.name, "" | "no");
-    (has_failed && !found.state.running).then_some(if restarts { Cure::Start } else { Cure::Name })
+    let has_run = found.state.status == "exited";
+    let has_policy = !matches!(&*found.host_config.restart_policy.name, "" | "no");
+    Some(if has_run && has_policy { Cure::Start } else { Cure::Name })
 }
 
-/// Starts or names these containers after each silence of the cluster, and once for each connection to the engine.
+/// Starts or names these containers after each return of the quorum, and once for each connection to the engine.
 pub(super) async fn run(
     sync: &EngineSync,
     engine: &Engine,
-    observer: &Observer<'_>,
+    watcher: &EngineWatcher<'_>,
 ) -> Result<Infallible, EngineError> {
-    let mut seen_ends = 0;
+    let mut seen_returns = 0;
+
     loop {
-        seen_ends = sync.facts.silence.ended_after(seen_ends).await;
+        seen_returns = sync.facts.quorum.wait_return(seen_returns).await;
         sleep(RECORDING_TIME).await;
+
         // The engine sends no event when a stopped container gets a network.
-        observer.look(CheckScope::Containers).await?;
-        let observed = observer.looks().borrow().observed.clone();
-        let is_ours = |name: &str| observed.seen.networks.iter().any(|net| net.ours && net.name == name);
-        let stopped = observed.seen.containers.iter().filter(|container| container.stopped);
-        for container in stopped.filter(|container| container.attachments.iter().any(|on| is_ours(&on.name))) {
+        watcher.scan(ScanScope::Containers).await?;
+        let observed = watcher.scans().borrow().observed.clone();
+        let is_ours = |name: &str| observed.seen.networks.iter().any(|network| network.ours && network.name == name);
+
+        for container in &observed.seen.containers {
+            if !container.stopped || !container.attachments.iter().any(|attachment| is_ours(&attachment.name)) {
+                continue;
+            }
+
             if let Some(cure) = engine.inspect(&container.id).await?.as_ref().and_then(cure) {
                 treat(sync, engine, container, cure).await;
             }
@@ -60,6 +71,7 @@ pub(super) async fn run(
     }
 }
 
+/// Applies a cure. A container that stays stopped gets a warning.
 async fn treat(sync: &EngineSync, engine: &Engine, container: &SeenContainer, cure: Cure) {
     let name = &container.name;
     let why = match cure {
@@ -67,11 +79,13 @@ async fn treat(sync: &EngineSync, engine: &Engine, container: &SeenContainer, cu
         Cure::Start => match engine.start(container).await {
             Ok(()) => {
                 info!(name, "started a container whose start had failed while the cluster did not answer");
-                return sync.member.count_repair("docker-container", format!("container {name} was started again"));
+                sync.member.count_repair("docker-container", format!("container {name} was started again"));
+                return;
             }
             Err(error) => error.to_string(),
         },
     };
+
     let start = ShellCommand::new("docker start").arg(name);
     let remove = ShellCommand::new("docker rm").arg(name);
     let text = format!("container {name} does not run: {why}; run {start}, or {remove}");

@@ -11,6 +11,7 @@ use super::engine::Engine;
 use super::listed::Container;
 use crate::daemon::Daemon;
 
+/// Maximum time for the connection and all requests of one question.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of containers to inspect for a name.
 const MAX_INSPECTIONS: usize = 16;
@@ -19,13 +20,21 @@ const SHORT_ID: usize = 12;
 
 /// A container that the state knows.
 pub(crate) struct Process {
+    /// Latest run.
     pub(crate) run: ContainerRun,
+    /// Id of the main process; 0 while the container does not run.
     pub(crate) pid: u32,
 }
 
+/// Connects to the engine, and asks a question. Returns `None` after a failure or a timeout.
 async fn ask<T>(daemon: &Daemon, question: impl AsyncFnOnce(Engine) -> Option<T>) -> Option<T> {
     let socket = &daemon.config.docker.as_ref()?.socket;
-    timeout(ENGINE_TIMEOUT, async { question(Engine::connect(socket).await.ok()?).await }).await.ok()?
+    let answer = async {
+        let engine = Engine::connect(socket).await.ok()?;
+        question(engine).await
+    };
+
+    timeout(ENGINE_TIMEOUT, answer).await.ok()?
 }
 
 /// Inspects the container with an id.
@@ -47,23 +56,30 @@ async fn search(engine: &Engine, name: &str) -> Option<Vec<ContainerRun>> {
     let candidates = all.iter().filter(|container| is_called(container, name) || container.state == "restarting");
     for container in Vec::from_iter(candidates.take(MAX_INSPECTIONS)) {
         let Ok(Some(found)) = engine.inspect(&container.id).await else { continue };
-        let mut aliases = found.network_settings.networks.values().flatten().flat_map(|on| &on.aliases);
+        let endpoints = found.network_settings.networks.values().flatten();
+        let mut aliases = endpoints.flat_map(|endpoint| &endpoint.aliases);
         if !is_called(container, name) && !aliases.any(|alias| alias.eq_ignore_ascii_case(name)) {
             continue;
         }
 
+        // Name the container whose network namespace this container shares.
         let mut run = found.run();
-        if let Some(owner) = all.iter().find(|other| other.id == run.shares_with).and_then(|of| of.names.first()) {
-            owner.trim_start_matches('/').clone_into(&mut run.shares_with);
+        if let Some(owner) = all.iter().find(|other| other.id == run.shares_with)
+            && let Some(owner_name) = owner.names.first()
+        {
+            owner_name.trim_start_matches('/').clone_into(&mut run.shares_with);
         }
         runs.push(run);
     }
+
     Some(runs)
 }
 
+/// Returns whether `name` is a name of the container, the name of its service, or at least its short id.
 fn is_called(container: &Container, name: &str) -> bool {
     let services = [compose::SERVICE, SERVICE_LABEL].into_iter().filter_map(|key| container.labels.get(key));
+    let mut names = container.names.iter().chain(services);
+    let has_name = names.any(|own| own.trim_start_matches('/').eq_ignore_ascii_case(name));
 
-    container.names.iter().chain(services).any(|own| own.trim_start_matches('/').eq_ignore_ascii_case(name))
-        || name.len() >= SHORT_ID && container.id.starts_with(name)
+    has_name || (name.len() >= SHORT_ID && container.id.starts_with(name))
 }

@@ -13,7 +13,7 @@ use pontoon_store::model::object::{Endpoint, Family};
 use pontoon_store::model::rejection::Reason;
 use tokio::time::{Instant, sleep};
 
-use super::address_wait::Patience;
+use super::address_wait::AddressWait;
 use super::starter;
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
@@ -50,6 +50,7 @@ impl Starting<'_> {
             Some(_) => {}
             None => check_port(&member.state(), network, member.node())?,
         }
+
         self.acquire(Request { family, address, name, is_last_resort: false }).await
     }
 
@@ -70,7 +71,8 @@ impl Starting<'_> {
             match member.record(network, Event::Started(start.clone())).await? {
                 Answer::Endpoint(endpoint) => return Ok(*endpoint),
                 // The request was before a restart of the daemon, or has passed for that of a restarted engine.
-                Answer::Lacks(address @ Some(missing)) => {
+                Answer::Lacks(Some(missing)) => {
+                    let address = Some(missing);
                     let name = starter::name(daemon, member, network, address).await;
                     self.acquire(Request { family: Family::of(missing), address, name, is_last_resort: false }).await?;
                 }
@@ -97,9 +99,9 @@ impl Starting<'_> {
     /// Returns an address that the table now offers to the container.
     async fn acquire(&self, mut request: Request) -> Result<IpAddr, DaemonError> {
         let Self { daemon, member, network } = *self;
-        let mut patience = Patience::new();
+        let mut address_wait = AddressWait::new();
         let mut has_asked = false;
-        request.is_last_resort = daemon.engine.silence.lasts();
+        request.is_last_resort = daemon.engine.quorum.is_lost();
 
         loop {
             let address = match member.record(network, Event::Requested(request.clone())).await? {
@@ -107,9 +109,11 @@ impl Starting<'_> {
                 Answer::Lacks(address) => address,
                 other => return Err(unexpected(&other)),
             };
-            if std::mem::replace(&mut has_asked, true) {
+
+            if has_asked {
                 sleep(REGRANT_DELAY).await;
             }
+            has_asked = true;
 
             let name = request.name.clone().unwrap_or_default();
             let wanted = HoldAddress { network, node: member.node(), family: request.family, address, name };
@@ -123,7 +127,8 @@ impl Starting<'_> {
                     return Ok(address);
                 }
             }
-            patience.wait(member, &wanted, refusal).await?;
+
+            address_wait.wait(member, &wanted, refusal).await?;
         }
     }
 
@@ -132,26 +137,33 @@ impl Starting<'_> {
         let state = self.member.state();
         let holder = state.endpoint_with_address(self.network, address);
 
-        match holder.and_then(|holder| Some((holder, state.nodes.get(&holder.node)?))) {
-            Some((holder, node)) => format!("{address}, which {} on {} has", holder.name, node.name),
-            None => address.to_string(),
+        if let Some(holder) = holder
+            && let Some(node) = state.nodes.get(&holder.node)
+        {
+            return format!("{address}, which {} on {} has", holder.name, node.name);
         }
+        address.to_string()
     }
 
     /// Asks the log for one more address.
     async fn grant(&self, wanted: &HoldAddress) -> Result<(), DaemonError> {
-        let silence = &self.daemon.engine.silence;
-        let end = Instant::now() + silence.timeout(WRITE_DEADLINE);
+        let quorum = &self.daemon.engine.quorum;
+        let end = Instant::now() + quorum.timeout(WRITE_DEADLINE);
         let command = Command::GrantAddress(GrantAddress { request: wanted.clone() });
 
         match self.member.propose_with_addresses(end, (self.network, wanted.address.as_slice()), command, None).await {
             Err(error) if error.is_unanswered() => {
-                silence.begin();
-                let lack = wanted.address.map_or("an unused address".to_owned(), |address| self.describe(address));
+                quorum.mark_lost();
+
+                let lack = match wanted.address {
+                    Some(address) => self.describe(address),
+                    None => "an unused address".to_owned(),
+                };
                 let message = format!("this host lacks {lack}, and needs a majority to get it: {}", error.message);
                 Err(DaemonError { message, ..error })
             }
-            result => result.map(drop),
+            Err(error) => Err(error),
+            Ok(_) => Ok(()),
         }
     }
 }

@@ -17,6 +17,7 @@ use serde::de::IgnoredAny;
 use tokio::time::{sleep, timeout};
 
 use super::api::Api;
+use super::driver::connected_socket;
 use super::engine::encoded;
 use crate::daemon::Daemon;
 use crate::member::Member;
@@ -25,11 +26,13 @@ use crate::member::Member;
 const MAX_CANDIDATES: usize = 128;
 /// Maximum time for all inspections. A user of the engine is waiting.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of later requests that must overtake an inspection before its container counts as locked. Unlike a fixed time,
-/// this measure grows with the load of the host.
+/// Number of later requests that must overtake an inspection before its container counts as locked. Unlike a fixed
+/// time, this measure grows with the load of the host.
 const OVERTAKERS: usize = 4;
 /// Pause before each of these requests.
 const OVERTAKER_DELAY: Duration = Duration::from_millis(4);
+/// Length of a container's id, in hexadecimal digits.
+const ID_LENGTH: usize = 64;
 
 /// Names of containers, by id.
 type Candidates = BTreeMap<String, String>;
@@ -51,19 +54,24 @@ pub(super) async fn name(
     let may_be_restart = !stopped.is_empty();
     candidates.extend(stopped.into_iter().map(|container| (container.id, container.name)));
 
-    // An engine that is still starting answers no request.
-    let docker = daemon.config.docker.as_ref().filter(|_| !daemon.engine.version().is_empty());
-    if let Some(docker) = docker.filter(|_| may_be_restart && candidates.len() <= MAX_CANDIDATES) {
+    if let Some(socket) = connected_socket(daemon)
+        && may_be_restart
+        && candidates.len() <= MAX_CANDIDATES
+    {
         // A new container needs no search, unless it gets a reserved address.
         let is_plain = |name: &str| !member.state().has_reservation(network, name);
         if starts.fresh().is_some_and(|fresh| fresh.is_recent && is_plain(&fresh.name)) {
             return None;
         }
-        candidates = timeout(SEARCH_TIMEOUT, locked(&docker.socket, candidates)).await.ok()?;
+
+        candidates = timeout(SEARCH_TIMEOUT, locked(socket, candidates)).await.ok()?;
     }
 
     let (_, name) = candidates.pop_first()?;
-    if candidates.is_empty() { Some(name) } else { (!may_be_restart).then(String::new) }
+    if candidates.is_empty() {
+        return Some(name);
+    }
+    if may_be_restart { None } else { Some(String::new()) }
 }
 
 /// Returns the candidates whose inspection gets no answer.
@@ -79,14 +87,18 @@ async fn locked(socket: &Path, mut candidates: Candidates) -> Candidates {
         let overtakers = async {
             for _ in 0..OVERTAKERS {
                 sleep(OVERTAKER_DELAY).await;
-                inspect("0".repeat(64)).await;
+                // No container has this id, so the request waits for no lock.
+                inspect("0".repeat(ID_LENGTH)).await;
             }
         };
+
+        // Each answer begins the count of the overtakers again.
         tokio::select! {
             biased;
             Some(answered) = inspections.next() => drop(candidates.remove(&answered)),
             () = overtakers => break,
         }
     }
+
     candidates
 }

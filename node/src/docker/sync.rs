@@ -20,18 +20,18 @@ use pontoon_store::StoreSlot;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{BLOCKS, Command, PlaceEndpoint};
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
-use pontoon_store::model::object::{Endpoint, Placement, Sandbox};
+use pontoon_store::model::object::{Endpoint, Placement};
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::Task;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
-use super::engine::{CheckScope, Engine, EngineError};
+use super::engine::{ContainerSandbox, Engine, EngineError, ScanScope};
 use super::ipam::facts_now;
 use super::legacy::{self, rebind};
 use super::revive;
-use super::watcher::{CHECK_INTERVAL, DEBOUNCE, Look, Observer};
+use super::watcher::{DEBOUNCE, EngineWatcher, SCAN_INTERVAL, Scan};
 use crate::backoff::Backoff;
 use crate::dns::Resolver;
 use crate::engine::EngineFacts;
@@ -52,7 +52,7 @@ const MAX_ROUNDS: usize = 4;
 pub(crate) struct EngineSync {
     /// Member that the loop works for.
     pub(crate) member: Arc<Member>,
-    /// Way to the other nodes.
+    /// Access to the other nodes.
     pub(crate) slot: StoreSlot,
     /// Socket of the engine's API.
     pub(crate) socket: PathBuf,
@@ -97,17 +97,20 @@ pub(crate) async fn run(sync: EngineSync) {
             // The engine of a voter-only node has no endpoints.
             return std::future::pending().await;
         }
+
         loop {
             sync.task.begin();
             let Err(error) = session(&sync).await;
+
             sync.facts.set_version("");
             sync.member.reconciler.mark(Mark::Host);
             sync.task.end(Err(error));
             sleep(RETRY_DELAY).await;
         }
     };
-    let all = async { tokio::join!(forever, sync.facts.silence.watch(&member), legacy::migrate(&member, &sync.facts)) };
-    member.unless_stopped::<((), (), ())>(all).await;
+
+    let work = async { tokio::join!(forever, sync.facts.quorum.run(&member), legacy::migrate(&member, &sync.facts)) };
+    member.unless_stopped::<((), (), ())>(work).await;
 }
 
 /// Returns whether this node only votes. Waits until the local state contains the node.
@@ -127,79 +130,99 @@ async fn only_votes(sync: &EngineSync) -> bool {
 /// Works with the engine until the connection fails.
 async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
     let engine = Engine::connect(&sync.socket).await?;
+    // Subscribe before the first scan, so that no change falls between the two.
     let events = engine.events().await?;
+
     // The engine no longer starts the containers whose start began before this connection.
     sync.member.own.forget_starting();
     kernel::set_engine_process(engine.process().await.unwrap_or_default());
-    let observer = Observer::new(sync, &engine).await?;
+
+    let watcher = EngineWatcher::new(sync, &engine).await?;
     sync.resolver.engine_has_started();
+
     let version = format!("Docker {}", engine.version);
     info!(socket = %sync.socket.display(), version, "connected to Docker");
     sync.facts.set_version(&version);
     // The next pass of the reconcile loop reports the version.
     sync.member.reconciler.mark(Mark::Host);
+
     let mut passes = Passes {
         sync,
         engine: &engine,
-        observer: &observer,
-        looks: observer.looks(),
+        watcher: &watcher,
+        scans: watcher.scans(),
         orphans: Orphans::default(),
-        failed_steps: Backoff::new(RETRY_DELAY, CHECK_INTERVAL),
+        failed_steps: Backoff::new(RETRY_DELAY, SCAN_INTERVAL),
         withheld_until: None,
     };
+
     // The answer takes long while the engine starts containers, and no step needs it.
     let info = async {
-        match engine.info().await {
-            Ok(info) => {
-                *sync.facts.pools.lock() = info.pools;
-                *sync.facts.root.lock() = info.root;
-            }
-            Err(error) => warn!(%error, "automatic subnets may overlap Docker's"),
-        }
-        sync.member.reconciler.mark(Mark::Host);
+        read_info(sync, &engine).await;
         std::future::pending().await
     };
+
     tokio::select! {
         ended = info => ended,
-        () = observer.listen(events) => Err(SyncError::Ended),
-        ended = observer.follow() => Ok(ended?),
-        ended = revive::run(sync, &engine, &observer) => Ok(ended?),
+        () = watcher.listen(events) => Err(SyncError::Ended),
+        ended = watcher.follow() => Ok(ended?),
+        ended = revive::run(sync, &engine, &watcher) => Ok(ended?),
         ended = passes.run() => ended,
     }
+}
+
+/// Records the engine's pools and its folder, and causes a report of the host.
+async fn read_info(sync: &EngineSync, engine: &Engine) {
+    match engine.info().await {
+        Ok(info) => {
+            *sync.facts.pools.lock() = info.pools;
+            *sync.facts.root.lock() = info.root;
+        }
+        Err(error) => warn!(%error, "automatic subnets may overlap Docker's"),
+    }
+
+    sync.member.reconciler.mark(Mark::Host);
 }
 
 /// State of the loop during one connection.
 struct Passes<'a> {
     sync: &'a EngineSync,
     engine: &'a Engine,
-    observer: &'a Observer<'a>,
-    looks: watch::Receiver<Look>,
+    watcher: &'a EngineWatcher<'a>,
+    scans: watch::Receiver<Scan>,
     orphans: Orphans,
+    /// Backoff of the steps, the orphans and the report, by [`backoff_key`].
     failed_steps: Backoff<String>,
     /// Time at which the engine gets the next withheld network.
     withheld_until: Option<Instant>,
 }
 
 impl Passes<'_> {
-    /// Runs a pass after each look at the engine, and after each change of the cluster's state.
+    /// Runs a pass after each scan of the engine, and after each change of the cluster's state.
     async fn run(&mut self) -> Result<Infallible, SyncError> {
-        let (sync, mut bridge) = (self.sync, Some(Backoff::new(RETRY_DELAY, CHECK_INTERVAL)));
+        let sync = self.sync;
+        let mut bridge_attempts = Some(Backoff::new(RETRY_DELAY, SCAN_INTERVAL));
         let mut applied = sync.member.changes();
+
         loop {
             applied.borrow_and_update();
             sync.task.begin();
-            let (newest, observed) = (newest_network(&sync.member), self.looks.borrow().observed.clone());
-            let mut problems = Vec::from_iter(ensure_bridge(sync, self.engine, &observed.seen, &mut bridge).await);
+            let newest = newest_network(&sync.member);
+            let observed = self.scans.borrow().observed.clone();
+
+            let mut problems =
+                Vec::from_iter(ensure_bridge(sync, self.engine, &observed.seen, &mut bridge_attempts).await);
             problems.extend(self.settle().await?);
-            let removed = networks::remove_unwanted(sync).await;
-            problems.extend(removed.err().map(|error| format!("cannot complete the removal of a network: {error}")));
+            if let Err(error) = networks::remove_unwanted(sync).await {
+                problems.push(format!("cannot complete the removal of a network: {error}"));
+            }
+
             let pause = if problems.is_empty() { Duration::ZERO } else { RETRY_DELAY };
             sync.task.end(if problems.is_empty() { Ok(()) } else { Err(SyncError::Problems(problems.join("; "))) });
-            let orphans = self.orphans.due(sync, self.looks.borrow().complete);
-            let due = [orphans, self.failed_steps.due(), bridge.as_ref().and_then(Backoff::due), self.withheld_until];
-            let due = due.into_iter().flatten().min().map(|due| due.max(Instant::now() + pause));
+
+            let due = self.next_due(bridge_attempts.as_ref()).map(|due| due.max(Instant::now() + pause));
             tokio::select! {
-                _ = self.looks.changed() => {}
+                _ = self.scans.changed() => {}
                 changed = applied.changed() => {
                     changed.map_err(|_| SyncError::Ended)?;
                     // Collect further changes. A new network ends the delay: a user may be waiting for the network.
@@ -207,47 +230,75 @@ impl Passes<'_> {
                     let _ = timeout(DEBOUNCE, more.wait_for(|_| newest_network(&sync.member) > newest)).await;
                 }
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
-                    self.observer.look(CheckScope::Everything).await?;
+                    self.watcher.scan(ScanScope::Everything).await?;
                 }
             }
         }
     }
 
+    /// Returns the earliest time at which a grace period, a backoff or the delay of a withheld network ends.
+    fn next_due(&self, bridge_attempts: Option<&Backoff<()>>) -> Option<Instant> {
+        let orphans = self.orphans.due(self.sync, self.scans.borrow().last_full);
+        let times = [orphans, self.failed_steps.due(), bridge_attempts.and_then(Backoff::due), self.withheld_until];
+
+        times.into_iter().flatten().min()
+    }
+
     /// Plans and executes steps until the engine needs no more. Returns the remaining problems.
     async fn settle(&mut self) -> Result<Vec<String>, SyncError> {
         let mut problems = Vec::new();
+
         for _ in 0..MAX_ROUNDS {
             let reported = report(self.sync, &mut self.failed_steps).await;
-            let (planned, looked) = self.plan();
-            let steps = planned.steps.iter().map(input);
-            let inputs: BTreeSet<String> =
-                steps.chain(planned.orphans.iter().map(input)).chain([REPORT_KEY.to_owned()]).collect();
-            self.failed_steps.keep(Instant::now(), |input| inputs.contains(input));
+            let (planned, last_full_scan) = self.plan();
+            self.forget_unplanned_failures(&planned);
+
+            let failed = self.orphans.remove(self.sync, &planned.orphans, last_full_scan, &mut self.failed_steps).await;
+            // Only the problems of the last round remain.
             problems = planned.problems;
-            problems.extend(self.orphans.remove(self.sync, (&planned.orphans, looked), &mut self.failed_steps).await);
+            problems.extend(failed);
+
             // The steps assume that the cluster knows the current containers.
             if let Err(error) = reported {
                 problems.push(format!("cannot report the running containers to the cluster: {error}"));
                 break;
             }
-            let changed = planned.steps.iter().map(changed_by).fold(CheckScope::default(), CheckScope::and);
+
+            let changed = planned.steps.iter().map(changed_by).fold(ScanScope::default(), ScanScope::and);
+            let has_executed = self.execute_all(planned.steps, &mut problems).await;
             // A step that only changes the state causes the next pass by itself.
-            if !self.execute_all(planned.steps, &mut problems).await || changed == CheckScope::default() {
+            if !has_executed || changed == ScanScope::default() {
                 break;
             }
-            self.observer.look(changed).await?;
+            self.watcher.scan(changed).await?;
         }
+
         Ok(problems)
     }
 
-    /// Returns the plan for the latest look, and the start of the latest look at everything.
+    /// Lets the backoff forget the steps and orphans that a plan no longer has.
+    fn forget_unplanned_failures(&mut self, planned: &EnginePlan) {
+        let steps = planned.steps.iter().map(backoff_key);
+        let orphans = planned.orphans.iter().map(backoff_key);
+        let keys: BTreeSet<String> = steps.chain(orphans).chain([REPORT_KEY.to_owned()]).collect();
+
+        self.failed_steps.keep(Instant::now(), |key| keys.contains(key));
+    }
+
+    /// Returns the plan for the latest scan, and the start of the latest full scan.
     fn plan(&mut self) -> (EnginePlan, Instant) {
-        let (Look { observed, complete }, member) = (self.looks.borrow_and_update().clone(), &self.sync.member);
+        let Scan { observed, last_full } = self.scans.borrow_and_update().clone();
         let seen = networks::corrected(self.sync, &observed.seen);
         recreation::forget_outdated(self.sync, &seen);
-        let (state, me, now) = (member.view(), member.node(), wall_clock());
+
+        let member = &self.sync.member;
+        let state = member.view();
+        let me = member.node();
+        let now = wall_clock();
         let mut planned =
             if member.store().is_known_in(&state) { plan(&state, me, &seen) } else { EnginePlan::default() };
+
+        // Compose fails if a network arrives while Compose is about to create the network.
         let delay = |step: &EngineStep| match step {
             EngineStep::Create(network) => {
                 withheld(&state, me, network, now).max(recreation::remaining_absence(self.sync, network, &seen))
@@ -255,41 +306,46 @@ impl Passes<'_> {
             _ => None,
         };
         self.withheld_until = planned.steps.iter().filter_map(delay).min().map(|delay| Instant::now() + delay);
+
         planned.steps.retain(|step| delay(step).is_none() && !recreation::is_refused(self.sync, step));
+        // Blocks replace the spares.
         planned.steps.retain(|step| !matches!(step, EngineStep::Spares(_)) || !state.has_level(BLOCKS));
-        (planned, complete)
+        (planned, last_full)
     }
 
     /// Executes the steps that have not failed a moment ago. Returns whether there were any.
     async fn execute_all(&mut self, steps: Vec<EngineStep>, problems: &mut Vec<String>) -> bool {
-        let mut done = false;
+        let mut has_executed = false;
+
         for step in steps {
-            let input = input(&step);
-            if let Some(why) = self.failed_steps.waits(&input, Instant::now()) {
+            let key = backoff_key(&step);
+            if let Some(why) = self.failed_steps.waits(&key, Instant::now()) {
                 problems.push(format!("cannot {step}: {why}"));
                 continue;
             }
-            done = true;
-            let observed = self.looks.borrow().observed.clone();
+
+            has_executed = true;
+            let observed = self.scans.borrow().observed.clone();
             match execute(self.sync, self.engine, &observed.seen, &step).await {
-                Ok(()) => self.failed_steps.succeeded(&input),
+                Ok(()) => self.failed_steps.succeeded(&key),
                 Err(error) => {
                     warn!(%step, %error, "failed");
                     problems.push(format!("cannot {step}: {error}"));
-                    self.failed_steps.failed(input, error.to_string(), error.is_transient(), Instant::now());
+                    self.failed_steps.failed(key, error.to_string(), error.is_transient(), Instant::now());
                 }
             }
         }
-        done
+
+        has_executed
     }
 }
 
-/// Returns the objects of the engine that need a new look after a step.
-fn changed_by(step: &EngineStep) -> CheckScope {
+/// Returns the objects of the engine that need a new scan after a step.
+fn changed_by(step: &EngineStep) -> ScanScope {
     match step {
-        _ if step.changes_networks() => CheckScope::Everything,
-        EngineStep::Reconnect { container_id, .. } => CheckScope::of(container_id),
-        _ => CheckScope::default(),
+        _ if step.changes_networks() => ScanScope::Everything,
+        EngineStep::Reconnect { container_id, .. } => ScanScope::of(container_id),
+        _ => ScanScope::default(),
     }
 }
 
@@ -310,8 +366,8 @@ async fn report(sync: &EngineSync, failed_steps: &mut Backoff<String>) -> Result
     reported
 }
 
-/// Creates `docker_gwbridge`, or returns the problem. `attempts` becomes `None` after the first success: an administrator
-/// may remove the bridge later, to create it with other settings.
+/// Creates `docker_gwbridge`, or returns the problem. `attempts` becomes `None` after the first success: an
+/// administrator may remove the bridge later, to create it with other settings.
 async fn ensure_bridge(
     sync: &EngineSync,
     engine: &Engine,
@@ -322,41 +378,52 @@ async fn ensure_bridge(
     if let Some(problem) = backoff.waits(&(), Instant::now()) {
         return Some(problem.to_string());
     }
-    let created = async {
-        if seen.networks.iter().any(|network| network.name == DOCKER_GATEWAY) {
-            return Ok(());
-        }
-        let facts = facts_now(&sync.member, sync.names.clone()).await?;
-        let subnet = gateway_subnet(&sync.member.state(), &facts);
-        Ok::<(), SyncError>(engine.ensure_gateway_bridge(&facts, subnet).await?)
-    };
-    let Err(error) = created.await else {
+
+    let Err(error) = create_bridge(sync, engine, seen).await else {
         *attempts = None;
         return None;
     };
+
     warn!(%error, "containers can start only on internal networks");
     backoff.failed((), error.to_string(), false, Instant::now());
     Some(error.to_string())
 }
 
+/// Creates `docker_gwbridge`, unless the engine has the bridge.
+async fn create_bridge(sync: &EngineSync, engine: &Engine, seen: &SeenEngine) -> Result<(), SyncError> {
+    if seen.networks.iter().any(|network| network.name == DOCKER_GATEWAY) {
+        return Ok(());
+    }
+
+    let facts = facts_now(&sync.member, sync.names.clone()).await?;
+    let subnet = gateway_subnet(&sync.member.state(), &facts);
+    Ok(engine.ensure_gateway_bridge(&facts, subnet).await?)
+}
+
 /// Returns the backoff key of a step or an orphan: the complete input as text. A changed input is tried at once.
-fn input(of: &impl fmt::Debug) -> String {
-    format!("{of:?}")
+fn backoff_key(input: &impl fmt::Debug) -> String {
+    format!("{input:?}")
 }
 
 /// Writes through the log. Fails at once without a majority, so that the steps for containers do not wait.
 async fn propose(sync: &EngineSync, command: Command) -> Result<(), DaemonError> {
-    sync.facts.silence.unless(sync.member.propose(command, None)).await.map(drop)
+    sync.facts.quorum.unless_lost(sync.member.propose(command, None)).await.map(drop)
 }
 
+/// Executes one step of a plan.
 async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &EngineStep) -> Result<(), SyncError> {
     match step {
         EngineStep::Name { network, id, name, labels, written } => {
-            let (network, written) = (*network, written.clone());
-            let named = Command::NameNetwork { network, name: name.clone(), labels: labels.clone(), written };
             // The user may have removed the network since the plan.
             let Some(new) = seen.networks.iter().find(|listed| listed.id == *id) else { return Ok(()) };
-            networks::name(sync, engine, network, new, named).await
+
+            let command = Command::NameNetwork {
+                network: *network,
+                name: name.clone(),
+                labels: labels.clone(),
+                written: written.clone(),
+            };
+            networks::name(sync, engine, *network, new, command).await
         }
         EngineStep::Create(network) => networks::create(sync, engine, network).await,
         EngineStep::Remove { id, name, .. } => networks::remove(sync, engine, id, name).await,
@@ -367,6 +434,7 @@ async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &E
                 "connecting a container to its network again, because the network was removed from the engine"
             );
             engine.reconnect(container_id, name).await?;
+
             let latest = format!("container {container} was connected to network {name} again");
             sync.member.count_repair("docker-container", latest);
             Ok(())
@@ -377,10 +445,11 @@ async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &E
         // The cluster does not know yet that the endpoint is in use again. `report` must report the reuse first.
         EngineStep::Place { endpoint, .. } if sync.member.view().is_rebound(endpoint.id) => Ok(()),
         EngineStep::Place { endpoint, name, container_id, aliases, ports, service } => {
-            let Some((sandbox, ifname)) = placement(sync, engine, endpoint, container_id).await? else {
-                // The engine has not moved the interface yet. The start event triggers another check.
+            let Some(Placement { sandbox, ifname }) = placement(sync, engine, endpoint, container_id).await? else {
+                // The engine has not moved the interface yet. The start event triggers another scan.
                 return Ok(());
             };
+
             let placed = PlaceEndpoint {
                 endpoint: endpoint.id,
                 epoch: endpoint.epoch,
@@ -392,11 +461,13 @@ async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &E
                 ports: ports.clone(),
                 service: service.clone(),
             };
+
             if !sync.member.has_table() {
                 return Ok(propose(sync, Command::PlaceEndpoint(placed)).await?);
             }
             let event = Event::Placed(endpoint.engine_id.clone().unwrap_or_default(), Box::new(placed));
-            Ok(sync.member.record(endpoint.network, event).await.map(drop)?)
+            sync.member.record(endpoint.network, event).await?;
+            Ok(())
         }
     }
 }
@@ -410,7 +481,8 @@ async fn forget(sync: &EngineSync, endpoint: EndpointId, epoch: Epoch) -> Result
     }
 
     let Some(network) = member.state().endpoints.get(&endpoint).map(|known| known.network) else { return Ok(()) };
-    member.record(network, Event::Removed(endpoint)).await.map(drop)
+    member.record(network, Event::Removed(endpoint)).await?;
+    Ok(())
 }
 
 /// Returns the sandbox and name of an endpoint's interface; `None` if the engine has not moved the interface yet.
@@ -419,20 +491,30 @@ async fn placement(
     engine: &Engine,
     endpoint: &Endpoint,
     container_id: &str,
-) -> Result<Option<(Sandbox, String)>, SyncError> {
-    if let Some(Placement { sandbox, ifname }) = endpoint.placement.clone() {
-        return Ok(Some((sandbox, ifname)));
+) -> Result<Option<Placement>, SyncError> {
+    if let Some(known) = &endpoint.placement {
+        return Ok(Some(known.clone()));
     }
-    let Some((netns, has_own_probing)) = engine.sandbox(container_id).await? else { return Ok(None) };
-    let (names, id) = (sync.names.clone(), endpoint.id);
-    let look = move || {
-        let placed = kernel::placed(&names, id, &netns);
-        if let (Ok(Some((sandbox, _))), false) = (&placed, has_own_probing) {
-            kernel::enable_mtu_probing(sandbox);
-        }
-        placed
-    };
-    let looked = tokio::task::spawn_blocking(look).await;
-    let looked = looked.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-    looked.map_err(|error| SyncError::Problems(error.to_string()))
+    let Some(container) = engine.sandbox(container_id).await? else { return Ok(None) };
+
+    let names = sync.names.clone();
+    let id = endpoint.id;
+    let found = tokio::task::spawn_blocking(move || find_interface(&names, id, &container)).await;
+    found.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+/// Finds an endpoint's interface in a container, and enables MTU probing there unless the user has set a value. Blocks.
+fn find_interface(
+    names: &KernelNames,
+    endpoint: EndpointId,
+    container: &ContainerSandbox,
+) -> Result<Option<Placement>, SyncError> {
+    let placed =
+        kernel::placed(names, endpoint, &container.netns).map_err(|error| SyncError::Problems(error.to_string()))?;
+    let Some((sandbox, ifname)) = placed else { return Ok(None) };
+
+    if !container.has_own_probing {
+        kernel::enable_mtu_probing(&sandbox);
+    }
+    Ok(Some(Placement { sandbox, ifname }))
 }

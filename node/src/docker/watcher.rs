@@ -1,4 +1,4 @@
-//! Looks at the engine after its events, and at regular intervals. A look never waits for the cluster, so the names of
+//! Scans the engine after its events, and at regular intervals. A scan never waits for the cluster, so the names of
 //! local containers are current also without a majority.
 
 use std::collections::BTreeSet;
@@ -16,91 +16,102 @@ use pontoon_store::model::service::Health;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::engine::{CheckScope, Engine, EngineError};
+use super::engine::{Engine, EngineError, ScanScope};
 use super::exits::{ExitQueue, ended_backends};
 use super::ignored::IgnoredSettings;
 use super::listed::Event;
 use super::sync::EngineSync;
 use crate::engine::Starts;
 
-/// Interval between complete checks of the engine. The engine drops events for a slow subscriber.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between full scans of the engine. The engine drops events for a slow subscriber.
+pub(super) const SCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after an event to collect further events.
 pub(super) const DEBOUNCE: Duration = Duration::from_millis(15);
 /// Source of the warnings about the engine's settings without effect.
 const NOTES: &str = "engine";
-/// Delay of those warnings after a look. Containers that end within this time need no inspection.
+/// Delay of those warnings after a scan. Containers that end within this time need no inspection.
 const NOTES_DELAY: Duration = Duration::from_secs(1);
 
-/// Result of the latest look.
+/// Result of the latest scan.
 #[derive(Debug, Clone)]
-pub(super) struct Look {
+pub(super) struct Scan {
     /// Networks and containers.
     pub(super) observed: Arc<Observation>,
-    /// Start of the latest look at everything.
-    pub(super) complete: Instant,
+    /// Start of the latest full scan: a scan with [`ScanScope::Everything`].
+    pub(super) last_full: Instant,
 }
 
-/// Observer of one engine, for the time of one connection.
-pub(super) struct Observer<'a> {
+/// Watcher of one engine, for the time of one connection.
+pub(super) struct EngineWatcher<'a> {
     sync: &'a EngineSync,
     engine: &'a Engine,
-    latest: watch::Sender<Look>,
-    /// Locked during a look, so that an older result never replaces a newer result.
-    looking: Mutex<()>,
-    happened: EngineEvents,
+    latest: watch::Sender<Scan>,
+    /// Locked during a scan, so that an older result never replaces a newer result.
+    scanning: Mutex<()>,
+    pending: PendingEvents,
     exits: ExitQueue,
     /// Begin of the connection. The engine's log of health checks before this time can be outdated.
     connected: Timestamp,
 }
 
-impl<'a> Observer<'a> {
-    /// Creates an observer, and takes the first look.
+impl<'a> EngineWatcher<'a> {
+    /// Creates a watcher, and runs the first scan.
     pub(super) async fn new(sync: &'a EngineSync, engine: &'a Engine) -> Result<Self, EngineError> {
-        let latest = watch::Sender::new(Look { observed: Arc::default(), complete: Instant::now() });
-        let observer = Self {
+        let latest = watch::Sender::new(Scan { observed: Arc::default(), last_full: Instant::now() });
+        let watcher = Self {
             sync,
             engine,
             latest,
-            looking: Mutex::new(()),
-            happened: EngineEvents::default(),
+            scanning: Mutex::new(()),
+            pending: PendingEvents::default(),
             exits: ExitQueue::default(),
             connected: Timestamp::now(),
         };
-        observer.look(CheckScope::Everything).await?;
-        Ok(observer)
+
+        watcher.scan(ScanScope::Everything).await?;
+        Ok(watcher)
     }
 
-    /// Returns the results of the looks.
-    pub(super) fn looks(&self) -> watch::Receiver<Look> {
+    /// Returns the results of the scans.
+    pub(super) fn scans(&self) -> watch::Receiver<Scan> {
         self.latest.subscribe()
     }
 
-    /// Looks at the engine now.
-    pub(super) async fn look(&self, scope: CheckScope) -> Result<(), EngineError> {
-        let _looking = self.looking.lock().await;
-        let (begun, before, member) = (Instant::now(), self.latest.borrow().clone(), &self.sync.member);
-        let known = {
-            let state = member.state();
-            let here = state.engine_networks.values().filter(|known| known.node == member.node());
-            here.map(|known| known.id.clone()).collect()
-        };
+    /// Scans the engine now.
+    pub(super) async fn scan(&self, scope: ScanScope) -> Result<(), EngineError> {
+        let _scanning = self.scanning.lock().await;
+        let begun = Instant::now();
+        let before = self.latest.borrow().clone();
+        let member = &self.sync.member;
+        let copies = self.copy_ids();
+
         let reported = |id: &str| self.sync.facts.reported_labels(&member.state(), id);
         let mut observed = self.engine.observe_after(&before.observed, &scope, &reported).await?;
-        self.happened.mark_stopping(&mut observed);
+        self.pending.mark_stopping(&mut observed);
         self.keep_health(&mut observed.seen).await;
-        let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, known), ..observed });
+        let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, copies), ..observed });
+
         self.sync.resolver.observed(observed.clone());
-        member.undone.keep_unstarted(|id| observed.seen.containers.iter().any(|c| c.id == id && c.stopped));
-        let complete = if scope == CheckScope::Everything { begun } else { before.complete };
-        self.latest.send_replace(Look { observed, complete });
+        let containers = &observed.seen.containers;
+        member.undone.keep_unstarted(|id| containers.iter().any(|container| container.id == id && container.stopped));
+
+        let last_full = if scope == ScanScope::Everything { begun } else { before.last_full };
+        self.latest.send_replace(Scan { observed, last_full });
         Ok(())
+    }
+
+    /// Returns the engine's ids of the cluster's networks, according to the state.
+    fn copy_ids(&self) -> BTreeSet<String> {
+        let member = &self.sync.member;
+        let state = member.state();
+        let copies = state.engine_networks.values().filter(|copy| copy.node == member.node());
+        copies.map(|copy| copy.id.clone()).collect()
     }
 
     /// Keeps containers healthy through a restart of the engine, until a check fails.
     async fn keep_health(&self, seen: &mut SeenEngine) {
         let member = &self.sync.member;
-        // Unlike this observer, the resolver also has the last look of the previous connection.
+        // Unlike this watcher, the resolver also has the last scan of the previous connection.
         let last = self.sync.resolver.observations().borrow().clone().unwrap_or_default();
 
         for container in &mut seen.containers {
@@ -108,7 +119,7 @@ impl<'a> Observer<'a> {
                 continue;
             }
 
-            // Within the start period, failed checks show only in the log. After an error, the next look asks again.
+            // Within the start period, failed checks show only in the log. After an error, the next scan asks again.
             let inspection = self.engine.inspect(&container.id).await.ok().flatten();
             if !inspection.is_some_and(|found| found.state.health.has_failed_since(self.connected)) {
                 container.service.health = Some(Health::Healthy);
@@ -116,151 +127,194 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Keeps the looks and the warnings about the engine's settings current.
+    /// Keeps the scans, the warnings about the engine's settings, and the exits of containers current.
     pub(super) async fn follow(&self) -> Result<Infallible, EngineError> {
         let ended = ended_backends(&self.latest.borrow().observed.seen);
 
         tokio::select! {
             biased;
-            failure = self.keep_looking() => failure,
+            failure = self.keep_scanning() => failure,
             never = self.warn_of_ignored_settings() => Ok(never),
             never = self.exits.follow(self.engine, &self.sync.member, ended) => Ok(never),
         }
     }
 
     async fn warn_of_ignored_settings(&self) -> Infallible {
-        let mut looks = self.looks();
+        let mut scans = self.scans();
         let mut ignored = IgnoredSettings::default();
 
         loop {
             sleep(NOTES_DELAY).await;
-            let observed = looks.borrow_and_update().observed.clone();
+            let observed = scans.borrow_and_update().observed.clone();
             let warnings = ignored.warnings(self.engine, &observed).await;
             self.sync.member.own.services.set_notes(NOTES, warnings);
 
-            // The sender lives as long as this observer.
-            let _ = looks.changed().await;
+            // The sender lives as long as this watcher.
+            let _ = scans.changed().await;
         }
     }
 
-    /// Looks at the engine after events, and every [`CHECK_INTERVAL`].
-    async fn keep_looking(&self) -> Result<Infallible, EngineError> {
+    /// Scans the engine after events, and every [`SCAN_INTERVAL`].
+    async fn keep_scanning(&self) -> Result<Infallible, EngineError> {
         loop {
-            let due = self.latest.borrow().complete + CHECK_INTERVAL;
+            let due = self.latest.borrow().last_full + SCAN_INTERVAL;
+
             tokio::select! {
+                // The full scan comes first, so that a stream of events cannot postpone the full scan.
                 biased;
-                () = sleep_until(due) => self.look(CheckScope::Everything).await?,
-                () = self.sync.facts.unannounced.notified() => self.look(CheckScope::Containers).await?,
-                () = self.happened.something.notified() => {
+                () = sleep_until(due) => self.scan(ScanScope::Everything).await?,
+                () = self.sync.facts.unannounced.notified() => self.scan(ScanScope::Containers).await?,
+                () = self.pending.arrived.notified() => {
                     // A new network ends the delay: a user may be waiting for the network on another host.
-                    let _ = timeout(DEBOUNCE, self.happened.created.subscribe().wait_for(|created| *created)).await;
-                    self.look(self.happened.scope()).await?;
+                    let mut has_new_network = self.pending.has_new_network.subscribe();
+                    let _ = timeout(DEBOUNCE, has_new_network.wait_for(|is_new| *is_new)).await;
+
+                    self.scan(self.pending.take_scope()).await?;
                 }
             }
         }
     }
 
-    /// Records events, also during a look. Ends when the connection fails.
+    /// Records events, also during a scan. Ends when the connection fails.
     pub(super) async fn listen(&self, events: impl Stream<Item = Event>) {
-        let (starts, mut unfinished) = (&self.sync.facts.starts, FuturesUnordered::new());
+        let mut unfinished = FuturesUnordered::new();
         tokio::pin!(events);
+
         loop {
             tokio::select! {
                 event = events.next() => {
                     let Some(event) = event else { return };
-                    note(starts, &event);
-                    self.exits.note(&event);
-                    if self.happened.note_signal(&event) && !self.sync.member.state().services.is_empty() {
-                        self.happened.note(CheckScope::default(), &event);
-                    }
-                    let Some(scope) = look_for(&event, |container| starts.is_fresh(container)) else { continue };
+                    let Some(scope) = self.note(&event) else { continue };
+
                     match still_changing(&event).map(str::to_owned) {
-                        // The engine answers when the change is complete. After a failure, a look fails too.
+                        // The engine answers when the change is complete. After a failure, a scan fails too.
                         Some(container) => unfinished.push(async move {
                             drop(self.engine.inspect(&container).await);
                             (scope, event)
                         }),
-                        None => self.happened.note(scope, &event),
+                        None => self.pending.add(scope, &event),
                     }
                 }
-                Some((scope, event)) = unfinished.next() => self.happened.note(scope, &event),
+                Some((scope, event)) = unfinished.next() => self.pending.add(scope, &event),
             }
         }
     }
+
+    /// Records the start, the exit or the signal in an event. Returns the scope of the scan that the event needs.
+    fn note(&self, event: &Event) -> Option<ScanScope> {
+        let starts = &self.sync.facts.starts;
+        note_start(starts, event);
+        self.exits.note(event);
+
+        // A scan of the empty scope lists nothing, but marks the stopping containers for the services.
+        if self.pending.note_signal(event) && !self.sync.member.state().services.is_empty() {
+            self.pending.add(ScanScope::default(), event);
+        }
+
+        scope_of(event, |container| starts.is_fresh(container))
+    }
 }
 
-impl Drop for Observer<'_> {
+impl Drop for EngineWatcher<'_> {
     /// Ends the warnings about containers, which may have stopped with the engine.
     fn drop(&mut self) {
         self.sync.member.own.services.set_notes(NOTES, []);
     }
 }
 
-/// Engine events since the last check.
+/// Engine events since the last scan.
 #[derive(Debug, Default)]
-struct EngineEvents {
-    something: Notify,
+struct PendingEvents {
+    /// Wakes the task that scans.
+    arrived: Notify,
     /// Objects of the events.
-    changed: parking_lot::Mutex<CheckScope>,
+    changed: parking_lot::Mutex<ScanScope>,
     /// True if a network has been created.
-    created: watch::Sender<bool>,
+    has_new_network: watch::Sender<bool>,
     /// Signals that the engine has sent to containers since their start.
-    signals: parking_lot::Mutex<BTreeSet<(String, i32)>>,
+    signals: parking_lot::Mutex<BTreeSet<SentSignal>>,
 }
 
-impl EngineEvents {
-    fn note(&self, scope: CheckScope, event: &Event) {
-        if scope == CheckScope::Everything {
-            self.created.send_modify(|created| *created |= event.action == "create");
+/// Signal that the engine has sent to a container.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SentSignal {
+    /// Id of the container.
+    container: String,
+    /// Number of the signal.
+    number: i32,
+}
+
+impl PendingEvents {
+    /// Adds the scope of an event to the next scan.
+    fn add(&self, scope: ScanScope, event: &Event) {
+        if scope == ScanScope::Everything {
+            self.has_new_network.send_modify(|is_new| *is_new |= event.action == "create");
         }
+
         let mut changed = self.changed.lock();
         *changed = mem::take(&mut *changed).and(scope);
-        self.something.notify_one();
+        self.arrived.notify_one();
     }
 
     /// Follows the signals of containers. Returns true for a new signal.
     fn note_signal(&self, Event { action, actor, .. }: &Event) -> bool {
-        if matches!(&**action, "start" | "destroy") {
-            self.signals.lock().retain(|(id, _)| *id != actor.id);
+        match action.as_str() {
+            "start" | "destroy" => {
+                self.signals.lock().retain(|signal| signal.container != actor.id);
+                false
+            }
+            "kill" => {
+                let Some(number) = actor.attributes.get("signal").and_then(|text| text.parse().ok()) else {
+                    return false;
+                };
+                self.signals.lock().insert(SentSignal { container: actor.id.clone(), number })
+            }
+            _ => false,
         }
-        let signal = actor.attributes.get("signal").filter(|_| action == "kill").and_then(|number| number.parse().ok());
-        signal.is_some_and(|signal| self.signals.lock().insert((actor.id.clone(), signal)))
     }
 
     /// Marks the containers that have got their stop signal or SIGKILL. Other signals, such as SIGHUP, stop nothing.
     fn mark_stopping(&self, Observation { seen, inspected, .. }: &mut Observation) {
         let signals = self.signals.lock();
+
         for container in &seen.containers {
-            let has_got = |signal| !signals.is_empty() && signals.contains(&(container.id.clone(), signal));
-            for on in &container.attachments {
-                if let Some(facts) = inspected.get_mut(&on.endpoint) {
+            // The test for an empty set saves the clone of each id.
+            let has_got = |number| {
+                !signals.is_empty() && signals.contains(&SentSignal { container: container.id.clone(), number })
+            };
+
+            for attachment in &container.attachments {
+                if let Some(facts) = inspected.get_mut(&attachment.endpoint) {
                     facts.stopping = has_got(facts.stop_signal) || has_got(libc::SIGKILL);
                 }
             }
         }
     }
 
-    /// Returns the scope of the next check, and resets it.
-    fn scope(&self) -> CheckScope {
-        self.created.send_replace(false);
+    /// Returns the scope of the next scan, and resets the scope.
+    fn take_scope(&self) -> ScanScope {
+        self.has_new_network.send_replace(false);
         mem::take(&mut self.changed.lock())
     }
 }
 
-/// Returns the scope of the check that an event needs, if any. Most events are irrelevant: each health check of a
-/// container causes three events. A container that is about to start for the first time is checked after its start.
-fn look_for(event: &Event, is_fresh: impl Fn(&str) -> bool) -> Option<CheckScope> {
+/// Returns the scope of the scan that an event needs, if any. Most events are irrelevant: each health check of a
+/// container causes three events. A container that is about to start for the first time is scanned after its start.
+fn scope_of(event: &Event, is_fresh: impl Fn(&str) -> bool) -> Option<ScanScope> {
     let action = event.action.as_str();
+
     if event.kind == "container" {
         let changes_health = action.starts_with("health_status") || matches!(action, "pause" | "unpause");
         let matters = changes_health || matches!(action, "create" | "start" | "die" | "destroy" | "rename");
-        return matters.then(|| CheckScope::of(&event.actor.id));
+        return matters.then(|| ScanScope::of(&event.actor.id));
     }
+
     if !matches!(action, "connect" | "disconnect") {
-        return Some(CheckScope::Everything);
+        return Some(ScanScope::Everything);
     }
+
     let container = event.actor.attributes.get("container").map_or("", String::as_str);
-    (action != "connect" || !is_fresh(container)).then(|| CheckScope::of(container))
+    if action == "connect" && is_fresh(container) { None } else { Some(ScanScope::of(container)) }
 }
 
 /// Returns the container of an event that the engine sends before its container list has the change (moby:
@@ -274,7 +328,7 @@ fn still_changing(event: &Event) -> Option<&str> {
 }
 
 /// Updates the set of containers that were created but have not started.
-fn note(starts: &Starts, event: &Event) {
+fn note_start(starts: &Starts, event: &Event) {
     match &*event.action {
         "create" if event.kind == "container" => {
             let name = event.actor.attributes.get("name").filter(|name| is_name(name));
@@ -292,9 +346,9 @@ mod tests {
 
     #[test]
     fn irrelevant_events_trigger_no_check() {
-        let (containers, everything) = (&Some(CheckScope::Containers), &Some(CheckScope::Everything));
-        let only = |id| Some(CheckScope::of(id));
-        for (kind, action, container, look) in [
+        let (containers, everything) = (&Some(ScanScope::Containers), &Some(ScanScope::Everything));
+        let only = |id| Some(ScanScope::of(id));
+        for (kind, action, container, scope) in [
             ("container", "create", "", containers),
             ("container", "start", "", containers),
             ("container", "die", "", containers),
@@ -321,7 +375,7 @@ mod tests {
             let attributes = (!container.is_empty()).then(|| ("container".to_owned(), container.to_owned()));
             let actor = Actor { id: String::new(), attributes: attributes.into_iter().collect() };
             let event = Event { kind: kind.to_owned(), action: action.to_owned(), actor };
-            assert_eq!(look_for(&event, |id| id == "fresh"), *look, "{kind} {action} {container}");
+            assert_eq!(scope_of(&event, |id| id == "fresh"), *scope, "{kind} {action} {container}");
         }
     }
 }

@@ -9,16 +9,18 @@ use pontoon_store::model::rejection::Reason;
 use tokio::time::Instant;
 use tracing::{error, info};
 
-use crate::engine::{CLUSTER_TIMEOUT, Silence, Starts};
+use crate::engine::{CLUSTER_TIMEOUT, QuorumMonitor, Starts};
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::endpoints::attach;
 use crate::member::endpoints::local::has_id;
 use crate::member::{Member, WRITE_DEADLINE};
 
-/// Calls `look` with the endpoints of this node's stopped containers.
-pub(super) fn waiting<R>(member: &Member, starts: &Starts, look: impl FnOnce(Waiting<'_>) -> R) -> R {
-    let (handed, view) = (starts.handed(), member.view());
-    look(Waiting {
+/// Calls `choose` with the endpoints of this node's stopped containers.
+pub(super) fn waiting<R>(member: &Member, starts: &Starts, choose: impl FnOnce(Waiting<'_>) -> R) -> R {
+    let handed = starts.handed();
+    let view = member.view();
+
+    choose(Waiting {
         state: &view,
         me: member.node(),
         ended: &view.stopped(),
@@ -29,22 +31,26 @@ pub(super) fn waiting<R>(member: &Member, starts: &Starts, look: impl FnOnce(Wai
 
 /// Reuses the endpoint of a stopped container under a new engine id.
 pub(super) async fn rebind(
-    (member, silence): (&Member, &Silence),
+    member: &Member,
+    quorum: &QuorumMonitor,
     endpoint: &Endpoint,
     engine_id: &str,
     mac: Option<Mac>,
 ) -> Result<Endpoint, DaemonError> {
     let mac = mac.filter(|mac| *mac != endpoint.mac);
-    let end = Instant::now() + silence.timeout(CLUSTER_TIMEOUT);
+    let end = Instant::now() + quorum.timeout(CLUSTER_TIMEOUT);
     let network = endpoint.network;
     let mut endpoint = endpoint.clone();
+
     // A new MAC address needs a majority, because another node may use the same address. A data folder that may be
     // outdated also needs a majority: this node may have given up the endpoint. The same holds after a lost table.
     let has_lost_table = || member.store().state().report_count(network, member.node()) > 0;
     let needs_majority = || mac.is_some() || member.store().may_be_older() || has_lost_table();
+
     let first = propose(member, &endpoint, engine_id, mac, end);
     let is_given_up = is_given_up(&member.own.journal.given_up(), endpoint.id, endpoint.epoch);
-    let mut answer = if needs_majority() || is_given_up { first.await } else { silence.unless(first).await };
+    let mut answer = if needs_majority() || is_given_up { first.await } else { quorum.unless_lost(first).await };
+
     // The local state may lack an earlier reuse.
     if matches!(&answer, Err(error) if error.is(Reason::EpochMismatch)) && member.refresh().await.is_ok() {
         let newer = member.store().state().endpoints.get(&endpoint.id).cloned();
@@ -53,6 +59,7 @@ pub(super) async fn rebind(
             answer = propose(member, &endpoint, engine_id, mac, end).await;
         }
     }
+
     match answer {
         // Record the reuse only in the journal.
         Err(error) if error.is_unanswered() && !needs_majority() => {
@@ -75,6 +82,7 @@ pub(super) async fn rebind(
     }
 }
 
+/// Writes the reuse of an endpoint to the log.
 async fn propose(
     member: &Member,
     endpoint: &Endpoint,
@@ -82,8 +90,8 @@ async fn propose(
     mac: Option<Mac>,
     end: Instant,
 ) -> Result<Endpoint, DaemonError> {
-    let (engine_id, epoch) = (engine_id.to_owned(), endpoint.epoch);
-    let rebound = RebindEndpoint { endpoint: endpoint.id, epoch, engine_id, mac };
+    let rebound = RebindEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch, engine_id: engine_id.to_owned(), mac };
+
     match member.propose_until(end, Command::RebindEndpoint(rebound), None).await? {
         Outcome::Endpoint(endpoint) => Ok(endpoint),
         other => Err(DaemonError::unexpected(&other)),
@@ -95,8 +103,10 @@ pub(in crate::docker) async fn report(member: &Member) -> Result<(), DaemonError
     if member.own.journal.rebound().is_empty() {
         return Ok(());
     }
+
     // The local state may be behind the end of the log.
     member.refresh().await?;
+
     // Read the journal after the refresh: a container that has stopped meanwhile has no entry any more.
     for (id, engine_id) in member.own.journal.rebound() {
         let known = member.store().state().endpoints.get(&id).cloned();
@@ -105,6 +115,7 @@ pub(in crate::docker) async fn report(member: &Member) -> Result<(), DaemonError
             Some(endpoint) => propose(member, endpoint, &engine_id, None, Instant::now() + WRITE_DEADLINE).await,
             None => Err(ended()),
         };
+
         // If the cluster already knows the reuse, the state does not tell whether the endpoint was a spare.
         let may_be_spare = known.as_ref().is_some_and(|known| known.is_spare() || has_id(known, &engine_id));
         match reported {
@@ -137,6 +148,7 @@ async fn settle_reported(
         // The container has stopped meanwhile. The cluster knows only the end of the previous use, so end this use too.
         return attach::end(member, &[(endpoint.id, endpoint.epoch)], None).await;
     }
+
     let is_known = member.store().state().endpoints.get(&endpoint.id).is_some_and(|known| has_id(known, engine_id));
     if is_known {
         info!(

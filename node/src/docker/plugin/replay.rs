@@ -1,12 +1,12 @@
 //! Answers for a starting engine, which requests the subnets of its networks again.
 //!
 //! If the driver refuses such a subnet, dockerd panics at the network's first endpoint (moby: `reservePools`), and no
-//! container of the host starts. The request looks exactly like the request for a new network. So while an engine may be
-//! starting, the driver grants every subnet, and defers a refusal until `CreateNetwork`, which only a new network causes.
-//! Such a grant reserves nothing in the cluster, and no container gets an endpoint with it.
+//! container of the host starts. The request looks exactly like the request for a new network. So while an engine may
+//! be starting, the driver grants every subnet, and defers a refusal until `CreateNetwork`, which only a new network
+//! causes. Such a grant reserves nothing in the cluster, and no container gets an endpoint with it.
 //!
-//! The driver could decline the replay. But after a replay, engines before version 29 allow `--ip` on an automatic subnet,
-//! and existing containers depend on that.
+//! The driver could decline the replay. But after a replay, engines before version 29 allow `--ip` on an automatic
+//! subnet, and existing containers depend on that.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,7 +45,7 @@ impl Replay {
     }
 
     /// Returns whether the engine may be starting. An engine serves its API only after the replay.
-    fn may_last(&self, daemon: &Daemon) -> bool {
+    fn may_be_starting(&self, daemon: &Daemon) -> bool {
         // Outside a cluster, nothing keeps the version current.
         let is_connected = daemon.try_member().is_some() && !daemon.engine.version().is_empty();
         self.is_driver_loaded.load(Ordering::Relaxed) && !is_connected
@@ -53,7 +53,7 @@ impl Replay {
 
     /// Answers as [`ipam::request_pool`], but never refuses a subnet of a starting engine.
     pub(super) async fn request_pool(&self, daemon: &Daemon, request: RequestPool) -> Result<Value, DaemonError> {
-        let replayed = parse_cidr(&request.pool).ok().filter(|_| self.may_last(daemon));
+        let replayed = parse_cidr(&request.pool).ok().filter(|_| self.may_be_starting(daemon));
         let decision = ipam::request_pool(daemon, request);
 
         let Some(subnet) = replayed else { return Ok(self.grant(decision.await?)) };
@@ -83,23 +83,34 @@ impl Replay {
         let subnet = parse_cidr(&request.pool_id)?;
         let refusal = self.refusals.lock().get(&subnet).cloned();
 
-        match refusal.filter(|_| self.may_last(daemon) && !has_network(daemon, subnet)) {
-            None => ipam::request_address(daemon, request).await,
-            Some(refusal) if request.address.is_empty() => Err(refusal),
-            Some(_) => Ok(ipam::address_in(subnet, parse_address(&request.address)?)),
+        if let Some(refusal) = refusal
+            && self.may_be_starting(daemon)
+            && !has_network(daemon, subnet)
+        {
+            if request.address.is_empty() {
+                return Err(refusal);
+            }
+            return Ok(ipam::address_in(subnet, parse_address(&request.address)?));
         }
+
+        ipam::request_address(daemon, request).await
     }
 
     /// Returns the deferred refusal of a new network's subnet, if any.
     pub(super) fn check_new(&self, daemon: &Daemon, request: &CreateNetwork) -> Result<(), DaemonError> {
-        let subnets = request.subnets().flat_map(|data| parse_cidr(&data.pool));
-        // The copy of a cluster's network needs no claim, so an earlier refusal of its subnet says nothing.
-        let mut new = subnets.filter(|subnet| !has_network(daemon, *subnet));
-
-        new.find_map(|subnet| self.refusals.lock().remove(&subnet)).map_or(Ok(()), Err)
+        for subnet in request.subnets().flat_map(|data| parse_cidr(&data.pool)) {
+            // The copy of a cluster's network needs no claim, so an earlier refusal of its subnet says nothing.
+            if !has_network(daemon, subnet)
+                && let Some(refusal) = self.refusals.lock().remove(&subnet)
+            {
+                return Err(refusal);
+            }
+        }
+        Ok(())
     }
 }
 
+/// Returns whether a network of the cluster has a subnet.
 fn has_network(daemon: &Daemon, subnet: IpNet) -> bool {
     daemon.try_member().is_some_and(|member| member.store().state().network_with_subnet(subnet).is_some())
 }

@@ -17,26 +17,35 @@ use crate::docker::network::report_made;
 use crate::error::DaemonError;
 use crate::member::containers::removal;
 
-/// Adds the driver's knowledge to the engine's list, which can be older.
+/// Corrects the engine's list with the facts of the driver, which can be newer.
 ///
-/// A network whose removal the engine has announced is left out. A network with reported containers stays: the sync loop
-/// must first report that the containers are gone.
+/// A network whose removal the engine has announced is left out. A network with reported containers stays: the sync
+/// loop must first report that the containers are gone.
 pub(super) fn corrected<'a>(sync: &EngineSync, seen: &'a SeenEngine) -> Cow<'a, SeenEngine> {
-    let (state, me, changes) = (sync.member.state(), sync.member.node(), &sync.facts.networks);
-    let known = |id: &str| state.engine_networks.values().find(|known| known.node == me && known.id == id);
+    let state = sync.member.state();
+    let me = sync.member.node();
+    let changes = &sync.facts.networks;
+    let reported_copy = |id: &str| state.engine_networks.values().find(|copy| copy.node == me && copy.id == id);
+    let has_containers = |id: &str| reported_copy(id).is_some_and(|copy| !copy.containers.is_empty());
+
     let mut networks = seen.networks.clone();
-    networks.retain(|net| !changes.is_removed(&net.id) || known(&net.id).is_some_and(|on| !on.containers.is_empty()));
-    for net in &mut networks {
-        if !changes.handles_of(&net.id).is_empty()
-            && let Some(namesake) = state.network_named(&net.name)
+    networks.retain(|listed| !changes.is_removed(&listed.id) || has_containers(&listed.id));
+
+    for listed in &mut networks {
+        // A network with handles stands for the cluster's network with its name.
+        if !changes.handles_of(&listed.id).is_empty()
+            && let Some(namesake) = state.network_named(&listed.name)
         {
-            changes.adopt(&net.id, namesake.id);
+            changes.adopt(&listed.id, namesake.id);
         }
 
-        let Some(network) = changes.adopted(&net.id) else { continue };
-        (net.made_for, net.cluster) = (Some(network), Some(sync.member.cluster()));
-        if known(&net.id).is_some_and(|known| known.network == network) {
-            changes.end_adoption(&net.id);
+        // A user's network lacks the labels that mark a copy.
+        let Some(network) = changes.adopted(&listed.id) else { continue };
+        listed.made_for = Some(network);
+        listed.cluster = Some(sync.member.cluster());
+
+        if reported_copy(&listed.id).is_some_and(|copy| copy.network == network) {
+            changes.end_adoption(&listed.id);
         }
     }
 
@@ -76,20 +85,25 @@ pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network
 /// Removes a network that the cluster does not know from the engine.
 pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &str) -> Result<(), SyncError> {
     // The local state may be outdated: the cluster may already know the network.
-    sync.facts.silence.unless(sync.member.refresh()).await?;
+    sync.facts.quorum.unless_lost(sync.member.refresh()).await?;
     if sync.member.state().network_of_engine(sync.member.node(), id).is_some() {
         return Ok(());
     }
+
     info!(name, "removing a network with our driver from the engine, because the cluster does not have the network");
+    // Read these facts first: the driver forgets them when the engine announces the removal.
     let adopted = sync.facts.networks.adopted(id);
     let has_handles = !sync.facts.networks.handles_of(id).is_empty();
     engine.remove(id, name).await?;
+
     if has_handles && adopted.is_none() {
         warn_removed(sync, name, "the cluster could not record a new network at that time; create the network again");
     }
 
-    let other = adopted.and_then(|network| Some(sync.member.state().networks.get(&network)?.name.clone()));
-    if let Some(other) = other.filter(|other| other != name) {
+    let other_name = adopted.and_then(|network| Some(sync.member.state().networks.get(&network)?.name.clone()));
+    if let Some(other) = other_name
+        && other != name
+    {
         warn_removed(sync, name, &format!("network {other} has the same subnet; use another subnet"));
     }
     Ok(())
@@ -100,15 +114,20 @@ pub(super) async fn remove_unwanted(sync: &EngineSync) -> Result<(), DaemonError
     let member = &sync.member;
     let table = member.table().unwrap_or_default();
 
-    for (&network, _) in table.holdings.iter().filter(|(_, holding)| holding.stock.is_unwanted) {
+    for (&network, holding) in table.holdings.iter() {
+        if !holding.stock.is_unwanted {
+            continue;
+        }
+
         let is_due = is_unused(&member.store().state(), network);
         if is_due {
-            sync.facts.silence.unless(member.refresh()).await?;
+            sync.facts.quorum.unless_lost(member.refresh()).await?;
             let silent = removal::silent_holders(member, &sync.slot, network).await;
 
             match member.propose(removal::command(network, silent), Some(&Origin::engine())).await {
                 Err(error) if error.is(Reason::NetworkInUse) => {}
                 Err(error) if !error.is_not_found() => return Err(error),
+                // The network is gone.
                 _ => continue,
             }
         }
@@ -133,7 +152,7 @@ pub(super) async fn name(
     let why = if has_foreign_original(sync, new) {
         "another network had its subnet or its VNI; use other values".to_owned()
     } else {
-        match sync.facts.silence.unless(sync.member.propose(command, Some(&Origin::engine()))).await {
+        match sync.facts.quorum.unless_lost(sync.member.propose(command, Some(&Origin::engine()))).await {
             Err(error) if error.is(Reason::NetworkNameTaken) => {
                 return recreation::join_namesake(sync, engine, provisional, new).await;
             }

@@ -10,7 +10,7 @@ use pontoon_store::model::id::NetworkId;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{EngineSync, SyncError, input, propose};
+use super::{EngineSync, SyncError, backoff_key, propose};
 use crate::backoff::Backoff;
 use crate::member::endpoints::attach;
 use crate::member::endpoints::local::LocalEndpoints;
@@ -20,7 +20,8 @@ const ORPHAN_GRACE: Duration = Duration::from_secs(20);
 /// Maximum time from the creation of an endpoint to the start of its container: publishing a thousand ports takes most
 /// of a minute.
 const START_GRACE: Duration = Duration::from_secs(120);
-/// Time before an unused copy with the subnets of a placeholder is replaced. A deployment creates its containers sooner.
+/// Time before an unused copy with the subnets of a placeholder is replaced. A deployment creates its containers
+/// sooner.
 const TWIN_GRACE: Duration = Duration::from_secs(5);
 
 /// Orphans, each with the time since which the engine has not listed the object.
@@ -28,36 +29,39 @@ const TWIN_GRACE: Duration = Duration::from_secs(5);
 pub(super) struct Orphans(BTreeMap<Orphan, Instant>);
 
 impl Orphans {
-    /// Returns the next end of a grace period after the look at `looked`. After a failed removal, the backoff determines
-    /// the time of the next attempt.
-    pub(super) fn due(&self, sync: &EngineSync, looked: Instant) -> Option<Instant> {
-        let waiting = self.0.iter().map(|(orphan, since)| (*since, patience(sync, orphan)));
-        waiting
-            .filter(|(_, grace)| !grace.is_zero())
-            .map(|(since, grace)| since + grace)
-            .filter(|due| *due > looked)
-            .min()
+    /// Returns the next end of a grace period after the scan at `last_full_scan`. After a failed removal, the backoff
+    /// determines the time of the next attempt.
+    pub(super) fn due(&self, sync: &EngineSync, last_full_scan: Instant) -> Option<Instant> {
+        let ends = self.0.iter().filter_map(|(orphan, since)| {
+            let grace = grace_period(sync, orphan);
+            if grace.is_zero() { None } else { Some(*since + grace) }
+        });
+
+        ends.filter(|end| *end > last_full_scan).min()
     }
 
-    /// Removes the orphans that a look after their grace period has confirmed. `looked` is the start of the latest look
-    /// at everything. Returns the problems.
+    /// Removes the orphans that a full scan after their grace period has confirmed. `last_full_scan` is the start of
+    /// the latest full scan. Returns the problems.
     pub(super) async fn remove(
         &mut self,
         sync: &EngineSync,
-        (planned, looked): (&BTreeSet<Orphan>, Instant),
+        planned: &BTreeSet<Orphan>,
+        last_full_scan: Instant,
         failed_steps: &mut Backoff<String>,
     ) -> Vec<String> {
         let mut problems = Vec::new();
         self.0.retain(|orphan, _| planned.contains(orphan));
+
         for orphan in planned {
             let since = *self.0.entry(orphan.clone()).or_insert_with(Instant::now);
-            if looked.saturating_duration_since(since) < patience(sync, orphan) {
+            if last_full_scan.saturating_duration_since(since) < grace_period(sync, orphan) {
                 continue;
             }
-            if let Some(why) = failed_steps.waits(&input(orphan), Instant::now()) {
+            if let Some(why) = failed_steps.waits(&backoff_key(orphan), Instant::now()) {
                 problems.push(format!("cannot remove an object that the engine does not know: {why}"));
                 continue;
             }
+
             info!(
                 ?orphan,
                 "the engine has not known this object for a while: pontoond removes the object, or creates the network \
@@ -65,15 +69,16 @@ impl Orphans {
             );
             if let Err(error) = remove(sync, orphan).await {
                 problems.push(format!("cannot remove an object that the engine does not know: {error}"));
-                failed_steps.failed(input(orphan), error.to_string(), error.is_transient(), Instant::now());
+                failed_steps.failed(backoff_key(orphan), error.to_string(), error.is_transient(), Instant::now());
             }
         }
+
         problems
     }
 }
 
 /// Returns the grace period of an orphan.
-fn patience(sync: &EngineSync, orphan: &Orphan) -> Duration {
+fn grace_period(sync: &EngineSync, orphan: &Orphan) -> Duration {
     match orphan {
         Orphan::Lost(network) if was_removed(sync, *network) => Duration::ZERO,
         Orphan::Lost(network) if has_twin(sync, *network) => TWIN_GRACE,
@@ -125,8 +130,9 @@ async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
                 Some(_) => return Ok(()),
                 None => {}
             }
-            let unknown = Origin { who: "pontoond".to_owned(), from: "unknown to the engine".to_owned() };
-            attach::end(&sync.member, &[(*id, *epoch)], Some(&unknown)).await?;
+
+            let origin = Origin { who: "pontoond".to_owned(), from: "unknown to the engine".to_owned() };
+            attach::end(&sync.member, &[(*id, *epoch)], Some(&origin)).await?;
         }
         &Orphan::Address(network, address, epoch) => {
             propose(sync, Command::ReleaseAddress { network, address, epoch }).await?;
@@ -134,16 +140,19 @@ async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
         &Orphan::Network(network) => propose(sync, Command::RemoveNetwork { network }).await?,
         &Orphan::Lost(network) => return forget_copy(sync, network).await,
     }
+
     sync.member.count_reclaimed(1);
     Ok(())
 }
 
 /// Reports that the engine has no copy of a network, so that the next pass creates one. A loss counts as a repair.
 async fn forget_copy(sync: &EngineSync, network: NetworkId) -> Result<(), SyncError> {
+    // Both tests need the copy, so they come before its removal from the state.
     let is_loss = !has_twin(sync, network) && !was_removed(sync, network);
     sync.member.forget_copy(network).await?;
+
     let name = sync.member.state().networks.get(&network).map(|network| network.name.clone());
-    if let Some(name) = name.filter(|_| is_loss) {
+    if is_loss && let Some(name) = name {
         let latest = format!("Docker had lost network {name}; pontoond creates the network there again");
         sync.member.count_repair("docker-network", latest);
     }

@@ -82,7 +82,7 @@ pub(super) async fn join_namesake(
     Ok(propose(sync, gone(provisional, sync.member.node())).await?)
 }
 
-/// Reports a copy and its containers. Containers can start after the first report, so a user's settings come before it.
+/// Reports a copy and its containers. Containers can start after the first report, so a user's settings come first.
 pub(super) async fn report_copy(sync: &EngineSync, seen: &SeenEngine, copy: &EngineNetwork) -> Result<(), SyncError> {
     let existing = sync.member.state().networks.get(&copy.network).cloned();
 
@@ -115,11 +115,13 @@ async fn amend(
             change.mtu.is_some() || change.encrypted.is_some() || ContainerLabels::concern_pontoon(&change.set_labels);
 
         let origin = Origin::engine();
-        match sync.facts.silence.unless(sync.member.propose(Command::ConfigureNetwork(change), Some(&origin))).await {
+        let configure = sync.member.propose(Command::ConfigureNetwork(change), Some(&origin));
+        match sync.facts.quorum.unless_lost(configure).await {
             Err(error) if has_effect || !error.is_unwritten() => return Err(error),
             _ => {}
         }
     }
+
     for warning in amendment.warnings {
         sync.member.undone.add(warning);
     }
@@ -151,6 +153,7 @@ async fn complete_removal(sync: &EngineSync, network: NetworkId) -> bool {
     sync.member.propose(removal::command(network, silent), Some(&Origin::engine())).await.is_ok()
 }
 
+/// Returns the settings that the engine has requested for a new network.
 fn request_of(sync: &EngineSync, new: &SeenNetwork) -> Option<CreateNetwork> {
     sync.facts.networks.requests.lock().get(&new.id).map(|request| request.settings.clone())
 }
