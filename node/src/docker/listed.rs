@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::ports::{exposed, published};
+use super::ports::{Port, exposed, published};
 use super::wire::none_is_empty;
 use super::{CLUSTER_LABEL, CLUSTER_OPTION, DRIVER, NETWORK_LABEL, NETWORK_OPTION};
 
@@ -112,19 +112,6 @@ pub(super) struct Container {
     ports: Vec<Port>,
     #[serde(deserialize_with = "none_is_empty")]
     network_settings: NetworkSettings,
-}
-
-/// Exposed or published port.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(super) struct Port {
-    #[serde(rename = "IP")]
-    pub(super) ip: String,
-    pub(super) private_port: u16,
-    pub(super) public_port: Option<u16>,
-    /// Protocol. Engines accept any word.
-    #[serde(rename = "Type")]
-    pub(super) protocol: String,
 }
 
 /// Networks of a container, by name.

@@ -1,23 +1,28 @@
 //! Docker integration. The engine calls this daemon to create networks and endpoints. This daemon calls the engine so
 //! that the engine, too, has all networks of the cluster.
 //!
-//! - `plugin`, `wire`: plugin socket and its messages
-//! - `network`, `endpoint`, `ipam`: the calls of the driver; `driver` has the shared checks
-//! - `start`: addresses for a container; `starter` finds its name, and `address_wait` waits for a cooling address
-//! - `identity`: names and labels of a container before it runs
-//! - `handles`: pools for a network that Compose creates again without a majority
-//! - `legacy`: starts and stops in a cluster with a node of an earlier release
-//! - `engine`: client of the engine's API; `api` has the transport, and `listed` the objects
-//! - `watcher`: follows the engine's events, and lists its networks and containers
-//! - `foreign`: the engine's other networks, which automatic subnets avoid
-//! - `ignored`: settings of containers that have no effect
+//! The modules, from top to bottom. A module imports only from modules that come later.
+//!
+//! - `sync`: loop that keeps the engine in sync with the cluster; `pontoon_rules::engine` decides
 //! - `revive`: containers that could not start without a majority
+//! - `watcher`: follows the engine's events, and scans its networks and containers
+//! - `exits`: containers that end by themselves
+//! - `ignored`: settings of containers that have no effect
+//! - `context`: dependencies of the sync loop
 //! - `rejoin`: takes the containers of an old host into a recovered cluster
 //! - `leave`: cleanup in the engine when the node leaves its cluster
 //! - `checks`: checks of the engine and of the plugin socket for `pontoon doctor`
 //! - `runs`: single containers, for `pontoon why`
-//! - `exits`: containers that end by themselves
-//! - `sync`: loop that keeps the engine in sync with the cluster; `pontoon_rules::engine` decides
+//! - `plugin`: plugin socket
+//! - `endpoint`, `network`, `ipam`: the calls of the driver
+//! - `identity`: names and labels of a container before it runs
+//! - `handles`: pools for a network that Compose creates again without a majority
+//! - `foreign`: the engine's other networks, which automatic subnets avoid
+//! - `legacy`: starts and stops in a cluster with a node of an earlier release
+//! - `start`: addresses for a container; `starter` finds its name, and `address_wait` waits for a cooling address
+//! - `driver`: checks and parsers that the driver's calls share
+//! - `engine`: client of the engine's API; `listed` has the objects, `ports` their ports, and `api` the transport
+//! - `wire`: messages of the plugin socket
 //!
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
 //! responds. The test for a running prune, `starter` and `identity` are the exceptions, and have short timeouts.
@@ -25,6 +30,7 @@
 mod address_wait;
 mod api;
 mod checks;
+mod context;
 mod driver;
 mod endpoint;
 mod engine;
@@ -50,10 +56,11 @@ mod watcher;
 mod wire;
 
 pub(crate) use checks::{engine as look_at_engine, plugin as look_at_plugin, read_pools, settings as look_at_settings};
+pub(crate) use context::EngineSync;
 pub(crate) use ipam::report_host;
 pub(crate) use leave::clean_up;
 pub(crate) use plugin::serve;
-pub(crate) use sync::{EngineSync, run};
+pub(crate) use sync::run;
 
 /// Name of the network driver and of the IPAM driver.
 pub(crate) const DRIVER: &str = "pontoon";

@@ -4,12 +4,24 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use pontoon_store::model::service::{HealthAndPorts, Protocol};
-
-use super::listed::Port;
+use serde::Deserialize;
 
 /// Maximum number of ports or port ranges in the text. The text is informational, and an engine can publish any number
 /// of ports.
 const MAX_SHOWN_PORTS: usize = 64;
+
+/// Exposed or published port in the engine's list of containers.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Port {
+    #[serde(rename = "IP")]
+    pub(super) ip: String,
+    pub(super) private_port: u16,
+    pub(super) public_port: Option<u16>,
+    /// Protocol. Engines accept any word.
+    #[serde(rename = "Type")]
+    pub(super) protocol: String,
+}
 
 /// Port of the host that leads to a port of a container. The order of the fields sorts the ports of a range together.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -9,10 +9,10 @@ use pontoon_rules::engine::SeenContainer;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::context::EngineSync;
 use super::engine::{Engine, EngineError, ScanScope};
 use super::listed::Inspection;
 use super::plugin::UNANSWERED;
-use super::sync::EngineSync;
 use super::watcher::EngineWatcher;
 
 /// Time for the engine to record a failed start.

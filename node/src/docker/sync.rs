@@ -7,8 +7,6 @@ mod recreation;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_rules::desired::KernelNames;
@@ -16,25 +14,22 @@ use pontoon_rules::egress::DOCKER_GATEWAY;
 use pontoon_rules::engine::{EnginePlan, EngineStep, SeenEngine, gateway_subnet, plan, withheld};
 use pontoon_rules::scope::Mark;
 use pontoon_rules::table::Event;
-use pontoon_store::StoreSlot;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{BLOCKS, Command, PlaceEndpoint};
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
 use pontoon_store::model::object::{Endpoint, Placement};
 use pontoon_store::rt::wall_clock;
-use pontoon_store::tasks::Task;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
+use super::context::EngineSync;
 use super::engine::{ContainerSandbox, Engine, EngineError, ScanScope};
 use super::ipam::facts_now;
 use super::legacy::{self, rebind};
 use super::revive;
 use super::watcher::{DEBOUNCE, EngineWatcher, SCAN_INTERVAL, Scan};
 use crate::backoff::Backoff;
-use crate::dns::Resolver;
-use crate::engine::EngineFacts;
 use crate::error::DaemonError;
 use crate::kernel;
 use crate::member::endpoints::journal::JournalError;
@@ -47,24 +42,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REPORT_KEY: &str = "report";
 /// Maximum number of rounds in a pass. Each round checks the result of the previous round.
 const MAX_ROUNDS: usize = 4;
-
-/// Dependencies of the loop.
-pub(crate) struct EngineSync {
-    /// Member that the loop works for.
-    pub(crate) member: Arc<Member>,
-    /// Access to the other nodes.
-    pub(crate) slot: StoreSlot,
-    /// Socket of the engine's API.
-    pub(crate) socket: PathBuf,
-    /// Names of this daemon's objects in the kernel.
-    pub(crate) names: KernelNames,
-    /// Facts about the engine that the cluster's state does not have.
-    pub(crate) facts: Arc<EngineFacts>,
-    /// DNS service, which needs the names of the containers.
-    pub(crate) resolver: Arc<Resolver>,
-    /// Task that the loop reports its runs to.
-    pub(crate) task: Task,
-}
 
 /// Error of the sync loop.
 #[derive(Debug, thiserror::Error)]

@@ -16,11 +16,11 @@ use pontoon_store::model::service::Health;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::context::EngineSync;
 use super::engine::{Engine, EngineError, ScanScope};
 use super::exits::{ExitQueue, ended_backends};
 use super::ignored::IgnoredSettings;
 use super::listed::Event;
-use super::sync::EngineSync;
 use crate::engine::Starts;
 
 /// Interval between full scans of the engine. The engine drops events for a slow subscriber.

@@ -11,7 +11,8 @@ use pontoon_store::model::object::Network;
 use pontoon_store::model::rejection::Reason;
 use tracing::{info, warn};
 
-use super::{EngineSync, SyncError, recreation};
+use super::{SyncError, recreation};
+use crate::docker::context::EngineSync;
 use crate::docker::engine::{Engine, request};
 use crate::docker::network::report_made;
 use crate::error::DaemonError;

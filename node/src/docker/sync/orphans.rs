@@ -10,8 +10,9 @@ use pontoon_store::model::id::NetworkId;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{EngineSync, SyncError, backoff_key, propose};
+use super::{SyncError, backoff_key, propose};
 use crate::backoff::Backoff;
+use crate::docker::context::EngineSync;
 use crate::member::endpoints::attach;
 use crate::member::endpoints::local::LocalEndpoints;
 

@@ -14,7 +14,8 @@ use pontoon_store::model::object::{EngineNetwork, Network, Subnet};
 use pontoon_store::model::rejection::Reason;
 use tracing::{info, warn};
 
-use super::{EngineSync, SyncError, propose};
+use super::{SyncError, propose};
+use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
 use crate::error::DaemonError;
 use crate::member::containers::removal;

@@ -1,0 +1,30 @@
+//! Parts of the daemon that the sync loop and its tasks share.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use pontoon_rules::desired::KernelNames;
+use pontoon_store::StoreSlot;
+use pontoon_store::tasks::Task;
+
+use crate::dns::Resolver;
+use crate::engine::EngineFacts;
+use crate::member::Member;
+
+/// Dependencies of the sync loop.
+pub(crate) struct EngineSync {
+    /// Member that the loop works for.
+    pub(crate) member: Arc<Member>,
+    /// Access to the other nodes.
+    pub(crate) slot: StoreSlot,
+    /// Socket of the engine's API.
+    pub(crate) socket: PathBuf,
+    /// Names of this daemon's objects in the kernel.
+    pub(crate) names: KernelNames,
+    /// Facts about the engine that the cluster's state does not have.
+    pub(crate) facts: Arc<EngineFacts>,
+    /// DNS service, which needs the names of the containers.
+    pub(crate) resolver: Arc<Resolver>,
+    /// Task that the loop reports its runs to.
+    pub(crate) task: Task,
+}
