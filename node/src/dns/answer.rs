@@ -25,6 +25,27 @@ const PLAIN_UDP_BYTES: u16 = 512;
 /// Maximum length of a UDP response with EDNS, in bytes. Large datagrams are safe because the response stays on the
 /// host.
 const EDNS_UDP_BYTES: u16 = 4096;
+/// Maximum length of a label, in bytes. A greater length byte starts a pointer or another type of label.
+const MAX_LABEL_BYTES: u8 = 63;
+/// Length of the type and the class that end a question, in bytes.
+const TYPE_AND_CLASS_BYTES: usize = 4;
+
+// The third byte of a header (RFC 1035, section 4.1.1).
+const FLAG_RESPONSE: u8 = 0x80;
+const OP_CODE_MASK: u8 = 0x78;
+const FLAG_TRUNCATED: u8 = 0x02;
+const FLAG_RECURSION_DESIRED: u8 = 0x01;
+
+// The fourth byte of a header.
+const FLAG_RECURSION_AVAILABLE: u8 = 0x80;
+const CODE_SERVER_FAILURE: u8 = 2;
+
+/// Last eight bytes of the header of a message with one question and no records.
+const COUNTS_OF_ONE_QUESTION: [u8; 8] = [0, 1, 0, 0, 0, 0, 0, 0];
+/// Priority of each SRV record.
+const SRV_PRIORITY: u16 = 0;
+/// Weight of each SRV record. HAProxy sends nothing to a server with the weight 0.
+const SRV_WEIGHT: u16 = 1;
 
 /// Transport of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,34 +90,39 @@ impl Query {
 
 /// Parses a DNS query. If the message is not a valid query, the error is the reaction to the message.
 pub(super) fn read(message: &[u8]) -> Result<Query, Reaction> {
-    let Some(&[id0, id1, flags, _, _, questions, ..]) = message.get(..HEADER_BYTES) else {
+    let Some(&[id_high, id_low, flags, _, questions_high, questions_low, ..]) = message.get(..HEADER_BYTES) else {
         return Err(Reaction::Nothing);
     };
-    if flags & 0x80 != 0 {
+    // A response must not get a response, or two resolvers would loop for ever.
+    if flags & FLAG_RESPONSE != 0 {
         return Err(Reaction::Nothing);
     }
-    let op_code = OpCode::from_u8((flags >> 3) & 0xf);
+
+    let op_code = OpCode::from_u8((flags & OP_CODE_MASK) >> OP_CODE_MASK.trailing_zeros());
     let refuse = |code, kind| {
-        let mut refusal = Message::error_msg(u16::from_be_bytes([id0, id1]), op_code, code);
-        refusal.metadata.recursion_desired = flags & 1 != 0;
+        let mut refusal = Message::error_msg(u16::from_be_bytes([id_high, id_low]), op_code, code);
+        refusal.metadata.recursion_desired = flags & FLAG_RECURSION_DESIRED != 0;
         response(&refusal, PLAIN_UDP_BYTES, kind)
     };
     if op_code != OpCode::Query {
         return Err(refuse(ResponseCode::NotImp, AnswerKind::Refused));
     }
+
     // Check the number of questions before parsing, because a header can announce 65,535 questions.
-    if (message[4], questions) != (0, 1) || question(message).is_none() {
+    if u16::from_be_bytes([questions_high, questions_low]) != 1 || question(message).is_none() {
         return Err(refuse(ResponseCode::FormErr, AnswerKind::Malformed));
     }
     let Ok(message) = Message::from_vec(message) else {
         return Err(refuse(ResponseCode::FormErr, AnswerKind::Malformed));
     };
+
     // Refuse zone transfers, and meta-types that are not valid in a question.
     if let RecordType::AXFR | RecordType::IXFR | RecordType::OPT | RecordType::TSIG = message.queries[0].query_type() {
         let mut reply = reply_to(&message);
         reply.metadata.response_code = ResponseCode::Refused;
         return Err(response(&reply, PLAIN_UDP_BYTES, AnswerKind::Refused));
     }
+
     let is_internet = message.queries[0].query_class() == DNSClass::IN;
     let subject = subject(message.queries[0].name()).filter(|_| is_internet);
     Ok(Query { message, subject })
@@ -106,25 +132,50 @@ pub(super) fn read(message: &[u8]) -> Result<Query, Reaction> {
 pub(super) fn find(query: &Query, directory: &Directory<'_>, round_robin: &RoundRobin) -> Option<Vec<RData>> {
     let wanted = query.message.queries[0].query_type();
     match query.subject.as_ref()? {
-        Subject::Address(address) => directory.name_at(*address).map(|name| pointer(&name, wanted)),
-        Subject::Name(name) if wanted == RecordType::SRV => {
-            let target =
-                |(endpoint, port): (&Endpoint, u16)| Some((Endpoint::short_id(endpoint.container_id.as_ref()?), port));
-            let targets: BTreeSet<_> = directory.services(name).into_iter().filter_map(target).collect();
-            let found: Vec<RData> = targets.into_iter().filter_map(service).collect();
-            (!found.is_empty() || directory.service(name).is_some() || !directory.called(name).is_empty())
-                .then_some(found)
+        Subject::Address(address) => directory.name_at(*address).map(|name| ptr_records(&name, wanted)),
+        Subject::Name(name) if wanted == RecordType::SRV => find_srv(name, directory),
+        Subject::Name(name) => find_addresses(name, wanted, directory, round_robin),
+    }
+}
+
+/// Returns the SRV records of a name; `None` if the name is unknown.
+fn find_srv(name: &str, directory: &Directory<'_>) -> Option<Vec<RData>> {
+    let mut targets = BTreeSet::new();
+    for (endpoint, port) in directory.services(name) {
+        if let Some(container_id) = &endpoint.container_id {
+            targets.insert((Endpoint::short_id(container_id), port));
         }
-        Subject::Name(name) if let Some((service, tasks)) = directory.service(name) => Some(if tasks {
-            records(&directory.called(name), wanted, round_robin)
-        } else {
-            let is_wanted = |address: &IpAddr| families(wanted).contains(&Family::of(*address));
-            service.addresses.iter().copied().filter(is_wanted).map(record).collect()
-        }),
-        Subject::Name(name) => match directory.serving(name).as_slice() {
-            [] => matches!(families(wanted), [family] if directory.is_without(name, *family)).then(Vec::new),
-            endpoints => Some(records(endpoints, wanted, round_robin)),
-        },
+    }
+    let records: Vec<RData> = targets.into_iter().filter_map(|(short_id, port)| srv_record(&short_id, port)).collect();
+
+    let is_known = !records.is_empty() || directory.service(name).is_some() || !directory.called(name).is_empty();
+    is_known.then_some(records)
+}
+
+/// Returns the address records of a service or of containers; `None` if the query must be forwarded.
+fn find_addresses(
+    name: &str,
+    wanted: RecordType,
+    directory: &Directory<'_>,
+    round_robin: &RoundRobin,
+) -> Option<Vec<RData>> {
+    if let Some((service, is_tasks)) = directory.service(name) {
+        if is_tasks {
+            return Some(address_records(&directory.called(name), wanted, round_robin));
+        }
+        let is_wanted = |address: &IpAddr| families(wanted).contains(&Family::of(*address));
+        return Some(service.addresses.iter().copied().filter(is_wanted).map(address_record).collect());
+    }
+
+    let endpoints = directory.serving(name);
+    if !endpoints.is_empty() {
+        return Some(address_records(&endpoints, wanted, round_robin));
+    }
+
+    match families(wanted) {
+        // Docker's resolver before version 28 would answer from a later network.
+        [family] if directory.is_without(name, *family) => Some(Vec::new()),
+        _ => None,
     }
 }
 
@@ -137,22 +188,24 @@ pub(super) fn for_addresses(query: &Query) -> Option<Vec<u8>> {
 
 /// Returns whether Docker's resolver has answered from its own names. A forwarded answer has another time to live.
 pub(super) fn is_of_engine(response: &[u8]) -> bool {
-    let is_own = |message: Message| !message.answers.is_empty() && message.answers.iter().all(|a| a.ttl == DOCKER_TTL);
-    Message::from_vec(response).is_ok_and(is_own)
+    let Ok(message) = Message::from_vec(response) else { return false };
+    !message.answers.is_empty() && message.answers.iter().all(|record| record.ttl == DOCKER_TTL)
 }
 
 /// Builds the response with these records.
-pub(super) fn answer(query: &Query, by: Transport, found: Vec<RData>) -> Reaction {
+pub(super) fn answer(query: &Query, transport: Transport, found: Vec<RData>) -> Reaction {
     let mut reply = reply_to(&query.message);
-    let limit = match (by, &query.message.edns) {
+    let limit = match (transport, &query.message.edns) {
         (Transport::Tcp, _) => u16::MAX,
         (Transport::Udp, Some(edns)) => edns.max_payload().clamp(PLAIN_UDP_BYTES, EDNS_UDP_BYTES),
         (Transport::Udp, None) => PLAIN_UDP_BYTES,
     };
+
     if query.message.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
         reply.metadata.response_code = ResponseCode::BADVERS;
         return response(&reply, limit, AnswerKind::Refused);
     }
+
     let kind = match &query.subject {
         _ if found.is_empty() => AnswerKind::NoData,
         Some(Subject::Address(_)) => AnswerKind::Name,
@@ -174,19 +227,28 @@ pub(super) fn refusal(query: &Query, code: ResponseCode) -> Reaction {
 /// question.
 pub(super) fn failure(message: &[u8]) -> Option<Vec<u8>> {
     let question = question(message)?;
-    let (recursion_desired, recursion_available, server_failure) = (message[2] & 1, 0x80, 2);
-    let header = [message[0], message[1], 0x80 | recursion_desired, recursion_available | server_failure];
-    Some([&header[..], &[0, 1, 0, 0, 0, 0, 0, 0], question].concat())
+
+    let flags = FLAG_RESPONSE | (message[2] & FLAG_RECURSION_DESIRED);
+    let id_and_flags = [message[0], message[1], flags, FLAG_RECURSION_AVAILABLE | CODE_SERVER_FAILURE];
+    Some([&id_and_flags[..], &COUNTS_OF_ONE_QUESTION, question].concat())
 }
 
 /// Returns the question section of a message with one question: name, type and class. The first name of a
 /// message cannot be compressed: no earlier name exists.
 pub(super) fn question(message: &[u8]) -> Option<&[u8]> {
     let mut end = HEADER_BYTES;
-    while *message.get(end)? != 0 {
-        end += 1 + usize::from(*message.get(end).filter(|length| **length < 64)?);
+    loop {
+        let label_bytes = *message.get(end)?;
+        if label_bytes > MAX_LABEL_BYTES {
+            return None;
+        }
+
+        end += 1 + usize::from(label_bytes);
+        // The empty label ends the name.
+        if label_bytes == 0 {
+            return message.get(HEADER_BYTES..end + TYPE_AND_CLASS_BYTES);
+        }
     }
-    message.get(HEADER_BYTES..end + 5)
 }
 
 /// Creates an empty response.
@@ -195,6 +257,7 @@ fn reply_to(query: &Message) -> Message {
     reply.metadata = Metadata::response_from_request(&query.metadata);
     reply.metadata.recursion_available = true;
     reply.add_queries(query.queries.iter().cloned());
+
     if let Some(query_edns) = &query.edns {
         let mut edns = Edns::new();
         // Copy the DNSSEC OK bit from the query (RFC 3225, section 3).
@@ -204,6 +267,7 @@ fn reply_to(query: &Message) -> Message {
     reply
 }
 
+/// Encodes a response of at most `limit` bytes. A message that cannot be encoded is not sent.
 fn response(message: &Message, limit: u16, kind: AnswerKind) -> Reaction {
     emit(message, limit).map_or(Reaction::Nothing, |bytes| Reaction::Answer(bytes, kind))
 }
@@ -211,14 +275,15 @@ fn response(message: &Message, limit: u16, kind: AnswerKind) -> Reaction {
 /// Encodes a message with as many answers as fit. Sets the truncation bit if answers are missing.
 fn emit(message: &Message, limit: u16) -> Option<Vec<u8>> {
     let bytes = encode(message, limit)?;
-    let is_truncated = bytes[2] & 2 != 0;
+    let is_truncated = bytes[2] & FLAG_TRUNCATED != 0;
     if !is_truncated || message.edns.is_none() {
         return Some(bytes);
     }
+
     // The EDNS record must always be present (RFC 6891, section 6.1.1). Dropping one answer makes enough room.
-    let fitted = u16::from_be_bytes([bytes[6], bytes[7]]);
+    let answer_count = u16::from_be_bytes([bytes[6], bytes[7]]);
     let mut shorter = message.clone();
-    shorter.answers.truncate(usize::from(fitted).saturating_sub(1));
+    shorter.answers.truncate(usize::from(answer_count).saturating_sub(1));
     shorter.metadata.truncation = true;
     encode(&shorter, limit)
 }
@@ -228,6 +293,7 @@ fn encode(message: &Message, limit: u16) -> Option<Vec<u8>> {
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(limit);
     message.emit(&mut encoder).ok()?;
+
     // Remove the partial record that did not fit.
     encoder.trim();
     Some(bytes)
@@ -247,27 +313,33 @@ fn subject(name: &Name) -> Option<Subject> {
     if let Ok(net) = name.parse_arpa_name() {
         return (net.prefix_len() == net.max_prefix_len()).then_some(Subject::Address(net.addr()));
     }
+
     // After the join, a dot within a label would look like a separator. Engines accept names with any other character.
     let is_usual = |c: char| c != '.' && !c.is_control();
     let labels: Option<Vec<&str>> =
-        name.iter().map(|label| std::str::from_utf8(label).ok().filter(|l| l.chars().all(is_usual))).collect();
+        name.iter().map(|label| std::str::from_utf8(label).ok().filter(|text| text.chars().all(is_usual))).collect();
+
     let joined = labels?.join(".");
     (!joined.is_empty()).then(|| Subject::Name(joined.to_ascii_lowercase()))
 }
 
-fn pointer(name: &str, wanted: RecordType) -> Vec<RData> {
-    let name = Name::from_labels(name.split('.').map(str::as_bytes));
-    let wants = matches!(wanted, RecordType::PTR | RecordType::ANY);
-    // A name with a label that is too long is not a valid DNS name.
-    name.ok().filter(|_| wants).map(|name| RData::PTR(PTR(name))).into_iter().collect()
+/// Returns the records of a reverse lookup that has found this name.
+fn ptr_records(name: &str, wanted: RecordType) -> Vec<RData> {
+    if !matches!(wanted, RecordType::PTR | RecordType::ANY) {
+        return Vec::new();
+    }
+
+    match Name::from_labels(name.split('.').map(str::as_bytes)) {
+        Ok(name) => vec![RData::PTR(PTR(name))],
+        // A name with a label that is too long is not a valid DNS name.
+        Err(_) => Vec::new(),
+    }
 }
 
 /// Returns an SRV record. The target is the container's short id, because containers on several hosts can share a name.
-fn service((short_id, port): (String, u16)) -> Option<RData> {
+fn srv_record(short_id: &str, port: u16) -> Option<RData> {
     let target = Name::from_labels([short_id.as_bytes()]).ok()?;
-    // HAProxy sends nothing to a server with the weight 0.
-    let (priority, weight) = (0, 1);
-    Some(RData::SRV(SRV::new(priority, weight, port, target)))
+    Some(RData::SRV(SRV::new(SRV_PRIORITY, SRV_WEIGHT, port, target)))
 }
 
 /// Returns the address families that a query of this type asks for.
@@ -280,15 +352,19 @@ fn families(wanted: RecordType) -> &'static [Family] {
     }
 }
 
-fn record(address: IpAddr) -> RData {
+fn address_record(address: IpAddr) -> RData {
     match address {
         IpAddr::V4(address) => RData::A(A(address)),
         IpAddr::V6(address) => RData::AAAA(AAAA(address)),
     }
 }
 
-fn records(endpoints: &[&Endpoint], wanted: RecordType, round_robin: &RoundRobin) -> Vec<RData> {
-    families(wanted).iter().flat_map(|family| round_robin.next(addresses(endpoints, *family))).map(record).collect()
+fn address_records(endpoints: &[&Endpoint], wanted: RecordType, round_robin: &RoundRobin) -> Vec<RData> {
+    families(wanted)
+        .iter()
+        .flat_map(|family| round_robin.next(addresses(endpoints, *family)))
+        .map(address_record)
+        .collect()
 }
 
 /// Round-robin counters for responses with several addresses. Each address family has a separate counter, because
@@ -300,6 +376,7 @@ pub(super) struct RoundRobin {
 }
 
 impl RoundRobin {
+    /// Rotates the addresses of one family, so that each response begins with the next address.
     fn next(&self, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
         let counter = if addresses.first().is_some_and(IpAddr::is_ipv6) { &self.v6 } else { &self.v4 };
         if addresses.len() > 1 {

@@ -17,10 +17,16 @@ use crate::kernel::container_files::ContainerRoot;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of addresses from `/etc/hosts`.
 const MAX_ADDRESSES: usize = 16;
+/// Port of a name server.
+const DNS_PORT: u16 = 53;
+/// Maximum length of a response, in bytes.
+const MAX_RESPONSE_BYTES: usize = 4096;
 
 /// The files of a container's resolver.
 pub(crate) struct ResolverFiles {
+    /// Text of `/etc/hosts`.
     hosts: String,
+    /// Content of `/etc/resolv.conf`.
     config: Config,
 }
 
@@ -40,27 +46,25 @@ impl ResolverFiles {
         Self { hosts: String::from_utf8_lossy(hosts).into_owned(), config }
     }
 
+    /// Returns the addresses of a name in `/etc/hosts`.
     fn in_hosts(&self, name: &str) -> Vec<String> {
-        let address = |line: &str| {
-            let mut words = line.split('#').next()?.split_whitespace();
-            let address: IpAddr = words.next()?.parse().ok()?;
-            words.any(|word| word.eq_ignore_ascii_case(name)).then(|| address.to_string())
-        };
-        self.hosts.lines().filter_map(address).take(MAX_ADDRESSES).collect()
+        let addresses = self.hosts.lines().filter_map(|line| address_in_line(line, name));
+        addresses.take(MAX_ADDRESSES).map(|address| address.to_string()).collect()
     }
 
     /// Returns the names to ask for, in their order.
     fn candidates(&self, name: &str) -> Vec<String> {
         let domains = self.config.get_last_search_or_domain().map(|domain| domain.trim_matches('.'));
         let mut names: Vec<String> =
-            domains.filter(|of| !of.is_empty()).map(|domain| format!("{name}.{domain}")).collect();
+            domains.filter(|domain| !domain.is_empty()).map(|domain| format!("{name}.{domain}")).collect();
 
-        let is_whole = name.matches('.').count() >= self.config.ndots as usize;
-        names.insert(if is_whole { 0 } else { names.len() }, name.to_owned());
+        // The option `ndots` decides whether the name itself comes before the search domains.
+        let has_enough_dots = name.matches('.').count() >= self.config.ndots as usize;
+        names.insert(if has_enough_dots { 0 } else { names.len() }, name.to_owned());
         names
     }
 
-    /// Returns the addresses of a name. Those of IPv6 count only without one of IPv4.
+    /// Returns the addresses of a name. Asks for IPv6 addresses only if there is no IPv4 address.
     pub(crate) fn resolve(&self, name: &str) -> Resolution {
         let addresses = self.in_hosts(name);
         let mut found = Resolution { from_hosts: !addresses.is_empty(), addresses, ..Resolution::default() };
@@ -77,7 +81,7 @@ impl ResolverFiles {
         found
     }
 
-    /// Only a server's failure leads to the next server. "No such name" is final.
+    /// Asks the servers in their order. Only a server's failure leads to the next server. "No such name" is final.
     fn ask_in_turn(&self, query: &Query, end: Instant, found: &mut Resolution) {
         let servers = self.config.get_nameservers_or_local();
         let share = LOOKUP_TIMEOUT / servers.len() as u32;
@@ -93,7 +97,8 @@ impl ResolverFiles {
             };
 
             found.server = server.to_string();
-            found.addresses = answer.answers.iter().filter_map(|of| Some(of.data.ip_addr()?.to_string())).collect();
+            found.addresses =
+                answer.answers.iter().filter_map(|record| Some(record.data.ip_addr()?.to_string())).collect();
             if matches!(answer.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain) {
                 return;
             }
@@ -101,15 +106,24 @@ impl ResolverFiles {
     }
 }
 
+/// Returns the address in a line of `/etc/hosts`, if the line has this name.
+fn address_in_line(line: &str, name: &str) -> Option<IpAddr> {
+    let without_comment = line.split('#').next()?;
+    let mut words = without_comment.split_whitespace();
+    let address = words.next()?.parse().ok()?;
+    words.any(|word| word.eq_ignore_ascii_case(name)).then_some(address)
+}
+
+/// Sends a query by UDP, and waits for the response.
 fn ask(server: IpAddr, query: &Query, timeout: Duration) -> io::Result<Message> {
     let mut message = Message::query();
     message.metadata.recursion_desired = true;
     message.add_query(query.clone());
 
-    let socket = connected((server, 53).into(), timeout)?;
+    let socket = connected((server, DNS_PORT).into(), timeout)?;
     socket.send(&message.to_vec().map_err(io::Error::other)?)?;
 
-    let mut answer = [0; 4096];
+    let mut answer = [0; MAX_RESPONSE_BYTES];
     let length = socket.recv(&mut answer)?;
     Message::from_vec(&answer[..length]).map_err(io::Error::other)
 }

@@ -55,6 +55,7 @@ impl AnswerKind {
     }
 }
 
+/// Name and value of the only label of a metric.
 type OneLabel = [(&'static str, &'static str); 1];
 
 /// Counters since the start of the daemon. Clones share the counters.
@@ -81,13 +82,17 @@ fn buckets() -> Histogram {
 
 impl Default for Counts {
     fn default() -> Self {
-        let (queries, answers) = (Family::<OneLabel, Counter>::default(), Family::<OneLabel, Counter>::default());
-        let by = |transport| queries.get_or_create(&[("transport", transport)]).clone();
-        let (udp, tcp) = (by("udp"), by("tcp"));
+        let queries = Family::<OneLabel, Counter>::default();
+        let udp = queries.get_or_create(&[("transport", "udp")]).clone();
+        let tcp = queries.get_or_create(&[("transport", "tcp")]).clone();
+
+        let answers = Family::<OneLabel, Counter>::default();
         let kinds = AnswerKind::ALL.map(|kind| answers.get_or_create(&[("kind", kind.as_str())]).clone());
+
         let seconds = Family::<OneLabel, Histogram, fn() -> Histogram>::new_with_constructor(buckets);
-        let of = |who| seconds.get_or_create(&[("by", who)]).clone();
-        let (by_pontoon, by_docker) = (of("pontoon"), of("docker"));
+        let by_pontoon = seconds.get_or_create(&[("by", "pontoon")]).clone();
+        let by_docker = seconds.get_or_create(&[("by", "docker")]).clone();
+
         Self { queries, answers, seconds, udp, tcp, kinds, by_pontoon, by_docker }
     }
 }
@@ -101,8 +106,10 @@ impl Counts {
         self.tcp.inc();
     }
 
+    /// Counts the outcome of a query. Records the response time only if the query has got a real answer.
     pub(super) fn answered(&self, kind: AnswerKind, took: Duration) {
         self.kinds[kind as usize].inc();
+
         match kind {
             AnswerKind::PassedOn => self.by_docker.observe(took.as_secs_f64()),
             AnswerKind::Busy | AnswerKind::Failed => {}

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddrV4;
+use std::ops::Range;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -15,6 +16,10 @@ use super::answer::{HEADER_BYTES, question};
 
 /// Delay after a socket error that is unrelated to a query.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Position of the message id in a DNS header.
+const ID: Range<usize> = 0..2;
+/// Position of the number of questions in a DNS header.
+const QUESTION_COUNT: Range<usize> = 4..6;
 
 /// Maximum number of pending queries. Docker's resolver accepts a quarter of this number (moby: maxConcurrent of
 /// libnetwork's resolver). Docker 20.10 sends no response if the upstream servers do not respond. Such queries stay
@@ -48,7 +53,9 @@ pub(super) enum NotForwarded {
 pub(super) struct Forwarder {
     /// Socket, connected to Docker's resolver.
     socket: UdpSocket,
+    /// Pending queries, by their new message id.
     waiting: Mutex<HashMap<u16, PendingQuery>>,
+    /// Wakes [`Self::wait_pending`].
     forwarded: Notify,
 }
 
@@ -77,39 +84,46 @@ impl Forwarder {
     pub(super) fn forward(&self, message: &[u8], from: SocketAddrV4) -> Result<(), NotForwarded> {
         let length = HEADER_BYTES + question(message).map_or(0, <[u8]>::len);
         let query = message.get(..length).unwrap_or(message).to_owned();
-        let waiting = PendingQuery { query, from, since: Instant::now() };
-        let Some(number) = self.number() else { return Err(NotForwarded::TooMany(waiting)) };
-        let mut numbered = message.to_owned();
-        numbered[..2].copy_from_slice(&number.to_be_bytes());
-        self.waiting().insert(number, waiting);
+        let pending = PendingQuery { query, from, since: Instant::now() };
+
+        let Some(id) = self.unused_id() else { return Err(NotForwarded::TooMany(pending)) };
+        let mut outgoing = message.to_owned();
+        outgoing[ID].copy_from_slice(&id.to_be_bytes());
+        self.waiting().insert(id, pending);
         self.forwarded.notify_one();
+
         // The first call can return the error of an earlier query instead of sending. The second call then sends the
         // query.
-        let sent = self.socket.try_send(&numbered).or_else(|_| self.socket.try_send(&numbered));
-        match sent {
-            Ok(_) => Ok(()),
-            Err(_) => self.waiting().remove(&number).map_or(Ok(()), |waiting| Err(NotForwarded::Unsent(waiting))),
+        let sent = self.socket.try_send(&outgoing).or_else(|_| self.socket.try_send(&outgoing));
+        if sent.is_ok() {
+            return Ok(());
+        }
+
+        match self.waiting().remove(&id) {
+            Some(pending) => Err(NotForwarded::Unsent(pending)),
+            // `answer` has taken the query meanwhile, and its caller responds.
+            None => Ok(()),
         }
     }
 
     /// Returns an unused message id; `None` if too many queries are pending.
-    fn number(&self) -> Option<u16> {
+    fn unused_id(&self) -> Option<u16> {
         let waiting = self.waiting();
+        if waiting.len() >= MAX_PENDING {
+            return None;
+        }
+
         // At most one id in 16 is in use, so a random id is soon found.
-        let free = || std::iter::repeat_with(rand::random).find(|number| !waiting.contains_key(number));
-        if waiting.len() < MAX_PENDING { free() } else { None }
+        std::iter::repeat_with(rand::random).find(|id| !waiting.contains_key(id))
     }
 
-    /// Removes and returns the queries that have been pending for at least `patience`.
-    pub(super) fn expire(&self, patience: Duration) -> Vec<PendingQuery> {
-        self.waiting()
-            .extract_if(|_, waiting| waiting.since.elapsed() >= patience)
-            .map(|(_, waiting)| waiting)
-            .collect()
+    /// Removes and returns the queries that have been pending for at least `timeout`.
+    pub(super) fn expire(&self, timeout: Duration) -> Vec<PendingQuery> {
+        self.waiting().extract_if(|_, pending| pending.since.elapsed() >= timeout).map(|(_, pending)| pending).collect()
     }
 
-    /// Waits for the next response, and restores the message id of the original query. Ignores responses without a
-    /// pending query.
+    /// Waits for the next response, and restores the message id of the original query. Returns the length of the
+    /// response, and the query. Ignores responses without a pending query.
     ///
     /// # Errors
     ///
@@ -119,30 +133,32 @@ impl Forwarder {
             let length = match self.socket.recv(buffer).await {
                 Ok(length) => length,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                    return Err(self.waiting().drain().map(|(_, waiting)| waiting).collect());
+                    return Err(self.waiting().drain().map(|(_, pending)| pending).collect());
                 }
                 Err(_) => {
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
-            if let Some(waiting) = self.take_query(&buffer[..length]) {
-                buffer[..2].copy_from_slice(&waiting.query[..2]);
-                return Ok((length, waiting));
+
+            if let Some(pending) = self.take_query(&buffer[..length]) {
+                buffer[ID].copy_from_slice(&pending.query[ID]);
+                return Ok((length, pending));
             }
         }
     }
 
     /// Removes and returns the query that a response belongs to.
     fn take_query(&self, answer: &[u8]) -> Option<PendingQuery> {
-        let number = u16::from_be_bytes(*answer.first_chunk()?);
+        let id = u16::from_be_bytes(*answer.first_chunk()?);
         let mut waiting = self.waiting();
-        let question = waiting.get(&number)?.query.get(HEADER_BYTES..)?;
+        let question = waiting.get(&id)?.query.get(HEADER_BYTES..)?;
+
         let repeated = answer.get(HEADER_BYTES..HEADER_BYTES + question.len());
         // Some responses omit the question, such as a response to an unreadable query.
-        let is_bare = answer.get(4..6) == Some(&[0, 0]);
+        let is_bare = answer.get(QUESTION_COUNT) == Some(&[0, 0]);
         if is_bare || repeated.is_some_and(|repeated| repeated.eq_ignore_ascii_case(question)) {
-            waiting.remove(&number)
+            waiting.remove(&id)
         } else {
             None
         }

@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::answer::{Reaction, RoundRobin, Transport, answer, find, read, refusal};
 use super::serve::{receive, write};
-use super::{RECOVERY_TIMEOUT, RETRY_DELAY, Resolver, is_recent};
+use super::{RECOVERY_TIMEOUT, RETRY_DELAY, Resolver, wait_for_replica};
 use crate::member::Member;
 use crate::periodic::PERIOD;
 
@@ -39,8 +39,11 @@ const RESOLVECTL_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Zone {
     pub(crate) network: NetworkId,
+    /// Domain that ends each name of the zone.
     domain: String,
+    /// Name of the host link's interface.
     ifname: String,
+    /// Address of the host link, and of the listener.
     address: IpAddr,
 }
 
@@ -48,8 +51,8 @@ pub(crate) struct Zone {
 pub(crate) fn zones(member: &Member, names: &KernelNames) -> Vec<Zone> {
     let state = member.state();
     let zones = state.links_on(member.node()).filter(|link| link.exposure.is_some()).filter_map(|link| {
-        let (network, address) =
-            (state.networks.get(&link.network)?, *state.endpoints.get(&link.endpoint)?.addresses.first()?);
+        let network = state.networks.get(&link.network)?;
+        let address = *state.endpoints.get(&link.endpoint)?.addresses.first()?;
         Some(Zone { network: network.id, domain: domain(network), ifname: names.host_link(network.vni), address })
     });
     zones.collect()
@@ -65,20 +68,23 @@ impl Zone {
             && self.resolvectl("dns", &[&self.address.to_string()]).await
     }
 
-    /// resolvectl sends the index of the interface. In another namespace, that index would name a foreign interface.
+    /// Runs resolvectl for the zone's interface, and returns whether the run has succeeded.
     async fn resolvectl(&self, verb: &str, values: &[&str]) -> bool {
-        let [init, own] = ["/proc/1/ns/net", "/proc/thread-self/ns/net"].map(|path| fs::read_link(path).ok());
-        if init != own || !Path::new("/run/systemd/resolve/io.systemd.Resolve").exists() {
+        // resolvectl sends the index of the interface. In another namespace, that index would name a foreign interface.
+        let init_netns = fs::read_link("/proc/1/ns/net").ok();
+        let own_netns = fs::read_link("/proc/thread-self/ns/net").ok();
+        if init_netns != own_netns || !Path::new("/run/systemd/resolve/io.systemd.Resolve").exists() {
             return false;
         }
+
         let run = Command::new("resolvectl").args([verb, &self.ifname]).args(values).kill_on_drop(true).output();
         matches!(timeout(RESOLVECTL_TIMEOUT, run).await, Ok(Ok(output)) if output.status.success())
     }
 }
 
-/// A zone with its listener.
+/// Listener and registration of a zone.
 #[derive(Default)]
-struct Served {
+struct ServedZone {
     listener: Option<AbortOnDropHandle<()>>,
     /// Index of the interface at the latest registration. systemd-resolved forgets the settings with the interface.
     index: Option<u32>,
@@ -86,25 +92,34 @@ struct Served {
     failed: Option<Instant>,
 }
 
-/// Keeps a listener for each zone. Looks at the zones after each change of `rounds`.
+/// Keeps a listener for each zone. Reads the zones after each change of `rounds`.
 pub(crate) async fn run<T>(
     member: &Arc<Member>,
     resolver: &Arc<Resolver>,
     names: &KernelNames,
     mut rounds: watch::Receiver<T>,
 ) {
-    let mut all = BTreeMap::<Zone, Served>::new();
+    let mut served_zones = BTreeMap::<Zone, ServedZone>::new();
     while rounds.changed().await.is_ok() {
-        let (wanted, mut notes) = (zones(member, names), Vec::new());
-        let gone: Vec<_> = all.extract_if(.., |zone, _| !wanted.contains(zone)).collect();
+        let wanted = zones(member, names);
+        let gone: Vec<_> = served_zones.extract_if(.., |zone, _| !wanted.contains(zone)).collect();
         for (zone, _) in gone {
             zone.resolvectl("revert", &[]).await;
         }
+
+        let mut notes = Vec::new();
         for zone in wanted {
-            let (served, index) = (all.entry(zone.clone()).or_default(), if_nametoindex(zone.ifname.as_str()).ok());
+            let served = served_zones.entry(zone.clone()).or_default();
+            let index = if_nametoindex(zone.ifname.as_str()).ok();
+
             if served.listener.is_none() {
-                let (member, resolver) = (member.clone(), resolver.clone());
-                match (Listener { member, resolver, zone: zone.clone(), round_robin: RoundRobin::default() }).start() {
+                let listener = ZoneListener {
+                    member: member.clone(),
+                    resolver: resolver.clone(),
+                    zone: zone.clone(),
+                    round_robin: RoundRobin::default(),
+                };
+                match listener.start() {
                     Ok(listener) => served.listener = Some(listener),
                     Err(error) => notes.push(format!(
                         "cannot answer the names in {}: {error}; free port {HOST_DNS_PORT}",
@@ -112,40 +127,44 @@ pub(crate) async fn run<T>(
                     )),
                 }
             }
+
             if served.index != index || served.failed.is_some_and(|failed| failed.elapsed() > PERIOD) {
-                (served.index, served.failed) = (index, (!zone.register().await).then(Instant::now));
+                let is_registered = zone.register().await;
+                served.index = index;
+                served.failed = if is_registered { None } else { Some(Instant::now()) };
             }
         }
+
         member.own.services.set_notes("names", notes);
     }
 }
 
-struct Listener {
+/// Answers the queries for one zone.
+struct ZoneListener {
     member: Arc<Member>,
     resolver: Arc<Resolver>,
     zone: Zone,
     round_robin: RoundRobin,
 }
 
-impl Listener {
+impl ZoneListener {
+    /// Opens the sockets, and serves them until the handle is dropped.
     fn start(self) -> io::Result<AbortOnDropHandle<()>> {
         let address = SocketAddr::new(self.zone.address, HOST_DNS_PORT);
-        let bind = |kind| -> io::Result<Socket> {
-            let socket = Socket::new(Domain::for_address(address), kind, None)?;
-            // The interface may come later.
-            setsockopt(&socket, sockopt::IpFreebind, &true)?;
-            socket.set_reuse_address(kind == Type::STREAM)?;
-            socket.set_nonblocking(true)?;
-            socket.bind(&address.into()).map(|()| socket)
-        };
-        let (udp, tcp) = (UdpSocket::from_std(bind(Type::DGRAM)?.into())?, bind(Type::STREAM)?);
+        let udp = UdpSocket::from_std(bind(address, Type::DGRAM)?.into())?;
+
+        let tcp = bind(address, Type::STREAM)?;
         tcp.listen(libc::SOMAXCONN)?;
-        Ok(AbortOnDropHandle::new(tokio::spawn(Arc::new(self).serve(udp, TcpListener::from_std(tcp.into())?))))
+        let tcp = TcpListener::from_std(tcp.into())?;
+
+        Ok(AbortOnDropHandle::new(tokio::spawn(Arc::new(self).serve(udp, tcp))))
     }
 
     async fn serve(self: Arc<Self>, udp: UdpSocket, tcp: TcpListener) {
-        is_recent(self.member.store(), RECOVERY_TIMEOUT).await;
-        let (mut buffer, mut connections) = (vec![0; MAX_QUERY_BYTES], JoinSet::new());
+        wait_for_replica(self.member.store(), RECOVERY_TIMEOUT).await;
+
+        let mut buffer = vec![0; MAX_QUERY_BYTES];
+        let mut connections = JoinSet::new();
         loop {
             tokio::select! {
                 Some(_) = connections.join_next() => {}
@@ -157,36 +176,62 @@ impl Listener {
                     }
                 }
                 accepted = tcp.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                    Ok((stream, _)) => drop(connections.spawn(self.clone().connection(stream))),
+                    Ok((stream, _)) => {
+                        connections.spawn(self.clone().serve_connection(stream));
+                    }
                     Err(_) => sleep(RETRY_DELAY).await,
                 },
             }
         }
     }
 
-    async fn connection(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
+    async fn serve_connection(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
         while let Reaction::Answer(bytes, _) = self.respond(&receive(&mut stream).await?, Transport::Tcp) {
             write(&mut stream, &bytes).await?;
         }
         Ok(())
     }
 
-    fn respond(&self, message: &[u8], by: Transport) -> Reaction {
+    fn respond(&self, message: &[u8], transport: Transport) -> Reaction {
         let mut query = match read(message) {
-            Ok(query) if query.name() == Some(&self.zone.domain) => return answer(&query, by, Vec::new()),
+            // The domain itself exists, but has no records.
+            Ok(query) if query.name() == Some(&self.zone.domain) => return answer(&query, transport, Vec::new()),
             Ok(query) => query,
             Err(reaction) => return reaction,
         };
-        let inside =
-            query.name().and_then(|name| name.strip_suffix(&self.zone.domain)?.strip_suffix('.')).map(str::to_owned);
-        let missing = if inside.is_some() { ResponseCode::NXDomain } else { ResponseCode::Refused };
-        inside.into_iter().for_each(|name| query.redirect(name));
+
+        // The listener forwards nothing, so it can deny only the names within its zone.
+        let relative_name = query.name().and_then(|name| name.strip_suffix(&self.zone.domain)?.strip_suffix('.'));
+        let code_if_missing = match relative_name.map(str::to_owned) {
+            Some(name) => {
+                query.redirect(name);
+                ResponseCode::NXDomain
+            }
+            None => ResponseCode::Refused,
+        };
+
         let services = self.member.own.services.facts();
         let found = self.resolver.with_facts(&self.member, |own, ended| {
             let state = self.member.state();
             let directory = Directory::of_network(&state, state.networks.get(&self.zone.network)?, ended);
             find(&query, &directory.with(own).with_services(&services), &self.round_robin)
         });
-        found.map_or_else(|| refusal(&query, missing), |found| answer(&query, by, found))
+
+        match found {
+            Some(records) => answer(&query, transport, records),
+            None => refusal(&query, code_if_missing),
+        }
     }
+}
+
+/// Returns a non-blocking socket that is bound to an address.
+fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    // The interface may come later.
+    setsockopt(&socket, sockopt::IpFreebind, &true)?;
+    socket.set_reuse_address(kind == Type::STREAM)?;
+    socket.set_nonblocking(true)?;
+
+    socket.bind(&address.into())?;
+    Ok(socket)
 }

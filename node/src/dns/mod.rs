@@ -1,10 +1,11 @@
 //! DNS for containers across hosts. The queries that containers send to Docker's resolver are redirected to this
-//! daemon. The daemon answers from the replicated state and from the report of its own engine, and forwards other queries
-//! to Docker's resolver.
+//! daemon. The daemon answers from the replicated state and from the report of its own engine, and forwards other
+//! queries to Docker's resolver.
 //!
 //! - `answer`: parses queries and builds responses; `pontoon_rules::dns` finds the endpoints
 //! - `serve`: sockets of one container
 //! - `host`: sockets of an exposed host
+//! - `client`: resolves a name as a program in a container does
 //! - `forwarder`: forwards queries to Docker's resolver
 //! - `counts`: counters of queries and responses
 
@@ -42,15 +43,15 @@ use crate::kernel::{KernelError, Program, Redirection, ResolverAccess};
 use crate::member::Member;
 use crate::member::endpoints::local::View;
 use crate::periodic::changed;
-use serve::Container;
+use serve::ServedContainer;
 
 /// Interval between checks of the served containers. A check finds containers that are gone, and changed ports of
 /// Docker's resolver.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Delay after a change of the state. A start causes several changes, and each look costs time for all containers.
+/// Delay after a change of the state. A start causes several changes, and each round costs time for all containers.
 const COALESCE_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of containers in a check. The first check after a start of the engine covers all containers.
-const CHECKED: usize = 16;
+const MAX_CHECKED: usize = 16;
 /// Interval between checks for the resolver of a starting container.
 const START_INTERVAL: Duration = Duration::from_millis(10);
 /// Delay after a failure. For example, the daemon's previous sockets in a namespace may still be open for a moment.
@@ -60,22 +61,23 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to wait for an up-to-date state before queries are answered: an election takes up to a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same time after the return of another daemon. By then, a leader has noticed that it does not reach this node, and
-/// the other nodes fence their changed addresses.
+/// Replaces [`RECOVERY_TIMEOUT`] after the return of another daemon. By then, a leader has noticed that it does not
+/// reach this node, and the other nodes fence their changed addresses.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time without a run after which the daemon counts as paused. Other hosts need longer to stop and start two containers.
-const STANDSTILL: Duration = Duration::from_secs(2);
+/// Time without a run after which the daemon counts as paused. Other hosts need longer to stop and start two
+/// containers.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// Data shared between the Docker plugin, the DNS listeners and the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Resolver {
     /// Counters.
     pub(crate) counts: Counts,
-    /// Latest look at the engine.
+    /// Latest observation of the engine.
     observed: watch::Sender<Option<Arc<Observation>>>,
     /// Names of the engine's containers, from `observed`.
     local: watch::Sender<Arc<LocalNames>>,
-    /// Time until which queries are answered without a look at the age of the local replica; `None` during that look.
+    /// Time until which queries are answered without a test of the local replica's age; `None` during that test.
     recent_until: watch::Sender<Option<Instant>>,
     /// True if the engine has started since the latest check. Docker's resolvers then have new ports.
     has_new_ports: AtomicBool,
@@ -87,32 +89,37 @@ impl Resolver {
         self.has_new_ports.store(true, Ordering::Relaxed);
     }
 
-    /// Stores a look at the engine. Each receiver then works through all containers, so only a change of the networks or
-    /// of the running containers wakes the receivers.
+    /// Stores an observation of the engine. Each receiver then works through all containers, so only a change of the
+    /// networks or of the running containers wakes the receivers.
     pub(crate) fn observed(&self, observation: Arc<Observation>) {
-        self.observed.send_if_modified(|known| {
-            known.replace(observation.clone()).is_none_or(|old| !old.has_same_running(&observation))
+        self.observed.send_if_modified(|latest| {
+            let previous = latest.replace(observation.clone());
+            previous.is_none_or(|previous| !previous.has_same_running(&observation))
         });
     }
 
-    /// Returns the looks at the engine.
+    /// Subscribes to the observations of the engine.
     pub(crate) fn observations(&self) -> watch::Receiver<Option<Arc<Observation>>> {
         self.observed.subscribe()
     }
 
-    /// Calls `look` with the facts that take precedence over the cluster's state, and with the endpoints that have ended.
+    /// Calls `read` with the facts that take precedence over the cluster's state, and with the ended endpoints.
     pub(crate) fn with_facts<R>(
         &self,
         member: &Member,
-        look: impl FnOnce(OwnFacts<'_>, &BTreeSet<EndpointId>) -> R,
+        read: impl FnOnce(OwnFacts<'_>, &BTreeSet<EndpointId>) -> R,
     ) -> R {
-        let (local, rebound, dead) = (self.local.borrow().clone(), member.own.journal.rebound(), member.dead_hosts());
-        look(OwnFacts { local: &local, rebound: &rebound, dead: &dead }, &member.own.ended(member.store()))
+        let local = self.local.borrow().clone();
+        let rebound = member.own.journal.rebound();
+        let dead = member.dead_hosts();
+
+        read(OwnFacts { local: &local, rebound: &rebound, dead: &dead }, &member.own.ended(member.store()))
     }
 
     /// Returns the state with the changes of this node's containers that the cluster has not taken.
     pub(crate) fn own_state(&self, member: &Member) -> State {
-        let (local, view) = (self.local.borrow().clone(), member.view());
+        let local = self.local.borrow().clone();
+        let view = member.view();
         local.shown_in(&view, &view.stopped())
     }
 
@@ -122,8 +129,8 @@ impl Resolver {
         Program::unpin_others(std::iter::empty());
     }
 
-    /// Waits until queries can be answered. After a start or a pause of the daemon, the local replica can be outdated: an
-    /// address may belong to another container now.
+    /// Waits until queries can be answered. After a start or a pause of the daemon, the local replica can be outdated:
+    /// an address may belong to another container now.
     async fn wait_recent(&self) {
         let is_recent = |until: &Option<Instant>| until.is_some_and(|until| Instant::now() < until);
         if !is_recent(&self.recent_until.borrow()) {
@@ -132,31 +139,34 @@ impl Resolver {
         }
     }
 
-    /// Keeps `recent_until` ahead. Waits for the leader first, whenever this process has stood still, and whenever another
-    /// daemon is back: that daemon may have a majority without this node, and its containers may change their addresses.
+    /// Keeps `recent_until` ahead. Waits for the leader first, after each pause of this process, and whenever another
+    /// daemon is back: that daemon may have a majority without this node, and its containers may change addresses.
     async fn keep_recent(&self, member: &Member) {
-        let mut away = member.outages();
+        let mut outages = member.outages();
         self.recent_until.send_replace(None);
+
         loop {
-            let before = std::mem::replace(&mut away, member.outages());
-            let is_back = before.keys().any(|node| !away.contains_key(node));
-            if is_back || self.recent_until.borrow().is_none_or(|until| until <= Instant::now()) {
+            let previous_outages = std::mem::replace(&mut outages, member.outages());
+            let has_peer_returned = previous_outages.keys().any(|node| !outages.contains_key(node));
+            if has_peer_returned || self.recent_until.borrow().is_none_or(|until| until <= Instant::now()) {
                 self.recent_until.send_replace(None);
-                is_recent(member.store(), if is_back { RETURN_TIMEOUT } else { RECOVERY_TIMEOUT }).await;
+                let timeout = if has_peer_returned { RETURN_TIMEOUT } else { RECOVERY_TIMEOUT };
+                wait_for_replica(member.store(), timeout).await;
             }
-            self.recent_until.send_replace(Some(Instant::now() + STANDSTILL));
-            sleep_until(Cadence::default().after(STANDSTILL / 2)).await;
+
+            self.recent_until.send_replace(Some(Instant::now() + PAUSE_THRESHOLD));
+            sleep_until(Cadence::default().after(PAUSE_THRESHOLD / 2)).await;
         }
     }
 
-    /// Waits until the engine has reported the container with this namespace and these endpoints, at most until `until`.
+    /// Waits until the engine has reported the container with this namespace and these endpoints, or until `until`.
     async fn wait_known(&self, netns: &str, endpoints: &BTreeSet<EndpointId>, until: Instant) {
         let _ = timeout_at(until, self.local.subscribe().wait_for(|local| local.knows(netns, endpoints))).await;
     }
 }
 
 /// Endpoints whose DNS queries this daemon must answer, grouped by the path of their network namespace.
-type Wanted = BTreeMap<String, BTreeSet<EndpointId>>;
+type EndpointsByNamespace = BTreeMap<String, BTreeSet<EndpointId>>;
 
 /// Returns the endpoints whose DNS queries this daemon must answer, each with the path of its namespace. `joined`: the
 /// containers that are starting.
@@ -184,17 +194,19 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
         containers: BTreeMap::new(),
         missing: BTreeMap::new(),
         clients: Vec::new(),
-        wanted: Wanted::new(),
+        wanted: EndpointsByNamespace::new(),
         fences: Fences::default(),
-        begun: Instant::now(),
+        started: Instant::now(),
         checks: 0,
     };
+
     member.unless_stopped(async { tokio::join!(names.keep_recent(&member), served.keep_up(task)) }).await;
+
     // Queries wait for the next member, which may be in another process.
     served.renew();
 }
 
-/// Waits for changes of the state. They are urgent only for the fences, and the driver itself tells of a start or a stop.
+/// Waits for changes of the state. They are urgent only for the fences: the driver itself signals a start or a stop.
 async fn after_changes(member: &Member, mut changes: rt::watch::Receiver<LogIndex>) {
     changed(&mut changes).await;
 
@@ -204,26 +216,39 @@ async fn after_changes(member: &Member, mut changes: rt::watch::Receiver<LogInde
 }
 
 /// Waits until the local replica is up to date, at most for `timeout`.
-async fn is_recent(store: &Store, timeout: Duration) {
+async fn wait_for_replica(store: &Store, timeout: Duration) {
     let end = Instant::now() + timeout;
     while Instant::now() < end && store.read_barrier(end.saturating_duration_since(Instant::now())).await.is_err() {
         sleep(RETRY_DELAY).await;
     }
 }
 
-/// Waits for [`CHECK_INTERVAL`]. Returns the namespaces that are gone, or in which a restarted engine has changed the
-/// port of Docker's resolver. Holds only weak references while waiting, because a `ResolverAccess` keeps its namespace
-/// alive.
-fn look_after(resolvers: Vec<(String, Weak<ResolverAccess>)>) -> JoinHandle<Vec<String>> {
-    let is_gone = |resolver: &Weak<ResolverAccess>| resolver.upgrade().is_some_and(|resolver| !resolver.is_there());
+/// Namespace that the next check covers.
+struct CheckedNamespace {
+    /// Path of the namespace.
+    netns: String,
+    /// The reference is weak, because a `ResolverAccess` keeps its namespace alive.
+    resolver: Weak<ResolverAccess>,
+}
+
+impl CheckedNamespace {
+    /// Returns whether the namespace is gone, or a restarted engine has changed the port of Docker's resolver.
+    fn is_gone(&self) -> bool {
+        self.resolver.upgrade().is_some_and(|resolver| !resolver.is_there())
+    }
+}
+
+/// Checks the namespaces after [`CHECK_INTERVAL`]. The task returns the paths of the namespaces that are gone.
+fn spawn_check(namespaces: Vec<CheckedNamespace>) -> JoinHandle<Vec<String>> {
     tokio::spawn(async move {
         sleep_until(Cadence::default().after(CHECK_INTERVAL)).await;
-        if resolvers.is_empty() {
+        if namespaces.is_empty() {
             return Vec::new();
         }
-        let look =
-            move || resolvers.into_iter().filter(|(_, resolver)| is_gone(resolver)).map(|(netns, _)| netns).collect();
-        spawn_blocking(look).await.unwrap_or_default()
+
+        let find_gone =
+            move || namespaces.into_iter().filter(CheckedNamespace::is_gone).map(|gone| gone.netns).collect();
+        spawn_blocking(find_gone).await.unwrap_or_default()
     })
 }
 
@@ -239,14 +264,16 @@ struct Unserved {
 struct ServedContainers {
     member: Arc<Member>,
     names: Arc<Resolver>,
-    containers: BTreeMap<String, Container>,
+    /// Served containers, by the path of their namespace.
+    containers: BTreeMap<String, ServedContainer>,
+    /// Wanted namespaces without a service, by their path.
     missing: BTreeMap<String, UnservedNamespace>,
     /// The content of `wanted`, sorted by endpoint. This form is much cheaper to derive and to compare.
     clients: Vec<(EndpointId, String)>,
-    wanted: Wanted,
+    wanted: EndpointsByNamespace,
     fences: Fences,
     /// Start of the times in `fences`.
-    begun: Instant,
+    started: Instant,
     /// Number of checks so far.
     checks: usize,
 }
@@ -264,49 +291,61 @@ struct UnservedNamespace {
 impl ServedContainers {
     /// Follows the cluster's state and the engine.
     async fn keep_up(&mut self, task: Task) {
-        let (member, names) = (self.member.clone(), self.names.clone());
-        let (mut applied, mut observed) = (member.changes(), names.observed.subscribe());
-        let (mut look, mut sweep) = (look_after(Vec::new()), Some(Instant::now() + Program::HOLD));
-        let (mut is_news, mut only_retries) = (true, false);
+        let member = self.member.clone();
+        let names = self.names.clone();
+        let mut applied = member.changes();
+        let mut observed = names.observed.subscribe();
+        let mut check = spawn_check(Vec::new());
+        let mut sweep_due = Some(Instant::now() + Program::HOLD);
+        let mut has_new_observation = true;
+        let mut only_retries = false;
+
         loop {
+            // A round of retries does not follow the state, so a change must still cause the next round.
             if !only_retries {
                 applied.borrow_and_update();
             }
-            if is_news || names.local.borrow().is_partial() {
+            if has_new_observation || names.local.borrow().is_partial() {
                 let observation = observed.borrow_and_update().clone();
                 let local = observation.map(|seen| LocalNames::new(&member.view(), member.node(), &seen));
                 names.local.send_replace(Arc::new(local.unwrap_or_default()));
             }
+
             task.begin();
             if !only_retries {
                 self.follow();
             }
-            if self.serve_missing().await || !only_retries {
+            let has_new_service = self.serve_missing().await;
+            if has_new_service || !only_retries {
                 self.fence();
             }
             task.end(self.problem());
-            (is_news, only_retries) = (false, false);
+
+            has_new_observation = false;
+            only_retries = false;
             tokio::select! {
                 () = after_changes(&member, applied.clone()) => {}
-                _ = observed.changed() => is_news = true,
+                _ = observed.changed() => has_new_observation = true,
                 () = member.own.placed() => {}
-                () = sleep_until(Cadence::default().after(self.pause())), if !self.missing.is_empty() => {
+                () = sleep_until(Cadence::default().after(self.retry_delay())), if !self.missing.is_empty() => {
                     only_retries = true;
                 }
-                gone = &mut look => {
-                    self.let_go(gone.unwrap_or_default());
+                gone = &mut check => {
+                    self.stop_serving(gone.unwrap_or_default());
                     self.renew();
+
                     // The programs that a previous daemon has left are past their deadline now.
-                    if sweep.take_if(|due| *due <= Instant::now()).is_some() {
+                    if sweep_due.take_if(|due| *due <= Instant::now()).is_some() {
                         Program::unpin_others(self.containers.keys().map(Path::new));
                     }
-                    look = look_after(self.resolvers());
+
+                    check = spawn_check(self.next_checked());
                 }
             }
         }
     }
 
-    /// Tells the programs that this daemon works.
+    /// Postpones the deadline of each redirection program. After its deadline, a program leaves the queries to Docker.
     fn renew(&mut self) {
         for (netns, container) in &mut self.containers {
             if let Err(error) = container.program.renew() {
@@ -325,47 +364,56 @@ impl ServedContainers {
             }
         }
 
+        let mut fences = Vec::new();
         // The service tables of a host outlive its daemon, so each outage counts.
-        let (mut fences, away) = (Vec::new(), self.member.outages().into_keys().collect());
+        let away = self.member.outages().into_keys().collect();
         self.names.with_facts(&self.member, |own, _| {
             let state = self.member.store().state();
             if !has_table {
-                self.fences.note(&state, self.member.node(), OwnFacts { dead: &away, ..own }, self.begun.elapsed());
+                self.fences.note(&state, self.member.node(), OwnFacts { dead: &away, ..own }, self.started.elapsed());
             }
+
             for (netns, container) in &mut self.containers {
                 let fence = self.fences.around(&state, own, &container.endpoints());
-                fences.extend((!fence.fenced.is_empty()).then(|| fence.clone()));
+                if !fence.fenced.is_empty() {
+                    fences.push(fence.clone());
+                }
                 if let Err(error) = container.program.set_fence(fence) {
                     warn!(netns, %error, "cannot change the addresses that may connect to a container");
                 }
             }
         });
+
         self.member.own.services.set_fences(fences);
     }
 
     /// Returns the time until the next attempt to find a resolver.
-    fn pause(&self) -> Duration {
+    fn retry_delay(&self) -> Duration {
         let due = self.missing.values().map(|missing| missing.due.saturating_duration_since(Instant::now())).min();
         due.unwrap_or(CHECK_INTERVAL)
     }
 
-    /// Returns the containers for the next check.
-    fn resolvers(&mut self) -> Vec<(String, Weak<ResolverAccess>)> {
-        let all = self.names.has_new_ports.swap(false, Ordering::Relaxed);
-        let slices = if all { 1 } else { self.containers.len().div_ceil(CHECKED).max(1) };
+    /// Returns the namespaces for the next check. The checks go through the containers slice by slice.
+    fn next_checked(&mut self) -> Vec<CheckedNamespace> {
+        let has_new_ports = self.names.has_new_ports.swap(false, Ordering::Relaxed);
+        let slices = if has_new_ports { 1 } else { self.containers.len().div_ceil(MAX_CHECKED).max(1) };
         self.checks += 1;
+
         self.containers
             .iter()
             .skip(self.checks % slices)
             .step_by(slices)
-            .map(|(netns, served)| (netns.clone(), served.resolver()))
+            .map(|(netns, served)| CheckedNamespace { netns: netns.clone(), resolver: served.resolver() })
             .collect()
     }
 
-    fn let_go(&mut self, gone: Vec<String>) {
+    /// Ends the DNS services of the namespaces that a check has found gone.
+    fn stop_serving(&mut self, gone: Vec<String>) {
         for netns in gone {
             debug!(netns, "the socket of Docker's resolver is gone");
-            self.containers.remove(&netns).inspect(|gone| gone.program.unpin());
+            if let Some(container) = self.containers.remove(&netns) {
+                container.program.unpin();
+            }
         }
     }
 
@@ -390,78 +438,98 @@ impl ServedContainers {
 
     /// Ends the DNS services of unwanted namespaces, and notes the namespaces that lack a service.
     fn follow(&mut self) {
-        if !self.update_wanted() && self.wanted.len() == self.containers.len() + self.missing.len() {
+        let has_changed = self.update_wanted();
+        // A check can have ended the service of a namespace that is still wanted.
+        if !has_changed && self.wanted.len() == self.containers.len() + self.missing.len() {
             return;
         }
 
         let wanted = &self.wanted;
-        self.containers
-            .extract_if(.., |netns, _| !wanted.contains_key(netns))
-            .for_each(|(_, left)| left.program.unpin());
+        for (_, unwanted) in self.containers.extract_if(.., |netns, _| !wanted.contains_key(netns)) {
+            unwanted.program.unpin();
+        }
         self.missing.retain(|netns, _| wanted.contains_key(netns));
+
         let now = Instant::now();
         for (netns, endpoints) in wanted {
-            match self.containers.get(netns) {
-                Some(container) => container.is_now(endpoints),
-                None if self.missing.contains_key(netns) => {}
-                None => {
-                    drop(self.missing.insert(netns.clone(), UnservedNamespace { since: now, due: now, error: None }))
-                }
+            if let Some(container) = self.containers.get(netns) {
+                container.set_endpoints(endpoints);
+            } else if !self.missing.contains_key(netns) {
+                self.missing.insert(netns.clone(), UnservedNamespace { since: now, due: now, error: None });
             }
         }
     }
 
     /// Tries to serve the namespaces whose attempt is due. Returns whether a service has started.
     async fn serve_missing(&mut self) -> bool {
-        let (now, served) = (Instant::now(), self.containers.len());
+        let now = Instant::now();
+        let served_before = self.containers.len();
+
         let due = self.missing.iter().filter(|(_, missing)| missing.due <= now).map(|(netns, _)| netns.clone());
-        for (netns, begun) in join_all(due.map(async |netns| (netns.clone(), begin(netns).await))).await {
-            let endpoints = self.wanted.get(&netns).cloned().unwrap_or_default();
-            self.begun(netns, endpoints, begun);
+        let attempts = join_all(due.map(async |netns| (netns.clone(), begin_redirection(netns).await))).await;
+
+        for (netns, redirection) in attempts {
+            match self.serve(&netns, redirection) {
+                Ok(Some(container)) => {
+                    info!(netns, "answering DNS queries");
+                    self.missing.remove(&netns);
+                    self.containers.insert(netns, container);
+                }
+                Ok(None) => self.schedule_retry(&netns, None),
+                Err(error) => self.schedule_retry(&netns, Some(error)),
+            }
         }
-        self.containers.len() > served
+
+        self.containers.len() > served_before
     }
 
     /// Returns the error of a container that cannot be served.
     fn problem(&self) -> Result<(), Unserved> {
-        let problem = self.missing.iter().find_map(|(netns, missing)| Some((netns, missing.error.as_ref()?)));
-        problem.map_or(Ok(()), |(netns, error)| Err(Unserved { netns: netns.clone(), why: error.to_string() }))
+        for (netns, missing) in &self.missing {
+            if let Some(error) = &missing.error {
+                return Err(Unserved { netns: netns.clone(), why: error.to_string() });
+            }
+        }
+        Ok(())
     }
 
-    /// Handles the result of an attempt to serve a namespace.
-    fn begun(
-        &mut self,
-        netns: String,
-        endpoints: BTreeSet<EndpointId>,
-        begun: Result<Option<Redirection>, KernelError>,
-    ) {
-        let served = begun.and_then(|redirection| {
-            let client = (netns.clone(), endpoints);
-            let serve = |redirection| Container::serve(self.member.clone(), self.names.clone(), client, redirection);
-            redirection.map(serve).transpose().map_err(|source| failed(&netns, source))
-        });
-        let error = match served {
-            Ok(Some(container)) => {
-                info!(netns, "answering DNS queries");
-                self.missing.remove(&netns);
-                self.containers.insert(netns, container);
-                return;
-            }
-            Ok(None) => None,
-            Err(error) => Some(error),
-        };
-        let Some(missing) = self.missing.get_mut(&netns) else { return };
-        if let Some(error) = error.as_ref().filter(|_| missing.error.is_none()) {
+    /// Starts the listeners on the result of [`begin_redirection`]; `None` if there is no redirection yet.
+    fn serve(
+        &self,
+        netns: &str,
+        redirection: Result<Option<Redirection>, KernelError>,
+    ) -> Result<Option<ServedContainer>, KernelError> {
+        let Some(redirection) = redirection? else { return Ok(None) };
+        let endpoints = self.wanted.get(netns).cloned().unwrap_or_default();
+
+        ServedContainer::serve(self.member.clone(), self.names.clone(), netns.to_owned(), endpoints, redirection)
+            .map(Some)
+            .map_err(|source| redirect_error(netns, source))
+    }
+
+    /// Records an attempt that has started no service, and sets the time of the next attempt.
+    fn schedule_retry(&mut self, netns: &str, error: Option<KernelError>) {
+        let Some(missing) = self.missing.get_mut(netns) else { return };
+        if let Some(error) = &error
+            && missing.error.is_none()
+        {
             warn!(netns, %error, "cannot answer the names of containers on other hosts");
         }
-        let soon = if error.is_some() { RETRY_DELAY } else { START_INTERVAL };
-        missing.due = Instant::now() + if missing.since.elapsed() < START_TIMEOUT { soon } else { CHECK_INTERVAL };
+
+        let delay = if missing.since.elapsed() >= START_TIMEOUT {
+            CHECK_INTERVAL
+        } else if error.is_some() {
+            RETRY_DELAY
+        } else {
+            START_INTERVAL
+        };
+        missing.due = Instant::now() + delay;
         missing.error = error;
     }
 }
 
 /// Starts the redirection in a namespace; `None` if the namespace or Docker's resolver does not exist yet.
-async fn begin(netns: String) -> Result<Option<Redirection>, KernelError> {
+async fn begin_redirection(netns: String) -> Result<Option<Redirection>, KernelError> {
     let path = netns.clone();
     let begun = spawn_blocking(move || {
         let path = Path::new(&path);
@@ -472,9 +540,10 @@ async fn begin(netns: String) -> Result<Option<Redirection>, KernelError> {
             begun => begun?.map(Redirection::pinned).transpose(),
         }
     });
-    begun.await.unwrap_or_else(|error| Err(failed(&netns, io::Error::other(error))))
+
+    begun.await.unwrap_or_else(|error| Err(redirect_error(&netns, io::Error::other(error))))
 }
 
-fn failed(netns: &str, source: io::Error) -> KernelError {
+fn redirect_error(netns: &str, source: io::Error) -> KernelError {
     KernelError::Redirect { operation: "answer DNS queries in", path: netns.into(), source: source.into() }
 }

@@ -42,10 +42,12 @@ const OWN_NAME_TIMEOUT: Duration = Duration::from_millis(200);
 const TABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay after a failed accept, for example because of too many open files.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Interval between the searches for forwarded queries that are older than [`QUERY_TIMEOUT`].
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// DNS service of one container. Dropping the value closes the sockets.
 #[derive(Debug)]
-pub(super) struct Container {
+pub(super) struct ServedContainer {
     dns: Arc<ContainerDns>,
     /// Program that redirects the queries.
     pub(super) program: Program,
@@ -58,23 +60,56 @@ struct ContainerDns {
     member: Arc<Member>,
     /// File of the container's network namespace.
     netns: String,
-    /// Endpoints of the container, and the time of their latest change.
-    endpoints: RwLock<(BTreeSet<EndpointId>, Instant)>,
+    endpoints: RwLock<ClientEndpoints>,
     round_robin: RoundRobin,
     /// Permit for a lookup. A single permit keeps one container from using more than one core.
-    looking: Semaphore,
+    lookup_permit: Semaphore,
     names: Arc<Resolver>,
     udp: UdpSocket,
     forwarder: Forwarder,
     resolver: Arc<ResolverAccess>,
 }
 
-impl Container {
+/// Endpoints of a container.
+#[derive(Debug, Clone)]
+struct ClientEndpoints {
+    ids: BTreeSet<EndpointId>,
+    /// Time of the latest change of `ids`.
+    changed: Instant,
+}
+
+/// Result of the lookup of a query.
+struct NameLookup {
+    /// Records of the response; `None` if the query must be forwarded.
+    records: Option<Vec<RData>>,
+    /// Service whose address the query asks for.
+    service: Option<QueriedService>,
+    /// True if the engine has reported the container with its present endpoints.
+    is_client_known: bool,
+}
+
+/// Service that a container asks for.
+#[derive(Clone, Copy)]
+struct QueriedService {
+    id: ServiceId,
+    /// Endpoint of the container on the network of the service.
+    client: EndpointId,
+}
+
+impl QueriedService {
+    /// Returns whether the reconcile loop has written the service into the tables of the client.
+    fn is_translated(self, status: &DataPlaneStatus) -> bool {
+        status.reconciled_index >= self.id.index() && status.clients.contains(&self.client)
+    }
+}
+
+impl ServedContainer {
     /// Starts the DNS service of the container with this namespace and these endpoints.
     pub(super) fn serve(
         member: Arc<Member>,
         names: Arc<Resolver>,
-        (netns, endpoints): (String, BTreeSet<EndpointId>),
+        netns: String,
+        endpoints: BTreeSet<EndpointId>,
         redirection: Redirection,
     ) -> io::Result<Self> {
         let Redirection { udp, tcp, forwarder, resolver, program } = redirection;
@@ -82,31 +117,32 @@ impl Container {
         let dns = Arc::new(ContainerDns {
             member,
             netns,
-            endpoints: RwLock::new((endpoints, Instant::now())),
+            endpoints: RwLock::new(ClientEndpoints { ids: endpoints, changed: Instant::now() }),
             round_robin: RoundRobin::default(),
-            looking: Semaphore::new(1),
+            lookup_permit: Semaphore::new(1),
             names,
             udp: UdpSocket::from_std(udp)?,
             forwarder: Forwarder::new(UdpSocket::from_std(forwarder)?),
             resolver: Arc::new(resolver),
         });
+
         let tasks = [
-            tokio::spawn(datagrams(dns.clone())),
-            tokio::spawn(answers(dns.clone())),
-            tokio::spawn(connections(dns.clone(), tcp)),
+            tokio::spawn(serve_udp(dns.clone())),
+            tokio::spawn(relay_responses(dns.clone())),
+            tokio::spawn(serve_tcp(dns.clone(), tcp)),
         ];
         Ok(Self { dns, program, _tasks: tasks.map(AbortOnDropHandle::new) })
     }
 
     /// Replaces the endpoints of the container.
-    pub(super) fn is_now(&self, endpoints: &BTreeSet<EndpointId>) {
-        if self.dns.endpoints.read().0 != *endpoints {
-            *self.dns.endpoints.write() = (endpoints.clone(), Instant::now());
+    pub(super) fn set_endpoints(&self, endpoints: &BTreeSet<EndpointId>) {
+        if self.dns.endpoints.read().ids != *endpoints {
+            *self.dns.endpoints.write() = ClientEndpoints { ids: endpoints.clone(), changed: Instant::now() };
         }
     }
 
     pub(super) fn endpoints(&self) -> MappedRwLockReadGuard<'_, BTreeSet<EndpointId>> {
-        RwLockReadGuard::map(self.dns.endpoints.read(), |(endpoints, _)| endpoints)
+        RwLockReadGuard::map(self.dns.endpoints.read(), |endpoints| &endpoints.ids)
     }
 
     /// Returns a weak handle for checking that the container still exists.
@@ -117,70 +153,84 @@ impl Container {
 
 impl ContainerDns {
     /// Returns the reaction to a message; `None` if the query must be forwarded.
-    async fn respond(&self, message: &[u8], by: Transport) -> Option<Reaction> {
-        let _permit = self.looking.acquire().await.ok()?;
+    async fn respond(&self, message: &[u8], transport: Transport) -> Option<Reaction> {
+        let _permit = self.lookup_permit.acquire().await.ok()?;
         let mut query = match read(message) {
             Ok(query) => query,
             Err(reaction) => return Some(reaction),
         };
+
         self.names.wait_recent().await;
-        let (endpoints, since) = self.endpoints.read().clone();
-        let (mut found, mut service, mut is_known) = self.find(&query, &endpoints);
-        if !is_known && let Some(name) = query.name() {
+        let ClientEndpoints { ids: endpoints, changed } = self.endpoints.read().clone();
+        let mut lookup = self.look_up(&query, &endpoints);
+
+        if !lookup.is_client_known
+            && let Some(name) = query.name()
+        {
             // An unknown name with a dot is external, unless the name ends with `.NETWORK`.
             let has_network = || aliases(&self.member.state(), &endpoints, name).len() > endpoints.len();
-            if found.is_some() || !name.contains('.') || has_network() {
-                self.names.wait_known(&self.netns, &endpoints, since + REPORT_TIMEOUT).await;
-                (found, service, is_known) = self.find(&query, &endpoints);
+            if lookup.records.is_some() || !name.contains('.') || has_network() {
+                self.names.wait_known(&self.netns, &endpoints, changed + REPORT_TIMEOUT).await;
+                lookup = self.look_up(&query, &endpoints);
             }
+
             // The container may have links, or a network of its own with the name.
-            if !is_known && found.is_some() && service.is_none() && self.engine_has(&query).await {
+            let may_be_shadowed = !lookup.is_client_known && lookup.records.is_some() && lookup.service.is_none();
+            if may_be_shadowed && self.engine_has(&query).await {
                 return None;
             }
         }
-        if let Some(service) = service
-            && !self.has_table(service).await
+
+        // Without translation, the address of the service leads nowhere. Answer with the addresses of the backends.
+        if let Some(service) = lookup.service
+            && !self.wait_translated(service).await
         {
             query.redirect(format!("tasks.{}", query.name().unwrap_or_default()));
-            found = self.find(&query, &endpoints).0;
+            lookup = self.look_up(&query, &endpoints);
         }
-        found.map(|found| answer(&query, by, found))
+
+        lookup.records.map(|records| answer(&query, transport, records))
     }
 
-    /// Waits until the container's kernel translates the address of a service on the network of an endpoint.
-    async fn has_table(&self, (service, endpoint): (ServiceId, EndpointId)) -> bool {
-        let has =
-            |status: &DataPlaneStatus| status.reconciled_index >= service.index() && status.clients.contains(&endpoint);
+    /// Waits until the container's kernel translates the address of a service. Returns false after a failure of the
+    /// service tables, or after [`TABLE_TIMEOUT`].
+    async fn wait_translated(&self, service: QueriedService) -> bool {
         let mut passes = self.member.reconciler.status();
-        let decided = passes.wait_for(|status| has(status) || status.failed_scopes.contains(&Scope::Services));
-        timeout(TABLE_TIMEOUT, decided).await.is_ok() && has(&passes.borrow())
+        let decided =
+            passes.wait_for(|status| service.is_translated(status) || status.failed_scopes.contains(&Scope::Services));
+        timeout(TABLE_TIMEOUT, decided).await.is_ok() && service.is_translated(&passes.borrow())
     }
 
-    /// Returns the records for a query, the service that the query names, and whether the engine has reported the
-    /// container with these endpoints.
-    fn find(
-        &self,
-        query: &Query,
-        endpoints: &BTreeSet<EndpointId>,
-    ) -> (Option<Vec<RData>>, Option<(ServiceId, EndpointId)>, bool) {
+    /// Looks up a query in the present state, for the container with these endpoints.
+    fn look_up(&self, query: &Query, endpoints: &BTreeSet<EndpointId>) -> NameLookup {
         let services = self.member.own.services.facts();
         self.names.with_facts(&self.member, |own, ended| {
-            let (state, is_known) = (self.member.state(), own.local.knows(&self.netns, endpoints));
-            let directory = Directory::of_container(&state, endpoints, ended).with(own).with_services(&services);
-            let directory = if is_known { directory.asked_in(&self.netns) } else { directory };
-            let service = query.name().and_then(|name| directory.service(name)).and_then(|(service, tasks)| {
-                let mut own = endpoints.iter().filter_map(|id| state.endpoints.get(id));
-                own.find(|own| !tasks && own.network == service.network).map(|own| (service.id, own.id))
-            });
-            (find(query, &directory, &self.round_robin), service, is_known)
+            let state = self.member.state();
+            let is_client_known = own.local.knows(&self.netns, endpoints);
+            let mut directory = Directory::of_container(&state, endpoints, ended).with(own).with_services(&services);
+            if is_client_known {
+                directory = directory.asked_in(&self.netns);
+            }
+
+            let service = match query.name().and_then(|name| directory.service(name)) {
+                // `tasks.NAME` gives the addresses of the backends, which need no translation.
+                Some((service, is_tasks)) if !is_tasks => endpoints
+                    .iter()
+                    .filter_map(|id| state.endpoints.get(id))
+                    .find(|endpoint| endpoint.network == service.network)
+                    .map(|endpoint| QueriedService { id: service.id, client: endpoint.id }),
+                _ => None,
+            };
+
+            NameLookup { records: find(query, &directory, &self.round_robin), service, is_client_known }
         })
     }
 
     /// Returns whether Docker's resolver has a container for the query's name.
     async fn engine_has(&self, query: &Query) -> bool {
         let Some(message) = for_addresses(query) else { return false };
-        let response = timeout(OWN_NAME_TIMEOUT, self.pass_on(&mut None, &message)).await;
-        response.is_ok_and(|response| response.is_ok_and(|response| is_of_engine(&response)))
+        let response = timeout(OWN_NAME_TIMEOUT, self.forward_by_tcp(&mut None, &message)).await;
+        matches!(response, Ok(Ok(response)) if is_of_engine(&response))
     }
 
     /// Sends a response by UDP. A response that the kernel rejects is lost, like any datagram.
@@ -190,27 +240,36 @@ impl ContainerDns {
     }
 
     /// Responds to a query with SERVFAIL.
-    fn fail(&self, waiting: &PendingQuery, kind: AnswerKind) {
-        if let Some(bytes) = failure(&waiting.query) {
-            self.send(&bytes, waiting.from, kind, waiting.since);
+    fn fail(&self, pending: &PendingQuery, kind: AnswerKind) {
+        if let Some(bytes) = failure(&pending.query) {
+            self.send(&bytes, pending.from, kind, pending.since);
         }
     }
 
-    /// Forwards a query by TCP and returns the response. Docker's resolver closes idle connections, so a failure on an
-    /// old connection leads to a new connection.
-    async fn pass_on(&self, docker: &mut Option<TcpStream>, message: &[u8]) -> io::Result<Vec<u8>> {
-        if let Some(mut before) = docker.take()
-            && let Ok(bytes) = exchange(&mut before, message).await
+    /// Responds with SERVFAIL to queries that Docker's resolver has not answered.
+    fn fail_all(&self, unanswered: &[PendingQuery]) {
+        for pending in unanswered {
+            self.fail(pending, AnswerKind::Failed);
+        }
+    }
+
+    /// Forwards a query by TCP and returns the response. `docker` keeps the connection for the next query. Docker's
+    /// resolver closes idle connections, so a failure on an old connection leads to a new connection.
+    async fn forward_by_tcp(&self, docker: &mut Option<TcpStream>, message: &[u8]) -> io::Result<Vec<u8>> {
+        if let Some(mut old_stream) = docker.take()
+            && let Ok(bytes) = exchange(&mut old_stream, message).await
         {
-            *docker = Some(before);
+            *docker = Some(old_stream);
             return Ok(bytes);
         }
+
         let mut stream = timeout(IDLE_TIMEOUT, self.connect()).await??;
         let bytes = exchange(&mut stream, message).await?;
         *docker = Some(stream);
         Ok(bytes)
     }
 
+    /// Connects to Docker's resolver in the container's namespace.
     async fn connect(&self) -> io::Result<TcpStream> {
         let resolver = self.resolver.clone();
         let opened = tokio::task::spawn_blocking(move || resolver.open()).await;
@@ -220,56 +279,68 @@ impl ContainerDns {
 }
 
 /// Receives queries by UDP.
-async fn datagrams(dns: Arc<ContainerDns>) {
+async fn serve_udp(dns: Arc<ContainerDns>) {
     let mut buffer = vec![0; MAX_MESSAGE_BYTES];
     while dns.forwarder.ready().await.is_err() {
         sleep(RETRY_DELAY).await;
     }
+
     loop {
         let Ok((length, SocketAddr::V4(from))) = dns.udp.recv_from(&mut buffer).await else {
             sleep(RETRY_DELAY).await;
             continue;
         };
-        let (since, message) = (Instant::now(), &buffer[..length]);
+        let since = Instant::now();
+        let message = &buffer[..length];
         dns.names.counts.received_by_udp();
+
         match dns.respond(message, Transport::Udp).await {
             Some(Reaction::Answer(bytes, kind)) => dns.send(&bytes, from, kind, since),
             Some(Reaction::Nothing) => {}
             None => match dns.forwarder.forward(message, from) {
                 Ok(()) => {}
-                Err(NotForwarded::TooMany(waiting)) => dns.fail(&waiting, AnswerKind::Busy),
-                Err(NotForwarded::Unsent(waiting)) => dns.fail(&waiting, AnswerKind::Failed),
+                Err(NotForwarded::TooMany(pending)) => dns.fail(&pending, AnswerKind::Busy),
+                Err(NotForwarded::Unsent(pending)) => dns.fail(&pending, AnswerKind::Failed),
             },
         }
     }
 }
 
 /// Returns the responses of Docker's resolver to the clients, and SERVFAIL for queries without a response.
-async fn answers(dns: Arc<ContainerDns>) {
+async fn relay_responses(dns: Arc<ContainerDns>) {
     let mut buffer = vec![0; MAX_MESSAGE_BYTES];
-    let mut expiry = interval(QUERY_TIMEOUT / 15);
+    let mut expiry = interval(EXPIRY_INTERVAL);
     expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
+        let next_expiry = async {
+            dns.forwarder.wait_pending().await;
+            expiry.tick().await;
+        };
         tokio::select! {
             answered = dns.forwarder.answer(&mut buffer) => match answered {
-                Ok((length, waiting)) => dns.send(&buffer[..length], waiting.from, AnswerKind::PassedOn, waiting.since),
-                Err(unanswered) => unanswered.iter().for_each(|waiting| dns.fail(waiting, AnswerKind::Failed)),
+                Ok((length, pending)) => dns.send(&buffer[..length], pending.from, AnswerKind::PassedOn, pending.since),
+                Err(unanswered) => dns.fail_all(&unanswered),
             },
-            _ = async { dns.forwarder.wait_pending().await; expiry.tick().await } => dns.forwarder.expire(QUERY_TIMEOUT).iter().for_each(|waiting| dns.fail(waiting, AnswerKind::Failed)),
+            () = next_expiry => dns.fail_all(&dns.forwarder.expire(QUERY_TIMEOUT)),
         }
     }
 }
 
 /// Accepts TCP connections.
-async fn connections(dns: Arc<ContainerDns>, listener: TcpListener) {
+async fn serve_tcp(dns: Arc<ContainerDns>, listener: TcpListener) {
     // Dropping the set ends all connections.
-    let mut under_way = JoinSet::new();
+    let mut connections = JoinSet::new();
     loop {
         tokio::select! {
-            Some(_) = under_way.join_next() => {}
+            Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
-                Ok(_) if under_way.len() >= MAX_CONNECTIONS => dns.names.counts.answered(AnswerKind::Busy, Duration::ZERO),
-                Ok((stream, _)) => drop(under_way.spawn(connection(dns.clone(), stream))),
+                Ok(_) if connections.len() >= MAX_CONNECTIONS => {
+                    dns.names.counts.answered(AnswerKind::Busy, Duration::ZERO);
+                }
+                Ok((stream, _)) => {
+                    connections.spawn(serve_connection(dns.clone(), stream));
+                }
                 Err(_) => sleep(RETRY_DELAY).await,
             },
         }
@@ -277,15 +348,16 @@ async fn connections(dns: Arc<ContainerDns>, listener: TcpListener) {
 }
 
 /// Answers the queries of a connection in order, until the connection ends or is idle for too long.
-async fn connection(dns: Arc<ContainerDns>, mut stream: TcpStream) {
+async fn serve_connection(dns: Arc<ContainerDns>, mut stream: TcpStream) {
     let mut docker = None;
     while let Ok(message) = receive(&mut stream).await {
         let since = Instant::now();
         dns.names.counts.received_by_tcp();
+
         let (bytes, kind) = match dns.respond(&message, Transport::Tcp).await {
             Some(Reaction::Answer(bytes, kind)) => (bytes, kind),
             Some(Reaction::Nothing) => return,
-            None => match dns.pass_on(&mut docker, &message).await {
+            None => match dns.forward_by_tcp(&mut docker, &message).await {
                 Ok(bytes) => (bytes, AnswerKind::PassedOn),
                 Err(_) => {
                     let Some(bytes) = failure(&message) else { return };
@@ -293,6 +365,7 @@ async fn connection(dns: Arc<ContainerDns>, mut stream: TcpStream) {
                 }
             },
         };
+
         dns.names.counts.answered(kind, since.elapsed());
         if write(&mut stream, &bytes).await.is_err() {
             return;
@@ -316,6 +389,7 @@ pub(super) async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     .await?
 }
 
+/// Writes a message with a length prefix.
 pub(super) async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     let bytes = [&length.to_be_bytes()[..], message].concat();
