@@ -32,14 +32,16 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct LimitedListener {
     listener: TcpListener,
-    places: Arc<Semaphore>,
-    stay: Duration,
+    /// One permit for each connection that may still be accepted.
+    permits: Arc<Semaphore>,
+    /// Maximum duration of a connection.
+    time_limit: Duration,
 }
 
 impl LimitedListener {
     /// Wraps a listener.
     pub(crate) fn of(listener: TcpListener) -> Self {
-        Self { listener, places: Arc::new(Semaphore::new(MAX_CONNECTIONS)), stay: CONNECTION_TIMEOUT }
+        Self { listener, permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)), time_limit: CONNECTION_TIMEOUT }
     }
 }
 
@@ -48,9 +50,10 @@ impl Listener for LimitedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (LimitedConnection, SocketAddr) {
-        let place = self.places.clone().acquire_owned().await.expect("nobody closes the semaphore");
+        // The permit comes first, so that a waiting client takes no file descriptor.
+        let permit = self.permits.clone().acquire_owned().await.expect("nobody closes the semaphore");
         let (stream, address) = Listener::accept(&mut self.listener).await;
-        (LimitedConnection { stream, end: Box::pin(sleep(self.stay)), _place: place }, address)
+        (LimitedConnection { stream, deadline: Box::pin(sleep(self.time_limit)), _permit: permit }, address)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -62,32 +65,33 @@ impl Listener for LimitedListener {
 #[derive(Debug)]
 pub(crate) struct LimitedConnection {
     stream: TcpStream,
-    end: Pin<Box<Sleep>>,
-    _place: OwnedSemaphorePermit,
+    deadline: Pin<Box<Sleep>>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl LimitedConnection {
     /// Returns the result of a read or write, or a timeout error after the time limit.
-    fn unless_over<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if done.is_ready() {
-            return done;
+    fn or_timeout<T>(&mut self, context: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if result.is_ready() {
+            return result;
         }
-        ready!(self.end.as_mut().poll(context));
+
+        ready!(self.deadline.as_mut().poll(context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
 impl AsyncRead for LimitedConnection {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let done = Pin::new(&mut self.stream).poll_read(context, into);
-        self.unless_over(context, done)
+        let result = Pin::new(&mut self.stream).poll_read(context, into);
+        self.or_timeout(context, result)
     }
 }
 
 impl AsyncWrite for LimitedConnection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
-        let done = Pin::new(&mut self.stream).poll_write(context, from);
-        self.unless_over(context, done)
+        let result = Pin::new(&mut self.stream).poll_write(context, from);
+        self.or_timeout(context, result)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -107,6 +111,7 @@ pub(crate) async fn only_for_this_host(State(daemon): State<Arc<Daemon>>, reques
     if is_ours(requested, &name) {
         return next.run(request).await;
     }
+
     let text = format!(
         "this server does not answer to the name {requested:?}: use an IP address, localhost or the name of this node, \
          {name}\n"
@@ -118,8 +123,8 @@ pub(crate) async fn only_for_this_host(State(daemon): State<Arc<Daemon>>, reques
 fn is_ours(requested: &str, name: &str) -> bool {
     let Ok(authority) = requested.parse::<Authority>() else { return false };
     let host = authority.host();
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    bare.parse::<IpAddr>().is_ok() || host.eq_ignore_ascii_case("localhost") || host.eq_ignore_ascii_case(name)
+    let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    unbracketed.parse::<IpAddr>().is_ok() || host.eq_ignore_ascii_case("localhost") || host.eq_ignore_ascii_case(name)
 }
 
 #[cfg(test)]
@@ -135,10 +140,10 @@ mod tests {
     /// Generous timeout: the connections of these tests are much shorter.
     const DEADLINE: Duration = Duration::from_secs(20);
 
-    async fn serving(stay: Duration) -> SocketAddr {
+    async fn serving(time_limit: Duration) -> SocketAddr {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let listener = LimitedListener { stay, ..LimitedListener::of(listener) };
+        let listener = LimitedListener { time_limit, ..LimitedListener::of(listener) };
         tokio::spawn(async { axum::serve(listener, Router::new().fallback(async || "here")).await });
         address
     }
@@ -164,7 +169,8 @@ mod tests {
         let (mut other, mut connection) = {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
             let address = listener.local_addr().unwrap();
-            let mut listener = LimitedListener { stay: Duration::from_millis(300), ..LimitedListener::of(listener) };
+            let mut listener =
+                LimitedListener { time_limit: Duration::from_millis(300), ..LimitedListener::of(listener) };
             let other = TcpStream::connect(address).await.unwrap();
             (other, listener.accept().await.0)
         };

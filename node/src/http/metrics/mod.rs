@@ -56,9 +56,11 @@ pub(crate) async fn open(address: Option<SocketAddr>) -> Result<Option<TcpListen
 
 /// Serves the metrics until the daemon stops.
 pub(crate) async fn run(daemon: Arc<Daemon>, listener: Option<TcpListener>) {
-    let (Some(listener), Some(address)) = (listener, daemon.config.metrics) else { return };
+    let Some(listener) = listener else { return };
+    let Some(address) = daemon.config.metrics else { return };
     let task = daemon.tasks.task("metrics");
     task.begin();
+
     let address = listener.local_addr().unwrap_or(address);
     info!(%address, "serving the metrics");
     let serving = async { axum::serve(LimitedListener::of(listener), router(daemon.clone(), address)).await };
@@ -69,30 +71,35 @@ pub(crate) async fn run(daemon: Arc<Daemon>, listener: Option<TcpListener>) {
 /// Creates the router. On a loopback address, the `Host` header must name this host, as a protection against foreign
 /// web pages. On other addresses any name is accepted, because Prometheus may know the host by any name.
 fn router(daemon: Arc<Daemon>, address: SocketAddr) -> Router {
-    let router = Router::new()
+    let mut router = Router::new()
         .route("/metrics", get(show))
         .fallback(async || (StatusCode::NOT_FOUND, "the only page is /metrics\n"));
-    let router = if address.ip().is_loopback() {
-        router.layer(middleware::from_fn_with_state(daemon.clone(), only_for_this_host))
-    } else {
-        router
-    };
+    if address.ip().is_loopback() {
+        router = router.layer(middleware::from_fn_with_state(daemon.clone(), only_for_this_host));
+    }
     router.with_state(daemon)
 }
 
+/// Responds with the metrics, in a format that the client accepts.
 async fn show(State(daemon): State<Arc<Daemon>>, request: HeaderMap) -> Response {
     let text = families::text(&collect(&daemon).await);
+
     let accepted = request.get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
-    let is_open = accepted.is_none_or(|accepted| accepted.contains("application/openmetrics-text"));
-    let (kind, text) = if is_open { (OPEN_METRICS, text) } else { (PLAIN_TEXT, older_format(&text)) };
-    (HEADERS, [(header::CONTENT_TYPE, kind)], text).into_response()
+    if accepted.is_none_or(|accepted| accepted.contains("application/openmetrics-text")) {
+        (HEADERS, [(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response()
+    } else {
+        (HEADERS, [(header::CONTENT_TYPE, PLAIN_TEXT)], older_format(&text)).into_response()
+    }
 }
 
 /// Converts OpenMetrics to Prometheus' older format. The samples are equal, but a family has the name of its samples
 /// there, and the type `info` is unknown.
 fn older_format(text: &str) -> String {
-    let (mut converted, mut lines) = (String::with_capacity(text.len()), text.lines().peekable());
+    let mut converted = String::with_capacity(text.len());
+    let mut lines = text.lines().peekable();
+
     while let Some(line) = lines.next() {
+        // A family begins with `# HELP NAME TEXT` and `# TYPE NAME TYPE`. Both lines are replaced together.
         let family = lines.peek().and_then(|next| next.strip_prefix("# TYPE ")?.split_once(' '));
         let (name, suffix, kind) = match family {
             Some((name, "counter")) => (name, "_total", "counter"),
@@ -102,10 +109,12 @@ fn older_format(text: &str) -> String {
                 continue;
             }
         };
+
         let help = line.replacen(name, &format!("{name}{suffix}"), 1);
         converted += &format!("{help}\n# TYPE {name}{suffix} {kind}\n");
         lines.next();
     }
+
     converted
 }
 
@@ -115,6 +124,7 @@ async fn collect(daemon: &Daemon) -> MetricsData {
     // The daemon may have joined or left a cluster since the status was read.
     let member = daemon.try_member().filter(|_| !status.cluster_id.is_empty());
     let engine = daemon.config.docker.is_some().then(|| !daemon.engine.version().is_empty());
+
     MetricsData {
         member: member.map(|member| in_cluster(&member, &status, engine)),
         watching: daemon.slot.watching().clone(),
@@ -123,9 +133,11 @@ async fn collect(daemon: &Daemon) -> MetricsData {
     }
 }
 
+/// Collects the data that only a cluster member has.
 fn in_cluster(member: &Member, status: &v1::StatusResponse, engine: Option<bool>) -> MemberData {
     let store = member.store().status();
     let access = usage::AccessUsage::of(&member.monitors.drops.lock(), &member.state());
+
     MemberData {
         access,
         data_plane: status.data_plane.clone().unwrap_or_default(),

@@ -10,8 +10,17 @@ use pontoon_store::model::state::State;
 
 use crate::member::monitors::drops::Drops;
 
-/// Number of objects, by network name and state.
-pub(super) type ByNetwork = BTreeMap<(String, String), u64>;
+/// Number of objects in each series.
+pub(super) type ByNetwork = BTreeMap<NetworkAndState, u64>;
+
+/// Labels of a series that counts objects.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct NetworkAndState {
+    /// Name of the network.
+    pub(super) network: String,
+    /// Name of the objects' state.
+    pub(super) state: String,
+}
 
 /// Numbers of the objects in the cluster's state. `endpoints` and `leases` contain every state of every network, also
 /// with the number 0, so that each series is continuous.
@@ -30,20 +39,19 @@ pub(super) struct Usage {
 impl Usage {
     /// Counts the objects in a state.
     pub(super) fn of(state: &State) -> Self {
-        let endpoints = state.endpoints.values();
-        let leases = state.leases.values();
+        let encrypted = state
+            .networks
+            .values()
+            .map(|network| (network.name.clone(), network.encrypted && network.switch.is_none()));
+        let endpoints =
+            state.endpoints.values().map(|endpoint| (endpoint.network, v1::EndpointState::from(endpoint.state)));
+        let leases = state.leases.values().map(|lease| (lease.network, lease_state(lease, state.clock)));
+
         Self {
             networks: state.networks.len(),
-            encrypted: state
-                .networks
-                .values()
-                .map(|network| (network.name.clone(), network.encrypted && network.switch.is_none()))
-                .collect(),
-            endpoints: count(
-                state,
-                endpoints.map(|endpoint| (endpoint.network, v1::EndpointState::from(endpoint.state))),
-            ),
-            leases: count(state, leases.map(|lease| (lease.network, lease_state(lease, state.clock)))),
+            encrypted: encrypted.collect(),
+            endpoints: count(state, endpoints),
+            leases: count(state, leases),
         }
     }
 }
@@ -51,18 +59,22 @@ impl Usage {
 /// Counts objects by network and state.
 fn count<S: TryFrom<i32> + Into<i32> + ShortName>(
     state: &State,
-    things: impl Iterator<Item = (NetworkId, S)>,
+    objects: impl Iterator<Item = (NetworkId, S)>,
 ) -> ByNetwork {
     // Use the numbers of networks and states as keys, and add the names later: there may be many objects.
     let mut counts = BTreeMap::<(NetworkId, i32), u64>::new();
-    for (network, thing) in things {
-        *counts.entry((network, thing.into())).or_default() += 1;
+    for (network, object_state) in objects {
+        *counts.entry((network, object_state.into())).or_default() += 1;
     }
-    let of_network = |(id, name): (&NetworkId, &str)| {
-        let of_state = |(number, state)| ((name.to_owned(), state), counts.get(&(*id, number)).copied().unwrap_or(0));
-        states::<S>().map(of_state).collect::<Vec<_>>()
-    };
-    state.networks.iter().map(|(id, network)| (id, network.name.as_str())).flat_map(of_network).collect()
+
+    let mut series = ByNetwork::new();
+    for (id, network) in state.networks.iter() {
+        for (number, state_name) in states::<S>() {
+            let count = counts.get(&(*id, number)).copied().unwrap_or(0);
+            series.insert(NetworkAndState { network: network.name.clone(), state: state_name }, count);
+        }
+    }
+    series
 }
 
 /// Returns the numbers and names of all values of a state type. 0 means unspecified.
@@ -70,31 +82,49 @@ pub(super) fn states<S: TryFrom<i32> + ShortName>() -> impl Iterator<Item = (i32
     (1..).map_while(|number| Some((number, S::try_from(number).ok()?.short_name())))
 }
 
-/// Counts objects by state.
-pub(super) fn by_state<S: TryFrom<i32> + ShortName>(things: impl Iterator<Item = i32>) -> BTreeMap<String, u64> {
+/// Counts objects by state. `numbers` has the number of each object's state.
+pub(super) fn by_state<S: TryFrom<i32> + ShortName>(numbers: impl Iterator<Item = i32>) -> BTreeMap<String, u64> {
     let mut counts: BTreeMap<i32, u64> = states::<S>().map(|(number, _)| (number, 0)).collect();
-    for thing in things {
-        *counts.entry(thing).or_default() += 1;
+    for number in numbers {
+        *counts.entry(number).or_default() += 1;
     }
+
     states::<S>().map(|(number, name)| (name, counts[&number])).collect()
 }
 
 /// Numbers of policies, multicast and movable addresses.
 #[derive(Debug, Default)]
 pub(super) struct AccessUsage {
-    /// For the name of each network with a policy: its mode, its rules of commands, and the packets without a rule.
-    pub(super) policies: Vec<(String, PolicyMode, u64, u64)>,
+    /// Networks with a policy.
+    pub(super) policies: Vec<PolicyUsage>,
+    /// Number of movable addresses.
     pub(super) movables: u64,
     /// Multicast frames above a rate limit.
     pub(super) limited: u64,
 }
 
+/// Numbers of the policy of one network.
+#[derive(Debug, Default)]
+pub(super) struct PolicyUsage {
+    /// Name of the network.
+    pub(super) network: String,
+    /// Effect of the rules.
+    pub(super) mode: PolicyMode,
+    /// Number of the rules that commands have added.
+    pub(super) rules: u64,
+    /// Number of the recorded packets without a rule on this host.
+    pub(super) refused_packets: u64,
+}
+
 impl AccessUsage {
     pub(super) fn of(drops: &Drops, state: &State) -> Self {
-        let policies = state.networks.values().filter(|network| network.is_policed()).map(|network| {
-            let refused = drops.log.totals.get(&network.id).copied().unwrap_or(0);
-            (network.name.clone(), network.policy(), state.rules_of(network.id).count() as u64, refused)
+        let policies = state.networks.values().filter(|network| network.is_policed()).map(|network| PolicyUsage {
+            network: network.name.clone(),
+            mode: network.policy(),
+            rules: state.rules_of(network.id).count() as u64,
+            refused_packets: drops.log.totals.get(&network.id).copied().unwrap_or(0),
         });
+
         Self { policies: policies.collect(), movables: state.movables.len() as u64, limited: drops.limited }
     }
 }

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// Time from the start of a refresh during which requests wait for its result. A healthy cluster answers sooner.
-const PATIENCE: Duration = Duration::from_millis(150);
+const QUICK_REFRESH: Duration = Duration::from_millis(150);
 /// Time beyond its maximum age after which a result is too old to stand in for the next result. The slowest refresh
 /// takes five seconds.
 const GRACE: Duration = Duration::from_secs(6);
@@ -18,6 +18,7 @@ pub(super) struct Cached<T>(watch::Sender<Entry<T>>);
 
 #[derive(Debug)]
 struct Entry<T> {
+    /// Latest result; `None` before the first result, and while the refresh of a too old result runs.
     value: Option<Arc<T>>,
     /// Start of the latest refresh.
     started: Instant,
@@ -42,11 +43,16 @@ impl<T: Send + Sync + 'static> Cached<T> {
             }
             is_due
         });
+
         if is_due {
-            let (entry, work) = (self.0.clone(), Box::pin(work));
+            let sender = self.0.clone();
+            let work = Box::pin(work);
             tokio::spawn(async move {
                 let value = Some(Arc::new(work.await));
-                entry.send_modify(|entry| (entry.value, entry.is_running) = (value, false));
+                sender.send_modify(|entry| {
+                    entry.value = value;
+                    entry.is_running = false;
+                });
             });
         }
         self
@@ -59,8 +65,11 @@ impl<T: Send + Sync + 'static> Cached<T> {
 
     /// Returns the result of a quick refresh, or else the previous result.
     pub(super) async fn soon(&self) -> Option<Arc<T>> {
-        let deadline = self.0.borrow().started + PATIENCE;
-        timeout_at(deadline, self.finished()).await.ok().or_else(|| self.latest())
+        let deadline = self.0.borrow().started + QUICK_REFRESH;
+        match timeout_at(deadline, self.finished()).await {
+            Ok(value) => Some(value),
+            Err(_) => self.latest(),
+        }
     }
 
     /// Returns a result like [`Self::soon`], but waits if there is no previous result.
@@ -75,6 +84,8 @@ impl<T: Send + Sync + 'static> Cached<T> {
     pub(super) async fn finished(&self) -> Arc<T> {
         let mut entries = self.0.subscribe();
         let started = entries.borrow().started;
+
+        // The next refresh may have begun before this task sees the end of the awaited refresh.
         let is_done = |entry: &Entry<T>| entry.value.is_some() && (!entry.is_running || entry.started > started);
         let value = entries.wait_for(is_done).await.ok().and_then(|entry| entry.value.clone());
         value.expect("the sender exists, and the entry has a value")

@@ -29,30 +29,39 @@ impl Group {
     }
 }
 
-/// What a policy does to the packets of a line.
+/// Effect of a policy on the packets of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fate {
+pub(super) enum PolicyEffect {
     Refused,
     Audited,
     Passed,
 }
 
-/// Connections of one fate from one group to another.
+/// Connections with one policy effect from one group to another.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct GraphLine {
     pub(super) from: Group,
     pub(super) to: Group,
-    pub(super) fate: Fate,
+    pub(super) effect: PolicyEffect,
+    /// Ports of the servers. A TCP port has no protocol suffix.
     pub(super) ports: BTreeSet<String>,
     /// Number of open and of just closed connections.
     pub(super) count: u64,
 }
 
+impl GraphLine {
+    /// Returns the end of the line opposite to a group.
+    fn other_end(&self, group: &Group) -> &Group {
+        if self.from == *group { &self.to } else { &self.from }
+    }
+}
+
+/// Connections to the servers of one Compose project.
 #[derive(Debug, Default)]
 pub(super) struct Graph {
     /// Compose project of the servers. Empty: none.
     pub(super) project: String,
-    pub(super) lines: Vec<Line>,
+    pub(super) lines: Vec<GraphLine>,
     /// Number of further lines.
     pub(super) omitted: usize,
     /// Names of the hosts on which each group has connections.
@@ -64,15 +73,13 @@ impl Graph {
     pub(super) fn of_projects<'a>(connections: impl Iterator<Item = &'a Connection>) -> Vec<Self> {
         let mut projects = BTreeMap::<String, Vec<&Connection>>::new();
         for connection in connections {
-            projects
-                .entry(connection.to.iter().map(|to| Group::of(to).project).collect())
-                .or_default()
-                .push(connection);
+            let project = connection.to.as_ref().map(|server| Group::of(server).project).unwrap_or_default();
+            projects.entry(project).or_default().push(connection);
         }
 
         let mut graphs: Vec<Self> =
             projects.into_iter().map(|(project, all)| Self { project, ..Self::of(all.into_iter()) }).collect();
-        graphs.sort_by_key(|graph| graph.lines.iter().map(|line| line.fate).min());
+        graphs.sort_by_key(|graph| graph.lines.iter().map(|line| line.effect).min());
         graphs
     }
 
@@ -81,19 +88,22 @@ impl Graph {
         let mut lines = BTreeMap::new();
 
         for connection in connections {
-            let [Some(from), Some(to)] = [&connection.from, &connection.to] else { continue };
+            let Some(from) = &connection.from else { continue };
+            let Some(to) = &connection.to else { continue };
             for end in [from, to].into_iter().filter(|end| end.kind == "container") {
                 graph.hosts.entry(Group::of(end)).or_default().insert(end.node_name.clone());
             }
 
-            let [from, to] = [from, to].map(Group::of);
-            let fate = match connection.refused {
-                0 => Fate::Passed,
-                _ if connection.audited => Fate::Audited,
-                _ => Fate::Refused,
+            let from = Group::of(from);
+            let to = Group::of(to);
+            let effect = match connection.refused {
+                0 => PolicyEffect::Passed,
+                _ if connection.audited => PolicyEffect::Audited,
+                _ => PolicyEffect::Refused,
             };
-            let key = (from.clone(), to.clone(), fate);
-            let line = lines.entry(key).or_insert(Line { from, to, fate, ports: BTreeSet::new(), count: 0 });
+
+            let key = (from.clone(), to.clone(), effect);
+            let line = lines.entry(key).or_insert(GraphLine { from, to, effect, ports: BTreeSet::new(), count: 0 });
             line.ports.insert(connection.port.trim_end_matches("/tcp").to_owned());
             line.count += connection.open + connection.closed;
         }
@@ -101,18 +111,23 @@ impl Graph {
         graph.omitted = lines.len().saturating_sub(MAX_LINES);
         graph.lines = lines.into_values().collect();
         // Small changes of the counts must not change the choice.
-        graph.lines.sort_by_key(|line| (line.fate, Reverse(line.count.checked_ilog10())));
+        graph.lines.sort_by_key(|line| (line.effect, Reverse(line.count.checked_ilog10())));
         graph.lines.truncate(MAX_LINES);
 
-        // In a circle, the last line runs backwards. So the groups that strangers call come first.
-        let entries: BTreeSet<Group> = graph
+        // In a circle, the last line runs backwards. So the groups with clients in other projects come first.
+        let entry_points: BTreeSet<Group> = graph
             .lines
             .iter()
             .filter(|line| line.from.project != line.to.project)
             .map(|line| line.to.clone())
             .collect();
         graph.lines.sort_by_key(|line| {
-            (line.fate != Fate::Passed, !entries.contains(&line.from), line.from.clone(), line.to.clone())
+            (
+                line.effect != PolicyEffect::Passed,
+                !entry_points.contains(&line.from),
+                line.from.clone(),
+                line.to.clone(),
+            )
         });
         graph
     }
@@ -125,24 +140,36 @@ impl Graph {
         let mut groups: Vec<(&Group, usize)> = layout.columns.iter().map(|(group, column)| (*group, *column)).collect();
         groups.sort_by_key(|(_, column)| *column);
         for (group, column) in groups {
-            layout.place(group, layout.heights.get(&(column + 1)).copied().unwrap_or(0));
+            // The servers of the group will be placed from the first free row of the next column.
+            let row = layout.heights.get(&(column + 1)).copied().unwrap_or(0);
+            layout.place(group, row);
         }
         layout
     }
 
-    /// Returns the column of each group. A line that would close a circle runs backwards.
-    fn columns(&self) -> BTreeMap<&Group, usize> {
-        let mut behind = BTreeMap::<&Group, BTreeSet<&Group>>::new();
+    /// Returns, for each group, the groups to which its lines lead directly or indirectly, and the group itself. A line
+    /// that would close a circle does not count.
+    fn reachable(&self) -> BTreeMap<&Group, BTreeSet<&Group>> {
+        let mut reachable = BTreeMap::<&Group, BTreeSet<&Group>>::new();
         for group in self.lines.iter().flat_map(|line| [&line.from, &line.to]) {
-            behind.insert(group, [group].into());
+            reachable.insert(group, [group].into());
         }
 
-        for Line { from, to, .. } in &self.lines {
-            let further = behind[to].clone();
-            if !further.contains(from) {
-                behind.values_mut().filter(|all| all.contains(from)).for_each(|all| all.extend(&further));
+        for GraphLine { from, to, .. } in &self.lines {
+            let from_server = reachable[to].clone();
+            if from_server.contains(from) {
+                continue;
+            }
+            for groups in reachable.values_mut().filter(|groups| groups.contains(from)) {
+                groups.extend(&from_server);
             }
         }
+        reachable
+    }
+
+    /// Returns the column of each group. A line that would close a circle runs backwards.
+    fn columns(&self) -> BTreeMap<&Group, usize> {
+        let behind = self.reachable();
 
         // A client has more groups behind it than its server.
         let mut order = Vec::from_iter(behind.keys().copied());
@@ -157,12 +184,15 @@ impl Graph {
         // A client stands directly before its first server, which keeps the lines short.
         for &group in order.iter().rev() {
             let servers = behind[group].iter().filter(|server| **server != group).map(|server| columns[server] - 1);
-            columns.extend(servers.min().map(|column| (group, column)));
+            if let Some(column) = servers.min() {
+                columns.insert(group, column);
+            }
         }
         columns
     }
 }
 
+/// Place in the grid of a layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Cell {
     pub(super) column: usize,
@@ -172,13 +202,14 @@ pub(super) struct Cell {
 /// The cells of a line, from left to right. A group that calls itself has one cell.
 #[derive(Debug)]
 pub(super) struct Route<'a> {
-    pub(super) line: &'a Line,
+    pub(super) line: &'a GraphLine,
     pub(super) cells: Vec<Cell>,
 }
 
+/// Places of the boxes and the lines of a graph.
 #[derive(Debug, Default)]
 pub(super) struct Layout<'a> {
-    lines: &'a [Line],
+    lines: &'a [GraphLine],
     columns: BTreeMap<&'a Group, usize>,
     /// Number of used rows in each column.
     heights: BTreeMap<usize, usize>,
@@ -207,23 +238,26 @@ impl<'a> Layout<'a> {
         if let Some(cell) = self.boxes.get(group) {
             return *cell;
         }
+
         let own = self.take(self.columns[group], row);
         self.boxes.insert(group, own);
 
-        let other = |line: &'a Line| if line.from == *group { &line.to } else { &line.from };
-        let mut lines: Vec<&Line> = self.lines.iter().filter(|line| [&line.from, &line.to].contains(&group)).collect();
-        lines.retain(|line| self.columns[other(line)] >= own.column);
-        lines.sort_by_key(|line| self.columns[other(line)]);
+        // The group at the left end of a line routes the line.
+        let mut lines: Vec<&GraphLine> =
+            self.lines.iter().filter(|line| [&line.from, &line.to].contains(&group)).collect();
+        lines.retain(|line| self.columns[line.other_end(group)] >= own.column);
+        lines.sort_by_key(|line| self.columns[line.other_end(group)]);
 
         for line in lines {
+            let other = line.other_end(group);
+            let other_column = self.columns[other];
+
             let mut cells = vec![own];
-            for column in own.column + 1..=self.columns[other(line)] {
-                let row = cells[cells.len() - 1].row;
-                cells.push(if column < self.columns[other(line)] {
-                    self.take(column, row)
-                } else {
-                    self.place(other(line), row)
-                });
+            let mut row = own.row;
+            for column in own.column + 1..=other_column {
+                let cell = if column < other_column { self.take(column, row) } else { self.place(other, row) };
+                row = cell.row;
+                cells.push(cell);
             }
             self.routes.push(Route { line, cells });
         }

@@ -44,13 +44,14 @@ pub(super) struct Badge {
 }
 
 impl Tone {
-    pub(super) fn says(self, text: impl Into<String>) -> Badge {
+    /// Returns a badge of this tone.
+    pub(super) fn badge(self, text: impl Into<String>) -> Badge {
         Badge { tone: self, text: text.into() }
     }
 
     /// Returns a badge with the name of a value.
-    pub(super) fn names(self, value: &impl ShortName) -> Badge {
-        self.says(value.short_name().replace('_', " "))
+    pub(super) fn badge_of(self, value: &impl ShortName) -> Badge {
+        self.badge(value.short_name().replace('_', " "))
     }
 
     pub(super) fn is_trouble(self) -> bool {
@@ -69,6 +70,7 @@ pub(super) struct Inventory {
     pub(super) leases: Vec<v1::LeaseView>,
 }
 
+/// A node with its condition.
 #[derive(Debug)]
 pub(super) struct HostItem {
     pub(super) node: v1::Node,
@@ -76,10 +78,11 @@ pub(super) struct HostItem {
     pub(super) badge: Badge,
 }
 
+/// A network with its policy and the use of its addresses.
 #[derive(Debug)]
 pub(super) struct NetworkItem {
     pub(super) network: v1::Network,
-    pub(super) fills: Vec<Fill>,
+    pub(super) usage: Vec<SubnetUsage>,
     pub(super) policy: v1::PolicyView,
     pub(super) movables: Vec<v1::MovableAddress>,
     pub(super) exposed: Vec<v1::ExposureView>,
@@ -89,12 +92,13 @@ pub(super) struct NetworkItem {
 
 /// Use of a subnet's allocation range. Spares count as free.
 #[derive(Debug)]
-pub(super) struct Fill {
+pub(super) struct SubnetUsage {
     pub(super) cidr: IpNet,
     pub(super) used: u128,
     pub(super) size: u128,
 }
 
+/// A service with the condition of its backends.
 #[derive(Debug)]
 pub(super) struct ServiceItem {
     pub(super) service: v1::VirtualService,
@@ -114,8 +118,10 @@ pub(super) struct ContainerItem {
     pub(super) labels: BTreeMap<String, String>,
 }
 
+/// An endpoint of a container.
 #[derive(Debug)]
 pub(super) struct InterfaceItem {
+    /// Name of the network.
     pub(super) network: String,
     pub(super) endpoint: v1::Endpoint,
     pub(super) badge: Badge,
@@ -130,33 +136,16 @@ impl Inventory {
         stopped: &BTreeSet<EndpointId>,
     ) -> Self {
         let mut hosts: Vec<_> = members.iter().filter_map(host).collect();
-        hosts.sort_by_cached_key(|host| natural(&host.node.name));
+        hosts.sort_by_cached_key(|host| natural_order(&host.node.name));
+
         let containers = containers(state, facts, stopped);
-        let mut positions = BTreeMap::<u64, Vec<usize>>::new();
-        for (position, container) in containers.iter().enumerate() {
-            let networks: BTreeSet<_> = container.interfaces.iter().map(|of| of.endpoint.network).collect();
-            networks.into_iter().for_each(|network| positions.entry(network).or_default().push(position));
-        }
-        let network = |network: &Network| NetworkItem {
-            network: network.into(),
-            fills: network.subnets.iter().map(|subnet| fill(state, network, subnet)).collect(),
-            policy: Policy::of(state, network, facts, stopped).view(|_| true).0,
-            movables: state.movables_of(network.id).map(Into::into).collect(),
-            exposed: state.links_of(network.id).filter_map(|link| exposure::view(state, link)).collect(),
-            containers: positions.remove(&network.id.0).unwrap_or_default(),
-        };
-        let mut networks: Vec<_> = state.networks.values().map(network).collect();
-        networks.sort_by_cached_key(|item| natural(&item.network.name));
+        let networks = networks(state, facts, stopped, &containers);
+
         let mut services: Vec<_> =
             Viewer::of(state, facts, stopped).all(None).into_iter().filter_map(service).collect();
         services.sort_by_key(|service| service.badge.tone);
-        let is_listed = |lease: &&Lease| {
-            let holder = lease.endpoint.and_then(|id| state.endpoints.get(&id));
-            !holder.is_some_and(Endpoint::is_container) && lease_state(lease, state.clock) != v1::LeaseState::Free
-        };
-        let unused = objects::unused_leases(state);
-        let leases =
-            state.leases.values().filter(is_listed).chain(&unused).map(|lease| objects::lease(state, lease)).collect();
+
+        let leases = leases_without_container(state);
         Self { hosts, networks, services, containers, leases }
     }
 
@@ -177,18 +166,19 @@ impl Inventory {
     }
 }
 
-impl Fill {
+impl SubnetUsage {
     /// Returns a warning from 90 %.
     pub(super) fn shortage(&self) -> Option<Badge> {
         match self.size.saturating_sub(self.used) {
-            0 => Some(Tone::Down.says("full")),
-            free => (free <= self.size / 10).then(|| Tone::Impaired.says("nearly full")),
+            0 => Some(Tone::Down.badge("full")),
+            free if free <= self.size / 10 => Some(Tone::Impaired.badge("nearly full")),
+            _ => None,
         }
     }
 }
 
 /// Returns a key that sorts `web-2` before `web-10`.
-fn natural(name: &str) -> (String, usize, String) {
+fn natural_order(name: &str) -> (String, usize, String) {
     let (stem, number) = name.split_at(name.trim_end_matches(|c: char| c.is_ascii_digit()).len());
     (stem.to_owned(), number.len(), number.to_owned())
 }
@@ -196,43 +186,87 @@ fn natural(name: &str) -> (String, usize, String) {
 fn host(member: &v1::Member) -> Option<HostItem> {
     let node = member.node.clone()?;
     let badge = match (member.outage(), node.state()) {
-        (v1::Outage::Unspecified, state @ v1::NodeState::Ready) => Tone::Up.names(&state),
-        (v1::Outage::Unspecified, state @ v1::NodeState::Down) => Tone::Down.names(&state),
-        (v1::Outage::Unspecified, state) => Tone::Impaired.names(&state),
-        (outage, _) => Tone::Down.names(&outage),
+        (v1::Outage::Unspecified, state @ v1::NodeState::Ready) => Tone::Up.badge_of(&state),
+        (v1::Outage::Unspecified, state @ v1::NodeState::Down) => Tone::Down.badge_of(&state),
+        (v1::Outage::Unspecified, state) => Tone::Impaired.badge_of(&state),
+        (outage, _) => Tone::Down.badge_of(&outage),
     };
     Some(HostItem { node, role: member.role(), badge })
 }
 
-fn fill(state: &State, network: &Network, subnet: &Subnet) -> Fill {
+/// Lists the networks by name. `containers` is the list to which the networks refer by position.
+fn networks(
+    state: &State,
+    facts: &ServiceFacts,
+    stopped: &BTreeSet<EndpointId>,
+    containers: &[ContainerItem],
+) -> Vec<NetworkItem> {
+    let mut positions = BTreeMap::<u64, Vec<usize>>::new();
+    for (position, container) in containers.iter().enumerate() {
+        let networks: BTreeSet<_> = container.interfaces.iter().map(|interface| interface.endpoint.network).collect();
+        for network in networks {
+            positions.entry(network).or_default().push(position);
+        }
+    }
+
+    let mut networks = Vec::new();
+    for network in state.networks.values() {
+        let (policy, _warnings) = Policy::of(state, network, facts, stopped).view(|_| true);
+        networks.push(NetworkItem {
+            network: network.into(),
+            usage: network.subnets.iter().map(|subnet| subnet_usage(state, network, subnet)).collect(),
+            policy,
+            movables: state.movables_of(network.id).map(Into::into).collect(),
+            exposed: state.links_of(network.id).filter_map(|link| exposure::view(state, link)).collect(),
+            containers: positions.remove(&network.id.0).unwrap_or_default(),
+        });
+    }
+
+    networks.sort_by_cached_key(|item| natural_order(&item.network.name));
+    networks
+}
+
+/// Lists the addresses that are neither free nor held by a container, with the unused addresses of the blocks.
+fn leases_without_container(state: &State) -> Vec<v1::LeaseView> {
+    let is_listed = |lease: &&Lease| {
+        let holder = lease.endpoint.and_then(|id| state.endpoints.get(&id));
+        !holder.is_some_and(Endpoint::is_container) && lease_state(lease, state.clock) != v1::LeaseState::Free
+    };
+
+    let unused = objects::unused_leases(state);
+    state.leases.values().filter(is_listed).chain(&unused).map(|lease| objects::lease(state, lease)).collect()
+}
+
+fn subnet_usage(state: &State, network: &Network, subnet: &Subnet) -> SubnetUsage {
     let range = subnet.ip_range.unwrap_or(subnet.cidr);
-    let states = state.leases_of_network(network.id).filter(|lease| range.contains(&lease.address));
-    let states = states.map(|lease| lease_state(lease, state.clock));
-    let used = states.filter(|state| !matches!(state, v1::LeaseState::Free | v1::LeaseState::Spare)).count();
-    Fill { cidr: subnet.cidr, used: used as u128, size: subnet.size() }
+    let used = state
+        .leases_of_network(network.id)
+        .filter(|lease| range.contains(&lease.address))
+        .filter(|lease| !matches!(lease_state(lease, state.clock), v1::LeaseState::Free | v1::LeaseState::Spare))
+        .count();
+    SubnetUsage { cidr: subnet.cidr, used: used as u128, size: subnet.size() }
 }
 
 fn service(mut view: v1::ServiceView) -> Option<ServiceItem> {
     let badge = match (view.ready, view.selected) {
-        (_, 0) => Tone::Down.says("no backend"),
-        (0, all) => Tone::Down.says(format!("0 of {all} ready")),
-        (ready, all) => (if ready < all { Tone::Impaired } else { Tone::Up }).says(format!("{ready} of {all} ready")),
+        (_, 0) => Tone::Down.badge("no backend"),
+        (0, all) => Tone::Down.badge(format!("0 of {all} ready")),
+        (ready, all) if ready < all => Tone::Impaired.badge(format!("{ready} of {all} ready")),
+        (ready, all) => Tone::Up.badge(format!("{ready} of {all} ready")),
     };
     Some(ServiceItem { service: view.service.take()?, view, badge })
 }
 
+/// Lists the containers, the worst first. The endpoints with the same name on one host are one container.
 fn containers(state: &State, facts: &ServiceFacts, stopped: &BTreeSet<EndpointId>) -> Vec<ContainerItem> {
     let mut groups = BTreeMap::<_, Vec<&Endpoint>>::new();
     for endpoint in Endpoint::oldest_first(state.endpoints.values().filter(|endpoint| endpoint.is_container())) {
         groups.entry((endpoint.node, &endpoint.name)).or_default().push(endpoint);
     }
-    let interface = |of: &&Endpoint| {
-        let endpoint = v1::Endpoint::from(*of);
-        let badge = condition(&endpoint, stopped.contains(&of.id), facts.dead.contains(&of.node));
-        Some(InterfaceItem { network: state.networks.get(&of.network)?.name.clone(), endpoint, badge })
-    };
+
     let containers = groups.into_iter().filter_map(|((node, name), endpoints)| {
-        let interfaces: Vec<_> = endpoints.iter().filter_map(interface).collect();
+        let interfaces: Vec<_> =
+            endpoints.iter().filter_map(|endpoint| interface(state, facts, stopped, endpoint)).collect();
         let workloads = endpoints.iter().filter_map(|endpoint| state.workload(endpoint));
         Some(ContainerItem {
             name: name.clone(),
@@ -242,18 +276,30 @@ fn containers(state: &State, facts: &ServiceFacts, stopped: &BTreeSet<EndpointId
             interfaces,
         })
     });
+
     let mut containers: Vec<_> = containers.collect();
-    containers.sort_by_cached_key(|container| (container.badge.tone, natural(&container.name)));
+    containers.sort_by_cached_key(|container| (container.badge.tone, natural_order(&container.name)));
     containers
+}
+
+fn interface(
+    state: &State,
+    facts: &ServiceFacts,
+    stopped: &BTreeSet<EndpointId>,
+    endpoint: &Endpoint,
+) -> Option<InterfaceItem> {
+    let message = v1::Endpoint::from(endpoint);
+    let badge = condition(&message, stopped.contains(&endpoint.id), facts.dead.contains(&endpoint.node));
+    Some(InterfaceItem { network: state.networks.get(&endpoint.network)?.name.clone(), endpoint: message, badge })
 }
 
 fn condition(endpoint: &v1::Endpoint, has_stopped: bool, is_host_down: bool) -> Badge {
     match endpoint.service.as_ref().map_or(v1::Health::Unspecified, v1::Service::health) {
-        _ if has_stopped || endpoint.state() == v1::EndpointState::Stopped => Tone::Idle.says("stopped"),
-        _ if is_host_down => Tone::Down.says("node down"),
-        _ if endpoint.state() == v1::EndpointState::Pending => Tone::Impaired.says("starting"),
-        health @ v1::Health::Unhealthy => Tone::Down.names(&health),
-        health @ v1::Health::Starting => Tone::Impaired.names(&health),
-        v1::Health::Healthy | v1::Health::Unspecified => Tone::Up.says("running"),
+        _ if has_stopped || endpoint.state() == v1::EndpointState::Stopped => Tone::Idle.badge("stopped"),
+        _ if is_host_down => Tone::Down.badge("node down"),
+        _ if endpoint.state() == v1::EndpointState::Pending => Tone::Impaired.badge("starting"),
+        health @ v1::Health::Unhealthy => Tone::Down.badge_of(&health),
+        health @ v1::Health::Starting => Tone::Impaired.badge_of(&health),
+        v1::Health::Healthy | v1::Health::Unspecified => Tone::Up.badge("running"),
     }
 }

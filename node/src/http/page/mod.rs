@@ -36,16 +36,26 @@ use crate::serve::{self, ServeError};
 
 use route::{Location, Screen};
 use session::Sessions;
-use view::PageView;
+use view::{PageView, RenderedPage};
 
 /// Delay before another attempt to open the port.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Files of the page: path, media type and content.
-const FILES: [(&str, &str, &str); 3] = [
-    ("/page.css", "text/css; charset=utf-8", include_str!("page.css")),
-    ("/page.js", "text/javascript; charset=utf-8", include_str!("page.js")),
-    ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
+/// File that the daemon serves unchanged.
+struct StaticFile {
+    /// Path in a request.
+    path: &'static str,
+    /// Value of the header `Content-Type`.
+    media_type: &'static str,
+    /// Body of the response.
+    content: &'static str,
+}
+
+/// Files of the page.
+const FILES: [StaticFile; 3] = [
+    StaticFile { path: "/page.css", media_type: "text/css; charset=utf-8", content: include_str!("page.css") },
+    StaticFile { path: "/page.js", media_type: "text/javascript; charset=utf-8", content: include_str!("page.js") },
+    StaticFile { path: "/icon.svg", media_type: "image/svg+xml", content: include_str!("icon.svg") },
 ];
 
 /// Headers of every response. The browser may use only [`FILES`]: no inline code, no other site, no cache, no frame.
@@ -75,6 +85,7 @@ pub(crate) async fn run(daemon: Arc<Daemon>, listener: Option<TcpListener>) {
     let Some(page) = daemon.config.page else { return };
     let task = daemon.tasks.task("page");
     task.begin();
+
     let serving = async {
         let listener = match listener {
             Some(listener) => listener,
@@ -83,28 +94,33 @@ pub(crate) async fn run(daemon: Arc<Daemon>, listener: Option<TcpListener>) {
         info!(address = %listener.local_addr().unwrap_or(page.address), "serving the status page");
         axum::serve(LimitedListener::of(listener), router(daemon.clone())).await
     };
+
     // Requests only read data, so a shutdown can interrupt them.
     daemon.stop.run_until_cancelled(serving).await;
 }
 
+/// Opens the port, and retries until the port is free. The task shows each failure, and the log only the first.
 async fn bind(address: SocketAddr, task: &Task) -> TcpListener {
-    let mut reported = false;
+    let mut has_failed = false;
     loop {
         match serve::bind_page(address).await {
             Ok(listener) => {
-                if reported {
+                // A successful run ends the failure of the task.
+                if has_failed {
                     task.end(Ok::<(), ServeError>(()));
                     task.begin();
                 }
                 return listener;
             }
             Err(error) => {
-                if !std::mem::replace(&mut reported, true) {
+                if !has_failed {
                     warn!("{error}; trying again every {} s", RETRY_DELAY.as_secs());
                 }
+                has_failed = true;
                 task.end(Err(error));
             }
         }
+
         tokio::time::sleep(RETRY_DELAY).await;
         task.begin();
     }
@@ -118,9 +134,10 @@ fn router(daemon: Arc<Daemon>) -> Router {
         };
         router = router.route(path, get(handler));
     }
-    for (path, media_type, content) in FILES {
+    for StaticFile { path, media_type, content } in FILES {
         router = router.route(path, get(move || async move { ([(header::CONTENT_TYPE, media_type)], content) }));
     }
+
     router
         .fallback(async || (StatusCode::NOT_FOUND, "there is no such page: begin at /\n"))
         .layer(middleware::from_fn_with_state(daemon.clone(), only_for_this_host))
@@ -128,10 +145,12 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .with_state(Arc::new(Sessions::new(daemon)))
 }
 
+/// Responds with a page, or with "not modified" if the client has the same page.
 async fn show(sessions: Arc<Sessions>, location: Location, headers: HeaderMap) -> Response {
     let session = sessions.current();
-    let (snapshot, reports) = tokio::join!(session.snapshot(), session.reports(&location));
-    let (html, is_found) = PageView::new(&snapshot, &reports, &location).render();
+    let (snapshot, diagnostics) = tokio::join!(session.snapshot(), session.diagnostics(&location));
+    let RenderedPage { html, is_found } = PageView::new(&snapshot, &diagnostics, &location).render();
+
     let tag = format!("\"{:x}\"", BuildHasherDefault::<DefaultHasher>::new().hash_one(&html));
     match headers.get(header::IF_NONE_MATCH) {
         Some(known) if *known == tag => (StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response(),

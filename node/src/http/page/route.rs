@@ -44,10 +44,15 @@ impl Screen {
     /// Returns the address of the page with these parameters.
     pub(super) fn link(self, parameters: &[(&str, &str)]) -> String {
         let path = Self::PATHS.iter().find(|(screen, _)| *screen == self).map_or("/", |(_, path)| path);
-        parameters.iter().enumerate().fold(path.to_owned(), |link, (index, (key, value))| {
-            let (key, value) = (utf8_percent_encode(key, ESCAPED), utf8_percent_encode(value, ESCAPED));
-            format!("{link}{}{key}={value}", if index == 0 { '?' } else { '&' })
-        })
+
+        let mut link = path.to_owned();
+        for (index, (key, value)) in parameters.iter().enumerate() {
+            link.push(if index == 0 { '?' } else { '&' });
+            link.extend(utf8_percent_encode(key, ESCAPED));
+            link.push('=');
+            link.extend(utf8_percent_encode(value, ESCAPED));
+        }
+        link
     }
 }
 
@@ -73,7 +78,9 @@ impl Location {
 
     /// Returns the address of this page with another value of a parameter.
     pub(super) fn with(&self, key: &str, value: &str) -> String {
-        let others = self.parameters.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        self.screen.link(&Vec::from_iter(others.filter(|(other, _)| *other != key).chain([(key, value)])))
+        let present = self.parameters.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let mut parameters: Vec<_> = present.filter(|(other, _)| *other != key).collect();
+        parameters.push((key, value));
+        self.screen.link(&parameters)
     }
 }

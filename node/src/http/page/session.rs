@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::cached::Cached;
 use super::inventory::Inventory;
 use super::route::{Location, Screen};
-use super::view::{DropReport, Examination, Reports, Snapshot};
+use super::view::{Examination, NetworkDrops, PageDiagnostics, Snapshot};
 use crate::api::connections::{self, Survey};
 use crate::api::{doctor, events, policy, status, warnings};
 use crate::daemon::Daemon;
@@ -35,8 +35,10 @@ const PROBE_AGE: MaxAge = MaxAge { least_ms: 900, each_us: 20_000 };
 const TEST_AGE: MaxAge = MaxAge { least_ms: 1900, each_us: 20_000 };
 /// Maximum age of the drops, and of the events of other nodes. Each question opens a connection.
 const INQUIRY_AGE: MaxAge = MaxAge { least_ms: 5000, each_us: 200_000 };
-/// Maximum age of the connections, by the containers of a host. A question to a node costs as much as 25 containers.
+/// Maximum age of the connections, by the containers of a host.
 const SURVEY_AGE: MaxAge = MaxAge { least_ms: 1900, each_us: 8000 };
+/// Number of containers that cost a survey as much as one question to a node.
+const CONTAINERS_PER_QUESTION: usize = 25;
 /// Maximum age of the findings of `doctor`.
 const DOCTOR_AGE: MaxAge = MaxAge { least_ms: 20_000, each_us: 200_000 };
 /// Maximum number of events on all pages of a list.
@@ -44,6 +46,7 @@ const MAX_EVENTS: u32 = 500;
 
 /// Maximum age of a result. The age grows with the work, which limits the load in a large cluster.
 struct MaxAge {
+    /// Age for little work.
     least_ms: u64,
     /// Time for each container in a snapshot, or for each question to a node.
     each_us: u64,
@@ -73,8 +76,12 @@ impl Sessions {
             session.used.notify_one();
             return session;
         }
-        let session = Arc::new(Session { daemon: self.daemon.clone(), used: Notify::new(), kept: Results::default() });
+
+        let session =
+            Arc::new(Session { daemon: self.daemon.clone(), used: Notify::new(), results: CachedResults::default() });
         *current = Arc::downgrade(&session);
+
+        // This task keeps the session alive between the requests.
         let held = session.clone();
         tokio::spawn(async move {
             let in_use = async { while timeout(LINGER, held.used.notified()).await.is_ok() {} };
@@ -87,56 +94,79 @@ impl Sessions {
 /// Time during which pages are open.
 pub(super) struct Session {
     daemon: Arc<Daemon>,
+    /// Notified by each request.
     used: Notify,
-    kept: Results,
+    results: CachedResults,
 }
 
+/// Latest results of the work of a session.
 #[derive(Default)]
-struct Results {
+struct CachedResults {
     snapshot: Cached<Snapshot>,
     answers: Cached<status::Answers>,
     probes: Cached<()>,
     tests: Cached<()>,
     fetched: Cached<ReadBasis>,
     events: Cached<v1::StreamEventsResponse>,
-    drops: Cached<DropReport>,
+    drops: Cached<Vec<NetworkDrops>>,
     survey: Cached<Survey>,
     examination: Cached<Examination>,
-    /// Latest warnings, before and after their translation for the host's firewall. The translation starts programs.
-    warnings: Mutex<(Vec<String>, Vec<String>)>,
+    warnings: Mutex<TranslatedWarnings>,
+}
+
+/// Latest warnings, with their translation for the host's firewall. The translation starts programs.
+#[derive(Default)]
+struct TranslatedWarnings {
+    /// Warnings as the status has them.
+    plain: Vec<String>,
+    /// Warnings with the commands of this host's firewall.
+    fitted: Vec<String>,
 }
 
 impl Session {
     /// Returns the status and the objects. Without a majority, the objects come from the local replica.
     pub(super) async fn snapshot(self: &Arc<Self>) -> Arc<Snapshot> {
-        let containers = self.kept.snapshot.latest().map_or(0, |latest| latest.inventory.containers.len());
-        self.kept.snapshot.refresh(SNAPSHOT_AGE.of(containers), self.clone().take_snapshot()).finished().await
+        let max_age = SNAPSHOT_AGE.of(self.container_count());
+        self.results.snapshot.refresh(max_age, self.clone().take_snapshot()).finished().await
+    }
+
+    /// Returns the number of containers in the latest snapshot.
+    fn container_count(&self) -> usize {
+        self.results.snapshot.latest().map_or(0, |latest| latest.inventory.containers.len())
+    }
+
+    fn asker(&self, member: &Arc<Member>) -> Asker {
+        Asker { daemon: self.daemon.clone(), member: member.clone() }
     }
 
     async fn take_snapshot(self: Arc<Self>) -> Snapshot {
-        let (daemon, node) = (&self.daemon, self.daemon.name());
+        let daemon = &self.daemon;
+        let node = daemon.name();
         let Some(member) = daemon.try_member() else {
             return Snapshot { node, status: status::status(daemon), ..Snapshot::default() };
         };
+
         let nodes = member.store().state().nodes.len();
-        let asker = || Asker { daemon: daemon.clone(), member: member.clone() };
-        self.kept.probes.refresh(PROBE_AGE.of(nodes), asker().find_silent_hosts());
+        self.results.probes.refresh(PROBE_AGE.of(nodes), self.asker(&member).find_silent_hosts());
         let (answers, _, fetched) = tokio::join!(
-            self.kept.answers.refresh(Duration::ZERO, asker().ask_leader()).any(),
-            self.kept.tests.refresh(TEST_AGE.of(nodes), asker().test_paths()).soon(),
+            self.results.answers.refresh(Duration::ZERO, self.asker(&member).ask_leader()).any(),
+            self.results.tests.refresh(TEST_AGE.of(nodes), self.asker(&member).test_paths()).soon(),
             OptionFuture::from(member.store().observes().then(|| self.fetch(member.clone(), nodes))),
         );
-        let mut status = status::describe(daemon, Some(&member), &answers).0;
+
+        let (mut status, _) = status::describe(daemon, Some(&member), &answers);
         status.warnings = self.fit_to_firewall(&member, std::mem::take(&mut status.warnings)).await;
         status.warnings.extend(warnings::of_tasks(&status.tasks));
-        let gap = fetched.as_ref().map(|basis| basis.of(&basis.look(&member)).reason).filter(|why| !why.is_empty());
-        let gap = gap.or_else(|| (status.leader == 0).then(|| "no leader answers".to_owned()));
-        Snapshot {
-            node,
-            inventory: list_objects(&self.daemon, &member, fetched.as_deref(), &status.members),
-            status,
-            gap,
-        }
+
+        let fetch_gap = fetched.as_ref().map(|basis| basis.of(&basis.look(&member)).reason);
+        let gap = match fetch_gap {
+            Some(reason) if !reason.is_empty() => Some(reason),
+            _ if status.leader == 0 => Some("no leader answers".to_owned()),
+            _ => None,
+        };
+
+        let inventory = list_objects(daemon, &member, fetched.as_deref(), &status.members);
+        Snapshot { node, status, inventory, gap }
     }
 
     /// Returns all objects on an observer. Fetches the objects again only after a write.
@@ -146,53 +176,74 @@ impl Session {
             let freshness = basis.of(&basis.look(&member));
             freshness.linearizable && freshness.applied_index >= applied
         };
-        if let Some(basis) = self.kept.fetched.latest().filter(is_current) {
+        if let Some(basis) = self.results.fetched.latest().filter(is_current) {
             return basis;
         }
+
         let read = async move { member.read(None, ReadExtent::Everything).await };
-        self.kept.fetched.refresh(TEST_AGE.of(nodes), read).any().await
+        self.results.fetched.refresh(TEST_AGE.of(nodes), read).any().await
     }
 
+    /// Returns the warnings with the commands of this host's firewall. Translates only after a change of the warnings.
     async fn fit_to_firewall(&self, member: &Member, plain: Vec<String>) -> Vec<String> {
-        if self.kept.warnings.lock().0 != plain {
+        if self.results.warnings.lock().plain != plain {
             let mut fitted = plain.clone();
             advice::fit_to_firewall(member, fitted.iter_mut().collect()).await;
-            *self.kept.warnings.lock() = (plain, fitted);
+            *self.results.warnings.lock() = TranslatedWarnings { plain, fitted };
         }
-        self.kept.warnings.lock().1.clone()
+        self.results.warnings.lock().fitted.clone()
     }
 
-    /// Returns the reports that a page shows, as far as they are ready.
-    pub(super) async fn reports(&self, location: &Location) -> Reports {
-        let (daemon, member) = (self.daemon.clone(), self.daemon.try_member());
+    /// Returns the diagnostics that a page shows, as far as they are ready.
+    pub(super) async fn diagnostics(&self, location: &Location) -> PageDiagnostics {
+        let screen = location.screen;
+        let member = self.daemon.try_member();
         let nodes = member.as_ref().map_or(0, |member| member.store().state().nodes.len());
-        if location.screen == Screen::Doctor {
-            let examination = self.kept.examination.refresh(DOCTOR_AGE.of(nodes), examine(daemon)).soon().await;
-            return Reports { examination, ..Reports::default() };
+
+        // `doctor` also examines a node that is in no cluster.
+        if screen == Screen::Doctor {
+            let work = examine(self.daemon.clone());
+            let examination = self.results.examination.refresh(DOCTOR_AGE.of(nodes), work).soon().await;
+            return PageDiagnostics { examination, ..PageDiagnostics::default() };
         }
-        let Some((member, filter)) = member.zip(event_filter(location)) else { return Reports::default() };
-        let drops = matches!(location.screen, Screen::Overview | Screen::Network | Screen::Container).then(|| {
-            let state = member.store().state();
-            let policed = state.networks.values().filter(|network| network.is_policed());
-            let names: Vec<_> = policed.map(|network| network.name.clone()).collect();
-            self.kept.drops.refresh(INQUIRY_AGE.of(nodes * names.len()), list_drops(daemon.clone(), names)).soon()
-        });
-        let asker = || Asker { daemon: daemon.clone(), member: member.clone() };
-        let others = matches!(location.screen, Screen::Overview | Screen::Events | Screen::Host).then(|| {
-            let filter = v1::EventFilter::default();
-            self.kept.events.refresh(INQUIRY_AGE.of(nodes), asker().list_events(filter, false)).soon()
-        });
-        let survey = matches!(location.screen, Screen::Overview | Screen::Network).then(|| {
-            let containers = self.kept.snapshot.latest().map_or(0, |latest| latest.inventory.containers.len());
-            self.kept.survey.refresh(SURVEY_AGE.of(containers / nodes.max(1) + 25 * nodes), asker().survey()).soon()
-        });
-        let own = asker().list_events(filter.clone(), true);
-        let (mut events, others, drops, survey) =
-            tokio::join!(own, OptionFuture::from(others), OptionFuture::from(drops), OptionFuture::from(survey));
-        if let Some(others) = others.flatten() {
-            add_events(&mut events, &others, &filter.nodes);
+        let Some(member) = member else { return PageDiagnostics::default() };
+        let Some(filter) = event_filter(location) else { return PageDiagnostics::default() };
+
+        let shows_drops = matches!(screen, Screen::Overview | Screen::Network | Screen::Container);
+        let shows_remote_events = matches!(screen, Screen::Overview | Screen::Events | Screen::Host);
+        let shows_connections = matches!(screen, Screen::Overview | Screen::Network);
+
+        let drops = OptionFuture::from(shows_drops.then(|| self.refresh_drops(&member, nodes).soon()));
+        let remote_events = OptionFuture::from(shows_remote_events.then(|| self.refresh_events(&member, nodes).soon()));
+        let survey = OptionFuture::from(shows_connections.then(|| self.refresh_survey(&member, nodes).soon()));
+        let own_events = self.asker(&member).list_events(filter.clone(), true);
+        let (mut events, remote_events, drops, survey) = tokio::join!(own_events, remote_events, drops, survey);
+
+        if let Some(remote_events) = remote_events.flatten() {
+            add_events(&mut events, &remote_events, &filter.nodes);
         }
-        Reports { events, drops: drops.flatten(), survey: survey.flatten(), examination: None }
+        PageDiagnostics { events, drops: drops.flatten(), survey: survey.flatten(), examination: None }
+    }
+
+    /// Refreshes the drops of all networks with a policy, if they are too old.
+    fn refresh_drops(&self, member: &Member, nodes: usize) -> &Cached<Vec<NetworkDrops>> {
+        let state = member.store().state();
+        let policed = state.networks.values().filter(|network| network.is_policed());
+        let names: Vec<_> = policed.map(|network| network.name.clone()).collect();
+
+        self.results.drops.refresh(INQUIRY_AGE.of(nodes * names.len()), list_drops(self.daemon.clone(), names))
+    }
+
+    /// Refreshes the events of all nodes, if they are too old. All pages share the result, so the list is unfiltered.
+    fn refresh_events(&self, member: &Arc<Member>, nodes: usize) -> &Cached<v1::StreamEventsResponse> {
+        let work = self.asker(member).list_events(v1::EventFilter::default(), false);
+        self.results.events.refresh(INQUIRY_AGE.of(nodes), work)
+    }
+
+    /// Refreshes the connections, if they are too old.
+    fn refresh_survey(&self, member: &Arc<Member>, nodes: usize) -> &Cached<Survey> {
+        let cost = self.container_count() / nodes.max(1) + CONTAINERS_PER_QUESTION * nodes;
+        self.results.survey.refresh(SURVEY_AGE.of(cost), self.asker(member).survey())
     }
 }
 
@@ -222,27 +273,35 @@ impl Asker {
         hosts::test_new(&self.member, round.silent()).await;
     }
 
+    /// Lists the latest events. With `local`, asks no other node.
     async fn list_events(self, filter: v1::EventFilter, local: bool) -> v1::StreamEventsResponse {
         let request = v1::StreamEventsRequest { filter: Some(filter), limit: MAX_EVENTS, follow: false, local };
         events::list(&self.daemon, &self.member, request).await
     }
 }
 
+/// Lists the objects of the most complete state that this node has.
 fn list_objects(daemon: &Daemon, member: &Member, fetched: Option<&ReadBasis>, members: &[v1::Member]) -> Inventory {
     let facts = ServiceFacts { dead: member.dead_hosts(), ..ServiceFacts::clone(&member.own.services.facts()) };
+
     if let Some(ReadState::Fetched(state)) = fetched.map(|basis| basis.look(member)) {
         return Inventory::of(state, members, &facts, &member.own.ended(member.store()));
     }
+
+    // Without a leader, the cluster cannot take the changes of this node's containers.
     if member.store().live_leader().is_none() {
         return Inventory::of(&daemon.names.own_state(member), members, &facts, &Default::default());
     }
+
     let view = member.view();
     Inventory::of(&view, members, &facts, &view.stopped())
 }
 
 /// Returns the selection of the events on a page. `None`: the page shows no events.
 fn event_filter(location: &Location) -> Option<v1::EventFilter> {
-    let (only, all) = (|key: &str| vec![location.get(key).to_owned()], v1::EventFilter::default());
+    let all = v1::EventFilter::default();
+    let only = |key: &str| vec![location.get(key).to_owned()];
+
     match location.screen {
         Screen::Overview | Screen::Events => Some(all),
         Screen::Host => Some(v1::EventFilter { nodes: only("name"), ..all }),
@@ -256,20 +315,27 @@ fn event_filter(location: &Location) -> Option<v1::EventFilter> {
 /// Adds the events of other nodes about these nodes, or about all nodes. `others` also repeats events of this node.
 fn add_events(own: &mut v1::StreamEventsResponse, others: &v1::StreamEventsResponse, nodes: &[String]) {
     let known: BTreeSet<_> = own.events.iter().map(|event| (event.time_ms, &event.text)).collect();
-    let new = others.events.iter().filter(|event| !known.contains(&(event.time_ms, &event.text)));
-    let new = new.filter(|event| nodes.is_empty() || nodes.contains(&event.node) || nodes.contains(&event.peer));
-    let new: Vec<_> = new.cloned().collect();
+    let new: Vec<_> = others
+        .events
+        .iter()
+        .filter(|event| !known.contains(&(event.time_ms, &event.text)))
+        .filter(|event| nodes.is_empty() || nodes.contains(&event.node) || nodes.contains(&event.peer))
+        .cloned()
+        .collect();
+
     own.events.extend(new);
     own.events.sort_by_key(|event| event.time_ms);
     own.warnings.extend(others.warnings.iter().cloned());
 }
 
-async fn list_drops(daemon: Arc<Daemon>, networks: Vec<String>) -> DropReport {
+async fn list_drops(daemon: Arc<Daemon>, networks: Vec<String>) -> Vec<NetworkDrops> {
     let mut lists = Vec::new();
     for network in networks {
         let asked_ms = wall_clock().0;
         // The only errors are a removed network, and a node that has left.
-        lists.extend(policy::drops(&daemon, &network).await.map(|list| (asked_ms, list)));
+        if let Ok(list) = policy::drops(&daemon, &network).await {
+            lists.push(NetworkDrops { asked_ms, list });
+        }
     }
     lists
 }

@@ -24,7 +24,7 @@ use pontoon_store::model::virtual_service::CreateService;
 use super::FILES;
 use super::inventory::Inventory;
 use super::route::{Location, Screen};
-use super::view::{Examination, PageView, Reports, Snapshot};
+use super::view::{Examination, NetworkDrops, PageDiagnostics, PageView, RenderedPage, Snapshot};
 use crate::api::connections::Survey;
 
 /// 2026-03-01T12:00:00Z.
@@ -136,28 +136,31 @@ fn a_crowded_map_keeps_its_refusal_and_has_no_address_of_an_outside_client() {
 }
 
 /// Returns events, drops and a finding, all with this text.
-fn reports(text: &str) -> Reports {
+fn reports(text: &str) -> PageDiagnostics {
     let level = v1::Level::Warning.into();
     let event = v1::Event { time_ms: NOW_MS, level, text: text.into(), ..Default::default() };
     let party = Some(v1::Party { name: text.into(), ..Default::default() });
     let drops = vec![v1::PolicyDrop { from: party.clone(), to: party, port: "5432/tcp".into(), ..Default::default() }];
     let findings = vec![v1::Finding { level, evidence: text.into(), cure: text.into(), ..Default::default() }];
-    Reports {
+    PageDiagnostics {
         events: v1::StreamEventsResponse { events: vec![event; 8], known_since_ms: NOW_MS, ..Default::default() },
-        drops: Some(Arc::new(vec![(NOW_MS, v1::ListDropsResponse { drops, ..Default::default() })])),
+        drops: Some(Arc::new(vec![NetworkDrops {
+            asked_ms: NOW_MS,
+            list: v1::ListDropsResponse { drops, ..Default::default() },
+        }])),
         survey: Some(Arc::new(survey(text))),
         examination: Some(Arc::new(Examination { time_ms: NOW_MS, findings })),
     }
 }
 
-fn render(snapshot: &Snapshot, reports: &Reports, address: &str) -> (String, bool) {
+fn render(snapshot: &Snapshot, reports: &PageDiagnostics, address: &str) -> RenderedPage {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let (screen, _) = Screen::PATHS.into_iter().find(|(_, of)| *of == path).expect(address);
     PageView::new(snapshot, reports, &Location::new(screen, query)).render()
 }
 
 fn page(snapshot: &Snapshot, address: &str) -> String {
-    render(snapshot, &reports("something"), address).0
+    render(snapshot, &reports("something"), address).html
 }
 
 /// Checks that the page contains these parts in order.
@@ -203,9 +206,9 @@ fn every_link_leads_to_a_page_and_names_stay_text() {
     let mut snapshot = Snapshot { gap: Some(evil.into()), ..snapshot(&state) };
     snapshot.status.warnings = vec![evil.into()];
     let mut open = vec![Screen::Search.link(&[("q", evil)])];
-    let mut seen = BTreeSet::from_iter(FILES.iter().map(|(path, ..)| (*path).to_owned()));
+    let mut seen = BTreeSet::from_iter(FILES.iter().map(|file| file.path.to_owned()));
     while let Some(address) = open.pop() {
-        let (html, is_found) = render(&snapshot, &reports(evil), &address);
+        let RenderedPage { html, is_found } = render(&snapshot, &reports(evil), &address);
         assert!(
             is_found && !html.contains("<i>") && !html.contains("\"'") && !html.contains("//"),
             "{address}: {html}"
@@ -218,7 +221,7 @@ fn every_link_leads_to_a_page_and_names_stay_text() {
     for kind in ["/host?", "/network?", "/service?", "/container?", "/doctor"] {
         assert!(seen.iter().any(|address| address.starts_with(kind)), "{kind} is not in {seen:?}");
     }
-    assert!(!render(&snapshot, &Reports::default(), "/host?name=%ff%").1);
+    assert!(!render(&snapshot, &PageDiagnostics::default(), "/host?name=%ff%").is_found);
 }
 
 #[test]
@@ -259,7 +262,7 @@ fn large_clusters_are_grouped_and_paged() {
         let (state, started) = (cluster(hosts, networks, each), Instant::now());
         let snapshot = snapshot(&state);
         let (listed, first) = (started.elapsed(), page(&snapshot, "/"));
-        let files: usize = FILES.iter().map(|(.., content)| content.len()).sum();
+        let files: usize = FILES.iter().map(|file| file.content.len()).sum();
         println!("{hosts} hosts: {} bytes in {:?}, {listed:?} of it shared", first.len() + files, started.elapsed());
         for address in ["/", "/hosts", "/containers", "/network?name=app1", "/host?name=n1", "/search?q=1"] {
             assert!(page(&snapshot, address).len() + files < 100_000, "{address} with {hosts} hosts");

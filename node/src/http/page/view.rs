@@ -18,7 +18,7 @@ use pontoon_proto::{ShortName, printable, v1};
 use super::inventory::{Inventory, Tone};
 use super::route::{Location, Screen};
 use crate::api::connections::Survey;
-use parts::{counted, fold, time};
+use parts::{counted, fold, is_blank, time};
 
 /// Interval of the reloads in a browser without scripts, in seconds.
 const RELOAD_S: u32 = 5;
@@ -47,17 +47,26 @@ pub(super) struct Snapshot {
     pub(super) gap: Option<String>,
 }
 
-/// Facts for one page. `None`: the page needs no such report, or the report is not ready.
+/// Events, policy drops, connections and findings for one page. `None`: the page does not show the part, or the part is
+/// not ready.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(super) struct PageDiagnostics {
     pub(super) events: v1::StreamEventsResponse,
-    pub(super) drops: Option<Arc<DropReport>>,
+    /// Drops of each network with a policy.
+    pub(super) drops: Option<Arc<Vec<NetworkDrops>>>,
+    /// Connections, and the holders of movable addresses.
     pub(super) survey: Option<Arc<Survey>>,
     pub(super) examination: Option<Arc<Examination>>,
 }
 
-/// Drops of each network with a policy, with the time of the question in milliseconds since the Unix epoch.
-pub(super) type DropReport = Vec<(u64, v1::ListDropsResponse)>;
+/// Policy drops of one network.
+#[derive(Debug)]
+pub(super) struct NetworkDrops {
+    /// Time of the question, in milliseconds since the Unix epoch. The age of each drop counts from this time.
+    pub(super) asked_ms: u64,
+    /// Answers of the hosts.
+    pub(super) list: v1::ListDropsResponse,
+}
 
 /// Findings of `doctor`.
 #[derive(Debug)]
@@ -66,30 +75,40 @@ pub(super) struct Examination {
     pub(super) findings: Vec<v1::Finding>,
 }
 
+/// Result of [`PageView::render`].
+#[derive(Debug)]
+pub(super) struct RenderedPage {
+    /// The whole document.
+    pub(super) html: String,
+    /// False if the requested object does not exist.
+    pub(super) is_found: bool,
+}
+
 /// Content of one page.
 #[derive(Debug)]
 pub(super) struct PageView<'a> {
     node: &'a str,
     status: &'a v1::StatusResponse,
-    all: &'a Inventory,
+    inventory: &'a Inventory,
     gap: Option<&'a str>,
-    reports: &'a Reports,
+    diagnostics: &'a PageDiagnostics,
     location: &'a Location,
 }
 
 impl<'a> PageView<'a> {
-    pub(super) fn new(snapshot: &'a Snapshot, reports: &'a Reports, location: &'a Location) -> Self {
-        let Snapshot { node, status, inventory: all, gap } = snapshot;
-        Self { node, status, all, gap: gap.as_deref(), reports, location }
+    pub(super) fn new(snapshot: &'a Snapshot, diagnostics: &'a PageDiagnostics, location: &'a Location) -> Self {
+        let Snapshot { node, status, inventory, gap } = snapshot;
+        Self { node, status, inventory, gap: gap.as_deref(), diagnostics, location }
     }
 
-    /// Returns the document, and whether the requested object exists.
-    pub(super) fn render(&self) -> (String, bool) {
+    /// Renders the document.
+    pub(super) fn render(&self) -> RenderedPage {
         let verdict = self.status.verdict.clone().unwrap_or_default();
         let line = format!("{}: {}", verdict.level().short_name(), verdict.summary);
-        let (content, name) = (self.content(), self.location.get("name"));
-        let tab = TABS.iter().find(|(screen, _)| *screen == self.location.screen).map(|(_, title)| *title);
-        let tab = tab.or((self.location.screen == Screen::Search).then_some("Search"));
+        let content = self.content();
+        let name = self.location.get("name");
+        let tab = self.tab_title();
+
         let html = html! {
             (DOCTYPE)
             html lang="en" {
@@ -117,17 +136,30 @@ impl<'a> PageView<'a> {
                 }
             }
         };
-        (printable(&html.into_string()).into_owned(), content.is_some())
+
+        RenderedPage { html: printable(&html.into_string()).into_owned(), is_found: content.is_some() }
+    }
+
+    /// Returns the title of the page; `None` for the page of one object.
+    fn tab_title(&self) -> Option<&'static str> {
+        if self.location.screen == Screen::Search {
+            return Some("Search");
+        }
+        TABS.iter().find(|(screen, _)| *screen == self.location.screen).map(|(_, title)| *title)
     }
 
     fn header(&self) -> Markup {
         html! {
             header {
                 a.unseen href="#main" { "Skip to the content" }
-                p.brand { img src="/icon.svg" alt="" width="22" height="22"; b { "Pontoon" } " " span.quiet { "on " (self.node) } }
+                p.brand {
+                    img src="/icon.svg" alt="" width="22" height="22";
+                    b { "Pontoon" } " " span.quiet { "on " (self.node) }
+                }
                 nav.tabs aria-label="Pages" {
                     @for (screen, title) in TABS {
-                        a href=(screen.link(&[])) aria-current=[(screen == self.location.screen).then_some("page")] { (title) }
+                        @let is_current = screen == self.location.screen;
+                        a href=(screen.link(&[])) aria-current=[is_current.then_some("page")] { (title) }
                     }
                 }
                 form role="search" action=(Screen::Search.link(&[])) {
@@ -138,12 +170,16 @@ impl<'a> PageView<'a> {
         }
     }
 
+    /// Renders the verdict with its cure, and the warnings that do not repeat the cure.
     fn verdict(&self, verdict: &v1::Verdict, line: &str) -> Markup {
-        let (status, most) = (self.status, if self.location.screen == Screen::Overview { OPEN_WARNINGS } else { 0 });
-        let is_news = |warning: &&String| verdict.cure.is_empty() || !warning.contains(&verdict.cure);
-        let warnings = Vec::from_iter(status.warnings.iter().filter(is_news));
-        let (open, folded) = warnings.split_at(most.min(warnings.len()));
-        let list = |warnings: &[&String]| html! { ul.warnings { @for warning in warnings { li { (warning) } } } };
+        let status = self.status;
+        let repeats_cure = |warning: &str| !verdict.cure.is_empty() && warning.contains(&verdict.cure);
+        let warnings = Vec::from_iter(status.warnings.iter().filter(|warning| !repeats_cure(warning)));
+
+        let max_open = if self.location.screen == Screen::Overview { OPEN_WARNINGS } else { 0 };
+        let (open, folded) = warnings.split_at(max_open.min(warnings.len()));
+        let summary = counted(folded.len(), if open.is_empty() { "warning" } else { "more warning" });
+
         html! {
             section id="verdict" class=(Tone::from(verdict.level())) {
                 p.verdict role="status" { (line) }
@@ -154,35 +190,33 @@ impl<'a> PageView<'a> {
                         (time(status.applied_ms)) ". Changes may be missing: " (gap) ". Containers keep their network."
                     }
                 }
-                @if !open.is_empty() { (list(open)) }
-                @if !folded.is_empty() {
-                    (fold("warnings", &counted(folded.len(), if open.is_empty() { "warning" } else { "more warning" }), list(folded)))
-                }
+                @if !open.is_empty() { (warning_list(open)) }
+                @if !folded.is_empty() { (fold("warnings", &summary, warning_list(folded))) }
             }
         }
     }
 
     /// Renders the part below the verdict. `None`: the requested object does not exist.
     fn content(&self) -> Option<Markup> {
-        let (all, name) = (self.all, self.location.get("name"));
-        let or_else = |list: Markup, text: &str| match list.0.is_empty() {
-            true => html! { section { p.quiet { (text) } } },
-            false => list,
-        };
+        let inventory = self.inventory;
+        let name = self.location.get("name");
+
         Some(match self.location.screen {
             Screen::Doctor => self.findings(),
             _ if self.status.cluster_id.is_empty() => self.no_cluster(),
             Screen::Overview => self.overview(),
-            Screen::Hosts => html! { (self.hosts(&all.hosts)) (self.paths(None)) (self.tunnels()) },
-            Screen::Networks => or_else(self.networks(&all.networks), map::NO_NETWORK),
-            Screen::Services => or_else(
-                self.services(&all.services),
+            Screen::Hosts => html! { (self.hosts(&inventory.hosts)) (self.paths(None)) (self.tunnels()) },
+            Screen::Networks => or_notice(self.networks(&inventory.networks), map::NO_NETWORK),
+            Screen::Services => or_notice(
+                self.services(&inventory.services),
                 "There is no service. The container label pontoon.service=NAME declares one.",
             ),
-            Screen::Containers => or_else(self.containers(&all.containers), "No container is on a network of Pontoon."),
+            Screen::Containers => {
+                or_notice(self.containers(&inventory.containers), "No container is on a network of Pontoon.")
+            }
             Screen::Events => self.events(),
             Screen::Search => {
-                or_else(self.search(), "Nothing matches. Type a part of a name, address, MAC, id or label.")
+                or_notice(self.search(), "Nothing matches. Type a part of a name, address, MAC, id or label.")
             }
             Screen::Host => self.host(name)?,
             Screen::Network => self.network(name)?,
@@ -191,12 +225,31 @@ impl<'a> PageView<'a> {
         })
     }
 
+    /// Renders the page of an object that does not exist.
     fn missing(&self) -> Markup {
         let name = self.location.get("name");
         html! {
             h1 { (name) }
-            section { p { "The cluster has no such object now. " a href=(Screen::Search.link(&[("q", name)])) { "Search for the name" } } }
+            section {
+                p {
+                    "The cluster has no such object now. "
+                    a href=(Screen::Search.link(&[("q", name)])) { "Search for the name" }
+                }
+            }
             (self.events())
         }
+    }
+}
+
+fn warning_list(warnings: &[&String]) -> Markup {
+    html! { ul.warnings { @for warning in warnings { li { (warning) } } } }
+}
+
+/// Returns a list, or a notice in place of an empty list.
+fn or_notice(list: Markup, notice: &str) -> Markup {
+    if is_blank(&list) {
+        html! { section { p.quiet { (notice) } } }
+    } else {
+        list
     }
 }

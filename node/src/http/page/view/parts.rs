@@ -6,13 +6,13 @@ use jiff::Timestamp;
 use maud::{Markup, Render, html};
 
 use super::PageView;
-use crate::http::page::inventory::{Badge, Fill, Tone};
+use crate::http::page::inventory::{Badge, SubnetUsage, Tone};
 use crate::http::page::route::Screen;
 
 /// Number of rows on one page of a table.
 pub(super) const PAGE_ROWS: usize = 50;
 /// Headings of the columns whose cells need no label on a narrow screen, besides the first column.
-const OBVIOUS: [&str; 5] = ["State", "Event", "Finding", "Addresses", "Subnets"];
+const UNLABELLED: [&str; 5] = ["State", "Event", "Finding", "Addresses", "Subnets"];
 
 /// Renders the class of a tone.
 impl Render for Tone {
@@ -32,7 +32,7 @@ impl Render for Badge {
     }
 }
 
-impl Render for Fill {
+impl Render for SubnetUsage {
     fn render(&self) -> Markup {
         html! {
             span {
@@ -41,7 +41,9 @@ impl Render for Fill {
                 @if self.size > u128::from(u32::MAX) {
                     small { (self.used) " in use" }
                 } @else {
-                    svg.gauge aria-hidden="true" { rect height="100%" width={ ((100 * self.used).div_ceil(self.size.max(1))) "%" } {} }
+                    // Rounded up, so that a single address is visible.
+                    @let percent = (100 * self.used).div_ceil(self.size.max(1));
+                    svg.gauge aria-hidden="true" { rect height="100%" width={ (percent) "%" } {} }
                     " " small { (self.used) " of " (self.size) " in use" }
                 }
                 @if let Some(shortage) = self.shortage() { " " (shortage) }
@@ -52,32 +54,31 @@ impl Render for Fill {
 
 /// Link to the page of an object. An empty name renders as nothing.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum To<'a> {
+pub(super) enum LinkTo<'a> {
     Host(&'a str),
     Network(&'a str),
-    /// Network and name.
-    Service(&'a str, &'a str),
-    /// Host and name.
-    Container(&'a str, &'a str),
+    Service { network: &'a str, name: &'a str },
+    Container { host: &'a str, name: &'a str },
 }
 
-impl<'a> To<'a> {
+impl<'a> LinkTo<'a> {
     pub(super) fn name(self) -> &'a str {
-        let (Self::Host(name) | Self::Network(name) | Self::Service(_, name) | Self::Container(_, name)) = self;
-        name
+        match self {
+            Self::Host(name) | Self::Network(name) | Self::Service { name, .. } | Self::Container { name, .. } => name,
+        }
     }
 
     pub(super) fn address(self) -> String {
         match self {
             Self::Host(name) => Screen::Host.link(&[("name", name)]),
             Self::Network(name) => Screen::Network.link(&[("name", name)]),
-            Self::Service(network, name) => Screen::Service.link(&[("network", network), ("name", name)]),
-            Self::Container(host, name) => Screen::Container.link(&[("host", host), ("name", name)]),
+            Self::Service { network, name } => Screen::Service.link(&[("network", network), ("name", name)]),
+            Self::Container { host, name } => Screen::Container.link(&[("host", host), ("name", name)]),
         }
     }
 }
 
-impl Render for To<'_> {
+impl Render for LinkTo<'_> {
     fn render(&self) -> Markup {
         html! { @if !self.name().is_empty() { a href=(self.address()) { (self.name()) } } }
     }
@@ -111,19 +112,27 @@ impl PageView<'_> {
         items: Vec<T>,
         row: impl Fn(T) -> [Markup; N],
     ) -> Markup {
-        let (id, count) = (id_of(title), items.len());
+        let id = id_of(title);
+        let count = items.len();
         let pages = count.div_ceil(page_rows).max(1);
         let page = self.location.get(&id).parse::<usize>().unwrap_or(1).clamp(1, pages);
         let skipped = (page - 1) * page_rows;
+
         let rows: Vec<_> = items.into_iter().skip(skipped).take(page_rows).map(row).collect();
-        let columns: Vec<_> = (0..N).filter(|column| rows.iter().any(|row| !row[*column].0.is_empty())).collect();
-        let label = |column: usize| Some(headings[column]).filter(|heading| column > 0 && !OBVIOUS.contains(heading));
+        let columns: Vec<_> = (0..N).filter(|column| rows.iter().any(|row| !is_blank(&row[*column]))).collect();
+        let label =
+            |column: usize| Some(headings[column]).filter(|heading| column > 0 && !UNLABELLED.contains(heading));
         let link = |page: usize| format!("{}#{id}", self.location.with(&id, &page.to_string()));
+
         html! {
             @if count == 0 { p.quiet { "None." } } @else {
                 table {
                     thead { tr { @for &column in &columns { th scope="col" { (headings[column]) } } } }
-                    tbody { @for row in &rows { tr { @for &column in &columns { td data-label=[label(column)] { (row[column]) } } } } }
+                    tbody {
+                        @for row in &rows {
+                            tr { @for &column in &columns { td data-label=[label(column)] { (row[column]) } } }
+                        }
+                    }
                 }
             }
             @if pages > 1 {
@@ -137,6 +146,12 @@ impl PageView<'_> {
     }
 }
 
+/// Returns whether markup renders as nothing.
+pub(super) fn is_blank(markup: &Markup) -> bool {
+    markup.0.is_empty()
+}
+
+/// Returns the HTML id of the section with this title.
 fn id_of(title: &str) -> String {
     title.to_lowercase().replace(' ', "-")
 }
@@ -147,19 +162,21 @@ pub(super) fn section(title: &str, content: Markup) -> Markup {
 
 /// Renders content that is folded away, or nothing without content.
 pub(super) fn fold(id: &str, summary: &str, content: Markup) -> Markup {
-    html! { @if !content.0.is_empty() { details id={ "fold-" (id) } { summary { (summary) } (content) } } }
+    html! { @if !is_blank(&content) { details id={ "fold-" (id) } { summary { (summary) } (content) } } }
 }
 
 /// Renders terms with their values, except for empty values.
 pub(super) fn facts(facts: &[(&str, &dyn Render)]) -> Markup {
-    let facts = facts.iter().map(|(term, value)| (term, value.render())).filter(|(_, value)| !value.0.is_empty());
+    let facts = facts.iter().map(|(term, value)| (term, value.render())).filter(|(_, value)| !is_blank(value));
     html! { dl { @for (term, value) in facts { dt { (term) } dd { (value) } } } }
 }
 
+/// Renders each value on its own line.
 pub(super) fn lines(values: impl IntoIterator<Item = impl Render>) -> Markup {
     html! { @for value in values { div { (value) } } }
 }
 
+/// Renders values with commas between them. An `Option` renders as its value, or as nothing.
 pub(super) fn joined(values: impl IntoIterator<Item = impl Render>) -> Markup {
     html! { @for (index, value) in values.into_iter().enumerate() { @if index > 0 { ", " } (value) } }
 }
@@ -172,8 +189,11 @@ pub(super) fn pairs<V: std::fmt::Display>(map: &BTreeMap<String, V>) -> impl Ite
 /// Renders the number of objects in each condition, the worst first.
 pub(super) fn tally<'a>(badges: impl IntoIterator<Item = &'a Badge>) -> Markup {
     let mut counts = BTreeMap::<&Badge, usize>::new();
-    badges.into_iter().for_each(|badge| *counts.entry(badge).or_default() += 1);
-    html! { @for (badge, count) in counts { (badge.tone.says(format!("{}: {count}", badge.text))) " " } }
+    for badge in badges {
+        *counts.entry(badge).or_default() += 1;
+    }
+
+    html! { @for (badge, count) in counts { (badge.tone.badge(format!("{}: {count}", badge.text))) " " } }
 }
 
 /// Renders a time in UTC (RFC 3339), or nothing for 0. `page.js` shows the time in the reader's zone.
@@ -182,6 +202,7 @@ pub(super) fn time(ms: u64) -> Markup {
     html! { @if let Some(text) = time.map(|time| format!("{time:.0}")) { time datetime=(text) { (text) } } }
 }
 
-pub(super) fn counted(count: usize, what: &str) -> String {
-    if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
+/// Returns a number with a noun, in the plural unless the number is 1.
+pub(super) fn counted(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }

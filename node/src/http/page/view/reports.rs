@@ -6,26 +6,34 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use pontoon_proto::{ShortName, v1};
 
-use super::PageView;
-use super::parts::{PAGE_ROWS, To, cells, counted, fold, lines, section, tally, time};
-use crate::http::page::inventory::Tone;
+use super::parts::{LinkTo, PAGE_ROWS, cells, counted, fold, lines, section, tally, time};
+use super::{NetworkDrops, PageView};
+use crate::http::page::inventory::{Badge, Tone};
 use crate::http::page::route::Screen;
 
 /// Number of events or drops on a page with another main subject.
 const RECENT_ROWS: usize = 6;
 
+/// Row of the table of policy drops.
+struct DropRow<'a> {
+    /// Time of the latest packet, in milliseconds since the Unix epoch.
+    time_ms: u64,
+    /// List of the drop's network.
+    list: &'a v1::ListDropsResponse,
+    /// Parties, port and number of packets.
+    drop: &'a v1::PolicyDrop,
+}
+
 impl PageView<'_> {
+    /// Renders the events, the newest first.
     pub(super) fn events(&self) -> Markup {
-        let (title, history) = ("Events", &self.reports.events);
+        let title = "Events";
+        let history = &self.diagnostics.events;
         let rows = if self.location.screen == Screen::Events { PAGE_ROWS } else { RECENT_ROWS };
         let table = self.table(title, rows, ["Time", "Event"], history.events.iter().rev().collect(), |event| {
-            let tone = Tone::from(event.level());
-            let sentence = html! {
-                @if tone.is_trouble() { (tone.names(&event.level())) " " }
-                @if let Some(to) = subject(event) { a.plain href=(to.address()) { (event.text) } } @else { (event.text) }
-            };
-            cells![time(event.time_ms), sentence]
+            cells![time(event.time_ms), sentence(event)]
         });
+
         let limits = html! {
             @if history.omitted > 0 {
                 "The command pontoon events has " (counted(history.omitted as usize, "older event")) "."
@@ -38,70 +46,104 @@ impl PageView<'_> {
 
     /// Renders the drops of the selected parties on the selected networks, or nothing if no such network has a policy.
     pub(super) fn drops(&self, is_on: impl Fn(&str) -> bool, is_party: impl Fn(&v1::Party) -> bool) -> Markup {
-        let lists = self.reports.drops.iter().flat_map(|lists| lists.iter());
-        let lists = Vec::from_iter(lists.filter(|(_, list)| is_on(&list.network_name)));
-        let mut drops = Vec::new();
-        for (asked_ms, list) in &lists {
-            let wanted = list.drops.iter().filter(|drop| drop.from.iter().chain(&drop.to).any(&is_party));
-            drops.extend(wanted.map(|drop| (asked_ms.saturating_sub(drop.age_ms), list, drop)));
+        let all_networks = self.diagnostics.drops.iter().flat_map(|networks| networks.iter());
+        let networks = Vec::from_iter(all_networks.filter(|network| is_on(&network.list.network_name)));
+        if networks.is_empty() {
+            return html! {};
         }
-        drops.sort_by_key(|(time_ms, ..)| Reverse(*time_ms));
-        let (title, headings) = ("Policy drops", ["Latest", "State", "From", "To", "Port", "Network", "Packets"]);
-        let table = self.table(title, RECENT_ROWS, headings, drops, |(time_ms, list, drop)| {
+
+        let mut rows = Vec::new();
+        for NetworkDrops { asked_ms, list } in &networks {
+            let wanted = list.drops.iter().filter(|drop| drop.from.iter().chain(&drop.to).any(&is_party));
+            rows.extend(wanted.map(|drop| DropRow { time_ms: asked_ms.saturating_sub(drop.age_ms), list, drop }));
+        }
+        rows.sort_by_key(|row| Reverse(row.time_ms));
+
+        let title = "Policy drops";
+        let headings = ["Latest", "State", "From", "To", "Port", "Network", "Packets"];
+        let table = self.table(title, RECENT_ROWS, headings, rows, |DropRow { time_ms, list, drop }| {
             let badge = match list.mode() {
-                _ if drop.allowed => Tone::Idle.says("allowed now"),
-                v1::PolicyMode::Enforce => Tone::Impaired.says("refused"),
-                _ => Tone::Idle.says("passes in audit"),
+                _ if drop.allowed => Tone::Idle.badge("allowed now"),
+                v1::PolicyMode::Enforce => Tone::Impaired.badge("refused"),
+                _ => Tone::Idle.badge("passes in audit"),
             };
-            let (from, to) = (self.party(drop.from.as_ref()), self.party(drop.to.as_ref()));
-            cells![time(time_ms), badge, from, to, drop.port, To::Network(&list.network_name), drop.packets]
+            let from = self.party(drop.from.as_ref());
+            let to = self.party(drop.to.as_ref());
+            cells![time(time_ms), badge, from, to, drop.port, LinkTo::Network(&list.network_name), drop.packets]
         });
-        let content = html! { (table) (gaps("drops", lists.iter().flat_map(|(_, list)| &list.warnings))) };
-        html! { @if !lists.is_empty() { (section(title, content)) } }
+
+        let warnings = networks.iter().flat_map(|network| &network.list.warnings);
+        section(title, html! { (table) (gaps("drops", warnings)) })
     }
 
+    /// Renders the sender or the receiver of a drop, with a link if the container still exists.
     fn party(&self, party: Option<&v1::Party>) -> Markup {
         let Some(v1::Party { name, node_name, .. }) = party else { return html! {} };
-        let exists = self.all.containers.iter().any(|item| item.name == *name && item.host == *node_name);
+        let exists = self.inventory.containers.iter().any(|item| item.name == *name && item.host == *node_name);
         html! {
-            @if exists { (To::Container(node_name, name)) } @else { (name) }
+            @if exists { (LinkTo::Container { host: node_name, name }) } @else { (name) }
             @if !node_name.is_empty() { small { " on " (node_name) } }
         }
     }
 
+    /// Renders the findings of `doctor`. The passed checks are folded away.
     pub(super) fn findings(&self) -> Markup {
-        let Some(examination) = &self.reports.examination else {
+        let Some(examination) = &self.diagnostics.examination else {
             return section("Doctor", html! { p { "The checks are running. They take up to five seconds." } });
         };
-        let badge = |finding: &v1::Finding| Tone::from(finding.level()).names(&finding.level());
+
         let mut findings = Vec::from_iter(&examination.findings);
         findings.sort_by_key(|finding| Tone::from(finding.level()));
-        let (problems, passed) = findings.split_at(findings.partition_point(|of| badge(of).tone.is_trouble()));
-        let list = |title: &str, findings: &[&v1::Finding]| {
-            self.list(title, ["Check", "State", "Finding"], findings, |finding| {
-                let check = html! { (finding.check().short_name().replace('_', " ")) " " small { (finding.subject) } };
-                let text = html! { p { (finding.evidence) } @if !finding.cure.is_empty() { p { b { "Cure: " } (finding.cure) } } };
-                cells![check, badge(finding), text]
-            })
-        };
+        let problem_count = findings.partition_point(|finding| Tone::from(finding.level()).is_trouble());
+        let (problems, passed) = findings.split_at(problem_count);
+
         let summary = html! {
             p.row {
-                (tally(&Vec::from_iter(examination.findings.iter().map(badge))))
+                (tally(&Vec::from_iter(examination.findings.iter().map(finding_badge))))
                 small { "Checked from " (self.node) " at " (time(examination.time_ms)) }
             }
         };
         html! {
             (section("Doctor", summary))
-            (list("Problems", problems))
-            (fold("passed", &counted(passed.len(), "passed check"), list("Passed", passed)))
+            (self.finding_list("Problems", problems))
+            (fold("passed", &counted(passed.len(), "passed check"), self.finding_list("Passed", passed)))
         }
+    }
+
+    fn finding_list(&self, title: &str, findings: &[&v1::Finding]) -> Markup {
+        self.list(title, ["Check", "State", "Finding"], findings, |finding| {
+            let check = html! { (finding.check().short_name().replace('_', " ")) " " small { (finding.subject) } };
+            let text = html! {
+                p { (finding.evidence) }
+                @if !finding.cure.is_empty() { p { b { "Cure: " } (finding.cure) } }
+            };
+            cells![check, finding_badge(finding), text]
+        })
+    }
+}
+
+fn finding_badge(finding: &v1::Finding) -> Badge {
+    Tone::from(finding.level()).badge_of(&finding.level())
+}
+
+/// Renders the text of an event, as a link to the event's object.
+fn sentence(event: &v1::Event) -> Markup {
+    let tone = Tone::from(event.level());
+    html! {
+        @if tone.is_trouble() { (tone.badge_of(&event.level())) " " }
+        @if let Some(to) = subject(event) { a.plain href=(to.address()) { (event.text) } } @else { (event.text) }
     }
 }
 
 /// Returns the most specific object of an event.
-fn subject(event: &v1::Event) -> Option<To<'_>> {
+fn subject(event: &v1::Event) -> Option<LinkTo<'_>> {
     let v1::Event { node, network, service, container, .. } = event;
-    let objects = [To::Service(network, service), To::Container(node, container), To::Network(network), To::Host(node)];
+    let objects = [
+        LinkTo::Service { network, name: service },
+        LinkTo::Container { host: node, name: container },
+        LinkTo::Network(network),
+        LinkTo::Host(node),
+    ];
     objects.into_iter().find(|to| !to.name().is_empty())
 }
 
