@@ -16,7 +16,7 @@ use crate::kind::{Interest, Kind};
 use crate::level::{MOVES, PERSONAL_NAMES};
 use crate::name;
 use crate::rejection::{Reason, Rejection};
-use crate::state::ObjectKey;
+use crate::state::{ObjectKey, State};
 use crate::time::{Timestamp, millis};
 
 /// Maximum number of admins.
@@ -67,6 +67,10 @@ impl Admin {
     pub const LIFE: RangeInclusive<Duration> = Duration::from_secs(60)..=Duration::from_secs(10 * 365 * 24 * 3_600);
     /// Default lifetime: 90 days.
     pub const DEFAULT_LIFE: Duration = Duration::from_secs(90 * 24 * 3_600);
+
+    fn has_expired(&self, now: Timestamp) -> bool {
+        self.until <= now
+    }
 }
 
 message!(Admin = v1::Admin, "admin" { id, name, role, public_key, created: created_ms, until: until_ms });
@@ -78,6 +82,7 @@ impl Kind for Admin {
         self.id
     }
 
+    /// Every node checks the role of a remote admin against its own state.
     fn concerns(_: Self::Key, _: Option<&Self>, _: Interest<'_>) -> bool {
         true
     }
@@ -108,42 +113,14 @@ impl Action for CreateAdmin {
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
-        if !(change.state.has_level(PERSONAL_NAMES) && name::is_personal(&self.name)) {
-            name::check("admin", &self.name, name::MAX_NAME)?;
-        }
-        if !Admin::LIFE.contains(&self.life) {
-            let message = format!("admin {} cannot be let in for {} ms", self.name, millis(self.life));
-            return Err(Rejection::new(Reason::InvalidAdmin, message, "use 1m to 3650d (ten years)"));
-        }
         let now = change.now;
-        let mut known = change.state.admins.values();
-        if let Some(other) = known.find(|admin| admin.name == self.name && admin.until > now) {
-            let message = format!("there is an admin {} already", other.name);
-            let remove = ShellCommand::new("pontoon admin cert rm").arg(&other.name);
-            let hint = format!("use another name, or lock that one out with `{remove}`");
-            return Err(Rejection::new(Reason::AdminNameTaken, message, hint));
-        }
-        if change.state.admin_with_key(&self.public_key).is_some() {
-            let message = format!("admin {} cannot have that key: another has it", self.name);
-            return Err(Rejection::new(Reason::InvalidAdmin, message, "use another key"));
-        }
-        // Expired admins are removed if a new admin has the same name, or if the maximum number is reached.
-        let ended: Vec<AdminId> =
-            change.state.admins.values().filter(|admin| admin.until <= now).map(|a| a.id).collect();
-        if change.state.admins.len() - ended.len() >= MAX_ADMINS {
-            let message = format!("there are {MAX_ADMINS} admins already");
-            return Err(Rejection::new(
-                Reason::InvalidAdmin,
-                message,
-                "see `pontoon admin cert ls`, and lock some out",
-            ));
-        }
-        let gone = |admin: &&Admin| admin.until <= now && admin.name == self.name;
-        let gone = change.state.admins.values().filter(gone).map(|admin| admin.id);
-        let evicted = if change.state.admins.len() >= MAX_ADMINS { ended.first().copied() } else { None };
-        for id in gone.chain(evicted).collect::<Vec<_>>() {
+        self.check_arguments(&change.state)?;
+        self.check_conflicts(&change.state, now)?;
+
+        for id in self.displaced_admins(&change.state, now) {
             change.delete(ObjectKey::Admin(id));
         }
+
         let admin = Admin {
             id: AdminId::at(change.entry_index),
             name: self.name.clone(),
@@ -157,6 +134,57 @@ impl Action for CreateAdmin {
     }
 }
 
+impl CreateAdmin {
+    /// Checks the name and the lifetime.
+    fn check_arguments(&self, state: &State) -> Result<(), Rejection> {
+        // A personal name, such as a mail address, need not follow the rules for the names of other objects.
+        let is_personal = state.has_level(PERSONAL_NAMES) && name::is_personal(&self.name);
+        if !is_personal {
+            name::check("admin", &self.name, name::MAX_NAME)?;
+        }
+
+        if !Admin::LIFE.contains(&self.life) {
+            let message = format!("admin {} cannot be let in for {} ms", self.name, millis(self.life));
+            return Err(Rejection::new(Reason::InvalidAdmin, message, "use 1m to 3650d (ten years)"));
+        }
+        Ok(())
+    }
+
+    /// Checks that the name and the key are free, and that the cluster has room for another admin.
+    fn check_conflicts(&self, state: &State, now: Timestamp) -> Result<(), Rejection> {
+        let valid_admins = || state.admins.values().filter(|admin| !admin.has_expired(now));
+
+        if let Some(other) = valid_admins().find(|admin| admin.name == self.name) {
+            let message = format!("there is an admin {} already", other.name);
+            let remove = ShellCommand::new("pontoon admin cert rm").arg(&other.name);
+            let hint = format!("use another name, or lock that one out with `{remove}`");
+            return Err(Rejection::new(Reason::AdminNameTaken, message, hint));
+        }
+
+        if state.admin_with_key(&self.public_key).is_some() {
+            let message = format!("admin {} cannot have that key: another has it", self.name);
+            return Err(Rejection::new(Reason::InvalidAdmin, message, "use another key"));
+        }
+
+        if valid_admins().count() >= MAX_ADMINS {
+            let message = format!("there are {MAX_ADMINS} admins already");
+            let hint = "see `pontoon admin cert ls`, and lock some out";
+            return Err(Rejection::new(Reason::InvalidAdmin, message, hint));
+        }
+        Ok(())
+    }
+
+    /// Returns the expired admins to remove: admins with the new admin's name, and the oldest if the table is full.
+    fn displaced_admins(&self, state: &State, now: Timestamp) -> Vec<AdminId> {
+        let expired_admins = || state.admins.values().filter(|admin| admin.has_expired(now));
+
+        let namesakes = expired_admins().filter(|admin| admin.name == self.name);
+        let evicted = if state.admins.len() >= MAX_ADMINS { expired_admins().next() } else { None };
+        namesakes.chain(evicted).map(|admin| admin.id).collect()
+    }
+}
+
+// The only argument of the command is the admin's id, so the id itself is the action.
 field!(AdminId as v1::RemoveAdmin, Infallible, |id| v1::RemoveAdmin { id: id.0 }, |wire| Ok(Self(wire.id)));
 
 /// [`crate::command::Command::RemoveAdmin`].
@@ -176,6 +204,7 @@ impl Action for AdminId {
             let message = format!("there is no admin {id}");
             return Err(Rejection::new(Reason::AdminNotFound, message, "see `pontoon admin cert ls`"));
         };
+
         change.delete(ObjectKey::Admin(id));
         Ok(Outcome::Admin(admin))
     }

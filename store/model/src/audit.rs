@@ -71,22 +71,27 @@ impl Changing<'_> {
     /// Adds an entry to the audit log if the command has an author.
     pub(crate) fn audit(&mut self, request: RequestId, origin: Option<&Origin>, command: &Command, outcome: &Outcome) {
         let level = if matches!(command, Command::StopEndpoint { .. }) { AS_WRITTEN } else { MOVES };
-        let Some(Origin { who, from }) = origin.filter(|_| self.state.has_level(level)) else { return };
+        if !self.state.has_level(level) {
+            return;
+        }
+        let Some(Origin { who, from }) = origin else { return };
         let Some(what) = command.with_action(|action| action.audit(outcome)) else { return };
-        let origin = Origin { who: cut(who), from: cut(from) };
+
+        let origin = Origin { who: sanitize(who), from: sanitize(from) };
         self.add_to_audit(request.node, origin, what);
     }
 
     /// Adds the audit log's entry for the present log entry.
     pub(crate) fn add_to_audit(&mut self, node: NodeId, origin: Origin, what: String) {
         self.put(Audited { index: self.entry_index, time: self.now, node, origin, what });
-        let more = self.state.audit.len().saturating_sub(Audited::MAX_ENTRIES);
-        self.delete_all(|state| state.audit.keys().copied().take(more).map(ObjectKey::Audited).collect());
+
+        let excess = self.state.audit.len().saturating_sub(Audited::MAX_ENTRIES);
+        self.delete_all(|state| state.audit.keys().copied().take(excess).map(ObjectKey::Audited).collect());
     }
 }
 
 /// Returns a verb with the node, network, endpoint or token of an outcome. A spare is not worth an entry.
-pub(crate) fn did(verb: &str, outcome: &Outcome) -> Option<String> {
+pub(crate) fn describe(verb: &str, outcome: &Outcome) -> Option<String> {
     match outcome {
         Outcome::Node(node) => Some(format!("{verb} node {}", node.name)),
         Outcome::Network(network) => Some(format!("{verb} network {}", network.name)),
@@ -99,7 +104,8 @@ pub(crate) fn did(verb: &str, outcome: &Outcome) -> Option<String> {
     }
 }
 
-fn cut(text: &str) -> String {
+/// Removes control characters, and cuts the text to [`MAX_ORIGIN`] bytes.
+fn sanitize(text: &str) -> String {
     let mut text = text.replace(char::is_control, "");
     text.truncate(text.floor_char_boundary(MAX_ORIGIN));
     text.shrink_to_fit();

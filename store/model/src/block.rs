@@ -52,8 +52,8 @@ impl Kind for Block {
         (self.network, self.node)
     }
 
-    fn concerns((network, node): Self::Key, _: Option<&Self>, of: Interest<'_>) -> bool {
-        node == of.node || of.networks.contains(&network)
+    fn concerns((network, node): Self::Key, _: Option<&Self>, interest: Interest<'_>) -> bool {
+        node == interest.node || interest.networks.contains(&network)
     }
 
     fn network((network, _): Self::Key) -> Option<NetworkId> {
@@ -183,12 +183,14 @@ impl Action for RetireNetwork {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("removed", outcome)
+        audit::describe("removed", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let network = change.network(self.network)?.clone();
         let removed = Network { labels: Labels::new(), written: None, switch: None, ..network };
+
+        // The removal of the network also removes its blocks, so the holders are read first.
         let holders: BTreeSet<NodeId> = change.state.block_holders(self.network).collect();
         let outcome = RemoveNetwork { network: self.network }.apply(change)?;
 
@@ -201,18 +203,20 @@ impl Action for RetireNetwork {
 
 impl Changing<'_> {
     pub(crate) fn drop_blocks_of_node(&mut self, node: NodeId) {
-        self.delete_all(|state| state.index.blocks_of_node(node).map(|of| ObjectKey::Block(of, node)).collect());
+        self.delete_all(|state| {
+            state.index.blocks_of_node(node).map(|network| ObjectKey::Block(network, node)).collect()
+        });
     }
 
-    /// Refuses `what`, a subnet or a VNI, if `has_it` is true for a removed network that waits for a node.
+    /// Refuses `what`, a subnet or a VNI, if `is_user` is true for a removed network that waits for a node.
     pub(crate) fn check_not_waiting(
         &self,
         reason: Reason,
         what: &str,
-        has_it: impl Fn(&Network) -> bool,
+        is_user: impl Fn(&Network) -> bool,
     ) -> Result<(), Rejection> {
         let mut waiting = self.state.blocks.values().filter_map(|block| Some((block.node, block.removed.as_ref()?)));
-        let Some((node, removed)) = waiting.find(|(_, removed)| has_it(removed)) else { return Ok(()) };
+        let Some((node, removed)) = waiting.find(|(_, removed)| is_user(removed)) else { return Ok(()) };
 
         let node = &self.node(node)?.name;
         let message = format!("{what} waits for node {node}, which may still use the removed network {}", removed.name);

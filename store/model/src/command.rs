@@ -57,7 +57,7 @@ pub(crate) trait Action {
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection>;
 }
 
-/// Returns the highest of the feature levels that are needed.
+/// Returns the highest feature level that a command needs. Each pair has a condition, and the level for that condition.
 pub(crate) fn highest<const N: usize>(levels: [(bool, u32); N]) -> u32 {
     levels.into_iter().filter(|(needed, _)| *needed).map(|(_, level)| level).max().unwrap_or(1)
 }

@@ -142,9 +142,12 @@ impl Network {
 
     /// Returns the VXLAN devices that each node of the network has now.
     pub fn transports(&self) -> Devices<Transport> {
-        let (plain, encrypted) = (Transport::Plain, Transport::Encrypted);
-        let (old, new) = if self.encrypted { (plain, encrypted) } else { (encrypted, plain) };
-        Devices::of(self.switch.as_ref(), old, new)
+        let switch = self.switch.as_ref();
+        if self.encrypted {
+            Devices::of(switch, Transport::Plain, Transport::Encrypted)
+        } else {
+            Devices::of(switch, Transport::Encrypted, Transport::Plain)
+        }
     }
 }
 

@@ -28,7 +28,7 @@ impl ReplicationStall {
 
 impl fmt::Display for ReplicationStall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (applied, seconds) = (self.applied, self.since.as_secs());
+        let seconds = self.since.as_secs();
         if self.unheard {
             write!(
                 f,
@@ -38,6 +38,8 @@ impl fmt::Display for ReplicationStall {
         } else {
             write!(f, "the replica of this node has not advanced for {seconds} s")?;
         }
+
+        let applied = self.applied;
         match self.missing() {
             0 => Ok(()),
             missing => write!(f, "; the replica ends at entry {applied}, and lacks {missing} entries of the cluster"),

@@ -108,13 +108,17 @@ impl Action for ExposeHost {
         let Some(Exposure { allow_in, route_for }) = &self.exposure else {
             return Some(format!("ended the exposure of node {node} on network {network}"));
         };
-        let ports = allow_in.iter().map(|port| format!("allow-in {port}"));
-        let settings = ports.chain(route_for.iter().map(|prefix| format!("route-for {prefix}")));
-        Some(list([format!("exposed node {node} on network {network}")].into_iter().chain(settings)))
+
+        let mut parts = vec![format!("exposed node {node} on network {network}")];
+        parts.extend(allow_in.iter().map(|port| format!("allow-in {port}")));
+        parts.extend(route_for.iter().map(|prefix| format!("route-for {prefix}")));
+        Some(list(parts.into_iter()))
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
-        let (network, node) = (&change.network(self.network)?.name, &change.working_node(self.node)?.name);
+        let network = &change.network(self.network)?.name;
+        let node = &change.working_node(self.node)?.name;
+
         let old = change.state.host_links.get(&(self.network, self.node));
         if self.exposure.is_none() && old.is_none_or(|link| link.exposure.is_none()) {
             let message = format!("node {node} is not exposed on network {network}");
@@ -124,6 +128,7 @@ impl Action for ExposeHost {
             let message = format!("node {node} would have too many ports and prefixes on network {network}");
             return Err(Rejection::new(Reason::TooLarge, message, format!("use {MAX_SETTINGS} at most")));
         }
+
         let link = change.link(self.network, self.node, &self.ifname)?;
         change.put(HostLink { exposure: self.exposure.clone(), ..link });
         Ok(Outcome::Done)
@@ -169,10 +174,12 @@ impl Changing<'_> {
         if let Some(link) = self.state.host_links.get(&(network, node)) {
             return Ok(link.clone());
         }
+
         let used: BTreeSet<u16> = self.state.host_links.values().map(|link| link.number).collect();
         let number = (1..=u16::MAX).find(|number| !used.contains(number)).ok_or_else(|| {
             Rejection::new(Reason::TooLarge, "the cluster has 65535 host links", "publish ports on fewer nodes")
         })?;
+
         // The node's plain name must keep its meaning in the containers' DNS.
         let name = format!("{}.pontoon", self.working_node(node)?.name);
         let requester = Requester { node, name: &name, engine: false };
@@ -189,9 +196,19 @@ impl Changing<'_> {
             engine_id: None,
         };
         let endpoint = Endpoint { state: EndpointState::Active, ..self.new_endpoint(&wanted)? };
-        endpoint.addresses.iter().for_each(|address| self.take_lease(&endpoint, *address));
-        let (open, taken) = Default::default();
-        let link = HostLink { network, node, endpoint: endpoint.id, number, exposure: None, open, taken };
+
+        for &address in &endpoint.addresses {
+            self.take_lease(&endpoint, address);
+        }
+        let link = HostLink {
+            network,
+            node,
+            endpoint: endpoint.id,
+            number,
+            exposure: None,
+            open: BTreeSet::new(),
+            taken: BTreeSet::new(),
+        };
         self.put(endpoint);
         Ok(link)
     }

@@ -3,16 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::id::{EndpointId, TokenId};
-use crate::index::Index;
-use crate::object::{Claim, Endpoint, EngineNetwork, Network, Node, Token};
-use crate::time::Timestamp;
 use ipnet::IpNet;
 
-use super::id::{NetworkId, NodeId};
-use super::kind::{Interest, Kind};
-use super::object::{Lease, LeaseState};
-use super::state::{ObjectKey, State};
+use crate::id::{EndpointId, NetworkId, NodeId, TokenId};
+use crate::index::Index;
+use crate::kind::{Interest, Kind};
+use crate::object::{Claim, Endpoint, EngineNetwork, Lease, LeaseState, Network, Node, Token};
+use crate::state::{ObjectKey, State};
+use crate::time::Timestamp;
 
 impl State {
     /// Returns the networks on which a node has endpoints or a block. All objects of these networks concern the node.
@@ -36,14 +34,15 @@ impl State {
         let endpoints = self.endpoints_of_network(network).map(|endpoint| ObjectKey::Endpoint(endpoint.id));
         let leases = self.leases_of_network(network).map(|lease| ObjectKey::Lease(lease.network, lease.address));
         let engines = self.engines_of_network(network).map(|known| ObjectKey::EngineNetwork(known.network, known.node));
-        let workloads = self.workloads.range((network, EndpointId(0))..=(network, EndpointId(u64::MAX)));
-        endpoints
-            .chain(leases)
-            .chain(engines)
-            .chain(self.blocks_of(network).map(|block| ObjectKey::Block(block.network, block.node)))
-            .chain(workloads.map(|(&(network, id), _)| ObjectKey::Workload(network, id)))
-            .chain(self.rules_of(network).map(|rule| ObjectKey::PolicyRule(rule.network, rule.id)))
-            .chain(self.movables_of(network).map(|of| ObjectKey::MovableAddress(of.network, of.id)))
+        let blocks = self.blocks_of(network).map(|block| ObjectKey::Block(block.network, block.node));
+        let workloads = self
+            .workloads
+            .range((network, EndpointId(0))..=(network, EndpointId(u64::MAX)))
+            .map(|(&(network, id), _)| ObjectKey::Workload(network, id));
+        let rules = self.rules_of(network).map(|rule| ObjectKey::PolicyRule(rule.network, rule.id));
+        let movables = self.movables_of(network).map(|movable| ObjectKey::MovableAddress(movable.network, movable.id));
+
+        endpoints.chain(leases).chain(engines).chain(blocks).chain(workloads).chain(rules).chain(movables)
     }
 
     /// Removes all objects of the networks in `left`, except the objects that still concern the node. Returns the keys
@@ -116,8 +115,8 @@ impl Kind for Endpoint {
     }
 
     /// A removed endpoint concerns every node, because its network is no longer known.
-    fn concerns(_: Self::Key, endpoint: Option<&Self>, of: Interest<'_>) -> bool {
-        endpoint.is_none_or(|endpoint| endpoint.node == of.node || of.networks.contains(&endpoint.network))
+    fn concerns(_: Self::Key, endpoint: Option<&Self>, interest: Interest<'_>) -> bool {
+        endpoint.is_none_or(|endpoint| endpoint.node == interest.node || interest.networks.contains(&endpoint.network))
     }
 
     fn index(&self, index: &mut Index, _: Timestamp) {
@@ -137,9 +136,10 @@ impl Kind for Lease {
     }
 
     /// Every node needs the reserved addresses, because an engine gets these addresses together with the network.
-    fn concerns((network, _): Self::Key, lease: Option<&Self>, of: Interest<'_>) -> bool {
+    fn concerns((network, _): Self::Key, lease: Option<&Self>, interest: Interest<'_>) -> bool {
         let is_reserved = |lease: &Self| lease.state == LeaseState::Reserved || lease.reserved_for.is_some();
-        of.networks.contains(&network) || lease.is_none_or(|lease| lease.node == Some(of.node) || is_reserved(lease))
+        interest.networks.contains(&network)
+            || lease.is_none_or(|lease| lease.node == Some(interest.node) || is_reserved(lease))
     }
 
     fn network((network, _): Self::Key) -> Option<NetworkId> {
@@ -162,8 +162,8 @@ impl Kind for EngineNetwork {
         (self.network, self.node)
     }
 
-    fn concerns((network, node): Self::Key, _: Option<&Self>, of: Interest<'_>) -> bool {
-        node == of.node || of.networks.contains(&network)
+    fn concerns((network, node): Self::Key, _: Option<&Self>, interest: Interest<'_>) -> bool {
+        node == interest.node || interest.networks.contains(&network)
     }
 
     fn network((network, _): Self::Key) -> Option<NetworkId> {

@@ -12,6 +12,7 @@ pub(crate) trait Kind: Sized {
     /// Key in the kind's table: the fields that the list of kinds names.
     type Key;
 
+    /// Returns the object's key in its table.
     fn key(&self) -> Self::Key;
 
     /// Returns whether an observer needs the object. `object` is `None` after a removal.
@@ -132,11 +133,11 @@ macro_rules! kinds {
 
             /// Returns the object's key for watchers. `None`: watchers never get the object.
             pub fn watched(&self) -> Option<v1::ObjectKey> {
-                let of = |kind: v1::ObjectKind| v1::ObjectKey { kind: kind.into(), ..v1::ObjectKey::default() };
+                let key_of = |kind: v1::ObjectKind| v1::ObjectKey { kind: kind.into(), ..v1::ObjectKey::default() };
                 match self {
-                    Self::Cluster => Some(of(v1::ObjectKind::Cluster)),
+                    Self::Cluster => Some(key_of(v1::ObjectKind::Cluster)),
                     $(Self::$kind($($part),+) => {
-                        Some(v1::ObjectKey { $($part: Field::encode($part),)+ ..of(v1::ObjectKind::$kind) })
+                        Some(v1::ObjectKey { $($part: Field::encode($part),)+ ..key_of(v1::ObjectKind::$kind) })
                     })*
                     Self::SealedKey | Self::Answer(..) => None,
                 }
@@ -167,7 +168,9 @@ macro_rules! kinds {
             /// Returns the keys of all objects in the state.
             pub fn objects(&self) -> impl Iterator<Item = ObjectKey> {
                 let Self { cluster, $($table,)* sealed_key, sessions, clock: _, applied_index: _, index: _ } = self;
-                let answers = sessions.iter().flat_map(|(node, of)| of.answers.keys().map(|seq| (*node, *seq)));
+                let answers =
+                    sessions.iter().flat_map(|(node, session)| session.answers.keys().map(|seq| (*node, *seq)));
+
                 cluster.iter().map(|_| ObjectKey::Cluster)
                     $(.chain($table.keys().map(|&($($part),+)| ObjectKey::$kind($($part),+))))*
                     .chain((!sealed_key.is_empty()).then_some(ObjectKey::SealedKey))
@@ -222,7 +225,9 @@ macro_rules! kinds {
                     WatchedObject::Cluster(cluster) => self.cluster = Some(cluster),
                     $(WatchedObject::$kind(object) => {
                         let key = Kind::key(&object);
-                        self.$table.get(&key).inspect(|old| old.unindex(&mut self.index));
+                        if let Some(old) = self.$table.get(&key) {
+                            old.unindex(&mut self.index);
+                        }
                         Kind::index(&object, &mut self.index, self.clock);
                         self.$table.insert(key, object);
                     })*
@@ -234,7 +239,9 @@ macro_rules! kinds {
                 match key {
                     ObjectKey::Cluster => self.cluster = None,
                     $(ObjectKey::$kind($($part),+) => {
-                        self.$table.remove(&($($part),+)).inspect(|old| old.unindex(&mut self.index));
+                        if let Some(old) = self.$table.remove(&($($part),+)) {
+                            old.unindex(&mut self.index);
+                        }
                     })*
                     ObjectKey::SealedKey | ObjectKey::Answer(..) => {}
                 }

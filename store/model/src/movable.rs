@@ -62,8 +62,8 @@ impl Kind for MovableAddress {
         (self.network, self.id)
     }
 
-    fn concerns((network, _): Self::Key, _: Option<&Self>, of: Interest<'_>) -> bool {
-        of.networks.contains(&network)
+    fn concerns((network, _): Self::Key, _: Option<&Self>, interest: Interest<'_>) -> bool {
+        interest.networks.contains(&network)
     }
 
     fn network((network, _): Self::Key) -> Option<NetworkId> {
@@ -84,11 +84,13 @@ impl Network {
     /// # Errors
     /// When the network has no multicast.
     pub fn check_multicast(&self) -> Result<(), Rejection> {
+        if self.multicast {
+            return Ok(());
+        }
+
         let hint =
             "create the network again with --multicast, -o multicast=true, or `multicast: \"true\"` in driver_opts";
-        let refusal =
-            || Rejection::new(Reason::MulticastRequired, format!("network {} has no multicast", self.name), hint);
-        self.multicast.then_some(()).ok_or_else(refusal)
+        Err(Rejection::new(Reason::MulticastRequired, format!("network {} has no multicast", self.name), hint))
     }
 }
 
@@ -115,55 +117,93 @@ impl Action for CreateMovable {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        did("created", outcome)
+        describe("created", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let network = change.network(self.network)?;
         self.check(&change.state, network)?;
-        let is_taken_over = |old: &&MovableAddress| {
-            old.declared && !self.declared && old.addresses.iter().all(|address| self.addresses.contains(address))
+
+        let holder = format!("movable address {}", self.name);
+        let requester = Requester::service(&holder);
+        let replaced: Vec<MovableAddress> =
+            change.state.movables_of(network.id).filter(|old| self.takes_over(old)).cloned().collect();
+
+        // The addresses of the replaced objects are reserved, and would fail the check.
+        for address in &self.addresses {
+            if !replaced.iter().any(|old| old.addresses.contains(address)) {
+                change.check_requested(requester, network, *address)?;
+            }
+        }
+        let mut addresses = if self.addresses.is_empty() {
+            change.choose_high_addresses(requester, &[], network, &[])?
+        } else {
+            self.addresses.clone()
         };
-        let old: Vec<MovableAddress> = change.state.movables_of(network.id).filter(is_taken_over).cloned().collect();
-        let (holder, mut addresses) = (format!("movable address {}", self.name), self.addresses.clone());
-        for address in addresses.iter().filter(|address| !old.iter().any(|old| old.addresses.contains(address))) {
-            change.check_requested(Requester::service(&holder), network, *address)?;
-        }
-        if addresses.is_empty() {
-            addresses = change.choose_high_addresses(Requester::service(&holder), &[], network, &[])?;
-        }
         addresses.sort();
-        old.iter().for_each(|old| change.delete(ObjectKey::MovableAddress(old.network, old.id)));
-        addresses.iter().for_each(|address| change.keep_for(&holder, self.network, *address));
-        let Self { network, name, selector, declared, .. } = self.clone();
-        let (id, created) = (MovableId::at(change.entry_index), change.now);
-        let movable = MovableAddress { id, network, name, selector, addresses, declared, created };
+
+        for old in &replaced {
+            change.delete(ObjectKey::MovableAddress(old.network, old.id));
+        }
+        for &address in &addresses {
+            change.keep_for(&holder, self.network, address);
+        }
+
+        let movable = MovableAddress {
+            id: MovableId::at(change.entry_index),
+            network: self.network,
+            name: self.name.clone(),
+            selector: self.selector.clone(),
+            addresses,
+            declared: self.declared,
+            created: change.now,
+        };
         change.put(movable.clone());
         Ok(Outcome::MovableAddress(movable))
     }
 }
 
 impl CreateMovable {
+    /// Returns whether this is a user's command for all the addresses of a declared object.
+    fn takes_over(&self, old: &MovableAddress) -> bool {
+        old.declared && !self.declared && old.addresses.iter().all(|address| self.addresses.contains(address))
+    }
+
     fn check(&self, state: &State, network: &Network) -> Result<(), Rejection> {
         check_named(network)?;
         network.check_multicast()?;
         if !self.declared {
             MovableAddress::check_name(&self.name)?;
         }
-        let has_two = |ipv4| self.addresses.iter().filter(|address| address.is_ipv4() == ipv4).count() > 1;
-        let (reason, why, hint) = if self.selector.0.is_empty() != self.declared {
-            (Reason::InvalidSelector, "it has no selector", "use --select name=NAME")
-        } else if has_two(true) || has_two(false) {
-            (Reason::InvalidAddress, "it has two addresses of one family", "give each address a name of its own")
-        } else if state.movables_of(network.id).any(|other| other.name == self.name) {
-            (Reason::AddressNameTaken, "the name is taken", "use another name, or see pontoon address ls")
-        } else if state.movables_of(network.id).count() >= MAX_MOVABLES {
-            (Reason::TooLarge, "the network has too many", "remove another one with pontoon address rm")
-        } else {
-            return Ok(());
+
+        let refuse = |reason: Reason, why: &str, hint: &str| {
+            let message = format!("cannot create movable address {} on network {}: {why}", self.name, network.name);
+            Err(Rejection::new(reason, message, hint))
         };
-        let message = format!("cannot create movable address {} on network {}: {why}", self.name, network.name);
-        Err(Rejection::new(reason, message, hint))
+
+        // A user's address needs a selector, and a declared address has none.
+        if self.selector.0.is_empty() != self.declared {
+            return refuse(Reason::InvalidSelector, "it has no selector", "use --select name=NAME");
+        }
+
+        let ipv4_count = self.addresses.iter().filter(|address| address.is_ipv4()).count();
+        let ipv6_count = self.addresses.len() - ipv4_count;
+        if ipv4_count > 1 || ipv6_count > 1 {
+            let hint = "give each address a name of its own";
+            return refuse(Reason::InvalidAddress, "it has two addresses of one family", hint);
+        }
+
+        if state.movables_of(network.id).any(|other| other.name == self.name) {
+            return refuse(
+                Reason::AddressNameTaken,
+                "the name is taken",
+                "use another name, or see pontoon address ls",
+            );
+        }
+        if state.movables_of(network.id).count() >= MAX_MOVABLES {
+            return refuse(Reason::TooLarge, "the network has too many", "remove another one with pontoon address rm");
+        }
+        Ok(())
     }
 }
 
@@ -184,7 +224,7 @@ impl Action for RemoveMovable {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        did("removed", outcome)
+        describe("removed", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
@@ -192,13 +232,17 @@ impl Action for RemoveMovable {
             let message = format!("there is no movable address {}", self.movable);
             return Err(Rejection::new(Reason::AddressNotFound, message, "see pontoon address ls"));
         };
-        movable.addresses.iter().for_each(|address| change.cool(self.network, *address));
+
+        for &address in &movable.addresses {
+            change.cool(self.network, address);
+        }
         change.delete(ObjectKey::MovableAddress(self.network, self.movable));
         Ok(Outcome::MovableAddress(movable))
     }
 }
 
-fn did(verb: &str, outcome: &Outcome) -> Option<String> {
+/// Describes a command for the audit log: the verb, and the movable address of the outcome.
+fn describe(verb: &str, outcome: &Outcome) -> Option<String> {
     let Outcome::MovableAddress(movable) = outcome else { return None };
     Some(format!("{verb} movable address {} (network {})", movable.name, movable.network))
 }

@@ -68,8 +68,10 @@ impl fmt::Display for PolicyMode {
 impl Network {
     /// Returns the mode of the policy. A mistyped mode must not leave the network open.
     pub fn policy(&self) -> PolicyMode {
-        let named = |text: &String| PolicyMode::named(text).unwrap_or(PolicyMode::Enforce);
-        self.labels.get(PolicyMode::LABEL).map(named).unwrap_or_default()
+        match self.labels.get(PolicyMode::LABEL) {
+            Some(text) => PolicyMode::named(text).unwrap_or(PolicyMode::Enforce),
+            None => PolicyMode::Off,
+        }
     }
 
     /// Returns whether the hosts compare the network's frames with its rules.
@@ -111,8 +113,8 @@ impl Kind for PolicyRule {
         (self.network, self.id)
     }
 
-    fn concerns((network, _): Self::Key, _: Option<&Self>, of: Interest<'_>) -> bool {
-        of.networks.contains(&network)
+    fn concerns((network, _): Self::Key, _: Option<&Self>, interest: Interest<'_>) -> bool {
+        interest.networks.contains(&network)
     }
 
     fn network((network, _): Self::Key) -> Option<NetworkId> {
@@ -151,8 +153,10 @@ impl Action for SetPolicyMode {
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let mut network = change.network(self.network)?.clone();
         check_named(&network)?;
+
         network.labels.insert(PolicyMode::LABEL.to_owned(), self.mode.to_string());
         change.check_labels(&format!("network {}", network.name), &network.labels)?;
+
         change.put(network.clone());
         Ok(Outcome::Network(network))
     }
@@ -190,18 +194,17 @@ impl Action for CreateRule {
             let message = "outside cannot be the servers of a rule: a policy does not cover the way out of a network";
             return Err(Rejection::new(Reason::InvalidSelector, message, "use a network with --internal to close it"));
         }
-        let is_equal = |rule: &&PolicyRule| (&rule.from, &rule.to, &rule.ports) == (&self.from, &self.to, &self.ports);
+
+        let is_equal = |rule: &&PolicyRule| rule.from == self.from && rule.to == self.to && rule.ports == self.ports;
         if let Some(known) = change.state.rules_of(network.id).find(is_equal) {
             return Ok(Outcome::PolicyRule(known.clone()));
         }
         if change.state.rules_of(network.id).count() >= MAX_RULES {
             let message = format!("network {} has {MAX_RULES} rules already", network.name);
-            return Err(Rejection::new(
-                Reason::TooLarge,
-                message,
-                "remove a rule, or select more containers by a label",
-            ));
+            let hint = "remove a rule, or select more containers by a label";
+            return Err(Rejection::new(Reason::TooLarge, message, hint));
         }
+
         let Self { network, from, to, ports } = self.clone();
         let rule = PolicyRule { id: RuleId::at(change.entry_index), network, from, to, ports, created: change.now };
         change.put(rule.clone());
@@ -236,13 +239,13 @@ impl Action for RemoveRules {
         if let Some(id) = self.rules.iter().find(|id| !change.state.rules.contains_key(&(network.id, **id))) {
             let list = ShellCommand::new("pontoon policy ls").arg(&network.name);
             let hint = format!("see {list}; the rule of a label ends with its containers");
-            return Err(Rejection::new(
-                Reason::RuleNotFound,
-                format!("network {} has no rule {id}", network.name),
-                hint,
-            ));
+            let message = format!("network {} has no rule {id}", network.name);
+            return Err(Rejection::new(Reason::RuleNotFound, message, hint));
         }
-        self.rules.iter().for_each(|id| change.delete(ObjectKey::PolicyRule(network.id, *id)));
+
+        for &id in &self.rules {
+            change.delete(ObjectKey::PolicyRule(network.id, id));
+        }
         Ok(Outcome::Network(network))
     }
 }

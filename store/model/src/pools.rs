@@ -52,8 +52,11 @@ impl Pool {
     /// Returns whether this number of subnets overlaps no obstacle.
     pub fn has_free(self, count: usize, obstacles: &[IpNet]) -> bool {
         let mut obstacles = obstacles.to_vec();
-        (0..count)
-            .all(|_| free_subnet(self.cidr.into(), self.prefix, &obstacles).map(|net| obstacles.push(net)).is_some())
+        for _ in 0..count {
+            let Some(subnet) = free_subnet(self.cidr.into(), self.prefix, &obstacles) else { return false };
+            obstacles.push(subnet);
+        }
+        true
     }
 }
 
@@ -66,14 +69,20 @@ pub fn is_size(cidr: IpNet) -> bool {
 /// prefix, the engines' pools stop counting, then the other tables, and then the name servers. The result is then the
 /// highest free prefix, because engines and people take their subnets from the bottom.
 pub(super) fn choose(pools: &[(IpNet, u8)], obstacles: &[IpNet], advisory: &[&HostRoute]) -> Option<IpNet> {
-    let counts: [fn(&str) -> bool; 4] =
+    // Each round tells by its device whether an advisory prefix still counts.
+    let rounds: [fn(&str) -> bool; 4] =
         [|_| true, |device| device != HostRoute::ENGINE_POOL, |device| device == HostRoute::NAME_SERVER, |_| false];
-    counts.into_iter().enumerate().find_map(|(round, counts)| {
+
+    for (round, counts) in rounds.into_iter().enumerate() {
         let avoided = advisory.iter().filter(|route| counts(&route.device)).map(|route| route.destination);
         let obstacles: Vec<IpNet> = avoided.chain(obstacles.iter().copied()).collect();
-        let free = if round == 0 { free_subnet } else { last_free_subnet };
-        pools.iter().find_map(|&(pool, prefix)| free(pool, prefix, &obstacles))
-    })
+
+        let find_free = if round == 0 { free_subnet } else { last_free_subnet };
+        if let Some(subnet) = pools.iter().find_map(|&(pool, prefix)| find_free(pool, prefix, &obstacles)) {
+            return Some(subnet);
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -40,14 +40,17 @@ impl Port {
     }
 }
 
+/// Parses `PORT[:TARGET][/tcp|/udp]` into the port and the target.
 fn parse(text: &str) -> Option<(Port, u16)> {
     let text = keyword(text);
     let (numbers, protocol) = split_protocol(&text)?;
     let (port, target) = numbers.split_once(':').unwrap_or((numbers, numbers));
-    let number = |digits: &str| digits.parse().ok().filter(|number| *number != 0);
-    Some((Port { number: number(port)?, protocol }, number(target)?))
+
+    let parse_number = |digits: &str| digits.parse().ok().filter(|number| *number != 0);
+    Some((Port { number: parse_number(port)?, protocol }, parse_number(target)?))
 }
 
+/// Splits the protocol off the end of a text. The default is TCP.
 fn split_protocol(text: &str) -> Option<(&str, Protocol)> {
     match text.split_once('/').unwrap_or((text, "tcp")) {
         (numbers, "tcp") => Some((numbers, Protocol::Tcp)),
@@ -64,8 +67,10 @@ impl FromStr for Port {
     type Err = Rejection;
 
     fn from_str(text: &str) -> Result<Self, Rejection> {
-        let port = parse(text).filter(|_| !text.contains(':')).map(|(port, _)| port);
-        port.ok_or_else(|| refusal(text, "use PORT[/tcp|/udp] with a number from 1 to 65535, such as 9100/tcp"))
+        match parse(text) {
+            Some((port, _)) if !text.contains(':') => Ok(port),
+            _ => Err(refusal(text, "use PORT[/tcp|/udp] with a number from 1 to 65535, such as 9100/tcp")),
+        }
     }
 }
 

@@ -102,13 +102,14 @@ impl ReportContainers {
     }
 
     /// Describes the stops and the removals for the audit log. `state` is the state before the report.
-    fn audited(&self, state: &State) -> String {
-        let did = |verb: &str, endpoint: &Endpoint| audit::did(verb, &Outcome::Endpoint(endpoint.clone()));
+    fn audit_text(&self, state: &State) -> String {
+        let describe = |verb: &str, endpoint: &Endpoint| audit::describe(verb, &Outcome::Endpoint(endpoint.clone()));
         let was_up = |endpoint: &Endpoint| state.endpoints.get(&endpoint.id).is_some_and(Endpoint::is_up);
 
-        let stopped = self.rows.iter().map(|row| &row.endpoint).filter(|now| !now.is_up() && was_up(now));
-        let removed = self.removed.iter().filter_map(|id| did("detached", state.endpoints.get(id)?));
-        list(stopped.filter_map(|endpoint| did("stopped", endpoint)).chain(removed))
+        let stopped =
+            self.rows.iter().map(|row| &row.endpoint).filter(|endpoint| !endpoint.is_up() && was_up(endpoint));
+        let removed = self.removed.iter().filter_map(|id| describe("detached", state.endpoints.get(id)?));
+        list(stopped.filter_map(|endpoint| describe("stopped", endpoint)).chain(removed))
     }
 }
 
@@ -123,6 +124,8 @@ impl Action for ReportContainers {
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let mut block = change.state.block(self.network, self.node);
+
+        // With an empty first report, a node releases the subnets and the VNI of a network that was removed.
         if block.removed.is_some() && self.is_empty() && self.base == 0 {
             change.delete(ObjectKey::Block(self.network, self.node));
             return Ok(Outcome::Done);
@@ -130,11 +133,13 @@ impl Action for ReportContainers {
 
         let network = change.network(self.network)?.clone();
         change.check_report(self)?;
-        let audited = self.audited(&change.state);
-        if !audited.is_empty() {
-            change.add_to_audit(self.node, Origin::engine(), audited);
+
+        let audit_text = self.audit_text(&change.state);
+        if !audit_text.is_empty() {
+            change.add_to_audit(self.node, Origin::engine(), audit_text);
         }
 
+        // The addresses of ended endpoints go back into the block, and the addresses of new endpoints leave it.
         block.addresses.extend(change.put_containers(self));
         block.addresses.retain(|address| change.state.endpoint_with_address(self.network, *address).is_none());
         for &address in &self.returned {
@@ -149,6 +154,7 @@ impl Action for ReportContainers {
             return Ok(Outcome::Done);
         }
 
+        // The refill is computed from the state, so the state must have the changed block first.
         change.put(block.clone());
 
         // The node takes a returned address that is still in its block for one that it has yet to return.
@@ -193,7 +199,7 @@ impl Changing<'_> {
         let mut later: BTreeSet<EndpointId> = report.rows.iter().map(|row| row.endpoint.id).collect();
         for row in &report.rows {
             later.remove(&row.endpoint.id);
-            freed.extend(self.end_all(self.rivals(&row.endpoint, &later)));
+            freed.extend(self.end_all(self.conflicting_endpoints(&row.endpoint, &later)));
             self.put_row(row);
         }
 
@@ -218,7 +224,7 @@ impl Changing<'_> {
 
     /// Returns the outdated endpoints that have a unique value of `new`. `later`: the remaining rows of the report, which
     /// can give up a name or a MAC without an end.
-    fn rivals(&self, new: &Endpoint, later: &BTreeSet<EndpointId>) -> BTreeSet<EndpointId> {
+    fn conflicting_endpoints(&self, new: &Endpoint, later: &BTreeSet<EndpointId>) -> BTreeSet<EndpointId> {
         let state = &self.state;
         let by_name = state.endpoint_named(new.network, new.node, &new.name);
         let by_mac = state.endpoint_with_mac(new.network, new.mac);
@@ -229,6 +235,7 @@ impl Changing<'_> {
         changeable.chain(by_engine_id).chain(by_address).map(|other| other.id).filter(|id| *id != new.id).collect()
     }
 
+    /// Writes the endpoint of a row with its leases and its workload. A new engine id starts a new epoch.
     fn put_row(&mut self, row: &Row) {
         let known = self.state.endpoints.get(&row.endpoint.id);
         let same_start = known.filter(|known| known.engine_id == row.endpoint.engine_id);
@@ -239,7 +246,9 @@ impl Changing<'_> {
         };
 
         if known.is_none() {
-            endpoint.addresses.iter().for_each(|address| self.take_lease(&endpoint, *address));
+            for &address in &endpoint.addresses {
+                self.take_lease(&endpoint, address);
+            }
         }
         match &row.workload {
             Some(workload) if self.state.workloads.get(&(endpoint.network, endpoint.id)) == Some(workload) => {}

@@ -27,6 +27,22 @@ pub enum Term {
     Label(String, Option<String>),
 }
 
+impl Term {
+    fn is_label(&self) -> bool {
+        matches!(self, Self::Label(..))
+    }
+
+    fn matches(&self, name: &str, aliases: &[String], labels: &Labels) -> bool {
+        let is_alias = |wanted: &str| aliases.iter().any(|alias| alias.eq_ignore_ascii_case(wanted));
+        match self {
+            Self::Name(wanted) => name.eq_ignore_ascii_case(wanted) || is_alias(wanted),
+            Self::Alias(wanted) => is_alias(wanted),
+            Self::Label(key, Some(wanted)) => labels.get(key) == Some(wanted),
+            Self::Label(key, None) => labels.contains_key(key),
+        }
+    }
+}
+
 /// Conditions that combine like Docker's filters: one of the names and aliases, and all labels.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Selector(pub Vec<Term>);
@@ -48,14 +64,11 @@ impl Selector {
 
     /// Returns whether the selector matches. An empty selector matches everything.
     pub fn matches(&self, name: &str, aliases: &[String], labels: &Labels) -> bool {
-        let is_alias = |wanted: &str| aliases.iter().any(|alias| alias.eq_ignore_ascii_case(wanted));
-        let holds = |term: &Term| match term {
-            Term::Name(wanted) => name.eq_ignore_ascii_case(wanted) || is_alias(wanted),
-            Term::Alias(wanted) => is_alias(wanted),
-            Term::Label(key, wanted) => labels.get(key).is_some_and(|has| wanted.as_ref().is_none_or(|is| is == has)),
-        };
-        let terms = |labels: bool| self.0.iter().filter(move |term| matches!(term, Term::Label(..)) == labels);
-        terms(true).all(holds) && (terms(false).next().is_none() || terms(false).any(holds))
+        let holds = |term: &Term| term.matches(name, aliases, labels);
+        let mut label_terms = self.0.iter().filter(|term| term.is_label());
+        let mut name_terms = self.0.iter().filter(|term| !term.is_label()).peekable();
+
+        label_terms.all(holds) && (name_terms.peek().is_none() || name_terms.any(holds))
     }
 
     /// Returns the keys of the labels in the selector.
@@ -73,6 +86,7 @@ impl FromStr for Term {
             let hint = "use name=NAME, alias=ALIAS, label=KEY or label=KEY=VALUE";
             Err(Rejection::new(Reason::InvalidSelector, format!("{} is no selector: {why}", shown(text)), hint))
         };
+
         let (kind, rest) = text.split_once('=').unwrap_or(("name", text));
         match (keyword(kind).as_str(), trimmed(rest)) {
             (_, rest) if rest.len() > MAX_TERM => refuse("the text is too long"),

@@ -50,9 +50,11 @@ impl State {
 
     /// Returns the spares that a node must give back: recalled spares, and spares above the node's limit.
     pub fn surplus_spares(&self, network: &Network, node: NodeId) -> impl Iterator<Item = &Endpoint> + use<'_> {
-        let (id, limit) = (network.id, self.spare_limit(network, node, self.clock));
-        let recalled = move |e: &&Endpoint| e.network == id && e.state == EndpointState::Recalled;
-        self.endpoints_of_node(node).filter(recalled).chain(self.spares(id, node).skip(limit))
+        let id = network.id;
+        let limit = self.spare_limit(network, node, self.clock);
+
+        let is_recalled = move |spare: &&Endpoint| spare.network == id && spare.state == EndpointState::Recalled;
+        self.endpoints_of_node(node).filter(is_recalled).chain(self.spares(id, node).skip(limit))
     }
 
     /// Returns the number of spares that a node may keep on a network. The nodes with containers of an engine share the

@@ -136,34 +136,52 @@ impl Action for CreateService {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        did("created", outcome)
+        describe("created", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let network = change.network(self.network)?;
         let old = change.state.service_named(network.id, &self.name).cloned();
         self.check(&change.state, network, old.as_ref())?;
-        let Self { selector, sticky, declared, .. } = self.clone();
+
         let name = self.name.to_ascii_lowercase();
         let holder = format!("service {name}");
-        let had = old.as_ref().map(|old| old.addresses.clone()).unwrap_or_default();
-        let addresses = change.choose_high_addresses(Requester::service(&holder), &self.addresses, network, &had)?;
-        had.iter().filter(|had| !addresses.contains(had)).for_each(|had| change.cool(self.network, *had));
-        for &address in addresses.iter().filter(|address| !had.contains(address)) {
+        let old_addresses = old.as_ref().map(|old| old.addresses.clone()).unwrap_or_default();
+        let requester = Requester::service(&holder);
+        let addresses = change.choose_high_addresses(requester, &self.addresses, network, &old_addresses)?;
+
+        for &address in old_addresses.iter().filter(|address| !addresses.contains(address)) {
+            change.cool(self.network, address);
+        }
+        for &address in addresses.iter().filter(|address| !old_addresses.contains(address)) {
             change.keep_for(&holder, self.network, address);
         }
-        let (id, created, published, drained) = match old {
-            Some(old) => (old.id, old.created, old.published, old.drained),
-            None => (ServiceId::at(change.entry_index), change.now, Vec::new(), Vec::new()),
+
+        let mut service = VirtualService {
+            id: ServiceId::at(change.entry_index),
+            network: self.network,
+            name,
+            selector: self.selector.clone(),
+            addresses,
+            sticky: self.sticky,
+            declared: self.declared,
+            published: Vec::new(),
+            drained: Vec::new(),
+            created: change.now,
         };
-        let network = self.network;
-        let new =
-            VirtualService { id, network, name, selector, addresses, sticky, declared, published, drained, created };
-        Ok(change.put_service(new))
+        // A user's command takes over the service that a label has declared.
+        if let Some(old) = old {
+            service.id = old.id;
+            service.created = old.created;
+            service.published = old.published;
+            service.drained = old.drained;
+        }
+        Ok(change.put_service(service))
     }
 }
 
 impl CreateService {
+    /// Checks the arguments. `old`: the network's service with the same name.
     fn check(&self, state: &State, network: &Network, old: Option<&VirtualService>) -> Result<(), Rejection> {
         check_named(network)?;
         VirtualService::check_name(&self.name)?;
@@ -171,20 +189,18 @@ impl CreateService {
             let message = format!("service {} has no selector", self.name);
             return Err(Rejection::new(Reason::InvalidSelector, message, "use --select name=NAME"));
         }
+
         match old {
-            Some(old) if self.declared || !old.declared => Err(Rejection::new(
-                Reason::ServiceNameTaken,
-                format!("network {} has a service {} already", network.name, old.name),
-                format!(
-                    "use another name, or run {}",
-                    ShellCommand::new("pontoon service rm").arg(state.full_name(old))
-                ),
-            )),
-            None if state.services_of(network.id).count() >= MAX_SERVICES => Err(Rejection::new(
-                Reason::TooLarge,
-                format!("network {} has {MAX_SERVICES} services already", network.name),
-                "remove a service, or use another network",
-            )),
+            // Only a user's command can take a service over, and only from a label.
+            Some(old) if self.declared || !old.declared => {
+                let message = format!("network {} has a service {} already", network.name, old.name);
+                let remove = ShellCommand::new("pontoon service rm").arg(state.full_name(old));
+                Err(Rejection::new(Reason::ServiceNameTaken, message, format!("use another name, or run {remove}")))
+            }
+            None if state.services_of(network.id).count() >= MAX_SERVICES => {
+                let message = format!("network {} has {MAX_SERVICES} services already", network.name);
+                Err(Rejection::new(Reason::TooLarge, message, "remove a service, or use another network"))
+            }
             _ => Ok(()),
         }
     }
@@ -209,13 +225,16 @@ impl Action for RemoveService {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        did("removed", outcome)
+        describe("removed", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let service = change.service(self.network, self.service)?;
+
         if !self.declared || service.is_only_declared() {
-            service.addresses.iter().for_each(|address| change.cool(self.network, *address));
+            for &address in &service.addresses {
+                change.cool(self.network, address);
+            }
             change.delete(ObjectKey::VirtualService(self.network, self.service));
         }
         Ok(Outcome::VirtualService(service))
@@ -244,7 +263,7 @@ impl Action for DrainBackend {
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
         let verb = if self.undo { "resumed" } else { "drained" };
-        did(&format!("{verb} backend {} of", Endpoint::short_id(&self.container)), outcome)
+        describe(&format!("{verb} backend {} of", Endpoint::short_id(&self.container)), outcome)
     }
 
     /// Also forgets the drained containers that no longer exist.
@@ -256,24 +275,30 @@ impl Action for DrainBackend {
             let message = format!("there is no container {}", name::shown(&self.container));
             return Err(Rejection::new(Reason::EndpointNotFound, message, "see pontoon service inspect"));
         }
+
         service.drained.retain(|other| *other != self.container && known.contains(other));
-        service.drained.extend((!self.undo).then(|| self.container.clone()));
+        if !self.undo {
+            service.drained.push(self.container.clone());
+        }
         Ok(change.put_service(service))
     }
 }
 
-fn did(verb: &str, outcome: &Outcome) -> Option<String> {
+/// Describes a command for the audit log: the verb, and the service of the outcome.
+fn describe(verb: &str, outcome: &Outcome) -> Option<String> {
     let Outcome::VirtualService(service) = outcome else { return None };
     Some(format!("{verb} service {} (network {})", service.name, service.network))
 }
 
 impl Changing<'_> {
+    /// Returns a copy of a service.
     fn service(&self, network: NetworkId, id: ServiceId) -> Result<VirtualService, Rejection> {
         let hint = "see pontoon service ls";
         let missing = || Rejection::new(Reason::ServiceNotFound, format!("there is no service {id}"), hint);
         self.state.services.get(&(network, id)).cloned().ok_or_else(missing)
     }
 
+    /// Writes a service if the service has changed. Returns the outcome of the command.
     fn put_service(&mut self, service: VirtualService) -> Outcome {
         if self.state.services.get(&service.key()) != Some(&service) {
             self.put(service.clone());

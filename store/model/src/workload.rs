@@ -58,8 +58,8 @@ impl Kind for Workload {
         (self.network, self.endpoint)
     }
 
-    fn concerns((network, _): Self::Key, _: Option<&Self>, of: Interest<'_>) -> bool {
-        of.networks.contains(&network)
+    fn concerns((network, _): Self::Key, _: Option<&Self>, interest: Interest<'_>) -> bool {
+        interest.networks.contains(&network)
     }
 
     fn network((network, _): Self::Key) -> Option<NetworkId> {
@@ -83,11 +83,12 @@ impl Action for Workload {
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let endpoint = change.endpoint(self.endpoint)?;
-        if (endpoint.network, &endpoint.container_id) != (self.network, &self.container_id) {
+        if endpoint.network != self.network || endpoint.container_id != self.container_id {
             let message = format!("endpoint {} has another container now", endpoint.id);
             return Err(Rejection::new(Reason::EpochMismatch, message, "look at the container again"));
         }
         Self::check_labels(&endpoint.name, &self.labels)?;
+
         if self.is_empty() {
             change.drop_workload(self.network, self.endpoint);
         } else {
@@ -98,6 +99,7 @@ impl Action for Workload {
 }
 
 impl Changing<'_> {
+    /// Removes the workload of an endpoint. Records no change if the endpoint has no workload.
     pub(crate) fn drop_workload(&mut self, network: NetworkId, endpoint: EndpointId) {
         if self.state.workloads.contains_key(&(network, endpoint)) {
             self.delete(ObjectKey::Workload(network, endpoint));

@@ -55,6 +55,7 @@ impl Changing<'_> {
         addresses: &[IpAddr],
         network: &Network,
     ) -> Result<Vec<IpAddr>, Rejection> {
+        // The requested address of each family, IPv4 first.
         let mut requested = [None, None];
         for &address in addresses {
             self.check_requested(requester, network, address)?;
@@ -67,6 +68,7 @@ impl Changing<'_> {
                 ));
             }
         }
+
         let choose = |subnet: &Subnet| {
             let requested = requested[usize::from(subnet.cidr.addr().is_ipv6())];
             requested.map_or_else(|| self.choose_address(requester, network, subnet), Ok)
@@ -75,24 +77,27 @@ impl Changing<'_> {
     }
 
     /// Chooses addresses like [`Self::choose_addresses`], but avoids the low addresses that users give to containers.
-    /// `had`: present addresses of the requester, which stay unless another address of the family is requested.
+    /// `present`: addresses of the requester, which stay unless another address of the family is requested.
     pub(crate) fn choose_high_addresses(
         &self,
         requester: Requester<'_>,
         requested: &[IpAddr],
         network: &Network,
-        had: &[IpAddr],
+        present: &[IpAddr],
     ) -> Result<Vec<IpAddr>, Rejection> {
         let mut wanted = requested.to_vec();
         for subnet in &network.subnets {
-            let within = |address: &IpAddr| subnet.cidr.contains(address);
-            if !requested.iter().any(within) {
-                let is_free = |address: &IpAddr| self.check_requested(requester, network, *address).is_ok();
-                let released = self.state.index.released(network.id, requester.node, requester.name).filter(is_free);
-                let known = had.iter().copied().chain(released).find(within);
-                wanted.extend(known.or_else(|| self.state.spare_address(network.id, subnet, self.now)));
+            let is_inside = |address: &IpAddr| subnet.cidr.contains(address);
+            if requested.iter().any(is_inside) {
+                continue;
             }
+
+            let is_free = |address: &IpAddr| self.check_requested(requester, network, *address).is_ok();
+            let released = self.state.index.released(network.id, requester.node, requester.name).filter(is_free);
+            let familiar = present.iter().copied().chain(released).find(is_inside);
+            wanted.extend(familiar.or_else(|| self.state.spare_address(network.id, subnet, self.now)));
         }
+
         self.choose_addresses(requester, &wanted, network)
     }
 
@@ -109,6 +114,7 @@ impl Changing<'_> {
         self.put(Lease { state, since: self.now, epoch: Epoch::at(self.entry_index), ..lease });
     }
 
+    /// Checks that the requester may have this address of the network.
     pub(crate) fn check_requested(
         &self,
         requester: Requester<'_>,
@@ -119,6 +125,7 @@ impl Changing<'_> {
             let message = format!("{requester} cannot have {requested} of network {}: {why}", network.name);
             Err(Rejection::new(reason, message, hint))
         };
+
         if !network.subnets.iter().any(|subnet| is_host(subnet.cidr, requested)) {
             let inside = network.subnets.iter().find(|subnet| subnet.cidr.contains(&requested));
             let why = match inside {
@@ -130,6 +137,7 @@ impl Changing<'_> {
             };
             return refuse(Reason::InvalidAddress, why, "ask for a host address of the network, or for none");
         }
+
         if let Some(block) = self.state.block_with(network.id, requested) {
             let node = &self.node(block.node)?.name;
             let why = format!("{node} keeps it for its next container, and has not given it back");
@@ -139,11 +147,13 @@ impl Changing<'_> {
                 "ask for another one, or for none; or start pontoond on that node",
             );
         }
+
         let Some(lease) = self.state.leases.get(&(network.id, requested)) else { return Ok(()) };
         let node = lease.node.and_then(|node| self.state.nodes.get(&node));
         let node = node.map_or("a removed node", |node| &node.name);
         let inspect = ShellCommand::new("pontoon lease inspect").arg(requested);
         let hint = &format!("ask for another one, or for none; see `{inspect}`");
+
         match lease.state {
             _ if self.may_have(requester, lease) => Ok(()),
             LeaseState::Reserved => refuse(Reason::AddressReserved, format!("it is kept for {}", lease.name), hint),
@@ -207,13 +217,16 @@ impl Changing<'_> {
                 && !state.index.is_in_block(network.id, *address)
                 && lease.is_none_or(|lease| self.may_have(requester, lease))
         };
+
         if let Some(reserved) = state.index.reserved(network.id, requester.name).find(free) {
             return Ok(reserved);
         }
-        let mut had = state.index.released(network.id, requester.node, requester.name);
-        if let Some(last) = had.find(|address| subnet.cidr.contains(address)).filter(free) {
+
+        let mut released = state.index.released(network.id, requester.node, requester.name);
+        if let Some(last) = released.find(|address| subnet.cidr.contains(address)).filter(free) {
             return Ok(last);
         }
+
         let (first, last) = handed_out(subnet);
         let family = Family::of(subnet.cidr.addr());
         let lowest = state.index.free_address(network.id, family, first, last, self.now);
@@ -232,15 +245,20 @@ impl Changing<'_> {
     /// Returns the address that has cooled longest, if any cooling address may already be reused.
     fn longest_cooled(&self, network: &Network, subnet: &Subnet) -> Option<IpAddr> {
         let leases = self.state.leases.range(handed_out_keys(network, subnet)).map(|(_, lease)| lease);
-        let cooled = leases.filter(|l| matches!(l.state, LeaseState::Cooling { .. }) && self.is_settled(l));
+        let cooled = leases.filter(|lease| matches!(lease.state, LeaseState::Cooling { .. }) && self.is_settled(lease));
         let cooled = cooled.filter(|lease| !self.state.index.is_in_block(network.id, lease.address));
         cooled.min_by_key(|lease| (lease.since, lease.address)).map(|lease| lease.address)
     }
 
+    /// Returns the rejection for a subnet without a free address, with the number of leases in each state.
     fn network_full(&self, requester: Requester<'_>, network: &Network, subnet: &Subnet) -> Rejection {
-        let (mut reserved, mut pending, mut active, mut stopped, mut cooling) = (0, 0, 0, 0, 0);
+        let mut reserved = 0;
+        let mut pending = 0;
+        let mut active = 0;
+        let mut stopped = 0;
         let mut spare = 0;
-        let mut next = Timestamp(u64::MAX);
+        let mut cooling = 0;
+        let mut next_free = Timestamp(u64::MAX);
         for lease in self.state.leases.range(handed_out_keys(network, subnet)).map(|(_, lease)| lease) {
             match lease.state {
                 LeaseState::Reserved => reserved += 1,
@@ -250,10 +268,11 @@ impl Changing<'_> {
                 LeaseState::Spare => spare += 1,
                 LeaseState::Cooling { until } => {
                     cooling += 1;
-                    next = next.min(until);
+                    next_free = next_free.min(until);
                 }
             }
         }
+
         let mut counts = format!("{active} active, {pending} pending, {cooling} cooling, {reserved} reserved");
         if stopped > 0 {
             counts.push_str(&format!(", {stopped} kept for stopped containers"));
@@ -266,11 +285,12 @@ impl Changing<'_> {
         if !holders.is_empty() {
             counts.push_str(&format!("; {holders} must give unused addresses back"));
         }
+
         let range = subnet.ip_range.unwrap_or(subnet.cidr);
         let hint = if cooling > 0 {
             format!(
                 "try again in {} s, when the next one has cooled, or use a larger network",
-                seconds(next.since(self.now))
+                seconds(next_free.since(self.now))
             )
         } else if !holders.is_empty() {
             format!("start pontoond on {holders}, or use a larger network")
@@ -279,6 +299,7 @@ impl Changing<'_> {
         } else {
             "detach a container, or use a larger network".to_owned()
         };
+
         let message = format!("network {} has no free address in {range} for {requester}", network.name);
         Rejection::new(Reason::NetworkFull, format!("{message}: {counts}"), hint)
     }

@@ -42,13 +42,16 @@ impl Action for RotateAuthority {
         if cluster.authorities.len() > 1 {
             return Err(change.in_use("the authority cannot be exchanged: it was a moment ago"));
         }
+
         change.put_sealed_key(&self.sealed_key);
+
         // Live tokens refer to the previous authority, so they are revoked.
         let live: Vec<_> = change.state.tokens.values().filter(|token| token.revoked.is_none()).cloned().collect();
         for mut token in live {
             token.revoked = Some(change.now);
             change.put(token);
         }
+
         let cluster = Cluster {
             authorities: vec![issuing, self.certificate.clone()],
             cross_signed: self.cross_signed.clone(),
@@ -70,9 +73,10 @@ impl Action for DropAuthorities {
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let cluster = change.cluster()?.clone();
-        if change.behind().next().is_some() {
+        if change.state.without_new_certificate().next().is_some() {
             return Err(change.in_use("the authority before is needed still"));
         }
+
         let cluster = Cluster { authorities: cluster.authorities.last().cloned().into_iter().collect(), ..cluster };
         if change.state.cluster.as_ref() != Some(&cluster) {
             change.put(cluster.clone());
@@ -107,12 +111,9 @@ impl Changing<'_> {
         self.state.cluster.as_ref().ok_or_else(missing)
     }
 
-    fn behind(&self) -> impl Iterator<Item = &Node> {
-        self.state.without_new_certificate()
-    }
-
+    /// Returns the rejection of a command that must wait for the end of the previous authority.
     fn in_use(&self, what: &str) -> Rejection {
-        let waited_for = list(self.behind().map(|node| node.name.clone()));
+        let waited_for = list(self.state.without_new_certificate().map(|node| node.name.clone()));
         let message = match waited_for.as_str() {
             "" => format!("{what}, and the one before is believed still"),
             names => format!("{what}, and {names} have certificates of the one before"),

@@ -39,7 +39,7 @@ impl Action for FoundCluster {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("made the cluster with", outcome)
+        audit::describe("made the cluster with", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
@@ -52,6 +52,7 @@ impl Action for FoundCluster {
             ));
         }
         check_settings(wanted)?;
+
         let cluster = Cluster {
             created: change.now,
             feature_level: node.feature_level,
@@ -59,6 +60,7 @@ impl Action for FoundCluster {
             ..Cluster::clone(wanted)
         };
         let node = change.checked_node(node, &cluster, None)?;
+
         change.put(cluster);
         if !sealed_key.is_empty() {
             change.put_sealed_key(sealed_key);
@@ -103,14 +105,19 @@ impl Action for ConfigureCluster {
         let Some(mut cluster) = change.state.cluster.clone() else {
             return Err(Rejection::new(Reason::NotFounded, "there is no cluster yet", "use `pontoon init`"));
         };
+
         if let Some(voters) = self.voters {
-            let known = u8::try_from(voters).ok().filter(|voters| [0, 1, 3, 5].contains(voters));
-            let refused = || {
-                let hint = "use auto, 1, 3 or 5: an even number stands no more losses than one less";
-                Rejection::new(Reason::InvalidCluster, format!("a cluster cannot have {voters} voters"), hint)
+            cluster.voters = match u8::try_from(voters) {
+                Ok(0) => None,
+                Ok(limit @ (1 | 3 | 5)) => Some(limit),
+                _ => {
+                    let message = format!("a cluster cannot have {voters} voters");
+                    let hint = "use auto, 1, 3 or 5: an even number stands no more losses than one less";
+                    return Err(Rejection::new(Reason::InvalidCluster, message, hint));
+                }
             };
-            cluster.voters = Some(known.ok_or_else(refused)?).filter(|voters| *voters != 0);
         }
+
         if let Some(wait) = self.replace_after {
             if !wait.is_zero() && !REPLACE_AFTER.contains(&wait) {
                 let message = format!("a voter cannot be replaced after {} ms without an answer", millis(wait));
@@ -119,6 +126,7 @@ impl Action for ConfigureCluster {
             }
             cluster.replace_after = Some(wait).filter(|wait| !wait.is_zero());
         }
+
         if let Some(rule) = self.encryption {
             change.check_rule(rule)?;
             cluster.encryption = rule;
@@ -128,6 +136,7 @@ impl Action for ConfigureCluster {
         }
         cluster.locked &= !self.lock_off;
         cluster.fast_path = self.fast_path.unwrap_or(cluster.fast_path);
+
         if change.state.cluster.as_ref() != Some(&cluster) {
             change.put(cluster.clone());
         }
@@ -163,6 +172,7 @@ impl Action for ConfigurePools {
             let hint = format!("use one of {}", list(cluster.pools.iter().map(|pool| pool.cidr.to_string())));
             return Err(Rejection::new(Reason::InvalidCluster, format!("there is no pool {unknown}"), hint));
         }
+
         cluster.pools.retain(|pool| !self.remove.contains(&pool.cidr));
         for pool in &self.add {
             match cluster.pools.iter_mut().find(|known| known.cidr == pool.cidr) {
@@ -171,6 +181,7 @@ impl Action for ConfigurePools {
             }
         }
         check_settings(&cluster)?;
+
         if change.state.cluster.as_ref() != Some(&cluster) {
             change.put(cluster.clone());
         }
@@ -180,6 +191,7 @@ impl Action for ConfigurePools {
 
 fn check_settings(cluster: &Cluster) -> Result<(), Rejection> {
     let refuse = |message: String, hint: &str| Err(Rejection::new(Reason::InvalidCluster, message, hint));
+
     if cluster.id == ClusterId(0) {
         return refuse("a cluster's id cannot be 0".to_owned(), "use a random one");
     }
@@ -190,10 +202,11 @@ fn check_settings(cluster: &Cluster) -> Result<(), Rejection> {
         let message = format!("a cluster cannot have {} pools", cluster.pools.len());
         return refuse(message, "use 1 to 16, such as 10.0.0.0/8 in /24s");
     }
+
     for (at, pool) in cluster.pools.iter().enumerate() {
         check_pool(pool)?;
-        let meets = |other: &&Pool| overlap(IpNet::V4(other.cidr), IpNet::V4(pool.cidr));
-        if let Some(other) = cluster.pools.iter().take(at).find(meets) {
+        let overlaps = |other: &&Pool| overlap(IpNet::V4(other.cidr), IpNet::V4(pool.cidr));
+        if let Some(other) = cluster.pools.iter().take(at).find(overlaps) {
             return refuse(format!("pool {} overlaps pool {}", pool.cidr, other.cidr), "leave one of them out");
         }
     }
@@ -203,9 +216,12 @@ fn check_settings(cluster: &Cluster) -> Result<(), Rejection> {
 fn check_pool(pool: &Pool) -> Result<(), Rejection> {
     let Pool { cidr, prefix } = *pool;
     let refuse = |message: String, hint: String| Err(Rejection::new(Reason::InvalidCluster, message, hint));
+
     if cidr.trunc() != cidr {
         return refuse(format!("pool {cidr} has host bits set"), format!("use {}", cidr.trunc()));
     }
+
+    // 0.0.0.0/8 means "this network". Multicast begins at 224.0.0.0, and the reserved addresses follow.
     let special = cidr.network().is_loopback()
         || cidr.network().is_link_local()
         || cidr.network().octets()[0] == 0
@@ -214,6 +230,7 @@ fn check_pool(pool: &Pool) -> Result<(), Rejection> {
         let hint = "use a private range, such as 10.0.0.0/8".to_owned();
         return refuse(format!("pool {cidr} has addresses that containers cannot have"), hint);
     }
+
     if prefix < cidr.prefix_len() || prefix > MAX_POOL_PREFIX {
         let hint = format!("use a prefix length of {} to {MAX_POOL_PREFIX}", cidr.prefix_len().min(MAX_POOL_PREFIX));
         return refuse(format!("pool {cidr} cannot be cut into /{prefix}s"), hint);

@@ -66,15 +66,20 @@ impl Action for ReportTunnel {
         let Self { node, tunnel } = *self;
         let old = change.working_node(node)?;
         let others = || change.state.tunnels().filter(|(other, _)| other.id != node);
-        if let Some((other, _)) =
-            others().find(|(_, other)| other.keys().any(|key| tunnel.keys().any(|own| own == key)))
-        {
+
+        let shares_key = |other: &Tunnel| other.keys().any(|key| tunnel.keys().any(|own| own == key));
+        if let Some((other, _)) = others().find(|(_, other)| shares_key(other)) {
             let message = format!("node {} reports the tunnel key of node {}", old.name, other.name);
             return Err(Rejection::new(Reason::NodeKeyTaken, message, "remove the folder `tunnel` in its data folder"));
         }
+
         let used: BTreeSet<u32> = others().map(|(_, other)| other.number).collect();
-        let free = || (1..).find(|number| !used.contains(number)).expect("a cluster has fewer nodes than numbers");
-        let number = old.tunnel.map_or_else(free, |known| known.number);
+        let number = match old.tunnel {
+            Some(known) => known.number,
+            None => (1..).find(|number| !used.contains(number)).expect("a cluster has fewer nodes than numbers"),
+        };
+
+        // A node has a next key only during a rotation.
         let next_key = tunnel.next_key.filter(|_| change.state.switch_of(None).is_some());
         let node = Node { tunnel: Some(Tunnel { number, next_key, ..tunnel }), ..old.clone() };
         if node != *old {
@@ -140,6 +145,7 @@ impl Action for RotateKeys {
         let Some(mut cluster) = change.state.cluster.clone() else { return Ok(Outcome::Done) };
         let named = nodes.difference(skip).map(|id| change.working_node(*id)).collect::<Result<Vec<_>, _>>()?;
         require_tunnels("rotate the tunnel key", named.iter().copied())?;
+
         let switch = match cluster.rotations.switch.take() {
             Some(switch) => {
                 check_rotating(&switch, &named)?;
@@ -166,11 +172,13 @@ impl Changing<'_> {
             return Ok(());
         }
         require_tunnels("require encryption", self.state.nodes_without_tunnel())?;
+
         let plain = self.state.networks.values().filter(|network| !network.encrypted || network.switch.is_some());
         let plain = list(plain.map(|network| network.name.clone()));
         if plain.is_empty() {
             return Ok(());
         }
+
         let message = format!("cannot require encryption: these networks are not encrypted yet: {plain}");
         Err(Rejection::new(Reason::EncryptionRequired, message, "run `pontoon network set NAME --encrypted on` first"))
     }
@@ -212,20 +220,26 @@ impl Changing<'_> {
         let nodes = self.state.nodes_of_network(network);
         let skipped = &switch.skipped & &nodes;
         let last = Switch { skipped: skipped.clone(), ..Switch::at(SwitchStep::Removing, self.entry_index, skipped) };
-        switch.advanced(self.entry_index, &nodes).or((encrypted && !last.waiting.is_empty()).then_some(last))
+
+        let must_wait = encrypted && !last.waiting.is_empty();
+        switch.advanced(self.entry_index, &nodes).or(must_wait.then_some(last))
     }
 
     /// Lets all switches continue without a removed node.
     pub(super) fn leave_switches(&mut self, node: NodeId) {
-        let networks = self.state.switches().map(|(network, _)| network.map(|network| network.id));
-        networks.collect::<Vec<_>>().into_iter().for_each(|network| self.stop_waiting(network, node));
+        let networks: Vec<_> = self.state.switches().map(|(network, _)| network.map(|network| network.id)).collect();
+        for network in networks {
+            self.stop_waiting(network, node);
+        }
     }
 
+    /// Lets a switch continue without waiting for a node. Without a network, the switch is the key rotation.
     fn stop_waiting(&mut self, network: Option<NetworkId>, node: NodeId) {
         let Some(switch) = self.state.switch_of(network).filter(|switch| switch.waiting.contains(&node)) else {
             return;
         };
         let switch = switch.clone().without(node);
+
         if let Some(network) = network.and_then(|id| self.state.networks.get(&id)).cloned() {
             let switch = self.advance(switch, network.id, network.encrypted);
             self.put(Network { switch, ..network });
@@ -238,12 +252,15 @@ impl Changing<'_> {
     fn put_rotation(&mut self, mut cluster: Cluster, switch: Switch) {
         let nodes = self.state.tunnels().map(|(node, _)| node.id).collect();
         cluster.rotations.switch = switch.advanced(self.entry_index, &nodes);
+
         if cluster.rotations.switch.is_none() {
             let rotated = self.state.tunnels().filter_map(|(node, tunnel)| {
                 let tunnel = Some(Tunnel { key: tunnel.next_key?, next_key: None, ..*tunnel });
                 Some(Node { tunnel, ..node.clone() })
             });
-            rotated.collect::<Vec<_>>().into_iter().for_each(|node| self.put(node));
+            for node in rotated.collect::<Vec<_>>() {
+                self.put(node);
+            }
         }
         self.put(cluster);
     }
@@ -255,6 +272,7 @@ fn check_rotating(switch: &Switch, nodes: &[&Node]) -> Result<(), Rejection> {
         node.tunnel.is_some_and(|tunnel| tunnel.next_key.is_some())
             || switch.step == SwitchStep::Preparing && switch.waiting.contains(&node.id)
     };
+
     let Some(node) = nodes.iter().find(|node| !is_rotating(node)) else { return Ok(()) };
     let message = format!("cannot rotate the tunnel key of node {}: another rotation is in progress", node.name);
     Err(Rejection::new(Reason::RotationInProgress, message, "try again after its end; `pontoon status` shows its step"))

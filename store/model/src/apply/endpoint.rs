@@ -67,17 +67,20 @@ impl Action for CreateEndpoint {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("attached", outcome)
+        audit::describe("attached", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let endpoint = change.new_endpoint(self)?;
         let former = change.former_with_mac(self, &endpoint)?;
+
         for &address in &endpoint.addresses {
             change.take_lease(&endpoint, address);
         }
         change.put(endpoint.clone());
-        former.into_iter().for_each(|former| change.put(former));
+        if let Some(former) = former {
+            change.put(former);
+        }
         Ok(Outcome::Endpoint(endpoint))
     }
 }
@@ -108,7 +111,7 @@ impl Action for RemoveEndpoint {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("detached", outcome)
+        audit::describe("detached", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
@@ -127,6 +130,7 @@ impl Changing<'_> {
         self.check_texts(&wanted.name, wanted.container_id.as_deref(), &wanted.aliases)?;
         check_named(network)?;
         check_transport(network, node)?;
+
         let sandbox = match &wanted.engine_id {
             Some(id) => {
                 self.check_new_in_engine(node, id)?;
@@ -139,9 +143,11 @@ impl Changing<'_> {
             }
         };
         self.check_name_free(network, node, &wanted.name, None)?;
+
         let requester = Requester { node: node.id, name: &wanted.name, engine: wanted.owner() == Owner::Engine };
         let addresses = self.choose_addresses(requester, &wanted.addresses, network)?;
         let mac = self.choose_mac(wanted, network, &addresses)?;
+
         let (placement, egress) = match sandbox {
             Some(sandbox) => {
                 let ifname = self.choose_ifname(wanted, sandbox)?;
@@ -151,6 +157,7 @@ impl Changing<'_> {
             }
             None => (None, None),
         };
+
         Ok(Endpoint {
             id: EndpointId::at(self.entry_index),
             network: network.id,
@@ -218,6 +225,7 @@ impl Changing<'_> {
         Err(Rejection::new(Reason::EndpointNameTaken, message, "use another --name, or detach that one"))
     }
 
+    /// Gives an address to an endpoint.
     pub(crate) fn take_lease(&mut self, endpoint: &Endpoint, address: IpAddr) {
         let lease = self.pending_lease(endpoint.network, address, endpoint.node, &endpoint.name);
         self.put(Lease { endpoint: Some(endpoint.id), state: endpoint.state.of_leases(), ..lease });
@@ -264,14 +272,17 @@ impl Changing<'_> {
         // Read the endpoint again: the removal of another endpoint may have passed an egress interface to this
         // endpoint.
         let Some(endpoint) = self.state.endpoints.get(&endpoint.id).cloned() else { return };
+
         self.delete(ObjectKey::Endpoint(endpoint.id));
         self.drop_workload(endpoint.network, endpoint.id);
         if endpoint.is_host() {
             self.delete(ObjectKey::HostLink(endpoint.network, endpoint.node));
         }
+
         for &address in &endpoint.addresses {
             self.release_lease(&endpoint, address);
         }
+
         if let Some(egress) = &endpoint.egress
             && let Some(successor) = self.egress_successor(&endpoint)
         {
@@ -284,16 +295,19 @@ impl Changing<'_> {
         if endpoint.is_spare() {
             return self.release_spare(lease);
         }
+
         let now = self.now;
         let holder = PastHolder { name: lease.name.clone(), node: endpoint.node, from: endpoint.created, to: now };
         lease.previous.insert(0, holder);
         lease.previous.truncate(Lease::MAX_PREVIOUS);
         lease.endpoint = None;
         lease.since = now;
+
         if self.state.has_level(AS_WRITTEN) {
             // The epoch of the lease shows which nodes know of the release: all nodes that have applied this entry.
             lease.epoch = Epoch::at(self.entry_index);
         }
+
         if let Some(name) = &lease.reserved_for {
             lease.name = name.clone();
             lease.node = None;

@@ -24,6 +24,7 @@ use crate::{audit, name};
 
 /// Maximum length of an id that an engine gives to an object, in bytes: engines use 64 hexadecimal digits.
 const MAX_ENGINE_ID: usize = 128;
+
 impl EngineNetwork {
     /// Maximum number of reported containers of one engine on a network. A Linux bridge has 1024 ports (`BR_PORT_BITS`
     /// of net/bridge/br_private.h), and the same number of containers may be stopped.
@@ -61,8 +62,10 @@ impl Action for ClaimSubnet {
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let node = change.working_node(self.node)?.id;
         let Subnet { cidr, ip_range, .. } = change.claimable(self)?;
+
         let now = change.now;
         change.drop_claims(|claim| claim.until <= now);
+
         let claim = Claim { cidr, ip_range, node, until: now + Claim::LIFE };
         change.put(claim);
         Ok(Outcome::Claim(claim))
@@ -91,16 +94,16 @@ impl Action for NameNetwork {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("created", outcome)
+        audit::describe("created", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let Self { network: id, ref name, ref labels, ref written } = *self;
-        let written = written.as_ref();
         let network = change.network(id)?.clone();
         if !network.provisional && network.name == *name {
             return Ok(Outcome::Network(network));
         }
+
         change.check_name("network", name, name::MAX_NAME)?;
         change.check_labels(&format!("network {name}"), labels)?;
         if let Some(written) = written {
@@ -120,8 +123,14 @@ impl Action for NameNetwork {
                 "use another name, or remove that network",
             ));
         }
-        let (labels, written) = (labels.clone(), written.cloned());
-        let network = Network { name: name.to_owned(), labels, written, provisional: false, ..network };
+
+        let network = Network {
+            name: name.to_owned(),
+            labels: labels.clone(),
+            written: written.clone(),
+            provisional: false,
+            ..network
+        };
         change.put(network.clone());
         Ok(Outcome::Network(network))
     }
@@ -134,12 +143,15 @@ impl Action for EngineNetwork {
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
-        let (network, node) = (change.network(self.network)?, change.node(self.node)?.id);
+        let network = change.network(self.network)?;
+        let node = change.node(self.node)?.id;
+
+        // An empty id means that the engine no longer has the network.
         if self.id.is_empty() {
-            let gone = self.network;
-            change.drop_engine_networks(|other| other.network == gone && other.node == node);
+            change.drop_engine_networks(|other| other.network == self.network && other.node == node);
             return Ok(Outcome::Done);
         }
+
         self.check(change, network)?;
         if change.state.engine_networks.get(&(self.network, node)) != Some(self) {
             change.put(self.clone());
@@ -157,6 +169,7 @@ impl EngineNetwork {
         if network.engine != Some(node) {
             check_named(network)?;
         }
+
         check_engine_id("network", &self.id)?;
         if let Some(other) = change.state.network_of_engine(node, &self.id).filter(|other| other.id != self.network) {
             return Err(Rejection::new(
@@ -165,6 +178,7 @@ impl EngineNetwork {
                 "report each network of an engine once",
             ));
         }
+
         if self.containers.len() > EngineNetwork::MAX_CONTAINERS {
             let message = format!("network {} has {} containers on one engine", network.name, self.containers.len());
             let hint = format!("report {} at most", EngineNetwork::MAX_CONTAINERS);
@@ -202,10 +216,12 @@ impl Action for HoldAddress {
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         self.check(change)?;
+
         let known = self.address.and_then(|address| change.state.leases.get(&(self.network, address)));
         if let Some(lease) = known.filter(|lease| is_repeated(lease, self)) {
             return Ok(Outcome::Lease(lease.clone()));
         }
+
         let lease = change.pending_lease(self.network, self.choose(change)?, self.node, &self.name);
         change.put(lease.clone());
         Ok(Outcome::Lease(lease))
@@ -262,6 +278,7 @@ impl Action for ReleaseAddress {
         let Self { network, address, epoch } = *self;
         change.network(network)?;
         let Some(lease) = change.state.leases.get(&(network, address)).cloned() else { return Ok(Outcome::Done) };
+
         if lease.epoch != epoch {
             return Err(Rejection::new(
                 Reason::EpochMismatch,
@@ -272,6 +289,8 @@ impl Action for ReleaseAddress {
         if lease.held_for().is_none() {
             return Ok(Outcome::Done);
         }
+
+        // The address returns to its reservation, or to the record of its last holder, without a cooling period.
         let now = change.now;
         match (&lease.reserved_for, lease.previous.first().cloned()) {
             (Some(name), _) => {
@@ -322,19 +341,26 @@ impl Action for PlaceEndpoint {
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let endpoint = change.endpoint_of_epoch(self.endpoint, self.epoch)?;
-        let (network, node) = (change.network(endpoint.network)?, change.node(endpoint.node)?);
+        let network = change.network(endpoint.network)?;
+        let node = change.node(endpoint.node)?;
         if !endpoint.is_up() {
             let message = format!("container {} of endpoint {} has stopped", endpoint.name, endpoint.id);
             return Err(Rejection::new(Reason::EndpointNotFound, message, "look at the container again"));
         }
+
         change.check_texts(&self.name, Some(&self.container_id), &self.aliases)?;
         check_sandbox(&self.name, &self.sandbox)?;
         name::check_ifname(&self.ifname)?;
         check_ports(&self.name, &self.ports, &self.service)?;
+
+        // Two other endpoints can change their names too: the container's stopped endpoint (`handed`), and the
+        // endpoint that still has the container's name (`former`).
         let handed = change.handed_over(&endpoint, self);
         let handed_id = handed.as_ref().map(|handed| handed.id);
         let holder = change.state.endpoint_named(endpoint.network, endpoint.node, &self.name).map(|holder| holder.id);
         let former = change.former_holder(&endpoint, &self.name).filter(|former| Some(former.id) != handed_id);
+
+        // Each new name must be free in the state.
         match &former {
             Some(former) => change.check_name_free(network, node, &former.name, Some(former.id))?,
             // The stopped endpoint of this container has the name, and loses the name in this command.
@@ -344,20 +370,32 @@ impl Action for PlaceEndpoint {
         if let Some(handed) = handed.as_ref().filter(|handed| handed.name != endpoint.name) {
             change.check_name_free(network, node, &handed.name, Some(handed.id))?;
         }
-        let is_placed = |other: &Endpoint| other.name == self.name;
-        let is_same = matches!((&former, &handed), (Some(former), Some(handed)) if former.name == handed.name);
-        if is_same || former.as_ref().is_some_and(is_placed) || handed.as_ref().is_some_and(is_placed) {
+
+        // The new names must also differ from each other.
+        let has_placed_name = |other: &Endpoint| other.name == self.name;
+        let have_same_name = matches!((&former, &handed), (Some(former), Some(handed)) if former.name == handed.name);
+        if have_same_name
+            || former.as_ref().is_some_and(has_placed_name)
+            || handed.as_ref().is_some_and(has_placed_name)
+        {
             let message =
                 format!("the name {} of container {} is the engine's id of an endpoint", self.name, self.container_id);
             return Err(Rejection::new(Reason::EndpointNameTaken, message, "rename the container"));
         }
+
         change.check_not_on(network, node.id, &self.sandbox, Some(endpoint.id))?;
         change.check_ifname_free(&endpoint, self)?;
-        former.into_iter().for_each(|former| change.put_with_leases(former));
+
+        if let Some(former) = former {
+            change.put_with_leases(former);
+        }
         let PlaceEndpoint { name, container_id, aliases, sandbox, ifname, ports, service, .. } = self.clone();
-        let (container_id, placement) = (Some(container_id), Some(Placement { sandbox, ifname }));
+        let container_id = Some(container_id);
+        let placement = Some(Placement { sandbox, ifname });
         let outcome = change.activate(Endpoint { name, container_id, aliases, placement, ports, service, ..endpoint });
-        handed.into_iter().for_each(|handed| change.put_with_leases(handed));
+        if let Some(handed) = handed {
+            change.put_with_leases(handed);
+        }
         Ok(outcome)
     }
 }
@@ -368,14 +406,20 @@ impl Changing<'_> {
     fn former_holder(&self, endpoint: &Endpoint, name: &str) -> Option<Endpoint> {
         let other = self.state.endpoint_named(endpoint.network, endpoint.node, name)?;
         let unnamed = Endpoint::short_id(other.engine_id.as_ref()?);
-        let loses_it = other.id != endpoint.id && unnamed != name;
-        loses_it.then(|| Endpoint { name: unnamed, ..other.clone() })
+        let loses_name = other.id != endpoint.id && unnamed != name;
+        loses_name.then(|| Endpoint { name: unnamed, ..other.clone() })
     }
 
     /// Updates the names of stopped containers, unless another endpoint has the new name.
     fn rename_stopped(&mut self, known: &EngineNetwork) {
-        let waiting = self.state.endpoints_of_node(known.node).filter(|e| e.network == known.network && !e.is_up());
-        for endpoint in waiting.cloned().collect::<Vec<_>>() {
+        let stopped: Vec<Endpoint> = self
+            .state
+            .endpoints_of_node(known.node)
+            .filter(|endpoint| endpoint.network == known.network && !endpoint.is_up())
+            .cloned()
+            .collect();
+
+        for endpoint in stopped {
             let container =
                 known.containers.iter().find(|container| Some(&container.id) == endpoint.container_id.as_ref());
             let Some(EngineContainer { name, .. }) = container else { continue };
@@ -391,6 +435,7 @@ impl Changing<'_> {
         if !Self::names_in_use(&others).contains(&placed.ifname.as_str()) {
             return Ok(());
         }
+
         let message = format!("container {} has an interface {} already", placed.name, placed.ifname);
         Err(Rejection::new(Reason::IfnameTaken, message, "look at the container's interfaces again"))
     }
@@ -400,16 +445,21 @@ impl Changing<'_> {
         self.drop_claims(|claim| claim.node == node);
         self.drop_engine_networks(|known| known.node == node);
         self.drop_blocks_of_node(node);
+
         let unnamed = self.state.networks.values().filter(|net| net.provisional && net.engine == Some(node));
         for network in unnamed.map(|network| network.id).collect::<Vec<_>>() {
             // Only the removed engine could report the network's name. The removal cannot fail, because a network
             // without a name has no users.
             let _ = RemoveNetwork { network }.apply(self);
         }
+
         let held = self.state.leases.values().filter(|lease| lease.held_for() == Some(node));
-        for (network, address, epoch) in held.map(|l| (l.network, l.address, l.epoch)).collect::<Vec<_>>() {
+        let releases: Vec<_> = held
+            .map(|lease| ReleaseAddress { network: lease.network, address: lease.address, epoch: lease.epoch })
+            .collect();
+        for release in releases {
             // The release cannot fail: the epoch is current.
-            let _ = ReleaseAddress { network, address, epoch }.apply(self);
+            let _ = release.apply(self);
         }
     }
 }
@@ -446,15 +496,19 @@ pub(crate) fn check_named(network: &Network) -> Result<(), Rejection> {
     ))
 }
 
+/// Checks the published and the exposed ports of a container.
 pub(crate) fn check_ports(container: &str, ports: &[String], service: &HealthAndPorts) -> Result<(), Rejection> {
-    let published = ("publishes", ports.len(), Endpoint::MAX_PORTS);
-    for (verb, count, most) in [published, ("exposes", service.ports.len(), HealthAndPorts::MAX_PORTS)] {
-        if count > most {
-            let message = format!("container {container} {verb} {count} ports");
-            return Err(Rejection::new(Reason::TooLarge, message, format!("report {most} at most")));
-        }
-    }
+    check_port_count(container, "publishes", ports.len(), Endpoint::MAX_PORTS)?;
+    check_port_count(container, "exposes", service.ports.len(), HealthAndPorts::MAX_PORTS)?;
     ports.iter().try_for_each(|port| name::check_text("port", port, MAX_PORT))
+}
+
+fn check_port_count(container: &str, verb: &str, count: usize, limit: usize) -> Result<(), Rejection> {
+    if count > limit {
+        let message = format!("container {container} {verb} {count} ports");
+        return Err(Rejection::new(Reason::TooLarge, message, format!("report {limit} at most")));
+    }
+    Ok(())
 }
 
 /// Checks an id that an engine has given to an object.

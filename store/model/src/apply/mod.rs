@@ -52,9 +52,11 @@ impl State {
         self.applied_index = index;
         self.clock = self.clock.max(entry.time);
         self.index.expire(self.clock);
+
         if let Some(result) = self.stored_answer(entry.request) {
             return Applied { result, changes: Vec::new() };
         }
+
         let mut change = Changing { settled: entry.settled, ..Changing::of(self, index) };
         let result = change.command(&entry.command);
         // Commands without changes are not audited: repeated commands would push real changes out of the audit log.
@@ -63,6 +65,7 @@ impl State {
         {
             change.audit(entry.request, entry.origin.as_ref(), &entry.command, outcome);
         }
+
         change.keep_answer(entry.request, &result);
         Applied { result, changes: change.changes.into_iter().collect() }
     }
@@ -73,11 +76,17 @@ impl State {
         if self.stored_answer(entry.request).is_some() {
             return None;
         }
+
         let now = self.clock.max(entry.time);
-        let (state, entry_index) = (Target::Trial(self), self.applied_index + 1);
-        let settled = entry.settled;
-        let mut trial = Changing { state, entry_index, now, settled, changes: BTreeSet::new() };
+        let mut trial = Changing {
+            state: Target::Trial(self),
+            entry_index: self.applied_index + 1,
+            now,
+            settled: entry.settled,
+            changes: BTreeSet::new(),
+        };
         let result = trial.command(&entry.command);
+
         // A trial leaves the state unchanged, so errors after the first recorded change are meaningless.
         result.err().filter(|_| trial.changes.is_empty())
     }

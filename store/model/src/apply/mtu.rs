@@ -123,8 +123,10 @@ impl Changing<'_> {
         for_tunnel: bool,
     ) -> Result<u32, Rejection> {
         let refuse = |message: String, hint: String| Err(Rejection::new(Reason::InvalidMtu, message, hint));
-        let (overhead, smallest, narrowest) =
-            (self.state.overhead(for_tunnel), min_mtu(subnets), self.narrowest_node());
+        let overhead = self.state.overhead(for_tunnel);
+        let smallest = min_mtu(subnets);
+        let narrowest = self.narrowest_node();
+
         let mtu = match (wanted, narrowest) {
             (WantedMtu::Fixed(mtu), _) => mtu,
             (WantedMtu::Auto, Some((_, underlay))) => {
@@ -132,10 +134,12 @@ impl Changing<'_> {
             }
             (WantedMtu::Auto, None) => USUAL_UNDERLAY_MTU - overhead,
         };
+
         let largest = narrowest.map_or(MAX_UNDERLAY_MTU - overhead, |(_, underlay)| overlay_mtu(underlay, overhead));
         if mtu <= largest && mtu >= smallest {
             return Ok(mtu);
         }
+
         match narrowest {
             Some((node, underlay)) if mtu > largest || largest < smallest => refuse(
                 format!(

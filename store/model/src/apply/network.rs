@@ -125,13 +125,14 @@ impl Action for CreateNetwork {
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
         // A network that an engine creates has no name yet: `NameNetwork` is audited instead.
-        audit::did("created", outcome).filter(|_| self.engine.is_none())
+        audit::describe("created", outcome).filter(|_| self.engine.is_none())
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         if let Some(known) = change.made_already(self)? {
             return Ok(Outcome::Network(known));
         }
+
         change.check_name("network", &self.name, name::MAX_NAME)?;
         if let Some(other) = change.state.network_named(&self.name) {
             return Err(Rejection::new(
@@ -141,15 +142,18 @@ impl Action for CreateNetwork {
             ));
         }
         change.check_labels(&format!("network {}", self.name), &self.labels)?;
+
         let subnets = change.choose_subnets(self)?;
         for (name, _) in &self.reservations {
             change.check_name("container", name, name::MAX_CONTAINER_NAME)?;
         }
         check_reservations(self, &subnets)?;
+
         let encrypted = change.choose_encrypted(&self.shown(), self.encrypted)?;
         // In a cluster that encrypts, a later switch of a plain network then needs no change of the MTU.
         let for_tunnel = encrypted || self.mtu.is_none() && change.state.encryption() != Encryption::Off;
         let mtu = self.mtu.map_or(WantedMtu::Auto, WantedMtu::Fixed);
+
         let network = Network {
             id: NetworkId::at(change.entry_index),
             name: self.name.clone(),
@@ -168,6 +172,7 @@ impl Action for CreateNetwork {
             switch: None,
             multicast: self.multicast,
         };
+
         change.drop_claims(|claim| network.subnets.iter().any(|subnet| overlap(subnet.cidr, claim.cidr)));
         if let Some(EngineRef { node, id }) = self.engine.clone() {
             change.put(EngineNetwork { network: network.id, node, id, containers: Vec::new() });
@@ -231,16 +236,19 @@ impl Action for ConfigureNetwork {
             Some(false) => "ended the encryption of",
             None => "changed",
         };
-        audit::did(verb, outcome)
+        audit::describe(verb, outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let old = change.network(self.network)?;
-        let (mut network, shown) = (old.clone(), format!("network {}", old.name));
+        let shown = format!("network {}", old.name);
+        let mut network = old.clone();
+
         if self.encrypted.is_some() {
             network.encrypted = change.choose_encrypted(&shown, self.encrypted)?;
             network.switch = change.switch_to(old, network.encrypted, &self.skip)?;
         }
+
         if network.encrypted && !old.encrypted {
             network.mtu = network.mtu.min(change.choose_mtu(&shown, WantedMtu::Auto, &network.subnets, true)?);
         }
@@ -248,13 +256,16 @@ impl Action for ConfigureNetwork {
             network.mtu = change.choose_mtu(&shown, mtu, &network.subnets, network.needs_tunnel())?;
             network.mtu_auto = mtu == WantedMtu::Auto;
         }
+
         network.labels.retain(|key, _| !self.remove_labels.contains(key));
         network.labels.extend(self.set_labels.clone());
         change.check_labels(&shown, &network.labels)?;
+
         if let Some(text) = &self.description {
             Network::check_description(text)?;
             network.description = Some(text.clone()).filter(|text| !text.is_empty());
         }
+
         if network != *old {
             change.put(network.clone());
         }
@@ -270,7 +281,7 @@ impl Action for RemoveNetwork {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("removed", outcome)
+        audit::describe("removed", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
@@ -287,6 +298,7 @@ impl Action for RemoveNetwork {
                  (pontoon leave --force)",
             ));
         }
+
         change.end_objects(&network)?;
         let addresses: Vec<IpAddr> = change.state.leases_of_network(id).map(|lease| lease.address).collect();
         for address in addresses {
@@ -300,12 +312,15 @@ impl Action for RemoveNetwork {
 }
 
 impl Changing<'_> {
-    /// Removes the services, movable addresses and host links of a network. Refuses to remove the result of a user's command.
+    /// Removes the services, movable addresses and host links of a network. Refuses to remove the result of a user's
+    /// command.
     fn end_objects(&mut self, network: &Network) -> Result<(), Rejection> {
-        let (id, name) = (network.id, &network.name);
+        let id = network.id;
+        let name = &network.name;
         let refuse = |why: String, hint: String| {
             Err(Rejection::new(Reason::NetworkInUse, format!("network {name} cannot be removed: {why}"), hint))
         };
+
         if let Some(service) = self.state.services_of(id).find(|service| !service.is_only_declared()) {
             let remove = ShellCommand::new("pontoon service rm").arg(self.state.full_name(service));
             let hint = format!("run {remove} first");
@@ -325,9 +340,17 @@ impl Changing<'_> {
             let hint = format!("run {remove} first");
             return refuse(format!("movable address {} is on it", movable.name), hint);
         }
-        self.delete_all(|state| state.movables_of(id).map(|of| ObjectKey::MovableAddress(id, of.id)).collect());
+
+        self.delete_all(|state| {
+            state.movables_of(id).map(|movable| ObjectKey::MovableAddress(id, movable.id)).collect()
+        });
+
+        // The network has no containers, so only the endpoints of host links are left.
         let hosts: Vec<_> = self.state.endpoints_of_network(id).cloned().collect();
-        hosts.iter().for_each(|host| self.end_endpoint(host));
+        for host in &hosts {
+            self.end_endpoint(host);
+        }
+
         self.delete_all(|state| {
             state.services_of(id).map(|service| ObjectKey::VirtualService(id, service.id)).collect()
         });
@@ -369,6 +392,7 @@ impl Changing<'_> {
                 None => Ok(vni),
             };
         }
+
         let used: BTreeSet<Vni> = self.state.networks_on_hosts().map(|network| network.vni).collect();
         let exhausted = || {
             let message = format!("no free VNI for {} from {} to {}", wanted.shown(), Vni::FIRST_FREE, Vni::MAX);
@@ -379,24 +403,30 @@ impl Changing<'_> {
 
     /// Describes the users of a network: endpoints, containers that are starting, and stopped containers of engines.
     fn users(&self, network: NetworkId) -> Vec<String> {
-        let node = |id: NodeId| self.state.nodes.get(&id).map_or("?", |node| &node.name);
-        let endpoints = named_first(self.state.endpoints_of_network(network).filter(|e| !e.is_host())).into_iter().map(
-            |endpoint| {
-                let addresses: Vec<String> = endpoint.addresses.iter().map(IpAddr::to_string).collect();
-                let how = if endpoint.is_up() { addresses.join(", ") } else { "not running".to_owned() };
-                format!("{} on node {} ({how})", endpoint.name, node(endpoint.node))
-            },
-        );
-        let held = self.state.leases_of_network(network).filter_map(|lease| Some((lease.address, lease.held_for()?)));
-        let starting = held.map(|(address, id)| format!("one that starts on node {} ({address})", node(id)));
+        let node_name = |id: NodeId| self.state.nodes.get(&id).map_or("?", |node| &node.name);
+        let mut users = Vec::new();
+
+        for endpoint in named_first(self.state.endpoints_of_network(network).filter(|endpoint| !endpoint.is_host())) {
+            let addresses: Vec<String> = endpoint.addresses.iter().map(IpAddr::to_string).collect();
+            let detail = if endpoint.is_up() { addresses.join(", ") } else { "not running".to_owned() };
+            users.push(format!("{} on node {} ({detail})", endpoint.name, node_name(endpoint.node)));
+        }
+
+        for lease in self.state.leases_of_network(network) {
+            if let Some(node) = lease.held_for() {
+                users.push(format!("one that starts on node {} ({})", node_name(node), lease.address));
+            }
+        }
+
         let has_endpoint = |id: &str| {
             self.state.endpoints_of_network(network).any(|endpoint| endpoint.container_id.as_deref() == Some(id))
         };
-        let known = self.state.engines_of_network(network);
-        let containers = known.flat_map(|known| known.containers.iter().map(|container| (known.node, container)));
-        let stopped = containers.filter(|(_, container)| !has_endpoint(&container.id));
-        let stopped = stopped.map(|(id, container)| format!("{} on node {} (not running)", container.name, node(id)));
-        endpoints.chain(starting).chain(stopped).collect()
+        for known in self.state.engines_of_network(network) {
+            for container in known.containers.iter().filter(|container| !has_endpoint(&container.id)) {
+                users.push(format!("{} on node {} (not running)", container.name, node_name(known.node)));
+            }
+        }
+        users
     }
 }
 
@@ -405,6 +435,7 @@ fn check_reservations(wanted: &CreateNetwork, subnets: &[Subnet]) -> Result<(), 
         let message = format!("network {} would have {} reservations", wanted.name, wanted.reservations.len());
         return Err(Rejection::new(Reason::TooLarge, message, format!("use {MAX_RESERVATIONS} at most")));
     }
+
     let mut names = BTreeSet::new();
     let mut addresses = BTreeSet::new();
     for (name, address) in &wanted.reservations {
@@ -412,9 +443,10 @@ fn check_reservations(wanted: &CreateNetwork, subnets: &[Subnet]) -> Result<(), 
             let message = format!("{address} of {} cannot be kept for {name}: {why}", wanted.shown());
             Err(Rejection::new(reason, message, hint))
         };
-        let cidrs = || list(subnets.iter().map(|subnet| subnet.cidr.to_string()));
+
         if !subnets.iter().any(|subnet| is_host(subnet.cidr, *address)) {
-            let why = format!("it is not a host address of {}", cidrs());
+            let cidrs = list(subnets.iter().map(|subnet| subnet.cidr.to_string()));
+            let why = format!("it is not a host address of {cidrs}");
             return refuse(Reason::InvalidAddress, why, "use an address that a container can have");
         }
         if subnets.iter().any(|subnet| subnet.gateway == *address) {

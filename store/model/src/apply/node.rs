@@ -59,6 +59,7 @@ impl State {
                 "see `pontoon node ls`; without --replace it joins as a new one",
             )
         })?;
+
         if node.state != NodeState::Down {
             let message = format!("this host cannot take the place of node {}: that one is there", node.name);
             let hint = "stop its daemon, and wait until `pontoon node ls` shows it as down; or join as a new node";
@@ -127,22 +128,28 @@ impl Action for AdmitNode {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did(if self.replaces.is_empty() { "joined as" } else { "took the place of" }, outcome)
+        audit::describe(if self.replaces.is_empty() { "joined as" } else { "took the place of" }, outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
-        let admit = self;
-        if let Some(member) = change.state.retried(admit)? {
+        if let Some(member) = change.state.retried(self)? {
             return Ok(Outcome::Node(member.clone()));
         }
+
         let Some(cluster) = change.state.cluster.clone() else {
             return Err(Rejection::new(Reason::NotFounded, "there is no cluster yet", "use `pontoon init`"));
         };
-        let token = change.state.token_of(admit, change.now)?.cloned();
-        let old = change.state.replaced(admit)?.cloned();
-        let named = old.as_ref().filter(|_| admit.name.is_empty()).map(|old| old.name.clone());
-        let admit = &AdmitNode { name: named.unwrap_or_else(|| admit.name.clone()), ..admit.clone() };
+        let token = change.state.token_of(self, change.now)?.cloned();
+        let old = change.state.replaced(self)?.cloned();
+
+        // Without a name of its own, a replacement takes the name of the old node.
+        let name = match &old {
+            Some(old) if self.name.is_empty() => old.name.clone(),
+            _ => self.name.clone(),
+        };
+        let admit = &AdmitNode { name, ..self.clone() };
         let mut node = change.checked_node(admit, &cluster, old.as_ref().map(|old| old.id))?;
+
         if let Some(old) = old {
             if old.voter_only && !admit.voter_only {
                 let message = format!("this host cannot take the place of node {}: that one only votes", old.name);
@@ -152,12 +159,14 @@ impl Action for AdmitNode {
                 let message = format!("this host cannot take the place of node {}: that one has containers", old.name);
                 return Err(Rejection::new(Reason::NodeVoterOnly, message, "join without --voter-only"));
             }
+
             // The new node keeps the id of the old node, and thus the endpoints and the engine's objects. The session
             // of the old daemon ends.
             let Node { id, labels, voting, egress_subnets, .. } = old;
             node = Node { id, labels, voting, egress_subnets, ..node };
             change.drop_session(old.id);
         }
+
         if admit.behind_nat {
             node.voting = Voting::Demoted;
         }
@@ -167,6 +176,7 @@ impl Action for AdmitNode {
             }
             change.put(Token { used: token.used + 1, ..token });
         }
+
         change.put(node.clone());
         change.raise_feature_level();
         Ok(Outcome::Node(node))
@@ -212,6 +222,7 @@ impl Action for ReportNode {
         for route in &self.routes {
             name::check_text("interface", &route.device, MAX_DEVICE)?;
         }
+
         let attempt_ends = change.state.has_level(ATTEMPT_ENDS);
         let node = Node {
             attempt: if attempt_ends { 0 } else { old.attempt },
@@ -224,6 +235,7 @@ impl Action for ReportNode {
             state: if old.state == NodeState::Joining { NodeState::Ready } else { old.state },
             ..old.clone()
         };
+
         if node != *old {
             change.put(node);
             change.raise_feature_level();
@@ -251,6 +263,7 @@ impl Action for SetNodeState {
             NodeState::Joining => old.state,
             state => state,
         };
+
         if state != old.state {
             let node = Node { state, ..old.clone() };
             change.put(node);
@@ -268,26 +281,32 @@ impl Action for LabelNode {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("labelled", outcome)
+        audit::describe("labelled", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let Self { node: id, ref set, ref remove } = *self;
         let node = change.node(id)?;
-        let (old, what) = (&node.labels, format!("node {}", node.name));
+        let old = &node.labels;
+        let what = format!("node {}", node.name);
+
         let removed: BTreeSet<_> =
             remove.iter().filter(|key| old.contains_key(*key) && !set.contains_key(*key)).collect();
         let added = set.keys().filter(|key| !old.contains_key(*key)).count();
         name::check_label_count(&what, old.len() - removed.len() + added)?;
         name::check_labels(&what, set)?;
+
         if !removed.is_empty() || set.iter().any(|(key, value)| old.get(key) != Some(value)) {
             change.change(ObjectKey::Node(id), |state| {
                 let Some(node) = state.nodes.get_mut(&id) else { return };
                 let labels = Arc::make_mut(&mut node.labels);
-                removed.iter().for_each(|key| drop(labels.remove(*key)));
+                for key in &removed {
+                    labels.remove(*key);
+                }
                 labels.extend(set.clone());
             });
         }
+
         // An answer with the labels would make the next command of the batch copy all labels.
         let node = Outcome::Node(change.node(id)?.clone());
         Ok(if change.state.has_level(SHORT_ANSWERS) { without_lists(node) } else { node })
@@ -307,7 +326,7 @@ impl Action for SetVoting {
             Voting::Promoted => "promoted",
             Voting::Demoted => "demoted",
         };
-        audit::did(verb, outcome)
+        audit::describe(verb, outcome)
     }
 
     /// Sets the voting preference. The leader then adjusts the voters as soon as possible.
@@ -318,6 +337,7 @@ impl Action for SetVoting {
             let message = format!("node {} cannot vote: the leader cannot connect to a node behind NAT", node.name);
             return Err(Rejection::new(Reason::InvalidNodeAddress, message, "let the host join without --behind-nat"));
         }
+
         let others = || change.state.nodes.values().filter(|other| other.id != id);
         let able = others().filter(|other| other.voting != Voting::Demoted).count() + 1;
         let limit = change.state.cluster.as_ref().and_then(|cluster| cluster.voters);
@@ -335,6 +355,7 @@ impl Action for SetVoting {
                 "demote one of them with `pontoon node demote`, or let more nodes vote with `pontoon cluster set voters=`",
             ));
         }
+
         if change.state.nodes.get(&id) != Some(&node) {
             change.put(node.clone());
         }
@@ -367,13 +388,14 @@ impl Action for RemoveNode {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did(if self.force { "removed by force" } else { "removed" }, outcome)
+        audit::describe(if self.force { "removed by force" } else { "removed" }, outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let Self { node: id, force } = *self;
         let node = change.node(id)?.clone();
         let endpoints: Vec<Endpoint> = change.state.endpoints_of_node(id).cloned().collect();
+
         if !force && !endpoints.iter().all(Endpoint::is_host) {
             let endpoints = named_first(endpoints.iter().filter(|endpoint| !endpoint.is_host()));
             let users = list(endpoints.iter().map(|endpoint| change.describe_on_network(endpoint)));
@@ -391,6 +413,7 @@ impl Action for RemoveNode {
                 "use --force: the cluster and its networks are gone then",
             ));
         }
+
         for endpoint in &endpoints {
             change.end_endpoint(endpoint);
         }
@@ -422,7 +445,7 @@ impl Action for MoveNode {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did(&format!("moved to {} (data {})", self.advertise, self.data_addr), outcome)
+        audit::describe(&format!("moved to {} (data {})", self.advertise, self.data_addr), outcome)
     }
 
     /// Changes the addresses of a node.
@@ -430,8 +453,16 @@ impl Action for MoveNode {
         let MoveNode { node: id, advertise, data_addr } = *self;
         let old = change.node(id)?.clone();
         let underlay = change.state.cluster.as_ref().map_or(Family::of(old.data_addr), |cluster| cluster.underlay);
-        let (cannot, name, raft_id) = ("move", &old.name, old.raft_id);
-        change.check_place(&UniqueProperty { cannot, id: Some(id), name, raft_id, advertise, data_addr }, underlay)?;
+        let place = UniqueProperty {
+            cannot: "move",
+            id: Some(id),
+            name: &old.name,
+            raft_id: old.raft_id,
+            advertise,
+            data_addr,
+        };
+        change.check_place(&place, underlay)?;
+
         let node = Node { advertise, data_addr, ..old.clone() };
         if node != old {
             change.put(node.clone());
@@ -450,12 +481,14 @@ impl Changing<'_> {
     ) -> Result<Node, Rejection> {
         name::check("node", &admit.name, name::MAX_NAME)?;
         name::check_text("version", &admit.version, MAX_VERSION)?;
+
         let raft_id = admit.raft_id.unwrap_or(RaftId::at(self.entry_index));
         let AdmitNode { advertise, data_addr, .. } = *admit;
         let place =
             UniqueProperty { cannot: "be admitted", id: replaced, name: &admit.name, raft_id, advertise, data_addr };
         self.check_place(&place, cluster.underlay)?;
         check_admission(admit, cluster)?;
+
         let most = voters::most_nodes(cluster.feature_level);
         if replaced.is_none() && self.state.nodes.len() >= most {
             return Err(Rejection::new(
@@ -477,6 +510,7 @@ impl Changing<'_> {
                 "upgrade its daemon",
             ));
         }
+
         Ok(Node {
             id: NodeId::at(self.entry_index),
             raft_id,
@@ -503,6 +537,7 @@ impl Changing<'_> {
         })
     }
 
+    /// Checks that the addresses of a node are usable, and that no other node has the name or an address.
     fn check_place(&self, place: &UniqueProperty<'_>, underlay: Family) -> Result<(), Rejection> {
         check_addresses(place, underlay)?;
         self.check_unique(place)?;
@@ -523,10 +558,12 @@ impl Changing<'_> {
                 );
                 (message, hint)
             };
+
             if other.name == name {
                 let (message, hint) = taken(format!("the name {name}"));
                 return Err(Rejection::new(Reason::NodeNameTaken, message, hint));
             }
+
             let what = if other.advertise == advertise {
                 format!("the advertise address {advertise}")
             } else if other.data_addr == data_addr {
@@ -565,8 +602,9 @@ impl Changing<'_> {
 
     /// Raises the cluster's feature level to the lowest feature level of the nodes. The level never decreases.
     fn raise_feature_level(&mut self) {
-        let lowest = self.state.nodes.values().map(|node| node.feature_level).min();
-        let (Some(cluster), Some(lowest)) = (&self.state.cluster, lowest) else { return };
+        let Some(cluster) = &self.state.cluster else { return };
+        let Some(lowest) = self.state.nodes.values().map(|node| node.feature_level).min() else { return };
+
         if lowest > cluster.feature_level {
             let cluster = Cluster { feature_level: lowest, ..cluster.clone() };
             self.put(cluster);
@@ -590,8 +628,10 @@ fn is_replacement(admit: &AdmitNode) -> bool {
 /// then has no log yet, and can keep its Raft id. Any other host with the member's key may have lost its log. Under the
 /// old Raft id, such a host could vote twice.
 fn is_retry(admit: &AdmitNode, member: &Node) -> bool {
-    let never_came = member.underlay_mtu.is_none() && member.routes.is_empty() && !member.voter_only;
-    (member.state == NodeState::Joining || member.state == NodeState::Down && never_came)
+    let never_reported = member.underlay_mtu.is_none() && member.routes.is_empty() && !member.voter_only;
+    let is_still_joining = member.state == NodeState::Joining || (member.state == NodeState::Down && never_reported);
+
+    is_still_joining
         && admit.attempt != 0
         && admit.attempt == member.attempt
         && (admit.name == member.name || admit.name.is_empty() && is_replacement(admit))
@@ -628,6 +668,7 @@ struct UniqueProperty<'a> {
 fn check_addresses(place: &UniqueProperty<'_>, underlay: Family) -> Result<(), Rejection> {
     let refuse = |message: String, hint: &str| Err(Rejection::new(Reason::InvalidNodeAddress, message, hint));
     let UniqueProperty { name, advertise, data_addr, .. } = *place;
+
     if !is_destination(data_addr) {
         let message = format!("node {name} cannot have the data address {data_addr}: no packet can go to it");
         return refuse(message, "use an address of the host that the other hosts reach");

@@ -22,8 +22,13 @@ impl State {
 
         // An address can have passed to another block. In the lookup tables, it must leave its old block first.
         let blocks = put.iter().map(WatchedObject::key).filter(|key| matches!(key, ObjectKey::Block(..)));
-        deleted.into_iter().chain(blocks).for_each(|key| change.delete(key));
-        put.into_iter().for_each(|object| change.put(object));
+        for key in deleted.into_iter().chain(blocks) {
+            change.delete(key);
+        }
+
+        for object in put {
+            change.put(object);
+        }
         change.changes
     }
 

@@ -79,16 +79,22 @@ impl State {
                 self.node_with_key(&key).map(|node| node.id).unwrap_or(NodeId(0))
             }
         };
+
         self.applied_index += 1;
         let cluster = self.cluster.as_mut().ok_or_else(missing)?;
-        (cluster.id, cluster.authorities) = (new.cluster, vec![new.authority]);
-        (cluster.cross_signed, cluster.authority, cluster.locked) = (Vec::new(), 1, false);
+        cluster.id = new.cluster;
+        cluster.authorities = vec![new.authority];
+        cluster.cross_signed = Vec::new();
+        cluster.authority = 1;
+        cluster.locked = false;
         self.sealed_key = new.sealed_key;
         self.sessions.clear();
+
         if let Some((origin, what)) = new.request {
-            let (index, time) = (self.applied_index, self.clock);
-            self.audit.insert(index, Audited { index, time, node: first, origin, what: what.to_owned() });
+            let index = self.applied_index;
+            self.audit.insert(index, Audited { index, time: self.clock, node: first, origin, what: what.to_owned() });
         }
+
         let raft_id = RaftId::at(self.applied_index);
         let lost = || Rejection::new(Reason::NodeNotFound, format!("there is no node {first}"), "use another backup");
         let node = self.nodes.get_mut(&first).ok_or_else(lost)?;

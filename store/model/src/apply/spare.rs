@@ -23,6 +23,7 @@ impl Action for CreateSpare {
             let message = format!("network {} has no further spare address for node {node}", network.name);
             return Err(Rejection::new(Reason::NetworkFull, message, "start containers without a spare"));
         };
+
         // The checks of a new endpoint need a valid name. No container can have the final name.
         let checked = format!("pontoon-spare-{}", change.entry_index);
         let endpoint = change.new_endpoint(&CreateEndpoint {
@@ -37,9 +38,12 @@ impl Action for CreateSpare {
             ifname: None,
             engine_id: Some(checked),
         })?;
+
         let name = format!("(spare {})", endpoint.id);
         let spare = Endpoint { state: EndpointState::Spare, engine_id: Some(name.clone()), name, ..endpoint };
-        spare.addresses.iter().for_each(|address| change.take_lease(&spare, *address));
+        for &address in &spare.addresses {
+            change.take_lease(&spare, address);
+        }
         change.put(spare.clone());
         Ok(Outcome::Endpoint(spare))
     }
@@ -61,6 +65,7 @@ impl Action for RecallSpare {
             let message = format!("{address} of network {network} is no spare address");
             return Err(Rejection::new(Reason::EndpointNotFound, message, "see `pontoon lease inspect`"));
         };
+
         let recalled = Endpoint { state: EndpointState::Recalled, ..spare.clone() };
         change.put(recalled.clone());
         Ok(Outcome::Endpoint(recalled))
@@ -71,8 +76,8 @@ impl Changing<'_> {
     /// Releases the address of a spare. For a moment, only a request for this very address gets the address: another
     /// spare must not take the address before the container that has caused a recall.
     pub(super) fn release_spare(&mut self, lease: Lease) {
-        let (state, name) = (LeaseState::Cooling { until: self.now + Lease::SETTLING }, Lease::SPARE.to_owned());
-        self.put(Lease { state, name, endpoint: None, since: self.now, ..lease });
+        let state = LeaseState::Cooling { until: self.now + Lease::SETTLING };
+        self.put(Lease { state, name: Lease::SPARE.to_owned(), endpoint: None, since: self.now, ..lease });
     }
 }
 

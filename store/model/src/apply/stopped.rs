@@ -21,7 +21,7 @@ impl Action for StopEndpoint {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("stopped", outcome)
+        audit::describe("stopped", outcome)
     }
 
     /// Marks an endpoint as stopped and keeps the addresses and the MAC. Only the node removes the endpoint later. A
@@ -35,6 +35,7 @@ impl Action for StopEndpoint {
         if endpoint.is_spare() {
             return Ok(Outcome::Endpoint(endpoint));
         }
+
         let stopped = Endpoint { state: EndpointState::Stopped, ..endpoint.unplaced() };
         change.put_with_leases(stopped.clone());
         Ok(Outcome::Endpoint(stopped))
@@ -69,6 +70,7 @@ impl Action for RebindEndpoint {
         if known.engine_id.as_ref() == Some(&self.engine_id) && known.is_up() {
             return Ok(Outcome::Endpoint(known.clone()));
         }
+
         let endpoint = change.endpoint_of_epoch(self.endpoint, self.epoch)?;
         check_engine_id("endpoint", &self.engine_id)?;
         if endpoint.owner() != Owner::Engine {
@@ -79,6 +81,7 @@ impl Action for RebindEndpoint {
             let message = format!("endpoint {} of the engine is container {}'s already", self.engine_id, other.name);
             return Err(Rejection::new(Reason::AlreadyAttached, message, "make each endpoint once"));
         }
+
         let mac = self.mac.unwrap_or(endpoint.mac);
         if mac != endpoint.mac {
             let network = change.network(endpoint.network)?;
@@ -88,16 +91,21 @@ impl Action for RebindEndpoint {
         let former = former.filter(|former| former.id != endpoint.id).cloned();
         // The stopped endpoint with the requested MAC gets the old MAC of the reused endpoint.
         let former = former.map(|former| Endpoint { mac: endpoint.mac, ..former });
+
         let was_spare = endpoint.is_spare();
         let mut rebound =
             Endpoint { mac, epoch: Epoch::at(change.entry_index), ..endpoint.rebound(self.engine_id.clone()) };
         if was_spare {
-            let (network, node) = (change.network(rebound.network)?, change.node(rebound.node)?);
+            let network = change.network(rebound.network)?;
+            let node = change.node(rebound.node)?;
             change.check_name_free(network, node, &rebound.name, Some(rebound.id))?;
             rebound.created = change.now;
         }
+
         change.put_with_leases(rebound.clone());
-        former.into_iter().for_each(|former| change.put(former));
+        if let Some(former) = former {
+            change.put(former);
+        }
         Ok(Outcome::Endpoint(rebound))
     }
 }
@@ -109,7 +117,8 @@ impl Changing<'_> {
         for &address in &endpoint.addresses {
             if let Some(mut lease) = self.state.leases.get(&(endpoint.network, address)).cloned() {
                 if lease.state != state {
-                    (lease.state, lease.since) = (state, self.now);
+                    lease.state = state;
+                    lease.since = self.now;
                 }
                 lease.name.clone_from(&endpoint.name);
                 lease.epoch = endpoint.epoch;
@@ -131,10 +140,12 @@ impl Changing<'_> {
     pub(super) fn handed_over(&self, endpoint: &Endpoint, placed: &PlaceEndpoint) -> Option<Endpoint> {
         let stopped = self.stopped_endpoint_of(endpoint, &placed.container_id)?.clone();
         let Endpoint { container_id, aliases, name, .. } = endpoint.clone();
+
         let mut others = self.state.endpoints_of_node(endpoint.node).filter(|other| other.network == endpoint.network);
         let has_successor = container_id.as_ref().is_some_and(|id| *id != placed.container_id)
             && name != placed.name
             && others.all(|other| other.id == endpoint.id || other.container_id != container_id);
+
         Some(if has_successor {
             Endpoint { container_id, aliases, name, ..stopped }
         } else {

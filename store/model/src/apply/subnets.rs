@@ -25,7 +25,8 @@ struct OccupiedPrefix<'a> {
 impl Changing<'_> {
     /// Chooses the subnets of a new network: one for each wanted family, IPv4 first.
     pub(super) fn choose_subnets(&self, wanted: &CreateNetwork) -> Result<Vec<Subnet>, Rejection> {
-        let (mut v4, mut v6) = (None, None);
+        let mut v4 = None;
+        let mut v6 = None;
         for requested in &wanted.subnets {
             let subnet = checked(&self.with_claimed_range(wanted, &self.by_size(wanted, *requested)?))?;
             let (slot, family) = match Family::of(subnet.cidr.addr()) {
@@ -40,7 +41,10 @@ impl Changing<'_> {
                 ));
             }
         }
-        if let (Some(subnet), false) = (v6, wanted.ipv6) {
+
+        if let Some(subnet) = v6
+            && !wanted.ipv6
+        {
             let message = format!("{} cannot have {}: IPv6 was not asked for", wanted.shown(), subnet.cidr);
             return Err(Rejection::new(Reason::InvalidSubnet, message, "add --ipv6"));
         }
@@ -52,6 +56,7 @@ impl Changing<'_> {
         for subnet in [v4, v6].into_iter().flatten() {
             self.check_conflicts(wanted, subnet.cidr)?;
         }
+
         let mut subnets = Vec::new();
         if !wanted.no_ipv4 {
             subnets.push(v4.map_or_else(|| self.free_subnet(wanted, Family::V4), Ok)?);

@@ -45,11 +45,12 @@ impl Action for CreateToken {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("made", outcome)
+        audit::describe("made", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let refuse = |message: String, hint: &str| Err(Rejection::new(Reason::InvalidToken, message, hint));
+
         if !(1..=Token::MAX_USES).contains(&self.uses) {
             let message = format!("a token cannot be for {} hosts", self.uses);
             return refuse(message, "use 1 to 1000: each host that joins counts");
@@ -57,9 +58,10 @@ impl Action for CreateToken {
         if !Token::LIFE.contains(&self.life) {
             return refuse(format!("a token cannot last {} ms", millis(self.life)), "use 1s to 8760h (a year)");
         }
+
         let now = change.now;
-        let over = |token: &Token| token.revoked.unwrap_or(token.until) + KEEP <= now;
-        let forgotten: Vec<_> = change.state.tokens.values().filter(|token| over(token)).map(Token::id).collect();
+        let is_outdated = |token: &&Token| token.revoked.unwrap_or(token.until) + KEEP <= now;
+        let forgotten: Vec<_> = change.state.tokens.values().filter(is_outdated).map(Token::id).collect();
         if change.state.tokens.len() - forgotten.len() >= MAX_TOKENS {
             let message = format!("there are {MAX_TOKENS} tokens already");
             return refuse(
@@ -70,9 +72,11 @@ impl Action for CreateToken {
         if change.state.tokens.contains_key(&self.hash.id()) {
             return refuse("there is such a token already".to_owned(), "use another secret");
         }
+
         for id in forgotten {
             change.delete(ObjectKey::Token(id));
         }
+
         let token = Token {
             hash: self.hash,
             role: self.role,
@@ -95,7 +99,7 @@ impl Action for RevokeToken {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("revoked", outcome)
+        audit::describe("revoked", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
@@ -117,7 +121,7 @@ impl Action for RotateToken {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        audit::did("rotated a token to", outcome)
+        audit::describe("rotated a token to", outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
@@ -146,6 +150,7 @@ impl State {
         let refuse = |reason: Reason, why: String, hint: &str| {
             Err(Rejection::new(reason, format!("node {} cannot be admitted: {why}", admit.name), hint))
         };
+
         match &self.cluster {
             Some(cluster) if cluster.authorities.is_empty() => return Ok(None),
             Some(_) => {}
@@ -154,6 +159,7 @@ impl State {
                 return refuse(Reason::NotFounded, why, "try again in a moment, or ask another node");
             }
         }
+
         let known = admit.token.and_then(|hash| {
             let token = self.tokens.get(&hash.id())?;
             (token.hash == hash).then_some(token)
@@ -162,6 +168,7 @@ impl State {
             let why = "its token is none that this cluster knows".to_owned();
             return refuse(Reason::TokenUnknown, why, NEW_TOKEN_HINT);
         };
+
         let id = token.id();
         if token.revoked.is_some() {
             return refuse(Reason::TokenRevoked, format!("token {id} was revoked"), NEW_TOKEN_HINT);

@@ -19,6 +19,8 @@ const SMALL_CLUSTER: usize = 7;
 const LOW_ADDRESSES: u128 = 127;
 /// Number of nodes whose first container gets one of the lowest addresses, as on Docker's own networks.
 const LOW_STARTERS: usize = 2;
+/// Largest size of a subnet in the computation of a share. The size of an IPv6 subnet would overflow.
+const MAX_COUNTED_SIZE: u128 = 1 << 24;
 
 /// A node's part of the unused addresses of a subnet.
 struct Share {
@@ -63,13 +65,15 @@ impl State {
         for block in self.blocks_of(network) {
             let count = block.addresses.iter().filter(|address| range.contains(*address)).count();
             in_blocks += count;
-            held += if block.node == node { count } else { 0 };
+            if block.node == node {
+                held += count;
+            }
         }
 
         let Some(sharers) = self.sharers(network, node) else { return Share { target: 0, held, common: 0 } };
         let leases = self.leases_of_network(network).filter(|lease| range.contains(&lease.address));
         let taken = leases.filter(|lease| !matches!(lease.state, LeaseState::Cooling { .. })).count();
-        let unused = (subnet.size().min(1 << 24) as usize).saturating_sub(taken);
+        let unused = (subnet.size().min(MAX_COUNTED_SIZE) as usize).saturating_sub(taken);
 
         // A quarter stays outside the blocks, for the nodes that still work while a holder is down. In a tiny
         // network, one address must do.
@@ -85,20 +89,25 @@ impl State {
         if self.is_small() {
             // The block outlasts a `docker compose down`, which removes the network from the engine.
             let key = (network, node);
-            return (self.engine_networks.contains_key(&key) || self.blocks.contains_key(&key))
-                .then(|| self.hosts().count());
+            let gets_share = self.engine_networks.contains_key(&key) || self.blocks.contains_key(&key);
+            return gets_share.then(|| self.hosts().count());
         }
 
-        self.endpoints_of_node(node).find(|own| own.network == network && own.owner() == Owner::Engine)?;
+        // In a large cluster, only a node with a container on the network gets a share.
+        if !self.endpoints_of_node(node).any(|own| own.network == network && own.owner() == Owner::Engine) {
+            return None;
+        }
         Some(self.block_holders(network).filter(|holder| *holder != node).count() + 1)
     }
 
     /// Returns the networks on which a node has addresses, or gets addresses as soon as there is room.
     pub(crate) fn shared_networks(&self, node: NodeId) -> impl Iterator<Item = NetworkId> {
-        let has_addresses = move |network| self.blocks.get(&(network, node)).is_some_and(|of| !of.addresses.is_empty());
+        let has_addresses =
+            move |network| self.blocks.get(&(network, node)).is_some_and(|block| !block.addresses.is_empty());
         self.index.blocks_of_node(node).filter(move |network| has_addresses(*network) || self.is_small())
     }
 
+    /// Returns whether the cluster has at most [`SMALL_CLUSTER`] hosts.
     fn is_small(&self) -> bool {
         self.hosts().nth(SMALL_CLUSTER).is_none()
     }

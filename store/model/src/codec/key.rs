@@ -15,11 +15,15 @@ pub(crate) const SEALED_KEY: u8 = 10;
 
 /// Size of the longest key: a tag, a network's id and an IPv6 address.
 const MAX_KEY_BYTES: usize = 1 + 8 + 16;
+/// Maximum number of a malformed key's bytes in an error.
+const MAX_REPORTED_BYTES: usize = 32;
 
 /// A field of a key. The bytes sort as the values do. An address or a prefix must be the last field.
 pub(crate) trait Part {
+    /// Appends the field to a key.
     fn write(&self, key: &mut Vec<u8>);
 
+    /// Takes the field from the start of `rest`. Returns `None` if the bytes are malformed.
     fn read(rest: &mut &[u8]) -> Option<Self>
     where
         Self: Sized;
@@ -45,7 +49,10 @@ impl Part for IpAddr {
 
     fn read(rest: &mut &[u8]) -> Option<Self> {
         let bytes = std::mem::take(rest);
-        <[u8; 4]>::try_from(bytes).map(Self::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(Self::from)).ok()
+        match <[u8; 4]>::try_from(bytes) {
+            Ok(octets) => Some(Self::from(octets)),
+            Err(_) => <[u8; 16]>::try_from(bytes).ok().map(Self::from),
+        }
     }
 }
 
@@ -61,10 +68,13 @@ impl Part for IpNet {
     }
 }
 
+/// Returns the key with this tag and these fields.
 pub(crate) fn encode(tag: u8, parts: &[&dyn Part]) -> Vec<u8> {
     let mut key = Vec::with_capacity(MAX_KEY_BYTES);
     key.push(tag);
-    parts.iter().for_each(|part| part.write(&mut key));
+    for part in parts {
+        part.write(&mut key);
+    }
     key
 }
 
@@ -77,8 +87,10 @@ impl ObjectKey {
     pub fn from_key(key: &[u8]) -> Result<Self, CodecError> {
         let mut rest = key;
         let decoded = rest.split_off_first().and_then(|tag| Self::of_parts(*tag, &mut rest));
-        decoded
-            .filter(|_| rest.is_empty())
-            .ok_or_else(|| CodecError::Key { key: key.iter().take(32).copied().collect() })
+
+        match decoded {
+            Some(decoded) if rest.is_empty() => Ok(decoded),
+            _ => Err(CodecError::Key { key: key.iter().take(MAX_REPORTED_BYTES).copied().collect() }),
+        }
     }
 }

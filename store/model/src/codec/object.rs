@@ -1,5 +1,6 @@
 //! Messages of the objects that have no file of their own.
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -137,15 +138,25 @@ impl Field<Option<v1::Service>> for HealthAndPorts {
 
     /// An empty value is absent, so that daemons of earlier versions compute the same hash.
     fn encode(&self) -> Option<v1::Service> {
-        let ports = |of| self.ports.iter().filter(|(protocol, _)| *protocol == of).map(|(_, n)| n.encode()).collect();
+        if self.is_empty() {
+            return None;
+        }
+
         let health = match self.health {
             None => v1::Health::Unspecified,
             Some(Health::Healthy) => v1::Health::Healthy,
             Some(Health::Starting) => v1::Health::Starting,
             Some(Health::Unhealthy) => v1::Health::Unhealthy,
         };
-        let (tcp_ports, udp_ports) = (ports(Protocol::Tcp), ports(Protocol::Udp));
-        (!self.is_empty()).then(|| v1::Service { health: health.into(), tcp_ports, udp_ports })
+        let numbers_of = |wanted: Protocol| {
+            let ports = self.ports.iter().filter(|(protocol, _)| *protocol == wanted);
+            ports.map(|(_, number)| number.encode()).collect()
+        };
+        Some(v1::Service {
+            health: health.into(),
+            tcp_ports: numbers_of(Protocol::Tcp),
+            udp_ports: numbers_of(Protocol::Udp),
+        })
     }
 
     fn decode(wire: Option<v1::Service>) -> Result<Self, Invalid> {
@@ -156,10 +167,15 @@ impl Field<Option<v1::Service>> for HealthAndPorts {
             v1::Health::Starting => Some(Health::Starting),
             v1::Health::Unhealthy => Some(Health::Unhealthy),
         };
-        let of = |protocol| move |number: u32| Ok((protocol, u16::decode(number)?));
-        let tcp = wire.tcp_ports.into_iter().map(of(Protocol::Tcp));
-        let ports = tcp.chain(wire.udp_ports.into_iter().map(of(Protocol::Udp)));
-        Ok(Self { health, ports: ports.collect::<Result<_, _>>()? })
+
+        let mut ports = BTreeSet::new();
+        for number in wire.tcp_ports {
+            ports.insert((Protocol::Tcp, u16::decode(number)?));
+        }
+        for number in wire.udp_ports {
+            ports.insert((Protocol::Udp, u16::decode(number)?));
+        }
+        Ok(Self { health, ports })
     }
 }
 

@@ -37,6 +37,7 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<State, CodecError> {
     if snapshot.format == 0 {
         return Err(CodecError::Missing { what: "snapshot", field: "format" });
     }
+
     let mut state = State::empty();
     state.applied_index = LogIndex(snapshot.applied_index);
     state.clock = Timestamp(snapshot.clock_ms);
@@ -66,9 +67,12 @@ impl State {
         clock: Timestamp,
     ) -> Result<Self, CodecError> {
         let mut state = Self::empty();
-        (state.applied_index, state.clock) = (applied_index, clock);
+        state.applied_index = applied_index;
+        state.clock = clock;
+
         for (key, value) in objects {
-            let (key, value) = (ObjectKey::from_key(key.as_ref())?, value.as_ref());
+            let key = ObjectKey::from_key(key.as_ref())?;
+            let value = value.as_ref();
             match WatchedObject::of_bytes(key, value)? {
                 Some(object) => state.insert(object),
                 None if key == ObjectKey::SealedKey => state.sealed_key = value.to_vec(),
@@ -96,6 +100,7 @@ pub fn object_hash(key: &[u8], value: &[u8], texts: bool) -> StateHash {
         Ok(ObjectKey::Audited(_)) => audited_without_text(value),
         _ => None,
     };
+
     let value = without_texts.as_deref().unwrap_or(value);
     let digest = Sha256::new().chain_update(key).chain_update(value).finalize();
     StateHash(digest.iter().take(16).fold(0, |hash, byte| hash << 8 | u128::from(*byte)))
@@ -108,7 +113,9 @@ fn answer_without_texts(value: &[u8]) -> Option<Vec<u8>> {
         answered::Kept::Response(v1::Response { result: Some(Response::Rejection(rejection)) }) => Some(rejection),
         _ => None,
     })?;
-    (rejection.message, rejection.hint) = (String::new(), String::new());
+
+    rejection.message = String::new();
+    rejection.hint = String::new();
     Some(session.encode_to_vec())
 }
 
@@ -131,6 +138,7 @@ pub(crate) fn of_bytes<M: Message + Default, T: Field<M>>(what: &'static str, by
 fn put_session(state: &mut State, message: v1::Session) -> Result<(), CodecError> {
     let new = || Session { run: message.run, answers: BTreeMap::new() };
     let session = state.sessions.entry(NodeId(message.node)).or_insert_with(new);
+
     for answered in message.answers {
         let answer = match required("session", "kept", answered.kept)? {
             answered::Kept::Node(id) => StoredAnswer::Node(NodeId(id)),
@@ -153,5 +161,6 @@ fn session_message(node: NodeId, session: &Session) -> v1::Session {
         };
         v1::Answered { seq: *seq, kept: Some(kept) }
     };
+
     v1::Session { node: node.0, run: session.run, answers: session.answers.iter().map(answered).collect() }
 }

@@ -38,31 +38,46 @@ impl Peers {
     /// # Errors
     /// When a term is malformed, a word stands beside other terms, or there is no term.
     pub fn parse(terms: &[String]) -> Result<Self, Rejection> {
-        let word = |term: &String| match keyword(term).as_str() {
+        let refuse = |message: String, hint: &str| Err(Rejection::new(Reason::InvalidSelector, message, hint));
+        let syntax = "use name=NAME, alias=ALIAS, label=KEY[=VALUE], any, host or outside";
+
+        if terms.is_empty() {
+            return refuse("the selector is empty".to_owned(), syntax);
+        }
+        // The parser of selectors would take an address for the name of a container.
+        if let Some(term) = terms.iter().find(|term| is_address_or_prefix(term)) {
+            return refuse(format!("a rule cannot select the address {}", crate::name::shown(term)), syntax);
+        }
+
+        match terms.iter().find_map(|term| Self::from_keyword(term)) {
+            Some(word) if terms.len() == 1 => Ok(word),
+            Some(word) => refuse(format!("{word} cannot stand beside other terms"), "make two rules"),
+            None => Selector::parse(terms).map(Self::Selected),
+        }
+    }
+
+    fn from_keyword(term: &str) -> Option<Self> {
+        match keyword(term).as_str() {
             "any" | "*" => Some(Self::Any),
             "host" => Some(Self::Host),
             "outside" => Some(Self::Outside),
             _ => None,
-        };
-        let refuse = |message: String, hint: &str| Err(Rejection::new(Reason::InvalidSelector, message, hint));
-        let is_address =
-            |term: &&String| pontoon_proto::value::address(term.split('/').next().unwrap_or(term)).is_some();
-        let hint = "use name=NAME, alias=ALIAS, label=KEY[=VALUE], any, host or outside";
-        match (terms.iter().find_map(word), terms.len()) {
-            (_, 0) => refuse("the selector is empty".to_owned(), hint),
-            _ if let Some(term) = terms.iter().find(is_address) => {
-                refuse(format!("a rule cannot select the address {}", crate::name::shown(term)), hint)
-            }
-            (Some(word), 1) => Ok(word),
-            (Some(word), _) => refuse(format!("{word} cannot stand beside other terms"), "make two rules"),
-            (None, _) => Selector::parse(terms).map(Self::Selected),
         }
     }
 
     /// Returns the keys of the labels in the selector.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
-        if let Self::Selected(selector) = self { Some(selector.keys()) } else { None }.into_iter().flatten()
+        let selector = match self {
+            Self::Selected(selector) => Some(selector),
+            Self::Any | Self::Host | Self::Outside => None,
+        };
+        selector.into_iter().flat_map(|selector| selector.keys())
     }
+}
+
+fn is_address_or_prefix(term: &str) -> bool {
+    let address = term.split('/').next().unwrap_or(term);
+    pontoon_proto::value::address(address).is_some()
 }
 
 impl fmt::Display for Peers {

@@ -44,7 +44,9 @@ impl Traffic {
     /// Returns whether this traffic includes all of the other traffic.
     pub fn covers(self, other: Self) -> bool {
         match (self, other) {
-            (Self::Ports(own, first, last), Self::Ports(of, low, high)) => own == of && first <= low && high <= last,
+            (Self::Ports(protocol, first, last), Self::Ports(other_protocol, other_first, other_last)) => {
+                protocol == other_protocol && first <= other_first && other_last <= last
+            }
             _ => self == Self::All || self == other,
         }
     }
@@ -56,10 +58,14 @@ impl From<Port> for Traffic {
     }
 }
 
-fn range(text: &str) -> Option<Traffic> {
-    let (first, last) = text.split_once('-').map_or((None, text), |(first, last)| (Some(first), last));
+/// Parses `PORT[-PORT][/tcp|/udp]`.
+fn parse_range(text: &str) -> Option<Traffic> {
+    let Some((first, last)) = text.split_once('-') else {
+        return text.parse::<Port>().ok().map(Traffic::from);
+    };
+
+    let first: u16 = trimmed(first).parse().ok()?;
     let Port { number: last, protocol } = last.parse().ok()?;
-    let first = first.map_or(Ok(last), |first| trimmed(first).parse()).ok()?;
     (1..=last).contains(&first).then_some(Traffic::Ports(protocol, first, last))
 }
 
@@ -71,7 +77,7 @@ impl FromStr for Traffic {
             "all" | "any" | "*" => Ok(Self::All),
             "icmp" | "ping" => Ok(Self::Icmp),
             "vrrp" => Ok(Self::Vrrp),
-            other => range(other).ok_or_else(|| {
+            other => parse_range(other).ok_or_else(|| {
                 let hint = "use PORT[-PORT][/tcp|/udp] with numbers from 1 to 65535, or icmp, vrrp or all";
                 Rejection::new(Reason::InvalidPort, format!("{} is no port", shown(trimmed(text))), hint)
             }),

@@ -38,8 +38,10 @@ impl PortMapping {
 
     /// Returns the target of a port.
     pub fn target_of(&self, port: Port) -> Option<u16> {
-        (port.protocol == self.protocol && self.ports.contains(&port.number))
-            .then(|| self.targets.start() + (port.number - self.ports.start()))
+        if port.protocol != self.protocol || !self.ports.contains(&port.number) {
+            return None;
+        }
+        Some(self.targets.start() + (port.number - self.ports.start()))
     }
 }
 
@@ -62,10 +64,14 @@ impl FromStr for PortMapping {
 
 fn parse(text: &str) -> Option<PortMapping> {
     let (numbers, protocol) = split_protocol(text)?;
+    // The text is split from the right, because an IPv6 address has colons too.
     let mut parts = numbers.rsplitn(3, ':');
 
     let targets = range(parts.next()?)?;
-    let ports = parts.next().map_or(Some(targets.clone()), range)?;
+    let ports = match parts.next() {
+        Some(text) => range(text)?,
+        None => targets.clone(),
+    };
     let addresses = match parts.next() {
         Some(text) => HostAddresses(vec![address(text)?]),
         None => HostAddresses::default(),
@@ -133,6 +139,7 @@ impl HostAddresses {
     }
 }
 
+/// Returns whether `wildcard` is `0.0.0.0` or `::`, and includes another address.
 fn stands_for(wildcard: IpAddr, address: IpAddr) -> bool {
     wildcard.is_unspecified()
         && wildcard != address

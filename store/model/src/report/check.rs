@@ -76,9 +76,9 @@ impl State {
 
         let by_id = self.endpoints.get(&endpoint.id);
         let by_engine_id = endpoint.engine_id.as_ref().and_then(|id| self.endpoint_of_engine(node, id));
-        if by_id.into_iter().chain(by_engine_id).any(is_foreign)
-            || by_id.is_some_and(|known| known.addresses != endpoint.addresses)
-        {
+        let has_foreign_id = by_id.into_iter().chain(by_engine_id).any(is_foreign);
+        let changes_addresses = by_id.is_some_and(|known| known.addresses != endpoint.addresses);
+        if has_foreign_id || changes_addresses {
             let message = format!("another endpoint has an id of endpoint {}", endpoint.id);
             return Err(Rejection::new(Reason::AlreadyAttached, message, "restart the container"));
         }
@@ -106,7 +106,7 @@ impl Changing<'_> {
         let removed = report.removed.iter().filter_map(|id| self.state.endpoints.get(id));
         let mut endpoints = report.rows.iter().map(|row| &row.endpoint).chain(removed);
         let is_sound = endpoints.all(|endpoint| endpoint.is_reported_by(network.id, node.id))
-            && report.rows.is_sorted_by(|one, next| one.endpoint.id < next.endpoint.id)
+            && report.rows.is_sorted_by(|row, next| row.endpoint.id < next.endpoint.id)
             && report.rows.iter().all(|row| is_consistent(row, &network.subnets))
             && report.copy.iter().all(|copy| copy.network == network.id && copy.node == node.id);
         if !is_sound {
@@ -122,6 +122,7 @@ impl Changing<'_> {
     }
 }
 
+/// Returns whether an engine can have this row on a network with these subnets.
 fn is_consistent(Row { endpoint, workload }: &Row, subnets: &[Subnet]) -> bool {
     let is_inside = |(subnet, address): (&Subnet, &IpAddr)| subnet.cidr.contains(address);
 

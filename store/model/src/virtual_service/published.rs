@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 
 use pontoon_proto::{ShellCommand, v1};
 
-use super::{VirtualService, did};
+use super::{VirtualService, describe};
 use crate::apply::{Changing, list};
 use crate::codec::field::message;
 use crate::command::{Action, Outcome};
 use crate::encryption::Slot;
-use crate::id::{NetworkId, ServiceId};
+use crate::id::{NetworkId, NodeId, ServiceId};
 use crate::level::{BALANCING, PORT_MAPPINGS};
 use crate::object::{LeaseState, Network, Node, Subnet};
 use crate::port::{HostAddresses, Port, PortMapping};
@@ -88,13 +88,14 @@ impl State {
     }
 
     /// Returns whether the daemons need a port for the traffic between hosts.
-    pub fn needs_port(&self, Port { number, protocol }: Port) -> bool {
-        let mut tunnels =
-            self.tunnels().flat_map(|(_, tunnel)| [Slot::First, Slot::Second].map(|of| tunnel.port_of(of)));
-        match protocol {
-            Protocol::Tcp => self.nodes.values().any(|node| node.advertise.port() == number),
+    pub fn needs_port(&self, port: Port) -> bool {
+        match port.protocol {
+            Protocol::Tcp => self.nodes.values().any(|node| node.advertise.port() == port.number),
             Protocol::Udp => {
-                self.cluster.iter().any(|of| of.vxlan_port == number) || tunnels.any(|port| port == number)
+                let is_vxlan_port = self.cluster.as_ref().is_some_and(|cluster| cluster.vxlan_port == port.number);
+                let mut tunnel_ports =
+                    self.tunnels().flat_map(|(_, tunnel)| [Slot::First, Slot::Second].map(|slot| tunnel.port_of(slot)));
+                is_vxlan_port || tunnel_ports.any(|number| number == port.number)
             }
         }
     }
@@ -120,26 +121,30 @@ impl Action for PublishPorts {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        did(&format!("published {} of", list(self.ports.iter().map(ToString::to_string))), outcome)
+        describe(&format!("published {} of", list(self.ports.iter().map(ToString::to_string))), outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
-        let stays = |old: &PublishedPort| self.ports.iter().all(|new| new.port != old.port);
         let mut service = change.service(self.network, self.service)?;
-        service.published.retain(stays);
+        service.published.retain(|old| self.ports.iter().all(|new| new.port != old.port));
         service.published.extend(self.ports.iter().cloned());
         service.published.sort_by_key(|published| published.port);
-        let most = if change.state.has_level(PORT_MAPPINGS) {
+
+        let limit = if change.state.has_level(PORT_MAPPINGS) {
             PortMapping::MAX_PORTS
         } else {
             PublishedPort::MAX_SINGLE_PORTS
         };
-        if service.published.len() > most {
+        if service.published.len() > limit {
             let message = format!("service {} would have {} ports", service.name, service.published.len());
-            return Err(Rejection::new(Reason::TooLarge, message, format!("use {most} at most")));
+            return Err(Rejection::new(Reason::TooLarge, message, format!("use {limit} at most")));
         }
-        self.ports.iter().try_for_each(|new| self.check(&change.state, new))?;
+
+        for new in &self.ports {
+            self.check_port(&change.state, new)?;
+        }
         self.check_room(&change.state, change.network(self.network)?)?;
+
         Ok(change.put_service(service))
     }
 }
@@ -147,54 +152,78 @@ impl Action for PublishPorts {
 impl PublishPorts {
     /// Checks that each selected host can get its address on the network.
     fn check_room(&self, state: &State, network: &Network) -> Result<(), Rejection> {
-        let hosts =
-            self.ports.iter().flat_map(|new| new.selected(state).take(PublishedPort::MAX_HOSTS)).map(|node| node.id);
-        let needed =
-            hosts.filter(|node| !state.host_links.contains_key(&(network.id, *node))).collect::<BTreeSet<_>>().len();
-        let free = |subnet: &Subnet| {
-            let (first, last) = handed_out(subnet);
-            let held =
-                state.leases_of_network(network.id).filter(|lease| !matches!(lease.state, LeaseState::Cooling { .. }));
-            let held = held.filter(|lease| {
-                subnet.cidr.contains(&lease.address) && (first..=last).contains(&number(lease.address))
-            });
-            last.saturating_add(1).saturating_sub(first).saturating_sub(held.count() as u128)
-        };
-        let Some(free) = network.subnets.iter().map(free).find(|free| *free < needed as u128) else { return Ok(()) };
-        let message = format!(
-            "a published port needs an address of network {} for each host: {needed} needed, {free} free",
-            network.name
-        );
-        Err(Rejection::new(Reason::NetworkFull, message, "select fewer hosts with --nodes, or use a larger network"))
+        let hosts = self.ports.iter().flat_map(|new| new.selected(state).take(PublishedPort::MAX_HOSTS));
+        let without_link: BTreeSet<NodeId> =
+            hosts.map(|node| node.id).filter(|node| !state.host_links.contains_key(&(network.id, *node))).collect();
+        let needed = without_link.len();
+
+        for subnet in &network.subnets {
+            let free = count_free_addresses(state, network.id, subnet);
+            if free < needed as u128 {
+                let message = format!(
+                    "a published port needs an address of network {} for each host: {needed} needed, {free} free",
+                    network.name
+                );
+                let hint = "select fewer hosts with --nodes, or use a larger network";
+                return Err(Rejection::new(Reason::NetworkFull, message, hint));
+            }
+        }
+        Ok(())
     }
 
-    fn check(&self, state: &State, new: &PublishedPort) -> Result<(), Rejection> {
+    /// Checks that a port is free in the cluster, or that the command may replace the port.
+    fn check_port(&self, state: &State, new: &PublishedPort) -> Result<(), Rejection> {
         let port = new.port;
         let refuse = |reason, why: &str, hint: &str| {
             Err(Rejection::new(reason, format!("port {port} cannot be published: {why}"), hint))
         };
+
         if self.ports.iter().filter(|other| other.port == port).count() > 1 {
             return refuse(Reason::InvalidPort, "the request has the port twice", "give each port once");
         }
         if state.needs_port(port) {
             return refuse(Reason::PortTaken, "pontoond needs the port between the hosts", "use another port");
         }
+
         let Some((holder, old)) = state.published().find(|(_, old)| old.port == port) else { return Ok(()) };
-        let may_replace = match new.declared {
-            true => old.declared && old.target == new.target && old.addresses != new.addresses,
-            false => old.declared || old.target == new.target && old != new,
-        };
-        if holder.id == self.service && may_replace {
+        if holder.id == self.service && may_replace(old, new) {
             return Ok(());
         }
+
         let name = state.full_name(holder);
         let remove = ShellCommand::new("pontoon publish rm").arg(&name).arg(port);
-        let hint = match old.declared {
-            true => format!("use another port, or change the label pontoon.publish of the backends of {name}"),
-            false => format!("use another port, or run {remove}"),
+        let hint = if old.declared {
+            format!("use another port, or change the label pontoon.publish of the backends of {name}")
+        } else {
+            format!("use another port, or run {remove}")
         };
         refuse(Reason::PortTaken, &format!("service {name} publishes {old} already"), &hint)
     }
+}
+
+/// Returns whether a new entry for a port may replace the old entry of the same service.
+fn may_replace(old: &PublishedPort, new: &PublishedPort) -> bool {
+    let has_same_target = old.target == new.target;
+    if new.declared {
+        // A label can change only the addresses, and only of a label's port.
+        old.declared && has_same_target && old.addresses != new.addresses
+    } else {
+        // A user can replace a label's port, and can change the hosts and the addresses of a user's port.
+        old.declared || (has_same_target && old != new)
+    }
+}
+
+/// Returns the number of free addresses in a subnet's allocation range. A cooling address counts as free.
+fn count_free_addresses(state: &State, network: NetworkId, subnet: &Subnet) -> u128 {
+    let (first, last) = handed_out(subnet);
+    let size = last.saturating_add(1).saturating_sub(first);
+
+    let taken = state
+        .leases_of_network(network)
+        .filter(|lease| !matches!(lease.state, LeaseState::Cooling { .. }))
+        .filter(|lease| subnet.cidr.contains(&lease.address) && (first..=last).contains(&number(lease.address)))
+        .count();
+    size.saturating_sub(taken as u128)
 }
 
 /// Arguments of [`crate::command::Command::UnpublishPorts`].
@@ -218,15 +247,15 @@ impl Action for UnpublishPorts {
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
-        did(&format!("unpublished {} of", list(self.ports.iter().map(ToString::to_string))), outcome)
+        describe(&format!("unpublished {} of", list(self.ports.iter().map(ToString::to_string))), outcome)
     }
 
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         let mut service = change.service(self.network, self.service)?;
         for port in &self.ports {
-            match service.published.iter().find(|old| old.port == *port).map(|old| old.declared) {
-                Some(declared) if declared == self.declared => {}
-                Some(true) => {
+            match service.published.iter().find(|old| old.port == *port) {
+                Some(old) if old.declared == self.declared => {}
+                Some(old) if old.declared => {
                     let message = format!("the label pontoon.publish declares port {port} of service {}", service.name);
                     let inspect = ShellCommand::new("pontoon service inspect").arg(change.state.full_name(&service));
                     let hint = format!("change the label of the containers that {inspect} lists");
@@ -238,6 +267,7 @@ impl Action for UnpublishPorts {
                 }
             }
         }
+
         service.published.retain(|old| !self.ports.contains(&old.port));
         Ok(change.put_service(service))
     }
