@@ -75,12 +75,14 @@ impl Cli {
     }
 
     fn read_with_habits(mut words: Vec<OsString>) -> Result<Self, clap::Error> {
+        // clap reports only the first error, and a command line can have several habits.
         let cli = loop {
             match Self::help().try_get_matches_from(&words) {
                 Ok(matches) => break Self::from_arg_matches(&matches)?,
                 Err(error) => words = habits::translated(&words, &error).ok_or(error)?,
             }
         };
+
         cli.check().map(|()| cli)
     }
 
@@ -90,6 +92,7 @@ impl Cli {
         let set_twice = |labels: &[Pair]| {
             twice(labels.iter().map(|pair| &pair.key)).map(|key| format!("--label sets {key:?} twice"))
         };
+
         let wrong = match &self.command {
             Command::Network(NetworkCommand::Create(create)) => set_twice(&create.labels),
             Command::Attach(attach) => set_twice(&attach.labels),
@@ -107,7 +110,11 @@ impl Cli {
             Command::Join(JoinArgs { token: JoinWith::Wrong(error), .. }) => Some(error.to_string()),
             command => twice(filter::keys(command).iter()).map(|key| format!("the list is filtered by {key} twice")),
         };
-        wrong.map_or(Ok(()), |message| Err(Self::command().error(ErrorKind::ValueValidation, message)))
+
+        match wrong {
+            Some(message) => Err(Self::command().error(ErrorKind::ValueValidation, message)),
+            None => Ok(()),
+        }
     }
 }
 

@@ -39,11 +39,12 @@ pub(crate) fn command() -> Command {
 
 /// Returns the script that asks `pontoon` for the completions of a shell.
 pub(crate) fn script(shell: Shell) -> String {
-    let (name, mut script) = (shell.to_string(), Vec::new());
-    if let Some(completer) = Shells::builtins().completer(&name) {
+    let mut script = Vec::new();
+    if let Some(completer) = Shells::builtins().completer(&shell.to_string()) {
         // A write into memory cannot fail.
         let _ = completer.write_registration(VARIABLE, "pontoon", "pontoon", "pontoon", &mut script);
     }
+
     if shell == Shell::Zsh {
         // zsh loads the file at the first completion, and expects the completions at once.
         script.extend(b"[[ $funcstack[1] != _pontoon ]] || _clap_dynamic_completer_pontoon\n");
@@ -55,10 +56,12 @@ fn with_names(command: Command) -> Command {
     // A host joins with the secret of a token, which no list contains.
     let joins = command.get_name() == "join";
     let has_events = command.get_name() == "events";
+
     let command = command.mut_args(|argument| {
         // A hidden option is completed only if no name and no subcommand fits.
         let is_option = !argument.is_positional();
         let argument = argument.hide(is_option);
+
         let value = argument.get_value_names().and_then(|names| names.first()).map(|name| name.to_string());
         match value.as_deref() {
             Some("NETWORK") => argument.add(ArgValueCandidates::new(|| from_daemon(networks))),
@@ -75,6 +78,7 @@ fn with_names(command: Command) -> Command {
             _ => argument,
         }
     });
+
     // Of `ls` and `list`, only `ls` is offered.
     let hidden_alias = match command.get_name() {
         "ls" => Some("list"),
@@ -102,17 +106,18 @@ fn from_daemon(list: impl AsyncFnOnce(&Session) -> Names) -> Vec<CompletionCandi
 
 /// Returns the filters of `pontoon events`, as `KEY=VALUE`.
 fn event_filters() -> Vec<CompletionCandidate> {
-    let of_key = |(key, values): &(&str, &[&str])| {
-        let values = match *key {
+    let mut filters = Vec::new();
+    for &(key, fixed_values) in EventsArgs::FILTERS {
+        let values = match key {
             "node" => from_daemon(nodes),
             "network" => from_daemon(networks),
             "container" => from_daemon(containers),
             "service" => from_daemon(services),
-            _ => values.iter().map(CompletionCandidate::new).collect(),
+            _ => fixed_values.iter().map(CompletionCandidate::new).collect(),
         };
-        values.into_iter().map(|value| value.add_prefix(format!("{key}="))).collect::<Vec<_>>()
-    };
-    EventsArgs::FILTERS.iter().flat_map(of_key).collect()
+        filters.extend(values.into_iter().map(|value| value.add_prefix(format!("{key}="))));
+    }
+    filters
 }
 
 /// Returns the global options that the user has typed so far.

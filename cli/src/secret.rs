@@ -20,13 +20,10 @@ const PASTE_PAUSE: Duration = Duration::from_millis(300);
 ///
 /// The reason why the input is not a secret.
 pub(crate) fn read<T: FromStr<Err: Display>>() -> Result<T, String> {
+    // A read of the standard input has no timeout, so another thread reads.
     let (sender, parts) = mpsc::channel();
-    thread::spawn(move || {
-        let (mut input, mut part) = (io::stdin().take(MAX_BYTES), [0; 4096]);
-        while let Ok(length @ 1..) = input.read(&mut part)
-            && sender.send(part[..length].to_vec()).is_ok()
-        {}
-    });
+    thread::spawn(move || forward_stdin(&sender));
+
     let pause = if io::stdin().is_terminal() { PASTE_PAUSE } else { Duration::MAX };
     let mut bytes = parts.recv().unwrap_or_default();
     loop {
@@ -35,6 +32,21 @@ pub(crate) fn read<T: FromStr<Err: Display>>() -> Result<T, String> {
             Ok(secret) => return Ok(secret),
             Err(error) => error.to_string(),
         };
-        bytes.extend(parts.recv_timeout(pause).map_err(|_| error)?);
+        match parts.recv_timeout(pause) {
+            Ok(part) => bytes.extend(part),
+            Err(_) => return Err(error),
+        }
+    }
+}
+
+/// Sends the standard input in parts, until the input ends or the receiver is gone.
+fn forward_stdin(sender: &mpsc::Sender<Vec<u8>>) {
+    let mut input = io::stdin().take(MAX_BYTES);
+    let mut buffer = [0; 4096];
+
+    while let Ok(length @ 1..) = input.read(&mut buffer) {
+        if sender.send(buffer[..length].to_vec()).is_err() {
+            return;
+        }
     }
 }

@@ -50,12 +50,35 @@ const NEXT_NODE_DELAY: Duration = Duration::from_millis(250);
 /// Delay before a spinner appears.
 const SPINNER_DELAY: Duration = Duration::from_secs(1);
 
-/// Major and minor number of a release.
-type Release = [u32; 2];
+/// A release of Pontoon.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Release {
+    major: u32,
+    minor: u32,
+}
+
 /// Release 0.2.
-pub(crate) const V0_2: Release = [0, 2];
+pub(crate) const V0_2: Release = Release { major: 0, minor: 2 };
 /// Release 0.3.
-pub(crate) const V0_3: Release = [0, 3];
+pub(crate) const V0_3: Release = Release { major: 0, minor: 3 };
+
+impl Release {
+    /// Returns the requirement for an option that this release has added.
+    pub(crate) fn added(self, option: &'static str, is_given: bool) -> Requirement {
+        Requirement { option, is_given, release: self }
+    }
+}
+
+/// An option that only newer daemons know.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Requirement {
+    /// Name of the option in the error message.
+    option: &'static str,
+    /// True if the user has given the option.
+    is_given: bool,
+    /// First release with the option.
+    release: Release,
+}
 
 /// Kind of a request: the default timeout, and the possible effect of a request without an answer.
 #[derive(Debug, Clone, Copy)]
@@ -94,6 +117,7 @@ impl Session {
     pub(crate) async fn open(global: &Global) -> Result<Self, Failure> {
         let host = Host::of(global)?;
         let limit = global.timeout.unwrap_or(SHORT_TIMEOUT);
+
         let connecting = async {
             match &host {
                 Host::Socket(path) => connect(path).await,
@@ -104,6 +128,7 @@ impl Session {
         let channel = connected
             .map_err(|_| Failure::timeout(&host, limit, Effect::Read))?
             .map_err(|error| Failure::unreachable(&host, &error))?;
+
         let context_option = global.context.as_ref().map(|name| format!("--context={name}"));
         let daemon_option = global.host.as_ref().map(|host| format!("--host={host}")).or(context_option);
         Ok(Self { host, limit: global.timeout, channel, daemon_option })
@@ -127,6 +152,7 @@ impl Session {
             Ok(answer) => return Ok(answer.into_inner()),
             Err(status) => status,
         };
+
         // A remote daemon gives this answer also to an unknown admin, who cannot read the version.
         if status.code() == Code::Unimplemented
             && let Some(version) = self.version().await
@@ -137,21 +163,24 @@ impl Session {
         Err(Failure::from_status(&status, &self.host, kind.effect))
     }
 
-    /// Checks that the daemon knows the options of a request, because an old daemon ignores unknown fields. Each option
-    /// has three parts: whether the user has given it, its name, and its first release.
+    /// Checks that the daemon knows the given options of a request, because an old daemon ignores unknown fields.
     ///
     /// # Errors
     ///
     /// When the daemon is too old for an option.
-    pub(crate) async fn require(&self, options: &[(bool, &str, Release)]) -> Result<(), Failure> {
-        let given = options.iter().filter(|(is_given, ..)| *is_given);
-        let Some((_, option, [major, minor])) = given.max_by_key(|(.., release)| release) else { return Ok(()) };
+    pub(crate) async fn require(&self, options: &[Requirement]) -> Result<(), Failure> {
+        let given = options.iter().filter(|requirement| requirement.is_given);
+        let Some(newest) = given.max_by_key(|requirement| requirement.release) else { return Ok(()) };
+        let option = newest.option;
+        let Release { major, minor } = newest.release;
+
         let answer = match self.call(Kind::READ, "reading the version", self.cluster().status(StatusRequest {})).await {
             Err(failure) if failure.reason == "UNIMPLEMENTED" => return Ok(()),
             answer => answer?,
         };
+
         let numbers: Vec<u32> = answer.version.split('.').map_while(|number| number.parse().ok()).collect();
-        if numbers.is_empty() || numbers.as_slice() >= &[*major, *minor] {
+        if numbers.is_empty() || numbers.as_slice() >= &[major, minor] {
             return Ok(());
         }
         Err(Failure::ignored(format!("{option} needs pontoond {major}.{minor}, and {} runs", answer.version)))
@@ -237,6 +266,7 @@ impl Session {
         WhyServiceClient::new(self.channel.clone())
     }
 
+    /// Returns a client for the connections between containers.
     pub(crate) fn connections(&self) -> ConnectionServiceClient<Channel> {
         ConnectionServiceClient::new(self.channel.clone())
     }
@@ -259,6 +289,7 @@ async fn connect_remote(file: &ContextFile) -> Result<Channel, tonic::transport:
         .identity(Identity::from_pem(file.certificate_pem(), file.key_pem()))
         .domain_name(format!("{}.pontoon.internal", file.cluster))
         .assume_http2(true);
+
     // The attempts overlap, so that an unresponsive node does not use up the timeout.
     let tried = file.addresses.iter().zip(0_u32..).map(|(address, place)| {
         let tls = tls.clone();
@@ -284,6 +315,7 @@ pub(crate) async fn with_spinner<T>(waiting: &str, request: impl Future<Output =
         answer = &mut request => return answer,
         () = sleep(SPINNER_DELAY) => {}
     }
+
     spinner.show(waiting);
     request.await
 }

@@ -215,7 +215,10 @@ impl FromStr for Setting {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (key, typed) = text.split_once('=').ok_or("the = is missing")?;
-        let (key, value, is_off) = (keyword(key).replace('_', "-"), keyword(typed), switch(typed) == Ok(false));
+        let key = keyword(key).replace('_', "-");
+        let value = keyword(typed);
+        let is_off = switch(typed) == Ok(false);
+
         match (key.as_str(), value.as_str()) {
             ("voters", "auto") => Ok(Self::Voters(0)),
             ("voters", "1" | "3" | "5") => Ok(Self::Voters(value.parse().map_err(|_| "not a number")?)),
@@ -246,8 +249,10 @@ impl FromStr for Setting {
 /// Parses a number of days, or a duration of whole days.
 fn days(text: &str) -> Option<u32> {
     const DAY: u64 = 86_400;
-    let seconds = trimmed(text).parse::<u32>().map(|days| u64::from(days) * DAY).ok();
-    let seconds = seconds.or_else(|| Some(duration(text).ok()?.as_secs()))?;
+    let seconds = match trimmed(text).parse::<u32>() {
+        Ok(days) => u64::from(days) * DAY,
+        Err(_) => duration(text).ok()?.as_secs(),
+    };
     u32::try_from(seconds / DAY).ok().filter(|days| *days > 0 && seconds.is_multiple_of(DAY))
 }
 

@@ -18,20 +18,20 @@ impl Host {
     ///
     /// When the context does not exist, or the environment has an invalid address.
     pub(crate) fn of(global: &Global) -> Result<Self, Failure> {
-        let environment =
-            |name: &str| env::var(name).ok().map(|value| trimmed(&value).to_owned()).filter(|value| !value.is_empty());
-        let host = match (&global.host, &global.context) {
-            (None, None) => environment("PONTOON_HOST").map(|text| text.parse()).transpose(),
-            (host, _) => Ok(host.clone()),
-        };
-        let host = host.map_err(|error| {
-            Failure::local("LOCAL", format!("invalid PONTOON_HOST: {error}"), "correct the variable, or use --host")
-        })?;
-        if let Some(host) = host {
-            return Ok(host);
+        if let Some(host) = &global.host {
+            return Ok(host.clone());
         }
-        let name = match global.context.clone().or_else(|| environment("PONTOON_CONTEXT")) {
-            Some(name) => Some(name).filter(|name| name != LOCAL_CONTEXT),
+        if global.context.is_none()
+            && let Some(text) = variable("PONTOON_HOST")
+        {
+            return text.parse().map_err(|error| {
+                Failure::local("LOCAL", format!("invalid PONTOON_HOST: {error}"), "correct the variable, or use --host")
+            });
+        }
+
+        let name = match global.context.clone().or_else(|| variable("PONTOON_CONTEXT")) {
+            Some(name) if name == LOCAL_CONTEXT => None,
+            Some(name) => Some(name),
             None => context::current()?,
         };
         match name {
@@ -39,4 +39,11 @@ impl Host {
             None => Ok(Self::Socket(PathBuf::from(DEFAULT))),
         }
     }
+}
+
+/// Returns the trimmed value of an environment variable. A blank variable counts as unset.
+fn variable(name: &str) -> Option<String> {
+    let value = env::var(name).ok()?;
+    let value = trimmed(&value);
+    (!value.is_empty()).then(|| value.to_owned())
 }

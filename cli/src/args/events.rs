@@ -32,6 +32,7 @@ pub(crate) struct EventsArgs {
     pub(crate) local: bool,
 }
 
+/// Values of the filter `event=`.
 const ACTIONS: [&str; 27] = [
     "start",
     "stop",
@@ -99,8 +100,10 @@ fn time(text: &str, now: Timestamp) -> Result<u64, &'static str> {
         // `08:00:00` is a duration for the parser, but a time of day for people.
         (_, Ok(age)) if !text.contains(':') => now.checked_sub(age).ok(),
         _ if text == "0s" => Some(now),
+        // A time without an offset is in UTC, and a date alone means midnight.
         _ => ["", "Z", "T00:00Z"].iter().find_map(|rest| format!("{text}{rest}").parse().ok()),
     };
+
     let parsed = parsed.ok_or("use an age such as 10m, or a time such as 2027-01-31T08:00Z")?;
     Ok(parsed.as_millisecond().max(1).unsigned_abs())
 }

@@ -42,6 +42,7 @@ pub(super) fn parser(keys: Keys) -> impl Fn(&str) -> Result<Pair, String> + Clon
             let known: Vec<&str> = keys.iter().map(|(key, _)| *key).collect();
             return Err(format!("unknown key: use {}", known.join(", ")));
         };
+
         let value = if values.is_empty() { filter.value } else { keyword(&filter.value) };
         if values.is_empty() || values.contains(&value.as_str()) {
             return Ok(Pair { key: (*key).to_owned(), value });
@@ -73,13 +74,20 @@ pub(super) fn keys(command: &Command) -> Vec<String> {
 /// Docker, a part of a name is enough.
 pub(crate) fn accepts(filters: &[Pair], labels: &BTreeMap<String, String>, fields: &[(&str, &str)]) -> bool {
     filters.iter().all(|Pair { key, value: wanted }| {
-        if key != LABEL {
-            let mut values = fields.iter().filter(|(name, _)| name == key).map(|(_, value)| *value);
-            return values.any(|value| if key == "name" { value.contains(wanted) } else { value == wanted });
+        if key == LABEL {
+            return has_label(labels, wanted);
         }
-        let (wanted, value) = wanted.split_once('=').map_or((wanted.as_str(), None), |(key, value)| (key, Some(value)));
-        labels.get(wanted).is_some_and(|found| value.is_none_or(|value| value == found))
+        let mut values = fields.iter().filter(|(name, _)| name == key).map(|(_, value)| *value);
+        values.any(|value| if key == "name" { value.contains(wanted) } else { value == wanted })
     })
+}
+
+/// Returns whether the labels match `KEY` or `KEY=VALUE`.
+fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
+    match wanted.split_once('=') {
+        Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
+        None => labels.contains_key(wanted),
+    }
 }
 
 #[cfg(test)]

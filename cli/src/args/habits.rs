@@ -10,14 +10,21 @@ use pontoon_proto::value::switch;
 const SWITCHES: [&str; 8] =
     ["--encrypted", "--ipv4", "--ipv6", "--internal", "--voter-only", "--behind-nat", "--sticky", "--multicast"];
 
+/// Start of each join token, in upper case.
+const TOKEN_PREFIX: &str = "PTN1-";
+
 /// Joins words that belong together: an option and its switch, and the lines of a wrapped token.
 pub(super) fn joined(words: &[OsString]) -> Vec<OsString> {
-    // A digit is more often a name.
-    let is_switch = |word: &OsString| word.len() > 1 && switch(&word.to_string_lossy()).is_ok();
-    let (mut joined, mut rest) = (Vec::new(), words);
-    while let Some(word) = rest.first().filter(|word| *word != "--") {
+    let mut joined = Vec::new();
+    let mut rest = words;
+
+    // All words from `--` on stay as they are.
+    while let Some(word) = rest.first()
+        && word != "--"
+    {
+        let is_option = SWITCHES.iter().any(|option| word == option);
         let (count, separator) = match rest.get(1) {
-            Some(next) if SWITCHES.iter().any(|option| word == option) && is_switch(next) => (2, "="),
+            Some(next) if is_option && is_switch(next) => (2, "="),
             _ => (words_of_token(rest).unwrap_or(1), "\n"),
         };
         joined.push(rest[..count].join(OsStr::new(separator)));
@@ -26,36 +33,56 @@ pub(super) fn joined(words: &[OsString]) -> Vec<OsString> {
     [&joined, rest].concat()
 }
 
+/// Returns whether a word means on or off. A digit does not count, because a digit is more often a name.
+fn is_switch(word: &OsStr) -> bool {
+    word.len() > 1 && switch(&word.to_string_lossy()).is_ok()
+}
+
 /// Returns the number of words of the token that begins in the first word.
 fn words_of_token(words: &[OsString]) -> Option<usize> {
-    let is_token =
-        |count: &usize| words[..*count].join(OsStr::new("\n")).to_string_lossy().parse::<JoinToken>().is_ok();
-    words[0].to_string_lossy().to_uppercase().contains("PTN1-").then(|| (1..=words.len()).find(is_token))?
+    if !words[0].to_string_lossy().to_uppercase().contains(TOKEN_PREFIX) {
+        return None;
+    }
+
+    (1..=words.len()).find(|&count| {
+        let text = words[..count].join(OsStr::new("\n"));
+        text.to_string_lossy().parse::<JoinToken>().is_ok()
+    })
 }
 
 /// Returns the command line in the form of this program, if a habit has caused the error.
 pub(super) fn translated(words: &[OsString], error: &clap::Error) -> Option<Vec<OsString>> {
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
-    let place = |wanted: &str| words.iter().position(|word| word == wanted);
+    let position_of = |wanted: &str| words.iter().position(|word| word == wanted);
     let mut new = words.to_vec();
+
     match (error.kind(), context(ContextKind::InvalidArg).as_str()) {
+        // `help network` becomes `network --help`.
         (ErrorKind::InvalidSubcommand, _) if context(ContextKind::InvalidSubcommand) == "help" => {
-            new.remove(place("help")?);
+            new.remove(position_of("help")?);
             new.push("--help".into());
         }
-        (ErrorKind::UnknownArgument, "--json") => new[place("--json")?] = "--output=json".into(),
+        (ErrorKind::UnknownArgument, "--json") => new[position_of("--json")?] = "--output=json".into(),
+        // `join ADDRESS --token TOKEN` becomes `join TOKEN ADDRESS`.
         (ErrorKind::UnknownArgument, "--token") => {
             let at = words.iter().position(|word| word.as_encoded_bytes().starts_with(b"--token"))?;
             let token = match new.remove(at).to_str()?.strip_prefix("--token=") {
                 Some(token) => token.into(),
-                None => (at < new.len()).then(|| new.remove(at))?,
+                None if at < new.len() => new.remove(at),
+                None => return None,
             };
-            new.insert(place("join").filter(|join| *join < at)? + 1, token);
+            let join = position_of("join").filter(|join| *join < at)?;
+            new.insert(join + 1, token);
         }
+        // `--flag=true` becomes `--flag`, and `--flag=false` is left out.
         (ErrorKind::TooManyValues, flag) => {
             let value = context(ContextKind::InvalidValue);
-            let at = place(&format!("{flag}={value}"))?;
-            new.splice(at..=at, switch(&value).ok()?.then(|| flag.into()));
+            let at = position_of(&format!("{flag}={value}"))?;
+            if switch(&value).ok()? {
+                new[at] = flag.into();
+            } else {
+                new.remove(at);
+            }
         }
         _ => return None,
     }

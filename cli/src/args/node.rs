@@ -113,7 +113,8 @@ pub(crate) enum LabelChange {
 impl LabelChange {
     /// Returns the labels to set, and the keys to remove.
     pub(crate) fn split(changes: &[Self]) -> (BTreeMap<String, String>, Vec<String>) {
-        let (mut set, mut remove) = (BTreeMap::new(), Vec::new());
+        let mut set = BTreeMap::new();
+        let mut remove = Vec::new();
         for change in changes.iter().cloned() {
             match change {
                 Self::Set(Pair { key, value }) => set.extend([(key, value)]),

@@ -11,28 +11,34 @@ use pontoon_proto::value::{keyword, trimmed};
 
 /// Parser that gets its text after a function has cleaned the text.
 #[derive(Debug, Clone)]
-struct Cleaned<P>(P, fn(&str) -> String);
+struct Cleaned<P> {
+    /// Parser of the cleaned text.
+    parser: P,
+    /// Function that cleans the text.
+    clean: fn(&str) -> String,
+}
 
 impl<P: TypedValueParser> TypedValueParser for Cleaned<P> {
     type Value = P::Value;
 
     fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<P::Value, clap::Error> {
-        self.0.parse_ref(command, arg, OsStr::new(&self.1(&value.to_string_lossy())))
+        let text = (self.clean)(&value.to_string_lossy());
+        self.parser.parse_ref(command, arg, OsStr::new(&text))
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        self.0.possible_values()
+        self.parser.possible_values()
     }
 }
 
 /// Returns a parser for the keywords of an enumeration, in any case.
 pub(super) fn one_of<E: ValueEnum + Clone + Send + Sync + 'static>() -> impl TypedValueParser<Value = E> {
-    Cleaned(EnumValueParser::new(), keyword)
+    Cleaned { parser: EnumValueParser::new(), clean: keyword }
 }
 
 /// Returns a parser for a number in a range.
 pub(super) fn number(range: impl RangeBounds<i64>) -> impl TypedValueParser<Value = u32> {
-    Cleaned(clap::value_parser!(u32).range(range), |text| trimmed(text).to_owned())
+    Cleaned { parser: clap::value_parser!(u32).range(range), clean: |text| trimmed(text).to_owned() }
 }
 
 /// Parses an MTU. Returns 0 for `auto`, as the API expects.

@@ -28,25 +28,32 @@ async fn create(args: &CreateAddressArgs, session: &Session, output: &Output) ->
         addresses: args.addresses.clone(),
     };
     let waiting = format!("creating address {}", args.name);
-    print(&session.call(Kind::WORK, &waiting, session.addresses().create_address(request)).await?, output)
+
+    let answer = session.call(Kind::WORK, &waiting, session.addresses().create_address(request)).await?;
+    print(&answer, output)
 }
 
 async fn list(args: &ListArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let request =
         ListAddressesRequest { network: args.network.clone().unwrap_or_default(), read: Some(args.read.into()) };
     let answer = session.call(Kind::READ, "listing addresses", session.addresses().list_addresses(request)).await?;
+
     output.freshness(answer.freshness.as_ref());
     output.warnings(&answer.warnings);
-    output.message(&answer, || match args.quiet {
-        true => render::address::names(&answer.addresses).iter().map(|name| line(name)).collect(),
-        false => render::address::list(&answer.addresses),
+    output.message(&answer, || {
+        if args.quiet {
+            render::address::names(&answer.addresses).iter().map(|name| line(name)).collect()
+        } else {
+            render::address::list(&answer.addresses)
+        }
     })
 }
 
 async fn remove(address: &str, force: bool, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = RemoveAddressRequest { address: address.to_owned(), force };
     let waiting = format!("removing address {address}");
-    print(&session.call(Kind::WORK, &waiting, session.addresses().remove_address(request)).await?, output)
+    let answer = session.call(Kind::WORK, &waiting, session.addresses().remove_address(request)).await?;
+    print(&answer, output)
 }
 
 /// Prints an answer and its warnings.

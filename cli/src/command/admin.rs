@@ -8,7 +8,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::ShortName;
 use pontoon_proto::v1::admin_service_client::AdminServiceClient;
 use pontoon_proto::v1::{
-    CreateAdminRequest, CreateAdminResponse, ListAdminsRequest, ListAuditRequest, ReadOptions, RemoveAdminRequest, Role,
+    CreateAdminRequest, ListAdminsRequest, ListAuditRequest, ReadOptions, RemoveAdminRequest, Role,
 };
 use tonic::transport::Channel;
 
@@ -27,6 +27,7 @@ impl Session {
     }
 }
 
+/// `pontoon admin`.
 pub(super) async fn run(command: &AdminCommand, session: &Session, output: &Output) -> Result<(), Failure> {
     let AdminCommand::Cert(command) = command;
     match command {
@@ -44,42 +45,42 @@ pub(super) async fn run(command: &AdminCommand, session: &Session, output: &Outp
     }
 }
 
+/// Creates an admin, and writes the admin's context file to `out`.
 async fn create(request: CreateAdminRequest, out: &Path, session: &Session, output: &Output) -> Result<(), Failure> {
     let to_stdout = out == Path::new("-");
     if !to_stdout && out.exists() {
         let message = format!("the file {} already exists", out.display());
-        return Err(Failure::local(
-            "FILE_EXISTS",
-            message,
-            "use another file with --out, or - for the standard output",
-        ));
+        let hint = "use another file with --out, or - for the standard output";
+        return Err(Failure::local("FILE_EXISTS", message, hint));
     }
+
     let name = request.name.clone();
     let waiting = format!("creating a certificate for {name}");
     let mut answer = session.call(Kind::WRITE, &waiting, session.admins().create_admin(request)).await?;
     if to_stdout {
         return output.message(&answer, || answer.context.clone());
     }
+
     if let Err(failure) = context::write(out, answer.context.as_bytes()) {
         // Remove the admin: without the context file, nobody has the admin's private key.
-        let request = RemoveAdminRequest { admin: answer.admin.unwrap_or_default().id.to_string() };
-        let removed =
-            session.call(Kind::WRITE, "removing the admin again", session.admins().remove_admin(request)).await;
-        let remove = ShellCommand::new("pontoon admin cert rm").arg(name);
-        return Err(match removed {
-            Ok(_) => failure,
-            Err(error) => Failure {
-                hint: format!(
-                    "the new admin could not be removed again ({}): {remove} removes the admin",
-                    error.message
-                ),
-                ..failure
-            },
-        });
+        let id = answer.admin.unwrap_or_default().id;
+        return Err(undo_create(id, &name, failure, session).await);
     }
+
+    // `-o json` prints the whole answer, and the context has the private key.
     answer.context.clear();
-    let CreateAdminResponse { admin, .. } = &answer;
-    output.message(&answer, || render::admin::made(admin.as_ref(), out, Timestamp::now()))
+    output.message(&answer, || render::admin::created(answer.admin.as_ref(), out, Timestamp::now()))
+}
+
+/// Removes a new admin after a failure, and returns the failure. If the admin remains, the hint tells the user so.
+async fn undo_create(id: u64, name: &str, failure: Failure, session: &Session) -> Failure {
+    let request = RemoveAdminRequest { admin: id.to_string() };
+    let removed = session.call(Kind::WRITE, "removing the admin again", session.admins().remove_admin(request)).await;
+    let Err(error) = removed else { return failure };
+
+    let remove = ShellCommand::new("pontoon admin cert rm").arg(name);
+    let hint = format!("the new admin could not be removed again ({}): {remove} removes the admin", error.message);
+    Failure { hint, ..failure }
 }
 
 async fn list(
@@ -91,11 +92,14 @@ async fn list(
 ) -> Result<(), Failure> {
     let request = ListAdminsRequest { read: Some(read) };
     let mut answer = session.call(Kind::READ, "listing admins", session.admins().list_admins(request)).await?;
+
     let now = Timestamp::now();
     answer.admins.retain(|admin| {
-        let (role, state) = (admin.role().short_name(), render::admin::state_name(admin.until_ms, now));
+        let role = admin.role().short_name();
+        let state = render::admin::state_name(admin.until_ms, now);
         accepts(filters, &BTreeMap::new(), &[("name", &admin.name), ("role", &role), ("state", state)])
     });
+
     output.freshness(answer.freshness.as_ref());
     output.message(&answer, || {
         if quiet {
@@ -110,6 +114,7 @@ async fn remove(name: &str, session: &Session, output: &Output) -> Result<(), Fa
     let request = RemoveAdminRequest { admin: name.to_owned() };
     let waiting = format!("revoking the access of {name}");
     let answer = session.call(Kind::WRITE, &waiting, session.admins().remove_admin(request)).await?;
+
     output.message(&answer, || line(answer.admin.as_ref().map_or(name, |admin| &admin.name)))
 }
 
@@ -117,6 +122,7 @@ async fn remove(name: &str, session: &Session, output: &Output) -> Result<(), Fa
 pub(super) async fn audit(args: &AuditArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListAuditRequest { limit: args.limit, read: Some(args.read.into()) };
     let answer = session.call(Kind::READ, "reading the audit log", session.admins().list_audit(request)).await?;
+
     output.freshness(answer.freshness.as_ref());
     output.message(&answer, || render::admin::audit(&answer.audit))
 }
@@ -130,8 +136,8 @@ pub(crate) fn context(command: &ContextCommand, output: &Output) -> Result<(), F
     match command {
         ContextCommand::Add { name, file } => {
             let context = Context::add(name, file)?;
-            let used = context::current()?.as_deref() == Some(name);
-            output.bytes(render::admin::added(&context, used).as_bytes())
+            let is_current = context::current()?.as_deref() == Some(name);
+            output.bytes(render::admin::added(&context, is_current).as_bytes())
         }
         ContextCommand::Ls => {
             let contexts = context::list()?;

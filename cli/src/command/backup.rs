@@ -22,9 +22,12 @@ pub(super) async fn backup(args: &BackupArgs, session: &Session, output: &Output
         let hint = "name a file, or redirect the output: pontoon backup cluster.backup";
         return Err(Failure::local("FILE", "cannot write a backup to a terminal: a backup is not text", hint));
     }
+
     let request = BackupRequest { stale: args.stale };
     let mut parts = session.call(Kind::READ, "reading the state", session.cluster().backup(request)).await?;
-    let (mut content, mut freshness) = (Vec::new(), Freshness::default());
+
+    let mut content = Vec::new();
+    let mut freshness = Freshness::default();
     let reading = async {
         while let Some(part) = session.next(&mut parts).await? {
             if let Some(first) = part.freshness {
@@ -35,6 +38,7 @@ pub(super) async fn backup(args: &BackupArgs, session: &Session, output: &Output
         Ok(())
     };
     with_spinner("reading the state", reading).await?;
+
     output.freshness(Some(&freshness));
     if args.file == Path::new("-") {
         return io::stdout().write_all(&content).map_err(|error| unusable("write to", &args.file, &error));

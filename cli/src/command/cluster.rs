@@ -2,7 +2,7 @@
 
 use pontoon_proto::v1::{
     ConfigurePoolsRequest, ConfigureRequest, ConfigureResponse, InitRequest, JoinRequest, LeaveRequest,
-    ListNodesRequest, LockRequest, Pool, ResetRequest, RotateAuthorityRequest, StatusRequest, UnlockRequest,
+    ListNodesRequest, LockRequest, ResetRequest, RotateAuthorityRequest, StatusRequest, UnlockRequest,
 };
 use pontoon_proto::{JoinToken, UnlockKey};
 use serde::Serialize;
@@ -15,17 +15,24 @@ use crate::session::{Kind, Session, V0_2, V0_3};
 use crate::{render, secret};
 
 pub(super) async fn init(args: &InitArgs, session: &Session, output: &Output) -> Result<(), Failure> {
-    let sized = |pool: Pool| Pool { prefix: if pool.prefix == 0 { args.pool_prefix } else { pool.prefix }, ..pool };
-    let pools = args.pools.iter().cloned().map(sized).collect();
+    let mut pools = args.pools.clone();
+    for pool in &mut pools {
+        // The prefix length 0 selects the default.
+        if pool.prefix == 0 {
+            pool.prefix = args.pool_prefix;
+        }
+    }
+
     let request = InitRequest { pools, seeds: args.seeds.clone(), ..first_node(&args.first, session).await? };
     let answer = session.call(Kind::WORK, "creating the cluster", session.cluster().init(request)).await?;
+
     output.warnings(&answer.warnings);
     output.message(&answer, || render::cluster::init(&answer, args.first.token_uses.unwrap_or(1)))
 }
 
 /// Returns the request for the first node of a cluster.
 pub(super) async fn first_node(args: &FirstNodeArgs, session: &Session) -> Result<InitRequest, Failure> {
-    session.require(&[(args.advertise.is_none(), "a new cluster without --advertise", V0_3)]).await?;
+    session.require(&[V0_3.added("a new cluster without --advertise", args.advertise.is_none())]).await?;
     Ok(InitRequest {
         advertise: args.advertise.clone().unwrap_or_default(),
         data_addr: args.data_addr.clone().unwrap_or_default(),
@@ -43,7 +50,8 @@ pub(super) async fn join(args: &JoinArgs, session: &Session, output: &Output) ->
         JoinWith::Stdin => read_token()?,
         JoinWith::Wrong(error) => return Err(Failure::local("MALFORMED_TOKEN", error.to_string(), "")),
     };
-    session.require(&[(args.behind_nat, "--behind-nat", V0_2)]).await?;
+    session.require(&[V0_2.added("--behind-nat", args.behind_nat)]).await?;
+
     let request = JoinRequest {
         peers: args.peers.clone(),
         advertise: args.advertise.clone().unwrap_or_default(),
@@ -54,10 +62,12 @@ pub(super) async fn join(args: &JoinArgs, session: &Session, output: &Output) ->
         token: token.to_string(),
         replaces: args.replace.clone().unwrap_or_default(),
     };
+
     let named: Vec<String> = token.addresses.iter().map(ToString::to_string).collect();
     let addresses: Vec<&str> = args.peers.iter().chain(&named).map(String::as_str).collect();
     let waiting = format!("joining the cluster of {}", addresses.join(", "));
     let answer = session.call(Kind::WORK, &waiting, session.cluster().join(request)).await?;
+
     output.warnings(&answer.warnings);
     output.message(&answer, || render::cluster::join(&answer))
 }
@@ -75,9 +85,11 @@ fn read_token() -> Result<JoinToken, Failure> {
 ///
 /// When the daemon refuses, or does not return after its restart.
 pub(crate) async fn reset(args: &ResetArgs, global: &Global, output: &Output) -> Result<(), Failure> {
-    let (session, request) = (Session::open(global).await?, ResetRequest { force: args.force });
+    let session = Session::open(global).await?;
+    let request = ResetRequest { force: args.force };
     let answer = session.call(Kind::WORK, "resetting this host", session.cluster().reset(request)).await?;
     drop(session);
+
     output.warnings(&answer.warnings);
     wait_for_restart(global).await?;
     output.message(&answer, || "This host has a new identity, and is in no cluster. Next: pontoon join\n".to_owned())
@@ -96,8 +108,10 @@ pub(super) async fn check_upgrade(session: &Session, output: &Output) -> Result<
     let listed =
         session.call(Kind::READ, "asking the leader", session.nodes().list_nodes(ListNodesRequest::default())).await;
     let fresh = listed.ok().and_then(|listed| listed.freshness).unwrap_or_default();
+
     let outlook = render::upgrade::outlook(&answer, &fresh);
     output.message(&answer, || render::upgrade::text(&answer, &outlook))?;
+
     match outlook.in_the_way.as_slice() {
         [] => Ok(()),
         reasons => {
@@ -131,6 +145,7 @@ async fn lock(session: &Session, output: &Output) -> Result<(), Failure> {
     let key = UnlockKey::new(rand::random());
     let printed = Printed { unlock_key: key.to_string() };
     output.message(&printed, || render::cluster::unlock_key(&printed.unlock_key))?;
+
     let request = LockRequest { key: key.bytes().to_vec() };
     session.call(Kind::WRITE, "locking the cluster", session.cluster().lock(request)).await.map(drop)
 }
@@ -146,6 +161,7 @@ async fn unlock(session: &Session, output: &Output) -> Result<(), Failure> {
         let hint = "pipe the output of pontoon cluster lock into this command";
         Failure::local("WRONG_KEY", format!("no unlock key on the standard input: {why}"), hint)
     })?;
+
     let request = UnlockRequest { key: key.bytes().to_vec() };
     let answer = session.call(Kind::WRITE, "unlocking this daemon", session.cluster().unlock(request)).await?;
     output.message(&answer, || "This daemon can issue certificates until its next restart\n".to_owned())
@@ -162,7 +178,8 @@ pub(super) async fn run(command: &ClusterCommand, session: &Session, output: &Ou
 }
 
 async fn set(settings: &[Setting], session: &Session, output: &Output) -> Result<(), Failure> {
-    let (mut request, mut pools) = (ConfigureRequest::default(), ConfigurePoolsRequest::default());
+    let mut request = ConfigureRequest::default();
+    let mut pools = ConfigurePoolsRequest::default();
     for setting in settings.iter().cloned() {
         match setting {
             Setting::Voters(voters) => request.voters = Some(voters),
@@ -174,30 +191,37 @@ async fn set(settings: &[Setting], session: &Session, output: &Output) -> Result
             Setting::RemovePool(cidr) => pools.remove.push(cidr),
         }
     }
+
     let has_pools = pools != ConfigurePoolsRequest::default();
     let options = [
-        (request.fast_path.is_some(), "fast-path", V0_2),
-        (request.encryption.is_some(), "encryption", V0_2),
-        (request.rotate_keys_days.is_some(), "rotate-keys", V0_2),
+        V0_2.added("fast-path", request.fast_path.is_some()),
+        V0_2.added("encryption", request.encryption.is_some()),
+        V0_2.added("rotate-keys", request.rotate_keys_days.is_some()),
     ];
     session.require(&options).await?;
-    let (waiting, mut answer) = ("changing the settings of the cluster", ConfigureResponse::default());
+
+    let waiting = "changing the settings of the cluster";
+    let mut answer = ConfigureResponse::default();
     if has_pools {
         let changed = session.call(Kind::WRITE, waiting, session.cluster().configure_pools(pools)).await?;
         output.warnings(&changed.warnings);
         answer.cluster = changed.cluster;
     }
+
     if request != ConfigureRequest::default() {
         let done = if has_pools { "the pools are changed, but " } else { "" };
         let changed = session.call(Kind::WRITE, waiting, session.cluster().configure(request)).await;
         answer = changed.map_err(|failure| Failure { message: format!("{done}{}", failure.message), ..failure })?;
     }
+
+    // An old daemon ignores unknown fields, and still answers with success.
     let cluster = answer.cluster.clone().unwrap_or_default();
-    if request.fast_path == Some(cluster.fast_path_off)
+    let is_ignored = request.fast_path == Some(cluster.fast_path_off)
         || request.encryption.is_some_and(|rule| rule != cluster.encryption)
-        || request.rotate_keys_days.is_some_and(|days| days != cluster.rotate_keys_days)
-    {
+        || request.rotate_keys_days.is_some_and(|days| days != cluster.rotate_keys_days);
+    if is_ignored {
         return Err(Failure::ignored("fast-path, encryption and rotate-keys are unchanged"));
     }
+
     output.message(&answer, || render::cluster::settings(&request, has_pools, &cluster))
 }

@@ -28,14 +28,19 @@ async fn query(name: &str, network: &str, session: &Session, output: &Output) ->
 async fn query_all(name: &str, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListNetworksRequest { read: Some(ReadOptions { stale: true }) };
     let listed = session.call(Kind::READ, "listing networks", session.networks().list_networks(request)).await?;
-    let message = format!("no service and no running container that this node knows has the name {name:?}");
-    let mut result = Err(Failure::local("NAME_NOT_FOUND", message, "pontoon ps --all lists the containers"));
+
+    let mut is_found = false;
     for network in listed.networks.iter().filter_map(|view| view.network.as_ref()) {
         match query(name, &network.name, session, output).await {
-            Ok(()) => result = Ok(()),
+            Ok(()) => is_found = true,
             Err(failure) if failure.reason.ends_with("_NOT_FOUND") => {}
             Err(failure) => return Err(failure),
         }
     }
-    result
+
+    if !is_found {
+        let message = format!("no service and no running container that this node knows has the name {name:?}");
+        return Err(Failure::local("NAME_NOT_FOUND", message, "pontoon ps --all lists the containers"));
+    }
+    Ok(())
 }

@@ -24,21 +24,28 @@ pub(crate) async fn doctor(global: &Global, output: &Output) -> Result<(), Failu
         Ok(session) => session,
         Err(failure) => {
             let is_stopped = failure.reason == "DAEMON_UNREACHABLE" && matches!(Host::of(global), Ok(Host::Socket(_)));
-            if let Some(answer) = is_stopped.then(examine_without_daemon).flatten() {
+            if is_stopped && let Some(answer) = examine_without_daemon() {
                 print(&answer, output)?;
             }
             return Err(failure);
         }
     };
+
     let waiting = "examining this host and its cluster";
-    print(&session.call(Kind::READ, waiting, session.diagnosis().examine(ExamineRequest {})).await?, output)
+    let answer = session.call(Kind::READ, waiting, session.diagnosis().examine(ExamineRequest {})).await?;
+    print(&answer, output)
 }
 
 /// Runs the checks in a new process of the daemon's program. Returns `None` if this host lacks the program.
 fn examine_without_daemon() -> Option<ExamineResponse> {
-    let beside = env::current_exe().ok().map(|own| own.with_file_name("pontoond")).filter(|path| path.exists());
-    let done = Command::new(beside.unwrap_or_else(|| PathBuf::from("pontoond"))).arg("--examine").output().ok()?;
-    done.status.success().then(|| ExamineResponse::decode(done.stdout.as_slice()).ok())?
+    let sibling = env::current_exe().ok().map(|own| own.with_file_name("pontoond")).filter(|path| path.exists());
+    let program = sibling.unwrap_or_else(|| PathBuf::from("pontoond"));
+
+    let finished = Command::new(program).arg("--examine").output().ok()?;
+    if !finished.status.success() {
+        return None;
+    }
+    ExamineResponse::decode(finished.stdout.as_slice()).ok()
 }
 
 fn print(answer: &ExamineResponse, output: &Output) -> Result<(), Failure> {

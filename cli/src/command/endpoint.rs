@@ -11,7 +11,7 @@ use crate::render;
 use crate::session::{Kind, Session, V0_3};
 
 pub(super) async fn attach(args: &AttachArgs, session: &Session, output: &Output) -> Result<(), Failure> {
-    session.require(&[(!args.labels.is_empty(), "--label", V0_3)]).await?;
+    session.require(&[V0_3.added("--label", !args.labels.is_empty())]).await?;
     let request = AttachRequest {
         network: args.network.clone(),
         netns: absolute(args.netns.as_deref())?,

@@ -14,12 +14,14 @@ pub(super) async fn run(args: &EventsArgs, session: &Session, output: &Output) -
     let request = StreamEventsRequest { filter: Some(filter(args)), limit, follow, local };
     let mut client = EventServiceClient::new(session.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
     let mut answers = session.call(Kind::READ, "asking the hosts", client.stream_events(request)).await?;
-    // Only the first answer needs the begin of the history.
+
+    // Only the first answer needs a note on the start of the history.
     let mut since = Some(args.since.unwrap_or_default());
     while !output.closed()
         && let Some(answer) = session.next(&mut answers).await?
     {
         output.one_of_many(&answer, || answer.events.iter().map(events::line).collect())?;
+
         if output.is_text() {
             if since.is_some() && answer.events.is_empty() {
                 stderr(&events::unmatched(&filter(args)));
@@ -32,7 +34,8 @@ pub(super) async fn run(args: &EventsArgs, session: &Session, output: &Output) -
 }
 
 fn filter(args: &EventsArgs) -> EventFilter {
-    let values = |key: &str| args.filters.iter().filter(|of| of.key == key).map(|of| of.value.clone()).collect();
+    let values =
+        |key: &str| args.filters.iter().filter(|filter| filter.key == key).map(|filter| filter.value.clone()).collect();
     EventFilter {
         since_ms: args.since.unwrap_or_default(),
         until_ms: args.until.unwrap_or_default(),

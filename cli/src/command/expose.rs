@@ -11,6 +11,7 @@ use crate::session::{Kind, Session};
 
 pub(super) async fn run(args: &ExposeArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let Some(network) = &args.network else { return list(args, session, output).await };
+
     let request = ExposeRequest {
         network: network.clone(),
         allow_in: args.allow_in.clone(),
@@ -19,28 +20,34 @@ pub(super) async fn run(args: &ExposeArgs, session: &Session, output: &Output) -
     };
     let waiting = format!("{} network {network}", if args.undo { "leaving" } else { "joining" });
     let answer = session.call(Kind::WORK, &waiting, session.exposures().expose(request)).await?;
+
     output.warnings(&answer.warnings);
     if !answer.closed.is_empty() {
         let closed = answer.closed.join(", ");
         output.warnings(&[format!("no longer allowed: {closed}; repeat --allow-in and --route-for to keep them")]);
     }
-    output.message(&answer, || match (args.quiet, args.undo) {
-        (true, _) => addresses(answer.exposure.as_slice()),
-        (false, true) => line(answer.exposure.as_ref().map_or(network, |view| &view.network_name)),
-        (false, false) => render::expose::exposed(&answer),
+
+    output.message(&answer, || {
+        if args.quiet {
+            first_addresses(answer.exposure.as_slice())
+        } else if args.undo {
+            line(answer.exposure.as_ref().map_or(network, |view| &view.network_name))
+        } else {
+            render::expose::exposed(&answer)
+        }
     })
 }
 
 async fn list(args: &ExposeArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListExposuresRequest { read: Some(args.read.into()) };
     let answer = session.call(Kind::READ, "listing exposed hosts", session.exposures().list_exposures(request)).await?;
+
     output.freshness(answer.freshness.as_ref());
-    output.message(&answer, || match args.quiet {
-        true => addresses(&answer.exposures),
-        false => render::expose::list(&answer.exposures),
+    output.message(&answer, || {
+        if args.quiet { first_addresses(&answer.exposures) } else { render::expose::list(&answer.exposures) }
     })
 }
 
-fn addresses(hosts: &[ExposureView]) -> String {
+fn first_addresses(hosts: &[ExposureView]) -> String {
     hosts.iter().flat_map(|view| view.addresses.first()).map(|address| line(address)).collect()
 }

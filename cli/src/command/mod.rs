@@ -85,9 +85,9 @@ pub(crate) async fn run(command: &Command, session: &Session, output: &Output) -
 }
 
 /// Calls a function for each name. Prints failures and continues.
-async fn each(names: &[String], output: &Output, mut one: impl AsyncFnMut(&str) -> Result<(), Failure>) {
+async fn each(names: &[String], output: &Output, mut action: impl AsyncFnMut(&str) -> Result<(), Failure>) {
     for name in names {
-        if let Err(failure) = one(name).await {
+        if let Err(failure) = action(name).await {
             output.failure(&failure);
         }
     }

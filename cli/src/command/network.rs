@@ -32,16 +32,17 @@ pub(super) async fn run(command: &NetworkCommand, session: &Session, output: &Ou
 
 async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let options = [
-        (!args.ipv4, "--ipv4=false", V0_2),
-        (args.encrypted == Some(true), "--encrypted", V0_2),
-        (args.description.is_some(), "--description", V0_3),
-        (args.multicast, "--multicast", V0_3),
-        (args.labels.iter().any(|label| label.key == render::network::POLICY_LABEL), "a policy", V0_3),
-        (args.mtu == Some(0), "--mtu auto", V0_3),
-        (args.subnets.iter().any(|subnet| subnet.starts_with("0.0.0.0/")), "a subnet by its size", V0_3),
-        (args.labels.iter().any(is_new_switch), "another value than true in a label of Pontoon", V0_3),
+        V0_2.added("--ipv4=false", !args.ipv4),
+        V0_2.added("--encrypted", args.encrypted == Some(true)),
+        V0_3.added("--description", args.description.is_some()),
+        V0_3.added("--multicast", args.multicast),
+        V0_3.added("a policy", args.labels.iter().any(|label| label.key == render::network::POLICY_LABEL)),
+        V0_3.added("--mtu auto", args.mtu == Some(0)),
+        V0_3.added("a subnet by its size", args.subnets.iter().any(|subnet| subnet.starts_with("0.0.0.0/"))),
+        V0_3.added("another value than true in a label of Pontoon", args.labels.iter().any(is_new_switch)),
     ];
     session.require(&options).await?;
+
     let request = CreateNetworkRequest {
         name: args.name.clone(),
         subnets: args.subnets.clone(),
@@ -61,16 +62,21 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         mtu_auto: args.mtu == Some(0),
         multicast: args.multicast,
     };
+
     let waiting = format!("creating network {}", args.name);
     let kind = if args.wait { Kind::WORK } else { Kind::WRITE };
     let answer = session.call(kind, &waiting, session.networks().create_network(request)).await?;
+
     output.warnings(&answer.warnings);
     output.warnings(mistaken_name(&args.name).as_slice());
+
+    // An old daemon ignores unknown fields, and still answers with success.
     check_encrypted(args.encrypted, answer.network.as_ref())?;
     if args.multicast && answer.network.as_ref().is_some_and(|network| !network.multicast) {
         let consequence = format!("network {} exists, but has no multicast; remove the network", args.name);
         return Err(Failure::ignored(consequence));
     }
+
     output.message(&answer, || line(answer.network.as_ref().map_or(&args.name, |network| &network.name)))
 }
 
@@ -107,10 +113,12 @@ async fn list(
 ) -> Result<(), Failure> {
     let request = ListNetworksRequest { read: Some(read) };
     let mut answer = session.call(Kind::READ, "listing networks", session.networks().list_networks(request)).await?;
+
     let passes = |network: &Network| {
         accepts(filters, &network.labels, &[("id", &network.id.to_string()), ("name", &network.name)])
     };
     answer.networks.retain(|view| view.network.iter().any(passes));
+
     output.freshness(answer.freshness.as_ref());
     output.message(&answer, || {
         if quiet {
@@ -135,33 +143,36 @@ async fn inspect(network: &str, read: ReadOptions, session: &Session, output: &O
 
 async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let (set_labels, remove_labels) = LabelChange::split(&args.labels);
-    session.require(&[(set_labels.contains_key(render::network::POLICY_LABEL), "a policy", V0_3)]).await?;
-    let (network, description) = (args.network.clone(), args.description.clone());
+    session.require(&[V0_3.added("a policy", set_labels.contains_key(render::network::POLICY_LABEL))]).await?;
+
     let request = ConfigureNetworkRequest {
-        network,
+        network: args.network.clone(),
         mtu: args.mtu,
         set_labels,
         remove_labels,
-        description,
+        description: args.description.clone(),
         encrypted: args.encrypted,
         force: args.force.clone(),
         detach: args.detach,
     };
+
     let kind = if args.encrypted.is_some() { Kind::WORK } else { Kind::WRITE };
     let waiting = format!("changing network {}", args.network);
     let answer = session.call(kind, &waiting, session.networks().configure_network(request)).await?;
+
     output.warnings(&answer.warnings);
-    if answer
-        .network
-        .as_ref()
-        .is_some_and(|network| network.encrypted && network.switch.iter().any(|switch| !switch.skipped.is_empty()))
-    {
-        output.warnings(&[
-            "containers on a skipped node send in clear until its daemon follows; see pontoon status".into()
-        ]);
+    if answer.network.as_ref().is_some_and(has_skipped_encryption) {
+        let warning = "containers on a skipped node send in clear until its daemon follows; see pontoon status";
+        output.warnings(&[warning.into()]);
     }
+
     check_encrypted(args.encrypted, answer.network.as_ref())?;
     output.message(&answer, || line(answer.network.as_ref().map_or(&args.network, |network| &network.name)))
+}
+
+/// Returns whether the switch of a network to encryption does not wait for some node.
+fn has_skipped_encryption(network: &Network) -> bool {
+    network.encrypted && network.switch.as_ref().is_some_and(|switch| !switch.skipped.is_empty())
 }
 
 async fn remove(network: &str, session: &Session, output: &Output) -> Result<(), Failure> {

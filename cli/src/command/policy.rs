@@ -37,9 +37,12 @@ pub(super) async fn run(command: &PolicyCommand, session: &Session, output: &Out
         }
         PolicyCommand::Ls { network, quiet, read } => {
             let answer = list(network.as_deref().unwrap_or_default(), *read, session, output).await?;
-            output.message(&answer, || match quiet {
-                true => answer.policies.iter().map(id_lines).collect(),
-                false => render::policy::list(&answer.policies),
+            output.message(&answer, || {
+                if *quiet {
+                    answer.policies.iter().map(id_lines).collect()
+                } else {
+                    render::policy::list(&answer.policies)
+                }
             })
         }
         PolicyCommand::Rm { network, rules, all } => {
@@ -60,6 +63,7 @@ async fn list(
 ) -> Result<ListPoliciesResponse, Failure> {
     let request = ListPoliciesRequest { network: network.to_owned(), read: Some(read.into()) };
     let answer = session.call(Kind::READ, "listing policies", session.policies().list_policies(request)).await?;
+
     output.freshness(answer.freshness.as_ref());
     output.warnings(&answer.warnings);
     Ok(answer)
@@ -68,10 +72,14 @@ async fn list(
 async fn drops(network: &str, suggest: bool, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListDropsRequest { network: network.to_owned() };
     let answer = session.call(Kind::READ, "asking the hosts", session.policies().list_drops(request)).await?;
+
     output.warnings(&answer.warnings);
-    output.message(&answer, || match suggest {
-        true => render::policy::suggestions(&answer, session.daemon_option.as_deref()),
-        false => render::policy::drops(&answer.drops, Timestamp::now()),
+    output.message(&answer, || {
+        if suggest {
+            render::policy::suggestions(&answer, session.daemon_option.as_deref())
+        } else {
+            render::policy::drops(&answer.drops, Timestamp::now())
+        }
     })
 }
 

@@ -12,17 +12,25 @@ use crate::session::{Kind, Session};
 
 pub(super) async fn run(args: &PsArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListLeasesRequest { read: Some(args.read.into()), ..ListLeasesRequest::default() };
-    let (mut networks, waiting) = (session.networks(), "listing containers");
-    // Without a majority, each read waits for a leader.
+    let mut networks = session.networks();
+    let waiting = "listing containers";
+
+    // The reads run at once: without a majority, each read waits for a leader.
     let (answer, services) = tokio::try_join!(
         session.call(Kind::READ, waiting, networks.list_leases(request)),
         session.call(Kind::READ, waiting, services(args, session)),
     )?;
-    output.freshness(answer.freshness.iter().chain(&services.freshness).find(|read| !read.linearizable));
+
+    let stale_read = answer.freshness.iter().chain(&services.freshness).find(|read| !read.linearizable);
+    output.freshness(stale_read);
+
     let listed = render::ps::Listed::of(&answer.leases, &services.services, args.all);
-    output.message(&listed, || match args.quiet {
-        true => listed.containers.iter().map(|container| line(&container.name)).collect(),
-        false => listed.text(),
+    output.message(&listed, || {
+        if args.quiet {
+            listed.containers.iter().map(|container| line(&container.name)).collect()
+        } else {
+            listed.text()
+        }
     })
 }
 

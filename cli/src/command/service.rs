@@ -18,9 +18,12 @@ pub(super) async fn run(command: &ServiceCommand, session: &Session, output: &Ou
         ServiceCommand::Create(args) => create(args, session, output).await,
         ServiceCommand::Ls(args) => {
             let answer = list(args, session, output).await?;
-            output.message(&answer, || match args.quiet {
-                true => render::service::names(&answer.services).iter().map(|name| line(name)).collect(),
-                false => render::service::list(&answer.services, Timestamp::now()),
+            output.message(&answer, || {
+                if args.quiet {
+                    render::service::names(&answer.services).iter().map(|name| line(name)).collect()
+                } else {
+                    render::service::list(&answer.services, Timestamp::now())
+                }
             })
         }
         ServiceCommand::Inspect { services, read } => {
@@ -45,10 +48,14 @@ pub(super) async fn publish(command: &PublishCommand, session: &Session, output:
         PublishCommand::Ls(args) => {
             let mut answer = list(args, session, output).await?;
             answer.services.retain(|view| !view.ports.is_empty());
+
             let ports = answer.services.iter().flat_map(|view| &view.ports).flat_map(|view| &view.port);
-            output.message(&answer, || match args.quiet {
-                true => ports.map(|published| line(&published.port)).collect(),
-                false => render::service::ports(&answer.services),
+            output.message(&answer, || {
+                if args.quiet {
+                    ports.map(|published| line(&published.port)).collect()
+                } else {
+                    render::service::ports(&answer.services)
+                }
             })
         }
         PublishCommand::Rm { service, ports } => {
@@ -68,6 +75,7 @@ async fn create(args: &CreateServiceArgs, session: &Session, output: &Output) ->
         addresses: args.addresses.clone(),
         sticky: args.sticky,
     };
+
     let waiting = format!("creating service {}", args.name);
     let answer = session.call(Kind::WRITE, &waiting, session.balancer().create_service(request)).await?;
     print(&answer, output, name_line)
@@ -78,6 +86,7 @@ async fn list(args: &ListArgs, session: &Session, output: &Output) -> Result<Lis
     let network = args.network.clone().unwrap_or_default();
     let request = ListServicesRequest { network, read: Some(args.read.into()), backends: false };
     let answer = session.call(Kind::READ, "listing services", session.balancer().list_services(request)).await?;
+
     output.freshness(answer.freshness.as_ref());
     output.warnings(&answer.warnings);
     Ok(answer)
@@ -87,6 +96,7 @@ async fn inspect(service: &str, read: ReadArgs, session: &Session, output: &Outp
     let request = InspectServiceRequest { service: service.to_owned(), read: Some(read.into()) };
     let waiting = format!("reading service {service}");
     let answer = session.call(Kind::READ, &waiting, session.balancer().inspect_service(request)).await?;
+
     output.freshness(answer.freshness.as_ref());
     print(&answer, output, |view| render::service::inspect(view, Timestamp::now()))
 }
@@ -98,6 +108,7 @@ async fn drain(args: &DrainArgs, session: &Session, output: &Output) -> Result<(
         node: args.node.clone().unwrap_or_default(),
         undo: args.undo,
     };
+
     let waiting = format!("changing backend {}", args.container);
     let answer = session.call(Kind::WRITE, &waiting, session.balancer().drain_backend(request)).await?;
     print(&answer, output, |_| line(&args.container))

@@ -38,15 +38,24 @@ async fn ask(global: &Global) -> Result<StatusResponse, Failure> {
 /// Asks until this node works. The daemon may start, or join a cluster, meanwhile.
 async fn wait(global: &Global) -> Result<StatusResponse, Failure> {
     let limit = global.timeout.unwrap_or(WAIT_TIMEOUT);
-    let (mut latest, mut cure) = ("no answer of pontoond".to_owned(), String::new());
+    let mut problem = "no answer of pontoond".to_owned();
+    let mut cure = String::new();
+
     let working = async {
         loop {
             match ask(global).await {
-                Ok(answer) => match verdict(&answer) {
-                    found if found.level() == Level::Failure => (latest, cure) = (found.summary, found.cure),
-                    _ => return Ok(answer),
-                },
-                Err(error) if error.may_pass() => (latest, cure) = (error.message, String::new()),
+                Ok(answer) => {
+                    let verdict = verdict(&answer);
+                    if verdict.level() != Level::Failure {
+                        return Ok(answer);
+                    }
+                    problem = verdict.summary;
+                    cure = verdict.cure;
+                }
+                Err(error) if error.may_pass() => {
+                    problem = error.message;
+                    cure = String::new();
+                }
                 Err(error) => return Err(error),
             }
             sleep(POLL_INTERVAL).await;
@@ -55,7 +64,8 @@ async fn wait(global: &Global) -> Result<StatusResponse, Failure> {
     if let Ok(answer) = timeout(limit, with_spinner("waiting until this node works", working)).await {
         return answer;
     }
-    let message = format!("this node does not work after {limit:?}: {latest}");
+
+    let message = format!("this node does not work after {limit:?}: {problem}");
     let cure = if cure.is_empty() { "pontoon doctor looks for the cause" } else { &cure };
     Err(Failure::local("NOT_READY", message, format!("{cure}; --timeout waits longer")))
 }

@@ -162,7 +162,7 @@ async fn from_daemon(session: &Session, text: &mut String) -> Option<String> {
 /// Returns the objects of the cluster's state, one line of JSON for each.
 async fn objects(session: &Session) -> Result<String, Failure> {
     let mut kinds = Vec::from(KINDS.map(i32::from));
-    if session.require(&[(true, "a service", V0_3)]).await.is_ok() {
+    if session.require(&[V0_3.added("a service", true)]).await.is_ok() {
         kinds.extend(KINDS_OF_V0_3.map(i32::from));
     }
     let request = WatchRequest { kinds, ..WatchRequest::default() };

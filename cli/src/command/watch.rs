@@ -22,7 +22,8 @@ pub(super) const KINDS_OF_V0_3: [ObjectKind; 5] = [
 
 pub(super) async fn run(args: &WatchArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let is_new = |kind: &KindArg| KINDS_OF_V0_3.contains(&(*kind).into());
-    session.require(&[(args.kinds.iter().any(is_new), "this --kind", V0_3)]).await?;
+    session.require(&[V0_3.added("this --kind", args.kinds.iter().any(is_new))]).await?;
+
     let request = WatchRequest {
         cluster_id: String::new(),
         from_index: args.from,
@@ -30,11 +31,13 @@ pub(super) async fn run(args: &WatchArgs, session: &Session, output: &Output) ->
         kinds: args.kinds.iter().map(|kind| ObjectKind::from(*kind).into()).collect(),
     };
     let mut events = session.call(Kind::READ, "starting to watch", session.watch().watch(request)).await?;
+
     let mut names = Names::default();
     while !output.closed()
         && let Some(event) = session.next(&mut events).await?
     {
         let mut text = watch::event(&event, &mut names);
+        // If a line has an id instead of a name, read the names and format the event again.
         if output.is_text() && !mem::take(&mut names.missed).is_empty() {
             learn(&mut names, session).await?;
             text = watch::event(&event, &mut names);
@@ -46,11 +49,18 @@ pub(super) async fn run(args: &WatchArgs, session: &Session, output: &Output) ->
 
 /// Reads the names of all networks and nodes. The watch omits them with `--kind` and `--from`.
 async fn learn(names: &mut Names, session: &Session) -> Result<(), Failure> {
-    let (waiting, read) = ("reading names", Some(ReadOptions { stale: true }));
+    let waiting = "reading names";
+    let read = Some(ReadOptions { stale: true });
+
     let listed =
         session.call(Kind::READ, waiting, session.networks().list_networks(ListNetworksRequest { read })).await?;
-    listed.networks.into_iter().filter_map(|view| view.network).for_each(|found| names.learn(&Object::Network(found)));
+    for network in listed.networks.into_iter().filter_map(|view| view.network) {
+        names.learn(&Object::Network(network));
+    }
+
     let listed = session.call(Kind::READ, waiting, session.nodes().list_nodes(ListNodesRequest { read })).await?;
-    listed.nodes.into_iter().filter_map(|member| member.node).for_each(|found| names.learn(&Object::Node(found)));
+    for node in listed.nodes.into_iter().filter_map(|member| member.node) {
+        names.learn(&Object::Node(node));
+    }
     Ok(())
 }

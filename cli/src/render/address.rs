@@ -18,15 +18,14 @@ pub(crate) fn names(addresses: &[AddressView]) -> Vec<String> {
 pub(crate) fn list(addresses: &[AddressView]) -> String {
     let rows = addresses.iter().map(|view| {
         let address = view.address.clone().unwrap_or_default();
-        let (network, selector, selected) =
-            (quoted(&view.network_name), selector(&address), view.selected.len().to_string());
+        let selector = selector(&address);
         [
             address.id.to_string(),
             address.name,
-            network,
+            quoted(&view.network_name),
             join(&address.addresses),
             selector,
-            selected,
+            view.selected.len().to_string(),
             join(&view.holders),
         ]
     });

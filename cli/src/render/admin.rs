@@ -11,11 +11,13 @@ use super::{ago, has_passed, name, or_none, table, time};
 use crate::context::{Context, Listed};
 
 /// Formats a new admin, with instructions for the context file.
-pub(crate) fn made(admin: Option<&Admin>, file: &Path, now: Timestamp) -> String {
+pub(crate) fn created(admin: Option<&Admin>, file: &Path, now: Timestamp) -> String {
     let admin = admin.cloned().unwrap_or_default();
-    let (role, ends) = (name::<Role>(admin.role), ago(admin.until_ms, now));
+    let role = name::<Role>(admin.role);
+    let ends = ago(admin.until_ms, now);
     let file = file.display();
     let add = ShellCommand::new("pontoon context add").arg("NAME").arg(&file);
+
     format!(
         "{0} may administer this cluster as {role}; the certificate ends {ends}. {file} contains a private key: give \
          the file only to {0}, who then runs\n\n    {add}\n",
@@ -52,9 +54,9 @@ pub(crate) fn audit(audit: &[Audited]) -> String {
 }
 
 /// Formats a new context.
-pub(crate) fn added(context: &Context, used: bool) -> String {
+pub(crate) fn added(context: &Context, is_current: bool) -> String {
     let Context { name, file: ContextFile { cluster, admin, role, .. } } = context;
-    let next = if used {
+    let next = if is_current {
         "Later commands use this context".to_owned()
     } else {
         format!("To use this context: {}", ShellCommand::new("pontoon context use").arg(name))

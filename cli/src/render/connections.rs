@@ -4,29 +4,32 @@ use pontoon_proto::v1::{Connection, Talker};
 
 use super::{container, or_none, table};
 
-/// What a sample of sockets misses.
+/// Note on the traffic that a sample of sockets misses.
 pub(crate) const LIMITS: &str = "note: CLOSED counts the last minute. This sample misses connections that were reset, \
                                  most UDP, pings, and the way out\n";
 
+/// Formats the connections.
 pub(crate) fn list(connections: &[Connection]) -> String {
-    let rows = connections.iter().map(|of| {
-        let [from, to] = [&of.from, &of.to].map(|end| end.iter().map(talker).collect());
-        let refused = if of.audited { format!("{} (audit)", of.refused) } else { of.refused.to_string() };
-
-        [
-            of.network.clone(),
-            from,
-            to,
-            of.port.clone(),
-            or_none(&of.service),
-            of.open.to_string(),
-            of.closed.to_string(),
-            refused,
-        ]
-    });
-    table(&["NETWORK", "FROM", "TO", "PORT", "SERVICE", "OPEN", "CLOSED", "REFUSED"], rows)
+    table(&["NETWORK", "FROM", "TO", "PORT", "SERVICE", "OPEN", "CLOSED", "REFUSED"], connections.iter().map(row))
 }
 
+fn row(connection: &Connection) -> [String; 8] {
+    let refused =
+        if connection.audited { format!("{} (audit)", connection.refused) } else { connection.refused.to_string() };
+
+    [
+        connection.network.clone(),
+        connection.from.as_ref().map(talker).unwrap_or_default(),
+        connection.to.as_ref().map(talker).unwrap_or_default(),
+        connection.port.clone(),
+        or_none(&connection.service),
+        connection.open.to_string(),
+        connection.closed.to_string(),
+        refused,
+    ]
+}
+
+/// Describes an end of a connection.
 fn talker(Talker { kind, name, node_name, address, .. }: &Talker) -> String {
     match kind.as_str() {
         "container" => format!("{} on {node_name}", container(name)),

@@ -6,10 +6,9 @@ use super::{name, section, table};
 
 /// Formats all findings, with their cures and the number of findings per level.
 pub(crate) fn findings(findings: &[Finding]) -> String {
-    let rows = findings.iter().map(|finding| {
-        let (check, level) = (name::<Check>(finding.check), name::<Level>(finding.level));
-        [check, level, finding.evidence.clone()]
-    });
+    let rows = findings
+        .iter()
+        .map(|finding| [name::<Check>(finding.check), name::<Level>(finding.level), finding.evidence.clone()]);
     let text = table(&["CHECK", "RESULT", "EVIDENCE"], rows);
     text + &section("What to do", &cures(findings)) + "\n" + &sum(findings)
 }
@@ -19,7 +18,8 @@ fn cures(findings: &[Finding]) -> String {
     let mut lines: Vec<String> = Vec::new();
     for level in [Level::Failure, Level::Warning] {
         for finding in findings.iter().filter(|finding| finding.level == i32::from(level) && !finding.cure.is_empty()) {
-            let (check, subject) = (name::<Check>(finding.check), &finding.subject);
+            let check = name::<Check>(finding.check);
+            let subject = &finding.subject;
             let about = if subject.is_empty() { check } else { format!("{check} {subject}") };
             let line = format!("- {about}: {}\n", finding.cure);
             if !lines.contains(&line) {
@@ -33,7 +33,8 @@ fn cures(findings: &[Finding]) -> String {
 fn sum(findings: &[Finding]) -> String {
     let count = |level: Level| findings.iter().filter(|finding| finding.level == i32::from(level)).count();
     let many = |level: Level| {
-        let (number, name) = (count(level), name::<Level>(level.into()));
+        let number = count(level);
+        let name = name::<Level>(level.into());
         if number == 1 { format!("1 {name}") } else { format!("{number} {name}s") }
     };
     format!("{}, {}, {} ok\n", many(Level::Failure), many(Level::Warning), count(Level::Ok))

@@ -31,7 +31,8 @@ pub(crate) fn detached(answer: &DetachResponse) -> String {
 pub(super) fn on_network(endpoints: &[EndpointView]) -> String {
     let rows = endpoints.iter().map(|view| {
         let endpoint = view.endpoint.clone().unwrap_or_default();
-        let (address, state) = (list(&endpoint.addresses), view.condition());
+        let address = list(&endpoint.addresses);
+        let state = view.condition();
         let ports = list(&endpoint.ports);
         [endpoint.name, address, endpoint.mac, view.node_name.clone(), view.vtep.clone(), state, ports]
     });
@@ -42,7 +43,8 @@ pub(super) fn on_network(endpoints: &[EndpointView]) -> String {
 pub(super) fn on_node(endpoints: &[EndpointView]) -> String {
     let rows = endpoints.iter().map(|view| {
         let endpoint = view.endpoint.clone().unwrap_or_default();
-        let (address, state) = (list(&endpoint.addresses), view.condition());
+        let address = list(&endpoint.addresses);
+        let state = view.condition();
         let netns = endpoint.sandbox.unwrap_or_default().netns;
         [endpoint.name, view.network_name.clone(), address, endpoint.mac, endpoint.ifname, state, or_none(&netns)]
     });

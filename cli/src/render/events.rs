@@ -12,13 +12,18 @@ pub(crate) fn line(event: &Event) -> String {
 
 /// Formats the limits of an answer that concern the time after `since_ms`. `None`: the answer continues a stream.
 pub(crate) fn notes(answer: &StreamEventsResponse, since_ms: Option<u64>) -> String {
-    let StreamEventsResponse { known_since_ms: own, all_known_since_ms: all, omitted, .. } = *answer;
+    let StreamEventsResponse { known_since_ms, all_known_since_ms, omitted, .. } = *answer;
     let mut text = String::new();
-    if since_ms.is_some_and(|since| since < all) {
-        let others = (all / 1000 > own / 1000)
-            .then(|| format!("; the paths and repairs of some nodes only since {}", time(all)));
-        text += &format!("note: events are known since {}{}\n", time(own), others.unwrap_or_default());
+
+    if since_ms.is_some_and(|since| since < all_known_since_ms) {
+        text += &format!("note: events are known since {}", time(known_since_ms));
+        // The note shows whole seconds.
+        if all_known_since_ms / 1000 > known_since_ms / 1000 {
+            text += &format!("; the paths and repairs of some nodes only since {}", time(all_known_since_ms));
+        }
+        text.push('\n');
     }
+
     if omitted > 0 {
         text += &format!("note: older events are not shown ({omitted}): raise --limit, or use --filter\n");
     }
@@ -34,10 +39,14 @@ pub(crate) fn unmatched(filter: &EventFilter) -> String {
         (services, "pontoon service ls"),
         (containers, "pontoon ps --all"),
     ];
-    let hint = |(names, list): (&Vec<String>, &str)| {
-        format!("note: no event matches {}; use a whole name of {list}\n", one_line(&names.join(", ")))
-    };
-    lists.into_iter().filter(|(names, _)| !names.is_empty()).map(hint).collect()
+
+    let mut text = String::new();
+    for (names, list) in lists {
+        if !names.is_empty() {
+            text += &format!("note: no event matches {}; use a whole name of {list}\n", one_line(&names.join(", ")));
+        }
+    }
+    text
 }
 
 #[cfg(test)]

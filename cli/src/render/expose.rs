@@ -9,8 +9,13 @@ use super::{block, list as join, quoted, section, table};
 pub(crate) fn list(hosts: &[ExposureView]) -> String {
     let rows = hosts.iter().map(|view| {
         let exposure = view.exposure.clone().unwrap_or_default();
-        let (network, node) = (quoted(&view.network_name), view.node_name.clone());
-        [network, node, join(&view.addresses), join(&exposure.allow_in), join(&exposure.route_for)]
+        [
+            quoted(&view.network_name),
+            view.node_name.clone(),
+            join(&view.addresses),
+            join(&exposure.allow_in),
+            join(&exposure.route_for),
+        ]
     });
     table(&["NETWORK", "NODE", "ADDRESS", "ALLOW IN", "ROUTE FOR"], rows)
 }
@@ -27,6 +32,7 @@ pub(crate) fn exposed(answer: &ExposeResponse) -> String {
         ("Allow in", join(&exposure.allow_in)),
         ("Route for", join(&exposure.route_for)),
     ]);
+
     let domain = &view.domain;
     let names = match view.addresses.first() {
         _ if answer.resolved => format!("\nsystemd-resolved now resolves NAME.{domain} on this host.\n"),
@@ -36,6 +42,7 @@ pub(crate) fn exposed(answer: &ExposeResponse) -> String {
         ),
         None => String::new(),
     };
+
     let heading = "Each client needs a route; HOST is this host's address on the client's network";
     facts + &names + &section(heading, &routes(&view.subnets, &exposure.route_for))
 }

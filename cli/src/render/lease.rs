@@ -11,8 +11,10 @@ use super::{ago, block, container, or_none, quoted, section, since, table, time}
 pub(crate) fn list(leases: &[LeaseView], now: Timestamp) -> String {
     let rows = leases.iter().map(|view| {
         let lease = view.lease.clone().unwrap_or_default();
-        let (state, holder) = (view.condition(), container(&lease.name));
-        let (node, mac) = (or_none(&view.node_name), or_none(&view.mac));
+        let state = view.condition();
+        let holder = container(&lease.name);
+        let node = or_none(&view.node_name);
+        let mac = or_none(&view.mac);
         [quoted(&view.network_name), lease.address, state, holder, node, mac, ago(lease.since_ms, now)]
     });
     table(&["NETWORK", "ADDRESS", "STATE", "NAME", "NODE", "MAC", "SINCE"], rows)
@@ -21,7 +23,9 @@ pub(crate) fn list(leases: &[LeaseView], now: Timestamp) -> String {
 /// Formats one address with its current and previous holders.
 pub(crate) fn inspect(answer: &InspectLeaseResponse, now: Timestamp) -> String {
     let view = answer.lease.clone().unwrap_or_default();
-    let (state, lease) = (view.condition(), view.lease.unwrap_or_default());
+    let state = view.condition();
+    let lease = view.lease.unwrap_or_default();
+
     let mut lines = vec![
         ("Address", lease.address),
         ("Network", format!("{} (id {})", view.network_name, lease.network)),
@@ -31,6 +35,7 @@ pub(crate) fn inspect(answer: &InspectLeaseResponse, now: Timestamp) -> String {
     if lease.until_ms > 0 {
         lines.push(("Until", since(lease.until_ms, now)));
     }
+
     let node = match (lease.node, view.node_name.as_str()) {
         (0, _) => or_none(""),
         (id, "") => format!("id {id}, removed"),

@@ -32,6 +32,12 @@ use jiff::{Span, Timestamp};
 use pontoon_proto::v1::Freshness;
 use pontoon_proto::{one_line, short_name as name};
 
+/// Number of hexadecimal digits in an engine's id of a container.
+const ID_DIGITS: usize = 64;
+
+/// Number of digits that Docker shows of an id.
+const SHORT_ID_DIGITS: usize = 12;
+
 /// Spaces between columns, as in Docker's tables.
 const COLUMN_GAP: u16 = 3;
 
@@ -43,6 +49,7 @@ pub(crate) fn banner(freshness: &Freshness) -> Option<String> {
     if freshness.linearizable {
         return None;
     }
+
     let reason = if freshness.reason.is_empty() { "requested with --stale" } else { &freshness.reason };
     let Freshness { applied_index, applied_ms, .. } = freshness;
     let time = time(*applied_ms);
@@ -97,6 +104,7 @@ fn ago(ms: u64, now: Timestamp) -> String {
     }
     let Some(then) = timestamp(ms) else { return format!("{ms} ms") };
     let seconds = now.duration_since(then).as_secs();
+
     let printer = SpanPrinter::new().designator(Designator::Verbose).spacing(Spacing::BetweenUnitsAndDesignators);
     let text = printer.span_to_string(&largest_unit(seconds.abs(), seconds < 0));
     if seconds < 0 { format!("in {text}") } else { format!("{text} ago") }
@@ -151,6 +159,7 @@ fn unique_names<T>(objects: &[T], parts: fn(&T) -> (&str, &str)) -> Vec<String> 
     for (name, _) in objects.iter().map(parts) {
         *counts.entry(name).or_default() += 1;
     }
+
     let unique = |(name, network): (&str, &str)| match counts.get(name) {
         Some(1) => name.to_owned(),
         _ => format!("{name}.{network}"),
@@ -160,8 +169,8 @@ fn unique_names<T>(objects: &[T], parts: fn(&T) -> (&str, &str)) -> Vec<String> 
 
 /// Returns a container's name. If the name is an engine id, returns its first digits.
 fn container(name: &str) -> String {
-    let is_id = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    or_none(if is_id { &name[..12] } else { name })
+    let is_id = name.len() == ID_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    or_none(if is_id { &name[..SHORT_ID_DIGITS] } else { name })
 }
 
 /// Returns a network's name. A name with a blank at one end is in quotes, because the blank is invisible.

@@ -17,7 +17,8 @@ pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> String {
         let Network { id, name, vni, subnets, mtu, internal, created_ms, .. } = network;
         let subnets: Vec<_> = subnets.into_iter().map(|subnet| subnet.cidr).collect();
         let internal = if internal { "yes" } else { "no" }.to_owned();
-        let (containers, created) = (view.endpoints.to_string(), ago(created_ms, now));
+        let containers = view.endpoints.to_string();
+        let created = ago(created_ms, now);
         [
             id.to_string(),
             quoted(&name),

@@ -12,7 +12,8 @@ pub(crate) fn list(nodes: &[Member], now: Timestamp) -> String {
     let rows = nodes.iter().map(|member| {
         let Node { id, name: node_name, advertise, data_addr, version, joined_ms, .. } =
             member.node.clone().unwrap_or_default();
-        let (state, joined) = (state_of(member), ago(joined_ms, now));
+        let state = state_of(member);
+        let joined = ago(joined_ms, now);
         [id.to_string(), node_name, state, member.role().to_owned(), advertise, data_addr, or_none(&version), joined]
     });
     table(&["ID", "NAME", "STATE", "ROLE", "ADDRESS", "VTEP", "VERSION", "JOINED"], rows)
@@ -52,7 +53,8 @@ fn voting(node: &Node) -> &'static str {
 /// Formats a node with its endpoints.
 pub(crate) fn inspect(answer: &InspectNodeResponse, now: Timestamp) -> String {
     let member = answer.node.clone().unwrap_or_default();
-    let (role, state) = (member.role(), state_of(&member));
+    let role = member.role();
+    let state = state_of(&member);
     let node = member.node.unwrap_or_default();
     let role = [role, voting(&node), if node.behind_nat { ", behind NAT" } else { "" }].concat();
     let key: String = node.public_key.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -92,7 +94,8 @@ fn tunnels(tunnels: &[TunnelStatus], now: Timestamp) -> String {
     let rows = tunnels.iter().map(|tunnel| {
         let state = if tunnel.answers { "answers" } else { "silent" }.to_owned();
         let [received, sent] = [tunnel.received_bytes, tunnel.sent_bytes].map(|bytes| DecimalBytes(bytes).to_string());
-        let (endpoint, handshake) = (or_none(&tunnel.endpoint), ago(tunnel.handshake_ms, now));
+        let endpoint = or_none(&tunnel.endpoint);
+        let handshake = ago(tunnel.handshake_ms, now);
         [tunnel.node.clone(), state, endpoint, handshake, received, sent, tunnel.clear_packets.to_string()]
     });
     let headings = ["TO", "STATE", "ENDPOINT", "HANDSHAKE", "RECEIVED", "SENT", "CLEAR PACKETS"];

@@ -33,10 +33,20 @@ fn cells(view: &RuleView) -> [String; RULE_HEADINGS.len()] {
     let rule = view.rule.clone().unwrap_or_default();
     // The selector of such a rule repeats the whole label.
     let to = if view.origin == "label" { server_names(view) } else { join(&rule.to) };
-    let (id, clients, servers) = (id(view).unwrap_or_default(), view.clients.to_string(), view.servers.to_string());
-    [or_none(&id), join(&rule.from), to, join(&rule.ports), clients, servers, view.origin.clone()]
+    let id = id(view).unwrap_or_default();
+
+    [
+        or_none(&id),
+        join(&rule.from),
+        to,
+        join(&rule.ports),
+        view.clients.to_string(),
+        view.servers.to_string(),
+        view.origin.clone(),
+    ]
 }
 
+/// Lists the servers of a rule. An ellipsis stands for the servers that the answer does not name.
 fn server_names(view: &RuleView) -> String {
     let mut names: Vec<_> = view.server_names.iter().map(|name| container(name)).collect();
     if view.servers as usize > names.len() {
@@ -48,7 +58,8 @@ fn server_names(view: &RuleView) -> String {
 /// Formats the connections that had no rule.
 pub(crate) fn drops(drops: &[PolicyDrop], now: Timestamp) -> String {
     let rows = drops.iter().map(|drop| {
-        let (from, to) = (drop.from.iter().map(party).collect(), drop.to.iter().map(party).collect());
+        let from = drop.from.as_ref().map(party).unwrap_or_default();
+        let to = drop.to.as_ref().map(party).unwrap_or_default();
         let last = ago(now.as_millisecond().unsigned_abs().saturating_sub(drop.age_ms), now);
         let allowed = if drop.allowed { "yes" } else { "no" }.to_owned();
         [from, to, drop.port.clone(), drop.packets.to_string(), last, allowed]

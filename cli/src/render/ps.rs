@@ -42,11 +42,14 @@ impl Selection {
     /// Returns the services of each endpoint.
     fn by_endpoint(services: &[ServiceView]) -> BTreeMap<u64, Vec<Self>> {
         let mut found = BTreeMap::<u64, Vec<Self>>::new();
-        for (view, service) in services.iter().filter_map(|view| Some((view, view.service.as_ref()?))) {
+        for view in services {
+            let Some(service) = &view.service else { continue };
             for backend in &view.backends {
-                let (name, network) = (service.name.clone(), view.network_name.clone());
-                let state = short_name::<BackendState>(backend.state);
-                found.entry(backend.endpoint).or_default().push(Self { name, network, state });
+                found.entry(backend.endpoint).or_default().push(Self {
+                    name: service.name.clone(),
+                    network: view.network_name.clone(),
+                    state: short_name::<BackendState>(backend.state),
+                });
             }
         }
         found
@@ -58,9 +61,21 @@ impl Selection {
     }
 }
 
+/// Identity of a row. The order of the fields is the order of the rows.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RowKey {
+    /// Name of the container.
+    name: String,
+    /// Name of the node.
+    node: String,
+    /// State of the leases, as the number of a [`LeaseState`].
+    lease_state: i32,
+}
+
+/// Returns the value of [`Container::health`].
 fn health(view: &LeaseView) -> String {
     match view.health {
-        0 => "none".to_owned(),
+        health if health == i32::from(Health::Unspecified) => "none".to_owned(),
         _ if view.node_down => "unknown".to_owned(),
         health => short_name::<Health>(health),
     }
@@ -69,21 +84,33 @@ fn health(view: &LeaseView) -> String {
 impl Listed {
     /// Groups leases by their containers. With `all`, stopped containers are included.
     pub(crate) fn of(leases: &[LeaseView], services: &[ServiceView], all: bool) -> Self {
-        let (mut containers, mut selections) = (BTreeMap::new(), Selection::by_endpoint(services));
-        for (view, lease) in leases.iter().filter_map(|view| Some((view, view.lease.as_ref()?))) {
+        let mut containers = BTreeMap::new();
+        let mut selections = Selection::by_endpoint(services);
+
+        for view in leases.iter().filter(|view| !view.host) {
+            let Some(lease) = &view.lease else { continue };
             let state = match lease.state() {
-                _ if view.host => continue,
                 LeaseState::Active | LeaseState::Pending => view.condition(),
                 LeaseState::Kept if all => "stopped".to_owned(),
                 _ => continue,
             };
-            let (name, node) = (container(&lease.name), view.node_name.clone());
-            let (key, health) = ((name.clone(), node.clone(), lease.state), health(view));
-            let new = Container { name, node, state, networks: BTreeMap::new(), health, services: Vec::new() };
-            let Container { networks, services, .. } = containers.entry(key).or_insert(new);
-            services.extend(selections.remove(&lease.endpoint).unwrap_or_default());
-            networks.entry(view.network_name.clone()).or_default().push(lease.address.clone());
+
+            let name = container(&lease.name);
+            let key = RowKey { name: name.clone(), node: view.node_name.clone(), lease_state: lease.state };
+            let row = containers.entry(key).or_insert_with(|| Container {
+                name,
+                node: view.node_name.clone(),
+                state,
+                networks: BTreeMap::new(),
+                health: health(view),
+                services: Vec::new(),
+            });
+
+            // An endpoint has a lease for each family. The first lease takes the services, so that they appear once.
+            row.services.extend(selections.remove(&lease.endpoint).unwrap_or_default());
+            row.networks.entry(view.network_name.clone()).or_default().push(lease.address.clone());
         }
+
         Self { containers: containers.into_values().collect() }
     }
 

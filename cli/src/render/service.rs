@@ -26,8 +26,10 @@ pub(crate) fn names(services: &[ServiceView]) -> Vec<String> {
 pub(crate) fn list(services: &[ServiceView], now: Timestamp) -> String {
     let rows = services.iter().map(|view| {
         let service = view.service.clone().unwrap_or_default();
-        let (network, ready) = (quoted(&view.network_name), format!("{}/{}", view.ready, view.selected));
-        let (ports, created) = (mappings(&service.published), ago(service.created_ms, now));
+        let network = quoted(&view.network_name);
+        let ready = format!("{}/{}", view.ready, view.selected);
+        let ports = mappings(&service.published);
+        let created = ago(service.created_ms, now);
         [service.id.to_string(), service.name, network, join(&service.addresses), ready, ports, created]
     });
     table(&["ID", "NAME", "NETWORK", "ADDRESS", "READY", "PORTS", "CREATED"], rows)
@@ -47,26 +49,33 @@ pub(crate) fn inspect(view: &ServiceView, now: Timestamp) -> String {
         ("Source", source(service.declared)),
         ("Created", since(service.created_ms, now)),
     ]);
-    facts
-        + &section("Backends", &backends(&view.backends))
-        + &ranges::of(&view.ports).iter().map(port).collect::<String>()
+
+    let ports: String = ranges::of(&view.ports).iter().map(port_section).collect();
+    facts + &section("Backends", &backends(&view.backends)) + &ports
 }
 
 /// Formats the published ports of services.
 pub(crate) fn ports(services: &[ServiceView]) -> String {
-    let nodes = |names: &[String]| match names.len() {
-        ..=MAX_NAMED_NODES => join(names),
-        count => format!("{count} nodes"),
-    };
-    let rows = services.iter().flat_map(|service| {
-        ranges::of(&service.ports).into_iter().map(move |range| {
-            let view = range.first;
-            let (name, network) = (name(service).to_owned(), quoted(&service.network_name));
-            let (open, taken, missing) = (nodes(&view.open_on), nodes(&view.taken_on), nodes(&view.missing_on));
-            [join(&range.ports()), range.targets(), name, network, open, taken, missing]
-        })
-    });
+    let mut rows = Vec::new();
+    for service in services {
+        for range in ranges::of(&service.ports) {
+            rows.push([
+                join(&range.ports()),
+                range.targets(),
+                name(service).to_owned(),
+                quoted(&service.network_name),
+                names_or_count(&range.first.open_on),
+                names_or_count(&range.first.taken_on),
+                names_or_count(&range.first.missing_on),
+            ]);
+        }
+    }
     table(&["PORT", "TARGET", "SERVICE", "NETWORK", "OPEN ON", "TAKEN ON", "MISSING ON"], rows)
+}
+
+/// Joins the names of a few nodes for one cell, or counts many nodes.
+fn names_or_count(nodes: &[String]) -> String {
+    if nodes.len() <= MAX_NAMED_NODES { join(nodes) } else { format!("{} nodes", nodes.len()) }
 }
 
 /// Joins ports for one cell.
@@ -84,20 +93,28 @@ fn backends(backends: &[BackendView]) -> String {
     if backends.is_empty() {
         return String::new();
     }
+
     let rows = backends.iter().map(|view| {
-        let (state, reason) = (short_name::<BackendState>(view.state).replace('_', " "), one_line(&view.reason));
+        let state = short_name::<BackendState>(view.state).replace('_', " ");
+        let reason = one_line(&view.reason);
         [container(&view.name), or_none(&view.node_name), join(&view.addresses), state, or_none(&reason)]
     });
     table(&["CONTAINER", "NODE", "ADDRESS", "STATE", "REASON"], rows)
 }
 
-fn port(range: &PortRange<'_>) -> String {
+fn port_section(range: &PortRange<'_>) -> String {
     let view = range.first;
     let published = view.port.clone().unwrap_or_default();
     let nodes = if published.nodes.is_empty() { "all".to_owned() } else { join(&published.nodes) };
+
     let mut lines = vec![("Source", source(published.declared)), ("Nodes", nodes), ("Open on", join(&view.open_on))];
-    let problems = [("Taken on", &view.taken_on), ("Missing on", &view.missing_on)];
-    lines.extend(problems.iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(key, nodes)| (*key, join(nodes))));
+    if !view.taken_on.is_empty() {
+        lines.push(("Taken on", join(&view.taken_on)));
+    }
+    if !view.missing_on.is_empty() {
+        lines.push(("Missing on", join(&view.missing_on)));
+    }
+
     section(&format!("Port {}", join(&range.mappings())), &block(&lines))
 }
 

@@ -14,6 +14,9 @@ use super::{ago, block, list, name, or_none, section, since, table};
 /// Maximum number of paths without `--verbose`: all paths of four hosts, or of three hosts with tunnels.
 const MAX_PATHS: usize = 12;
 
+/// States of the paths that a shortened table still shows, in this order.
+const FAULTS: [PathState; 3] = [PathState::Broken, PathState::Narrow, PathState::HostDown];
+
 /// Formats the status of the daemon and its cluster: a verdict, warnings, and the details. The background tasks and all
 /// paths appear with `verbose`.
 pub(crate) fn status(answer: &StatusResponse, verbose: bool, now: Timestamp) -> String {
@@ -21,6 +24,7 @@ pub(crate) fn status(answer: &StatusResponse, verbose: bool, now: Timestamp) -> 
     let listed: String = warnings.iter().map(|warning| format!("- {warning}\n")).collect();
     let Verdict { level, summary: reason, .. } = verdict(answer);
     let mut text = format!("{}: {reason}\n{listed}\n", name::<Level>(level));
+
     if answer.cluster_id.is_empty() {
         text += &block(&[("Version", answer.version.clone())]);
     } else {
@@ -28,6 +32,7 @@ pub(crate) fn status(answer: &StatusResponse, verbose: bool, now: Timestamp) -> 
         text += &section("Members", &members(answer));
         text += &section("Paths", &paths(answer, verbose));
     }
+
     if let Some(plane) = &answer.data_plane {
         text += &section("Data plane", &data_plane(plane));
     }
@@ -47,21 +52,37 @@ pub(crate) fn verdict(answer: &StatusResponse) -> Verdict {
 
 /// Derives a verdict from the status of a daemon that sends no verdict.
 fn verdict_of_old_daemon(answer: &StatusResponse) -> (Level, String) {
-    let is_ready = |member: &&Member| state_name(member) == "ready";
     let is_own = |member: &Member| member.node.as_ref().is_some_and(|node| node.id == answer.node_id);
-    let (all, ready) = (answer.members.len(), answer.members.iter().filter(is_ready));
+    let ready_members: Vec<&Member> = answer.members.iter().filter(|member| state_name(member) == "ready").collect();
     let plane = answer.data_plane.clone().unwrap_or_default();
     let failure = |reason: &str| (Level::Failure, reason.to_owned());
-    match (ready.clone().count(), plane.failures.len()) {
-        _ if answer.cluster_id.is_empty() => failure("this host is in no cluster: use pontoon init or pontoon join"),
-        _ if answer.leader == 0 => failure("the cluster has no leader, and rejects changes"),
-        _ if !ready.clone().any(is_own) => failure("this node is not ready"),
-        _ if !plane.first_pass_done => failure("pontoond has not prepared the networks of this host yet"),
-        (_, failed @ 1..) => failure(&format!("{failed} of the latest steps on this host failed")),
-        (ready, _) if ready < all => (Level::Warning, format!("{ready} of {all} nodes are ready")),
-        _ if !warnings(answer).is_empty() => (Level::Warning, "the cluster has problems".to_owned()),
-        (1, _) => (Level::Ok, "the only node is ready".to_owned()),
-        _ => (Level::Ok, format!("all {all} nodes are ready")),
+
+    if answer.cluster_id.is_empty() {
+        return failure("this host is in no cluster: use pontoon init or pontoon join");
+    }
+    if answer.leader == 0 {
+        return failure("the cluster has no leader, and rejects changes");
+    }
+    if !ready_members.iter().copied().any(is_own) {
+        return failure("this node is not ready");
+    }
+    if !plane.first_pass_done {
+        return failure("pontoond has not prepared the networks of this host yet");
+    }
+    if !plane.failures.is_empty() {
+        return failure(&format!("{} of the latest steps on this host failed", plane.failures.len()));
+    }
+
+    let ready = ready_members.len();
+    let all = answer.members.len();
+    if ready < all {
+        (Level::Warning, format!("{ready} of {all} nodes are ready"))
+    } else if !warnings(answer).is_empty() {
+        (Level::Warning, "the cluster has problems".to_owned())
+    } else if ready == 1 {
+        (Level::Ok, "the only node is ready".to_owned())
+    } else {
+        (Level::Ok, format!("all {all} nodes are ready"))
     }
 }
 
@@ -84,6 +105,7 @@ fn summary(answer: &StatusResponse, now: Timestamp) -> Vec<(&'static str, String
         ("Certificate", format!("renewed automatically, ends {}", since(answer.certificate_until_ms, now))),
         ("Quorum", quorum(answer)),
     ];
+
     if let Some(cluster) = &answer.cluster {
         lines.push(("Authority", authority(answer, cluster)));
         let underlay = name::<AddressFamily>(cluster.underlay);
@@ -104,6 +126,7 @@ fn authority(answer: &StatusResponse, cluster: &Cluster) -> String {
     let nodes = answer.members.iter().filter_map(|member| member.node.as_ref());
     let behind: Vec<String> =
         nodes.filter(|node| node.authority != cluster.authority).map(|node| node.name.clone()).collect();
+
     match (cluster.authorities.len(), behind.as_slice()) {
         (..=1, []) => format!("number {}", cluster.authority),
         (..=1, _) => format!("number {}; not yet known to {}", cluster.authority, list(&behind)),
@@ -149,6 +172,7 @@ fn quorum(answer: &StatusResponse) -> String {
     if answer.leader == 0 {
         return format!("{} of {voters}; not reached now", answer.quorum);
     }
+
     let tolerates = match answer.tolerates {
         0 => "none".to_owned(),
         more => format!("{more} more"),
@@ -171,23 +195,19 @@ fn members(answer: &StatusResponse) -> String {
 
 /// Formats the paths. Without `verbose`, a long table shrinks to its faults and a count of each state.
 fn paths(answer: &StatusResponse, verbose: bool) -> String {
-    use PathState::{Broken, HostDown, Narrow, Unknown};
-    let with = |state| answer.paths.iter().filter(move |path| path.state() == state);
     let shown: Vec<&HostPath> = if verbose || answer.paths.len() <= MAX_PATHS {
         answer.paths.iter().collect()
     } else {
-        [Broken, Narrow, HostDown].into_iter().flat_map(|state| with(state).take(MAX_PATHS)).collect()
+        FAULTS.into_iter().flat_map(|state| paths_in_state(answer, state).take(MAX_PATHS)).collect()
     };
+
     let mut text = String::new();
     if !shown.is_empty() {
         let rows = shown.iter().map(|path| path_row(answer, path));
         text += &table(&["FROM", "TO", "VIA", "STATE", "ROUND TRIP", "MTU"], rows);
     }
     if shown.len() < answer.paths.len() {
-        let counts = [PathState::Ok, Broken, Narrow, HostDown, Unknown].map(|state| (with(state).count(), state));
-        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-        let counts: Vec<_> = counts.map(|(count, state)| format!("{count} {}", path_state(state.into()))).collect();
-        text += &format!("{}; --verbose lists them\n", counts.join(", "));
+        text += &format!("{}; --verbose lists them\n", path_counts(answer));
     }
     if answer.omitted_paths > 0 {
         text += &format!("{} more broken or narrow; each node lists all its own paths\n", answer.omitted_paths);
@@ -196,6 +216,22 @@ fn paths(answer: &StatusResponse, verbose: bool) -> String {
         text += "Without a leader, the probes of the other nodes are unknown.\n";
     }
     text
+}
+
+fn paths_in_state(answer: &StatusResponse, state: PathState) -> impl Iterator<Item = &HostPath> {
+    answer.paths.iter().filter(move |path| path.state() == state)
+}
+
+/// Formats the number of paths in each state, such as `18 ok, 1 broken`.
+fn path_counts(answer: &StatusResponse) -> String {
+    let mut counts = Vec::new();
+    for state in [PathState::Ok, PathState::Broken, PathState::Narrow, PathState::HostDown, PathState::Unknown] {
+        let count = paths_in_state(answer, state).count();
+        if count > 0 {
+            counts.push(format!("{count} {}", path_state(state.into())));
+        }
+    }
+    counts.join(", ")
 }
 
 fn path_row(answer: &StatusResponse, path: &HostPath) -> [String; 6] {
@@ -214,10 +250,16 @@ fn tasks(tasks: &[TaskStatus], now: Timestamp) -> String {
     if tasks.is_empty() {
         return String::new();
     }
+
     let rows = tasks.iter().map(|task| {
-        let (runs, failures) = (task.runs.to_string(), task.failures.to_string());
-        let (state, last_run) = (name::<TaskState>(task.state), ago(task.last_run_ms, now));
-        [task.name.clone(), state, runs, failures, last_run, or_none(&task.last_error)]
+        [
+            task.name.clone(),
+            name::<TaskState>(task.state),
+            task.runs.to_string(),
+            task.failures.to_string(),
+            ago(task.last_run_ms, now),
+            or_none(&task.last_error),
+        ]
     });
     table(&["NAME", "STATE", "RUNS", "FAILURES", "LAST RUN", "LAST ERROR"], rows)
 }
@@ -228,6 +270,7 @@ fn data_plane(plane: &DataPlane) -> String {
     } else {
         "not complete yet".to_owned()
     };
+
     let repairs: u64 = plane.drift.values().sum();
     let mut drift = repairs.to_string();
     if repairs > 0 {
@@ -237,6 +280,7 @@ fn data_plane(plane: &DataPlane) -> String {
     if !plane.last_drift.is_empty() {
         drift += &format!("; latest: {}", plane.last_drift);
     }
+
     let mut lines = vec![
         ("Passes", plane.passes.to_string()),
         ("First pass", first),
@@ -249,7 +293,8 @@ fn data_plane(plane: &DataPlane) -> String {
         lines.push(("Networks", paths.collect()));
     }
     if !plane.tunnels.is_empty() {
-        let (up, all) = (plane.tunnels.iter().filter(|tunnel| tunnel.answers).count(), plane.tunnels.len());
+        let up = plane.tunnels.iter().filter(|tunnel| tunnel.answers).count();
+        let all = plane.tunnels.len();
         lines.push((
             "Tunnels",
             format!("{up} of {all} answered the latest test; {} clear packets", plane.clear_packets),

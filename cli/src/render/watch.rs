@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use pontoon_proto::v1::object::Object as Kind;
 use pontoon_proto::v1::watch_response::Event;
-use pontoon_proto::v1::{EndpointState, LeaseState, NodeState, Object, ObjectKey, ObjectKind, Role, WatchResponse};
+use pontoon_proto::v1::{
+    EndpointState, LeaseState, NodeState, Object, ObjectKey, ObjectKind, Role, VirtualService, WatchResponse,
+};
 
 use super::{address, labels, list, name, or_none, quoted, service};
 
@@ -19,17 +21,18 @@ pub(crate) struct Names {
 impl Names {
     /// Records the name of an object.
     pub(crate) fn learn(&mut self, object: &Kind) {
-        self.known.extend(match object {
-            Kind::Network(network) => Some(((ObjectKind::Network, network.id), quoted(&network.name))),
-            Kind::Node(node) => Some(((ObjectKind::Node, node.id), node.name.clone())),
-            Kind::Endpoint(endpoint) => Some(((ObjectKind::Endpoint, endpoint.id), endpoint.name.clone())),
-            Kind::VirtualService(service) => Some(((ObjectKind::VirtualService, service.id), service.name.clone())),
-            Kind::MovableAddress(address) => Some(((ObjectKind::MovableAddress, address.id), address.name.clone())),
-            _ => None,
-        });
+        let (kind, id, name) = match object {
+            Kind::Network(network) => (ObjectKind::Network, network.id, quoted(&network.name)),
+            Kind::Node(node) => (ObjectKind::Node, node.id, node.name.clone()),
+            Kind::Endpoint(endpoint) => (ObjectKind::Endpoint, endpoint.id, endpoint.name.clone()),
+            Kind::VirtualService(service) => (ObjectKind::VirtualService, service.id, service.name.clone()),
+            Kind::MovableAddress(address) => (ObjectKind::MovableAddress, address.id, address.name.clone()),
+            _ => return,
+        };
+        self.known.insert((kind, id), name);
     }
 
-    /// Returns the name of a network or node, or else its id.
+    /// Returns the name of a network or node, or else its id. An unknown id enters [`Self::missed`] only once.
     fn of(&mut self, kind: ObjectKind, id: u64) -> String {
         let unknown = || {
             self.missed.push((kind, id));
@@ -53,28 +56,40 @@ impl Names {
 
 /// Formats an event: existing, changed or removed objects.
 pub(crate) fn event(response: &WatchResponse, names: &mut Names) -> String {
-    let (index, what, objects, gone) = match &response.event {
-        Some(Event::Snapshot(part)) => (part.index, "is", &part.objects, &[][..]),
-        Some(Event::Changes(changes)) => (changes.index, "put", &changes.put, &changes.deleted[..]),
+    match &response.event {
+        Some(Event::Snapshot(part)) => put_lines(part.index, "is", &part.objects, names),
+        Some(Event::Changes(changes)) => {
+            let mut text = put_lines(changes.index, "put", &changes.put, names);
+            for key in &changes.deleted {
+                text += &deleted(changes.index, key, names);
+            }
+
+            // The line of a removed workload needs the name of its removed endpoint, so the names are dropped last.
+            for key in &changes.deleted {
+                names.forget(key);
+            }
+            text
+        }
         // Progress events have no objects.
-        Some(Event::Progress(_)) | None => return String::new(),
-    };
-    objects.iter().flat_map(|object| &object.object).for_each(|object| names.learn(object));
-    let made: String = objects.iter().map(|object| put(index, what, object, names)).collect();
-    let removed: String = gone.iter().map(|key| deleted(index, key, names)).collect();
-    for key in gone {
-        names.forget(key);
+        Some(Event::Progress(_)) | None => String::new(),
     }
-    made + &removed
 }
 
-fn line(index: u64, what: &str, kind: &str, about: &str, details: &str) -> String {
-    let line = format!("{index:>8}  {what:<4}  {kind:<14}  {about}  {details}");
+/// Formats existing or changed objects. Learns all names first, because an object can refer to a later object.
+fn put_lines(index: u64, verb: &str, objects: &[Object], names: &mut Names) -> String {
+    for object in objects.iter().flat_map(|object| &object.object) {
+        names.learn(object);
+    }
+    objects.iter().map(|object| put(index, verb, object, names)).collect()
+}
+
+fn line(index: u64, verb: &str, kind: &str, subject: &str, details: &str) -> String {
+    let line = format!("{index:>8}  {verb:<4}  {kind:<14}  {subject}  {details}");
     format!("{}\n", line.trim_end())
 }
 
-fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
-    let line = |kind: &str, about: &str, details: String| line(index, what, kind, about, &details);
+fn put(index: u64, verb: &str, object: &Object, names: &mut Names) -> String {
+    let line = |kind: &str, subject: &str, details: String| line(index, verb, kind, subject, &details);
     match &object.object {
         Some(Kind::Cluster(cluster)) => line("cluster", &cluster.id, String::new()),
         Some(Kind::Node(node)) => {
@@ -109,12 +124,7 @@ fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
             let who = audited.origin.as_ref().map_or("-", |origin| &origin.who);
             line("audited", who, audited.what.clone())
         }
-        Some(Kind::VirtualService(found)) => {
-            let (network, ports) = (names.of(ObjectKind::Network, found.network), service::mappings(&found.published));
-            let (addresses, drained) = (list(&found.addresses), found.drained.len());
-            let details = format!("{addresses} of network {network}, ports: {ports}, drained: {drained}");
-            line("service", &found.name, details)
-        }
+        Some(Kind::VirtualService(service)) => line("service", &service.name, service_details(service, names)),
         Some(Kind::Workload(workload)) => {
             let network = names.of(ObjectKind::Network, workload.network);
             let stopping = if workload.stopping { "stopping " } else { "" };
@@ -127,22 +137,32 @@ fn put(index: u64, what: &str, object: &Object, names: &mut Names) -> String {
             line("host-link", "-", format!("{}{exposed}, {ports}", place(link.network, link.node, names)))
         }
         Some(Kind::PolicyRule(rule)) => {
-            let (network, ports) = (names.of(ObjectKind::Network, rule.network), list(&rule.ports));
+            let network = names.of(ObjectKind::Network, rule.network);
+            let ports = list(&rule.ports);
             let ends = format!("from {} to {}", list(&rule.from), list(&rule.to));
             line("rule", &rule.id.to_string(), format!("{ends} on network {network}, ports: {ports}"))
         }
         Some(Kind::Block(block)) => {
             line("block", "-", format!("{} unused {}", block.addresses.len(), place(block.network, block.node, names)))
         }
-        Some(Kind::MovableAddress(found)) => {
-            let (network, selector) = (names.of(ObjectKind::Network, found.network), address::selector(found));
-            line("address", &found.name, format!("{} of network {network}, for {selector}", list(&found.addresses)))
+        Some(Kind::MovableAddress(movable)) => {
+            let network = names.of(ObjectKind::Network, movable.network);
+            let selector = address::selector(movable);
+            line("address", &movable.name, format!("{} of network {network}, for {selector}", list(&movable.addresses)))
         }
         // Only a later version of Pontoon knows this kind of object.
         None => line("?", "-", String::new()),
     }
 }
 
+fn service_details(service: &VirtualService, names: &mut Names) -> String {
+    let addresses = list(&service.addresses);
+    let network = names.of(ObjectKind::Network, service.network);
+    let ports = service::mappings(&service.published);
+    format!("{addresses} of network {network}, ports: {ports}, drained: {}", service.drained.len())
+}
+
+/// Describes an object that belongs to a network and a node.
 fn place(network: u64, node: u64, names: &mut Names) -> String {
     format!("of network {} on node {}", names.of(ObjectKind::Network, network), names.of(ObjectKind::Node, node))
 }
@@ -154,7 +174,8 @@ fn deleted(index: u64, key: &ObjectKey, names: &mut Names) -> String {
         ObjectKind::MovableAddress => "address".to_owned(),
         _ => name::<ObjectKind>(key.kind).replace('_', "-"),
     };
-    let line = |about: &str, details: String| line(index, "gone", &kind, about, &details);
+
+    let line = |subject: &str, details: String| line(index, "gone", &kind, subject, &details);
     match key.kind() {
         ObjectKind::Lease => line(&key.address, format!("of network {}", names.of(ObjectKind::Network, key.network))),
         ObjectKind::Claim => line(&key.cidr, String::new()),

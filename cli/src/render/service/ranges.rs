@@ -4,6 +4,7 @@ use pontoon_proto::v1::PortView;
 
 /// Ports that differ only in their numbers, and whose numbers are adjacent.
 pub(super) struct PortRange<'a> {
+    /// Port with the lowest number.
     pub(super) first: &'a PortView,
     /// Number of ports after the first.
     more: u32,
@@ -29,14 +30,11 @@ impl PortRange<'_> {
         let Some((number, protocol)) = self.start() else { return Vec::new() };
         let ports = format!("{}/{protocol}", self.numbers(number));
 
-        let addresses = self.first.port.iter().flat_map(|port| &port.addresses);
-        let bound: Vec<String> = addresses
-            .map(
-                |address| {
-                    if address.contains(':') { format!("[{address}]:{ports}") } else { format!("{address}:{ports}") }
-                },
-            )
-            .collect();
+        let mut bound = Vec::new();
+        for address in self.first.port.iter().flat_map(|port| &port.addresses) {
+            let is_ipv6 = address.contains(':');
+            bound.push(if is_ipv6 { format!("[{address}]:{ports}") } else { format!("{address}:{ports}") });
+        }
         if bound.is_empty() { vec![ports] } else { bound }
     }
 
@@ -50,6 +48,7 @@ impl PortRange<'_> {
         self.ports().iter().map(|ports| ports.replacen('/', &format!(":{}/", self.targets()), 1)).collect()
     }
 
+    /// Formats the numbers of a range with this length, from `first` on.
     fn numbers(&self, first: u32) -> String {
         if self.more == 0 { first.to_string() } else { format!("{first}-{}", first + self.more) }
     }
