@@ -31,10 +31,8 @@ use super::object::{
 use super::policy::{CreateRule, PolicyRule, RemoveRules, SetPolicyMode};
 use super::rejection::Rejection;
 use super::report::ReportContainers;
+use super::service::{CreateService, DrainBackend, PublishPorts, RemoveService, UnpublishPorts, VirtualService};
 use super::time::Timestamp;
-use super::virtual_service::{
-    CreateService, DrainBackend, PublishPorts, RemoveService, UnpublishPorts, VirtualService,
-};
 use super::workload::Workload;
 pub use crate::compat::SERVICES;
 

@@ -13,12 +13,20 @@ use crate::object::Labels;
 use crate::rejection::Rejection;
 use crate::state::State;
 pub use crate::{
+    container::{Health, HealthAndPorts, HealthAndPorts as Service},
     engine_spec::EngineSpec as Written,
     level::HEALTH as SERVICES,
     object::HostRoute as Route,
-    service::HealthAndPorts as Service,
+    port::Protocol,
     state::{ObjectKey as Change, WatchedObject as Observed},
 };
+
+/// Earlier name of [`crate::service`].
+pub mod virtual_service {
+    pub use crate::service::{
+        CreateService, DrainBackend, PublishPorts, PublishedPort, RemoveService, UnpublishPorts, VirtualService,
+    };
+}
 
 impl State {
     /// Returns whether the hash contains texts for people: see [`WORDED_FREELY`].

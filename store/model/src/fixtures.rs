@@ -8,13 +8,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::command::{AdmitNode, ConfigureNetwork, CreateEndpoint};
+use super::container::HealthAndPorts;
 use super::encryption::{Encryption, Rotations, Tunnel, TunnelKey};
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, Vni};
 use super::level::FEATURE_LEVEL;
 use super::object::{
     Cluster, Endpoint, EndpointState, Family, Network, Node, NodeState, Pool, Sandbox, Subnet, Voting,
 };
-use super::service::HealthAndPorts;
 use super::time::Timestamp;
 
 /// Returns the settings of a new cluster.

@@ -15,6 +15,7 @@ pub mod codec;
 pub mod command;
 mod compat;
 pub mod confirmed;
+pub mod container;
 pub mod encryption;
 mod engine_spec;
 pub mod entry;
@@ -46,12 +47,14 @@ mod subnet;
 pub mod switch;
 pub mod time;
 mod view;
-pub mod virtual_service;
 pub mod voters;
 pub mod workload;
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use compat::virtual_service;
 
 /// Maximum size of an encoded command, in bytes. The limit is far below the 8 MiB of a message, because a message
 /// between members carries several commands.

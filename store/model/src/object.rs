@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
+use super::container::HealthAndPorts;
 use super::encryption::{Encryption, Rotations, Tunnel};
 use super::hash::TokenHash;
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
 use super::level::OBSERVERS;
-use super::service::HealthAndPorts;
 use super::switch::Switch;
 use super::time::Timestamp;
 pub use crate::compat::{Route, Written};

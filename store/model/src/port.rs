@@ -13,7 +13,15 @@ use crate::codec::error::Invalid;
 use crate::codec::field::field;
 use crate::name::shown;
 use crate::rejection::{Reason, Rejection};
-use crate::service::Protocol;
+
+/// Transport protocol of a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Protocol {
+    /// TCP.
+    Tcp,
+    /// UDP.
+    Udp,
+}
 
 /// A port with its protocol, such as `443/tcp`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -25,8 +25,8 @@ use super::movable::MovableAddress;
 use super::object::{Claim, Cluster, Endpoint, EngineNetwork, Lease, Network, Node, Token};
 use super::policy::PolicyRule;
 use super::rejection::Rejection;
+use super::service::VirtualService;
 use super::time::Timestamp;
-use super::virtual_service::VirtualService;
 use super::workload::Workload;
 
 /// The replicated state at one log index. Raft members change the state with [`State::apply`], observers with

@@ -11,12 +11,12 @@ use super::engine::{check_engine_id, check_named};
 use crate::codec::field::message;
 use crate::codec::object::{decode_sandbox, encode_sandbox};
 use crate::command::{Action, ActivateEndpoint, Outcome, RemoveEndpoint};
+use crate::container::HealthAndPorts;
 use crate::id::{EndpointId, Epoch, Mac, NetworkId, NodeId};
 use crate::level::{AS_WRITTEN, ENGINES};
 use crate::object::{Endpoint, EndpointState, Lease, LeaseState, Network, Node, PastHolder, Placement, Sandbox};
 use crate::owner::Owner;
 use crate::rejection::{Reason, Rejection};
-use crate::service::HealthAndPorts;
 use crate::state::ObjectKey;
 use crate::{audit, name};
 

@@ -11,6 +11,7 @@ use super::encryption::check_transport;
 use super::endpoint::check_sandbox;
 use crate::codec::field::message;
 use crate::command::{Action, NameNetwork, Outcome, ReleaseAddress, ReleaseClaim, RemoveNetwork};
+use crate::container::HealthAndPorts;
 use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
 use crate::level::{AS_WRITTEN, ENGINES, HEALTH, SITES};
 use crate::object::{
@@ -18,7 +19,6 @@ use crate::object::{
 };
 use crate::pools::is_size;
 use crate::rejection::{Reason, Rejection};
-use crate::service::HealthAndPorts;
 use crate::state::State;
 use crate::{audit, name};
 

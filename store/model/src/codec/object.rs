@@ -9,13 +9,14 @@ use pontoon_proto::v1;
 
 use super::error::{CodecError, FieldError, Invalid, required};
 use super::field::{Field, decode, enumeration, field, message};
+use crate::container::{Health, HealthAndPorts};
 use crate::encryption::{Encryption, Rotations, Tunnel};
 use crate::object::{
     Claim, Cluster, EgressInterface, Endpoint, EndpointState, EngineContainer, EngineNetwork, EngineSpec, Family,
     HostRoute, Lease, LeaseState, Network, Node, NodeCertificate, NodeState, PastHolder, Placement, Pool, Sandbox,
     Subnet, Token, TokenRole, Voting, WrittenSubnet,
 };
-use crate::service::{Health, HealthAndPorts, Protocol};
+use crate::port::Protocol;
 use crate::switch::{Switch, SwitchStep};
 use crate::time::Timestamp;
 

@@ -7,9 +7,8 @@ use std::str::FromStr;
 use pontoon_proto::value::{keyword, trimmed};
 
 use crate::name::shown;
-use crate::port::Port;
+use crate::port::{Port, Protocol};
 use crate::rejection::{Reason, Rejection};
-use crate::service::Protocol;
 
 /// Ports or a protocol that a rule allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

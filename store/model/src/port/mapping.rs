@@ -7,11 +7,10 @@ use std::str::FromStr;
 
 use pontoon_proto::value::keyword;
 
-use super::{Port, refusal, split_protocol};
+use super::{Port, Protocol, refusal, split_protocol};
 use crate::codec::error::Invalid;
 use crate::codec::field::{Field, field};
 use crate::rejection::Rejection;
-use crate::service::Protocol;
 
 const SYNTAX: &str = "use PORT[:TARGET][/tcp|/udp] or ADDRESS:PORT:TARGET[/tcp|/udp] with numbers from 1 to 65535 or \
                       ranges, such as 443:8443, 5000-5010/udp or 192.0.2.1:53:53/udp";

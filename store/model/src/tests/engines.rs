@@ -5,13 +5,13 @@ use ipnet::IpNet;
 use crate::command::{
     AS_WRITTEN, ClaimSubnet, Command, CreateEndpoint, CreateNetwork, EngineRef, HoldAddress, Outcome, PlaceEndpoint,
 };
+use crate::container::HealthAndPorts;
 use crate::id::Epoch;
 use crate::object::{
     Claim, Endpoint, EndpointState, EngineContainer, EngineNetwork, EngineSpec, Family, Labels, Lease, LeaseState,
     Network, Sandbox, WrittenSubnet,
 };
 use crate::rejection::Reason;
-use crate::service::HealthAndPorts;
 
 use super::{World, ip, named, on, with_subnets};
 

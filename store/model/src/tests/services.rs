@@ -5,7 +5,7 @@ use crate::host_link::{ExposeHost, Exposure, ReportPorts};
 use crate::object::{Labels, LeaseState};
 use crate::port::Port;
 use crate::selector::{Selector, Term};
-use crate::virtual_service::*;
+use crate::service::*;
 use crate::workload::Workload;
 
 fn world(cidr: &str) -> (World, Network) {

@@ -17,6 +17,7 @@ use crate::command::{
     EngineRef, HoldAddress, MoveNode, PlaceEndpoint, RebindEndpoint, ReportNode, ReportPaths, RotateAuthority,
     WantedMtu, WantedSubnet,
 };
+use crate::container::{Health, HealthAndPorts};
 use crate::encryption::{ConfirmStep, Encryption, ReportTunnel, RotateKeys, Tunnel, TunnelKey};
 use crate::entry::{Entry, RequestId};
 use crate::fixtures::tunnel;
@@ -31,13 +32,12 @@ use crate::object::{
 };
 use crate::policy::{CreateRule, Peers, PolicyMode, RemoveRules, SetPolicyMode, Traffic};
 use crate::pools::ConfigurePools;
-use crate::port::Port;
+use crate::port::{Port, Protocol};
 use crate::selector::{Selector, Term};
-use crate::service::{Health, HealthAndPorts, Protocol};
+use crate::service::{CreateService, DrainBackend, PublishPorts, PublishedPort, RemoveService, UnpublishPorts};
 use crate::state::State;
 use crate::tests::{ip, named, on, report};
 use crate::time::Timestamp;
-use crate::virtual_service::{CreateService, DrainBackend, PublishPorts, PublishedPort, RemoveService, UnpublishPorts};
 use crate::workload::Workload;
 
 /// Random numbers for a command. The command also depends on the current state.

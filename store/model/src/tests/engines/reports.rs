@@ -68,7 +68,8 @@ fn containers_and_ports_have_a_maximum_number() {
 
 #[test]
 fn exposed_ports_need_a_feature_level_and_have_a_maximum_number() {
-    use crate::service::{HealthAndPorts, Protocol};
+    use crate::container::HealthAndPorts;
+    use crate::port::Protocol;
     let (mut world, web) = World::with_network();
     let endpoint = world.endpoint(world.engine_endpoint(1, &web, "10.0.0.2", "e1"));
     let placed = world.placing(&endpoint, "c1");

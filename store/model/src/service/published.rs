@@ -14,10 +14,9 @@ use crate::encryption::Slot;
 use crate::id::{NetworkId, NodeId, ServiceId};
 use crate::level::{BALANCING, PORT_MAPPINGS};
 use crate::object::{LeaseState, Network, Node, Subnet};
-use crate::port::{HostAddresses, Port, PortMapping};
+use crate::port::{HostAddresses, Port, PortMapping, Protocol};
 use crate::rejection::{Reason, Rejection};
 use crate::selector::Selector;
-use crate::service::Protocol;
 use crate::state::State;
 use crate::subnet::{handed_out, number};
 
