@@ -43,6 +43,7 @@ pub(super) async fn run(args: &WatchArgs, session: &Session, output: &Output) ->
             text = watch::event(&event, &mut names);
         }
         output.one_of_many(&event, || text)?;
+        names.forget_removed(&event);
     }
     Ok(())
 }

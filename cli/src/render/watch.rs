@@ -46,10 +46,15 @@ impl Names {
         self.known.get(&(kind, id)).cloned().unwrap_or_else(|| id.to_string())
     }
 
-    /// Forgets a removed endpoint, service or movable address, because these objects come and go without end.
-    fn forget(&mut self, key: &ObjectKey) {
-        if matches!(key.kind(), ObjectKind::Endpoint | ObjectKind::VirtualService | ObjectKind::MovableAddress) {
-            self.known.remove(&(key.kind(), key.id));
+    /// Forgets the endpoints, services and movable addresses that a printed event has removed, because these objects
+    /// come and go without end.
+    pub(crate) fn forget_removed(&mut self, response: &WatchResponse) {
+        let Some(Event::Changes(changes)) = &response.event else { return };
+
+        for key in &changes.deleted {
+            if matches!(key.kind(), ObjectKind::Endpoint | ObjectKind::VirtualService | ObjectKind::MovableAddress) {
+                self.known.remove(&(key.kind(), key.id));
+            }
         }
     }
 }
@@ -62,11 +67,6 @@ pub(crate) fn event(response: &WatchResponse, names: &mut Names) -> String {
             let mut text = put_lines(changes.index, "put", &changes.put, names);
             for key in &changes.deleted {
                 text += &deleted(changes.index, key, names);
-            }
-
-            // The line of a removed workload needs the name of its removed endpoint, so the names are dropped last.
-            for key in &changes.deleted {
-                names.forget(key);
             }
             text
         }
@@ -233,9 +233,22 @@ mod tests {
             "9  gone  rule            7",
             "9  gone  address         db",
         ];
-        let text = event(&WatchResponse { event: Some(changes) }, &mut names);
+        let response = WatchResponse { event: Some(changes) };
+        let text = event(&response, &mut names);
         assert_eq!(text.lines().map(str::trim_start).collect::<Vec<_>>(), lines);
+        names.forget_removed(&response);
         assert_eq!(names.known.into_keys().collect::<Vec<_>>(), [(ObjectKind::Node, 2), (ObjectKind::Network, 3)]);
+    }
+
+    #[test]
+    fn a_removed_endpoint_keeps_its_name_when_its_event_is_formatted_again() {
+        let mut names = Names::default();
+        names.learn(&Kind::Endpoint(Endpoint { id: 7, name: "c1".into(), ..Default::default() }));
+        let deleted = vec![ObjectKey { kind: ObjectKind::Endpoint.into(), id: 7, ..Default::default() }];
+        let response = WatchResponse { event: Some(Event::Changes(WatchChanges { deleted, ..Default::default() })) };
+
+        event(&response, &mut names);
+        assert_eq!(event(&response, &mut names).trim(), "0  gone  endpoint        c1");
     }
 
     #[test]
