@@ -7,6 +7,7 @@ mod encryption;
 mod engine;
 mod firewall;
 mod host;
+mod host_address;
 mod loops;
 mod network;
 mod path;
@@ -17,7 +18,7 @@ mod speed;
 mod tests;
 mod vxlan;
 
-pub use address::{HostAddress, addresses};
+pub use address::addresses;
 pub use cluster::{CLOCK_TOLERATED_MS, ClusterView, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
 pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineLook, PluginLook, docker_gateway, driver, engine};
@@ -26,6 +27,7 @@ pub use host::{
     Chain, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel, peer_port,
     vxlan_port,
 };
+pub use host_address::HostAddress;
 pub use loops::{reconcile, tasks};
 pub use network::{mtu, routes};
 pub use path::{PathSizes, narrow_paths, path_sizes, paths, sizes_up_to};

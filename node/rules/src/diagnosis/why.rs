@@ -31,12 +31,11 @@ use pontoon_proto::v1::{self, Level, StepKind};
 
 pub use self::call::{Call, Callee, Caller};
 pub use self::ends::{Knowledge, ways};
-pub use self::engines::Missing;
 pub use self::names::RESOLVER;
 use self::probes::Probing;
 pub use self::question::Question;
 use self::step::until_failure;
-pub use self::step::{FollowUp, WalkStep};
+pub use self::step::{FollowUp, Missing, WalkStep};
 use crate::cluster::hosts::Outage;
 use crate::diagnosis::trace::{Stage, Station, TracePlan};
 

@@ -2,33 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use ipnet::IpNet;
 use pontoon_model::object::{Family, Node};
 use pontoon_proto::DEFAULT_PEER_PORT;
 use pontoon_proto::ShellCommand;
 
 use super::cluster::ClusterView;
-use super::{Check, Finding};
-
-/// An address of this host, with its interface.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostAddress {
-    /// Address and prefix length.
-    pub address: IpNet,
-    /// Name of the interface.
-    pub interface: String,
-    /// True if the interface is up.
-    pub up: bool,
-    /// True if the interface is a bridge, such as Docker's.
-    pub bridge: bool,
-}
-
-impl HostAddress {
-    /// Returns whether other hosts may reach the address.
-    pub fn is_reachable(&self) -> bool {
-        self.up && !self.address.addr().is_loopback() && !is_link_local(self.address.addr())
-    }
-}
+use super::{Check, Finding, HostAddress};
 
 /// Returns a failure for every address of this node without an interface that is up.
 pub fn addresses(place: &ClusterView<'_>, host: &[HostAddress]) -> Vec<Finding> {
@@ -97,13 +76,6 @@ fn candidates(place: &ClusterView<'_>, host: &[HostAddress], lost: IpAddr) -> Ve
     found.sort();
     found.dedup();
     found
-}
-
-fn is_link_local(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
-    }
 }
 
 /// Returns the value of `--advertise`, with the port if the port is not the default.

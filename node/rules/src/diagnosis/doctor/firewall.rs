@@ -5,6 +5,7 @@
 
 mod filters;
 mod opening;
+mod terms;
 
 use pontoon_model::object::Family;
 use pontoon_proto::ShellCommand;

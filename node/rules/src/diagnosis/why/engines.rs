@@ -7,19 +7,10 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{ContainerRun, StepKind};
 
 use super::question::Called;
-use super::{FollowUp, Question, WalkStep};
+use super::{FollowUp, Missing, Question, WalkStep};
 
 /// Time after which Docker takes a start for a success, in milliseconds.
 const STABLE_MS: u64 = 10_000;
-
-/// A container to look for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Missing {
-    /// Name, alias, service or id.
-    pub name: String,
-    /// Name of the only node to ask.
-    pub node: Option<String>,
-}
 
 impl Missing {
     pub(super) fn called(called: &Called) -> FollowUp {

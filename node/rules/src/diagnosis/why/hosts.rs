@@ -7,8 +7,8 @@ use pontoon_model::service::Health;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, StepKind};
 
-use super::engines::{Missing, is_in_loop, restart_loop};
-use super::{End, Gathered, Silence, WalkStep, Way};
+use super::engines::{is_in_loop, restart_loop};
+use super::{End, Gathered, Missing, Silence, WalkStep, Way};
 use crate::cluster::hosts::Outage;
 
 /// Adds a command of Docker, if the container is Docker's.

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use pontoon_proto::v1::{self, Level, StepKind};
 
-use super::engines::Missing;
 use crate::diagnosis::trace::{Located, TracePlan};
 
 /// A step with its result.
@@ -23,6 +22,15 @@ pub enum FollowUp {
     Engines(Missing),
     /// Which container had an address? [`WalkStep::name_last_holder`] takes the answer.
     History(IpAddr),
+}
+
+/// A container to look for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Missing {
+    /// Name, alias, service or id.
+    pub name: String,
+    /// Name of the only node to ask.
+    pub node: Option<String>,
 }
 
 impl WalkStep {

@@ -7,7 +7,7 @@ use pontoon_model::object::Family;
 use pontoon_model::port::Port;
 use pontoon_proto::ShellCommand;
 
-use super::opening::{Term, with_iptables, with_nft};
+use super::terms::{Term, with_iptables, with_nft};
 use super::{HostFirewall, in_zone, iptables_for, nft_insert, open_port, reloaded};
 use crate::diagnosis::doctor::{Check, Finding, HostAddress};
 

@@ -1,28 +1,13 @@
 //! The command that lets a dropped probe pass, in the chain that has dropped it.
 
-use std::net::IpAddr;
-
 use pontoon_model::port::Port;
 use pontoon_proto::ShellCommand;
 
 use super::filters::{in_policy, rich_family, trust, with_rich_rule};
+use super::terms::{Term, with_iptables, with_nft};
 use super::{Filters, HostFirewall, in_zone, nft_insert, parts, reloaded};
 use crate::dataplane::naming::KernelNames;
-use crate::dataplane::nft::nft_interface;
 use crate::diagnosis::trace::{Dropped, Headers, Hook};
-
-/// One condition of a rule.
-#[derive(Debug, Clone)]
-pub(super) enum Term {
-    In(String),
-    Out(String),
-    From(IpAddr),
-    FromPort(Port),
-    ToPort(Port),
-    /// The name of ICMP in one family.
-    Ping(&'static str),
-    Established,
-}
 
 impl Filters {
     /// Returns the commands that accept packets like the dropped probes. Empty: no tool can name the chain.
@@ -149,35 +134,6 @@ fn legacy(dropped: &Dropped) -> ShellCommand {
         Hook::Postrouting => program.words("-t mangle"),
         _ => program,
     }
-}
-
-pub(super) fn with_iptables(insert: ShellCommand, terms: &[Term]) -> ShellCommand {
-    let add = |command: ShellCommand, term: &Term| match term {
-        Term::In(name) => command.option("-i", name),
-        Term::Out(name) => command.option("-o", name),
-        Term::From(address) => command.option("-s", address),
-        Term::FromPort(port) => command.option("-p", port.protocol).option("--sport", port.number),
-        Term::ToPort(port) => command.option("-p", port.protocol).option("--dport", port.number),
-        Term::Ping(icmp) => command.option("-p", icmp),
-        Term::Established => command.words("-m conntrack --ctstate ESTABLISHED,RELATED"),
-    };
-    terms.iter().fold(insert, add).words("-j ACCEPT")
-}
-
-pub(super) fn with_nft(insert: ShellCommand, terms: &[Term]) -> Option<ShellCommand> {
-    let ip = |address: &IpAddr| if address.is_ipv4() { "ip" } else { "ip6" };
-    let add = |command: ShellCommand, term: &Term| {
-        Some(match term {
-            Term::In(name) => command.option("iifname", nft_interface(name)?),
-            Term::Out(name) => command.option("oifname", nft_interface(name)?),
-            Term::From(address) => command.words(ip(address)).option("saddr", address),
-            Term::FromPort(port) => command.value(port.protocol).option("sport", port.number),
-            Term::ToPort(port) => command.value(port.protocol).option("dport", port.number),
-            Term::Ping(icmp) => command.option("meta l4proto", icmp),
-            Term::Established => command.words("ct state established,related"),
-        })
-    };
-    Some(terms.iter().try_fold(insert, add)?.words("accept"))
 }
 
 /// `is_denied`: a rule of the user drops the packets, and not the default.
