@@ -15,11 +15,15 @@ use pontoon_store::model::object::Family;
 use rtnetlink::{AddressAddRequest, RouteMessageBuilder};
 
 use super::error::Refusal;
+use super::link::ANY_INDEX;
 use super::socket::Netlink;
 
 /// Protocol number that marks our addresses and routes (IFA_PROTO, rtm_protocol). Not registered in linux/rtnetlink.h
 /// or iproute2's rt_protos.
 pub(super) const PROTOCOL: u8 = 0x70;
+
+/// Metric of the kernel's routes to the IPv6 subnets of an interface (linux/ipv6_route.h).
+const IP6_RT_PRIO_ADDRCONF: u32 = 256;
 
 /// Address as reported by the kernel.
 #[derive(Debug, Clone)]
@@ -27,6 +31,7 @@ pub(super) struct SeenAddress {
     pub(super) index: u32,
     pub(super) address: IpNet,
     pub(super) broadcast: Option<std::net::Ipv4Addr>,
+    /// True if the address has our [`PROTOCOL`].
     pub(super) ours: bool,
 }
 
@@ -43,7 +48,9 @@ pub(super) struct SeenRoute {
     pub(super) metric: u32,
     pub(super) gateway: Option<IpAddr>,
     pub(super) source: Option<IpAddr>,
+    /// Index of the outgoing interface.
     pub(super) index: Option<u32>,
+    /// True if the route has our [`PROTOCOL`].
     pub(super) ours: bool,
     /// True if the kernel created the route from a router advertisement or a redirect.
     pub(super) advertised: bool,
@@ -53,16 +60,25 @@ pub(super) fn family_of(address: IpAddr) -> AddressFamily {
     if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
 }
 
-/// Lists all addresses: `ip address show`.
-pub(super) fn list(netlink: &mut Netlink) -> Result<Vec<SeenAddress>, Refusal> {
-    list_on(netlink, 0)
+/// Converts the 4 bytes of an IPv4 address, or the 16 bytes of an IPv6 address.
+pub(super) fn ip_from_bytes(bytes: &[u8]) -> Option<IpAddr> {
+    match <[u8; 4]>::try_from(bytes) {
+        Ok(v4) => Some(v4.into()),
+        Err(_) => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
+    }
 }
 
-/// Lists the addresses of an interface. 0: of all interfaces.
+/// Lists all addresses: `ip address show`.
+pub(super) fn list(netlink: &mut Netlink) -> Result<Vec<SeenAddress>, Refusal> {
+    list_on(netlink, ANY_INDEX)
+}
+
+/// Lists the addresses of an interface, or with [`ANY_INDEX`] of all interfaces.
 pub(super) fn list_on(netlink: &mut Netlink, index: u32) -> Result<Vec<SeenAddress>, Refusal> {
     let mut message = AddressMessage::default();
     message.header.index = index;
     let answers = netlink.dump(&RouteNetlinkMessage::GetAddress(message))?;
+
     let seen = answers.into_iter().filter_map(|answer| match answer {
         RouteNetlinkMessage::NewAddress(message) => parse(message),
         _ => None,
@@ -71,16 +87,21 @@ pub(super) fn list_on(netlink: &mut Netlink, index: u32) -> Result<Vec<SeenAddre
 }
 
 pub(super) fn parse(message: AddressMessage) -> Option<SeenAddress> {
-    let (mut address, mut local, mut broadcast, mut ours) = (None, None, None, false);
+    let mut address = None;
+    let mut local = None;
+    let mut broadcast = None;
+    let mut ours = false;
     for attribute in message.attributes {
         match attribute {
-            AddressAttribute::Address(a) => address = Some(a),
-            AddressAttribute::Local(a) => local = Some(a),
-            AddressAttribute::Broadcast(a) => broadcast = Some(a),
-            AddressAttribute::Protocol(p) => ours = u8::from(p) == PROTOCOL,
+            AddressAttribute::Address(value) => address = Some(value),
+            AddressAttribute::Local(value) => local = Some(value),
+            AddressAttribute::Broadcast(value) => broadcast = Some(value),
+            AddressAttribute::Protocol(protocol) => ours = u8::from(protocol) == PROTOCOL,
             _ => {}
         }
     }
+
+    // On a point-to-point interface, IFA_ADDRESS is the other end, and IFA_LOCAL the interface's own address.
     let address = IpNet::new(local.or(address)?, message.header.prefix_len).ok()?;
     Some(SeenAddress { index: message.header.index, address, broadcast, ours })
 }
@@ -92,10 +113,11 @@ fn request(netlink: &Netlink, index: u32, address: IpNet) -> AddressAddRequest {
 /// `ip address replace ADDRESS/PREFIX brd + dev NAME nodad proto 112`. IPv6 duplicate address detection is not
 /// necessary, because the cluster leases each address to a single container. `flags` are further flags.
 pub(super) fn add(netlink: &mut Netlink, index: u32, address: IpNet, mut flags: AddressFlags) -> Result<(), Refusal> {
+    flags.set(AddressFlags::Nodad, address.addr().is_ipv6());
+
     let mut request = request(netlink, index, address).replace();
     let attributes = &mut request.message_mut().attributes;
     attributes.push(AddressAttribute::Protocol(AddressProtocol::from(PROTOCOL)));
-    flags.set(AddressFlags::Nodad, address.addr().is_ipv6());
     attributes.push(AddressAttribute::Flags(flags));
     netlink.run(request.execute())
 }
@@ -116,15 +138,17 @@ pub(super) fn list_all_routes(netlink: &mut Netlink, index: Option<u32>) -> Resu
     let mut routes = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let mut message = RouteMessage::default();
-        (message.header.address_family, message.header.kind) = (family, RouteType::Unicast);
+        message.header.address_family = family;
+        message.header.kind = RouteType::Unicast;
         message.attributes.extend(index.map(RouteAttribute::Oif));
-        let answers = netlink.dump(&RouteNetlinkMessage::GetRoute(message))?;
-        routes.extend(answers.into_iter().filter_map(|answer| match answer {
-            RouteNetlinkMessage::NewRoute(route) => parse_route(&route),
-            _ => None,
-        }));
+
+        for answer in netlink.dump(&RouteNetlinkMessage::GetRoute(message))? {
+            if let RouteNetlinkMessage::NewRoute(route) = answer {
+                routes.extend(parse_route(&route).unwrap_or_default());
+            }
+        }
     }
-    Ok(routes.into_iter().flatten().collect())
+    Ok(routes)
 }
 
 /// Returns the routes of a message: a separate route for each next hop.
@@ -133,8 +157,8 @@ pub(super) fn parse_route(route: &RouteMessage) -> Option<Vec<SeenRoute>> {
     if header.kind != RouteType::Unicast {
         return None;
     }
+
     let family = if header.address_family == AddressFamily::Inet { Family::V4 } else { Family::V6 };
-    let (mut destination, mut hops) = (None, Vec::new());
     let mut seen = SeenRoute {
         family,
         table: None,
@@ -147,6 +171,9 @@ pub(super) fn parse_route(route: &RouteMessage) -> Option<Vec<SeenRoute>> {
         ours: u8::from(header.protocol) == PROTOCOL,
         advertised: matches!(header.protocol, RouteProtocol::Ra | RouteProtocol::IcmpRedirect),
     };
+
+    let mut destination = None;
+    let mut hops: &[RouteNextHop] = &[];
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Destination(address) => destination = Some(ip(address)?),
@@ -154,38 +181,42 @@ pub(super) fn parse_route(route: &RouteMessage) -> Option<Vec<SeenRoute>> {
             RouteAttribute::PrefSource(address) => seen.source = ip(address),
             RouteAttribute::Priority(metric) => seen.metric = *metric,
             RouteAttribute::Oif(index) => seen.index = Some(*index),
-            RouteAttribute::Table(table) => {
-                seen.table = Some(*table).filter(|_| header.table != RouteHeader::RT_TABLE_MAIN)
-            }
-            RouteAttribute::Metrics(metrics) => {
-                seen.mtu =
-                    metrics.iter().find_map(|one| if let RouteMetric::Mtu(mtu) = one { Some(*mtu) } else { None });
-            }
-            RouteAttribute::MultiPath(list) => hops.clone_from(list),
+            RouteAttribute::Table(table) if header.table != RouteHeader::RT_TABLE_MAIN => seen.table = Some(*table),
+            RouteAttribute::Metrics(metrics) => seen.mtu = mtu_in(metrics),
+            RouteAttribute::MultiPath(list) => hops = list,
             _ => {}
         }
     }
-    let network = destination.and_then(|a| IpNet::new(a, header.destination_prefix_length).ok());
+
+    let network = destination.and_then(|address| IpNet::new(address, header.destination_prefix_length).ok());
     seen.destination = network.filter(|network| network.prefix_len() > 0);
+
     if hops.is_empty() {
         return Some(vec![seen]);
     }
-    let hop = |hop: &RouteNextHop| {
-        let gateway = hop.attributes.iter().find_map(|attribute| match attribute {
-            RouteAttribute::Gateway(address) => ip(address),
-            _ => None,
-        });
-        // For IPv6, the kernel reports only the protocol of the first next hop. The protocol therefore does not show
-        // who created the other next hops.
-        SeenRoute { gateway, index: Some(hop.interface_index), ours: false, ..seen.clone() }
-    };
-    Some(hops.iter().map(hop).collect())
+    Some(hops.iter().map(|hop| via_hop(&seen, hop)).collect())
+}
+
+fn mtu_in(metrics: &[RouteMetric]) -> Option<u32> {
+    metrics.iter().find_map(|metric| if let RouteMetric::Mtu(mtu) = metric { Some(*mtu) } else { None })
+}
+
+/// Returns the route through one next hop of a multipath route.
+fn via_hop(route: &SeenRoute, hop: &RouteNextHop) -> SeenRoute {
+    let gateway = hop.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Gateway(address) => ip(address),
+        _ => None,
+    });
+
+    // For IPv6, the kernel reports only the protocol of the first next hop. The protocol therefore does not show who
+    // created the other next hops.
+    SeenRoute { gateway, index: Some(hop.interface_index), ours: false, ..route.clone() }
 }
 
 fn ip(address: &RouteAddress) -> Option<IpAddr> {
     match address {
-        RouteAddress::Inet(a) => Some(IpAddr::V4(*a)),
-        RouteAddress::Inet6(a) => Some(IpAddr::V6(*a)),
+        RouteAddress::Inet(address) => Some(IpAddr::V4(*address)),
+        RouteAddress::Inet6(address) => Some(IpAddr::V6(*address)),
         _ => None,
     }
 }
@@ -198,10 +229,10 @@ fn route(index: u32, family: AddressFamily, protocol: RouteProtocol, scope: Rout
     message
 }
 
-fn default_route(index: u32, of: &Route) -> RouteMessage {
-    let family = if of.family == Family::V4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    let mut message = route(index, family, RouteProtocol::from(PROTOCOL), RouteScope::Universe, of.metric);
-    message.attributes.extend(of.gateway.map(|gateway| RouteAttribute::Gateway(gateway.into())));
+fn default_route(index: u32, wanted: &Route) -> RouteMessage {
+    let family = if wanted.family == Family::V4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let mut message = route(index, family, RouteProtocol::from(PROTOCOL), RouteScope::Universe, wanted.metric);
+    message.attributes.extend(wanted.gateway.map(|gateway| RouteAttribute::Gateway(gateway.into())));
     message
 }
 
@@ -219,15 +250,16 @@ pub(super) fn delete_route(netlink: &mut Netlink, index: u32, route: &Route) -> 
 pub(super) fn connected_metric(subnet: IpNet) -> u32 {
     match subnet {
         IpNet::V4(_) => 0,
-        IpNet::V6(_) => 256,
+        IpNet::V6(_) => IP6_RT_PRIO_ADDRCONF,
     }
 }
 
-fn connected_route(index: u32, of: &SubnetRoute, protocol: RouteProtocol, scope: RouteScope) -> RouteMessage {
-    let mut message = route(index, family_of(of.subnet.addr()), protocol, scope, connected_metric(of.subnet));
-    message.header.destination_prefix_length = of.subnet.prefix_len();
-    message.attributes.push(RouteAttribute::Destination(of.subnet.network().into()));
-    message.attributes.extend(of.source.map(|source| RouteAttribute::PrefSource(source.into())));
+fn connected_route(index: u32, wanted: &SubnetRoute, protocol: RouteProtocol, scope: RouteScope) -> RouteMessage {
+    let subnet = wanted.subnet;
+    let mut message = route(index, family_of(subnet.addr()), protocol, scope, connected_metric(subnet));
+    message.header.destination_prefix_length = subnet.prefix_len();
+    message.attributes.push(RouteAttribute::Destination(subnet.network().into()));
+    message.attributes.extend(wanted.source.map(|source| RouteAttribute::PrefSource(source.into())));
     message
 }
 
@@ -241,6 +273,7 @@ pub(super) fn add_connected(netlink: &mut Netlink, index: u32, route: &SubnetRou
 
 /// `ip route del SUBNET dev NAME src ADDRESS`
 pub(super) fn delete_connected(netlink: &mut Netlink, index: u32, route: &SubnetRoute) -> Result<(), Refusal> {
+    // In a deletion, this protocol and this scope match any route.
     let message = connected_route(index, route, RouteProtocol::Unspec, RouteScope::NoWhere);
     netlink.run(netlink.handle.route().del(message).execute())
 }

@@ -24,8 +24,15 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 const SAMPLE_TIMEOUT: Duration = Duration::from_millis(400);
 /// Longest wait in which TCP does not repeat its first packet.
 const BEFORE_REPEAT: Duration = Duration::from_millis(850);
-/// Longest pause between two probes, and between two looks at their sockets.
+/// Longest pause between two probes, and between two checks of their sockets.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
+
+/// Number of echo requests in a call without a port.
+const PINGS: usize = 3;
+/// Port of the discard service (RFC 863), for a socket that sends nothing.
+const DISCARD_PORT: u16 = 9;
+/// Number of bits below the DSCP in the traffic class of a packet (RFC 3168).
+const ECN_BITS: u32 = 2;
 
 /// Returns the unspecified address of the same family.
 fn any(like: IpAddr) -> IpAddr {
@@ -42,7 +49,7 @@ pub(crate) fn connected(to: SocketAddr, timeout: Duration) -> io::Result<UdpSock
 
 /// Returns the source address of the route to an address: `ip route get ADDRESS`. Sends nothing.
 pub(crate) fn source(to: IpAddr) -> io::Result<IpAddr> {
-    Ok(connected((to, 9).into(), ANSWER_TIMEOUT)?.local_addr()?.ip())
+    Ok(connected((to, DISCARD_PORT).into(), ANSWER_TIMEOUT)?.local_addr()?.ip())
 }
 
 /// Sends the probes of a question.
@@ -56,6 +63,7 @@ pub(crate) fn probe(question: &ProbeQuestion) -> io::Result<ProbeResult> {
         tag: u16::try_from(question.tag).ok().filter(|tag| (1..=u16::MAX - TAG_PORTS).contains(tag)),
         is_excused: question.excused,
     };
+    // The call takes the first port of the tag, and each sample another port.
     let samples = question.samples.min(u32::from(TAG_PORTS) - 1) as u16;
     let mut result = ProbeResult::default();
 
@@ -67,10 +75,14 @@ pub(crate) fn probe(question: &ProbeQuestion) -> io::Result<ProbeResult> {
     Ok(result)
 }
 
+/// Destination and marks of the probes for a question.
 struct Probes {
     to: IpAddr,
+    /// `None`: the probes are pings.
     port: Option<Port>,
+    /// First of the source ports that a trace follows. `None`: the kernel chooses the ports.
     tag: Option<u16>,
+    /// True if the packets have the DSCP of probes.
     is_excused: bool,
 }
 
@@ -78,7 +90,7 @@ impl Probes {
     /// Opens a connection, sends an empty datagram, or sends a ping.
     fn call(&self, result: &mut ProbeResult) -> io::Result<()> {
         let Some(port) = self.port else {
-            result.round_trip_us = echo::round_trips_of(&self.ping_socket()?, self.to, 3)?.pop().map(micros);
+            result.round_trip_us = echo::round_trips_of(&self.ping_socket()?, self.to, PINGS)?.pop().map(micros);
             return Ok(());
         };
 
@@ -92,6 +104,7 @@ impl Probes {
                 socket.send(&[]).and_then(|_| socket.read(&mut [0])).map(drop)
             }
         };
+
         match answered {
             Err(error) if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) => return Ok(()),
             answered => answered?,
@@ -102,16 +115,19 @@ impl Probes {
         Ok(())
     }
 
+    /// Sends further probes, to measure the loss or to feed a trace.
     fn sample(&self, count: u16, result: &mut ProbeResult) -> io::Result<()> {
         let round_trip = Duration::from_micros(result.round_trip_us.unwrap_or_default());
         let patience = (SAMPLE_TIMEOUT + round_trip).min(BEFORE_REPEAT);
 
         match self.port {
-            Some(port) if port.protocol == Protocol::Tcp => self.knock(port, count, patience, result)?,
+            Some(port) if port.protocol == Protocol::Tcp => self.sample_handshakes(port, count, patience, result)?,
             Some(port) => {
                 let sockets = (1..=count).map(|nth| self.socket(port, nth)).collect::<io::Result<Vec<_>>>()?;
-                // A firewall's refusal is in the trace.
-                sockets.iter().for_each(|socket| drop(socket.send_to(&[], &self.server(port))));
+                for socket in &sockets {
+                    // A firewall's refusal is in the trace.
+                    let _ = socket.send_to(&[], &self.server(port));
+                }
                 wait(&sockets, PollFlags::POLLIN, REFUSAL_TIMEOUT);
             }
             None => {
@@ -123,9 +139,15 @@ impl Probes {
         Ok(())
     }
 
-    /// Begins connections, and resets each one before its last step. So the server's program sees none, and neither logs
-    /// them nor locks the client out.
-    fn knock(&self, port: Port, count: u16, patience: Duration, result: &mut ProbeResult) -> io::Result<()> {
+    /// Begins connections, and resets each one before its last step. So the server's program sees none, and neither
+    /// logs them nor locks the client out.
+    fn sample_handshakes(
+        &self,
+        port: Port,
+        count: u16,
+        patience: Duration,
+        result: &mut ProbeResult,
+    ) -> io::Result<()> {
         let mut unsent = 1..=count;
         let mut waiting = Vec::<Socket>::new();
         let mut end = Instant::now();
@@ -153,8 +175,10 @@ impl Probes {
         }
     }
 
+    /// Sends the first packet of a connection.
     fn begin(&self, port: Port, nth: u16) -> io::Result<Socket> {
         let socket = self.socket(port, nth)?;
+        // The kernel then delays the last packet of the handshake, and the drop of the socket sends a reset.
         socket.set_tcp_quickack(false)?;
         socket.set_linger(Some(Duration::ZERO))?;
         socket.set_nonblocking(true)?;
@@ -169,6 +193,7 @@ impl Probes {
         SocketAddr::new(self.to, port.number).into()
     }
 
+    /// Opens the socket for the probe with this number.
     fn socket(&self, port: Port, nth: u16) -> io::Result<Socket> {
         let kind = if port.protocol == Protocol::Tcp { Type::STREAM } else { Type::DGRAM };
         let socket = self.marked(Socket::new(self.server(port).domain(), kind, None)?)?;
@@ -187,7 +212,7 @@ impl Probes {
 
     /// Gives the packets of an excused socket the DSCP of probes.
     fn marked<S: AsFd>(&self, socket: S) -> io::Result<S> {
-        let class = if self.is_excused { i32::from(PROBE_DSCP) << 2 } else { 0 };
+        let class = if self.is_excused { i32::from(PROBE_DSCP) << ECN_BITS } else { 0 };
         match self.to {
             IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4Tos, &class)?,
             IpAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6TClass, &class)?,
@@ -196,7 +221,7 @@ impl Probes {
     }
 }
 
-/// Waits until one of the sockets has an event. The caller looks at the sockets afterwards, also after an interruption.
+/// Waits until one of the sockets has an event. The caller checks the sockets afterwards, also after an interruption.
 fn wait(sockets: &[impl AsFd], event: PollFlags, timeout: Duration) {
     let mut watched: Vec<PollFd<'_>> = sockets.iter().map(|socket| PollFd::new(socket.as_fd(), event)).collect();
     let _ = poll(&mut watched, PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX));

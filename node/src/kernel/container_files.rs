@@ -43,9 +43,9 @@ impl ContainerRoot {
         // The files of /proc have the size 0, so a link to one of them reads nothing.
         let mut content = Vec::new();
         if metadata.len() > 0 {
-            File::open(format!("/proc/self/fd/{}", found.as_raw_fd()))?
-                .take(metadata.len())
-                .read_to_end(&mut content)?;
+            // A descriptor with O_PATH cannot be read. /proc opens the same file again, without another lookup.
+            let file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd()))?;
+            file.take(metadata.len()).read_to_end(&mut content)?;
         }
         Ok(content)
     }
@@ -53,6 +53,7 @@ impl ContainerRoot {
     /// Follows a path without leaving the root, and opens nothing for reading. The kernel could do this with `openat2`,
     /// which `RestrictSUIDSGID` in the daemon's unit forbids.
     fn find(&self, path: &Path) -> io::Result<File> {
+        // Two stacks: the names that remain, with the next name on top, and the files from the root to here.
         let mut ahead: Vec<OsString> = path.iter().rev().map(OsString::from).collect();
         let mut behind = Vec::<File>::new();
 

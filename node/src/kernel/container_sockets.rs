@@ -27,7 +27,7 @@ pub(crate) fn listeners(near: Port) -> io::Result<Vec<SocketAddr>> {
     let listening = sockets(near.protocol)?.into_iter().filter(|socket| socket.state == SocketState::Listening);
     let mut found: Vec<SocketAddr> = listening.map(|socket| socket.own).collect();
 
-    found.sort_by_key(|at| (at.port().abs_diff(near.number), *at));
+    found.sort_by_key(|address| (address.port().abs_diff(near.number), *address));
     found.dedup();
     found.truncate(MAX_LISTENERS);
     Ok(found)
@@ -45,13 +45,19 @@ pub(crate) fn sockets_in(sandbox: &Sandbox) -> Option<Vec<OwnSocket>> {
     netns::socket_in(&netns::open_sandbox(sandbox).ok()?.file, both).ok()
 }
 
+/// Returns the sockets of a protocol in the calling thread's namespace.
 fn sockets(protocol: Protocol) -> io::Result<Vec<OwnSocket>> {
     let mut found = Vec::new();
 
     for family in [Family::V4, Family::V6] {
         // For TCP, `/proc` takes twenty times as long, but needs no module of the kernel.
-        let quick = (protocol == Protocol::Tcp).then(|| tcp_from_netlink(family)).flatten();
-        found.extend(quick.map_or_else(|| from_proc(protocol, family), Ok)?);
+        if protocol == Protocol::Tcp
+            && let Some(sockets) = tcp_from_netlink(family)
+        {
+            found.extend(sockets);
+        } else {
+            found.extend(from_proc(protocol, family)?);
+        }
     }
     Ok(found)
 }
@@ -68,6 +74,7 @@ fn socket(protocol: Protocol, own: SocketAddr, peer: SocketAddr, state: u8, queu
     Some(OwnSocket { protocol, own, peer, state, queued })
 }
 
+/// Lists the TCP sockets with sock_diag. Returns `None` after any failure.
 fn tcp_from_netlink(family: Family) -> Option<Vec<OwnSocket>> {
     let netlink = connect(NETLINK_SOCK_DIAG).ok()?;
     netlink.send(&request(family), 0).ok()?;
@@ -96,6 +103,7 @@ fn tcp_from_netlink(family: Family) -> Option<Vec<OwnSocket>> {
     Some(found)
 }
 
+/// Returns the request for all TCP sockets of a family.
 fn request(family: Family) -> Vec<u8> {
     let mut message = NetlinkMessage::from(SockDiagMessage::InetRequest(InetRequest {
         family: if family == Family::V4 { diag::AF_INET } else { diag::AF_INET6 },
@@ -113,24 +121,37 @@ fn request(family: Family) -> Vec<u8> {
 }
 
 fn from_proc(protocol: Protocol, family: Family) -> io::Result<Vec<OwnSocket>> {
-    let table =
-        match File::open(format!("/proc/thread-self/net/{protocol}{}", if family == Family::V4 { "" } else { "6" })) {
-            // The kernel lacks IPv6.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            table => BufReader::new(table?),
-        };
-    table.lines().filter_map(|line| line.map(|line| parse(&line, protocol)).transpose()).take(MAX_SOCKETS).collect()
-}
-
-fn parse(line: &str, protocol: Protocol) -> Option<OwnSocket> {
-    let end = |field: &str| {
-        let (address, port) = field.split_once(':')?;
-        Some(SocketAddr::new(parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
+    let suffix = if family == Family::V4 { "" } else { "6" };
+    let table = match File::open(format!("/proc/thread-self/net/{protocol}{suffix}")) {
+        // The kernel lacks IPv6.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        table => BufReader::new(table?),
     };
 
-    let [_, own, peer, state, queues, ..] = Vec::from_iter(line.split_whitespace())[..] else { return None };
-    let queued = u32::from_str_radix(queues.split_once(':')?.1, 16).ok()?;
-    socket(protocol, end(own)?, end(peer)?, u8::from_str_radix(state, 16).ok()?, queued)
+    let mut found = Vec::new();
+    for line in table.lines() {
+        found.extend(parse(&line?, protocol));
+        if found.len() == MAX_SOCKETS {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+/// Parses a line of `/proc/net/tcp` or `/proc/net/udp`. All numbers are hexadecimal.
+fn parse(line: &str, protocol: Protocol) -> Option<OwnSocket> {
+    let columns: Vec<&str> = line.split_whitespace().collect();
+    let [_, own, peer, state, queues, ..] = columns[..] else { return None };
+
+    let state = u8::from_str_radix(state, 16).ok()?;
+    let (_, receive_queue) = queues.split_once(':')?;
+    let queued = u32::from_str_radix(receive_queue, 16).ok()?;
+    socket(protocol, parse_socket_address(own)?, parse_socket_address(peer)?, state, queued)
+}
+
+fn parse_socket_address(column: &str) -> Option<SocketAddr> {
+    let (address, port) = column.split_once(':')?;
+    Some(SocketAddr::new(parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
 }
 
 #[cfg(test)]

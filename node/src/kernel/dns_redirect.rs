@@ -6,9 +6,10 @@ mod program;
 use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, SockaddrIn, bind, sendmsg, socket,
 };
@@ -17,6 +18,7 @@ pub use program::Program;
 
 use super::error::KernelError;
 use super::netns::{self, run_in};
+use super::ports::{LOCAL_ADDRESS_COLUMN, STATE_COLUMN};
 
 /// Address of Docker's resolver in a container's namespace.
 const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -63,8 +65,9 @@ impl Redirection {
     /// The namespace cannot be entered, or the kernel refuses the sockets or the program.
     pub fn begin(path: &Path) -> Result<Option<Self>, KernelError> {
         let namespace = netns::open(path)?;
-        let made = run_in(&namespace, open).and_then(|made| made).map_err(failed("open sockets in", path))?;
-        let Some((ports, udp, tcp, forwarder)) = made else { return Ok(None) };
+        let sockets = run_in(&namespace, Sockets::open).flatten().map_err(failed("open sockets in", path))?;
+        let Some(Sockets { ports, udp, tcp, forwarder }) = sockets else { return Ok(None) };
+
         let program =
             Program::attach(&namespace, ports, &udp, &tcp).map_err(failed("redirect DNS queries in", path))?;
         let resolver = ResolverAccess { path: path.to_owned(), namespace, ports };
@@ -83,11 +86,13 @@ impl ResolverAccess {
     /// Returns whether the file still names this namespace and Docker's resolver still has its port. Tries to bind the
     /// UDP port, because a listing scans the sockets of all namespaces.
     pub fn is_there(&self) -> bool {
-        let open = || Ok(socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?);
+        if !netns::is_at(&self.namespace, &self.path) {
+            return false;
+        }
+
+        let Ok(probe) = netns::socket_in(&self.namespace, unbound_udp_socket) else { return false };
         let address = SockaddrIn::from(SocketAddrV4::new(DOCKER_RESOLVER, self.ports.udp));
-        let is_taken =
-            |probe: std::os::fd::OwnedFd| bind(probe.as_raw_fd(), &address) == Err(nix::errno::Errno::EADDRINUSE);
-        netns::is_at(&self.namespace, &self.path) && netns::socket_in(&self.namespace, open).is_ok_and(is_taken)
+        bind(probe.as_raw_fd(), &address) == Err(Errno::EADDRINUSE)
     }
 
     /// Opens an unconnected TCP socket for queries to Docker's resolver. Returns the socket and the resolver's address.
@@ -106,6 +111,10 @@ impl ResolverAccess {
     }
 }
 
+fn unbound_udp_socket() -> io::Result<OwnedFd> {
+    Ok(socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?)
+}
+
 /// Sends an answer from the address of Docker's resolver. Docker's NAT rules in the namespace then restore the address
 /// that the container sent the query to.
 ///
@@ -115,24 +124,37 @@ impl ResolverAccess {
 pub fn answer_from_docker(socket: &impl AsRawFd, bytes: &[u8], to: SocketAddrV4) -> io::Result<()> {
     let source = libc::in_addr { s_addr: u32::from_ne_bytes(DOCKER_RESOLVER.octets()) };
     let info = libc::in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: source, ipi_addr: libc::in_addr { s_addr: 0 } };
-    let (bytes, from) = ([io::IoSlice::new(bytes)], [ControlMessage::Ipv4PacketInfo(&info)]);
-    sendmsg(socket.as_raw_fd(), &bytes, &from, MsgFlags::MSG_DONTWAIT, Some(&SockaddrIn::from(to)))?;
+    let control = [ControlMessage::Ipv4PacketInfo(&info)];
+
+    let parts = [io::IoSlice::new(bytes)];
+    sendmsg(socket.as_raw_fd(), &parts, &control, MsgFlags::MSG_DONTWAIT, Some(&SockaddrIn::from(to)))?;
     Ok(())
 }
 
-/// Ports of Docker's resolver, and our sockets in the calling thread's namespace.
-type Sockets = (Ports, UdpSocket, TcpListener, UdpSocket);
+/// Our sockets in a container's namespace. See [`Redirection`] for their purposes.
+struct Sockets {
+    /// Ports of Docker's resolver.
+    ports: Ports,
+    udp: UdpSocket,
+    tcp: TcpListener,
+    forwarder: UdpSocket,
+}
 
-fn open() -> io::Result<Option<Sockets>> {
-    let Some(ports) = ports()? else { return Ok(None) };
-    let udp = UdpSocket::bind((LISTENER_ADDRESS, ports.udp))?;
-    let tcp = TcpListener::bind((LISTENER_ADDRESS, ports.tcp))?;
-    let forwarder = UdpSocket::bind((FORWARDER_SOURCE, 0))?;
-    forwarder.connect((DOCKER_RESOLVER, ports.udp))?;
-    udp.set_nonblocking(true)?;
-    tcp.set_nonblocking(true)?;
-    forwarder.set_nonblocking(true)?;
-    Ok(Some((ports, udp, tcp, forwarder)))
+impl Sockets {
+    /// Opens the sockets in the calling thread's namespace. Returns `None` if Docker has no resolver there.
+    fn open() -> io::Result<Option<Self>> {
+        let Some(ports) = ports()? else { return Ok(None) };
+
+        let udp = UdpSocket::bind((LISTENER_ADDRESS, ports.udp))?;
+        let tcp = TcpListener::bind((LISTENER_ADDRESS, ports.tcp))?;
+        let forwarder = UdpSocket::bind((FORWARDER_SOURCE, 0))?;
+        forwarder.connect((DOCKER_RESOLVER, ports.udp))?;
+
+        udp.set_nonblocking(true)?;
+        tcp.set_nonblocking(true)?;
+        forwarder.set_nonblocking(true)?;
+        Ok(Some(Self { ports, udp, tcp, forwarder }))
+    }
 }
 
 /// Socket states in the kernel's tables: a bound UDP socket (TCP_CLOSE) and a listening TCP socket (TCP_LISTEN), as in
@@ -145,19 +167,26 @@ const STATE_LISTEN: &str = "0A";
 /// before the container starts.
 fn ports() -> io::Result<Option<Ports>> {
     let Some(&udp) = listening("udp", STATE_CLOSE)?.first() else { return Ok(None) };
-    Ok(listening("tcp", STATE_LISTEN)?.first().map(|&tcp| Ports { udp, tcp }))
+    let Some(&tcp) = listening("tcp", STATE_LISTEN)?.first() else { return Ok(None) };
+    Ok(Some(Ports { udp, tcp }))
 }
 
 /// Returns the ports of all sockets that have the address of Docker's resolver and this state. `table` is the name of a
 /// file in `/proc/thread-self/net` (proc(5)), which lists the sockets in the calling thread's namespace.
 fn listening(table: &str, state: &str) -> io::Result<Vec<u16>> {
     let address = format!("{:08X}:", u32::from_ne_bytes(DOCKER_RESOLVER.octets()));
-    let of = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let port = words.get(1)?.strip_prefix(&address)?;
-        (words.get(3) == Some(&state)).then(|| u16::from_str_radix(port, 16).ok()).flatten()
-    };
-    Ok(fs::read_to_string(format!("/proc/thread-self/net/{table}"))?.lines().filter_map(of).collect())
+
+    let mut ports = Vec::new();
+    for line in fs::read_to_string(format!("/proc/thread-self/net/{table}"))?.lines() {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        if columns.get(STATE_COLUMN) == Some(&state)
+            && let Some(port) = columns.get(LOCAL_ADDRESS_COLUMN).and_then(|local| local.strip_prefix(&address))
+            && let Ok(port) = u16::from_str_radix(port, 16)
+        {
+            ports.push(port);
+        }
+    }
+    Ok(ports)
 }
 
 /// Attaches the program to a namespace for a moment, to test whether this kernel supports the program.
@@ -168,10 +197,11 @@ fn listening(table: &str, state: &str) -> io::Result<Vec<u16>> {
 pub(super) fn try_in(namespace: &File) -> Result<(), KernelError> {
     let path = Path::new("a network namespace");
     let sockets = || Ok((UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?, TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?));
-    let (udp, tcp) = run_in(namespace, sockets).and_then(|made| made).map_err(failed("open sockets in", path))?;
+    let (udp, tcp) = run_in(namespace, sockets).flatten().map_err(failed("open sockets in", path))?;
+
     Program::attach(namespace, Ports { udp: 0, tcp: 0 }, &udp, &tcp)
-        .map(drop)
-        .map_err(failed("redirect DNS queries in", path))
+        .map_err(failed("redirect DNS queries in", path))?;
+    Ok(())
 }
 
 fn failed<E: Into<Box<dyn std::error::Error + Send + Sync>>>(

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,6 @@ use nix::sys::socket::{
     setsockopt, socket, sockopt,
 };
 use nix::sys::time::TimeVal;
-
 use pontoon_rules::doctor::PathSizes;
 
 /// Maximum number of tries for a request. A lost packet says nothing about the packet size.
@@ -21,6 +21,25 @@ const MAX_TRIES: u32 = 3;
 const TRY_TIMEOUT: Duration = Duration::from_millis(330);
 /// Size of an echo header in bytes, with identifier and sequence number.
 const HEADER_BYTES: usize = 8;
+
+// Fields in the header of an echo message (RFC 792, RFC 4443).
+const TYPE: usize = 0;
+const CHECKSUM: Range<usize> = 2..4;
+const IDENTIFIER: Range<usize> = 4..6;
+const SEQUENCE: Range<usize> = 6..8;
+
+// Types of messages (linux/icmp.h, linux/icmpv6.h).
+const ICMP_ECHOREPLY: u8 = 0;
+const ICMP_ECHO: u8 = 8;
+const ICMPV6_ECHO_REQUEST: u8 = 128;
+const ICMPV6_ECHO_REPLY: u8 = 129;
+
+/// Size of an IPv4 header without options, in bytes.
+const IPV4_HEADER_BYTES: usize = 20;
+/// Size of an IPv6 header, in bytes.
+const IPV6_HEADER_BYTES: usize = 40;
+/// Room for the largest IP packet, in bytes.
+const MAX_PACKET_BYTES: usize = 1 << 16;
 
 /// Sends echo requests of these sizes to each address, all at once. Returns the sizes that each address has answered.
 /// `from`: this host's address.
@@ -40,15 +59,20 @@ pub fn answered(from: IpAddr, sizes: &PathSizes) -> io::Result<PathSizes> {
 pub(crate) fn answer_times(from: IpAddr, sizes: &PathSizes) -> io::Result<BTreeMap<(IpAddr, u32), Duration>> {
     let fd = open(from)?;
     let identifier: u16 = rand::random();
-    let requests: Vec<(IpAddr, u32)> = sizes.iter().flat_map(|(to, sizes)| sizes.iter().map(|s| (*to, *s))).collect();
+
+    // The sequence number of a request is its position in this list.
+    let requests: Vec<(IpAddr, u32)> =
+        sizes.iter().flat_map(|(to, sizes)| sizes.iter().map(|size| (*to, *size))).collect();
     let mut missing: BTreeSet<u16> = (0..u16::try_from(requests.len()).unwrap_or(u16::MAX)).collect();
     let mut times = BTreeMap::new();
+
     for _ in 0..MAX_TRIES {
         let start = Instant::now();
         for sequence in &missing {
             let (to, size) = requests[usize::from(*sequence)];
             send(&fd, to, &request(to, identifier, *sequence, size))?;
         }
+
         let end = Instant::now() + TRY_TIMEOUT;
         while !missing.is_empty()
             && let Some((source, answer)) = receive(&fd, end)?
@@ -74,9 +98,11 @@ pub fn round_trips(from: IpAddr, to: IpAddr, count: usize) -> io::Result<Vec<Dur
     round_trips_of(&open(from)?, to, count)
 }
 
+/// As [`round_trips`], with a socket from [`open`].
 pub(super) fn round_trips_of(fd: &OwnedFd, to: IpAddr, count: usize) -> io::Result<Vec<Duration>> {
     let identifier: u16 = rand::random();
     let mut times = Vec::new();
+
     for sequence in (0..).take(count) {
         let start = Instant::now();
         send(fd, to, &request(to, identifier, sequence, 0))?;
@@ -109,21 +135,24 @@ pub(super) fn unanswered(fd: &OwnedFd, to: IpAddr, identifier: u16, count: u16, 
     Ok(missing.len() as u32)
 }
 
+/// Opens a raw ICMP socket with this source address.
 pub(super) fn open(from: IpAddr) -> io::Result<OwnedFd> {
     let (family, protocol, level, option) = match from {
         IpAddr::V4(_) => (AddressFamily::Inet, SockProtocol::Icmp, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER),
         IpAddr::V6(_) => (AddressFamily::Inet6, SockProtocol::IcmpV6, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER),
     };
+
     let fd = socket(family, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
     // The value is the same for IPv4 and IPv6.
-    probe(&fd, level, option, libc::IP_PMTUDISC_PROBE)?;
+    set_mtu_discovery(&fd, level, option, libc::IP_PMTUDISC_PROBE)?;
     bind(fd.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(from, 0)))?;
     Ok(fd)
 }
 
-/// Disables fragmentation and ignores the known path MTU. Only packets above the interface's MTU are refused.
+/// Sets the mode of path MTU discovery. The mode `PROBE` disables fragmentation and ignores the known path MTU. Only
+/// packets above the interface's MTU are refused then.
 #[allow(unsafe_code, reason = "no crate in use wraps IP_MTU_DISCOVER")]
-fn probe(fd: &OwnedFd, level: libc::c_int, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
+fn set_mtu_discovery(fd: &OwnedFd, level: libc::c_int, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
     let length = libc::socklen_t::try_from(size_of_val(&value)).expect("an int has a few bytes");
     // SAFETY: the descriptor is open. The value lives until the call returns, and `length` is its size.
     let set = unsafe { libc::setsockopt(fd.as_raw_fd(), level, option, (&raw const value).cast(), length) };
@@ -132,20 +161,31 @@ fn probe(fd: &OwnedFd, level: libc::c_int, option: libc::c_int, value: libc::c_i
 
 /// Returns an echo request that results in an IP packet of this size (RFC 792, RFC 4443).
 fn request(to: IpAddr, identifier: u16, sequence: u16, size: u32) -> Vec<u8> {
-    let (kind, before) = if to.is_ipv4() { (8, 20) } else { (128, 40) };
-    let length = usize::try_from(size).unwrap_or_default().saturating_sub(before).max(HEADER_BYTES);
+    let kind = if to.is_ipv4() { ICMP_ECHO } else { ICMPV6_ECHO_REQUEST };
+    let ip_header = if to.is_ipv4() { IPV4_HEADER_BYTES } else { IPV6_HEADER_BYTES };
+    let length = usize::try_from(size).unwrap_or_default().saturating_sub(ip_header).max(HEADER_BYTES);
+
     let mut message = vec![0; length];
-    message[0] = kind;
-    message[4..6].copy_from_slice(&identifier.to_be_bytes());
-    message[6..8].copy_from_slice(&sequence.to_be_bytes());
+    message[TYPE] = kind;
+    message[IDENTIFIER].copy_from_slice(&identifier.to_be_bytes());
+    message[SEQUENCE].copy_from_slice(&sequence.to_be_bytes());
+
     // The kernel writes the checksum for ICMPv6 only. The sum needs three words, because all other words are zero.
     if to.is_ipv4() {
-        let sum = [u32::from(kind) << 8, u32::from(identifier), u32::from(sequence)].iter().sum::<u32>();
-        let folded = (sum & 0xffff) + (sum >> 16);
-        let folded = u16::try_from((folded & 0xffff) + (folded >> 16)).unwrap_or(u16::MAX);
-        message[2..4].copy_from_slice(&(!folded).to_be_bytes());
+        let words = [u16::from_be_bytes([kind, 0]), identifier, sequence];
+        message[CHECKSUM].copy_from_slice(&checksum(words).to_be_bytes());
     }
     message
+}
+
+/// Returns the Internet checksum of three words (RFC 1071).
+fn checksum(words: [u16; 3]) -> u16 {
+    let sum: u32 = words.into_iter().map(u32::from).sum();
+
+    // The addition of the carry can cause another carry.
+    let folded = (sum & 0xffff) + (sum >> 16);
+    let folded = (folded & 0xffff) + (folded >> 16);
+    !u16::try_from(folded).unwrap_or(u16::MAX)
 }
 
 /// Sends a message. Ignores errors that only concern this packet, such as a packet above the interface's MTU.
@@ -157,18 +197,18 @@ fn send(fd: &OwnedFd, to: IpAddr, message: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Returns the next packet, or `None` at the deadline.
+/// Returns the source and the bytes of the next packet, or `None` at the deadline.
 fn receive(fd: &OwnedFd, end: Instant) -> io::Result<Option<(IpAddr, Vec<u8>)>> {
-    let mut buffer = vec![0; 1 << 16];
+    let mut buffer = vec![0; MAX_PACKET_BYTES];
     loop {
         let left = end.saturating_duration_since(Instant::now());
         // A timeout of zero would wait forever.
         let Ok(left @ 1..) = i64::try_from(left.as_micros()) else { return Ok(None) };
         setsockopt(fd, sockopt::ReceiveTimeout, &TimeVal::new(left / 1_000_000, left % 1_000_000))?;
+
         match recvfrom::<SockaddrStorage>(fd.as_raw_fd(), &mut buffer) {
             Ok((length, source)) => {
-                let source = source.and_then(|source| address(&source));
-                let Some(source) = source else { continue };
+                let Some(source) = source.and_then(|source| address(&source)) else { continue };
                 return Ok(Some((source, buffer[..length].to_vec())));
             }
             // Error for an earlier packet, reported by a host on the path.
@@ -180,19 +220,25 @@ fn receive(fd: &OwnedFd, end: Instant) -> io::Result<Option<(IpAddr, Vec<u8>)>> 
 }
 
 fn address(source: &SockaddrStorage) -> Option<IpAddr> {
-    let v4 = || source.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-    let v6 = || source.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip()));
-    if source.family() == Some(AddressFamily::Inet) { v4() } else { v6() }
+    if source.family() == Some(AddressFamily::Inet) {
+        Some(IpAddr::V4(source.as_sockaddr_in()?.ip()))
+    } else {
+        Some(IpAddr::V6(source.as_sockaddr_in6()?.ip()))
+    }
 }
 
 /// Returns the sequence number of a reply to our request.
 fn reply(source: IpAddr, identifier: u16, packet: &[u8]) -> Option<u16> {
     // An IPv4 packet starts with the IP header. The low 4 bits of the first byte are the length of the IP header, in
     // units of 4 bytes.
-    let (kind, before) = if source.is_ipv4() { (0, usize::from(packet.first()? & 0xf) * 4) } else { (129, 0) };
-    let message = packet.get(before..before + HEADER_BYTES)?;
-    let number = |at: usize| u16::from_be_bytes([message[at], message[at + 1]]);
-    (message[0] == kind && number(4) == identifier).then(|| number(6))
+    let start = if source.is_ipv4() { usize::from(packet.first()? & 0xf) * 4 } else { 0 };
+    let header = packet.get(start..start + HEADER_BYTES)?;
+
+    let kind = if source.is_ipv4() { ICMP_ECHOREPLY } else { ICMPV6_ECHO_REPLY };
+    if header[TYPE] != kind || header[IDENTIFIER] != identifier.to_be_bytes() {
+        return None;
+    }
+    Some(u16::from_be_bytes(header[SEQUENCE].try_into().ok()?))
 }
 
 #[cfg(test)]

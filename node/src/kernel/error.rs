@@ -203,6 +203,7 @@ pub enum KernelError {
 }
 
 impl KernelError {
+    /// Returns a function that converts a refusal into the error of this operation.
     pub(super) fn netlink(operation: impl Into<String>) -> impl FnOnce(Refusal) -> Self {
         let operation = operation.into();
         move |source| Self::Netlink { operation, source }

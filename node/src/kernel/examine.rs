@@ -1,6 +1,7 @@
 //! Inspection of the host for a diagnosis, and trials of kernel features. Nothing on the host is changed.
 
 use std::fs;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
@@ -25,6 +26,8 @@ use super::{Kernel, Linux, address, dns_redirect, offloads, ports};
 
 /// MTU of the interfaces in a trial.
 const MTU: u32 = 1450;
+/// Interface group of the bridge in a trial.
+const GROUP: u32 = 1;
 
 /// Returns the kernel's release: `uname -r`.
 pub fn release() -> String {
@@ -39,18 +42,29 @@ pub fn look(names: &KernelNames, vtep: Option<IpAddr>, port: u16) -> Result<Host
     let mut linux = Linux::open(names.clone())?;
     let facts = linux.facts(vtep)?;
     let links = link::list(&mut linux.host).map_err(KernelError::netlink("list the host's links"))?;
+
     let holders = ports::holders(port).map_err(|source| KernelError::Namespace {
         operation: "read",
         path: PathBuf::from("/proc/self/net/udp"),
         source,
     })?;
-    let (chains, docker_rules) = nft::chains(&names.table(), &[DOCKER_GATEWAY, &names.gateway])?;
+    let foreign = nft::chains(&names.table(), &[DOCKER_GATEWAY, &names.gateway])?;
     let devices = links.iter().filter_map(vxlan_device).collect();
+
     let addresses = address::list(&mut linux.host).map_err(KernelError::netlink("list the host's addresses"))?;
-    let underlay = addresses.iter().find(|seen| Some(seen.address.addr()) == vtep);
-    let underlay = underlay.and_then(|seen| links.iter().find(|link| link.index == seen.index));
+    let vtep_index = addresses.iter().find(|seen| Some(seen.address.addr()) == vtep).map(|seen| seen.index);
+    let underlay = links.iter().find(|link| Some(link.index) == vtep_index);
     let offloads = underlay.and_then(|link| Some((link.name.clone(), offloads::list(&link.name).ok()?)));
-    Ok(HostLook { facts, chains, docker_rules, legacy_filter: legacy_filter(Family::V4), holders, devices, offloads })
+
+    Ok(HostLook {
+        facts,
+        chains: foreign.dropping,
+        docker_rules: foreign.has_docker,
+        legacy_filter: legacy_filter(Family::V4),
+        holders,
+        devices,
+        offloads,
+    })
 }
 
 /// Returns the host's filters that may close the published ports.
@@ -72,7 +86,10 @@ fn legacy_filter(family: Family) -> Option<Vec<String>> {
     // The file exists only with iptables-legacy support in the kernel. Without the table, do not run the program: the
     // program would create the table.
     let tables = fs::read_to_string(format!("/proc/self/net/{ip}_tables_names")).ok()?;
-    tables.lines().find(|table| *table == "filter")?;
+    if !tables.lines().any(|table| table == "filter") {
+        return None;
+    }
+
     let listed = Command::new(format!("{ip}tables-legacy")).args(["-w", "1", "-S", "FORWARD"]).output();
     let rules = listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     Some(rules.lines().map(str::to_owned).collect())
@@ -88,18 +105,16 @@ fn vxlan_device(link: &Link) -> Option<VxlanDevice> {
 /// Tests whether the kernel supports the objects of a container's network, by creating one of each kind. Works in two
 /// temporary network namespaces, so the host does not change.
 pub fn trials() -> Vec<FeatureTest> {
-    let trial =
-        |feature, result: Result<(), KernelError>| FeatureTest { feature, error: result.err().map(|e| e.to_string()) };
-    let namespaces = Namespace::unnamed().and_then(|host| Ok((host, Namespace::unnamed()?)));
-    let made = namespaces.map_err(|source| KernelError::Namespace {
-        operation: "make",
-        path: PathBuf::from("a network namespace"),
-        source,
-    });
-    let (mut host, mut overlay) = match made {
-        Ok(made) => made,
-        Err(error) => return vec![trial(Feature::Namespaces, Err(error))],
+    let (mut host, mut overlay) = match trial_namespaces() {
+        Ok(namespaces) => namespaces,
+        Err(source) => {
+            let error =
+                KernelError::Namespace { operation: "make", path: PathBuf::from("a network namespace"), source };
+            return vec![trial(Feature::Namespaces, Err(error))];
+        }
     };
+
+    // The bridge comes before its ports.
     vec![
         trial(Feature::Namespaces, host.key().map(drop)),
         trial(Feature::Bridge, try_bridge(&mut overlay.netlink)),
@@ -110,13 +125,25 @@ pub fn trials() -> Vec<FeatureTest> {
     ]
 }
 
+/// Creates the namespaces that stand for the host and for our own namespace.
+fn trial_namespaces() -> io::Result<(Namespace, Namespace)> {
+    Ok((Namespace::unnamed()?, Namespace::unnamed()?))
+}
+
+fn trial(feature: Feature, result: Result<(), KernelError>) -> FeatureTest {
+    FeatureTest { feature, error: result.err().map(|error| error.to_string()) }
+}
+
 /// Loads the rules of services in a temporary namespace.
 pub(crate) fn service_trial() -> FeatureTest {
+    trial(Feature::Services, try_services())
+}
+
+fn try_services() -> Result<(), KernelError> {
     let namespace =
-        Namespace::unnamed().map_err(|error| KernelError::netlink("create a network namespace")(error.into()));
-    let tables = namespace.and_then(|namespace| Tables::open(&namespace.file, KernelNames::default().table()));
-    let written = tables.and_then(|mut tables| tables.write(None, &sample_table(), &mut Shapes::default()));
-    FeatureTest { feature: Feature::Services, error: written.err().map(|error| error.to_string()) }
+        Namespace::unnamed().map_err(|error| KernelError::netlink("create a network namespace")(error.into()))?;
+    let mut tables = Tables::open(&namespace.file, KernelNames::default().table())?;
+    tables.write(None, &sample_table(), &mut Shapes::default())
 }
 
 /// Returns the VNI of the trial's network. The network exists only in the temporary namespaces.
@@ -140,7 +167,7 @@ fn try_bridge(overlay: &mut Netlink) -> Result<(), KernelError> {
         deaf: false,
         up: true,
     };
-    link::add_bridge(overlay, &bridge, 1).map_err(KernelError::netlink("create a bridge"))
+    link::add_bridge(overlay, &bridge, GROUP).map_err(KernelError::netlink("create a bridge"))
 }
 
 fn try_vxlan(host: &mut Namespace, overlay: &mut Namespace) -> Result<(), KernelError> {
@@ -164,6 +191,7 @@ fn try_vxlan(host: &mut Namespace, overlay: &mut Namespace) -> Result<(), Kernel
         port_altered: false,
         silent: true,
     };
+
     link::add_vxlan(&mut host.netlink, overlay.file.as_raw_fd(), &vxlan)
         .map_err(KernelError::netlink("create a VXLAN device"))?;
     join(&mut overlay.netlink, &vxlan.name, InfoBridgePort::Learning(false))
@@ -181,8 +209,9 @@ fn try_veth(host: &Namespace, overlay: &mut Namespace) -> Result<(), KernelError
         up: true,
     };
     let peer = VethPeer { ifname: "eth0".to_owned(), mac: mac(3), mtu: MTU, up: true, ipv6: Ipv6::Static };
-    let made = link::add_veth(&mut overlay.netlink, &port, &peer, host.file.as_raw_fd());
-    made.map_err(KernelError::netlink("create a veth pair"))?;
+
+    link::add_veth(&mut overlay.netlink, &port, &peer, host.file.as_raw_fd())
+        .map_err(KernelError::netlink("create a veth pair"))?;
     join(&mut overlay.netlink, &port.name, InfoBridgePort::Isolated(true))
 }
 
@@ -193,12 +222,13 @@ fn join(overlay: &mut Netlink, name: &str, setting: InfoBridgePort) -> Result<()
     let Some(found) = link::find(overlay, name).map_err(failed())? else {
         return Err(KernelError::NoInterface { ifname: name.to_owned(), place: "after its creation".to_owned() });
     };
+
     let master = bridge.map(|bridge| bridge.index);
-    let port = master.map(|_| setting).into_iter().collect();
+    let port = if master.is_some() { vec![setting] } else { Vec::new() };
     let settings = Settings { master, port, up: Some(true), ..Settings::default() };
-    let refused = link::set(overlay, found.index, settings).into_iter();
-    let failed = |(what, refusal)| KernelError::netlink(format!("set {what} of {name}"))(refusal);
-    KernelError::all(refused.map(failed).collect())
+
+    let refused = link::set(overlay, found.index, settings);
+    KernelError::all(refused.into_iter().map(|refused| refused.into_error(format_args!("{name}"))).collect())
 }
 
 /// Tests the kernel's support for nftables: writes a sample of our table into the test namespace `host`.
@@ -218,6 +248,7 @@ fn try_nftables(host: &Namespace) -> Result<(), KernelError> {
         egress: egress.into(),
         ..Firewall::default()
     };
+
     Tables::open(&host.file, names.table())?.write_firewall(&firewall, &mut Shapes::default())
 }
 

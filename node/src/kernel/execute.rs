@@ -1,7 +1,7 @@
 //! Execution of steps. Each step has the object's old and new state, so no decisions are necessary here.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::AddressFlags;
@@ -38,6 +38,7 @@ pub(super) struct Run<'a> {
     sandboxes: BTreeMap<Sandbox, Namespace>,
     /// Indexes of the ports that shortcuts lead to. A plan creates shortcuts after all ports.
     ports: BTreeMap<String, u32>,
+    /// Socket in our namespace. The first step for a tunnel opens the socket.
     wireguard: Option<WireGuardSocket>,
 }
 
@@ -73,10 +74,11 @@ impl<'a> Run<'a> {
         let mut outcomes = Vec::with_capacity(steps.len());
         let mut rest = steps;
         while let Some(step) = rest.first() {
-            let entries = rest.iter().take_while(|s| device_of(s).is_some()).count();
-            if entries > 0 {
-                outcomes.extend(self.entries(&rest[..entries]));
-                rest = &rest[entries..];
+            // Consecutive steps for forwarding entries and neighbours go to the kernel in batches.
+            let batched = rest.iter().take_while(|step| device_of(step).is_some()).count();
+            if batched > 0 {
+                outcomes.extend(self.entries(&rest[..batched]));
+                rest = &rest[batched..];
             } else {
                 outcomes.push(self.step(step));
                 rest = &rest[1..];
@@ -93,6 +95,7 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Creates an object, or changes the observed object `from`.
     fn put(&mut self, from: Option<&Object>, to: &Object) -> Outcome {
         let result = match to {
             Object::Namespace(_) => self.linux.put_namespace(),
@@ -105,11 +108,12 @@ impl<'a> Run<'a> {
             Object::Table(table) => self.linux.write_table(from, table),
             Object::Bridge(bridge) => self.put_bridge(from, bridge),
             Object::Vxlan(vxlan) => self.put_vxlan(from, vxlan),
-            Object::Forwarding(f) => {
-                if f.ifname == self.linux.names.gateway {
+            Object::Forwarding(forwarding) => {
+                // Fails if another program's interface has the name of the gateway bridge.
+                if forwarding.ifname == self.linux.names.gateway {
                     self.gateway()?;
                 }
-                sysctl::set_forwarding(f.family, &f.ifname, true)
+                sysctl::set_forwarding(forwarding.family, &forwarding.ifname, true)
             }
             Object::Veth(veth) => self.put_veth(from, veth),
             Object::Address(address) => self.put_address(address),
@@ -152,11 +156,11 @@ impl<'a> Run<'a> {
             }
             Object::Bridge(Bridge { name, .. }) => return self.delete(&Place::Overlay, name),
             Object::Vxlan(vxlan) => return self.delete(&Place::Overlay, &vxlan.name),
-            Object::Forwarding(f) => {
-                if f.ifname == self.linux.names.gateway && unless_gone(self.gateway())?.is_none() {
+            Object::Forwarding(forwarding) => {
+                if forwarding.ifname == self.linux.names.gateway && unless_gone(self.gateway())?.is_none() {
                     return Ok(Effect::Unchanged);
                 }
-                sysctl::set_forwarding(f.family, &f.ifname, false)
+                sysctl::set_forwarding(forwarding.family, &forwarding.ifname, false)
             }
             Object::Veth(veth) => return self.delete(&place_of_port(veth), &veth.port.name),
             Object::Address(_) | Object::SubnetRoute(_) | Object::Route(_) => {
@@ -168,7 +172,11 @@ impl<'a> Run<'a> {
             Object::Flood(flood) => return self.remove_flood(flood),
             Object::Station(station) => return self.remove_station(station),
             Object::Accelerator(accelerator) => return self.remove_accelerator(accelerator),
-            Object::Shortcut(shortcut) => self.linux.fast_path()?.0.remove_shortcut(shortcut),
+            Object::Shortcut(shortcut) => {
+                let (fast_path, _) = self.linux.fast_path()?;
+                fast_path.remove_shortcut(shortcut)
+            }
+            // Already sent in batches by `all`.
             Object::Fdb(_) | Object::Neighbour(_) => Ok(()),
         };
         result.map(|()| Effect::Changed)
@@ -177,18 +185,19 @@ impl<'a> Run<'a> {
     /// Removes an address or a route from an interface that we created.
     fn remove_from_interface(&mut self, object: &Object) -> Outcome {
         let (place, ifname, endpoint) = match object {
-            Object::Address(a) => (a.place.clone(), &a.ifname, a.endpoint),
-            Object::SubnetRoute(c) => (c.place.clone(), &c.ifname, c.endpoint),
-            Object::Route(r) => (Place::Sandbox(r.sandbox.clone()), &r.ifname, r.endpoint),
+            Object::Address(address) => (address.place.clone(), &address.ifname, address.endpoint),
+            Object::SubnetRoute(route) => (route.place.clone(), &route.ifname, route.endpoint),
+            Object::Route(route) => (Place::Sandbox(route.sandbox.clone()), &route.ifname, route.endpoint),
             _ => return Ok(Effect::Unchanged),
         };
         let Some((netlink, index)) = unless_gone(self.ours(&place, ifname, endpoint))? else {
             return Ok(Effect::Unchanged);
         };
+
         let result = match object {
-            Object::Address(a) => address::delete(netlink, index, a.address),
-            Object::SubnetRoute(c) => address::delete_connected(netlink, index, c),
-            Object::Route(r) => address::delete_route(netlink, index, r),
+            Object::Address(address) => address::delete(netlink, index, address.address),
+            Object::SubnetRoute(route) => address::delete_connected(netlink, index, route),
+            Object::Route(route) => address::delete_route(netlink, index, route),
             _ => Ok(()),
         };
         absent_is_fine(result).map_err(KernelError::netlink(format!("remove {object}")))
@@ -207,6 +216,7 @@ impl<'a> Run<'a> {
         link.map_err(KernelError::netlink(format!("find interface {ifname} {place}")))
     }
 
+    /// Like [`Self::find`], but a missing interface is an error.
     fn need(&mut self, place: &Place, ifname: &str) -> Result<Link, KernelError> {
         let missing = || KernelError::NoInterface { ifname: ifname.to_owned(), place: place.to_string() };
         self.find(place, ifname)?.ok_or_else(missing)
@@ -214,7 +224,8 @@ impl<'a> Run<'a> {
 
     /// Returns our gateway bridge.
     fn gateway(&mut self) -> Result<Link, KernelError> {
-        let (ifname, group) = (self.linux.names.gateway.clone(), self.linux.names.group());
+        let ifname = self.linux.names.gateway.clone();
+        let group = self.linux.names.group();
         let link = self.need(&Place::Host, &ifname)?;
         if link.is_bridge_of(group) { Ok(link) } else { Err(KernelError::GatewayTaken { ifname }) }
     }
@@ -233,19 +244,26 @@ impl<'a> Run<'a> {
             Place::Overlay => self.need(place, ifname)?,
             Place::Sandbox(_) => {
                 let link = self.need(place, ifname)?;
-                let mut ours = false;
-                for (egress, port_place) in [(false, Place::Overlay), (true, Place::Host)] {
-                    let Some(endpoint) = endpoint.filter(|_| !ours) else { break };
-                    let port = self.linux.names.port(egress, endpoint);
-                    ours = self.find(&port_place, &port)?.is_some_and(|port| port.is_pair(&link));
-                }
-                if !ours {
+                if !self.is_peer_of_our_port(&link, endpoint)? {
                     return Err(KernelError::NotOurs { ifname: ifname.to_owned(), place: place.to_string() });
                 }
                 link
             }
         };
         Ok((self.netlink(place)?, link.index))
+    }
+
+    /// Returns whether a link is the veth peer of an endpoint's port, on its overlay bridge or on the gateway bridge.
+    fn is_peer_of_our_port(&mut self, link: &Link, endpoint: Option<EndpointId>) -> Result<bool, KernelError> {
+        let Some(endpoint) = endpoint else { return Ok(false) };
+
+        for (egress, place) in [(false, Place::Overlay), (true, Place::Host)] {
+            let name = self.linux.names.port(egress, endpoint);
+            if self.find(&place, &name)?.is_some_and(|port| port.is_pair(link)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn delete(&mut self, place: &Place, name: &str) -> Outcome {
@@ -255,10 +273,14 @@ impl<'a> Run<'a> {
     }
 
     fn put_address(&mut self, address: &Address) -> Result<(), KernelError> {
+        // Check the owner before a sysctl of the interface changes.
         self.ours(&address.place, &address.ifname, address.endpoint)?;
-        if let (Place::Sandbox(sandbox), true) = (&address.place, address.address.addr().is_ipv6()) {
+        if let Place::Sandbox(sandbox) = &address.place
+            && address.address.addr().is_ipv6()
+        {
             open(&mut self.sandboxes, sandbox)?.enter(|| sysctl::enable_ipv6(&address.ifname))?;
         }
+
         let (netlink, index) = self.ours(&address.place, &address.ifname, address.endpoint)?;
         let failed = format!("set address {} of {} {}", address.address, address.ifname, address.place);
 
@@ -297,15 +319,23 @@ impl<'a> Run<'a> {
     }
 
     fn put_station(&mut self, station: &Station) -> Result<(), KernelError> {
-        let (gateway, port) = (self.gateway()?.index, self.need(&Place::Host, &station.port)?.index);
+        let gateway = self.gateway()?.index;
+        let port = self.need(&Place::Host, &station.port)?.index;
         let Some(mac) = station.mac else { return Ok(()) };
+
         let netlink = &mut self.linux.host;
-        let neighbours = netlink.handle.neighbours();
-        let neighbour = |address: &IpAddr| neighbours.add(gateway, *address).link_layer_address(&mac.bytes());
-        let entries = std::iter::once(neighbour::on_bridge(&netlink.handle, port, mac));
-        let entries: Vec<_> = entries.chain(station.addresses.iter().map(neighbour)).collect();
-        let refused = entries.into_iter().filter_map(|entry| neighbour::set(netlink, entry).err());
-        KernelError::all(refused.map(|refusal| KernelError::netlink(format!("set {station}"))(refusal)).collect())
+        let mut entries = vec![neighbour::on_bridge(&netlink.handle, port, mac)];
+        for address in &station.addresses {
+            entries.push(netlink.handle.neighbours().add(gateway, *address).link_layer_address(&mac.bytes()));
+        }
+
+        let mut errors = Vec::new();
+        for entry in entries {
+            if let Err(refusal) = neighbour::set(netlink, entry) {
+                errors.push(KernelError::netlink(format!("set {station}"))(refusal));
+            }
+        }
+        KernelError::all(errors)
     }
 
     /// Removes the static entries of a container from the gateway bridge. If the port is gone, the kernel has already
@@ -313,15 +343,24 @@ impl<'a> Run<'a> {
     fn remove_station(&mut self, station: &Station) -> Outcome {
         let Some(gateway) = unless_gone(self.gateway())? else { return Ok(Effect::Unchanged) };
         let port = self.find(&Place::Host, &station.port)?;
+
         let netlink = &mut self.linux.host;
-        let neighbours = netlink.handle.neighbours();
-        let entries = station.addresses.iter().map(|address| neighbours.add(gateway.index, *address));
-        let on_bridge = port.zip(station.mac).map(|(port, mac)| neighbour::on_bridge(&netlink.handle, port.index, mac));
+        let mut entries = Vec::new();
+        for address in &station.addresses {
+            entries.push(netlink.handle.neighbours().add(gateway.index, *address));
+        }
+        if let Some(port) = port
+            && let Some(mac) = station.mac
+        {
+            entries.push(neighbour::on_bridge(&netlink.handle, port.index, mac));
+        }
+
         let mut effect = Effect::Unchanged;
-        for entry in entries.chain(on_bridge).collect::<Vec<_>>() {
-            let answer = neighbour::delete(netlink, entry);
-            let done = absent_is_fine(answer).map_err(KernelError::netlink(format!("remove {station}")))?;
-            effect = if done == Effect::Changed { done } else { effect };
+        for entry in entries {
+            let removal = absent_is_fine(neighbour::delete(netlink, entry));
+            if removal.map_err(KernelError::netlink(format!("remove {station}")))? == Effect::Changed {
+                effect = Effect::Changed;
+            }
         }
         Ok(effect)
     }
@@ -335,6 +374,7 @@ impl<'a> Run<'a> {
     fn remove_flood(&mut self, flood: &Flood) -> Outcome {
         let found = unless_gone(self.ours(&Place::Overlay, &vxlan_name(flood.vni, flood.transport), None))?;
         let Some((netlink, device)) = found else { return Ok(Effect::Unchanged) };
+
         let entry = neighbour::flood(&netlink.handle, device, flood.vtep);
         absent_is_fine(neighbour::delete(netlink, entry)).map_err(KernelError::netlink(format!("remove the {flood}")))
     }
@@ -356,70 +396,100 @@ impl<'a> Run<'a> {
             let port = self.need(&Place::Overlay, &shortcut.port)?;
             self.ports.insert(port.name, port.index);
         }
-        self.linux.fast_path()?.0.put_shortcut(self.ports[&shortcut.port], shortcut)
+
+        let (fast_path, _) = self.linux.fast_path()?;
+        fast_path.put_shortcut(self.ports[&shortcut.port], shortcut)
     }
 
     /// Carries out the steps for forwarding entries and neighbours in batches.
     fn entries(&mut self, steps: &[Step]) -> Vec<Outcome> {
-        let vxlans = self.vxlans(steps);
-        let (vxlans, netlink) = match vxlans.and_then(|vxlans| Ok((vxlans, &mut self.linux.overlay()?.netlink))) {
-            Ok(found) => found,
-            Err(error) => {
-                let text = error.to_string();
-                return steps.iter().map(|_| Err(KernelError::Impossible(text.clone()))).collect();
-            }
-        };
-        let (mut messages, mut counts) = (Vec::new(), Vec::with_capacity(steps.len()));
+        self.send_entries(steps).unwrap_or_else(|error| {
+            let text = error.to_string();
+            steps.iter().map(|_| Err(KernelError::Impossible(text.clone()))).collect()
+        })
+    }
+
+    /// Like [`Self::entries`], but fails as a whole if our namespace cannot be read.
+    fn send_entries(&mut self, steps: &[Step]) -> Result<Vec<Outcome>, KernelError> {
+        let vxlans = self.vxlans(steps)?;
+        let netlink = &mut self.linux.overlay()?.netlink;
+
+        let mut messages = Vec::new();
+        // Number of messages for each step. `None`: the step's device is missing.
+        let mut counts = Vec::with_capacity(steps.len());
         for step in steps {
-            let before = messages.len();
-            let index = device_of(step).and_then(|device| vxlans.get(&device));
-            messages.extend(index.into_iter().flat_map(|index| entry_messages(step, *index, &netlink.handle)));
-            counts.push(index.map(|_| messages.len() - before));
-        }
-        let mut answers = netlink.batch(messages).into_iter();
-        let outcome = |(step, count): (&Step, Option<usize>)| {
-            let Some(count) = count else {
-                let ifname = device_of(step).map(|(vni, transport)| vxlan_name(vni, transport)).unwrap_or_default();
-                let place = Place::Overlay.to_string();
-                let absent = step.target().is_none();
-                return if absent { Ok(Effect::Unchanged) } else { Err(KernelError::NoInterface { ifname, place }) };
-            };
-            let mut result = Ok(Effect::Unchanged);
-            for answer in answers.by_ref().take(count) {
-                let removes = step.target().is_none();
-                let answer = if removes { absent_is_fine(answer) } else { answer.map(|()| Effect::Changed) };
-                result = match (result, answer) {
-                    (Ok(Effect::Changed), Ok(_)) => Ok(Effect::Changed),
-                    (Ok(_), answer) => answer,
-                    (failed, _) => failed,
-                };
+            match device_of(step).and_then(|device| vxlans.get(&device)) {
+                Some(&index) => {
+                    let of_step = entry_messages(step, index, &netlink.handle);
+                    counts.push(Some(of_step.len()));
+                    messages.extend(of_step);
+                }
+                None => counts.push(None),
             }
-            result.map_err(KernelError::netlink(step.to_string()))
-        };
-        steps.iter().zip(counts).map(outcome).collect()
+        }
+
+        let mut answers = netlink.batch(messages).into_iter();
+        let outcomes = steps.iter().zip(counts).map(|(step, count)| match count {
+            Some(count) => entry_outcome(step, answers.by_ref().take(count)),
+            None => outcome_without_device(step),
+        });
+        Ok(outcomes.collect())
     }
 
     /// Returns the indexes of the VXLAN devices of these steps.
     fn vxlans(&mut self, steps: &[Step]) -> Result<BTreeMap<(Vni, Transport), u32>, KernelError> {
+        let devices: BTreeSet<(Vni, Transport)> = steps.iter().filter_map(device_of).collect();
+
         let mut indexes = BTreeMap::new();
-        for device in steps.iter().filter_map(device_of).collect::<BTreeSet<_>>() {
-            indexes
-                .extend(self.find(&Place::Overlay, &vxlan_name(device.0, device.1))?.map(|link| (device, link.index)));
+        for (vni, transport) in devices {
+            if let Some(link) = self.find(&Place::Overlay, &vxlan_name(vni, transport))? {
+                indexes.insert((vni, transport), link.index);
+            }
         }
         Ok(indexes)
     }
 }
 
+/// Combines the answers to the messages of a step. The first refusal is the step's error.
+fn entry_outcome(step: &Step, answers: impl Iterator<Item = Result<(), Refusal>>) -> Outcome {
+    let removes = step.target().is_none();
+    let mut result = Ok(Effect::Unchanged);
+
+    // The loop takes all answers, also after a refusal: the answers for the next step follow.
+    for answer in answers {
+        let answer = if removes { absent_is_fine(answer) } else { answer.map(|()| Effect::Changed) };
+        result = match (result, answer) {
+            (Ok(Effect::Changed), Ok(_)) => Ok(Effect::Changed),
+            (Ok(_), answer) => answer,
+            (failed, _) => failed,
+        };
+    }
+    result.map_err(KernelError::netlink(step.to_string()))
+}
+
+/// Returns the outcome of a step for an entry whose VXLAN device is missing.
+fn outcome_without_device(step: &Step) -> Outcome {
+    // The kernel has removed the entry with the device.
+    if step.target().is_none() {
+        return Ok(Effect::Unchanged);
+    }
+
+    let ifname = device_of(step).map(|(vni, transport)| vxlan_name(vni, transport)).unwrap_or_default();
+    Err(KernelError::NoInterface { ifname, place: Place::Overlay.to_string() })
+}
+
+/// Returns the namespace of a sandbox, and opens the namespace at its first use in the pass.
 fn open<'s>(
     sandboxes: &'s mut BTreeMap<Sandbox, Namespace>,
     sandbox: &Sandbox,
 ) -> Result<&'s mut Namespace, KernelError> {
     match sandboxes.entry(sandbox.clone()) {
-        std::collections::btree_map::Entry::Occupied(entry) => Ok(entry.into_mut()),
-        std::collections::btree_map::Entry::Vacant(entry) => Ok(entry.insert(netns::open_sandbox(sandbox)?)),
+        Entry::Occupied(entry) => Ok(entry.into_mut()),
+        Entry::Vacant(entry) => Ok(entry.insert(netns::open_sandbox(sandbox)?)),
     }
 }
 
+/// Returns the namespace with our end of a veth pair.
 fn place_of_port(veth: &Veth) -> Place {
     if veth.network.is_some() { Place::Overlay } else { Place::Host }
 }
@@ -436,19 +506,25 @@ fn device_of(step: &Step) -> Option<(Vni, Transport)> {
 /// Returns the messages for a step. `index`: the network's VXLAN device.
 fn entry_messages(step: &Step, index: u32, handle: &Handle) -> Vec<RouteNetlinkMessage> {
     let removes = step.target().is_none();
-    let entries = match step.object() {
+    let mut entries = Vec::new();
+
+    match step.object() {
         Object::Fdb(fdb) => {
-            let tunnel = fdb.vtep.map(|vtep| {
+            if let Some(vtep) = fdb.vtep {
                 let entry = neighbour::on_device(handle, index, fdb.mac);
                 // Without a VTEP, the kernel removes the entry with all its VTEPs.
-                if removes { entry } else { entry.destination(vtep) }
-            });
-            let on_bridge = fdb.on_bridge.then(|| neighbour::on_bridge(handle, index, fdb.mac));
-            tunnel.into_iter().chain(on_bridge).collect()
+                entries.push(if removes { entry } else { entry.destination(vtep) });
+            }
+            if fdb.on_bridge {
+                entries.push(neighbour::on_bridge(handle, index, fdb.mac));
+            }
         }
-        Object::Neighbour(n) => vec![handle.neighbours().add(index, n.address).link_layer_address(&n.mac.bytes())],
-        _ => Vec::new(),
-    };
+        Object::Neighbour(neighbour) => {
+            entries.push(handle.neighbours().add(index, neighbour.address).link_layer_address(&neighbour.mac.bytes()));
+        }
+        _ => {}
+    }
+
     let message = |mut entry: NeighbourAddRequest| std::mem::take(entry.message_mut());
     let kind = if removes { RouteNetlinkMessage::DelNeighbour } else { RouteNetlinkMessage::NewNeighbour };
     entries.into_iter().map(message).map(kind).collect()

@@ -10,10 +10,11 @@ use pontoon_rules::desired::KernelNames;
 use pontoon_rules::observed::HostFacts;
 use pontoon_store::model::object::{Family, HostRoute};
 
+use super::address::{self, SeenAddress, SeenRoute};
 use super::error::{KernelError, Refusal};
-use super::link::Link;
+use super::link::{self, Link};
 use super::socket::Netlink;
-use super::{address, link, sysctl};
+use super::sysctl;
 
 /// Files with the host's name servers. With a local resolver, /etc/resolv.conf has only a loopback address.
 const RESOLVER_FILES: [&str; 4] = [
@@ -23,14 +24,21 @@ const RESOLVER_FILES: [&str; 4] = [
     "/run/dnsmasq/resolv.conf",
 ];
 
+/// Longest prefix of a route that counts as a part of a default route.
+const MAX_DEFAULT_PREFIX: u8 = 3;
+
+/// Number of digits of a network's id in the name of Docker's bridge.
+const DOCKER_ID_DIGITS: usize = 12;
+
 /// Returns the current facts about the host without waiting for a running pass of the reconcile loop. Facts from the
 /// firewall rules are copied from `before`.
 ///
 /// # Errors
 /// When the kernel cannot be read.
 pub fn facts_now(names: &KernelNames, before: &HostFacts, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError> {
-    let mut host = Netlink::open().map_err(|e| KernelError::netlink("open a netlink socket")(e.into()))?;
+    let mut host = Netlink::open().map_err(|error| KernelError::netlink("open a netlink socket")(error.into()))?;
     let facts = gather(&mut host, names, before.opened.clone(), before.docker_user, vtep)?;
+
     let HostFacts { unguarded, guard_gap, forged, .. } = before.clone();
     Ok(HostFacts { unguarded, guard_gap, forged, ..facts })
 }
@@ -47,16 +55,19 @@ pub(super) fn gather(
     let addresses = address::list(host).map_err(KernelError::netlink("list the host's addresses"))?;
     let mut routes = address::list_all_routes(host, None).map_err(KernelError::netlink("list the host's routes"))?;
     routes.retain(|route| route.table != Some(names.group()));
-    let (routes, elsewhere): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.table.is_none());
+    let (mut main_routes, other_routes): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.table.is_none());
+
     // The host has an interface with a link-local address and route for each container of Docker.
-    let routes: Vec<_> = routes.into_iter().filter(|route| !route.destination.is_some_and(is_on_link)).collect();
-    let addressed = addresses.iter().filter(|seen| !is_on_link(seen.address) || Some(seen.address.addr()) == vtep);
-    let used = routes.iter().filter_map(|route| route.index).chain(addressed.map(|seen| seen.index)).collect();
+    main_routes.retain(|route| !route.destination.is_some_and(is_on_link));
+    let addressed = addresses.iter().filter(|seen| !is_on_link(seen.address) || is_vtep(seen, vtep));
+    let used = main_routes.iter().filter_map(|route| route.index).chain(addressed.map(|seen| seen.index)).collect();
     let links = links_of_interest(host, names, &used).map_err(KernelError::netlink("list the host's links"))?;
-    let name = |index: u32| links.get(&index).map_or("?", |l| l.name.as_str());
-    let gateway = links.values().find(|l| l.name == names.gateway);
-    let gateway_taken = gateway.is_some_and(|l| !l.is_bridge_of(names.group()));
-    let gateway = gateway.filter(|_| !gateway_taken).map(|l| l.index);
+
+    let namesake = links.values().find(|link| link.name == names.gateway);
+    let gateway_taken = namesake.is_some_and(|link| !link.is_bridge_of(names.group()));
+    let gateway = if gateway_taken { None } else { namesake.map(|link| link.index) };
+    let interfaces = HostInterfaces { names, links, gateway };
+
     let mut facts = HostFacts {
         forwarding4: sysctl::forwarding4()?,
         forwarding6: sysctl::forwarding6()?,
@@ -65,47 +76,109 @@ pub(super) fn gather(
         gateway_taken,
         ..HostFacts::default()
     };
-    for seen in &addresses {
-        let link = links.get(&seen.index);
-        if Some(seen.address.addr()) == vtep {
-            facts.underlay_mtu = link.map_or(0, |l| l.mtu);
-        }
-        if is_local(seen.address) || names.is_host_link(name(seen.index)) {
-            continue;
-        }
-        if Some(seen.index) == gateway {
-            facts.gateway_subnets.push(seen.address.trunc());
-        } else if !link.is_some_and(|l| l.loopback) {
-            facts.addresses.push(seen.address);
-        }
-    }
-    let is_foreign = |index: &u32| Some(*index) != gateway && !names.is_host_link(name(*index));
-    let (mut uplinks, mut default_routes) = (BTreeSet::new(), BTreeSet::new());
-    for route in routes {
-        let Some(index) = route.index.filter(is_foreign) else { continue };
-        if !links.get(&index).is_some_and(|l| l.loopback) {
-            uplinks.insert((route.family, name(index).to_owned()));
-        }
-        match route.destination.filter(|destination| !is_default(*destination)) {
-            Some(destination) if is_local(destination) => {}
-            Some(destination) => facts.routes.push(HostRoute { destination, device: name(index).to_owned() }),
-            None => {
-                default_routes.insert(index);
-                let mtus = [facts.uplink_mtu, route.mtu, links.get(&index).map(|link| link.mtu)];
-                facts.uplink_mtu = mtus.into_iter().flatten().min();
-            }
-        }
-    }
-    facts.routes.extend(advisory(&facts, elsewhere.iter().filter(|route| route.index != gateway || gateway.is_none())));
+    interfaces.add_addresses(&mut facts, &addresses, vtep);
+    let Uplinks { routed, default } = interfaces.add_main_routes(&mut facts, &main_routes);
+
+    let other_routes = other_routes.iter().filter(|route| gateway.is_none() || route.index != gateway);
+    facts.routes.extend(advisory(&facts, other_routes));
     facts.routes.sort();
     facts.routes.dedup();
     facts.gateway_subnets.sort();
-    let has_vtep = |index| addresses.iter().any(|seen| seen.index == index && Some(seen.address.addr()) == vtep);
-    let underlay = |index: u32| has_vtep(index) || default_routes.contains(&index);
-    let inside = links.values().filter(|l| Some(l.index) != gateway && !underlay(l.index) && is_inside(l, &links));
-    facts.inside = inside.map(|l| l.name.clone()).collect();
-    facts.openable = openable(&facts, uplinks)?;
+
+    let mut underlay = default;
+    underlay.extend(addresses.iter().filter(|seen| is_vtep(seen, vtep)).map(|seen| seen.index));
+    facts.inside = interfaces.inside_bridges(&underlay).map(|bridge| bridge.name.clone()).collect();
+    facts.openable = openable(&facts, routed)?;
     Ok(facts)
+}
+
+fn is_vtep(seen: &SeenAddress, vtep: Option<IpAddr>) -> bool {
+    Some(seen.address.addr()) == vtep
+}
+
+/// Interfaces of the host that the facts depend on.
+struct HostInterfaces<'a> {
+    names: &'a KernelNames,
+    /// Links by index.
+    links: BTreeMap<u32, Link>,
+    /// Index of our gateway bridge.
+    gateway: Option<u32>,
+}
+
+/// Foreign interfaces with routes in the main table.
+#[derive(Default)]
+struct Uplinks {
+    /// Family and interface of each route, except on loopback.
+    routed: BTreeSet<(Family, String)>,
+    /// Indexes of the interfaces with a default route.
+    default: BTreeSet<u32>,
+}
+
+impl HostInterfaces<'_> {
+    fn name(&self, index: u32) -> &str {
+        self.links.get(&index).map_or("?", |link| link.name.as_str())
+    }
+
+    fn mtu(&self, index: u32) -> Option<u32> {
+        self.links.get(&index).map(|link| link.mtu)
+    }
+
+    fn is_loopback(&self, index: u32) -> bool {
+        self.links.get(&index).is_some_and(|link| link.loopback)
+    }
+
+    fn is_host_link(&self, index: u32) -> bool {
+        self.names.is_host_link(self.name(index))
+    }
+
+    /// Adds the host's addresses, the subnets of the gateway bridge, and the MTU of the interface with the VTEP.
+    fn add_addresses(&self, facts: &mut HostFacts, addresses: &[SeenAddress], vtep: Option<IpAddr>) {
+        for seen in addresses {
+            if is_vtep(seen, vtep) {
+                facts.underlay_mtu = self.mtu(seen.index).unwrap_or(0);
+            }
+            if is_local(seen.address) || self.is_host_link(seen.index) {
+                continue;
+            }
+
+            if Some(seen.index) == self.gateway {
+                facts.gateway_subnets.push(seen.address.trunc());
+            } else if !self.is_loopback(seen.index) {
+                facts.addresses.push(seen.address);
+            }
+        }
+    }
+
+    /// Adds the routes on foreign interfaces, and the lowest MTU of the default routes.
+    fn add_main_routes(&self, facts: &mut HostFacts, routes: &[SeenRoute]) -> Uplinks {
+        let mut uplinks = Uplinks::default();
+        for route in routes {
+            let Some(index) = route.index else { continue };
+            if Some(index) == self.gateway || self.is_host_link(index) {
+                continue;
+            }
+
+            if !self.is_loopback(index) {
+                uplinks.routed.insert((route.family, self.name(index).to_owned()));
+            }
+            match route.destination.filter(|destination| !is_default(*destination)) {
+                Some(destination) if is_local(destination) => {}
+                Some(destination) => facts.routes.push(HostRoute { destination, device: self.name(index).to_owned() }),
+                None => {
+                    uplinks.default.insert(index);
+                    facts.uplink_mtu = [facts.uplink_mtu, route.mtu, self.mtu(index)].into_iter().flatten().min();
+                }
+            }
+        }
+        uplinks
+    }
+
+    /// Returns the foreign bridges of containers and virtual machines, except those with an index in `underlay`.
+    fn inside_bridges(&self, underlay: &BTreeSet<u32>) -> impl Iterator<Item = &Link> {
+        self.links.values().filter(move |link| {
+            Some(link.index) != self.gateway && !underlay.contains(&link.index) && is_inside(link, &self.links)
+        })
+    }
 }
 
 /// Returns the links with these indexes, a link with the gateway's name, all bridges, and the ports of unknown bridges.
@@ -116,10 +189,12 @@ fn links_of_interest(
 ) -> Result<BTreeMap<u32, Link>, Refusal> {
     let mut links = link::bridges(host)?;
     let is_unknown = |bridge: &&Link| !is_docker_name(&bridge.name) && !bridge.is_bridge_of(names.group());
-    for bridge in links.iter().filter(is_unknown).map(|bridge| bridge.index).collect::<Vec<_>>() {
+    let unknown_bridges: Vec<u32> = links.iter().filter(is_unknown).map(|bridge| bridge.index).collect();
+    for bridge in unknown_bridges {
         links.extend(link::ports(host, bridge)?);
     }
     links.extend(link::find(host, &names.gateway)?);
+
     let mut links: BTreeMap<u32, Link> = links.into_iter().map(|link| (link.index, link)).collect();
     for index in used {
         if !links.contains_key(index) {
@@ -136,19 +211,33 @@ pub(super) fn is_on_link(net: IpNet) -> bool {
 
 /// Returns whether a route is a part of a default route, such as 0.0.0.0/1 of a VPN.
 fn is_default(destination: IpNet) -> bool {
-    destination.prefix_len() <= 3
+    destination.prefix_len() <= MAX_DEFAULT_PREFIX
 }
 
 /// Returns the routes of the other tables, and the addresses of the host's name servers. Omits repetitions of the main
 /// table, and addresses on the gateway bridge.
-fn advisory<'a>(facts: &HostFacts, routes: impl Iterator<Item = &'a address::SeenRoute>) -> Vec<HostRoute> {
-    let main: BTreeSet<IpNet> = facts.routes.iter().map(|route| route.destination).collect();
-    let routes = routes.filter_map(|route| Some((route.destination?, HostRoute::table(route.table?))));
+fn advisory<'a>(facts: &HostFacts, routes: impl Iterator<Item = &'a SeenRoute>) -> Vec<HostRoute> {
+    let mut found = Vec::new();
+    for route in routes {
+        if let Some(destination) = route.destination
+            && let Some(table) = route.table
+        {
+            found.push(HostRoute { destination, device: HostRoute::table(table) });
+        }
+    }
+
     let servers = RESOLVER_FILES.into_iter().flat_map(fs::read_to_string).flat_map(|text| name_servers(&text));
-    let servers = servers.filter(|server| !facts.gateway_subnets.iter().any(|subnet| subnet.contains(server)));
-    let all = routes.chain(servers.map(|server| (server.into(), HostRoute::NAME_SERVER.to_owned())));
-    let kept = all.filter(|(prefix, _)| !is_default(*prefix) && !is_local(*prefix) && !main.contains(prefix));
-    kept.map(|(destination, device)| HostRoute { destination, device }).collect()
+    for server in servers {
+        if !facts.gateway_subnets.iter().any(|subnet| subnet.contains(&server)) {
+            found.push(HostRoute { destination: server.into(), device: HostRoute::NAME_SERVER.to_owned() });
+        }
+    }
+
+    let main: BTreeSet<IpNet> = facts.routes.iter().map(|route| route.destination).collect();
+    found.retain(|route| {
+        !is_default(route.destination) && !is_local(route.destination) && !main.contains(&route.destination)
+    });
+    found
 }
 
 /// Returns the name servers in the text of a resolv.conf.
@@ -161,15 +250,21 @@ fn name_servers(text: &str) -> Vec<IpAddr> {
 /// Returns whether a bridge connects containers or virtual machines: Docker's bridges, and bridges with only veth and
 /// tun ports.
 fn is_inside(bridge: &Link, links: &BTreeMap<u32, Link>) -> bool {
-    let is_theirs = |port: &Link| port.is(&InfoKind::Veth) || port.is(&InfoKind::Tun);
-    let mut ports = links.values().filter(|l| l.master == Some(bridge.index)).peekable();
-    bridge.is(&InfoKind::Bridge) && (is_docker_name(&bridge.name) || ports.peek().is_some() && ports.all(is_theirs))
+    if !bridge.is(&InfoKind::Bridge) {
+        return false;
+    }
+    if is_docker_name(&bridge.name) {
+        return true;
+    }
+
+    let mut ports = links.values().filter(|link| link.master == Some(bridge.index)).peekable();
+    ports.peek().is_some() && ports.all(|port| port.is(&InfoKind::Veth) || port.is(&InfoKind::Tun))
 }
 
 /// Returns whether the name is a default name of Docker's bridges: `docker0`, `docker_gwbridge`, or `br-` and 12 digits
 /// of the network's id.
 pub(super) fn is_docker_name(name: &str) -> bool {
-    let is_id = |id: &str| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit());
+    let is_id = |id: &str| id.len() == DOCKER_ID_DIGITS && id.bytes().all(|digit| digit.is_ascii_hexdigit());
     matches!(name, "docker0" | "docker_gwbridge") || name.strip_prefix("br-").is_some_and(is_id)
 }
 

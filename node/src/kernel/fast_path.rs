@@ -14,7 +14,7 @@ use pontoon_rules::object::{Key, Object};
 
 use self::filter::Hook;
 use self::maps::{PortValue, ShortcutValue, StationKey};
-use super::bpf;
+use super::bpf::{self, BPF_ANY};
 use super::error::KernelError;
 use super::link::Link;
 use super::neighbour::{self, SeenNeighbour};
@@ -33,15 +33,27 @@ struct LoadedProgram {
     id: u32,
 }
 
+/// Numbers of frames since the programs were loaded.
+pub(super) struct FrameCounts {
+    pub(super) forwarded: u64,
+    /// Dropped frames with a forged MAC.
+    pub(super) forged: u64,
+}
+
 /// Loaded fast path. The bridges take over when this value is dropped, or when the process dies.
 pub(super) struct FastPath {
+    /// Accelerators, by the index of their ports.
     ports: HashMap<MapData, u32, PortValue>,
     shortcuts: HashMap<MapData, StationKey, ShortcutValue>,
+    /// Counters with the keys [`maps::FORWARDED`] and [`maps::FORGED`].
     counters: PerCpuArray<MapData, u64>,
     /// Map through which the filters call the `forwarders`.
     programs: ProgramArray<MapData>,
+    /// Programs for the frames of containers and of tunnels. The position is the key in `programs`.
     forwarders: [LoadedProgram; 2],
+    /// Filter at the port of a container.
     port_filter: LoadedProgram,
+    /// Filter at a VXLAN device.
     tunnel_filter: LoadedProgram,
     /// Filter that records the flows that a policy has passed.
     passed_filter: LoadedProgram,
@@ -62,6 +74,7 @@ impl FastPath {
             counters: take_map(&mut object, "COUNTERS")?,
             programs: take_map(&mut object, "PROGRAMS")?,
         };
+
         let mut trial = Namespace::unnamed().map_err(failed("test a tc filter"))?;
         filter::set(&mut trial.netlink, Hook::Ingress(LOOPBACK), &loaded.port_filter.fd)
             .map_err(failed("add a tc filter"))?;
@@ -70,26 +83,31 @@ impl FastPath {
 
     /// Connects the filters to the forwarding programs. Called in each pass, because aya cannot read this kind of map.
     pub(super) fn enable(&mut self) -> Result<(), KernelError> {
-        let mut forwarders = (0..).zip(&self.forwarders);
-        forwarders
-            .try_for_each(|(key, program)| self.programs.set(key, &program.fd, 0))
-            .map_err(failed("enable the programs"))
+        for (key, program) in (0..).zip(&self.forwarders) {
+            self.programs.set(key, &program.fd, BPF_ANY).map_err(failed("enable the programs"))?;
+        }
+        Ok(())
     }
 
-    /// Returns the numbers of forwarded frames, and of dropped frames with a forged MAC.
-    pub(super) fn counts(&self) -> Result<(u64, u64), KernelError> {
-        let count = |key| self.counters.get(&key, 0).map(|cpus| cpus.iter().sum()).map_err(failed("read the counters"));
-        Ok((count(maps::FORWARDED)?, count(maps::FORGED)?))
+    pub(super) fn counts(&self) -> Result<FrameCounts, KernelError> {
+        Ok(FrameCounts { forwarded: self.count(maps::FORWARDED)?, forged: self.count(maps::FORGED)? })
     }
 
+    /// Returns the sum of a counter over all processors.
+    fn count(&self, key: u32) -> Result<u64, KernelError> {
+        let of_processors = self.counters.get(&key, 0).map_err(failed("read the counters"))?;
+        Ok(of_processors.iter().sum())
+    }
+
+    /// Returns the filters that an accelerator needs at the port with this index.
     fn filters(&self, port: u32, accelerator: &Accelerator) -> impl Iterator<Item = (Hook, &LoadedProgram)> {
-        let ingress =
-            (Hook::Ingress(port), if accelerator.mac.is_some() { &self.port_filter } else { &self.tunnel_filter });
-        [ingress].into_iter().chain(accelerator.policed.then_some((Hook::Egress(port), &self.passed_filter)))
+        let ingress = if accelerator.mac.is_some() { &self.port_filter } else { &self.tunnel_filter };
+        let egress = accelerator.policed.then_some((Hook::Egress(port), &self.passed_filter));
+        std::iter::once((Hook::Ingress(port), ingress)).chain(egress)
     }
 
-    /// Returns the accelerators and the shortcuts. Deletes the entries of ports that no longer exist, as the kernel does
-    /// for its own tables. `only`: look up these keys and the `links`, instead of listing the maps.
+    /// Returns the accelerators and the shortcuts. Deletes the entries of ports that no longer exist, as the kernel
+    /// does for its own tables. `only`: look up these keys and the `links`, instead of listing the maps.
     pub(super) fn observe(
         &mut self,
         netlink: &mut Netlink,
@@ -98,18 +116,22 @@ impl FastPath {
         only: Option<&BTreeSet<Key>>,
     ) -> Result<Vec<Object>, KernelError> {
         let mut objects = Vec::new();
+
         let ports = read(&self.ports, only.map(|_| links.keys().copied()));
         for (index, value) in ports.map_err(failed("list the ports"))? {
             let Some(found) = links.get(&index).and_then(|link| maps::decode_port(&link.name, value)) else {
                 self.ports.remove(&index).map_err(failed("remove a port"))?;
                 continue;
             };
+
+            // An accelerator is attached if the port has its static forwarding entry and all its filters.
             let mut attached = found.mac.is_none_or(|mac| entries.contains(&SeenNeighbour::Static { index, mac }));
             for (hook, program) in self.filters(index, &found) {
                 attached &= filter::runs(netlink, hook, program.id).map_err(failed("list the tc filters"))?;
             }
             objects.push(Object::Accelerator(Accelerator { attached, ..found }));
         }
+
         let station = |key: &Key| match key {
             Key::Shortcut(vni, mac) => Some(maps::encode_station(*vni, Some(*mac))),
             _ => None,
@@ -132,14 +154,16 @@ impl FastPath {
         port: u32,
         accelerator: &Accelerator,
     ) -> Result<(), KernelError> {
-        self.ports.insert(port, maps::encode_port(accelerator), 0).map_err(failed("add a port"))?;
+        self.ports.insert(port, maps::encode_port(accelerator), BPF_ANY).map_err(failed("add a port"))?;
         if let Some(mac) = accelerator.mac {
             let entry = neighbour::on_bridge(&netlink.handle, port, mac);
             neighbour::set(netlink, entry).map_err(failed("add a forwarding entry"))?;
         }
-        self.filters(port, accelerator)
-            .try_for_each(|(hook, program)| filter::set(netlink, hook, &program.fd))
-            .map_err(failed("add a tc filter"))
+
+        for (hook, program) in self.filters(port, accelerator) {
+            filter::set(netlink, hook, &program.fd).map_err(failed("add a tc filter"))?;
+        }
+        Ok(())
     }
 
     /// Detaches an accelerator. The bridge keeps the static entry, which ends with the port.
@@ -150,6 +174,7 @@ impl FastPath {
         accelerator: &Accelerator,
     ) -> Result<(), KernelError> {
         self.ports.remove(&port).map_err(failed("remove a port"))?;
+
         for (hook, program) in self.filters(port, accelerator) {
             if filter::runs(netlink, hook, program.id).map_err(failed("list the tc filters"))? {
                 filter::delete(netlink, hook).map_err(failed("remove a tc filter"))?;
@@ -161,7 +186,7 @@ impl FastPath {
     /// Adds or changes a shortcut to the port with this index.
     pub(super) fn put_shortcut(&mut self, port: u32, shortcut: &Shortcut) -> Result<(), KernelError> {
         let key = maps::encode_station(shortcut.vni, Some(shortcut.mac));
-        self.shortcuts.insert(key, [port, shortcut.local.into()], 0).map_err(failed("add a destination"))
+        self.shortcuts.insert(key, [port, shortcut.local.into()], BPF_ANY).map_err(failed("add a destination"))
     }
 
     pub(super) fn remove_shortcut(&mut self, shortcut: &Shortcut) -> Result<(), KernelError> {
@@ -176,8 +201,15 @@ fn read<K: Pod, V: Pod>(
     keys: Option<impl Iterator<Item = K>>,
 ) -> Result<Vec<(K, V)>, MapError> {
     let Some(keys) = keys else { return map.iter().collect() };
-    let entries = keys.map(|key| Ok((key, map.get(&key, 0)?)));
-    entries.filter(|entry| !matches!(entry, Err(MapError::KeyNotFound))).collect()
+
+    let mut entries = Vec::new();
+    for key in keys {
+        match map.get(&key, 0) {
+            Err(MapError::KeyNotFound) => {}
+            value => entries.push((key, value?)),
+        }
+    }
+    Ok(entries)
 }
 
 fn load_program(object: &mut Ebpf, name: &str) -> Result<LoadedProgram, ProgramError> {

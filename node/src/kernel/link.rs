@@ -1,5 +1,6 @@
 //! Links: bridges, VXLAN devices and veth pairs.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::os::fd::RawFd;
 
@@ -12,11 +13,17 @@ use pontoon_rules::object::{Bridge, Ipv6, Port, VethPeer, Vxlan};
 use pontoon_store::model::id::Mac;
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, LinkWireguard};
 
-use super::error::Refusal;
+use super::error::{KernelError, Refusal};
 use super::socket::Netlink;
 
 /// Maximum number of MACs that a bridge learns. A container can send from any number of MACs.
 const MAX_LEARNED: u32 = 4096;
+
+/// Interface index that selects no particular interface in a request.
+pub(super) const ANY_INDEX: u32 = 0;
+
+/// Index of the bridge for a link on no bridge.
+pub(super) const NO_MASTER: u32 = 0;
 
 /// Link as reported by the kernel.
 #[derive(Debug, Clone)]
@@ -32,15 +39,16 @@ pub(super) struct Link {
     /// Index of the bridge.
     pub(super) master: Option<u32>,
     /// Index of the veth peer, in the peer's namespace.
-    pub(super) link: Option<u32>,
+    pub(super) peer_index: Option<u32>,
     /// Id of the namespace of the link's socket or veth peer. `None`: the link's own namespace.
-    pub(super) elsewhere: Option<i32>,
+    pub(super) peer_netns: Option<i32>,
     pub(super) kind: Option<InfoKind>,
     pub(super) data: Option<InfoData>,
+    /// Options of the link as a bridge port.
     pub(super) port: Vec<InfoBridgePort>,
     /// True if the interface has no link-local address. Also true with an MTU below 1280, because the kernel then
     /// disables IPv6.
-    pub(super) silent: bool,
+    pub(super) no_link_local: bool,
     /// IPv6 mode.
     pub(super) ipv6: Ipv6,
     /// True if the operational state of the link is up or unknown.
@@ -59,27 +67,28 @@ impl Link {
             loopback: flags.contains(LinkFlags::Loopback),
             group: 0,
             master: None,
-            link: None,
-            elsewhere: None,
+            peer_index: None,
+            peer_netns: None,
             kind: None,
             data: None,
             port: Vec::new(),
-            silent: true,
+            no_link_local: true,
             ipv6: Ipv6::Off,
             carrier: false,
         };
+
         for attribute in message.attributes {
             match attribute {
                 LinkAttribute::IfName(name) => link.name = name,
                 LinkAttribute::Address(bytes) => link.mac = bytes.try_into().ok().and_then(Mac::new),
                 LinkAttribute::Mtu(mtu) => link.mtu = mtu,
-                LinkAttribute::Controller(index) => link.master = Some(index).filter(|i| *i != 0),
-                LinkAttribute::Link(index) => link.link = Some(index),
-                LinkAttribute::LinkNetNsId(id) => link.elsewhere = Some(id),
+                LinkAttribute::Controller(index) => link.master = (index != NO_MASTER).then_some(index),
+                LinkAttribute::Link(index) => link.peer_index = Some(index),
+                LinkAttribute::LinkNetNsId(id) => link.peer_netns = Some(id),
                 LinkAttribute::Group(group) => link.group = group,
                 LinkAttribute::LinkInfo(infos) => link.take_info(infos),
                 LinkAttribute::AfSpecUnspec(families) => {
-                    link.silent = families.iter().all(is_silent);
+                    link.no_link_local = !families.iter().any(generates_link_local);
                     link.ipv6 = families.iter().find_map(ipv6_of).unwrap_or(Ipv6::Off);
                 }
                 // Devices without carrier detection, such as VXLAN devices, are in the unknown state.
@@ -97,8 +106,8 @@ impl Link {
     /// Returns whether two links in different namespaces are the ends of one veth pair. An index is unique in its
     /// namespace only, so each link has to refer to the other.
     pub(super) fn is_pair(&self, other: &Self) -> bool {
-        let names = |a: &Self, b: &Self| a.is(&InfoKind::Veth) && a.link == Some(b.index);
-        names(self, other) && names(other, self)
+        let refers_to = |from: &Self, to: &Self| from.is(&InfoKind::Veth) && from.peer_index == Some(to.index);
+        refers_to(self, other) && refers_to(other, self)
     }
 
     /// Returns whether options of the bridge port differ from the defaults of a new port. Ignores learning and
@@ -108,6 +117,7 @@ impl Link {
             BroadcastFlood, FastLeave, Guard, HairpinMode, Locked, Mab, MulticastFlood, MulticastToUnicast,
             NeighSupress, Protect, ProxyARP, ProxyARPWifi, State, UnicastFlood, VlanTunnel,
         };
+
         self.port.iter().any(|option| match option {
             HairpinMode(on)
             | Guard(on)
@@ -144,12 +154,12 @@ impl Link {
     }
 }
 
-fn is_silent(family: &AfSpecUnspec) -> bool {
-    let mode = |attribute: &AfSpecInet6| match attribute {
-        AfSpecInet6::AddrGenMode(mode) => *mode == In6AddrGenMode::None,
-        _ => true,
-    };
-    !matches!(family, AfSpecUnspec::Inet6(attributes) if !attributes.iter().all(mode))
+/// Returns whether the settings of an address family give a link an IPv6 link-local address.
+fn generates_link_local(family: &AfSpecUnspec) -> bool {
+    let AfSpecUnspec::Inet6(attributes) = family else { return false };
+    attributes
+        .iter()
+        .any(|attribute| matches!(attribute, AfSpecInet6::AddrGenMode(mode) if *mode != In6AddrGenMode::None))
 }
 
 /// Returns the IPv6 mode of a link, or `None` if the attribute is not about IPv6.
@@ -165,23 +175,23 @@ fn ipv6_of(family: &AfSpecUnspec) -> Option<Ipv6> {
 
 /// Returns the default options of a new bridge port.
 pub(super) fn new_port() -> Vec<InfoBridgePort> {
-    use InfoBridgePort as Option;
-    let off = [
-        Option::HairpinMode,
-        Option::Guard,
-        Option::Protect,
-        Option::FastLeave,
-        Option::ProxyARP,
-        Option::ProxyARPWifi,
-        Option::MulticastToUnicast,
-        Option::VlanTunnel,
-        Option::NeighSupress,
-        Option::Mab,
-        Option::Locked,
-    ];
-    let on = [Option::UnicastFlood, Option::MulticastFlood, Option::BroadcastFlood];
-    let off = off.into_iter().map(|option| option(false));
-    off.chain(on.into_iter().map(|option| option(true))).chain([Option::State(BridgePortState::Forwarding)]).collect()
+    vec![
+        InfoBridgePort::HairpinMode(false),
+        InfoBridgePort::Guard(false),
+        InfoBridgePort::Protect(false),
+        InfoBridgePort::FastLeave(false),
+        InfoBridgePort::ProxyARP(false),
+        InfoBridgePort::ProxyARPWifi(false),
+        InfoBridgePort::MulticastToUnicast(false),
+        InfoBridgePort::VlanTunnel(false),
+        InfoBridgePort::NeighSupress(false),
+        InfoBridgePort::Mab(false),
+        InfoBridgePort::Locked(false),
+        InfoBridgePort::UnicastFlood(true),
+        InfoBridgePort::MulticastFlood(true),
+        InfoBridgePort::BroadcastFlood(true),
+        InfoBridgePort::State(BridgePortState::Forwarding),
+    ]
 }
 
 /// Settings to change on a link. `None` and empty fields stay unchanged.
@@ -189,19 +199,21 @@ pub(super) fn new_port() -> Vec<InfoBridgePort> {
 pub(super) struct Settings {
     pub(super) mac: Option<Mac>,
     pub(super) mtu: Option<u32>,
-    /// Index of the bridge. 0 removes the link from its bridge.
+    /// Index of the bridge. [`NO_MASTER`] removes the link from its bridge.
     pub(super) master: Option<u32>,
     pub(super) port: Vec<InfoBridgePort>,
     pub(super) bridge: Vec<InfoBridge>,
     /// Disables the link-local address, so that the interface sends no packets of its own.
-    pub(super) silent: bool,
+    pub(super) no_link_local: bool,
     pub(super) up: Option<bool>,
 }
 
+/// Returns a request for links, without their statistics.
 fn request(index: u32, filter: Option<LinkAttribute>) -> RouteNetlinkMessage {
     let mut message = LinkMessage::default();
     message.header.index = index;
-    message.attributes.extend([LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])].into_iter().chain(filter));
+    message.attributes.push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
+    message.attributes.extend(filter);
     RouteNetlinkMessage::GetLink(message)
 }
 
@@ -211,24 +223,25 @@ fn link_in(answer: RouteNetlinkMessage) -> Option<Link> {
 
 /// Lists all links: `ip -d link show`.
 pub(super) fn list(netlink: &mut Netlink) -> Result<Vec<Link>, Refusal> {
-    Ok(netlink.dump(&request(0, None))?.into_iter().filter_map(link_in).collect())
+    Ok(netlink.dump(&request(ANY_INDEX, None))?.into_iter().filter_map(link_in).collect())
 }
 
 /// Lists the bridges: `ip -d link show type bridge`. A kernel without the module of bridges ignores the filter.
 pub(super) fn bridges(netlink: &mut Netlink) -> Result<Vec<Link>, Refusal> {
     let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]);
-    let links = netlink.dump(&request(0, Some(kind)))?.into_iter().filter_map(link_in);
+    let links = netlink.dump(&request(ANY_INDEX, Some(kind)))?.into_iter().filter_map(link_in);
     Ok(links.filter(|link| link.is(&InfoKind::Bridge)).collect())
 }
 
 /// Lists the ports of a bridge: `ip -d link show master BRIDGE`.
 pub(super) fn ports(netlink: &mut Netlink, bridge: u32) -> Result<Vec<Link>, Refusal> {
-    Ok(netlink.dump(&request(0, Some(LinkAttribute::Controller(bridge))))?.into_iter().filter_map(link_in).collect())
+    let answers = netlink.dump(&request(ANY_INDEX, Some(LinkAttribute::Controller(bridge))))?;
+    Ok(answers.into_iter().filter_map(link_in).collect())
 }
 
 /// Returns the link with this name, or `None` if no such link exists: `ip -d link show dev NAME`.
 pub(super) fn find(netlink: &mut Netlink, name: &str) -> Result<Option<Link>, Refusal> {
-    Ok(netlink.get(request(0, Some(LinkAttribute::IfName(name.to_owned()))))?.and_then(link_in))
+    Ok(netlink.get(request(ANY_INDEX, Some(LinkAttribute::IfName(name.to_owned()))))?.and_then(link_in))
 }
 
 /// Returns the link with this index, or `None` if no such link exists.
@@ -253,8 +266,11 @@ pub(super) fn add_bridge(netlink: &mut Netlink, bridge: &Bridge, group: u32) -> 
 /// `ip link add NAME netns OURS address MAC mtu N type vxlan id VNI local VTEP dstport PORT nolearning proxy`. The
 /// kernel creates the device in our namespace, and its UDP socket in the namespace of `netlink`.
 pub(super) fn add_vxlan(netlink: &mut Netlink, overlay: RawFd, vxlan: &Vxlan) -> Result<(), Refusal> {
-    let (link, tunnel) = (LinkVxlan::new(&vxlan.name, vxlan.vni.get()), &vxlan.tunnel);
-    let link = link.setns_by_fd(overlay).address(vxlan.mac.bytes().to_vec()).mtu(vxlan.mtu);
+    let tunnel = &vxlan.tunnel;
+    let link = LinkVxlan::new(&vxlan.name, vxlan.vni.get())
+        .setns_by_fd(overlay)
+        .address(vxlan.mac.bytes().to_vec())
+        .mtu(vxlan.mtu);
     let link = match tunnel.local {
         Some(IpAddr::V4(local)) => link.local(local),
         Some(IpAddr::V6(local)) => link.local6(local),
@@ -289,15 +305,31 @@ pub(super) fn delete(netlink: &mut Netlink, index: u32) -> Result<(), Refusal> {
     netlink.run(netlink.handle.link().del(index).execute())
 }
 
+/// Setting that the kernel has refused.
+pub(super) struct RefusedSetting {
+    /// Name of the setting in messages.
+    setting: &'static str,
+    refusal: Refusal,
+}
+
+impl RefusedSetting {
+    /// Returns the error for a link with this description.
+    pub(super) fn into_error(self, link: fmt::Arguments<'_>) -> KernelError {
+        KernelError::netlink(format!("set {} of {link}", self.setting))(self.refusal)
+    }
+}
+
 /// `ip link set dev NAME [address MAC] [mtu N] [addrgenmode none] [master BRIDGE] [type bridge …] [type bridge_slave …]
 /// [up|down]`. Sends a separate request for each setting, and continues after a refusal. rtnetlink's `set` would
 /// silently ignore the options of a link kind.
-pub(super) fn set(netlink: &mut Netlink, index: u32, settings: Settings) -> Vec<(&'static str, Refusal)> {
+pub(super) fn set(netlink: &mut Netlink, index: u32, settings: Settings) -> Vec<RefusedSetting> {
     let mut refused = Vec::new();
-    for (what, link) in changes(index, settings) {
-        match netlink.run(netlink.handle.link().change(link).execute()) {
-            Err(Refusal { errno: libc::EAFNOSUPPORT, .. }) if what == ADDRGENMODE => {}
-            result => refused.extend(result.err().map(|refusal| (what, refusal))),
+    for Change { setting, request } in changes(index, settings) {
+        match netlink.run(netlink.handle.link().change(request).execute()) {
+            Ok(()) => {}
+            // An interface without IPv6 has no link-local address.
+            Err(Refusal { errno: libc::EAFNOSUPPORT, .. }) if setting == ADDRGENMODE => {}
+            Err(refusal) => refused.push(RefusedSetting { setting, refusal }),
         }
     }
     refused
@@ -305,26 +337,47 @@ pub(super) fn set(netlink: &mut Netlink, index: u32, settings: Settings) -> Vec<
 
 const ADDRGENMODE: &str = "addrgenmode";
 
-/// Returns one request for each changed setting, with the setting's name, in the necessary order. The MTU comes before
-/// `addrgenmode`, because the kernel has no IPv6 on an interface with an MTU below 1280. Port options come after the
-/// bridge, and `up` comes last.
-fn changes(index: u32, settings: Settings) -> Vec<(&'static str, LinkMessage)> {
-    let (link, mut changes) = (|| LinkUnspec::new_with_index(index), Vec::new());
-    changes.extend(settings.mac.map(|mac| ("address", link().address(mac.bytes().to_vec()).build())));
-    changes.extend(settings.mtu.map(|mtu| ("mtu", link().mtu(mtu).build())));
-    if settings.silent {
-        let none = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
-        let link = link().append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![none]));
-        changes.push((ADDRGENMODE, link.build()));
+/// Request that changes one setting of a link.
+struct Change {
+    /// Name of the setting in messages.
+    setting: &'static str,
+    request: LinkMessage,
+}
+
+/// Returns one request for each changed setting, in the necessary order. The MTU comes before `addrgenmode`, because
+/// the kernel has no IPv6 on an interface with an MTU below 1280. Port options come after the bridge, and `up` comes
+/// last.
+fn changes(index: u32, settings: Settings) -> Vec<Change> {
+    let link = || LinkUnspec::new_with_index(index);
+    let mut changes = Vec::new();
+    let mut add = |setting, request| changes.push(Change { setting, request });
+
+    if let Some(mac) = settings.mac {
+        add("address", link().address(mac.bytes().to_vec()).build());
     }
-    changes.extend(settings.master.map(|master| ("master", link().controller(master).build())));
-    changes.extend(settings.bridge.into_iter().map(|option| {
+    if let Some(mtu) = settings.mtu {
+        add("mtu", link().mtu(mtu).build());
+    }
+    if settings.no_link_local {
+        let none = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
+        add(ADDRGENMODE, link().append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![none])).build());
+    }
+
+    if let Some(master) = settings.master {
+        add("master", link().controller(master).build());
+    }
+    for option in settings.bridge {
         let bridge = LinkMessageBuilder::<LinkBridge>::new_with_info_kind(InfoKind::Bridge).index(index);
-        ("bridge options", bridge.append_info_data(option).build())
-    }));
-    let port = |option| ("bridge port options", LinkBridgePort::new(index).append_info_data(option).build());
-    changes.extend(settings.port.into_iter().map(port));
-    changes
-        .extend(settings.up.map(|up| if up { ("up", link().up().build()) } else { ("down", link().down().build()) }));
+        add("bridge options", bridge.append_info_data(option).build());
+    }
+    for option in settings.port {
+        add("bridge port options", LinkBridgePort::new(index).append_info_data(option).build());
+    }
+
+    match settings.up {
+        Some(true) => add("up", link().up().build()),
+        Some(false) => add("down", link().down().build()),
+        None => {}
+    }
     changes
 }

@@ -24,6 +24,7 @@ const PRIORITY: u32 = 50;
 /// Packets that a rule selects, among the packets to a subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Selector {
+    /// Packets with the mark of published connections.
     Marked,
     /// The kernel answers a backend's ARP request only if the link's address has a route back to the backend.
     From(IpAddr),
@@ -60,6 +61,7 @@ fn route(table: u32, subnet: IpNet) -> RouteMessage {
     route
 }
 
+/// Returns the subnet and the selector of a rule.
 fn parse_rule(rule: &RuleMessage) -> Option<(IpNet, Selector)> {
     let mut subnet = None;
     let mut selector = None;
@@ -109,6 +111,7 @@ pub(super) fn list(netlink: &mut Netlink, table: u32) -> Result<Vec<LinkRoute>, 
         selectors.sort();
         selectors.dedup();
 
+        // Without an interface, the plan repairs the link route.
         let mut interface = None;
         if let [Selector::Marked, Selector::From(address)] = selectors[..]
             && let Some(index) = route.and_then(|route| route.index)

@@ -16,18 +16,17 @@ use pontoon_rules::object::{Forwarding, Key, Object, OurNamespace, Vxlan};
 use pontoon_rules::observed::{HostFacts, Observed};
 use pontoon_rules::services::Translations;
 use pontoon_rules::wireguard::device_name;
+use pontoon_store::model::encryption::{Slot, Transport};
+use pontoon_store::model::object::Family;
 
 use super::error::KernelError;
 use super::execute::Run;
 use super::facts;
-use pontoon_store::model::encryption::{Slot, Transport};
-use pontoon_store::model::object::Family;
-
 use super::fast_path::FastPath;
-use super::link;
+use super::link::{self, Link};
 use super::netns::{self, DIRECTORY, Namespace};
 use super::nft::{FlowCleaner, GuardSupport, SandboxTables, Shapes, Tables};
-use super::observe::{self, Observer, PeerEndpoints};
+use super::observe::{self, Collector, PeerEndpoints};
 use super::socket::Netlink;
 use super::{Effect, Kernel, link_route, sysctl, wireguard};
 use crate::identity::TunnelFolder;
@@ -80,8 +79,9 @@ impl Linux {
     /// # Errors
     /// When a netlink socket cannot be opened.
     pub fn open(names: KernelNames) -> Result<Self, KernelError> {
-        let host = Netlink::open().map_err(|e| KernelError::netlink("open a netlink socket")(e.into()))?;
+        let host = Netlink::open().map_err(|error| KernelError::netlink("open a netlink socket")(error.into()))?;
         let host_tables = Tables::open(&netns::current()?, names.table())?;
+
         Ok(Self {
             names,
             host,
@@ -110,7 +110,7 @@ impl Linux {
         Self { fast_path_allowed: allowed, ..self }
     }
 
-    /// States whether the daemon works with Docker, as by default. Only then can published ports wait for Docker's start.
+    /// States whether the daemon works with Docker, as by default. Only then can published ports wait for Docker.
     #[must_use]
     pub fn with_docker(self, works_with_docker: bool) -> Self {
         Self { works_with_docker, ..self }
@@ -137,15 +137,18 @@ impl Linux {
             Ok(fast_path) => fast_path.enable().and_then(|()| fast_path.counts()).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
+
         match counts {
-            Ok((forwarded, forged)) => {
-                (facts.fast_path, facts.fast_frames) = (Support::Loaded, forwarded);
-                *facts.forged.entry("mac".to_owned()).or_default() += forged;
+            Ok(counts) => {
+                facts.fast_path = Support::Loaded;
+                facts.fast_frames = counts.forwarded;
+                *facts.forged.entry("mac".to_owned()).or_default() += counts.forged;
             }
             Err(reason) => facts.fast_path = Support::Refused(reason),
         }
     }
 
+    /// Returns the file of our namespace.
     fn path(&self) -> PathBuf {
         PathBuf::from(DIRECTORY).join(&self.names.netns)
     }
@@ -159,6 +162,7 @@ impl Linux {
         if self.overlay.is_some() {
             return Ok(());
         }
+
         match Namespace::open(&self.path()) {
             Ok(namespace) if namespace.is_at(&PathBuf::from("/proc/thread-self/ns/net")) => {
                 Err(KernelError::Impossible(format!(
@@ -182,12 +186,13 @@ impl Linux {
     /// Accepts a namespace with a bridge of ours. Also accepts a namespace whose foreign interfaces are all down,
     /// because the kernel itself creates such interfaces in a new namespace.
     fn require_ours(&self, namespace: &mut Namespace) -> Result<(), KernelError> {
-        let links = link::list(&mut namespace.netlink);
-        let links = links.map_err(KernelError::netlink(format!("list the links in {}", self.path().display())))?;
-        let marked = links.iter().any(|link| link.is_bridge_of(self.names.group()));
-        let foreign = |l: &&link::Link| l.up && !l.loopback && !observe::is_our_name(&self.names, &l.name);
-        match links.iter().find(foreign) {
-            Some(link) if !marked => Err(KernelError::Impossible(format!(
+        let links = link::list(&mut namespace.netlink)
+            .map_err(KernelError::netlink(format!("list the links in {}", self.path().display())))?;
+
+        let has_our_bridge = links.iter().any(|link| link.is_bridge_of(self.names.group()));
+        let is_foreign = |link: &&Link| link.up && !link.loopback && !observe::is_our_name(&self.names, &link.name);
+        match links.iter().find(is_foreign) {
+            Some(link) if !has_our_bridge => Err(KernelError::Impossible(format!(
                 "another program uses the network namespace {}: the namespace has the interface {}, but no interface \
                  of Pontoon; use another namespace with --netns, or remove this namespace",
                 self.path().display(),
@@ -197,6 +202,7 @@ impl Linux {
         }
     }
 
+    /// Creates our namespace, or gives the namespace its name again.
     pub(super) fn put_namespace(&mut self) -> Result<(), KernelError> {
         let path = self.path();
         match &self.overlay {
@@ -204,6 +210,7 @@ impl Linux {
             Some(namespace) => namespace.mount(&path)?,
             None => self.overlay = Some(Namespace::create(&path)?),
         }
+
         if let Err(error) = self.overlay()?.enter(sysctl::keep_bridges_from_iptables) {
             tracing::warn!(%error, "the overlay bridges pass their frames to iptables, which is slower");
             self.bridge_sysctls_refused = true;
@@ -212,7 +219,8 @@ impl Linux {
     }
 
     pub(super) fn remove_namespace(&mut self) -> Result<(), KernelError> {
-        (self.overlay, self.overlay_tables) = (None, None);
+        self.overlay = None;
+        self.overlay_tables = None;
         netns::remove(&self.path())
     }
 
@@ -226,10 +234,12 @@ impl Linux {
 
     pub(super) fn add_vxlan(&mut self, vxlan: &Vxlan) -> Result<(), KernelError> {
         let overlay = self.overlay()?.file.as_raw_fd();
+        // The device's UDP socket stays in the namespace of the request.
         let result = match vxlan.transport {
             Transport::Plain => link::add_vxlan(&mut self.host, overlay, vxlan),
             Transport::Encrypted => link::add_vxlan(self.guarded_overlay()?, overlay, vxlan),
         };
+
         result.map_err(|refusal| match refusal.errno {
             libc::EEXIST => {
                 KernelError::VniTaken { device: vxlan.name.clone(), vni: vxlan.vni.get(), port: vxlan.tunnel.port }
@@ -246,16 +256,49 @@ impl Linux {
     pub fn remove_all(&mut self) -> Result<Vec<KernelError>, KernelError> {
         // Remove the contents of the namespace first. The kernel deletes a namespace some time after its last user is
         // gone, and the containers' interfaces would stay until then.
-        let mut empty = Desired::default();
-        empty.insert(Object::Namespace(OurNamespace::DESIRED));
-        empty.extent.clients.extend(self.sandbox_tables.known().map(|sandbox| (sandbox.clone(), true)));
+        let mut only_namespace = Desired::default();
+        only_namespace.insert(Object::Namespace(OurNamespace::DESIRED));
+        only_namespace.extent.clients.extend(self.sandbox_tables.known().map(|sandbox| (sandbox.clone(), true)));
+
         let mut outcomes = Vec::new();
-        for nothing in [empty, Desired::default()] {
-            let observed = self.observe(&nothing)?;
-            outcomes.extend(self.execute(&plan(&nothing, &observed)));
+        for desired in [only_namespace, Desired::default()] {
+            let observed = self.observe(&desired)?;
+            outcomes.extend(self.execute(&plan(&desired, &observed)));
         }
         Ok(outcomes.into_iter().filter_map(Result::err).collect())
     }
+
+    /// Observes forwarding on the interfaces on which we have enabled forwarding, or want forwarding.
+    fn observe_forwarding(&self, desired: &Desired, collector: &mut Collector<'_>) -> Result<(), KernelError> {
+        let wanted = desired.objects.keys().filter_map(|key| match key {
+            Key::Forwarding(family, ifname) => Some((*family, ifname.clone())),
+            _ => None,
+        });
+
+        for (family, ifname) in self.opened.iter().cloned().chain(wanted) {
+            let is_foreign_gateway = ifname == self.names.gateway && !collector.has_gateway();
+            if !is_foreign_gateway && sysctl::forwards(family, &ifname)? {
+                collector.insert(Object::Forwarding(Forwarding { family, ifname }));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Switches threaded NAPI off, once for each WireGuard device. The device needs a peer for this setting.
+fn stop_threaded_napi(
+    overlay: &Namespace,
+    peers: &PeerEndpoints,
+    unthreaded: &mut BTreeSet<Slot>,
+) -> Result<(), KernelError> {
+    for &(slot, _) in peers.keys() {
+        if unthreaded.insert(slot)
+            && let Err(error) = overlay.enter(|| Ok(wireguard::stop_threads(device_name(slot))))?
+        {
+            tracing::warn!(%error, device = device_name(slot), "cannot switch threaded NAPI off");
+        }
+    }
+    Ok(())
 }
 
 impl Kernel for Linux {
@@ -263,10 +306,12 @@ impl Kernel for Linux {
         self.opened.extend(self.host_tables.opened()?);
         let docker_user = self.host_tables.has_docker_user()?;
         let facts = facts::gather(&mut self.host, &self.names, self.opened.clone(), docker_user, vtep)?;
+
         self.adopt()?;
         let GuardSupport { unguarded, gap: guard_gap, unpoliced } = self.guard_support().clone();
         let mut facts = HostFacts { unguarded, guard_gap, unpoliced, forged: self.forged()?, ..facts };
         facts.awaits_engine = self.works_with_docker && !self.host_tables.admits_clients()?;
+
         if self.fast_path_allowed {
             self.add_fast_path(&mut facts);
         }
@@ -275,40 +320,40 @@ impl Kernel for Linux {
 
     fn observe(&mut self, desired: &Desired) -> Result<Observed, KernelError> {
         self.adopt()?;
-        let (path, (tables, disturbed)) = (self.path(), self.observe_tables(desired)?);
-        let mut observer = Observer::new(&self.names, desired);
+        let tables = self.observe_tables(desired)?;
+        let disturbed = self.take_disturbed();
+
+        let mut collector = Collector::new(&self.names, desired);
+        let path = self.path();
         if let Some(overlay) = &mut self.overlay {
             // The module `br_netfilter` may be loaded at any time, and then switches itself on in every namespace.
             let bridge_netfilter = !self.bridge_sysctls_refused && overlay.enter(sysctl::bridges_call_iptables)?;
-            observer.insert(Object::Namespace(OurNamespace { mounted: overlay.is_at(&path), bridge_netfilter }));
-            observer.overlay(&mut overlay.netlink, self.fast_path.iter_mut().flatten().next())?;
-            observer.tunnels(overlay, &mut self.endpoints)?;
-            for (slot, _) in self.endpoints.keys().filter(|(slot, _)| self.unthreaded.insert(*slot)) {
-                if let Err(error) = overlay.enter(|| Ok(wireguard::stop_threads(device_name(*slot))))? {
-                    tracing::warn!(%error, device = device_name(*slot), "cannot switch threaded NAPI off");
-                }
-            }
+            collector.insert(Object::Namespace(OurNamespace { mounted: overlay.is_at(&path), bridge_netfilter }));
+
+            let fast_path = self.fast_path.as_mut().and_then(|loaded| loaded.as_mut().ok());
+            collector.overlay(&mut overlay.netlink, fast_path)?;
+            collector.tunnels(overlay, &mut self.endpoints)?;
+            stop_threaded_napi(overlay, &self.endpoints, &mut self.unthreaded)?;
         }
-        observer.host(&mut self.host)?;
-        let routes = link_route::list(&mut self.host, self.names.group());
-        for route in routes.map_err(KernelError::netlink("list the host's routing rules"))? {
-            observer.insert(Object::LinkRoute(route));
+
+        collector.host(&mut self.host)?;
+        let routes = link_route::list(&mut self.host, self.names.group())
+            .map_err(KernelError::netlink("list the host's routing rules"))?;
+        for route in routes {
+            collector.insert(Object::LinkRoute(route));
         }
+
+        // The observation of a sandbox completes the veth pairs that the other two namespaces have shown.
         for sandbox in desired.sandboxes.keys() {
-            observer.sandbox(sandbox);
+            collector.sandbox(sandbox);
         }
-        tables.into_iter().for_each(|object| observer.insert(object));
-        let wanted = desired.objects.keys().filter_map(|key| match key {
-            Key::Forwarding(family, ifname) => Some((*family, ifname.clone())),
-            _ => None,
-        });
-        for (family, ifname) in self.opened.iter().cloned().chain(wanted) {
-            let theirs = ifname == self.names.gateway && !observer.has_gateway();
-            if !theirs && sysctl::forwards(family, &ifname)? {
-                observer.insert(Object::Forwarding(Forwarding { family, ifname }));
-            }
+
+        for table in tables {
+            collector.insert(table);
         }
-        let mut observed = Observed { disturbed, ..observer.finish() };
+        self.observe_forwarding(desired, &mut collector)?;
+
+        let mut observed = Observed { disturbed, ..collector.finish() };
         self.observe_clients(desired, &mut observed);
         Ok(observed)
     }

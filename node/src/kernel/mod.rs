@@ -34,6 +34,7 @@ mod probe;
 mod return_path;
 mod socket;
 mod sysctl;
+mod uapi;
 pub mod watch;
 mod wireguard;
 
@@ -75,8 +76,8 @@ pub trait Kernel: Send + 'static {
     /// When the kernel cannot be read.
     fn facts(&mut self, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError>;
 
-    /// Returns Pontoon's objects in the kernel. `desired` has the extent and the sandboxes to inspect, and the tables to
-    /// compare with. The result may have more than the extent.
+    /// Returns Pontoon's objects in the kernel. `desired` has the extent and the sandboxes to inspect, and the tables
+    /// to compare with. The result may have more than the extent.
     ///
     /// # Errors
     /// When the kernel cannot be read.

@@ -12,9 +12,12 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use pontoon_store::model::id::Mac;
 use rtnetlink::{Handle, NeighbourAddRequest};
 
+use super::address::ip_from_bytes;
 use super::error::Refusal;
+use super::link::ANY_INDEX;
 use super::socket::Netlink;
 
+/// MAC of a VXLAN device's default entry, which takes the frames without another entry.
 const FLOOD_MAC: [u8; 6] = [0; 6];
 
 /// Entry as reported by the kernel.
@@ -26,25 +29,40 @@ pub(super) enum SeenNeighbour {
     Flood { index: u32, vtep: IpAddr },
     /// Static entry of a bridge: frames to the MAC go to this port.
     Static { index: u32, mac: Mac },
-    /// Entry of a bridge for its own MAC: the host receives the frames.
+    /// Local entry of a bridge, for its own MAC: the host receives the frames.
     Own { index: u32, mac: Mac },
     /// Permanent neighbour of a device.
     Neighbour { index: u32, address: IpAddr, mac: Mac },
+}
+
+impl SeenNeighbour {
+    /// Returns the index of the entry's interface.
+    pub(super) fn index(self) -> u32 {
+        match self {
+            Self::Tunnel { index, .. }
+            | Self::Flood { index, .. }
+            | Self::Static { index, .. }
+            | Self::Own { index, .. }
+            | Self::Neighbour { index, .. } => index,
+        }
+    }
 }
 
 /// Lists all forwarding entries and permanent neighbours: `bridge fdb show` and `ip neighbour show nud permanent`.
 pub(super) fn list(netlink: &mut Netlink) -> Result<BTreeSet<SeenNeighbour>, Refusal> {
     let mut seen = BTreeSet::new();
     for family in [AddressFamily::Bridge, AddressFamily::Inet, AddressFamily::Inet6] {
-        seen.extend(list_on(netlink, family, 0)?);
+        seen.extend(list_on(netlink, family, ANY_INDEX)?);
     }
     Ok(seen)
 }
 
-/// Lists the entries of one family. For forwarding entries, an index above 0 selects a device.
+/// Lists the entries of one family. For forwarding entries, an index other than [`ANY_INDEX`] selects a device.
 pub(super) fn list_on(netlink: &mut Netlink, family: AddressFamily, index: u32) -> Result<Vec<SeenNeighbour>, Refusal> {
     let mut message = NeighbourMessage::default();
-    (message.header.family, message.header.ifindex) = (family, index);
+    message.header.family = family;
+    message.header.ifindex = index;
+
     let answers = netlink.dump(&RouteNetlinkMessage::GetNeighbour(message))?;
     let entry = |answer| if let RouteNetlinkMessage::NewNeighbour(entry) = answer { parse(&entry) } else { None };
     Ok(answers.into_iter().filter_map(entry).collect())
@@ -53,7 +71,10 @@ pub(super) fn list_on(netlink: &mut Netlink, family: AddressFamily, index: u32) 
 /// Looks up one entry, which is given as for [`set`]: `bridge fdb get …` or `ip neighbour get …`.
 pub(super) fn find(netlink: &mut Netlink, mut entry: NeighbourAddRequest) -> Result<Option<SeenNeighbour>, Refusal> {
     let mut message = std::mem::take(entry.message_mut());
-    (message.header.state, message.header.kind) = (NeighbourState::None, RouteType::Unspec);
+    // The kernel refuses a lookup with a state or a type.
+    message.header.state = NeighbourState::None;
+    message.header.kind = RouteType::Unspec;
+
     match netlink.get(RouteNetlinkMessage::GetNeighbour(message)) {
         Ok(Some(RouteNetlinkMessage::NewNeighbour(entry))) => Ok(parse(&entry)),
         // The device is on no bridge, or is of another kind than its name says.
@@ -62,9 +83,12 @@ pub(super) fn find(netlink: &mut Netlink, mut entry: NeighbourAddRequest) -> Res
     }
 }
 
+/// Returns `None` for a kind of entry that the daemon does not manage, such as a learned entry.
 pub(super) fn parse(message: &NeighbourMessage) -> Option<SeenNeighbour> {
     let header = &message.header;
-    let (mut destination, mut mac, mut master) = (None, None, None);
+    let mut destination = None;
+    let mut mac = None;
+    let mut master = None;
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::Destination(address) => destination = ip(header.family, address),
@@ -75,14 +99,18 @@ pub(super) fn parse(message: &NeighbourMessage) -> Option<SeenNeighbour> {
             _ => {}
         }
     }
+
+    let index = header.ifindex;
     if header.family == AddressFamily::Bridge && mac == Some(FLOOD_MAC) {
-        return Some(SeenNeighbour::Flood { index: header.ifindex, vtep: destination? });
+        return Some(SeenNeighbour::Flood { index, vtep: destination? });
     }
-    let (index, mac) = (header.ifindex, Mac::new(mac?)?);
+
+    let mac = Mac::new(mac?)?;
     if header.family != AddressFamily::Bridge {
         let permanent = header.state == NeighbourState::Permanent;
         return permanent.then_some(SeenNeighbour::Neighbour { index, address: destination?, mac });
     }
+
     match (destination, master) {
         (Some(vtep), _) => Some(SeenNeighbour::Tunnel { index, mac, vtep }),
         // NUD_NOARP is `static` in the bridge command. The devices' own addresses are `permanent`.
@@ -97,12 +125,9 @@ pub(super) fn parse(message: &NeighbourMessage) -> Option<SeenNeighbour> {
 /// Converts an address. Forwarding entries have the family of the bridge, so the length determines the kind of address.
 pub(super) fn ip(family: AddressFamily, address: &NeighbourAddress) -> Option<IpAddr> {
     match address {
-        NeighbourAddress::Inet(a) => Some(IpAddr::V4(*a)),
-        NeighbourAddress::Inet6(a) => Some(IpAddr::V6(*a)),
-        NeighbourAddress::Other(bytes) if family == AddressFamily::Bridge => {
-            let v4 = <[u8; 4]>::try_from(bytes.as_slice()).map(IpAddr::from);
-            v4.or_else(|_| <[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from)).ok()
-        }
+        NeighbourAddress::Inet(address) => Some(IpAddr::V4(*address)),
+        NeighbourAddress::Inet6(address) => Some(IpAddr::V6(*address)),
+        NeighbourAddress::Other(bytes) if family == AddressFamily::Bridge => ip_from_bytes(bytes),
         _ => None,
     }
 }

@@ -4,28 +4,47 @@
 use std::fs;
 
 use parking_lot::Mutex;
-use tracing::{info, warn};
-
 use pontoon_rules::doctor::NeighbourTable;
+use tracing::{info, warn};
 
 /// Minimum values of `gc_thresh1` to `gc_thresh3`, as Docker's overlay driver sets them.
 const LIMITS: [u64; 3] = [8_192, 49_152, 65_536];
-/// Name of each family in the sysctls, and of its file with statistics.
-const TABLES: [(&str, &str); 2] = [("ipv4", "arp_cache"), ("ipv6", "ndisc_cache")];
+/// Number of the threshold that is the maximum size of a table: `gc_thresh3`.
+const HARD_LIMIT: usize = 3;
+
+/// Names of a neighbour table in `/proc`.
+struct TableNames {
+    /// Family in the sysctls.
+    family: &'static str,
+    /// File in `/proc/net/stat`.
+    statistics: &'static str,
+}
+
+const TABLES: [TableNames; 2] =
+    [TableNames { family: "ipv4", statistics: "arp_cache" }, TableNames { family: "ipv6", statistics: "ndisc_cache" }];
+
+/// Earlier readings of a table. Overflows under a lower limit no longer count.
+#[derive(Debug, Default)]
+struct Baseline {
+    /// Limit at the latest reading.
+    limit: u64,
+    /// Number of overflows before the latest rise of the limit.
+    overflows: u64,
+}
 
 /// Neighbour tables of the host.
 #[derive(Debug, Default)]
 pub(crate) struct NeighbourLimits {
-    /// For each table: the limit at the latest look, and the number of overflows before the latest rise of the limit.
-    known: Mutex<[(u64, u64); 2]>,
+    /// Baseline for each of the [`TABLES`].
+    baselines: Mutex<[Baseline; 2]>,
 }
 
 impl NeighbourLimits {
     /// Raises the limits that are lower: `sysctl -w net.ipv4.neigh.default.gc_thresh3=65536`, and so on.
     pub(crate) fn raise(&self) {
-        for (family, _) in TABLES {
-            for (number, least) in LIMITS.into_iter().enumerate().rev() {
-                let path = path(family, number + 1);
+        for TableNames { family, .. } in TABLES {
+            for (position, least) in LIMITS.into_iter().enumerate().rev() {
+                let path = path(family, position + 1);
                 let Some(was) = read(&path).filter(|limit| *limit < least) else { continue };
                 match fs::write(&path, least.to_string()) {
                     Ok(()) => info!(path, was, now = least, "raised a limit of the neighbour table"),
@@ -33,22 +52,29 @@ impl NeighbourLimits {
                 }
             }
         }
+
+        // The reading sets the baselines.
         self.tables();
     }
 
     /// Returns the tables that this namespace shows.
     pub(crate) fn tables(&self) -> Vec<NeighbourTable> {
-        let mut known = self.known.lock();
-        let table = |((family, file), (before, earlier)): ((&'static str, &str), &mut (u64, u64))| {
-            let limit = read(&path(family, 3))?;
-            let all = overflows(&fs::read_to_string(format!("/proc/net/stat/{file}")).ok()?);
-            if limit > std::mem::replace(before, limit) {
-                *earlier = all;
-            }
-            Some(NeighbourTable { family, limit, overflows: all.saturating_sub(*earlier) })
-        };
-        TABLES.into_iter().zip(known.iter_mut()).filter_map(table).collect()
+        let mut baselines = self.baselines.lock();
+        TABLES.iter().zip(baselines.iter_mut()).filter_map(|(names, baseline)| read_table(names, baseline)).collect()
     }
+}
+
+/// Reads a table, and updates its baseline. Returns `None` if this namespace does not show the table.
+fn read_table(names: &TableNames, baseline: &mut Baseline) -> Option<NeighbourTable> {
+    let limit = read(&path(names.family, HARD_LIMIT))?;
+    let total = overflows(&fs::read_to_string(format!("/proc/net/stat/{}", names.statistics)).ok()?);
+
+    if limit > baseline.limit {
+        baseline.overflows = total;
+    }
+    baseline.limit = limit;
+
+    Some(NeighbourTable { family: names.family, limit, overflows: total.saturating_sub(baseline.overflows) })
 }
 
 fn path(family: &str, number: usize) -> String {

@@ -45,8 +45,8 @@ pub(crate) fn set_engine_process(pid: i32) {
 fn open_in_engine(path: &Path) -> Option<File> {
     // A link such as /var/run would lead back to the root of this process.
     let path = fs::canonicalize(path).ok()?;
-    let file = File::open(format!("/proc/{}/root{}", ENGINE.load(Ordering::Relaxed), path.display()));
-    file.ok().filter(|file| !path.starts_with(DIRECTORY) && is_namespace(file))
+    let file = File::open(format!("/proc/{}/root{}", ENGINE.load(Ordering::Relaxed), path.display())).ok()?;
+    if !path.starts_with(DIRECTORY) && is_namespace(&file) { Some(file) } else { None }
 }
 
 /// Open network namespace, with a netlink socket.
@@ -66,8 +66,11 @@ pub(super) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Er
 /// Opens the namespace at `path`. An error of kind `NotFound` means that the file does not exist.
 pub(super) fn open(path: &Path) -> Result<File, KernelError> {
     let file = File::open(path).map_err(failed("open network namespace", path))?;
-    let file = Some(file).filter(is_namespace).or_else(|| open_in_engine(path));
-    file.ok_or_else(|| KernelError::NoNamespace { path: path.to_owned() })
+    if is_namespace(&file) {
+        return Ok(file);
+    }
+
+    open_in_engine(path).ok_or_else(|| KernelError::NoNamespace { path: path.to_owned() })
 }
 
 /// Opens the namespace of the calling thread.
@@ -78,12 +81,16 @@ pub(super) fn current() -> Result<File, KernelError> {
 
 /// Runs a function in a namespace, on a new thread.
 pub(super) fn run_in<T: Send>(file: &File, work: impl FnOnce() -> T + Send) -> io::Result<T> {
-    let enter = || -> io::Result<T> {
+    on_new_thread(|| {
         setns(file.as_fd(), CloneFlags::CLONE_NEWNET)?;
         Ok(work())
-    };
-    std::thread::scope(|scope| scope.spawn(enter).join())
-        .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")))
+    })
+}
+
+/// Runs a function that changes the namespace of its thread. The calling thread keeps its namespace.
+fn on_new_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    let joined = std::thread::scope(|scope| scope.spawn(work).join());
+    joined.unwrap_or_else(|_| Err(io::Error::other("its thread panicked")))
 }
 
 /// Opens a socket or reads a file in a namespace. The calling thread enters the namespace for this one call, which is
@@ -92,6 +99,7 @@ pub(super) fn socket_in<T>(file: &File, open: fn() -> io::Result<T>) -> io::Resu
     let home = File::open("/proc/thread-self/ns/net")?;
     setns(file.as_fd(), CloneFlags::CLONE_NEWNET)?;
     let socket = open();
+
     if let Err(error) = setns(home.as_fd(), CloneFlags::CLONE_NEWNET) {
         // The thread would take a container for the host.
         tracing::error!(%error, "cannot return to the host's network namespace");
@@ -120,12 +128,11 @@ impl Namespace {
 
     /// Creates a namespace without a name. The kernel deletes the namespace after its last user.
     pub(super) fn unnamed() -> io::Result<Self> {
-        let make = || -> io::Result<File> {
+        let file = on_new_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
-        };
-        let made = std::thread::scope(|scope| scope.spawn(make).join());
-        Self::of_file(made.unwrap_or_else(|_| Err(io::Error::other("its thread panicked")))?)
+        })?;
+        Self::of_file(file)
     }
 
     /// Runs a function in the namespace, on a new thread.
@@ -147,6 +154,7 @@ impl Namespace {
         share_directory().map_err(failed("prepare", Path::new(DIRECTORY)))?;
         unmount(path);
         File::create(path).map_err(failed("make", path))?;
+
         let source = PathBuf::from(format!("/proc/self/fd/{}", self.file.as_raw_fd()));
         mount(Some(&source), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
             .map_err(|errno| failed("mount network namespace on", path)(errno.into()))
@@ -160,18 +168,26 @@ impl Namespace {
 /// Returns a namespace's key: the host's boot id and the kernel's cookie. The kernel reuses no cookie before a
 /// reboot. Kernels before 5.14 have no cookie: the key then has the inode, which a later namespace can get again.
 fn key(file: &File, socket: &impl AsRawFd) -> Result<String, KernelError> {
-    let path = Path::new("/proc/sys/kernel/random/boot_id");
-    static BOOT: OnceLock<String> = OnceLock::new();
-    let boot = match BOOT.get() {
-        Some(boot) => boot,
-        None => fs::read_to_string(path).map(|boot| BOOT.get_or_init(|| boot)).map_err(failed("read", path))?,
-    };
+    let boot = boot_id()?;
+
     let cookie = match cookie(socket) {
         Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => file.metadata().map(|file| file.ino()),
         cookie => cookie,
     };
     let cookie = cookie.map_err(failed("read the cookie of", Path::new("a network namespace")))?;
-    Ok(format!("{}:{cookie}", boot.trim()))
+    Ok(format!("{boot}:{cookie}"))
+}
+
+/// Returns the id of this boot of the host. Reads the id only once.
+fn boot_id() -> Result<&'static str, KernelError> {
+    static BOOT_ID: OnceLock<String> = OnceLock::new();
+    if let Some(id) = BOOT_ID.get() {
+        return Ok(id);
+    }
+
+    let path = Path::new("/proc/sys/kernel/random/boot_id");
+    let text = fs::read_to_string(path).map_err(failed("read", path))?;
+    Ok(BOOT_ID.get_or_init(|| text.trim().to_owned()))
 }
 
 /// Removes the name of a namespace: `ip netns del NAME`.
@@ -190,36 +206,39 @@ fn unmount(path: &Path) {
 
 /// Returns whether `path` names the same namespace as `file`.
 pub(super) fn is_at(file: &File, path: &Path) -> bool {
-    let of = |m: fs::Metadata| (m.dev(), m.ino());
-    match (file.metadata(), open(path).map(|there| there.metadata())) {
-        (Ok(mine), Ok(Ok(there))) => of(mine) == of(there),
-        _ => false,
-    }
+    let Ok(own) = file.metadata() else { return false };
+    let Ok(Ok(named)) = open(path).map(|named| named.metadata()) else { return false };
+    own.dev() == named.dev() && own.ino() == named.ino()
 }
 
 /// Returns whether the file is a namespace file.
 pub(super) fn is_namespace(file: &File) -> bool {
     #[allow(clippy::unnecessary_cast, reason = "the type differs between C libraries")]
-    fstatfs(file).is_ok_and(|s| s.filesystem_type().0 as i64 == NSFS_MAGIC)
+    fstatfs(file).is_ok_and(|status| status.filesystem_type().0 as i64 == NSFS_MAGIC)
 }
 
 /// Makes the directory a shared mount, as `ip netns` does. Otherwise a namespace file stays mounted in other mount
 /// namespaces and cannot be removed.
 fn share_directory() -> io::Result<()> {
     fs::create_dir_all(DIRECTORY)?;
+
     let shared = MsFlags::MS_SHARED | MsFlags::MS_REC;
     let share = || mount(None::<&str>, DIRECTORY, None::<&str>, shared, None::<&str>);
     if share().is_err() {
+        // Only a mount point can be shared.
         mount(Some(DIRECTORY), DIRECTORY, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         share()?;
     }
     Ok(())
 }
 
+/// Returns the cookie of a socket's namespace.
 #[allow(unsafe_code, reason = "no crate in use wraps SO_NETNS_COOKIE")]
 fn cookie(socket: &impl AsRawFd) -> io::Result<u64> {
-    let (mut value, mut length) = (0_u64, mem::size_of::<u64>() as libc::socklen_t);
+    let mut value = 0_u64;
+    let mut length = mem::size_of::<u64>() as libc::socklen_t;
     let fd = socket.as_raw_fd();
+
     // SAFETY: the descriptor is open for as long as `socket` lives. The value and its length are valid for writing,
     // and the length is the size of the value.
     let result =
@@ -242,8 +261,7 @@ pub fn sandbox(netns: &str) -> Result<Sandbox, KernelError> {
 /// When the namespace cannot be entered, or the function fails.
 pub fn in_sandbox<T: Send>(sandbox: &Sandbox, work: impl FnOnce() -> io::Result<T> + Send) -> Result<T, KernelError> {
     let namespace = open_sandbox(sandbox)?;
-    let done = run_in(&namespace.file, work).and_then(|done| done);
-    done.map_err(failed("work in network namespace", Path::new(&sandbox.netns)))
+    run_in(&namespace.file, work).flatten().map_err(failed("work in network namespace", Path::new(&sandbox.netns)))
 }
 
 /// Runs a function in the daemon's own namespace.
@@ -252,7 +270,7 @@ pub fn in_sandbox<T: Send>(sandbox: &Sandbox, work: impl FnOnce() -> io::Result<
 /// When the namespace cannot be entered, or the function fails.
 pub fn in_overlay<T: Send>(names: &KernelNames, work: impl FnOnce() -> io::Result<T> + Send) -> Result<T, KernelError> {
     let path = Path::new(DIRECTORY).join(&names.netns);
-    run_in(&open(&path)?, work).and_then(|done| done).map_err(failed("work in network namespace", &path))
+    run_in(&open(&path)?, work).flatten().map_err(failed("work in network namespace", &path))
 }
 
 /// Opens a sandbox. Fails if the file now names another namespace.

@@ -41,9 +41,12 @@ fn failed(operation: &str) -> impl FnOnce(io::Error) -> KernelError {
     move |error| KernelError::netlink(operation)(error.into())
 }
 
-/// Shapes that nft and the kernel give to rules, by a digest of the rules.
+/// Shapes that nft and the kernel give to rules.
 #[derive(Default)]
-pub(super) struct Shapes(BTreeMap<u64, Shape>);
+pub(super) struct Shapes {
+    /// The key is a digest of the rules.
+    known: BTreeMap<u64, Shape>,
+}
 
 impl Shapes {
     /// Maximum number of known shapes. Each backend of a published UDP port has rules of its own.
@@ -54,54 +57,84 @@ impl Shapes {
     }
 
     fn learn(&mut self, table: &Table, shape: Shape) {
-        if self.0.len() >= Self::MAX_KNOWN {
-            self.0.clear();
+        if self.known.len() >= Self::MAX_KNOWN {
+            self.known.clear();
         }
-        self.0.insert(Self::key(table), shape);
+        self.known.insert(Self::key(table), shape);
     }
 
     /// Returns the shape of a table's rules. Loads unknown rules in a temporary namespace.
     fn of(&mut self, table: &Table) -> Result<&Shape, KernelError> {
         let key = Self::key(table);
-        if !self.0.contains_key(&key) {
+        if !self.known.contains_key(&key) {
             let namespace = Namespace::unnamed().map_err(failed("create a network namespace"))?;
             let bare = table.without_elements();
             Tables::open(&namespace.file, "pontoon".to_owned())?.replace(&bare, self)?;
         }
+
         let unknown = || KernelError::Impossible(format!("the kernel does not list our {} table", table.title));
-        self.0.get(&key).ok_or_else(unknown)
+        self.known.get(&key).ok_or_else(unknown)
     }
 
     /// Returns whether a table in the kernel has the desired rules.
     fn fits(&mut self, wanted: &Table, found: &Shape) -> Result<bool, KernelError> {
-        match self.0.get(&Self::key(wanted)) {
+        match self.known.get(&Self::key(wanted)) {
             Some(shape) => Ok(shape == found),
-            None if self.0.values().any(|of_other_rules| of_other_rules == found) => Ok(false),
+            // The kernel has other rules of ours. This answer saves a run of nft.
+            None if self.known.values().any(|shape| shape == found) => Ok(false),
             None => Ok(self.of(wanted)? == found),
         }
     }
 
     /// Tests which rules of the guard table this host can load.
     pub(super) fn test_guard(&mut self) -> GuardSupport {
-        let mut refusal = |targets, all| self.of(&guard_table(targets, all, all)).err().map(|error| error.to_string());
-        let Some(refused) = refusal(true, true) else { return GuardSupport::default() };
-        match refusal(true, false) {
-            None => GuardSupport { unpoliced: Some(refused), ..GuardSupport::default() },
-            gap => GuardSupport { unguarded: refusal(false, false), gap, unpoliced: refusal(false, true) },
+        let Some(refusal) = self.guard_refusal(GuardParts { targets: true, extensions: true }) else {
+            return GuardSupport::default();
+        };
+
+        let gap = self.guard_refusal(GuardParts { targets: true, extensions: false });
+        if gap.is_none() {
+            return GuardSupport { unpoliced: Some(refusal), ..GuardSupport::default() };
         }
+
+        let unguarded = self.guard_refusal(GuardParts { targets: false, extensions: false });
+        let unpoliced = self.guard_refusal(GuardParts { targets: false, extensions: true });
+        GuardSupport { unguarded, gap, unpoliced }
+    }
+
+    /// Returns the reason why this host cannot load the guard table with these parts.
+    fn guard_refusal(&mut self, parts: GuardParts) -> Option<String> {
+        let table = guard_table(parts.targets, parts.extensions, parts.extensions);
+        self.of(&table).err().map(|error| error.to_string())
     }
 }
 
-/// Reasons why this host cannot load the guard table, its check of neighbour advertisements, or its policies.
+/// Optional parts of the guard table.
+struct GuardParts {
+    /// Check of the targets in neighbour advertisements.
+    targets: bool,
+    /// Rules of policies and of multicast.
+    extensions: bool,
+}
+
+/// Reasons why this host cannot load the guard table, or parts of the table.
 #[derive(Clone, Default)]
 pub(super) struct GuardSupport {
+    /// Refusal of the whole table.
     pub(super) unguarded: Option<String>,
+    /// Refusal of the check of neighbour advertisements.
     pub(super) gap: Option<String>,
+    /// Refusal of the policies.
     pub(super) unpoliced: Option<String>,
 }
 
-/// A generation of the rules, with its listings.
-type Known = (u64, BTreeMap<Family, Option<Listing>>);
+/// Listings that outlast the socket of their [`Tables`].
+struct SavedListings {
+    /// Generation of the rules for which `listings` are valid.
+    generation: u64,
+    /// Listing of each table that was read. `None`: the table does not exist.
+    listings: BTreeMap<Family, Option<Listing>>,
+}
 
 /// The daemon's tables in one namespace. Keeps the namespace alive.
 pub(super) struct Tables {
@@ -122,12 +155,12 @@ impl Tables {
     }
 
     /// Opens the tables with the generation and the listings of an earlier socket.
-    fn reopen(namespace: &File, name: String, known: Option<Known>) -> Result<Self, KernelError> {
+    fn reopen(namespace: &File, name: String, saved: Option<SavedListings>) -> Result<Self, KernelError> {
         let open = || {
             let mut socket = netns::socket_in(namespace, Netfilter::open)?;
-            let (generation, listings) = match known {
-                Some(known) => known,
-                None => (socket.generation()?, BTreeMap::new()),
+            let SavedListings { generation, listings } = match saved {
+                Some(saved) => saved,
+                None => SavedListings { generation: socket.generation()?, listings: BTreeMap::new() },
             };
             Ok(Self { name, namespace: namespace.try_clone()?, socket, generation, listings, disturbed: false })
         };
@@ -137,7 +170,9 @@ impl Tables {
     /// Forgets the listings unless the kernel has seen exactly `ours` transactions. Returns whether the listings stay.
     fn is_undisturbed(&mut self, ours: u64) -> Result<bool, KernelError> {
         let now = self.socket.generation().map_err(failed("check whether rules have changed"))?;
-        let as_expected = std::mem::replace(&mut self.generation, now) + ours == now;
+        let before = std::mem::replace(&mut self.generation, now);
+
+        let as_expected = before + ours == now;
         if !as_expected {
             self.listings.clear();
             self.disturbed = true;
@@ -145,7 +180,9 @@ impl Tables {
         Ok(as_expected)
     }
 
+    /// Returns the listing of a table, from the cache if no rule has changed. `None`: the table does not exist.
     fn listing(&mut self, family: Family) -> Result<Option<&Listing>, KernelError> {
+        // Each try first checks that no transaction has outdated the previous listing. The last try skips the check.
         for tries in 1..=LISTING_TRIES {
             if tries < LISTING_TRIES && self.is_undisturbed(0)? && self.listings.contains_key(&family) {
                 break;
@@ -164,32 +201,40 @@ impl Tables {
         shapes: &mut Shapes,
     ) -> Result<Option<Table>, KernelError> {
         let Some(listing) = self.listing(wanted.family)? else { return Ok(None) };
-        let (elements, altered) = if !wanted.rules.is_empty() && shapes.fits(wanted, &listing.shape)? {
-            let candidates = wanted.elements.iter().chain(extent.elements.get(&wanted.key()).into_iter().flatten());
-            (listing.elements(wanted, candidates, extent.has_all_elements(&wanted.key())), None)
-        } else {
-            (Elements::new(), Some(format!("{} rules and sets", listing.shape.len())))
-        };
-        Ok(Some(Table { elements, altered, ..wanted.without_elements() }))
+
+        if wanted.rules.is_empty() || !shapes.fits(wanted, &listing.shape)? {
+            let altered = Some(format!("{} rules and sets", listing.shape.len()));
+            return Ok(Some(Table { elements: Elements::new(), altered, ..wanted.without_elements() }));
+        }
+
+        let in_extent = extent.elements.get(&wanted.key()).into_iter().flatten();
+        let candidates = wanted.elements.iter().chain(in_extent);
+        let elements = listing.elements(wanted, candidates, extent.has_all_elements(&wanted.key()));
+        Ok(Some(Table { elements, altered: None, ..wanted.without_elements() }))
     }
 
-    /// Changes an observed table, or creates a table. Keeps a table that has the desired rules, and then runs no program.
+    /// Changes an observed table, or creates a table. Keeps a table with the desired rules, and then runs no program.
     pub(super) fn write(&mut self, from: Option<&Table>, to: &Table, shapes: &mut Shapes) -> Result<(), KernelError> {
         if let Some(from) = from.filter(|from| from.altered.is_none()) {
             return self.edit(to, &from.elements);
         }
+
         self.replace(to, shapes)?;
-        // The script lacks the elements that are no safe text.
+        // The script omits the elements that are unsafe as text. Netlink adds these elements.
         let found = self.listing(to.family)?.map(|listing| listing.elements(to, to.elements.iter(), false));
         self.edit(to, &found.unwrap_or_default())
     }
 
+    /// Changes the elements of a table over netlink, and keeps the listing up to date.
     fn edit(&mut self, to: &Table, from: &Elements) -> Result<(), KernelError> {
         for edits in elements::edits(from, &to.elements) {
             let committed = self.socket.commit(to.family, elements::messages(&self.name, &edits));
             committed.map_err(failed(&format!("change our {} table", to.title)))?;
+
             self.is_undisturbed(1)?;
-            self.listings.get_mut(&to.family).into_iter().flatten().for_each(|listing| listing.edit(&edits));
+            if let Some(Some(listing)) = self.listings.get_mut(&to.family) {
+                listing.edit(&edits);
+            }
         }
         Ok(())
     }
@@ -197,20 +242,28 @@ impl Tables {
     /// Replaces a table in one transaction, and learns the shape of its rules.
     fn replace(&mut self, table: &Table, shapes: &mut Shapes) -> Result<(), KernelError> {
         let script = self.deletion(table.family) + &table.declaration(&self.name) + &table.additions(&self.name);
-        let alone = self.run(&format!("write our {} table", table.title), &script)?;
+        let ran_alone = self.run(&format!("write our {} table", table.title), &script)?;
+
         let generation = self.generation;
         let shape = self.listing(table.family)?.map(|listing| listing.shape.clone());
-        let shape = shape.filter(|_| alone && self.generation == generation);
-        shape.into_iter().for_each(|shape| shapes.learn(table, shape));
+
+        // After a transaction of another program, the listing may have other rules than the script.
+        let is_undisturbed = ran_alone && self.generation == generation;
+        if is_undisturbed && let Some(shape) = shape {
+            shapes.learn(table, shape);
+        }
         Ok(())
     }
 
     pub(super) fn remove(&mut self, family: Family) -> Result<(), KernelError> {
         self.listings.remove(&family);
+
         match self.socket.delete_table(family, &self.name) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result.map_err(failed("delete our table")).and_then(|()| self.is_undisturbed(1).map(drop)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            result => result.map_err(failed("delete our table"))?,
         }
+        self.is_undisturbed(1)?;
+        Ok(())
     }
 
     pub(super) fn has(&mut self, family: Family) -> Result<bool, KernelError> {
@@ -231,15 +284,23 @@ impl Tables {
     fn run(&mut self, operation: &str, script: &str) -> Result<bool, KernelError> {
         self.is_undisturbed(0)?;
         self.listings.clear();
+
         netns::run_in(&self.namespace, || program::run(operation, script)).map_err(failed(operation))??;
         self.is_undisturbed(1)
     }
 
     /// Returns the number of frames that the guard table has dropped, for each kind of forgery.
     pub(super) fn forged(&mut self) -> Result<BTreeMap<String, u64>, KernelError> {
-        let counters = listing::counters(&mut self.socket, Family::Bridge, &self.name);
-        let forged = |(name, packets): (String, u64)| Some((name.strip_prefix("forged_")?.to_owned(), packets));
-        Ok(counters.map_err(failed("read the guard's counters"))?.into_iter().filter_map(forged).collect())
+        let counters = listing::counters(&mut self.socket, Family::Bridge, &self.name)
+            .map_err(failed("read the guard's counters"))?;
+
+        let mut forged = BTreeMap::new();
+        for (name, packets) in counters {
+            if let Some(kind) = name.strip_prefix("forged_") {
+                forged.insert(kind.to_owned(), packets);
+            }
+        }
+        Ok(forged)
     }
 }
 

@@ -23,40 +23,54 @@ use pontoon_store::model::object::Sandbox;
 use pontoon_store::rt::wall_clock;
 
 use self::read::Links;
+use super::address::{self, SeenAddress, SeenRoute};
 use super::error::KernelError;
 use super::facts::is_on_link;
 use super::fast_path::FastPath;
-use super::link::Link;
+use super::link::{ANY_INDEX, Link};
+use super::neighbour::SeenNeighbour;
 use super::netns::{self, Namespace};
 use super::socket::Netlink;
-use super::wireguard::WireGuardSocket;
-use super::{address, neighbour};
+use super::wireguard::{SeenPeer, WireGuardSocket};
 
-/// Our interfaces in a namespace: name and endpoint by index.
-type Interfaces = BTreeMap<u32, (String, Option<EndpointId>)>;
+/// Our interfaces in a namespace, by index.
+type Interfaces = BTreeMap<u32, OwnInterface>;
+
+/// Interface that we have created.
+struct OwnInterface {
+    name: String,
+    /// `None`: the gateway bridge.
+    endpoint: Option<EndpointId>,
+}
 
 /// Endpoints that this daemon has given to the peers. The kernel replaces an endpoint when its peer roams.
 pub(super) type PeerEndpoints = BTreeMap<(Slot, TunnelKey), Option<SocketAddr>>;
 
-/// Our end of a veth pair. The other end, in the sandbox, is not observed yet.
-struct Half {
+/// Our end of a veth pair. The observation of the sandbox adds the other end.
+struct VethEnd {
     veth: Veth,
     link: Link,
 }
 
+impl VethEnd {
+    fn leads_to(&self, sandbox: &Sandbox) -> bool {
+        self.veth.sandbox.as_ref() == Some(sandbox)
+    }
+}
+
 /// Collects the observed objects, namespace by namespace.
-pub(super) struct Observer<'a> {
+pub(super) struct Collector<'a> {
     names: &'a KernelNames,
     desired: &'a Desired,
     observed: Observed,
-    halves: Vec<Half>,
+    veths: Vec<VethEnd>,
     /// WireGuard devices whose keys are not observed yet.
     devices: Vec<(Slot, Link)>,
 }
 
-impl<'a> Observer<'a> {
+impl<'a> Collector<'a> {
     pub(super) fn new(names: &'a KernelNames, desired: &'a Desired) -> Self {
-        Self { names, desired, observed: Observed::default(), halves: Vec::new(), devices: Vec::new() }
+        Self { names, desired, observed: Observed::default(), veths: Vec::new(), devices: Vec::new() }
     }
 
     /// Adds an object that the caller has observed.
@@ -77,8 +91,9 @@ impl<'a> Observer<'a> {
     ) -> Result<(), KernelError> {
         let only = self.desired.extent.lookups();
         let links = Links::read(netlink, &Place::Overlay, only.map(|keys| read::link_names(self.names, keys, false)))?;
+
         let mut vxlans = BTreeMap::new();
-        for link in links.0.values() {
+        for link in links.by_index.values() {
             if let Some(vni) = bridge_named(&link.name) {
                 self.insert(Object::Bridge(bridge(link, BridgeUse::Overlay(vni))));
             } else if let Some(vxlan) = vxlan(link, &links) {
@@ -87,21 +102,27 @@ impl<'a> Observer<'a> {
             } else if let Some(slot) = slot_named(&link.name).filter(|_| link.is(&InfoKind::Wireguard)) {
                 self.devices.push((slot, link.clone()));
             } else if let Some(endpoint) = self.names.endpoint_of_port(false, &link.name) {
-                self.half(link, &links, endpoint, false);
+                self.add_veth(link, &links, endpoint, false);
             }
         }
-        let entries = read::entries(netlink, &links, self.desired, None);
-        let entries = entries.map_err(KernelError::netlink("list the neighbours in our namespace"))?;
+
+        let entries = read::entries(netlink, &links, self.desired, None)
+            .map_err(KernelError::netlink("list the neighbours in our namespace"))?;
         if let Some(fast_path) = fast_path {
-            fast_path.observe(netlink, &links.0, &entries, only)?.into_iter().for_each(|object| self.insert(object));
+            for object in fast_path.observe(netlink, &links.by_index, &entries, only)? {
+                self.insert(object);
+            }
         }
-        self.entries(&vxlans, entries);
+        self.add_vxlan_entries(&vxlans, entries);
+
         // Only the WireGuard devices should have addresses. The kernel would answer in place of a container.
         let addresses = address::list(netlink).map_err(KernelError::netlink("list the addresses in our namespace"))?;
-        for seen in addresses {
-            let link = links.0.get(&seen.index).filter(|link| !link.loopback && !is_on_link(seen.address));
-            let Some(ifname) = link.map(|link| link.name.clone()) else { continue };
-            let (address, broadcast) = (seen.address, seen.broadcast);
+        for SeenAddress { index, address, broadcast, .. } in addresses {
+            let Some(link) = links.by_index.get(&index) else { continue };
+            if link.loopback || is_on_link(address) {
+                continue;
+            }
+            let ifname = link.name.clone();
             self.insert(Object::Address(Address { place: Place::Overlay, ifname, address, broadcast, endpoint: None }));
         }
         Ok(())
@@ -117,13 +138,18 @@ impl<'a> Observer<'a> {
         if self.devices.is_empty() {
             return Ok(());
         }
-        let (socket, now) = (overlay.enter(WireGuardSocket::open)?, wall_clock());
-        let routes = address::list_routes(&mut overlay.netlink, None);
-        let routes = routes.map_err(KernelError::netlink("list the routes in our namespace"))?;
+
+        let socket = overlay.enter(WireGuardSocket::open)?;
+        let now = wall_clock();
+        let routes = address::list_routes(&mut overlay.netlink, None)
+            .map_err(KernelError::netlink("list the routes in our namespace"))?;
+
         for (slot, Link { index, mtu, up, .. }) in std::mem::take(&mut self.devices) {
             let device = socket.device(slot)?;
             self.insert(Object::WireGuard(WireGuard { slot, key: device.key, port: device.port, mtu, up }));
-            for (key, (mut peer, session)) in device.peers {
+
+            for (key, SeenPeer { mut peer, session }) in device.peers {
+                // After a start, the daemon assumes that a peer has got its desired endpoint.
                 let configured =
                     match (before.get(&(slot, key)), self.desired.objects.get(&Key::WireGuardPeer(slot, key))) {
                         (Some(configured), _) => *configured,
@@ -134,6 +160,7 @@ impl<'a> Observer<'a> {
                 peer.endpoint = session.observed_endpoint(configured, now);
                 self.insert(Object::WireGuardPeer(Box::new(peer)));
             }
+
             let ours = routes.iter().filter(|route| route.ours && route.index == Some(index));
             for to in ours.filter_map(|route| route.destination) {
                 self.insert(Object::TunnelRoute(TunnelRoute { to: to.addr(), slot }));
@@ -142,31 +169,31 @@ impl<'a> Observer<'a> {
         Ok(())
     }
 
-    fn entries(&mut self, vxlans: &BTreeMap<u32, (Vni, Transport)>, entries: BTreeSet<neighbour::SeenNeighbour>) {
-        let mut fdb: BTreeMap<(Vni, Transport, Mac), (Option<IpAddr>, bool)> = BTreeMap::new();
+    /// Adds the forwarding entries, flood entries and neighbours of the VXLAN devices. `vxlans`: the devices by index.
+    fn add_vxlan_entries(&mut self, vxlans: &BTreeMap<u32, (Vni, Transport)>, entries: BTreeSet<SeenNeighbour>) {
+        // One object has the entry of the device and the entry of its bridge.
+        let mut fdb = BTreeMap::new();
+
         for entry in entries {
-            let (neighbour::SeenNeighbour::Tunnel { index, .. }
-            | neighbour::SeenNeighbour::Static { index, .. }
-            | neighbour::SeenNeighbour::Flood { index, .. }
-            | neighbour::SeenNeighbour::Own { index, .. }
-            | neighbour::SeenNeighbour::Neighbour { index, .. }) = entry;
-            let Some((vni, transport)) = vxlans.get(&index).copied() else { continue };
+            let Some(&(vni, transport)) = vxlans.get(&entry.index()) else { continue };
+            let empty = |mac| Fdb { vni, transport, mac, vtep: None, on_bridge: false };
             match entry {
-                neighbour::SeenNeighbour::Tunnel { mac, vtep, .. } => {
-                    fdb.entry((vni, transport, mac)).or_default().0 = Some(vtep)
+                SeenNeighbour::Tunnel { mac, vtep, .. } => {
+                    fdb.entry((vni, transport, mac)).or_insert(empty(mac)).vtep = Some(vtep);
                 }
-                neighbour::SeenNeighbour::Static { mac, .. } => fdb.entry((vni, transport, mac)).or_default().1 = true,
-                neighbour::SeenNeighbour::Flood { vtep, .. } => {
-                    self.insert(Object::Flood(Flood { vni, transport, vtep }))
+                SeenNeighbour::Static { mac, .. } => {
+                    fdb.entry((vni, transport, mac)).or_insert(empty(mac)).on_bridge = true;
                 }
-                neighbour::SeenNeighbour::Own { .. } => {}
-                neighbour::SeenNeighbour::Neighbour { address, mac, .. } => {
+                SeenNeighbour::Flood { vtep, .. } => self.insert(Object::Flood(Flood { vni, transport, vtep })),
+                SeenNeighbour::Own { .. } => {}
+                SeenNeighbour::Neighbour { address, mac, .. } => {
                     self.insert(Object::Neighbour(Neighbour { vni, transport, address, mac }));
                 }
             }
         }
-        for ((vni, transport, mac), (vtep, on_bridge)) in fdb {
-            self.insert(Object::Fdb(Fdb { vni, transport, mac, vtep, on_bridge }));
+
+        for entry in fdb.into_values() {
+            self.insert(Object::Fdb(entry));
         }
     }
 
@@ -174,70 +201,94 @@ impl<'a> Observer<'a> {
     pub(super) fn host(&mut self, netlink: &mut Netlink) -> Result<(), KernelError> {
         let only = self.desired.extent.lookups().map(|keys| read::link_names(self.names, keys, true));
         let links = Links::read(netlink, &Place::Host, only)?;
-        for link in links.0.values() {
-            if let Some(endpoint) = self.names.endpoint_of_port(true, &link.name).filter(|_| link.is(&InfoKind::Veth)) {
-                self.half(link, &links, endpoint, true);
+        for link in links.by_index.values() {
+            if let Some(endpoint) = self.names.endpoint_of_port(true, &link.name)
+                && link.is(&InfoKind::Veth)
+            {
+                self.add_veth(link, &links, endpoint, true);
             }
         }
-        let group = self.names.group();
-        let gateway = links.0.values().find(|l| l.name == self.names.gateway && l.is_bridge_of(group));
-        let Some(gateway) = gateway else { return Ok(()) };
-        let entries = read::entries(netlink, &links, self.desired, Some(gateway));
-        let entries = entries.map_err(KernelError::netlink("list the host's neighbours"))?;
-        let own = neighbour::SeenNeighbour::Own { index: gateway.index, mac: mac_of(gateway) };
-        let deaf = gateway.up && !entries.contains(&own);
-        self.insert(Object::Bridge(Bridge { deaf, ..bridge(gateway, BridgeUse::Gateway) }));
-        let addresses = address::list_on(netlink, gateway.index);
-        let mut addresses = addresses.map_err(KernelError::netlink("list the host's addresses"))?;
+
+        let is_gateway = |link: &&Link| link.name == self.names.gateway && link.is_bridge_of(self.names.group());
+        match links.by_index.values().find(is_gateway) {
+            Some(gateway) => self.add_gateway(netlink, &links, gateway),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the gateway bridge with its addresses, routes and static entries.
+    fn add_gateway(&mut self, netlink: &mut Netlink, links: &Links, gateway: &Link) -> Result<(), KernelError> {
+        let entries = read::entries(netlink, links, self.desired, Some(gateway))
+            .map_err(KernelError::netlink("list the host's neighbours"))?;
+        let local_entry = SeenNeighbour::Own { index: gateway.index, mac: mac_of(gateway) };
+        let lacks_local_fdb_entry = gateway.up && !entries.contains(&local_entry);
+        self.insert(Object::Bridge(Bridge { deaf: lacks_local_fdb_entry, ..bridge(gateway, BridgeUse::Gateway) }));
+
+        let mut addresses =
+            address::list_on(netlink, gateway.index).map_err(KernelError::netlink("list the host's addresses"))?;
         // Kernels before 5.18 keep no protocol number. Each first address of a subnet then counts as ours.
         if !addresses.iter().any(|seen| seen.ours) {
-            addresses.iter_mut().for_each(|seen| seen.ours = host_of(seen.address, 1) == Some(seen.address.addr()));
+            for seen in &mut addresses {
+                seen.ours = host_of(seen.address, 1) == Some(seen.address.addr());
+            }
         }
         let routes = address::list_routes(netlink, Some(gateway.index))
             .map_err(KernelError::netlink("list the host's routes"))?;
-        let ours = BTreeMap::from([(gateway.index, (gateway.name.clone(), None))]);
-        self.addresses(&Place::Host, &ours, addresses);
-        self.connected(&Place::Host, &ours, &routes);
-        self.stations(gateway.index, &entries);
+
+        let ours = Interfaces::from([(gateway.index, OwnInterface { name: gateway.name.clone(), endpoint: None })]);
+        self.add_addresses(&Place::Host, &ours, addresses);
+        self.add_subnet_routes(&Place::Host, &ours, &routes);
+        self.add_stations(gateway.index, &entries);
         Ok(())
     }
 
     /// Adds the static forwarding entries and neighbours of the containers that are connected to the gateway bridge.
-    fn stations(&mut self, gateway: u32, entries: &BTreeSet<neighbour::SeenNeighbour>) {
-        let (mut macs, mut addresses) = (BTreeMap::new(), BTreeMap::<Mac, BTreeSet<IpAddr>>::new());
+    fn add_stations(&mut self, gateway: u32, entries: &BTreeSet<SeenNeighbour>) {
+        let mut mac_of_port = BTreeMap::new();
+        let mut addresses_of_mac = BTreeMap::<Mac, BTreeSet<IpAddr>>::new();
         for entry in entries {
             match *entry {
-                neighbour::SeenNeighbour::Static { index, mac } => _ = macs.insert(index, mac),
-                neighbour::SeenNeighbour::Neighbour { index, address, mac } if index == gateway => {
-                    addresses.entry(mac).or_default().insert(address);
+                SeenNeighbour::Static { index, mac } => {
+                    mac_of_port.insert(index, mac);
+                }
+                SeenNeighbour::Neighbour { index, address, mac } if index == gateway => {
+                    addresses_of_mac.entry(mac).or_default().insert(address);
                 }
                 _ => {}
             }
         }
-        for half in self.halves.iter().filter(|half| half.veth.network.is_none()) {
-            let Some(&mac) = macs.get(&half.link.index) else { continue };
+
+        for end in self.veths.iter().filter(|end| end.veth.network.is_none()) {
+            let Some(&mac) = mac_of_port.get(&end.link.index) else { continue };
             self.observed.insert(Object::Station(Station {
-                endpoint: half.veth.endpoint,
-                sandbox: half.veth.sandbox.clone(),
-                port: half.link.name.clone(),
+                endpoint: end.veth.endpoint,
+                sandbox: end.veth.sandbox.clone(),
+                port: end.link.name.clone(),
                 mac: Some(mac),
-                addresses: addresses.remove(&mac).unwrap_or_default(),
+                addresses: addresses_of_mac.remove(&mac).unwrap_or_default(),
             }));
         }
     }
 
-    fn half(&mut self, link: &Link, links: &Links, endpoint: EndpointId, egress: bool) {
+    /// Records our end of a veth pair. `egress`: the end belongs to the gateway bridge.
+    fn add_veth(&mut self, link: &Link, links: &Links, endpoint: EndpointId, egress: bool) {
         let wanted = match self.desired.objects.get(&Key::Veth(egress, endpoint)) {
             Some(Object::Veth(veth)) => Some(veth),
             _ => None,
         };
+
         // The network of a veth pair is unknown if the pair is not desired. Any VNI shows that the pair is no egress
         // pair.
-        let unknown = || Vni::new(1).expect("1 is a VNI");
+        let network = if egress {
+            None
+        } else {
+            Some(wanted.and_then(|wanted| wanted.network).unwrap_or_else(|| Vni::new(1).expect("1 is a VNI")))
+        };
+
         let veth = Veth {
             endpoint,
-            network: (!egress).then(|| wanted.and_then(|w| w.network).unwrap_or_else(unknown)),
-            sandbox: wanted.and_then(|w| w.sandbox.clone()),
+            network,
+            sandbox: wanted.and_then(|wanted| wanted.sandbox.clone()),
             port: Port {
                 name: link.name.clone(),
                 bridge: links.master_of(link),
@@ -245,112 +296,125 @@ impl<'a> Observer<'a> {
                 learning: link.port.contains(&InfoBridgePort::Learning(true)),
                 altered: link.is_port_altered(true),
                 mtu: link.mtu,
-                silent: link.silent,
+                silent: link.no_link_local,
                 up: link.up,
             },
             peer: None,
-            offer: wanted.and_then(|w| w.offer.clone()),
+            offer: wanted.and_then(|wanted| wanted.offer.clone()),
         };
-        self.halves.push(Half { veth, link: link.clone() });
+        self.veths.push(VethEnd { veth, link: link.clone() });
     }
 
     /// Observes a sandbox. An error is recorded as the sandbox's state, so that the other sandboxes are still observed.
     pub(super) fn sandbox(&mut self, sandbox: &Sandbox) {
-        let looked = netns::open_sandbox(sandbox).and_then(|mut namespace| self.inside(sandbox, &mut namespace));
-        let state = match looked {
+        let result = netns::open_sandbox(sandbox).and_then(|mut namespace| self.add_contents(sandbox, &mut namespace));
+
+        let state = match result {
             Ok(()) => SandboxState::Present,
-            Err(error) => {
-                let text = error.to_string();
-                let gone = match &error {
-                    // ESRCH: the file belongs to a process that has ended.
-                    KernelError::Namespace { source, .. } => {
-                        source.kind() == io::ErrorKind::NotFound || source.raw_os_error() == Some(libc::ESRCH)
-                    }
-                    KernelError::OtherNamespace { .. } | KernelError::NoNamespace { .. } => true,
-                    _ => false,
-                };
-                let alive = self.halves.iter().any(|h| h.veth.sandbox.as_ref() == Some(sandbox));
-                match (gone, alive) {
-                    (false, _) => SandboxState::Unreachable(text),
-                    (true, true) => SandboxState::Hidden(text),
-                    (true, false) => SandboxState::Vanished(text),
-                }
-            }
+            Err(error) if !is_file_gone(&error) => SandboxState::Unreachable(error.to_string()),
+            // The kernel deletes a veth pair with either namespace, so the sandbox still exists.
+            Err(error) if self.veths.iter().any(|end| end.leads_to(sandbox)) => SandboxState::Hidden(error.to_string()),
+            Err(error) => SandboxState::Vanished(error.to_string()),
         };
         self.observed.sandboxes.insert(sandbox.clone(), state);
     }
 
-    fn inside(&mut self, sandbox: &Sandbox, namespace: &mut Namespace) -> Result<(), KernelError> {
+    /// Adds the other ends of our veth pairs in a sandbox, with their addresses and routes.
+    fn add_contents(&mut self, sandbox: &Sandbox, namespace: &mut Namespace) -> Result<(), KernelError> {
         let place = Place::Sandbox(sandbox.clone());
-        // The host has an interface, an address and a route for each container of Docker.
-        let inside = self.halves.iter().filter(|half| half.veth.sandbox.as_ref() == Some(sandbox));
-        let only = sandbox
-            .is_host()
-            .then(|| inside.filter_map(|half| Some(self.names.host_link(half.veth.network?))).collect());
+
+        // The host has an interface, an address and a route for each container of Docker. So only the host links are
+        // read there.
+        let only = sandbox.is_host().then(|| self.host_link_names(sandbox));
         let links = Links::read(&mut namespace.netlink, &place, only)?;
-        let mut ours = BTreeMap::new();
-        for half in self.halves.iter_mut().filter(|h| h.veth.sandbox.as_ref() == Some(sandbox)) {
-            let other = half.link.link.and_then(|index| links.0.get(&index)).filter(|l| l.is_pair(&half.link));
-            let Some((other, mac)) = other.and_then(|l| Some((l, l.mac?))) else { continue };
-            half.veth.peer =
-                Some(VethPeer { ifname: other.name.clone(), mac, mtu: other.mtu, up: other.up, ipv6: other.ipv6 });
-            ours.insert(other.index, (other.name.clone(), Some(half.veth.endpoint)));
-        }
+        let ours = self.add_veth_peers(sandbox, &links);
+
+        // `None` selects all interfaces.
+        let selections = if sandbox.is_host() { ours.keys().copied().map(Some).collect() } else { vec![None] };
         let failed = |what: &str| KernelError::netlink(format!("list the {what} {place}"));
-        for index in if sandbox.is_host() { ours.keys().copied().map(Some).collect() } else { vec![None] } {
+        for index in selections {
             let addresses =
-                address::list_on(&mut namespace.netlink, index.unwrap_or_default()).map_err(failed("addresses"))?;
-            self.addresses(&place, &ours, addresses);
+                address::list_on(&mut namespace.netlink, index.unwrap_or(ANY_INDEX)).map_err(failed("addresses"))?;
+            self.add_addresses(&place, &ours, addresses);
+
             let routes = address::list_routes(&mut namespace.netlink, index).map_err(failed("routes"))?;
-            self.routes(sandbox, &links, &ours, &routes);
+            self.add_subnet_routes(&place, &ours, &routes);
+            self.add_default_routes(sandbox, &links, &ours, &routes);
         }
         Ok(())
     }
 
-    /// Adds the routes of a container's namespace: the desired routes to subnets, and all default routes. A default
-    /// route on our interface is ours if the route has our protocol number or is desired. All other default routes are
-    /// foreign.
-    fn routes(&mut self, sandbox: &Sandbox, links: &Links, ours: &Interfaces, routes: &[address::SeenRoute]) {
-        self.connected(&Place::Sandbox(sandbox.clone()), ours, routes);
+    /// Returns the names of the host links at the other ends of our veth pairs.
+    fn host_link_names(&self, host: &Sandbox) -> Vec<String> {
+        let networks = self.veths.iter().filter(|end| end.leads_to(host)).filter_map(|end| end.veth.network);
+        networks.map(|vni| self.names.host_link(vni)).collect()
+    }
+
+    /// Completes our veth pairs with their ends among the links of a sandbox, and returns these ends.
+    fn add_veth_peers(&mut self, sandbox: &Sandbox, links: &Links) -> Interfaces {
+        let mut ours = Interfaces::new();
+        for end in self.veths.iter_mut().filter(|end| end.leads_to(sandbox)) {
+            if let Some(peer) = end.link.peer_index.and_then(|index| links.by_index.get(&index))
+                && peer.is_pair(&end.link)
+                && let Some(mac) = peer.mac
+            {
+                end.veth.peer =
+                    Some(VethPeer { ifname: peer.name.clone(), mac, mtu: peer.mtu, up: peer.up, ipv6: peer.ipv6 });
+                ours.insert(peer.index, OwnInterface { name: peer.name.clone(), endpoint: Some(end.veth.endpoint) });
+            }
+        }
+        ours
+    }
+
+    /// Adds all default routes of a container's namespace. A default route on our interface is ours if the route has
+    /// our protocol number or is desired. All other default routes are foreign.
+    fn add_default_routes(&mut self, sandbox: &Sandbox, links: &Links, ours: &Interfaces, routes: &[SeenRoute]) {
         for route in routes.iter().filter(|route| route.destination.is_none() && !route.advertised) {
             let Some(index) = route.index else { continue };
-            let other = || Some((links.0.get(&index)?.name.clone(), None));
-            let Some((ifname, endpoint)) = ours.get(&index).cloned().or_else(other) else { continue };
+            let Some(link) = links.by_index.get(&index) else { continue };
+            let endpoint = ours.get(&index).and_then(|interface| interface.endpoint);
             let mut seen = Route {
                 sandbox: sandbox.clone(),
                 family: route.family,
                 metric: route.metric,
-                ifname,
+                ifname: link.name.clone(),
                 gateway: route.gateway,
                 foreign: false,
                 endpoint,
             };
+
+            // Several routes can have the same key. A route of ours is then the observed route.
             let key = Object::Route(seen.clone()).key();
-            let ours = endpoint.is_some() && (route.ours || self.desired.objects.contains_key(&key));
-            if !matches!(self.observed.objects.get(&key), Some(Object::Route(known)) if !known.foreign) {
-                seen.foreign = !ours;
-                self.insert(Object::Route(seen));
+            if matches!(self.observed.objects.get(&key), Some(Object::Route(known)) if !known.foreign) {
+                continue;
             }
+
+            let is_ours = endpoint.is_some() && (route.ours || self.desired.objects.contains_key(&key));
+            seen.foreign = !is_ours;
+            self.insert(Object::Route(seen));
         }
     }
 
     /// Adds the desired routes to subnets on our interfaces. If a subnet has several routes, prefers the route that
-    /// equals the desired route. Also adds the unwanted route of a host link, which an exposure or an earlier release has
-    /// left.
-    fn connected(&mut self, place: &Place, ours: &Interfaces, routes: &[address::SeenRoute]) {
+    /// equals the desired route. Also adds the unwanted route of a host link, which an exposure or an earlier release
+    /// has left.
+    fn add_subnet_routes(&mut self, place: &Place, ours: &Interfaces, routes: &[SeenRoute]) {
         for route in routes.iter().filter(|route| route.gateway.is_none()) {
-            let (Some(subnet), Some(index)) = (route.destination, route.index) else { continue };
-            let Some((ifname, endpoint)) = ours.get(&index) else { continue };
+            let Some(subnet) = route.destination else { continue };
+            let Some(interface) = route.index.and_then(|index| ours.get(&index)) else { continue };
             let seen = Object::SubnetRoute(SubnetRoute {
                 place: place.clone(),
-                ifname: ifname.clone(),
+                ifname: interface.name.clone(),
                 subnet,
                 source: route.source,
-                endpoint: *endpoint,
+                endpoint: interface.endpoint,
             });
-            let wanted = self.desired.objects.get(&seen.key());
-            let known = self.observed.objects.get(&seen.key());
-            let is_of_interest = if wanted.is_some() { known != wanted } else { self.is_link_subnet(ifname, subnet) };
+
+            let key = seen.key();
+            let is_of_interest = match self.desired.objects.get(&key) {
+                Some(wanted) => self.observed.objects.get(&key) != Some(wanted),
+                None => self.is_link_subnet(&interface.name, subnet),
+            };
             if is_of_interest && route.metric == address::connected_metric(subnet) {
                 self.insert(seen);
             }
@@ -366,17 +430,17 @@ impl<'a> Observer<'a> {
 
     /// Adds the addresses on our interfaces that have our protocol number or are desired. All other addresses belong to
     /// the container.
-    fn addresses(&mut self, place: &Place, ours: &Interfaces, addresses: Vec<address::SeenAddress>) {
+    fn add_addresses(&mut self, place: &Place, ours: &Interfaces, addresses: Vec<SeenAddress>) {
         for seen in addresses {
-            let Some((ifname, endpoint)) = ours.get(&seen.index) else { continue };
-            let object = Address {
+            let Some(interface) = ours.get(&seen.index) else { continue };
+            let object = Object::Address(Address {
                 place: place.clone(),
-                ifname: ifname.clone(),
+                ifname: interface.name.clone(),
                 address: seen.address,
                 broadcast: seen.broadcast,
-                endpoint: *endpoint,
-            };
-            let object = Object::Address(object);
+                endpoint: interface.endpoint,
+            });
+
             if seen.ours || self.desired.objects.contains_key(&object.key()) {
                 self.insert(object);
             }
@@ -385,10 +449,22 @@ impl<'a> Observer<'a> {
 
     /// Returns the observed objects.
     pub(super) fn finish(mut self) -> Observed {
-        for half in self.halves {
-            self.observed.insert(Object::Veth(Box::new(half.veth)));
+        for end in self.veths {
+            self.observed.insert(Object::Veth(Box::new(end.veth)));
         }
         self.observed
+    }
+}
+
+/// Returns whether an error shows that the file of a sandbox no longer names the sandbox's namespace.
+fn is_file_gone(error: &KernelError) -> bool {
+    match error {
+        // ESRCH: the file belongs to a process that has ended.
+        KernelError::Namespace { source, .. } => {
+            source.kind() == io::ErrorKind::NotFound || source.raw_os_error() == Some(libc::ESRCH)
+        }
+        KernelError::OtherNamespace { .. } | KernelError::NoNamespace { .. } => true,
+        _ => false,
     }
 }
 
@@ -410,29 +486,34 @@ fn bridge(link: &Link, purpose: BridgeUse) -> Bridge {
         Some(InfoData::Bridge(data)) => data.contains(&InfoBridge::MulticastSnooping(true)),
         _ => false,
     };
+    let is_gateway = purpose == BridgeUse::Gateway;
+    let accepts_ra = link.ipv6 == Ipv6::Obedient;
+
     Bridge {
         purpose,
         name: link.name.clone(),
         mac: mac_of(link),
         mtu: link.mtu,
         mcast_snooping,
-        silent: purpose != BridgeUse::Gateway && link.silent,
-        obedient: purpose == BridgeUse::Gateway && link.ipv6 == Ipv6::Obedient,
+        silent: !is_gateway && link.no_link_local,
+        obedient: is_gateway && accepts_ra,
         deaf: false,
         up: link.up,
     }
 }
 
+/// Returns `None` unless the link is a VXLAN device with one of our names.
 fn vxlan(link: &Link, links: &Links) -> Option<Vxlan> {
     let (vni, transport) = vxlan_named(&link.name)?;
     let Some(InfoData::Vxlan(data)) = &link.data else { return None };
+
     let mut tunnel = VxlanSettings { local: None, port: 0, learning: false, proxy: false, misses: false };
     let mut id = None;
     for info in data {
         match info {
             InfoVxlan::Id(number) => id = Some(*number),
-            InfoVxlan::Local(a) => tunnel.local = Some(IpAddr::V4(*a)),
-            InfoVxlan::Local6(a) => tunnel.local = Some(IpAddr::V6(*a)),
+            InfoVxlan::Local(address) => tunnel.local = Some(IpAddr::V4(*address)),
+            InfoVxlan::Local6(address) => tunnel.local = Some(IpAddr::V6(*address)),
             InfoVxlan::Port(port) => tunnel.port = *port,
             InfoVxlan::Learning(on) => tunnel.learning = *on,
             InfoVxlan::Proxy(on) => tunnel.proxy = *on,
@@ -440,10 +521,13 @@ fn vxlan(link: &Link, links: &Links) -> Option<Vxlan> {
             _ => {}
         }
     }
+
     // A device with our name but another VNI must be created again. Setting `misses` has this effect.
     tunnel.misses |= id != Some(vni.get());
     // So must an encrypted device with a socket outside our namespace, which would send past the tunnels.
-    tunnel.misses |= transport == Transport::Encrypted && link.elsewhere.is_some();
+    tunnel.misses |= transport == Transport::Encrypted && link.peer_netns.is_some();
+
+    // Without the ARP proxy, the port must be isolated and get no frames to unknown MACs.
     let port_altered =
         link.is_port_altered(tunnel.proxy) || link.port.contains(&InfoBridgePort::Isolated(tunnel.proxy));
     Some(Vxlan {
@@ -457,6 +541,6 @@ fn vxlan(link: &Link, links: &Links) -> Option<Vxlan> {
         bridge: links.master_of(link),
         port_learning: link.port.contains(&InfoBridgePort::Learning(true)),
         port_altered,
-        silent: link.silent,
+        silent: link.no_link_local,
     })
 }

@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use netlink_packet_route::AddressFamily;
 use pontoon_rules::desired::KernelNames;
 use pontoon_store::model::id::{EndpointId, Mac};
 use pontoon_store::model::object::Sandbox;
@@ -26,11 +25,13 @@ pub fn placed(
 ) -> Result<Option<(Sandbox, String)>, KernelError> {
     let mut overlay = Namespace::open(&Path::new(DIRECTORY).join(&names.netns))?;
     let name = names.port(false, endpoint);
-    let port = link::find(&mut overlay.netlink, &name);
-    let Some(port) = port.map_err(KernelError::netlink(format!("find interface {name}")))? else { return Ok(None) };
+    let port =
+        link::find(&mut overlay.netlink, &name).map_err(KernelError::netlink(format!("find interface {name}")))?;
+    let Some(port) = port else { return Ok(None) };
+
     let mut inside = Namespace::open(Path::new(netns))?;
     let links = link::list(&mut inside.netlink).map_err(KernelError::netlink(format!("list the links in {netns}")))?;
-    let Some(peer) = links.into_iter().find(|peer| port.link == Some(peer.index) && peer.is_pair(&port)) else {
+    let Some(peer) = links.into_iter().find(|peer| peer.is_pair(&port)) else {
         return Ok(None);
     };
     Ok(Some((Sandbox { netns: netns.to_owned(), key: inside.key()? }, peer.name)))
@@ -44,12 +45,12 @@ pub(crate) fn addresses_in(sandbox: &Sandbox) -> Result<Vec<IpAddr>, KernelError
 }
 
 /// Returns the MAC in a sandbox's permanent neighbour entry for an address.
-pub(crate) fn static_mac(sandbox: &Sandbox, of: IpAddr) -> Option<Mac> {
-    let family = if of.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    let entries = neighbour::list_on(&mut open_sandbox(sandbox).ok()?.netlink, family, 0).ok()?;
+pub(crate) fn static_mac(sandbox: &Sandbox, neighbour: IpAddr) -> Option<Mac> {
+    let family = address::family_of(neighbour);
+    let entries = neighbour::list_on(&mut open_sandbox(sandbox).ok()?.netlink, family, link::ANY_INDEX).ok()?;
 
     entries.into_iter().find_map(|entry| match entry {
-        SeenNeighbour::Neighbour { address, mac, .. } if address == of => Some(mac),
+        SeenNeighbour::Neighbour { address, mac, .. } if address == neighbour => Some(mac),
         _ => None,
     })
 }

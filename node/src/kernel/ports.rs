@@ -3,61 +3,90 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use pontoon_rules::doctor::PortHolder;
+
+use super::address::ip_from_bytes;
+
+/// Columns in `/proc/net/udp` and `/proc/net/tcp`, counted from 0 (proc(5)).
+pub(super) const LOCAL_ADDRESS_COLUMN: usize = 1;
+pub(super) const STATE_COLUMN: usize = 3;
+const INODE_COLUMN: usize = 9;
+
+/// Number of hexadecimal digits in a 32-bit word.
+const WORD_DIGITS: usize = 8;
+
+/// Socket in a table of the kernel.
+struct BoundSocket {
+    address: IpAddr,
+    /// Inode by which the descriptors in `/proc/PID/fd` name the socket.
+    inode: u64,
+}
 
 /// Returns the sockets on a UDP port in the host's namespace, with their processes: `ss -ulnp sport = :PORT`.
 ///
 /// # Errors
 /// When the kernel's tables cannot be read.
 pub(super) fn holders(port: u16) -> io::Result<Vec<PortHolder>> {
-    let sockets: Vec<_> = tables("/proc/self/net/udp")?.iter().flat_map(|table| parse(table, port)).collect();
-    let mut processes = if sockets.is_empty() { BTreeMap::new() } else { processes(&sockets) };
-    Ok(sockets.into_iter().map(|(address, inode)| PortHolder { address, process: processes.remove(&inode) }).collect())
+    let mut sockets = Vec::new();
+    for table in tables("/proc/self/net/udp")? {
+        // The first line names the columns.
+        sockets.extend(table.lines().skip(1).filter_map(|line| parse(line, port)));
+    }
+    if sockets.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut processes = processes(&sockets);
+    let holder = |socket: BoundSocket| PortHolder { address: socket.address, process: processes.remove(&socket.inode) };
+    Ok(sockets.into_iter().map(holder).collect())
 }
 
 /// Reads a table of IPv4, and its table of IPv6 if the kernel has IPv6.
 fn tables(path: &str) -> io::Result<Vec<String>> {
-    let read = [path.to_owned(), format!("{path}6")].into_iter().map(fs::read_to_string);
-    read.filter(|table| !table.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)).collect()
+    let mut tables = Vec::new();
+    for path in [path.to_owned(), format!("{path}6")] {
+        match fs::read_to_string(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            table => tables.push(table?),
+        }
+    }
+    Ok(tables)
 }
 
-/// Returns the address and inode of each socket on a port, from a table of the kernel (`/proc/net/udp`,
-/// `/proc/net/udp6`).
-fn parse(table: &str, port: u16) -> Vec<(IpAddr, u64)> {
-    let socket = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (address, at) = fields.get(1)?.split_once(':')?;
-        let inode = fields.get(9)?.parse().ok()?;
-        (u16::from_str_radix(at, 16).ok()? == port).then_some(())?;
-        Some((parse_address(address)?, inode))
-    };
-    table.lines().skip(1).filter_map(socket).collect()
+/// Returns the socket in a line of `/proc/net/udp` or `/proc/net/udp6`, if the socket has this port.
+fn parse(line: &str, port: u16) -> Option<BoundSocket> {
+    let columns: Vec<&str> = line.split_whitespace().collect();
+    let (address, local_port) = columns.get(LOCAL_ADDRESS_COLUMN)?.split_once(':')?;
+    if u16::from_str_radix(local_port, 16).ok()? != port {
+        return None;
+    }
+
+    Some(BoundSocket { address: parse_address(address)?, inode: columns.get(INODE_COLUMN)?.parse().ok()? })
 }
 
 /// Parses an address. The kernel prints addresses as 32-bit words in native byte order.
 pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
     let mut bytes = Vec::new();
-    for at in (0..text.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    for start in (0..text.len()).step_by(WORD_DIGITS) {
+        let word = u32::from_str_radix(text.get(start..start + WORD_DIGITS)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
     }
-    match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(v4) => Some(Ipv4Addr::from(v4).into()),
-        Err(_) => Some(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).into()),
-    }
+    ip_from_bytes(&bytes)
 }
 
-/// Returns the processes that use the sockets, by inode. Skips processes that end meanwhile.
-fn processes(sockets: &[(IpAddr, u64)]) -> BTreeMap<u64, (u32, String)> {
+/// Returns the id and the name of the processes that use the sockets, by inode. Skips processes that end meanwhile.
+fn processes(sockets: &[BoundSocket]) -> BTreeMap<u64, (u32, String)> {
     let mut found = BTreeMap::new();
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = process.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
+
         for file in fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten() {
             let Some(inode) = fs::read_link(file.path()).ok().and_then(|target| inode_of(target.to_str()?)) else {
                 continue;
             };
-            if sockets.iter().any(|(_, socket)| *socket == inode) {
+            if sockets.iter().any(|socket| socket.inode == inode) {
                 let name = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
                 found.insert(inode, (pid, name.trim().to_owned()));
             }

@@ -13,17 +13,16 @@ const NEEDED: [(u32, &str); 2] = [(12, "CAP_NET_ADMIN"), (21, "CAP_SYS_ADMIN")];
 /// When a capability is missing. The error names the capability.
 pub fn check_privileges() -> Result<(), KernelError> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    match missing(&status) {
-        missing if missing.is_empty() => Ok(()),
-        missing => Err(KernelError::Privileges(missing.join(" and "))),
-    }
+    let missing = missing(&status);
+    if missing.is_empty() { Ok(()) } else { Err(KernelError::Privileges(missing.join(" and "))) }
 }
 
 /// Returns the required capabilities that are missing in this `/proc/PID/status`.
 fn missing(status: &str) -> Vec<&'static str> {
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let effective = line.and_then(|l| u64::from_str_radix(l.trim(), 16).ok()).unwrap_or(0);
-    NEEDED.iter().filter(|(number, _)| effective >> number & 1 == 0).map(|(_, name)| *name).collect()
+    let effective = line.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+
+    NEEDED.iter().filter(|(bit, _)| effective & (1_u64 << bit) == 0).map(|(_, name)| *name).collect()
 }
 
 #[cfg(test)]

@@ -2,7 +2,9 @@
 //! another node, which replies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::io::{self, ErrorKind, Read, Write};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, RawFd};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -33,6 +35,14 @@ const HEADER_LENGTH: usize = 14;
 /// Minimum length of a probe in bytes: the shortest Ethernet frame, without its checksum.
 const LENGTH: usize = 60;
 
+// Fields of a probe's frame. Zeros fill the rest.
+const TO_FIELD: Range<usize> = 0..6;
+const FROM_FIELD: Range<usize> = 6..12;
+const ETHERTYPE_FIELD: Range<usize> = 12..14;
+const MAGIC_FIELD: Range<usize> = 14..22;
+const DIRECTION_FIELD: usize = 22;
+const NUMBER_FIELD: Range<usize> = 23..31;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Direction {
     Request = 1,
@@ -51,24 +61,27 @@ struct Probe {
 impl Probe {
     fn encode(self) -> [u8; LENGTH] {
         let mut frame = [0; LENGTH];
-        frame[..6].copy_from_slice(&self.to.bytes());
-        frame[6..12].copy_from_slice(&self.from.bytes());
-        frame[12..14].copy_from_slice(&ETHERTYPE.to_be_bytes());
-        frame[14..22].copy_from_slice(&MAGIC);
-        frame[22] = self.kind as u8;
-        frame[23..31].copy_from_slice(&self.number.to_be_bytes());
+        frame[TO_FIELD].copy_from_slice(&self.to.bytes());
+        frame[FROM_FIELD].copy_from_slice(&self.from.bytes());
+        frame[ETHERTYPE_FIELD].copy_from_slice(&ETHERTYPE.to_be_bytes());
+        frame[MAGIC_FIELD].copy_from_slice(&MAGIC);
+        frame[DIRECTION_FIELD] = self.kind as u8;
+        frame[NUMBER_FIELD].copy_from_slice(&self.number.to_be_bytes());
         frame
     }
 
     fn decode(frame: &[u8]) -> Option<Self> {
-        let mac = |at: usize| Mac::new(frame.get(at..at + 6)?.try_into().ok()?);
-        let kind = match frame.get(22)? {
-            1 => Direction::Request,
-            2 => Direction::Reply,
-            _ => return None,
-        };
-        let number = u64::from_be_bytes(frame.get(23..31)?.try_into().ok()?);
-        (frame[14..22] == MAGIC).then_some(Self { to: mac(0)?, from: mac(6)?, kind, number })
+        if *frame.get(MAGIC_FIELD)? != MAGIC {
+            return None;
+        }
+
+        let direction = *frame.get(DIRECTION_FIELD)?;
+        Some(Self {
+            to: Mac::new(frame.get(TO_FIELD)?.try_into().ok()?)?,
+            from: Mac::new(frame.get(FROM_FIELD)?.try_into().ok()?)?,
+            kind: [Direction::Request, Direction::Reply].into_iter().find(|kind| *kind as u8 == direction)?,
+            number: u64::from_be_bytes(frame.get(NUMBER_FIELD)?.try_into().ok()?),
+        })
     }
 }
 
@@ -94,9 +107,10 @@ impl ProbeSocket {
     fn send(&self, to: Mac, kind: Direction, number: u64, size: u32) -> io::Result<()> {
         let mut frame = Probe { to, from: self.mac, kind, number }.encode().to_vec();
         frame.resize(LENGTH.max(HEADER_LENGTH + size as usize), 0);
+
         match (&self.socket).write(&frame) {
             // Treat a full queue as a lost frame.
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock) || is_full(&error) => Ok(()),
+            Err(error) if error.kind() == ErrorKind::WouldBlock || is_full(&error) => Ok(()),
             sent => sent.map(drop),
         }
     }
@@ -106,6 +120,20 @@ impl ProbeSocket {
         let mut frame = [0; LENGTH];
         let length = (&self.socket).read(&mut frame)?;
         Ok(Probe::decode(&frame[..length]).filter(|probe| probe.to == self.mac))
+    }
+
+    /// Returns whether a probe from this MAC is among the frames that have arrived. Does not wait.
+    fn has_probe_from(&self, sender: Mac) -> bool {
+        if self.socket.set_nonblocking(true).is_err() {
+            return false;
+        }
+
+        while let Ok(received) = self.receive() {
+            if received.is_some_and(|probe| probe.from == sender) {
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -122,26 +150,26 @@ pub(crate) fn send_frames(names: &KernelNames, vni: Vni, frames: &[Vec<u8>]) -> 
 fn with_bridge<T>(names: &KernelNames, vni: Vni, work: impl FnOnce(Socket) -> io::Result<T>) -> Result<T, KernelError> {
     let path = PathBuf::from(DIRECTORY).join(&names.netns);
     let namespace = netns::open(&path)?;
-    let socket = netns::run_in(&namespace, || bound(&bridge_name(vni))).and_then(|opened| opened);
+    let socket = netns::run_in(&namespace, || bound(&bridge_name(vni))).flatten();
 
     socket.and_then(work).map_err(failed("use a packet socket in", &path))
 }
 
 /// Opens a packet socket on an interface in the calling thread's namespace.
 fn bound(ifname: &str) -> io::Result<Socket> {
-    let address = getifaddrs()?.filter(|found| found.interface_name == ifname).find_map(|found| {
-        let address = found.address?;
-        address.as_link_addr().copied()
-    });
-    let address =
-        address.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("there is no interface {ifname}")))?;
+    let mut entries = getifaddrs()?.filter(|entry| entry.interface_name == ifname);
+    let Some(address) = entries.find_map(|entry| entry.address?.as_link_addr().copied()) else {
+        return Err(io::Error::new(ErrorKind::NotFound, format!("there is no interface {ifname}")));
+    };
+
     let protocol = Protocol::from(i32::from(ETHERTYPE.to_be()));
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
     bind(socket.as_raw_fd(), &address)?;
     Ok(socket)
 }
 
-/// MAC of another node's probe bridge, and the size of a probe without the Ethernet header. Size 0 is the smallest frame.
+/// MAC of another node's probe bridge, and the size of a probe without the Ethernet header. Size 0 is the smallest
+/// frame.
 pub type ProbeRequest = (Mac, u32);
 
 /// Sends probes to the bridges of other nodes, all at once. Returns the answered requests, with the round-trip times.
@@ -160,42 +188,47 @@ pub fn probe(
     ask(&bridge, to).map_err(failed("send probes from", &path))
 }
 
-/// Probes one node that probes this node at the same time. Returns the largest answered size, and whether any frame of the
-/// other node has arrived.
+/// Probes one node that probes this node at the same time. Returns the largest answered size, and whether any frame of
+/// the other node has arrived.
 pub(crate) fn probe_both_ways(
     names: &KernelNames,
     vni: Vni,
     (me, other): (Mac, Mac),
     sizes: &BTreeSet<u32>,
 ) -> Result<(u32, bool), KernelError> {
+    // This socket collects the other node's requests while this node waits for its own replies.
     let listener = ProbeSocket::open(names, vni, me)?;
-    let answered = probe(names, vni, me, &sizes.iter().map(|size| (other, *size)).collect())?;
+    let requests = sizes.iter().map(|size| (other, *size)).collect();
+    let answered = probe(names, vni, me, &requests)?;
+
     let largest = answered.keys().map(|(_, size)| *size).max().unwrap_or(0);
-    let mut heard =
-        std::iter::from_fn(|| listener.socket.set_nonblocking(true).and_then(|()| listener.receive()).ok()).flatten();
-    Ok((largest, largest > 0 || heard.any(|probe| probe.from == other)))
+    Ok((largest, largest > 0 || listener.has_probe_from(other)))
 }
 
+/// Sends the requests, and repeats the unanswered requests. Returns the round-trip times.
 fn ask(bridge: &ProbeSocket, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap<ProbeRequest, Duration>> {
     // A reply is small, and only repeats the number. The number therefore contains the size.
     let base: u64 = rand::random();
     let mut answered = BTreeMap::new();
+
     for _ in 0..MAX_TRIES {
         let start = Instant::now();
         for (mac, size) in to.iter().filter(|request| !answered.contains_key(*request)) {
             bridge.send(*mac, Direction::Request, base ^ u64::from(*size), *size)?;
         }
+
         let end = start + TRY_TIMEOUT;
         while answered.len() < to.len() {
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 break;
             }
+
             bridge.socket.set_read_timeout(Some(left))?;
             match bridge.receive() {
                 Ok(Some(probe)) if probe.kind == Direction::Reply => {
-                    if let Some(request) =
-                        u32::try_from(probe.number ^ base).ok().and_then(|size| to.get(&(probe.from, size)))
+                    if let Ok(size) = u32::try_from(probe.number ^ base)
+                        && let Some(request) = to.get(&(probe.from, size))
                     {
                         answered.entry(*request).or_insert_with(|| start.elapsed());
                     }
@@ -214,24 +247,27 @@ fn ask(bridge: &ProbeSocket, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap
 ///
 /// # Errors
 /// Always returns an error in the end, with the reason for the stop.
-pub async fn answer_probes(names: &KernelNames, vni: Vni, me: Mac) -> Result<std::convert::Infallible, KernelError> {
+pub async fn answer_probes(names: &KernelNames, vni: Vni, me: Mac) -> Result<Infallible, KernelError> {
     let path = PathBuf::from(DIRECTORY).join(&names.netns);
     let bridge = ProbeSocket::open(names, vni, me)?;
-    let serve = async move || -> io::Result<std::convert::Infallible> {
-        bridge.socket.set_nonblocking(true)?;
-        let bridge = watched(bridge)?;
-        loop {
-            let mut guard = bridge.readable().await?;
-            match guard.try_io(|bridge| bridge.get_ref().receive()) {
-                Ok(Ok(Some(probe))) if probe.kind == Direction::Request => {
-                    bridge.get_ref().send(probe.from, Direction::Reply, probe.number, 0)?
-                }
-                Ok(Err(error)) if error.kind() != ErrorKind::Interrupted => return Err(error),
-                _ => {}
+    reply_to_requests(bridge).await.map_err(failed("answer probes in", &path))
+}
+
+/// Replies to each request, until the socket fails.
+async fn reply_to_requests(bridge: ProbeSocket) -> io::Result<Infallible> {
+    bridge.socket.set_nonblocking(true)?;
+    let bridge = watched(bridge)?;
+
+    loop {
+        let mut guard = bridge.readable().await?;
+        match guard.try_io(|bridge| bridge.get_ref().receive()) {
+            Ok(Ok(Some(probe))) if probe.kind == Direction::Request => {
+                bridge.get_ref().send(probe.from, Direction::Reply, probe.number, 0)?;
             }
+            Ok(Err(error)) if error.kind() != ErrorKind::Interrupted => return Err(error),
+            _ => {}
         }
-    };
-    serve().await.map_err(failed("answer probes in", &path))
+    }
 }
 
 /// Registers the socket with tokio.

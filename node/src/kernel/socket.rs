@@ -22,6 +22,7 @@ use rtnetlink::proto::Connection;
 use rtnetlink::{Error, Handle};
 
 use super::error::Refusal;
+use super::uapi::{NLMSG_ALIGNTO, NLMSGERR_ATTR_MSG};
 
 /// Maximum number of messages in one `send`. The kernel accepts a batch of this size, and the answers fit into the
 /// socket's receive buffer.
@@ -76,11 +77,14 @@ impl Netlink {
         &mut self,
         request: impl Future<Output = Result<T, E>>,
     ) -> Result<T, Refusal> {
-        let (mut request, mut context) = (pin!(request), Context::from_waker(Waker::noop()));
+        let mut request = pin!(request);
+        let mut context = Context::from_waker(Waker::noop());
+
         loop {
             if let Poll::Ready(answer) = request.as_mut().poll(&mut context) {
                 return answer.map_err(Into::into);
             }
+
             // This poll never returns `Ready`, because the connection lives as long as `handle`.
             let _ = Pin::new(&mut self.connection).poll(&mut context);
             match self.connection.socket_mut().transfer.take() {
@@ -123,11 +127,14 @@ impl Netlink {
     ) -> Result<Option<Vec<RouteNetlinkMessage>>, Refusal> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
-        let (mut answers, limit) = (self.handle.request(request)?, self.limit);
+        let mut answers = self.handle.request(request)?;
+        let limit = self.limit;
+
         self.run(async {
-            let (mut found, mut whole) = (Vec::new(), true);
+            let mut found = Vec::new();
+            let mut is_complete = true;
             while let Some(answer) = answers.next().await {
-                whole &= answer.header.flags & NLM_F_DUMP_INTR == 0;
+                is_complete &= answer.header.flags & NLM_F_DUMP_INTR == 0;
                 match answer.payload {
                     NetlinkPayload::InnerMessage(_) if found.len() >= limit => {
                         let text = format!("more than {limit} objects");
@@ -138,7 +145,7 @@ impl Netlink {
                     _ => {}
                 }
             }
-            Ok(whole.then_some(found))
+            Ok(is_complete.then_some(found))
         })
     }
 
@@ -153,7 +160,7 @@ impl Netlink {
         while messages.peek().is_some() {
             let chunk: Vec<RouteNetlinkMessage> = messages.by_ref().take(MAX_BATCH).collect();
             let count = chunk.len();
-            match self.chunk(chunk) {
+            match self.send_chunk(chunk) {
                 Ok(answers) => results.extend(answers),
                 Err(error) => results.extend((0..count).map(|_| Err(Refusal::of_io(&error)))),
             }
@@ -161,41 +168,57 @@ impl Netlink {
         results
     }
 
-    fn chunk(&mut self, chunk: Vec<RouteNetlinkMessage>) -> io::Result<Vec<Result<(), Refusal>>> {
-        let (mut results, mut bytes) = (vec![Ok(()); chunk.len()], Vec::new());
-        for (message, sequence) in chunk.into_iter().zip(BATCH_SEQUENCE..) {
-            let sets = matches!(message, RouteNetlinkMessage::NewNeighbour(_));
-            let mut packet = NetlinkMessage::from(message);
-            packet.header.flags = NLM_F_REQUEST | if sets { NLM_F_CREATE | NLM_F_REPLACE } else { 0 };
-            packet.header.sequence_number = sequence;
-            // The kernel always answers a refused request. The last request's acknowledgement confirms all others.
-            if sequence - BATCH_SEQUENCE + 1 == results.len() as u32 {
-                packet.header.flags |= NLM_F_ACK;
-            }
-            packet.finalize();
-            let start = bytes.len();
-            bytes.resize(start + packet.buffer_len(), 0);
-            packet.serialize(&mut bytes[start..]);
-        }
+    /// Sends messages in one datagram, and returns the result of each message.
+    fn send_chunk(&mut self, chunk: Vec<RouteNetlinkMessage>) -> io::Result<Vec<Result<(), Refusal>>> {
+        let mut results = vec![Ok(()); chunk.len()];
         let socket = self.socket();
-        socket.send(&bytes, 0)?;
-        let mut answer = Vec::with_capacity(MAX_DATAGRAM_BYTES);
+        socket.send(&encode_chunk(chunk), 0)?;
+
+        let mut datagram = Vec::with_capacity(MAX_DATAGRAM_BYTES);
         loop {
-            answer.clear();
-            socket.recv(&mut answer, 0)?;
-            let Ok(message) = NetlinkMessage::<RouteNetlinkMessage>::deserialize(&answer) else { continue };
-            let at = message.header.sequence_number.wrapping_sub(BATCH_SEQUENCE) as usize;
-            let (Some(result), NetlinkPayload::Error(answer)) = (results.get_mut(at), message.payload) else {
-                continue;
-            };
+            datagram.clear();
+            socket.recv(&mut datagram, 0)?;
+            let Ok(message) = NetlinkMessage::<RouteNetlinkMessage>::deserialize(&datagram) else { continue };
+            let position = message.header.sequence_number.wrapping_sub(BATCH_SEQUENCE) as usize;
+            let Some(result) = results.get_mut(position) else { continue };
+            let NetlinkPayload::Error(answer) = message.payload else { continue };
+
+            // An acknowledgement is an error message without a code.
             if answer.code.is_some() {
                 *result = Err(Error::NetlinkError(answer).into());
             }
-            if at + 1 == results.len() {
+            if position + 1 == results.len() {
                 return Ok(results);
             }
         }
     }
+}
+
+/// Returns the datagram with the messages of a batch. The sequence numbers count from [`BATCH_SEQUENCE`].
+fn encode_chunk(chunk: Vec<RouteNetlinkMessage>) -> Vec<u8> {
+    let count = chunk.len();
+    let mut bytes = Vec::new();
+
+    for (position, message) in chunk.into_iter().enumerate() {
+        let mut flags = NLM_F_REQUEST;
+        if matches!(message, RouteNetlinkMessage::NewNeighbour(_)) {
+            flags |= NLM_F_CREATE | NLM_F_REPLACE;
+        }
+        // The kernel always answers a refused request. The last request's acknowledgement confirms all others.
+        if position + 1 == count {
+            flags |= NLM_F_ACK;
+        }
+
+        let mut packet = NetlinkMessage::from(message);
+        packet.header.flags = flags;
+        packet.header.sequence_number = BATCH_SEQUENCE + position as u32;
+        packet.finalize();
+
+        let start = bytes.len();
+        bytes.resize(start + packet.buffer_len(), 0);
+        packet.serialize(&mut bytes[start..]);
+    }
+    bytes
 }
 
 /// Socket of a connection that the calling thread polls. Never waits, because the kernel's answer is there when `send`
@@ -256,8 +279,11 @@ impl AsyncSocket for DirectSocket {
         if self.transfer.get().is_some() {
             return Poll::Pending;
         }
-        let received = self.record(self.socket.recv_from(buffer, libc::MSG_DONTWAIT));
-        received.map_or(Poll::Pending, |(_, source)| Poll::Ready(Ok(source)))
+
+        match self.record(self.socket.recv_from(buffer, libc::MSG_DONTWAIT)) {
+            Some((_, source)) => Poll::Ready(Ok(source)),
+            None => Poll::Pending,
+        }
     }
 
     fn poll_recv_from_full(&self, context: &mut Context<'_>) -> Poll<io::Result<(Vec<u8>, SocketAddr)>> {
@@ -285,22 +311,28 @@ impl From<Error> for Refusal {
     }
 }
 
-/// Returns the kernel's message in a refusal: attribute 1 (`NLMSGERR_ATTR_MSG`) behind the header of the refused
-/// request.
+/// Returns the kernel's message in a refusal. The attributes follow the header of the refused request.
 fn extended_text(payload: &[u8]) -> String {
-    let text = payload.get(HEADER_BYTES..).and_then(|attributes| attribute(attributes, 1)).unwrap_or_default();
+    let attributes = payload.get(HEADER_BYTES..).unwrap_or_default();
+    let text = attribute(attributes, NLMSGERR_ATTR_MSG).unwrap_or_default();
     String::from_utf8_lossy(text).trim_end_matches('\0').to_owned()
+}
+
+/// Returns the rest of a datagram behind its first message, which has `length` bytes without its padding.
+pub(super) fn after_message(datagram: &[u8], length: u32) -> &[u8] {
+    datagram.get((length as usize).next_multiple_of(NLMSG_ALIGNTO)..).unwrap_or_default()
 }
 
 /// Returns the kind and the value of each attribute. Stops at the first malformed attribute.
 pub(super) fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     NlasIterator::new(bytes).map_while(Result::ok).map(|found| {
-        let (kind, length) = (found.kind(), usize::from(found.length()));
+        let kind = found.kind();
+        let length = usize::from(found.length());
         (kind, found.into_inner().get(ATTRIBUTE_HEADER_BYTES..length).unwrap_or_default())
     })
 }
 
 /// Returns the value of the first attribute of this kind.
 pub(super) fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
-    attributes(bytes).find(|(of, _)| *of == kind).map(|(_, value)| value)
+    attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
 }

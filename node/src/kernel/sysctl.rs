@@ -12,6 +12,26 @@ use super::error::KernelError;
 
 const ROOT: &str = "/proc/sys/net";
 
+// Modes of `rp_filter` (RFC 3704).
+const RP_FILTER_STRICT: &str = "1";
+const RP_FILTER_LOOSE: &str = "2";
+
+/// Setting of connection tracking for TCP.
+struct TrackingSetting {
+    /// Name behind `nf_conntrack_tcp_`.
+    name: &'static str,
+    /// The kernel's default.
+    default: &'static str,
+    wanted: &'static str,
+}
+
+/// Settings for [`keep_tracked_connections`]. Timeouts are in seconds.
+const TRACKING_SETTINGS: [TrackingSetting; 3] = [
+    TrackingSetting { name: "be_liberal", default: "0", wanted: "1" },
+    TrackingSetting { name: "timeout_close_wait", default: "60", wanted: "3600" },
+    TrackingSetting { name: "timeout_established", default: "432000", wanted: "2000000" },
+];
+
 /// Returns whether a switch is on, or `None` if the switch does not exist.
 fn read(path: &Path) -> Result<Option<bool>, KernelError> {
     match fs::read_to_string(path) {
@@ -22,12 +42,15 @@ fn read(path: &Path) -> Result<Option<bool>, KernelError> {
 }
 
 fn write(path: &Path, on: bool) -> Result<(), KernelError> {
-    let failed = |source| KernelError::Sysctl { operation: "write", path: path.to_owned(), source };
-    fs::write(path, if on { "1" } else { "0" }).map_err(failed)
+    write_text(path, if on { "1" } else { "0" })
 }
 
-/// `sysctl net.ipv4.ip_early_demux=0`, before Linux 6.7. Those kernels keep the socket that they have found before their
-/// NAT changed the source port, so the second connection from one port would reach the socket of the first.
+fn write_text(path: &Path, value: &str) -> Result<(), KernelError> {
+    fs::write(path, value).map_err(|source| KernelError::Sysctl { operation: "write", path: path.to_owned(), source })
+}
+
+/// `sysctl net.ipv4.ip_early_demux=0`, before Linux 6.7. Those kernels keep the socket that they have found before
+/// their NAT changed the source port, so the second connection from one port would reach the socket of the first.
 pub(super) fn find_sockets_after_nat() -> Result<(), KernelError> {
     let release = super::release();
     let version = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
@@ -35,6 +58,7 @@ pub(super) fn find_sockets_after_nat() -> Result<(), KernelError> {
     if version.lt([6, 7]) { write(&Path::new(ROOT).join("ipv4/ip_early_demux"), false) } else { Ok(()) }
 }
 
+/// Returns the file that switches forwarding on an interface.
 fn switch(family: Family, ifname: &str) -> PathBuf {
     let (family, name) = match family {
         Family::V4 => ("ipv4", "forwarding"),
@@ -88,7 +112,12 @@ fn bridge_switches() -> [PathBuf; 3] {
 
 /// Returns whether the bridges of the calling thread's namespace pass frames to iptables: `sysctl net.bridge`.
 pub(super) fn bridges_call_iptables() -> Result<bool, KernelError> {
-    bridge_switches().iter().try_fold(false, |on, path| Ok(on || read(path)? == Some(true)))
+    for path in bridge_switches() {
+        if read(&path)? == Some(true) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Disables iptables for bridged frames in the calling thread's namespace: `sysctl -w
@@ -114,8 +143,9 @@ pub(super) fn set_ipv6(ifname: &str, ipv6: Ipv6) -> Result<(), KernelError> {
         (conf.join("accept_redirects"), false),
         (conf.join("disable_ipv6"), ipv6 == Ipv6::Off),
     ];
+
     for (path, on) in wanted {
-        if read(&path)?.is_some_and(|is| is != on) {
+        if read(&path)?.is_some_and(|current| current != on) {
             write(&path, on)?;
         }
     }
@@ -145,11 +175,13 @@ pub(super) fn forbid_link_local_addresses() -> Result<(), KernelError> {
 /// `sysctl -w net.ipv4.conf.NAME.rp_filter=2`. A new namespace inherits the strict mode of its host.
 pub(super) fn loosen_reverse_path(ifname: &str) -> Result<(), KernelError> {
     let [all, path] = ["all", ifname].map(|name| Path::new(ROOT).join("ipv4/conf").join(name).join("rp_filter"));
+
     // The kernel uses the larger of both values.
-    if [&all, &path].into_iter().flat_map(fs::read_to_string).max().is_none_or(|mode| mode.trim() != "1") {
-        return Ok(());
+    let mode = [&all, &path].into_iter().flat_map(fs::read_to_string).max();
+    if mode.is_some_and(|mode| mode.trim() == RP_FILTER_STRICT) {
+        write_text(&path, RP_FILTER_LOOSE)?;
     }
-    fs::write(&path, "2").map_err(|source| KernelError::Sysctl { operation: "write", path, source })
+    Ok(())
 }
 
 /// Lets the replies of backends pass the reverse path filter of a host link: `sysctl -w
@@ -158,9 +190,7 @@ pub(super) fn loosen_reverse_path(ifname: &str) -> Result<(), KernelError> {
 pub(super) fn check_reverse_path_by_mark(ifname: &str) -> Result<(), KernelError> {
     let conf = Path::new(ROOT).join("ipv4/conf").join(ifname);
     write(&conf.join("src_valid_mark"), true)?;
-
-    let path = conf.join("rp_filter");
-    fs::write(&path, "2").map_err(|source| KernelError::Sysctl { operation: "write", path, source })
+    write_text(&conf.join("rp_filter"), RP_FILTER_LOOSE)
 }
 
 /// `sysctl net.ipv4.conf.NAME.src_valid_mark`
@@ -168,15 +198,14 @@ pub(super) fn checks_reverse_path_by_mark(ifname: &str) -> bool {
     matches!(read(&Path::new(ROOT).join("ipv4/conf").join(ifname).join("src_valid_mark")), Ok(Some(true)))
 }
 
-/// Makes connection tracking in the calling thread's namespace keep the translation of a TCP connection: after a segment
-/// beyond the window, for an hour after one side has closed, and for 23 idle days. Keeps values other than the defaults.
+/// Makes connection tracking in the calling thread's namespace keep the translation of a TCP connection: after a
+/// segment beyond the window, for an hour after one side has closed, and for 23 idle days. Keeps values other than the
+/// defaults.
 pub(super) fn keep_tracked_connections() -> Result<(), KernelError> {
-    for (name, default, value) in
-        [("be_liberal", "0", "1"), ("timeout_close_wait", "60", "3600"), ("timeout_established", "432000", "2000000")]
-    {
+    for TrackingSetting { name, default, wanted } in TRACKING_SETTINGS {
         let path = Path::new(ROOT).join(format!("netfilter/nf_conntrack_tcp_{name}"));
-        if fs::read_to_string(&path).is_ok_and(|now| now.trim() == default) {
-            fs::write(&path, value).map_err(|source| KernelError::Sysctl { operation: "write", path, source })?;
+        if fs::read_to_string(&path).is_ok_and(|current| current.trim() == default) {
+            write_text(&path, wanted)?;
         }
     }
     Ok(())

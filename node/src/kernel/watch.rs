@@ -28,9 +28,8 @@ use tokio_util::sync::CancellationToken;
 use self::marks::Topology;
 use super::netns::{self, DIRECTORY};
 use super::socket::MAX_DATAGRAM_BYTES;
+use super::uapi::NFNLGRP_NFTABLES;
 
-/// Multicast group for changes to rules (linux/netfilter/nfnetlink.h: NFNLGRP_NFTABLES).
-const NFTABLES: u32 = 7;
 /// Groups for every namespace.
 const GROUPS: [MulticastGroup; 5] = [Link, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route];
 /// Room for unread events of a socket, in bytes.
@@ -59,6 +58,12 @@ enum Origin {
     Rules(Mark),
 }
 
+/// Socket with the events of one origin.
+struct Subscription<S> {
+    origin: Origin,
+    socket: S,
+}
+
 /// Notifies `wake` of every event that [`mark_scopes`] would report.
 pub async fn watch(names: KernelNames, wake: Arc<Notify>, task: Task, stop: CancellationToken) {
     mark_scopes(names, move |_| wake.notify_one(), task, stop).await;
@@ -73,11 +78,13 @@ pub async fn mark_scopes(names: KernelNames, report: impl Fn(Mark) + Sync, task:
         loop {
             task.begin();
             let ended = watch_once(&names, &report).await;
-            let failed = ended
-                .as_ref()
-                .inspect_err(|error| tracing::warn!(%error, "cannot receive the kernel's events: trying again"));
-            let pause = if failed.is_err() { RETRY_DELAY } else { Duration::ZERO };
+            let mut pause = Duration::ZERO;
+            if let Err(error) = &ended {
+                tracing::warn!(%error, "cannot receive the kernel's events: trying again");
+                pause = RETRY_DELAY;
+            }
             task.end(ended);
+
             tokio::time::sleep(pause).await;
             // Events may have been missed while no socket was open.
             report(Mark::Everything);
@@ -91,35 +98,47 @@ async fn watch_once(names: &KernelNames, report: &(impl Fn(Mark) + Sync)) -> io:
     let directory = DirectoryWatch::open()?;
     // The namespace does not exist before the first pass of the reconcile loop. `directory` reports the creation of its
     // file.
-    let (overlay, owned) = (named(&PathBuf::from(DIRECTORY).join(&names.netns)).await, names.clone());
-    let opening = tokio::task::spawn_blocking(move || open_all(owned, overlay.as_ref()));
-    let (sockets, topology) = opening.await.map_err(io::Error::other)??;
-    let sockets = sockets.into_iter().map(|(origin, socket)| Ok((origin, register(socket)?)));
-    let sockets = sockets.collect::<io::Result<Vec<_>>>()?;
+    let overlay = open_when_mounted(&PathBuf::from(DIRECTORY).join(&names.netns)).await;
+
+    let own_names = names.clone();
+    let opening = tokio::task::spawn_blocking(move || open_all(own_names, overlay.as_ref()));
+    let (opened, topology) = opening.await.map_err(io::Error::other)??;
+    let mut subscriptions = Vec::new();
+    for Subscription { origin, socket } in opened {
+        subscriptions.push(Subscription { origin, socket: register(socket)? });
+    }
+
     // The sockets now report all later changes. This mark starts a pass that reads the earlier changes.
     report(Mark::Everything);
     tokio::select! {
-        ended = listen(&sockets, topology, report) => ended,
+        ended = listen(&subscriptions, topology, report) => ended,
         changed = directory.changed(&names.netns) => changed,
     }
 }
 
+/// Reports the marks of events. Returns `Ok` if lost events have outdated the topology.
 async fn listen(
-    sockets: &[(Origin, AsyncFd<OwnedFd>)],
+    subscriptions: &[Subscription<AsyncFd<OwnedFd>>],
     mut topology: Topology,
     report: &impl Fn(Mark),
 ) -> io::Result<()> {
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
-        let (ready, at, _) = select_all(sockets.iter().map(|(_, socket)| Box::pin(socket.readable()))).await;
+        let any_readable =
+            select_all(subscriptions.iter().map(|subscription| Box::pin(subscription.socket.readable())));
+        let (ready, position, _) = any_readable.await;
         let Ok(received) = ready?.try_io(|socket| receive(socket.get_ref(), &mut buffer)) else { continue };
-        match (received, sockets[at].0) {
+
+        match (received, subscriptions[position].origin) {
             (Ok(_), Origin::Rules(mark)) => report(mark),
-            (Ok((length, _)), Origin::Host) => topology.of_host(&buffer[..length], report),
-            (Ok((length, _)), Origin::Overlay) => topology.of_overlay(&buffer[..length], report),
-            (Ok((_, namespace)), Origin::Sandboxes) => topology.endpoints_in(namespace).for_each(report),
-            (Ok((length, namespace)), Origin::SandboxRules) => topology.of_rules(&buffer[..length], namespace, report),
+            (Ok(datagram), Origin::Host) => topology.on_host_events(&buffer[..datagram.length], report),
+            (Ok(datagram), Origin::Overlay) => topology.on_overlay_events(&buffer[..datagram.length], report),
+            (Ok(datagram), Origin::Sandboxes) => topology.endpoints_in(datagram.namespace).for_each(report),
+            (Ok(datagram), Origin::SandboxRules) => {
+                topology.on_rule_events(&buffer[..datagram.length], datagram.namespace, report)
+            }
             (Err(error), _) if error.raw_os_error() != Some(Errno::ENOBUFS as i32) => return Err(error),
+            // ENOBUFS: the socket has lost events.
             (Err(_), Origin::Rules(mark)) => report(mark),
             (Err(_), Origin::SandboxRules) => report(Mark::Clients),
             (Err(_), Origin::Sandboxes) => report(Mark::Everything),
@@ -129,25 +148,36 @@ async fn listen(
                 return Ok(());
             }
         }
+
         // A container can send events without end.
         tokio::task::coop::consume_budget().await;
     }
 }
 
-/// Receives a datagram. Returns its length, and the id of its namespace if the socket listens to all namespaces.
-fn receive(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<(usize, Option<i32>)> {
-    let (mut parts, mut control) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(i32));
+/// Received datagram.
+struct Datagram {
+    /// Length in bytes.
+    length: usize,
+    /// Id of the events' namespace, if the socket listens to all namespaces.
+    namespace: Option<i32>,
+}
+
+fn receive(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<Datagram> {
+    let mut parts = [IoSliceMut::new(buffer)];
+    let mut control = nix::cmsg_space!(i32);
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
+
+    // nix does not know the control message of NETLINK_LISTEN_ALL_NSID.
     let namespace = message.cmsgs()?.find_map(|control| match control {
         ControlMessageOwned::Unknown(control) => control.data_bytes.try_into().ok().map(i32::from_ne_bytes),
         _ => None,
     });
-    Ok((message.bytes, namespace))
+    Ok(Datagram { length: message.bytes, namespace })
 }
 
 /// Opens the namespace at `path`. Waits while the file is not a namespace yet: a new file exists shortly before its
 /// mount.
-async fn named(path: &Path) -> Option<File> {
+async fn open_when_mounted(path: &Path) -> Option<File> {
     for _ in 0..MOUNT_TRIES {
         let file = File::open(path).ok()?;
         if netns::is_namespace(&file) {
@@ -159,36 +189,47 @@ async fn named(path: &Path) -> Option<File> {
 }
 
 /// Opens the sockets, and then reads the links to which their events refer.
-fn open_all(names: KernelNames, overlay: Option<&File>) -> io::Result<(Vec<(Origin, OwnedFd)>, Topology)> {
+fn open_all(names: KernelNames, overlay: Option<&File>) -> io::Result<(Vec<Subscription<OwnedFd>>, Topology)> {
     let mut sockets = vec![open(Origin::Host)?, open(Origin::Rules(Mark::Host))?];
     let mut topology = Topology::of_this_host(names)?;
+
     let inside = || {
         for origin in [Origin::Overlay, Origin::Rules(Mark::Overlay), Origin::Sandboxes, Origin::SandboxRules] {
             sockets.push(open(origin)?);
         }
         topology.add_this_overlay()
     };
-    overlay.and_then(|file| netns::run_in(file, inside).ok()).transpose()?;
+    // A namespace that cannot be entered counts as missing.
+    if let Some(file) = overlay
+        && let Ok(opened) = netns::run_in(file, inside)
+    {
+        opened?;
+    }
     Ok((sockets, topology))
 }
 
-fn open(origin: Origin) -> io::Result<(Origin, OwnedFd)> {
+/// Subscribes to the events of an origin, in the calling thread's namespace.
+fn open(origin: Origin) -> io::Result<Subscription<OwnedFd>> {
     let with = |more: &[MulticastGroup]| GROUPS.iter().chain(more).map(|group| *group as u32).collect();
     let (protocol, groups): (_, Vec<u32>) = match origin {
         Origin::Host => (NETLINK_ROUTE, with(&[Ipv4Netconf, Ipv6Netconf, Ipv4Rule, Ipv6Rule])),
         Origin::Overlay => (NETLINK_ROUTE, with(&[Neigh, Tc])),
         Origin::Sandboxes => (NETLINK_ROUTE, with(&[Ipv4Rule, Ipv6Rule])),
-        Origin::Rules(_) | Origin::SandboxRules => (NETLINK_NETFILTER, vec![NFTABLES]),
+        Origin::Rules(_) | Origin::SandboxRules => (NETLINK_NETFILTER, vec![NFNLGRP_NFTABLES]),
     };
+
     let mut socket = Socket::new(protocol)?;
     socket.bind(&SocketAddr::new(0, 0))?;
-    groups.into_iter().try_for_each(|group| socket.add_membership(group))?;
+    for group in groups {
+        socket.add_membership(group)?;
+    }
     if matches!(origin, Origin::Sandboxes | Origin::SandboxRules) {
         socket.set_listen_all_namespaces(true)?;
     }
+
     // A user namespace may refuse the size. Lost events then cost more passes.
     let _ = setsockopt(&socket.as_fd(), sockopt::RcvBufForce, &BUFFER_BYTES);
-    Ok((origin, socket.as_fd().try_clone_to_owned()?))
+    Ok(Subscription { origin, socket: socket.as_fd().try_clone_to_owned()? })
 }
 
 #[allow(unsafe_code, reason = "tokio has no safe way to register a descriptor of a kind that it does not know")]
@@ -209,8 +250,8 @@ impl DirectoryWatch {
     fn open() -> io::Result<Self> {
         fs::create_dir_all(DIRECTORY)?;
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-        let what = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
-        inotify.add_watch(DIRECTORY, what)?;
+        let events = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
+        inotify.add_watch(DIRECTORY, events)?;
         Ok(Self { ready: register(inotify.as_fd().try_clone_to_owned()?)?, inotify })
     }
 
@@ -218,13 +259,9 @@ impl DirectoryWatch {
     async fn changed(&self, name: &str) -> io::Result<()> {
         loop {
             let mut ready = self.ready.readable().await?;
-            match ready.try_io(|_| self.inotify.read_events().map_err(io::Error::from)) {
-                Ok(events) => {
-                    if events?.iter().any(|e| e.name.as_deref().is_some_and(|n| n == name)) {
-                        return Ok(());
-                    }
-                }
-                Err(_would_block) => {}
+            let Ok(events) = ready.try_io(|_| self.inotify.read_events().map_err(io::Error::from)) else { continue };
+            if events?.iter().any(|event| event.name.as_deref().is_some_and(|file| file == name)) {
+                return Ok(());
             }
         }
     }

@@ -18,8 +18,9 @@ use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
 use netlink_packet_generic::ctrl::{GenlCtrl, GenlCtrlCmd};
 use netlink_packet_generic::{GenlFamily, GenlHeader, GenlMessage};
 use netlink_packet_wireguard::{
-    WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr as OfAllowed, WireguardAttribute as OfDevice,
-    WireguardCmd, WireguardMessage, WireguardPeer, WireguardPeerAttribute as OfPeer, WireguardPeerFlags,
+    WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr as AllowedIpAttribute,
+    WireguardAttribute as DeviceAttribute, WireguardCmd, WireguardMessage, WireguardPeer,
+    WireguardPeerAttribute as PeerAttribute, WireguardPeerFlags,
 };
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_GENERIC;
@@ -35,24 +36,38 @@ use super::socket::{self, HEADER_BYTES, MAX_DATAGRAM_BYTES};
 
 pub(super) use napi::stop_threads;
 
-/// Offset of the attributes in a message: behind `struct nlmsghdr` and `struct genlmsghdr`.
-const ATTRIBUTES: usize = HEADER_BYTES + 4;
+/// Size of `struct genlmsghdr`, in bytes (linux/genetlink.h).
+const GENL_HDRLEN: usize = 4;
 
-/// Attribute with the private key (`WGDEVICE_A_PRIVATE_KEY`).
-const PRIVATE_KEY: u16 = 3;
+/// Offset of the attributes in a message: behind `struct nlmsghdr` and `struct genlmsghdr`.
+const ATTRIBUTES_OFFSET: usize = HEADER_BYTES + GENL_HDRLEN;
+
+/// Attribute with the private key.
+const WGDEVICE_A_PRIVATE_KEY: u16 = 3;
+
+/// Length of a key, in bytes.
+const WG_KEY_LEN: usize = 32;
 
 /// Device as reported by the kernel.
 #[derive(Debug, Default)]
 pub(super) struct SeenDevice {
     pub(super) key: Option<TunnelKey>,
     pub(super) port: u16,
-    /// Peers without their endpoints, and the sessions.
-    pub(super) peers: BTreeMap<TunnelKey, (WireGuardPeer, PeerSession)>,
+    pub(super) peers: BTreeMap<TunnelKey, SeenPeer>,
+}
+
+/// Peer as reported by the kernel.
+#[derive(Debug)]
+pub(super) struct SeenPeer {
+    /// Settings of the peer, without its endpoint.
+    pub(super) peer: WireGuardPeer,
+    pub(super) session: PeerSession,
 }
 
 /// Connection to WireGuard in one namespace. A reload of the module makes the connection useless.
 pub(super) struct WireGuardSocket {
     socket: Socket,
+    /// Id of WireGuard's family in generic netlink.
     family: u16,
 }
 
@@ -67,30 +82,37 @@ pub fn has_wireguard() -> bool {
 /// When the daemon's namespace or WireGuard is missing.
 pub fn tunnel_sessions(names: &KernelNames) -> Result<TunnelLook, KernelError> {
     let socket = in_overlay(names, || WireGuardSocket::open().map_err(io::Error::other))?;
-    let mut look = TunnelLook::default();
+
+    let mut tunnels = TunnelLook::default();
     for slot in [Slot::First, Slot::Second] {
         let device = socket.device(slot)?;
-        look.keys.extend(device.key.map(|key| (slot, key)));
-        look.sessions.extend(device.peers.into_iter().map(|(key, (_, session))| ((slot, key), session)));
+        tunnels.keys.extend(device.key.map(|key| (slot, key)));
+        tunnels.sessions.extend(device.peers.into_iter().map(|(key, seen)| ((slot, key), seen.session)));
     }
-    Ok(look)
+    Ok(tunnels)
 }
 
 impl WireGuardSocket {
     /// Opens a connection in the calling thread's namespace.
     pub(super) fn open() -> Result<Self, KernelError> {
         let failed = || KernelError::netlink("connect to WireGuard");
-        let mut this = Self { socket: socket::connect(NETLINK_GENERIC).map_err(|e| failed()(e.into()))?, family: 0 };
+        let socket = socket::connect(NETLINK_GENERIC).map_err(|error| failed()(error.into()))?;
+        // The request for the id goes to the controller, whose own id is fixed.
+        let mut connection = Self { socket, family: 0 };
+
         let nlas = vec![GenlCtrlAttrs::FamilyName(WireguardMessage::family_name().to_owned())];
-        let answers: Vec<GenlCtrl> =
-            match this.ask(&this.encode(GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas }, NLM_F_ACK)) {
-                Err(Refusal { errno: libc::ENOENT, .. }) => Vec::new(),
-                answers => answers.map_err(failed())?,
-            };
-        let id = |attribute| if let GenlCtrlAttrs::FamilyId(id) = attribute { Some(id) } else { None };
-        this.family =
-            answers.into_iter().flat_map(|answer| answer.nlas).find_map(id).ok_or(KernelError::NoWireGuard)?;
-        Ok(this)
+        let request = connection.encode(GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas }, NLM_F_ACK);
+        let answers: Vec<GenlCtrl> = match connection.ask(&request) {
+            Err(Refusal { errno: libc::ENOENT, .. }) => Vec::new(),
+            answers => answers.map_err(failed())?,
+        };
+
+        let family = answers.into_iter().flat_map(|answer| answer.nlas).find_map(|attribute| match attribute {
+            GenlCtrlAttrs::FamilyId(id) => Some(id),
+            _ => None,
+        });
+        connection.family = family.ok_or(KernelError::NoWireGuard)?;
+        Ok(connection)
     }
 
     /// `wg show DEVICE dump`. A missing device has no key and no peers.
@@ -100,12 +122,13 @@ impl WireGuardSocket {
             Err(Refusal { errno: libc::ENODEV, .. }) => Vec::new(),
             answers => answers.map_err(KernelError::netlink(format!("list the peers of {}", device_name(slot))))?,
         };
+
         let mut device = SeenDevice::default();
         for attribute in answers.into_iter().flat_map(|answer| answer.attributes) {
             match attribute {
-                OfDevice::PublicKey(key) => device.key = Some(TunnelKey(key)),
-                OfDevice::ListenPort(port) => device.port = port,
-                OfDevice::Peers(peers) => peers.iter().for_each(|peer| device.add_peer(slot, peer)),
+                DeviceAttribute::PublicKey(key) => device.key = Some(TunnelKey(key)),
+                DeviceAttribute::ListenPort(port) => device.port = port,
+                DeviceAttribute::Peers(peers) => peers.iter().for_each(|peer| device.add_peer(slot, peer)),
                 _ => {}
             }
         }
@@ -114,48 +137,49 @@ impl WireGuardSocket {
 
     /// `wg set DEVICE private-key FILE listen-port PORT`. `private` has 32 bytes.
     pub(super) fn set_key(&self, slot: Slot, private: &[u8], port: u16) -> Result<(), Refusal> {
-        let attributes = [OfDevice::PrivateKey([0; 32]), OfDevice::ListenPort(port)];
+        // The key goes only into the encoded request, whose buffer is wiped.
+        let attributes = [DeviceAttribute::PrivateKey([0; WG_KEY_LEN]), DeviceAttribute::ListenPort(port)];
         let mut request = self.encode(message(WireguardCmd::SetDevice, slot, attributes), NLM_F_ACK);
         private_key(&mut request).expect("the message has the attribute").copy_from_slice(private);
+
         self.ask::<WireguardMessage>(&request).map(drop)
     }
 
     /// `wg set DEVICE peer KEY endpoint ADDRESS:PORT persistent-keepalive SECONDS allowed-ips ADDRESS`. An existing
     /// peer keeps its session.
     pub(super) fn set_peer(&self, peer: &WireGuardPeer) -> Result<(), Refusal> {
-        let allowed = |net: &IpNet| {
-            let family = if net.addr().is_ipv4() { WireguardAddressFamily::Ipv4 } else { WireguardAddressFamily::Ipv6 };
-            WireguardAllowedIp(vec![
-                OfAllowed::Family(family),
-                OfAllowed::IpAddr(net.addr()),
-                OfAllowed::Cidr(net.prefix_len()),
-            ])
-        };
         let settings = [
-            OfPeer::PersistentKeepalive(peer.keepalive),
-            OfPeer::Flags(WireguardPeerFlags::ReplaceAllowedIps),
-            OfPeer::AllowedIps(peer.allowed.iter().map(allowed).collect()),
+            PeerAttribute::PersistentKeepalive(peer.keepalive),
+            PeerAttribute::Flags(WireguardPeerFlags::ReplaceAllowedIps),
+            PeerAttribute::AllowedIps(peer.allowed.iter().map(allowed_ip).collect()),
         ];
-        self.change_peer(peer, peer.endpoint.map(OfPeer::Endpoint).into_iter().chain(settings))
+        self.change_peer(peer, peer.endpoint.map(PeerAttribute::Endpoint).into_iter().chain(settings))
     }
 
     /// `wg set DEVICE peer KEY remove`
     pub(super) fn remove_peer(&self, peer: &WireGuardPeer) -> Result<(), Refusal> {
-        self.change_peer(peer, [OfPeer::Flags(WireguardPeerFlags::RemoveMe)])
+        self.change_peer(peer, [PeerAttribute::Flags(WireguardPeerFlags::RemoveMe)])
     }
 
-    fn change_peer(&self, peer: &WireGuardPeer, settings: impl IntoIterator<Item = OfPeer>) -> Result<(), Refusal> {
-        let attributes = std::iter::once(OfPeer::PublicKey(peer.key.0)).chain(settings).collect();
-        let request = message(WireguardCmd::SetDevice, peer.slot, [OfDevice::Peers(vec![WireguardPeer(attributes)])]);
+    fn change_peer(
+        &self,
+        peer: &WireGuardPeer,
+        settings: impl IntoIterator<Item = PeerAttribute>,
+    ) -> Result<(), Refusal> {
+        let attributes = std::iter::once(PeerAttribute::PublicKey(peer.key.0)).chain(settings).collect();
+        let request =
+            message(WireguardCmd::SetDevice, peer.slot, [DeviceAttribute::Peers(vec![WireguardPeer(attributes)])]);
         self.ask::<WireguardMessage>(&self.encode(request, NLM_F_ACK)).map(drop)
     }
 
+    /// Returns the bytes of a request, in a buffer that is wiped at its drop.
     fn encode<M: GenlFamily + Emitable + Debug>(&self, message: M, flags: u16) -> Zeroizing<Vec<u8>> {
         let mut message = GenlMessage::from_payload(message);
         message.set_resolved_family_id(self.family);
         let mut packet = NetlinkMessage::from(message);
         packet.header.flags = NLM_F_REQUEST | flags;
         packet.finalize();
+
         let mut bytes = Zeroizing::new(vec![0; packet.buffer_len()]);
         packet.serialize(&mut bytes);
         bytes
@@ -165,16 +189,25 @@ impl WireGuardSocket {
     fn ask<M: ParseableParametrized<[u8], GenlHeader> + Debug>(&self, request: &[u8]) -> Result<Vec<M>, Refusal> {
         let unreadable = |_| Refusal { errno: libc::EPROTO, text: "the kernel's answer is unreadable".into() };
         self.socket.send(request, 0)?;
-        let (mut answers, mut datagram) = (Vec::new(), Vec::with_capacity(MAX_DATAGRAM_BYTES));
+
+        let mut answers = Vec::new();
+        let mut datagram = Vec::with_capacity(MAX_DATAGRAM_BYTES);
         loop {
             datagram.clear();
             self.socket.recv(&mut datagram, 0)?;
+
             let mut rest = datagram.as_mut_slice();
             while !rest.is_empty() {
                 let header = NetlinkBuffer::new_checked(&*rest).map_err(unreadable)?;
-                let (kind, length) = (header.message_type(), header.length() as usize);
+                let is_of_wireguard = header.message_type() == self.family;
+                let length = header.length() as usize;
                 let bytes = rest.split_off_mut(..length).unwrap_or_default();
-                private_key(bytes).filter(|_| kind == self.family).into_iter().for_each(Zeroize::zeroize);
+
+                // The parser would copy the key.
+                if is_of_wireguard && let Some(key) = private_key(bytes) {
+                    key.zeroize();
+                }
+
                 match NetlinkMessage::<GenlMessage<M>>::deserialize(bytes).map_err(unreadable)?.payload {
                     NetlinkPayload::InnerMessage(answer) => answers.push(answer.payload),
                     NetlinkPayload::Error(error) if error.code.is_some() => {
@@ -187,44 +220,60 @@ impl WireGuardSocket {
     }
 }
 
-fn message<const N: usize>(cmd: WireguardCmd, slot: Slot, attributes: [OfDevice; N]) -> WireguardMessage {
-    let name = OfDevice::IfName(device_name(slot).to_owned());
+fn message<const N: usize>(cmd: WireguardCmd, slot: Slot, attributes: [DeviceAttribute; N]) -> WireguardMessage {
+    let name = DeviceAttribute::IfName(device_name(slot).to_owned());
     WireguardMessage { cmd, attributes: std::iter::once(name).chain(attributes).collect() }
 }
 
 /// Returns the bytes of the private key in an encoded message.
 fn private_key(message: &mut [u8]) -> Option<&mut [u8]> {
-    let key = socket::attribute(message.get(ATTRIBUTES..)?, PRIVATE_KEY)?;
-    let (start, length) = (message.element_offset(key.first()?)?, key.len());
+    let key = socket::attribute(message.get(ATTRIBUTES_OFFSET..)?, WGDEVICE_A_PRIVATE_KEY)?;
+    let start = message.element_offset(key.first()?)?;
+    let length = key.len();
     message.get_mut(start..start + length)
 }
 
 impl SeenDevice {
     /// Adds a peer. A long listing can split a peer into several parts, which all begin with the public key.
-    fn add_peer(&mut self, slot: Slot, attributes: &[OfPeer]) {
-        let Some(&OfPeer::PublicKey(key)) = attributes.first() else { return };
+    fn add_peer(&mut self, slot: Slot, attributes: &[PeerAttribute]) {
+        let Some(&PeerAttribute::PublicKey(key)) = attributes.first() else { return };
         let key = TunnelKey(key);
         let new = WireGuardPeer { slot, key, endpoint: None, allowed: BTreeSet::new(), keepalive: 0, preshared: false };
-        let (peer, session) = self.peers.entry(key).or_insert((new, PeerSession::default()));
+        let SeenPeer { peer, session } =
+            self.peers.entry(key).or_insert(SeenPeer { peer: new, session: PeerSession::default() });
+
         for attribute in attributes {
             match attribute {
-                OfPeer::PresharedKey(key) => peer.preshared = *key != [0; 32],
-                OfPeer::PersistentKeepalive(seconds) => peer.keepalive = *seconds,
-                OfPeer::AllowedIps(all) => peer.allowed.extend(all.iter().filter_map(allowed_net)),
-                OfPeer::Endpoint(endpoint) => session.endpoint = Some(*endpoint),
-                OfPeer::LastHandshake(time) if time.seconds > 0 => {
+                PeerAttribute::PresharedKey(key) => peer.preshared = *key != [0; WG_KEY_LEN],
+                PeerAttribute::PersistentKeepalive(seconds) => peer.keepalive = *seconds,
+                PeerAttribute::AllowedIps(all) => peer.allowed.extend(all.iter().filter_map(allowed_net)),
+                PeerAttribute::Endpoint(endpoint) => session.endpoint = Some(*endpoint),
+                PeerAttribute::LastHandshake(time) if time.seconds > 0 => {
                     session.handshake = Some(Timestamp(time.seconds.unsigned_abs() * 1000));
                 }
-                OfPeer::RxBytes(bytes) => session.received = *bytes,
-                OfPeer::TxBytes(bytes) => session.sent = *bytes,
+                PeerAttribute::RxBytes(bytes) => session.received = *bytes,
+                PeerAttribute::TxBytes(bytes) => session.sent = *bytes,
                 _ => {}
             }
         }
     }
 }
 
+/// Converts a subnet into an entry of `allowed-ips`.
+fn allowed_ip(net: &IpNet) -> WireguardAllowedIp {
+    let family = if net.addr().is_ipv4() { WireguardAddressFamily::Ipv4 } else { WireguardAddressFamily::Ipv6 };
+    WireguardAllowedIp(vec![
+        AllowedIpAttribute::Family(family),
+        AllowedIpAttribute::IpAddr(net.addr()),
+        AllowedIpAttribute::Cidr(net.prefix_len()),
+    ])
+}
+
+/// Converts an entry of `allowed-ips` into a subnet.
 fn allowed_net(allowed: &WireguardAllowedIp) -> Option<IpNet> {
-    let address = allowed.0.iter().find_map(|part| if let OfAllowed::IpAddr(ip) = part { Some(*ip) } else { None });
-    let prefix = allowed.0.iter().find_map(|part| if let OfAllowed::Cidr(bits) = part { Some(*bits) } else { None });
+    let address =
+        allowed.0.iter().find_map(|part| if let AllowedIpAttribute::IpAddr(ip) = part { Some(*ip) } else { None });
+    let prefix =
+        allowed.0.iter().find_map(|part| if let AllowedIpAttribute::Cidr(bits) = part { Some(*bits) } else { None });
     IpNet::new(address?, prefix?).ok()
 }

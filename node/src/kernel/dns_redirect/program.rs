@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use sha2::{Digest, Sha256};
 use tracing::warn;
 
 use super::Ports;
-use crate::kernel::bpf;
+use crate::kernel::bpf::{self, BPF_ANY};
 
 /// BPF program, compiled by `make bpf`. Aligned, because the loader reads the bytes as ELF structures.
 static PROGRAM: &[u8] = aya::include_bytes_aligned!("../../../bpf/steer.o");
@@ -38,6 +38,8 @@ const SINK: u32 = 2;
 const FENCED: u32 = 0;
 const ADMITTED: u32 = 1;
 const REFUSED: u32 = 2;
+/// Only key of the map `DEADLINE`.
+const DEADLINE_KEY: u32 = 0;
 
 /// Mount point of the file system with the pins.
 const PINS: &str = "/run/pontoon-bpf";
@@ -77,13 +79,15 @@ impl Program {
         tcp: &TcpListener,
     ) -> Result<Self, EbpfError> {
         let mut loaded = bpf::load(PROGRAM)?;
-        let mut known = Array::try_from(map(&mut loaded, "PORTS"))?;
-        known.set(UDP, u32::from(ports.udp), 0)?;
-        known.set(TCP, u32::from(ports.tcp), 0)?;
+
+        let mut port_map = Array::try_from(map(&mut loaded, "PORTS"))?;
+        port_map.set(UDP, u32::from(ports.udp), BPF_ANY)?;
+        port_map.set(TCP, u32::from(ports.tcp), BPF_ANY)?;
         let mut sockets = SockMap::try_from(map(&mut loaded, "SOCKETS"))?;
-        sockets.set(UDP, udp, 0)?;
-        sockets.set(TCP, tcp, 0)?;
+        sockets.set(UDP, udp, BPF_ANY)?;
+        sockets.set(TCP, tcp, BPF_ANY)?;
         set_deadline(&mut loaded)?;
+
         let lookup: &mut SkLookup = loaded.program_mut("steer").expect("the program has this function").try_into()?;
         lookup.load()?;
         let link = lookup.attach(namespace)?;
@@ -97,8 +101,9 @@ impl Program {
             return Ok(self);
         }
         if let Some((sink, _)) = &*SINK_SOCKET {
-            SockMap::try_from(map(&mut self.loaded, "SOCKETS"))?.set(SINK, sink, 0)?;
+            SockMap::try_from(map(&mut self.loaded, "SOCKETS"))?.set(SINK, sink, BPF_ANY)?;
         }
+
         let pin = pin_of(netns);
         // There is no previous program at the first start of a container.
         let _ = fs::remove_file(&pin);
@@ -116,16 +121,19 @@ impl Program {
         if fence == self.fence {
             return Ok(());
         }
+
+        // The program reads the trie meanwhile. An admitted client must be known before its subnet is refused.
         let mut trie = LpmTrie::try_from(map(&mut self.loaded, "FENCE"))?;
         for address in fence.admitted.difference(&fence.fenced) {
-            trie.insert(&key(*address), ADMITTED, 0)?;
+            trie.insert(&key(*address), ADMITTED, BPF_ANY)?;
         }
         for subnet in &fence.subnets {
-            trie.insert(&key(*subnet), REFUSED, 0)?;
+            trie.insert(&key(*subnet), REFUSED, BPF_ANY)?;
         }
         for address in &fence.fenced {
-            trie.insert(&key(*address), FENCED, 0)?;
+            trie.insert(&key(*address), FENCED, BPF_ANY)?;
         }
+
         let stays = |address: &&IpAddr| fence.fenced.contains(address) || fence.admitted.contains(address);
         for address in self.fence.fenced.union(&self.fence.admitted).filter(|address| !stays(address)) {
             trie.remove(&key(*address))?;
@@ -133,6 +141,7 @@ impl Program {
         for subnet in self.fence.subnets.difference(&fence.subnets) {
             trie.remove(&key(*subnet))?;
         }
+
         self.fence = fence;
         Ok(())
     }
@@ -148,6 +157,7 @@ impl Program {
     /// Detaches the programs of earlier daemons, in all namespaces except those at `kept`.
     pub(crate) fn unpin_others<'a>(kept: impl Iterator<Item = &'a Path>) {
         let kept: BTreeSet<PathBuf> = kept.map(pin_of).collect();
+
         // Without the folder, there is no pin. The kernel's own files in the folder have a dot in their names.
         let pins = fs::read_dir(PINS).into_iter().flatten().flatten().map(|entry| entry.path());
         for pin in pins.filter(|pin| pin.extension().is_none() && !kept.contains(pin)) {
@@ -163,16 +173,19 @@ fn map<'a>(loaded: &'a mut Ebpf, name: &str) -> &'a mut Map {
 fn set_deadline(loaded: &mut Ebpf) -> Result<(), MapError> {
     let now = Duration::from(clock_gettime(ClockId::CLOCK_MONOTONIC).expect("Linux has this clock"));
     let deadline = u64::try_from((now + Program::HOLD).as_nanos()).unwrap_or(u64::MAX);
-    Array::try_from(map(loaded, "DEADLINE"))?.set(0, deadline, 0)
+    Array::try_from(map(loaded, "DEADLINE"))?.set(DEADLINE_KEY, deadline, BPF_ANY)
 }
 
+/// Returns the key of an address or a subnet in the map `FENCE`. The map has IPv4 addresses in their IPv6 form.
 fn key(prefix: impl Into<IpNet>) -> Key<[u8; 16]> {
     let prefix = prefix.into();
     let address = match prefix.addr() {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,
     };
-    Key::new(128 - u32::from(prefix.max_prefix_len() - prefix.prefix_len()), address.octets())
+
+    let host_bits = prefix.max_prefix_len() - prefix.prefix_len();
+    Key::new(Ipv6Addr::BITS - u32::from(host_bits), address.octets())
 }
 
 /// Returns the pin for the namespace at `netns`. The file system allows no dot in a name.
@@ -193,6 +206,7 @@ fn mount_pins() -> io::Result<()> {
 /// [`Program::HOLD`] after the end of this process, also after SIGKILL. The child sees this end at its standard input.
 fn open_sink() -> io::Result<(UdpSocket, Child)> {
     let sink = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+
     let mut keeper = Command::new("/bin/sh");
     keeper.args(["-c", &format!("read -r end; exec sleep {}", Program::HOLD.as_secs())]).process_group(0);
     keeper.current_dir("/").stdin(Stdio::piped()).stdout(OwnedFd::from(sink.try_clone()?)).stderr(Stdio::null());

@@ -10,6 +10,7 @@ use crate::kernel::wireguard::WireGuardSocket;
 use crate::kernel::{Effect, address, sysctl};
 
 impl Run<'_> {
+    /// Returns the WireGuard socket in our namespace, and opens the socket at its first use in the pass.
     fn wireguard(&mut self) -> Result<&WireGuardSocket, KernelError> {
         match &mut self.wireguard {
             Some(socket) => Ok(socket),
@@ -24,14 +25,19 @@ impl Run<'_> {
                 return Err(KernelError::Impossible(format!("{name} has no key")));
             };
             let private = folder.private(key).map_err(|error| KernelError::Impossible(error.to_string()))?;
+
             self.linux.add_wireguard(name)?;
             self.linux.unthreaded.remove(&device.slot);
-            let keyed = self.wireguard()?.set_key(device.slot, &private, device.port);
-            keyed.map_err(KernelError::netlink(format!("set the key of {name}")))?;
+            self.wireguard()?
+                .set_key(device.slot, &private, device.port)
+                .map_err(KernelError::netlink(format!("set the key of {name}")))?;
         }
+
         // During a rotation, packets arrive on the device without the route.
         self.linux.overlay()?.enter(|| sysctl::loosen_reverse_path(name))?;
+
         let settings = Settings { mtu: Some(device.mtu), up: Some(device.up), ..Settings::default() };
+        // The kernel binds the UDP port when the device goes up.
         match KernelError::all(self.set(&Place::Overlay, name, settings)) {
             Err(KernelError::Netlink { source: Refusal { errno: libc::EADDRINUSE, .. }, .. }) => {
                 Err(KernelError::TunnelPortTaken(device.port))

@@ -32,9 +32,11 @@ fn message(hook: Hook) -> TcMessage {
         Hook::Ingress(port) => (port, TcHandle::MIN_INGRESS),
         Hook::Egress(port) => (port, TcHandle::MIN_EGRESS),
     };
+
     let mut message = TcMessage::with_index(port.cast_signed());
     message.header.parent = TcHandle { minor, ..QDISC };
     message.header.handle = TcHandle { major: 0, minor: 1 };
+    // `tcm_info` has the priority in its upper half, and the protocol in network byte order in its lower half.
     message.header.info = PRIORITY << 16 | u32::from((libc::ETH_P_ALL as u16).to_be());
     message.attributes.push(TcAttribute::Kind(TcFilterBpf::KIND.to_owned()));
     message
@@ -44,13 +46,16 @@ fn message(hook: Hook) -> TcMessage {
 /// existing qdisc, and replaces the filter of an earlier daemon.
 pub(super) fn set(netlink: &mut Netlink, hook: Hook, program: impl AsFd) -> Result<(), Refusal> {
     let mut filter = message(hook);
+
     let mut qdisc = TcMessage::with_index(filter.header.index);
-    (qdisc.header.parent, qdisc.header.handle) = (TcHandle::CLSACT, QDISC);
+    qdisc.header.parent = TcHandle::CLSACT;
+    qdisc.header.handle = QDISC;
     qdisc.attributes.push(TcAttribute::Kind("clsact".to_owned()));
     match netlink.request(NewQueueDiscipline(qdisc), NLM_F_CREATE | NLM_F_EXCL) {
         Ok(()) | Err(Refusal { errno: libc::EEXIST, .. }) => {}
         Err(refusal) => return Err(refusal),
     }
+
     let options = [
         TcFilterBpfOption::ProgFd(program.as_fd().as_raw_fd().cast_unsigned()),
         TcFilterBpfOption::ProgName("pontoon".to_owned()),
@@ -64,6 +69,7 @@ pub(super) fn set(netlink: &mut Netlink, hook: Hook, program: impl AsFd) -> Resu
 pub(super) fn runs(netlink: &mut Netlink, hook: Hook, program: u32) -> Result<bool, Refusal> {
     let wanted = TcOption::Bpf(TcFilterBpfOption::ProgId(program));
     let has_program = |attribute: &TcAttribute| matches!(attribute, TcAttribute::Options(all) if all.contains(&wanted));
+
     let answers = netlink.dump(&GetTrafficFilter(message(hook)))?;
     Ok(answers
         .iter()

@@ -2,9 +2,8 @@
 
 use std::net::IpAddr;
 
-use pontoon_store::model::id::{Mac, Vni};
-
 use pontoon_rules::fast_path::Accelerator;
+use pontoon_store::model::id::{Mac, Vni};
 
 /// `struct station`: VNI, and MAC with two zeros.
 pub(super) type StationKey = [[u8; 4]; 3];
@@ -29,13 +28,15 @@ pub(super) fn decode_station([vni, [a, b, c, d], [e, f, ..]]: StationKey) -> Opt
 
 pub(super) fn encode_port(accelerator: &Accelerator) -> PortValue {
     let mut value = PortValue::default();
-    value[..3].copy_from_slice(&encode_station(accelerator.vni, accelerator.mac));
-    value[8] = u32::from(accelerator.policed).to_ne_bytes();
-    value[9] = accelerator.link_mask.map_or([0; 4], |mask| mask.octets());
+    let [vni, mac_high, mac_low, ipv4, ipv6 @ .., policed, mask] = &mut value;
+
+    [*vni, *mac_high, *mac_low] = encode_station(accelerator.vni, accelerator.mac);
+    *policed = u32::from(accelerator.policed).to_ne_bytes();
+    *mask = accelerator.link_mask.map_or([0; 4], |mask| mask.octets());
     for address in &accelerator.addresses {
         match address {
-            IpAddr::V4(address) => value[3] = address.octets(),
-            IpAddr::V6(address) => value[4..8].as_flattened_mut().copy_from_slice(&address.octets()),
+            IpAddr::V4(address) => *ipv4 = address.octets(),
+            IpAddr::V6(address) => ipv6.as_flattened_mut().copy_from_slice(&address.octets()),
         }
     }
     value
@@ -43,11 +44,14 @@ pub(super) fn encode_port(accelerator: &Accelerator) -> PortValue {
 
 /// Returns the accelerator of an entry, as if the port had no filter.
 pub(super) fn decode_port(port: &str, value: PortValue) -> Option<Accelerator> {
-    let [vni, high, low, ipv4, ipv6 @ .., policed, mask] = value;
+    let [vni, mac_high, mac_low, ipv4, ipv6 @ .., policed, mask] = value;
+    let (vni, mac) = decode_station([vni, mac_high, mac_low])?;
+
+    // Zeros stand for a missing mask or address.
     let link_mask = (mask != [0; 4]).then(|| mask.into());
-    let (vni, mac) = decode_station([vni, high, low])?;
     let addresses = [IpAddr::from(ipv4), IpAddr::from(<[u8; 16]>::try_from(ipv6.as_flattened()).ok()?)];
     let addresses = addresses.into_iter().filter(|address| !address.is_unspecified()).collect();
+
     Some(Accelerator {
         vni,
         port: port.to_owned(),

@@ -10,6 +10,7 @@ use pontoon_rules::nft::{Family, Table};
 use pontoon_rules::object::{DockerUser, Firewall, Key, Object, Place};
 use pontoon_rules::observed::{Observed, SandboxState};
 use pontoon_rules::services::has_zones;
+use pontoon_store::model::object::Sandbox;
 
 use super::Linux;
 use crate::kernel::error::KernelError;
@@ -28,8 +29,10 @@ impl Linux {
         match place {
             Place::Host => work(&mut self.host_tables, &mut self.shapes),
             Place::Overlay => {
-                let tables =
-                    self.overlay_tables.take().map_or_else(|| Tables::open(&self.overlay()?.file, name), Ok)?;
+                let tables = match self.overlay_tables.take() {
+                    Some(tables) => tables,
+                    None => Tables::open(&self.overlay()?.file, name)?,
+                };
                 work(self.overlay_tables.insert(tables), &mut self.shapes)
             }
             Place::Sandbox(sandbox) => {
@@ -38,25 +41,37 @@ impl Linux {
         }
     }
 
-    /// Returns the tables and the rules in Docker's chain, and whether another program has changed rules in our namespace.
-    pub(super) fn observe_tables(&mut self, desired: &Desired) -> Result<(Vec<Object>, bool), KernelError> {
+    /// Returns the tables of the host and of our namespace, and our rules in the host's chain `FORWARD`.
+    pub(super) fn observe_tables(&mut self, desired: &Desired) -> Result<Vec<Object>, KernelError> {
         if let Some(Object::Table(table)) = desired.objects.get(&Key::Guard) {
             self.guard_rules = Some(table.without_elements());
         }
-        let rules = self.host_tables.observe_passage(Passage::Gateway, &self.names, &mut self.shapes)?;
-        let firewall = self.host_tables.observe_firewall(desired.firewall(), &mut self.shapes)?;
+
+        let mut found = Vec::new();
+        if let Some(rules) = self.host_tables.observe_passage(Passage::Gateway, &self.names, &mut self.shapes)? {
+            found.push(Object::DockerUser(rules));
+        }
+        if let Some(firewall) = self.host_tables.observe_firewall(desired.firewall(), &mut self.shapes)? {
+            found.push(Object::Firewall(Box::new(firewall)));
+        }
         self.opened.extend(self.host_tables.opened()?);
-        let mut found = Vec::from_iter(rules.map(Object::DockerUser));
-        found.extend(firewall.map(Box::new).map(Object::Firewall));
-        let rules = self.host_tables.observe_passage(Passage::Links, &self.names, &mut self.shapes)?;
-        found.extend(rules.map(Object::DockerForward));
+        if let Some(rules) = self.host_tables.observe_passage(Passage::Links, &self.names, &mut self.shapes)? {
+            found.push(Object::DockerForward(rules));
+        }
+
         found.extend(self.observe_in(&Place::Host, [Family::Ip, Family::Ip6], desired)?);
         if self.overlay.is_some() {
             found.extend(self.observe_in(&Place::Overlay, [Family::Inet, Family::Bridge], desired)?);
         }
-        Ok((found, self.overlay_tables.as_mut().is_some_and(|tables| mem::take(&mut tables.disturbed))))
+        Ok(found)
     }
 
+    /// Returns whether another program has changed rules in our namespace since the previous call.
+    pub(super) fn take_disturbed(&mut self) -> bool {
+        self.overlay_tables.as_mut().is_some_and(|tables| mem::take(&mut tables.disturbed))
+    }
+
+    /// Returns our tables of these families in a namespace, also the tables that are no longer desired.
     fn observe_in(
         &mut self,
         place: &Place,
@@ -65,13 +80,16 @@ impl Linux {
     ) -> Result<Vec<Object>, KernelError> {
         self.with_tables(place, |tables, shapes| {
             let mut found = Vec::new();
-            for unwanted in families.map(|family| Table::without_rules(place.clone(), family, "former")) {
-                let wanted = if let Some(Object::Table(table)) = desired.objects.get(&unwanted.key()) {
-                    table
-                } else {
-                    &unwanted
+            for family in families {
+                let unwanted = Table::without_rules(place.clone(), family, "former");
+                let wanted = match desired.objects.get(&unwanted.key()) {
+                    Some(Object::Table(table)) => table,
+                    _ => &unwanted,
                 };
-                found.extend(tables.observe(wanted, &desired.extent, shapes)?.map(Box::new).map(Object::Table));
+
+                if let Some(table) = tables.observe(wanted, &desired.extent, shapes)? {
+                    found.push(Object::Table(Box::new(table)));
+                }
             }
             Ok(found)
         })
@@ -79,31 +97,32 @@ impl Linux {
 
     /// Adds the service tables and the return paths in containers. An error becomes the state of its container.
     pub(super) fn observe_clients(&mut self, desired: &Desired, observed: &mut Observed) {
-        for (sandbox, whole) in &desired.extent.clients {
-            let mut observe = || -> Result<_, KernelError> {
-                let mut found =
-                    self.observe_in(&Place::Sandbox(sandbox.clone()), [Family::Ip, Family::Ip6], desired)?;
-                if *whole {
-                    let paths = return_path::list(&mut netns::open_sandbox(sandbox)?.netlink, sandbox);
-                    found.extend(
-                        paths
-                            .map_err(KernelError::netlink("list the routing rules"))?
-                            .into_iter()
-                            .map(Object::ReturnPath),
-                    );
-                }
-                Ok(found)
-            };
-            match observe() {
+        for (sandbox, &with_paths) in &desired.extent.clients {
+            match self.observe_client(sandbox, with_paths, desired) {
                 Ok(found) => found.into_iter().for_each(|object| observed.insert(object)),
                 Err(error) => {
-                    _ = observed
-                        .sandboxes
-                        .entry(sandbox.clone())
-                        .or_insert(SandboxState::Unreachable(error.to_string()))
+                    observed.sandboxes.entry(sandbox.clone()).or_insert(SandboxState::Unreachable(error.to_string()));
                 }
             }
         }
+    }
+
+    /// Returns the service tables of a container, and with `with_paths` also its return paths.
+    fn observe_client(
+        &mut self,
+        sandbox: &Sandbox,
+        with_paths: bool,
+        desired: &Desired,
+    ) -> Result<Vec<Object>, KernelError> {
+        let mut found = self.observe_in(&Place::Sandbox(sandbox.clone()), [Family::Ip, Family::Ip6], desired)?;
+
+        if with_paths {
+            let mut namespace = netns::open_sandbox(sandbox)?;
+            let paths = return_path::list(&mut namespace.netlink, sandbox)
+                .map_err(KernelError::netlink("list the routing rules"))?;
+            found.extend(paths.into_iter().map(Object::ReturnPath));
+        }
+        Ok(found)
     }
 
     /// Returns an error unless the host has the tables that keep a host link from opening its network.
@@ -136,16 +155,23 @@ impl Linux {
 
     /// Returns the netlink socket of our namespace, if the guard keeps the containers from the namespace's sockets.
     pub(super) fn guarded_overlay(&mut self) -> Result<&mut Netlink, KernelError> {
-        let GuardSupport { unguarded: refusal, gap, .. } = self.guard_support().clone();
-        let rules_only = Extent { only: true, ..Extent::default() };
-        for wanted in [self.guard_rules.clone().unwrap_or_else(|| guard::table(gap.is_none())), guard::socket_table()] {
-            let observe = |tables: &mut Tables, shapes: &mut Shapes| tables.observe(&wanted, &rules_only, shapes);
-            if refusal.is_some() || self.with_tables(&Place::Overlay, observe)?.as_ref() != Some(&wanted) {
+        let GuardSupport { unguarded, gap, .. } = self.guard_support().clone();
+        let guard_rules = self.guard_rules.clone().unwrap_or_else(|| guard::table(gap.is_none()));
+
+        for wanted in [guard_rules, guard::socket_table()] {
+            if unguarded.is_some() || !self.overlay_has_rules(&wanted)? {
                 let missing = "an encrypted network needs the guard table, which is missing";
                 return Err(KernelError::Impossible(missing.to_owned()));
             }
         }
         Ok(&mut self.overlay()?.netlink)
+    }
+
+    /// Returns whether our namespace has a table with the rules of `wanted`.
+    fn overlay_has_rules(&mut self, wanted: &Table) -> Result<bool, KernelError> {
+        let rules_only = Extent { only: true, ..Extent::default() };
+        let found = self.with_tables(&Place::Overlay, |tables, shapes| tables.observe(wanted, &rules_only, shapes))?;
+        Ok(found.as_ref() == Some(wanted))
     }
 
     pub(in crate::kernel) fn write_firewall(&mut self, firewall: &Firewall) -> Result<(), KernelError> {
@@ -160,6 +186,7 @@ impl Linux {
         self.host_tables.remove(Family::Inet)
     }
 
+    /// Writes a table. New rules in a container also get the sysctls that the rules need.
     pub(in crate::kernel) fn write_table(&mut self, from: Option<&Object>, to: &Table) -> Result<(), KernelError> {
         let from = if let Some(Object::Table(from)) = from { Some(from.as_ref()) } else { None };
         self.with_tables(&to.place, |tables, shapes| tables.write(from, to, shapes))?;
@@ -187,6 +214,8 @@ impl Linux {
     pub(in crate::kernel) fn write_guard(&mut self, guard: &Guard) -> Result<(), KernelError> {
         let table = guard.table(self.guard_support().gap.is_none());
         let table = table.ok_or_else(|| KernelError::Impossible("the guard has a malformed element".to_owned()))?;
-        [table, guard::socket_table()].iter().try_for_each(|table| self.write_table(None, table))
+
+        self.write_table(None, &table)?;
+        self.write_table(None, &guard::socket_table())
     }
 }

@@ -11,26 +11,23 @@ use super::socket::{Answer, Get, text};
 use super::{Shapes, Tables, failed};
 use crate::kernel::error::KernelError;
 use crate::kernel::socket::attributes;
+use crate::kernel::uapi::{
+    NFTA_CHAIN_NAME, NFTA_CHAIN_POLICY, NFTA_DATA_VERDICT, NFTA_EXPR_DATA, NFTA_EXPR_NAME, NFTA_IMMEDIATE_DATA,
+    NFTA_MATCH_NAME, NFTA_RULE_CHAIN, NFTA_RULE_EXPRESSIONS, NFTA_RULE_HANDLE, NFTA_RULE_USERDATA, NFTA_VERDICT_CHAIN,
+    NFTA_VERDICT_CODE,
+};
 
 const FORWARD: &str = "FORWARD";
 /// First chain of ufw after the user's rules. From here on, ufw logs each packet as blocked, and applies its default.
 const UFW_DEFAULTS: &str = "ufw-after-logging-forward";
 const FAMILIES: [Family; 2] = [Family::Ip, Family::Ip6];
 
-// Attributes in linux/netfilter/nf_tables.h.
-const CHAIN_NAME: u16 = 3;
-const CHAIN_POLICY: u16 = 5;
-const RULE_CHAIN: u16 = 2;
-const RULE_HANDLE: u16 = 3;
-const RULE_EXPRESSIONS: u16 = 4;
-const RULE_USERDATA: u16 = 7;
-const EXPRESSION_NAME: u16 = 1;
 /// Path from an expression to the chain of its verdict.
-const JUMP_TARGET: [u16; 4] = [2, 2, 2, 2];
+const JUMP_TARGET: [u16; 4] = [NFTA_EXPR_DATA, NFTA_IMMEDIATE_DATA, NFTA_DATA_VERDICT, NFTA_VERDICT_CHAIN];
 /// Path from an expression to the code of its verdict.
-const VERDICT_CODE: [u16; 4] = [2, 2, 2, 1];
+const VERDICT_CODE: [u16; 4] = [NFTA_EXPR_DATA, NFTA_IMMEDIATE_DATA, NFTA_DATA_VERDICT, NFTA_VERDICT_CODE];
 /// Path from an expression to the name of its match or target of iptables.
-const EXTENSION_NAME: [u16; 2] = [2, 1];
+const EXTENSION_NAME: [u16; 2] = [NFTA_EXPR_DATA, NFTA_MATCH_NAME];
 
 /// The table `filter` of one family, as far as it concerns one passage.
 struct FilterListing {
@@ -42,6 +39,7 @@ struct FilterListing {
     last_refusal: Option<u64>,
     /// True if a rule of ours stands behind that rule.
     is_shadowed: bool,
+    /// The daemon's rules for the passage.
     ours: Vec<Answer>,
 }
 
@@ -49,7 +47,7 @@ impl Tables {
     /// Returns whether a family has the chain `DOCKER-USER`.
     pub(in crate::kernel) fn has_docker_user(&mut self) -> Result<bool, KernelError> {
         for family in FAMILIES {
-            if self.filter_chains(family)?.iter().any(|chain| chain.text(CHAIN_NAME) == DOCKER_USER) {
+            if self.filter_chains(family)?.iter().any(|chain| chain.text(NFTA_CHAIN_NAME) == DOCKER_USER) {
                 return Ok(true);
             }
         }
@@ -63,10 +61,10 @@ impl Tables {
     fn filter_rules(&mut self, family: Family, chain: &str) -> Result<Vec<Answer>, KernelError> {
         let rules =
             self.socket.list(Get::Rule, family, "filter", Some(chain)).map_err(failed("list Docker's rules"))?;
-        Ok(rules.into_iter().filter(|rule| rule.text(RULE_CHAIN) == chain).collect())
+        Ok(rules.into_iter().filter(|rule| rule.text(NFTA_RULE_CHAIN) == chain).collect())
     }
 
-    /// Returns the position of the first rule for IPv4 that refuses all packets, or that leads to a chain with such an end.
+    /// Returns the position of the first rule for IPv4 that refuses all packets, or leads to a chain with such an end.
     fn first_refusal(&mut self, rules: &[Answer]) -> Result<Option<usize>, KernelError> {
         let last_of_docker = rules.iter().rposition(opens_ports).unwrap_or(rules.len());
 
@@ -95,13 +93,16 @@ impl Tables {
         names: &KernelNames,
     ) -> Result<FilterListing, KernelError> {
         let mut rules = self.filter_rules(family, FORWARD)?;
-        let docker_jump = rules.iter().find(|rule| is_docker_jump(rule)).map(|rule| rule.number(RULE_HANDLE));
+        let docker_jump = rules.iter().find(|rule| is_docker_jump(rule)).map(|rule| rule.number(NFTA_RULE_HANDLE));
 
         // Over IPv6, `-p` goes through a proxy, which such a host usually closes in `INPUT`.
         let refusal =
             if family == Family::Ip && passage == Passage::Links { self.first_refusal(&rules)? } else { None };
-        let unreached = refusal.map_or(&[][..], |position| from_last_refusal(&rules, position));
-        let last_refusal = unreached.first().map(|rule| rule.number(RULE_HANDLE));
+        let unreached = match refusal {
+            Some(position) => from_last_refusal(&rules, position),
+            None => &[],
+        };
+        let last_refusal = unreached.first().map(|rule| rule.number(NFTA_RULE_HANDLE));
         let is_shadowed = unreached.iter().any(|rule| passage_of(rule, names) == Some(passage));
 
         // Earlier releases have left the accepts of the gateway bridge in `DOCKER-USER`.
@@ -111,13 +112,14 @@ impl Tables {
         rules.retain(|rule| passage_of(rule, names) == Some(passage));
 
         let chains = self.filter_chains(family)?;
-        let chain = |name: &str| chains.iter().find(|chain| chain.text(CHAIN_NAME) == name);
+        let chain = |name: &str| chains.iter().find(|chain| chain.text(NFTA_CHAIN_NAME) == name);
         let filter = HostFilter {
             family,
             has_user_chain: chain(DOCKER_USER).is_some(),
             has_docker_jump: docker_jump.is_some(),
             has_accepts: rules.iter().any(is_forward_accept),
-            drops_input: chain("INPUT").is_some_and(|input| input.bytes(CHAIN_POLICY) == libc::NF_DROP.to_be_bytes()),
+            drops_input: chain("INPUT")
+                .is_some_and(|input| input.bytes(NFTA_CHAIN_POLICY) == libc::NF_DROP.to_be_bytes()),
         };
         Ok(FilterListing {
             filter,
@@ -147,16 +149,9 @@ impl Tables {
         };
         let mut found = DockerUser { gateway, complete: true };
 
-        // The shape of the sample ends with the digests of its rules.
         let shape = shapes.of(&sample(&found, &names.mark()))?;
-        let identify = |rule: &Answer| {
-            let seen = digest([rule.bytes(RULE_CHAIN), rule.bytes(RULE_EXPRESSIONS)]);
-            let mut known = shape.iter().rev().zip(ForwardRule::ALL.into_iter().rev());
-            known.find_map(|(digest, rule)| (*digest == seen).then_some(rule))
-        };
-
         for listing in listings {
-            let rules: Option<Vec<ForwardRule>> = listing.ours.iter().map(identify).collect();
+            let rules: Option<Vec<ForwardRule>> = listing.ours.iter().map(|rule| identify(rule, shape)).collect();
             found.complete &= rules == Some(listing.filter.rules(passage)) && !listing.is_shadowed;
         }
         Ok(Some(found))
@@ -173,8 +168,9 @@ impl Tables {
         for family in FAMILIES {
             let listing = self.list_filter(family, passage, names)?;
             for rule in &listing.ours {
-                let chain = rule.text(RULE_CHAIN);
-                script += &format!("delete rule {family} filter {chain} handle {}\n", rule.number(RULE_HANDLE));
+                let chain = rule.text(NFTA_RULE_CHAIN);
+                let handle = rule.number(NFTA_RULE_HANDLE);
+                script += &format!("delete rule {family} filter {chain} handle {handle}\n");
             }
             if let Some(interfaces) = wanted {
                 script += &listing.additions(passage, interfaces, &names.mark());
@@ -184,7 +180,8 @@ impl Tables {
         if script.is_empty() {
             return Ok(());
         }
-        self.run("write our rules in FORWARD", &script).map(drop)
+        self.run("write our rules in FORWARD", &script)?;
+        Ok(())
     }
 }
 
@@ -227,6 +224,33 @@ fn sample(interfaces: &DockerUser, mark: &str) -> Table {
     Table::new(Place::Host, Family::Ip, FORWARD, Vec::new(), chains)
 }
 
+/// Returns the rule of the [`sample`] that equals a rule in the kernel.
+fn identify(rule: &Answer, sample_shape: &[u64]) -> Option<ForwardRule> {
+    let seen = digest([rule.bytes(NFTA_RULE_CHAIN), rule.bytes(NFTA_RULE_EXPRESSIONS)]);
+
+    // The shape of the sample ends with the digests of its rules.
+    let mut known = sample_shape.iter().rev().zip(ForwardRule::ALL.into_iter().rev());
+    known.find(|(digest, _)| **digest == seen).map(|(_, rule)| rule)
+}
+
+/// Returns the attributes of each expression in a rule.
+fn expressions(rule: &Answer) -> impl Iterator<Item = &[u8]> {
+    attributes(rule.bytes(NFTA_RULE_EXPRESSIONS)).map(|(_, expression)| expression)
+}
+
+/// Returns whether an expression has this text at a path.
+fn has_text(expression: &[u8], path: &[u16], wanted: &str) -> bool {
+    nested(expression, path).is_some_and(|found| text(found) == wanted)
+}
+
+fn is_kind(expression: &[u8], kind: &str) -> bool {
+    has_text(expression, &[NFTA_EXPR_NAME], kind)
+}
+
+fn has_verdict(expression: &[u8], code: libc::c_int) -> bool {
+    nested(expression, &VERDICT_CODE) == Some(&code.to_be_bytes())
+}
+
 /// Returns whether a rule jumps to `DOCKER-USER` without a condition.
 fn is_docker_jump(rule: &Answer) -> bool {
     plain_jump(rule).is_some_and(|chain| chain == DOCKER_USER)
@@ -234,10 +258,8 @@ fn is_docker_jump(rule: &Answer) -> bool {
 
 /// Returns the chain to which a rule jumps without a condition.
 fn plain_jump(rule: &Answer) -> Option<String> {
-    let mut expressions = attributes(rule.bytes(RULE_EXPRESSIONS)).map(|(_, expression)| expression);
-    let first = expressions
-        .find(|expression| nested(expression, &[EXPRESSION_NAME]).is_none_or(|name| text(name) != "counter"));
-    first.and_then(|expression| nested(expression, &JUMP_TARGET)).map(text)
+    let first = expressions(rule).find(|expression| !is_kind(expression, "counter"))?;
+    nested(first, &JUMP_TARGET).map(text)
 }
 
 /// Returns the rules from the refusal at a position on. Returns none if that refusal also closes Docker's ports.
@@ -250,37 +272,36 @@ fn from_last_refusal(rules: &[Answer], position: usize) -> &[Answer] {
 
 /// Docker's jumps to `DOCKER` and to `DOCKER-FORWARD` accept the connections to its ports.
 fn opens_ports(rule: &Answer) -> bool {
-    let expressions = attributes(rule.bytes(RULE_EXPRESSIONS));
-    let mut chains = expressions.filter_map(|(_, expression)| nested(expression, &JUMP_TARGET));
-    chains.any(|chain| text(chain) == "DOCKER" || text(chain) == "DOCKER-FORWARD")
+    let mut chains = expressions(rule).filter_map(|expression| nested(expression, &JUMP_TARGET)).map(text);
+    chains.any(|chain| chain == "DOCKER" || chain == "DOCKER-FORWARD")
 }
 
+/// Returns whether a rule has the verdict `return`.
 fn returns(rule: &Answer) -> bool {
-    let mut expressions = attributes(rule.bytes(RULE_EXPRESSIONS));
-    expressions.any(|(_, expression)| nested(expression, &VERDICT_CODE) == Some(&libc::NFT_RETURN.to_be_bytes()))
+    expressions(rule).any(|expression| has_verdict(expression, libc::NFT_RETURN))
 }
 
 /// Returns whether a rule rejects or drops without a condition.
 fn refuses_all(rule: &Answer) -> bool {
-    for (_, expression) in attributes(rule.bytes(RULE_EXPRESSIONS)) {
-        let has = |path: &[u16], name: &str| nested(expression, path).is_some_and(|found| text(found) == name);
-        let is_kind = |name: &str| has(&[EXPRESSION_NAME], name);
-
-        if is_kind("counter") || is_kind("match") && has(&EXTENSION_NAME, "comment") {
+    for expression in expressions(rule) {
+        let is_comment = is_kind(expression, "match") && has_text(expression, &EXTENSION_NAME, "comment");
+        if is_comment || is_kind(expression, "counter") {
             continue;
         }
-        return is_kind("reject")
-            || is_kind("target") && has(&EXTENSION_NAME, "REJECT")
-            || is_kind("immediate") && nested(expression, &VERDICT_CODE) == Some(&libc::NF_DROP.to_be_bytes());
+
+        return is_kind(expression, "reject")
+            || (is_kind(expression, "target") && has_text(expression, &EXTENSION_NAME, "REJECT"))
+            || (is_kind(expression, "immediate") && has_verdict(expression, libc::NF_DROP));
     }
     false
 }
 
 /// Returns whether one of the daemon's rules is an accept in `FORWARD`. Its other rules there are jumps.
 fn is_forward_accept(rule: &Answer) -> bool {
-    rule.text(RULE_CHAIN) == FORWARD && !mentions(rule, RULE_EXPRESSIONS, DOCKER_USER)
+    rule.text(NFTA_RULE_CHAIN) == FORWARD && !mentions(rule, NFTA_RULE_EXPRESSIONS, DOCKER_USER)
 }
 
+/// Returns whether the raw bytes of an attribute contain a word.
 fn mentions(rule: &Answer, attribute: u16, word: &str) -> bool {
     rule.bytes(attribute).windows(word.len()).any(|part| part == word.as_bytes())
 }
@@ -289,10 +310,10 @@ fn mentions(rule: &Answer, attribute: u16, word: &str) -> bool {
 fn passage_of(rule: &Answer, names: &KernelNames) -> Option<Passage> {
     // nft keeps a comment beside the expressions. `iptables-restore` turns the comment into an expression.
     let comment = format!("{}\0", names.mark());
-    if !mentions(rule, RULE_USERDATA, &comment) && !mentions(rule, RULE_EXPRESSIONS, &comment) {
+    if !mentions(rule, NFTA_RULE_USERDATA, &comment) && !mentions(rule, NFTA_RULE_EXPRESSIONS, &comment) {
         return None;
     }
 
-    let is_of_links = mentions(rule, RULE_EXPRESSIONS, names.host_links().trim_end_matches('*'));
+    let is_of_links = mentions(rule, NFTA_RULE_EXPRESSIONS, names.host_links().trim_end_matches('*'));
     Some(if is_of_links { Passage::Links } else { Passage::Gateway })
 }

@@ -8,61 +8,136 @@ use netlink_packet_netfilter::nftables::{
 };
 use pontoon_rules::nft::{Element, Elements, Value};
 
+use crate::kernel::uapi::NFT_REG32_SIZE;
+
 /// Maximum number of keys in a transaction. A removal or an addition has up to 100 bytes, and a datagram up to 200 kB.
 const MAX_ELEMENTS: usize = 500;
 
-/// Addition of an element with its value, or removal (`None`).
-pub(super) type Edit<'a> = (&'a Element, Option<&'a Option<Value>>);
+/// Change of an element in a set or a map.
+#[derive(Clone, Copy)]
+pub(super) enum Edit<'a> {
+    /// Addition. Only the element of a map has a value.
+    Add { element: &'a Element, value: Option<&'a Value> },
+    /// Removal.
+    Remove { element: &'a Element },
+}
+
+impl<'a> Edit<'a> {
+    pub(super) fn element(self) -> &'a Element {
+        match self {
+            Self::Add { element, .. } | Self::Remove { element } => element,
+        }
+    }
+
+    fn is_addition(self) -> bool {
+        matches!(self, Self::Add { .. })
+    }
+}
+
+/// Order of the edits, for a change that needs several transactions.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    /// First, because foreign keys can fill a set with a maximum size.
+    RemoveForeignKey,
+    AddKey,
+    WriteValue,
+    /// After the elements that the verdict's chain looks up.
+    WriteVerdict,
+    /// Before the elements that the verdict's chain looks up.
+    RemoveVerdict,
+    RemoveOther,
+}
+
+/// Returns the phase for an element that differs between `from` and `to`.
+fn phase(element: &Element, from: &Elements, to: &Elements) -> Phase {
+    match to.get(element) {
+        Some(None) => Phase::AddKey,
+        Some(Some(Value::Goto(_))) => Phase::WriteVerdict,
+        Some(Some(_)) => Phase::WriteValue,
+        None => match from[element] {
+            None if matches!(element.key.first(), Some(Value::Foreign(_))) => Phase::RemoveForeignKey,
+            Some(Value::Goto(_)) => Phase::RemoveVerdict,
+            _ => Phase::RemoveOther,
+        },
+    }
+}
 
 /// Returns the edits that turn `from` into `to`, in transactions. Between two transactions, a value never leads to a
 /// missing element. Within a transaction, removals come first, because the kernel does not replace the value of a key.
 pub(super) fn edits<'a>(from: &'a Elements, to: &'a Elements) -> Vec<Vec<Edit<'a>>> {
-    let written = to.iter().filter(|(key, value)| from.get(key) != Some(value)).map(|(key, _)| key);
-    let mut keys: Vec<&Element> = written.chain(from.keys().filter(|key| !to.contains_key(key))).collect();
-    keys.sort_by_cached_key(|key| match (to.get(key), key.key.first()) {
-        // Strays can fill a set with a size.
-        (None, Some(Value::Foreign(_))) if from[*key].is_none() => 0,
-        (Some(Some(Value::Goto(_))), _) => 3,
-        (Some(Some(_)), _) => 2,
-        (Some(None), _) => 1,
-        (None, _) if matches!(from[*key], Some(Value::Goto(_))) => 4,
-        (None, _) => 5,
-    });
-    let transaction = |keys: &[&'a Element]| {
-        let removals = keys.iter().filter(|key| from.contains_key(key)).map(|key| (*key, None));
-        removals.chain(keys.iter().filter_map(|key| Some((*key, Some(to.get(key)?))))).collect()
-    };
-    keys.chunks(MAX_ELEMENTS).map(transaction).collect()
+    let written = to.iter().filter(|(element, value)| from.get(element) != Some(value)).map(|(element, _)| element);
+    let removed = from.keys().filter(|element| !to.contains_key(element));
+
+    let mut changed: Vec<&Element> = written.chain(removed).collect();
+    changed.sort_by_cached_key(|element| phase(element, from, to));
+    changed.chunks(MAX_ELEMENTS).map(|chunk| transaction(chunk, from, to)).collect()
+}
+
+/// Returns the removals of the changed elements in `from`, and then the additions of the changed elements in `to`.
+fn transaction<'a>(changed: &[&'a Element], from: &Elements, to: &'a Elements) -> Vec<Edit<'a>> {
+    let mut edits = Vec::new();
+    for &element in changed {
+        if from.contains_key(element) {
+            edits.push(Edit::Remove { element });
+        }
+    }
+
+    for &element in changed {
+        if let Some(value) = to.get(element) {
+            edits.push(Edit::Add { element, value: value.as_ref() });
+        }
+    }
+    edits
 }
 
 /// Returns the messages of a transaction.
 pub(super) fn messages(table: &str, edits: &[Edit<'_>]) -> Vec<NfTablesMessage> {
-    let message = |edits: &[Edit<'_>]| {
-        let (set, adds) = (SetElementList::Set(edits[0].0.set.to_owned()), edits[0].1.is_some());
-        let elements = SetElementList::Elements(edits.iter().map(element).collect());
-        let kind = if adds { NfTablesMessage::NewSetElement } else { NfTablesMessage::DeleteSetElement };
-        kind(SetElementMessage { attributes: vec![SetElementList::Table(table.to_owned()), set, elements] })
-    };
-    edits.chunk_by(|a, b| (a.0.set, a.1.is_some()) == (b.0.set, b.1.is_some())).map(message).collect()
+    let runs = edits.chunk_by(|a, b| a.element().set == b.element().set && a.is_addition() == b.is_addition());
+    runs.map(|run| message(table, run)).collect()
 }
 
-fn element((element, value): &Edit<'_>) -> ListAttribute<SetElementAttribute> {
-    let data = value.and_then(Option::as_ref).map(|value| match value {
+/// Returns the message for one or more additions to the same set, or removals from the same set.
+fn message(table: &str, edits: &[Edit<'_>]) -> NfTablesMessage {
+    let first = edits[0];
+    let attributes = vec![
+        SetElementList::Table(table.to_owned()),
+        SetElementList::Set(first.element().set.to_owned()),
+        SetElementList::Elements(edits.iter().map(element_attributes).collect()),
+    ];
+
+    let message = SetElementMessage { attributes };
+    if first.is_addition() {
+        NfTablesMessage::NewSetElement(message)
+    } else {
+        NfTablesMessage::DeleteSetElement(message)
+    }
+}
+
+fn element_attributes(edit: &Edit<'_>) -> ListAttribute<SetElementAttribute> {
+    let mut attributes = vec![SetElementAttribute::Key(DataAttribute::Value(key(&edit.element().key)))];
+    if let Edit::Add { value: Some(value), .. } = edit {
+        attributes.push(SetElementAttribute::Data(data(value)));
+    }
+    ListAttribute::Element(attributes)
+}
+
+fn data(value: &Value) -> DataAttribute {
+    match value {
         Value::Goto(chain) => {
             DataAttribute::Verdict(vec![VerdictAttribute::Code(Verdict::Goto), VerdictAttribute::Chain(chain.clone())])
         }
         other => DataAttribute::Value(bytes(other)),
-    });
-    let key = SetElementAttribute::Key(DataAttribute::Value(key(&element.key)));
-    ListAttribute::Element([key].into_iter().chain(data.map(SetElementAttribute::Data)).collect())
+    }
 }
 
-/// Returns a key. Each part of a joined key fills registers of four bytes.
+/// Returns a key. Each part of a concatenated key fills whole registers.
 pub(super) fn key(parts: &[Value]) -> Vec<u8> {
     let mut key = Vec::new();
     for part in parts {
         key.extend(bytes(part));
-        key.resize(key.len().next_multiple_of(if parts.len() > 1 { 4 } else { 1 }), 0);
+        if parts.len() > 1 {
+            key.resize(key.len().next_multiple_of(NFT_REG32_SIZE), 0);
+        }
     }
     key
 }

@@ -13,7 +13,9 @@ use pontoon_store::model::object::Family as AddressFamily;
 use super::listing::{counters, elements, key_of, packets_of};
 use super::socket::{Get, Netfilter, text};
 use super::{Shapes, Tables, failed};
+use crate::kernel::address::ip_from_bytes;
 use crate::kernel::error::KernelError;
+use crate::kernel::uapi::NFTA_TABLE_HANDLE;
 
 impl Tables {
     /// Returns `wanted` if the kernel has exactly its table, and else a summary of the kernel's table.
@@ -22,10 +24,17 @@ impl Tables {
         wanted: Option<&Firewall>,
         shapes: &mut Shapes,
     ) -> Result<Option<Firewall>, KernelError> {
-        let table = wanted.map_or_else(|| Table::without_rules(Place::Host, Family::Inet, TITLE), Firewall::table);
+        let table = match wanted {
+            Some(firewall) => firewall.table(),
+            None => Table::without_rules(Place::Host, Family::Inet, TITLE),
+        };
         let Some(found) = self.observe(&table, &Extent::default(), shapes)? else { return Ok(None) };
-        let altered = found.altered.clone().or_else(|| Some(format!("{} elements", found.elements.len())));
-        Ok(Some(wanted.filter(|_| found == table).cloned().unwrap_or(Firewall { altered, ..Firewall::default() })))
+        if wanted.is_some() && found == table {
+            return Ok(wanted.cloned());
+        }
+
+        let summary = found.altered.unwrap_or_else(|| format!("{} elements", found.elements.len()));
+        Ok(Some(Firewall { altered: Some(summary), ..Firewall::default() }))
     }
 
     pub(in crate::kernel) fn write_firewall(
@@ -41,8 +50,14 @@ impl Tables {
     /// Returns the interfaces on which a daemon has enabled forwarding, as recorded in the table.
     pub(in crate::kernel) fn opened(&mut self) -> Result<BTreeSet<(AddressFamily, String)>, KernelError> {
         let Some(listing) = self.listing(Family::Inet)? else { return Ok(BTreeSet::new()) };
-        let sets = OPENED.iter().filter_map(|(family, set)| Some((*family, listing.sets.get(set.name)?)));
-        Ok(sets.flat_map(|(family, set)| set.keys().map(move |name| (family, text(name)))).collect())
+
+        let mut opened = BTreeSet::new();
+        for (family, set) in OPENED.iter() {
+            if let Some(ifnames) = listing.sets.get(set.name) {
+                opened.extend(ifnames.keys().map(|ifname| (*family, text(ifname))));
+            }
+        }
+        Ok(opened)
     }
 }
 
@@ -60,20 +75,26 @@ pub struct ClearPackets {
 /// # Errors
 /// When the kernel cannot be read.
 pub fn clear_packets(names: &KernelNames) -> Result<ClearPackets, KernelError> {
-    let read = |table: &str| -> io::Result<ClearPackets> {
-        let (mut socket, mut clear, (sets, strangers)) = (Netfilter::open()?, ClearPackets::default(), CLEAR);
-        // NFTA_TABLE_HANDLE
-        clear.table = socket.list(Get::Table, Family::Inet, table, None)?.first().map_or(0, |table| table.number(4));
-        clear.counts.extend(counters(&mut socket, Family::Inet, table)?.get(strangers).map(|packets| (None, *packets)));
-        for set in sets {
-            for element in elements(&socket.list(Get::Element, Family::Inet, table, Some(set))?) {
-                let key = key_of(element);
-                let v4 = <[u8; 4]>::try_from(&*key).map(IpAddr::from);
-                let member = v4.or_else(|_| <[u8; 16]>::try_from(&*key).map(IpAddr::from)).ok();
-                *clear.counts.entry(member).or_default() += packets_of(element);
-            }
+    read_clear_packets(&names.table()).map_err(failed("read our counters"))
+}
+
+fn read_clear_packets(table: &str) -> io::Result<ClearPackets> {
+    let (member_sets, stranger_counter) = CLEAR;
+    let mut socket = Netfilter::open()?;
+
+    let tables = socket.list(Get::Table, Family::Inet, table, None)?;
+    let handle = tables.first().map_or(0, |table| table.number(NFTA_TABLE_HANDLE));
+
+    let mut counts = BTreeMap::new();
+    if let Some(packets) = counters(&mut socket, Family::Inet, table)?.get(stranger_counter) {
+        counts.insert(None, *packets);
+    }
+
+    for set in member_sets {
+        for element in elements(&socket.list(Get::Element, Family::Inet, table, Some(set))?) {
+            let member = ip_from_bytes(&key_of(element));
+            *counts.entry(member).or_default() += packets_of(element);
         }
-        Ok(clear)
-    };
-    read(&names.table()).map_err(failed("read our counters"))
+    }
+    Ok(ClearPackets { table: handle, counts })
 }

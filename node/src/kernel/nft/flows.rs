@@ -1,5 +1,4 @@
-//! Deletes the tracking entries that lead to former backends, so that the next packet draws a new backend. The numbers
-//! are attributes in linux/netfilter/nfnetlink_conntrack.h.
+//! Deletes the tracking entries that lead to former backends, so that the next packet draws a new backend.
 //!
 //! Each listing walks the table of the whole kernel for milliseconds. So the work has its own thread, and skips the
 //! containers that have never called the service.
@@ -25,48 +24,66 @@ use tracing::warn;
 use super::elements::bytes;
 use super::listing::{elements, key_of, nested};
 use super::socket::{Answer, Get, Netfilter, encode, number};
+use crate::kernel::address::ip_from_bytes;
 use crate::kernel::netns;
+use crate::kernel::uapi::{
+    CTA_ID, CTA_IP_V4_DST, CTA_IP_V4_SRC, CTA_IP_V6_DST, CTA_IP_V6_SRC, CTA_PROTO_DST_PORT, CTA_PROTO_NUM,
+    CTA_PROTO_SRC_PORT, CTA_STATUS, CTA_TUPLE_IP, CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_TUPLE_REPLY, IPS_SEEN_REPLY,
+};
 
 /// Time after which a SYN counts as lost. The client repeats the SYN after a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// IPS_SEEN_REPLY.
-const SEEN_REPLY: u64 = 0x2;
-
 /// Handle of the thread, which starts with the first work and ends with this value.
 #[derive(Default)]
-pub(in crate::kernel) struct FlowCleaner(Option<Sender<Translations>>);
+pub(in crate::kernel) struct FlowCleaner {
+    /// `None`: no thread runs.
+    queue: Option<Sender<Translations>>,
+}
 
 impl FlowCleaner {
+    /// Queues work for the thread. `table`: the name of our tables in containers.
     pub(in crate::kernel) fn add(&mut self, work: Translations, table: String) {
-        let start = || {
-            let (sender, queue) = channel();
-            // Without the thread, the queue is closed.
-            let _ = thread::Builder::new()
-                .name("flows".into())
-                .spawn(move || run(&queue, Cleaner { table, busy: BTreeSet::new() }));
-            sender
-        };
-        if self.0.get_or_insert_with(start).send(work).is_err() {
+        let queue = self.queue.get_or_insert_with(|| spawn(table));
+        if queue.send(work).is_err() {
             warn!("cannot start the thread that moves the flows of former backends");
-            self.0 = None;
+            self.queue = None;
         }
     }
+}
+
+/// Starts the thread, and returns its queue. The queue is closed if the thread cannot start.
+fn spawn(table: String) -> Sender<Translations> {
+    let (sender, queue) = channel();
+    let cleaner = Cleaner { table, busy: BTreeSet::new() };
+    let _ = thread::Builder::new().name("flows".into()).spawn(move || run(&queue, cleaner));
+    sender
+}
+
+/// Work whose entries of TCP still have time for an answer.
+struct Postponed {
+    /// End of the time for an answer.
+    due: Instant,
+    work: Translations,
 }
 
 /// Deletes the entries of UDP at once. An entry of TCP goes only if it stays unanswered: a backend that has just left
 /// may still accept the connection.
 fn run(queue: &Receiver<Translations>, mut cleaner: Cleaner) {
-    let mut waiting = VecDeque::<(Instant, Translations)>::new();
+    let mut waiting = VecDeque::<Postponed>::new();
     loop {
-        while let Some((_, work)) = waiting.pop_front_if(|(due, _)| *due <= Instant::now()) {
-            cleaner.clean_all(work, true);
+        while let Some(postponed) = waiting.pop_front_if(|postponed| postponed.due <= Instant::now()) {
+            cleaner.clean_all(postponed.work, true);
         }
-        let pause = waiting.front().map_or(Duration::MAX, |(due, _)| due.saturating_duration_since(Instant::now()));
+
+        let pause = waiting.front().map_or(Duration::MAX, |next| next.due.saturating_duration_since(Instant::now()));
         match queue.recv_timeout(pause) {
             Ok(first) => {
+                // Merge all queued work, so that one listing serves the whole queue.
                 let work = queue.try_iter().fold(first, |earlier, next| next.after(earlier));
-                waiting.push_back((Instant::now() + ANSWER_TIMEOUT, cleaner.clean_all(work, false)));
+                let due = Instant::now() + ANSWER_TIMEOUT;
+                let remaining = cleaner.clean_all(work, false);
+                waiting.push_back(Postponed { due, work: remaining });
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
@@ -86,14 +103,20 @@ impl Cleaner {
     /// Returns the work that remains.
     fn clean_all(&mut self, mut work: Translations, with_tcp: bool) -> Translations {
         self.busy.retain(|sandbox| Path::new(&sandbox.netns).exists());
+
         let mut remaining = BTreeSet::new();
         for place in work.places.union(&work.callers) {
             match self.clean(&work, place, with_tcp) {
-                Ok(remains) => remaining.extend(remains.then(|| place.clone())),
+                Ok(true) => {
+                    remaining.insert(place.clone());
+                }
+                Ok(false) => {}
                 Err(error) => warn!(%place, %error, "cannot move the flows of former backends"),
             }
         }
-        (work.places, work.callers) = (remaining, BTreeSet::new());
+
+        work.places = remaining;
+        work.callers = BTreeSet::new();
         work
     }
 
@@ -102,68 +125,113 @@ impl Cleaner {
         let sandbox = if let Place::Sandbox(sandbox) = place { sandbox } else { &Sandbox::host() };
         let Ok(file) = netns::open(Path::new(&sandbox.netns)) else { return Ok(false) };
         let mut socket = netns::socket_in(&file, Netfilter::open)?;
+
         let is_due = self.busy.remove(sandbox) || work.places.contains(place) || self.has_called(&mut socket, work)?;
-        let count = || fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count");
         if !is_due
-            || netns::check_key(sandbox, &file, &socket.0).is_err()
-            || netns::socket_in(&file, count)?.trim() == "0"
+            || netns::check_key(sandbox, &file, &socket.netlink).is_err()
+            || netns::socket_in(&file, tracks_nothing)?
         {
             return Ok(false);
         }
-        let is_stale = |(flow, entry): &(Flow, Answer)| {
-            work.is_stale(place, *flow)
-                || backend_port(entry).is_some_and(|port| work.has_other_target(place, *flow, port))
-        };
-        let matters = |found: &(Flow, Answer)| work.is_service(found.0.address) || is_stale(found);
-        let listing = encode(NetfilterProtoFamily::Unspec, NLM_F_DUMP, ConntrackMessage::Get(Vec::new()).into());
-        let flows = socket.exchange_with(&listing, |entry| Some((movable(&entry)?, entry)).filter(matters))?;
-        self.busy.extend((!flows.is_empty()).then(|| sandbox.clone()));
-        let stale = flows.iter().filter(|found| is_stale(found));
-        let (now, later): (Vec<_>, Vec<_>) =
-            stale.partition(|(flow, _)| with_tcp || flow.port.protocol == Protocol::Udp);
-        now.iter().try_for_each(|(flow, entry)| delete(&mut socket, flow, entry))?;
-        Ok(!later.is_empty())
+
+        let request = encode(NetfilterProtoFamily::Unspec, NLM_F_DUMP, ConntrackMessage::Get(Vec::new()).into());
+        let entries = socket.exchange_with(&request, |answer| {
+            let entry = TrackedFlow { flow: movable(&answer)?, answer };
+            (work.is_service(entry.flow.address) || entry.is_stale(work, place)).then_some(entry)
+        })?;
+        if !entries.is_empty() {
+            self.busy.insert(sandbox.clone());
+        }
+
+        let mut tcp_remains = false;
+        for entry in entries.iter().filter(|entry| entry.is_stale(work, place)) {
+            if with_tcp || entry.flow.port.protocol == Protocol::Udp {
+                entry.delete(&mut socket)?;
+            } else {
+                tcp_remains = true;
+            }
+        }
+        Ok(tcp_remains)
     }
 
     /// Returns whether a container has called a service that has lost a backend.
     fn has_called(&self, socket: &mut Netfilter, work: &Translations) -> io::Result<bool> {
         let shrunk: BTreeSet<Vec<u8>> = work.shrunk.iter().map(|address| bytes(&Value::Address(*address))).collect();
+
         let mut called = socket.list(Get::Element, Family::Ip, &self.table, Some(CALLED))?;
         called.extend(socket.list(Get::Element, Family::Ip6, &self.table, Some(CALLED))?);
+
         Ok(elements(&called).any(|element| shrunk.contains(&key_of(element))))
     }
 }
 
-/// `conntrack -D`
-fn delete(socket: &mut Netfilter, flow: &Flow, entry: &Answer) -> io::Result<()> {
-    let family = if flow.address.is_ipv4() { NetfilterProtoFamily::IPv4 } else { NetfilterProtoFamily::IPv6 };
-    // With its id, the request cannot hit a newer entry.
-    let attributes =
-        vec![DefaultNla::new(1 | NLA_F_NESTED, entry.bytes(1).into()), DefaultNla::new(12, entry.bytes(12).into())];
-    let deletion = ConntrackMessage::Other { message_type: ConntrackMessageType::Delete.into(), attributes };
-    match socket.exchange(&encode(family, 0, deletion.into())) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+/// Returns whether the calling thread's namespace has no tracking entry.
+fn tracks_nothing() -> io::Result<bool> {
+    Ok(fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count")?.trim() == "0")
 }
 
-/// Returns the source port of an entry's replies.
-fn backend_port(entry: &Answer) -> Option<u16> {
-    number(nested(entry.bytes(2), &[2, 2])?).try_into().ok()
+/// Tracking entry of a flow that can move to another backend.
+struct TrackedFlow {
+    flow: Flow,
+    /// Entry as the kernel lists it.
+    answer: Answer,
+}
+
+impl TrackedFlow {
+    /// Returns whether the entry leads to a former backend, or to a former port of its backend.
+    fn is_stale(&self, work: &Translations, place: &Place) -> bool {
+        work.is_stale(place, self.flow)
+            || self.backend_port().is_some_and(|port| work.has_other_target(place, self.flow, port))
+    }
+
+    fn backend_port(&self) -> Option<u16> {
+        tuple_port(self.answer.bytes(CTA_TUPLE_REPLY), CTA_PROTO_SRC_PORT)
+    }
+
+    /// `conntrack -D`
+    fn delete(&self, socket: &mut Netfilter) -> io::Result<()> {
+        let family = if self.flow.address.is_ipv4() { NetfilterProtoFamily::IPv4 } else { NetfilterProtoFamily::IPv6 };
+        let attributes = vec![
+            DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, self.answer.bytes(CTA_TUPLE_ORIG).into()),
+            // With its id, the request cannot hit a newer entry.
+            DefaultNla::new(CTA_ID, self.answer.bytes(CTA_ID).into()),
+        ];
+        let deletion = ConntrackMessage::Other { message_type: ConntrackMessageType::Delete.into(), attributes };
+
+        match socket.exchange(&encode(family, 0, deletion.into())) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Returns the flow of an entry of UDP, or of an entry of TCP without a reply.
 fn movable(entry: &Answer) -> Option<Flow> {
-    let (request, reply) = (entry.bytes(1), entry.bytes(2));
-    let protocol = match i32::from(*nested(request, &[2, 1])?.first()?) {
+    let request = entry.bytes(CTA_TUPLE_ORIG);
+    let reply = entry.bytes(CTA_TUPLE_REPLY);
+
+    let protocol_number = *nested(request, &[CTA_TUPLE_PROTO, CTA_PROTO_NUM])?.first()?;
+    let protocol = match i32::from(protocol_number) {
         libc::IPPROTO_UDP => Protocol::Udp,
-        libc::IPPROTO_TCP if entry.number(3) & SEEN_REPLY == 0 => Protocol::Tcp,
+        libc::IPPROTO_TCP if entry.number(CTA_STATUS) & IPS_SEEN_REPLY == 0 => Protocol::Tcp,
         _ => return None,
     };
-    let address = |tuple, v4, v6| {
-        let v4 = nested(tuple, &[1, v4]).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);
-        v4.or_else(|| <[u8; 16]>::try_from(nested(tuple, &[1, v6])?).ok().map(IpAddr::from))
-    };
-    let port = Port { number: number(nested(request, &[2, 3])?).try_into().ok()?, protocol };
-    Some(Flow { address: address(request, 2, 4)?, port, backend: address(reply, 1, 3)? })
+
+    // The requests go to the address before the translation, and the replies come from the backend.
+    Some(Flow {
+        address: tuple_address(request, CTA_IP_V4_DST, CTA_IP_V6_DST)?,
+        port: Port { number: tuple_port(request, CTA_PROTO_DST_PORT)?, protocol },
+        backend: tuple_address(reply, CTA_IP_V4_SRC, CTA_IP_V6_SRC)?,
+    })
+}
+
+/// Returns an address of a tuple. `v4` and `v6`: the attribute of the address in each family.
+fn tuple_address(tuple: &[u8], v4: u16, v6: u16) -> Option<IpAddr> {
+    let bytes = nested(tuple, &[CTA_TUPLE_IP, v4]).or_else(|| nested(tuple, &[CTA_TUPLE_IP, v6]))?;
+    ip_from_bytes(bytes)
+}
+
+/// Returns the port in this attribute of a tuple.
+fn tuple_port(tuple: &[u8], attribute: u16) -> Option<u16> {
+    number(nested(tuple, &[CTA_TUPLE_PROTO, attribute])?).try_into().ok()
 }

@@ -8,16 +8,17 @@ use std::path::Path;
 
 use pontoon_store::model::object::Sandbox;
 
-use super::{Known, Tables};
+use super::{SavedListings, Tables};
 use crate::kernel::error::KernelError;
 use crate::kernel::netns;
 
 /// Tables of all containers.
 #[derive(Default)]
 pub(in crate::kernel) struct SandboxTables {
+    /// Tables whose sockets are open in this pass.
     open: BTreeMap<Sandbox, Tables>,
     /// Generation and listings of the containers that have a table.
-    known: BTreeMap<Sandbox, Known>,
+    known: BTreeMap<Sandbox, SavedListings>,
 }
 
 impl SandboxTables {
@@ -27,9 +28,10 @@ impl SandboxTables {
             Entry::Occupied(open) => return Ok(open.into_mut()),
             Entry::Vacant(vacant) => vacant,
         };
-        let known = self.known.remove(sandbox);
-        let tables = Tables::reopen(&netns::open(Path::new(&sandbox.netns))?, name, known)?;
-        netns::check_key(sandbox, &tables.namespace, &tables.socket.0)?;
+
+        let saved = self.known.remove(sandbox);
+        let tables = Tables::reopen(&netns::open(Path::new(&sandbox.netns))?, name, saved)?;
+        netns::check_key(sandbox, &tables.namespace, &tables.socket.netlink)?;
         Ok(vacant.insert(tables))
     }
 
@@ -42,9 +44,12 @@ impl SandboxTables {
     pub(in crate::kernel) fn close(&mut self) {
         let mut open = mem::take(&mut self.open);
         open.retain(|_, tables| tables.listings.values().any(Option::is_some));
+
         for (sandbox, tables) in &mut open {
-            self.known.insert(sandbox.clone(), (tables.generation, mem::take(&mut tables.listings)));
+            let listings = mem::take(&mut tables.listings);
+            self.known.insert(sandbox.clone(), SavedListings { generation: tables.generation, listings });
         }
+
         if !open.is_empty() {
             // Without a thread, the sockets close here.
             let _ = std::thread::Builder::new().spawn(move || drop(open));

@@ -14,30 +14,28 @@ use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use pontoon_rules::nft::Family;
 
-use crate::kernel::socket::{attribute, connect};
+use crate::kernel::socket::{after_message, attribute, connect};
+use crate::kernel::uapi::{
+    NFGENMSG_BYTES, NFNL_SUBSYS_CTNETLINK, NFNL_SUBSYS_NFTABLES, NFTA_GEN_ID, NFTA_SET_ELEM_LIST_SET, NFTA_TABLE_NAME,
+    nfnl_subsys_id,
+};
 
-/// NFNL_SUBSYS_NFTABLES (linux/netfilter/nfnetlink.h).
-const NFTABLES: u16 = 10;
-/// NFNL_SUBSYS_CTNETLINK.
-const CONNTRACK: u16 = 1;
-/// Size of `struct nfgenmsg`, which precedes the attributes of a message.
-const HEADER_BYTES: usize = 4;
 /// Maximum size of an answer, in bytes (`netlink_recvmsg` in net/netlink/af_netlink.c).
 const MAX_ANSWER_BYTES: usize = 32 << 10;
 
 /// Kind of the requested objects (`enum nf_tables_msg_types` in linux/netfilter/nf_tables.h).
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Get {
-    Table = 1,
-    Chain = 4,
-    Rule = 7,
-    Set = 10,
-    Element = 13,
-    Generation = 16,
-    Object = 19,
+    Table = libc::NFT_MSG_GETTABLE as isize,
+    Chain = libc::NFT_MSG_GETCHAIN as isize,
+    Rule = libc::NFT_MSG_GETRULE as isize,
+    Set = libc::NFT_MSG_GETSET as isize,
+    Element = libc::NFT_MSG_GETSETELEM as isize,
+    Generation = libc::NFT_MSG_GETGEN as isize,
+    Object = libc::NFT_MSG_GETOBJ as isize,
 }
 
-/// Header and attributes of an object. Attribute 1 is the name of the object's table.
+/// Header (`struct nfgenmsg`) and attributes of an object.
 pub(super) struct Answer(Vec<u8>);
 
 impl Answer {
@@ -45,8 +43,10 @@ impl Answer {
         self.0.first().copied().unwrap_or_default().into()
     }
 
+    /// Returns the value of an attribute. A missing attribute is empty.
     pub(super) fn bytes(&self, kind: u16) -> &[u8] {
-        attribute(self.0.get(HEADER_BYTES..).unwrap_or_default(), kind).unwrap_or_default()
+        let attributes = self.0.get(NFGENMSG_BYTES..).unwrap_or_default();
+        attribute(attributes, kind).unwrap_or_default()
     }
 
     pub(super) fn text(&self, kind: u16) -> String {
@@ -69,18 +69,21 @@ pub(super) fn number(bytes: &[u8]) -> u64 {
 }
 
 /// Netfilter socket in one namespace.
-pub(super) struct Netfilter(pub(super) Socket);
+pub(super) struct Netfilter {
+    pub(super) netlink: Socket,
+}
 
 impl Netfilter {
     /// Opens a socket in the calling thread's namespace.
     pub(super) fn open() -> io::Result<Self> {
-        connect(NETLINK_NETFILTER).map(Self)
+        Ok(Self { netlink: connect(NETLINK_NETFILTER)? })
     }
 
     /// Returns the generation of the rules. Each transaction, also of iptables-nft, adds 1.
     pub(super) fn generation(&mut self) -> io::Result<u64> {
         let answers = self.exchange(&request(Get::Generation, NetfilterProtoFamily::Unspec, 0, &[]))?;
-        answers.first().map(|answer| answer.number(1)).ok_or_else(|| io::Error::other("no generation in the answer"))
+        let answer = answers.first().ok_or_else(|| io::Error::other("no generation in the answer"))?;
+        Ok(answer.number(NFTA_GEN_ID))
     }
 
     /// Lists the objects in a table. `within`: the chain of the rules, or the set of the elements.
@@ -95,7 +98,7 @@ impl Netfilter {
         match self.exchange(&request(get, protocol(family), NLM_F_DUMP, &names)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             // The kernel ignores the table in some requests.
-            answers => Ok(answers?.into_iter().filter(|answer| answer.text(1) == table).collect()),
+            answers => Ok(answers?.into_iter().filter(|answer| answer.text(NFTA_TABLE_NAME) == table).collect()),
         }
     }
 
@@ -104,15 +107,17 @@ impl Netfilter {
         self.commit_in(changes.into_iter().map(|change| (protocol(family), change)))
     }
 
+    /// Like [`Self::commit`], but each change has its own family.
     fn commit_in(&mut self, changes: impl Iterator<Item = (NetfilterProtoFamily, NfTablesMessage)>) -> io::Result<()> {
-        let limit = |message: ControlMessage| encode(NetfilterProtoFamily::Unspec, 0, message.into());
-        let mut bytes = limit(ControlMessage::BatchBegin);
+        let mut batch = encode(NetfilterProtoFamily::Unspec, 0, ControlMessage::BatchBegin.into());
         for (family, change) in changes {
             let flags = if matches!(change, NfTablesMessage::NewSetElement(_)) { NLM_F_CREATE } else { 0 };
-            bytes.extend(encode(family, flags, change.into()));
+            batch.extend(encode(family, flags, change.into()));
         }
-        bytes.extend(limit(ControlMessage::BatchEnd));
-        self.exchange(&bytes).map(drop)
+        batch.extend(encode(NetfilterProtoFamily::Unspec, 0, ControlMessage::BatchEnd.into()));
+
+        self.exchange(&batch)?;
+        Ok(())
     }
 
     /// `nft delete table FAMILY TABLE`
@@ -120,18 +125,19 @@ impl Netfilter {
         self.commit(family, vec![deletion(table.to_owned())])
     }
 
-    /// Deletes the tables of all families whose names begin with a text.
-    pub(super) fn delete_tables(&mut self, start: &str) -> io::Result<()> {
+    /// Deletes the tables of all families whose names have this prefix.
+    pub(super) fn delete_tables(&mut self, prefix: &str) -> io::Result<()> {
         let mut tables = self.exchange(&request(Get::Table, NetfilterProtoFamily::Unspec, NLM_F_DUMP, &[]))?;
-        tables.retain(|table| table.text(1).starts_with(start));
+        tables.retain(|table| table.text(NFTA_TABLE_NAME).starts_with(prefix));
         if tables.is_empty() {
             return Ok(());
         }
-        self.commit_in(tables.iter().map(|table| (table.family(), deletion(table.text(1)))))
+
+        self.commit_in(tables.iter().map(|table| (table.family(), deletion(table.text(NFTA_TABLE_NAME)))))
     }
 
-    /// Sends requests, and returns their answers or the last refusal. Never waits: the kernel answers within `send`, and
-    /// continues a long answer within `recv`. Reads all answers, so that the next request finds an empty socket.
+    /// Sends requests, and returns their answers or the last refusal. Never waits: the kernel answers within `send`,
+    /// and continues a long answer within `recv`. Reads all answers, so that the next request finds an empty socket.
     pub(super) fn exchange(&mut self, requests: &[u8]) -> io::Result<Vec<Answer>> {
         self.exchange_with(requests, Some)
     }
@@ -142,18 +148,24 @@ impl Netfilter {
         requests: &[u8],
         keep: impl Fn(Answer) -> Option<T>,
     ) -> io::Result<Vec<T>> {
-        self.0.send(requests, 0)?;
+        self.netlink.send(requests, 0)?;
         self.unread(keep)
     }
 
     /// Reads the messages that have arrived.
     pub(super) fn unread<T>(&mut self, keep: impl Fn(Answer) -> Option<T>) -> io::Result<Vec<T>> {
-        let (mut answers, mut result) = (Vec::new(), Ok(()));
+        let mut answers = Vec::new();
+        let mut result = Ok(());
         let mut datagram = Vec::with_capacity(MAX_ANSWER_BYTES);
+
         loop {
             datagram.clear();
-            match self.0.recv(&mut datagram, libc::MSG_DONTWAIT) {
-                Ok(_) => result = decode(&datagram, |answer| answers.extend(keep(answer))).and(result),
+            match self.netlink.recv(&mut datagram, libc::MSG_DONTWAIT) {
+                Ok(_) => {
+                    if let Err(refusal) = decode(&datagram, |answer| answers.extend(keep(answer))) {
+                        result = Err(refusal);
+                    }
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return result.map(|()| answers),
                 // The socket had no room for all refusals.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => result = Err(error),
@@ -167,11 +179,15 @@ fn deletion(table: String) -> NfTablesMessage {
     NfTablesMessage::DeleteTable(TableMessage { attributes: vec![TableAttribute::Name(table)] })
 }
 
+/// Returns the bytes of a request.
 pub(super) fn encode(family: NetfilterProtoFamily, flags: u16, message: NetfilterMessageInner) -> Vec<u8> {
-    let subsystem = if matches!(message, NetfilterMessageInner::None(_)) { NFTABLES } else { 0 };
-    let mut packet = NetlinkMessage::from(NetfilterMessage::new(NetfilterHeader::new(family, 0, subsystem), message));
+    // The begin and the end of a batch name their subsystem in the resource id.
+    let resource_id = if matches!(message, NetfilterMessageInner::None(_)) { NFNL_SUBSYS_NFTABLES } else { 0 };
+    let header = NetfilterHeader::new(family, 0, resource_id);
+    let mut packet = NetlinkMessage::from(NetfilterMessage::new(header, message));
     packet.header.flags = NLM_F_REQUEST | flags;
     packet.finalize();
+
     let mut bytes = vec![0; packet.buffer_len()];
     packet.serialize(&mut bytes);
     bytes
@@ -186,18 +202,23 @@ fn protocol(family: Family) -> NetfilterProtoFamily {
     }
 }
 
-/// Returns a request whose attributes 1 and 2 are `names`.
+/// Returns a request for objects. `names`: the table, and then the set of the elements or the chain of the rules.
 fn request(get: Get, family: NetfilterProtoFamily, flags: u16, names: &[&str]) -> Vec<u8> {
-    let attributes = (1..).zip(names).map(|(kind, name)| DefaultNla::new(kind, [name.as_bytes(), &[0]].concat()));
-    encode(family, flags, NfTablesMessage::Other { message_type: get as u8, attributes: attributes.collect() }.into())
+    let mut attributes = Vec::new();
+    for (kind, name) in [NFTA_TABLE_NAME, NFTA_SET_ELEM_LIST_SET].into_iter().zip(names) {
+        attributes.push(DefaultNla::new(kind, [name.as_bytes(), b"\0"].concat()));
+    }
+
+    encode(family, flags, NfTablesMessage::Other { message_type: get as u8, attributes }.into())
 }
 
 /// Passes the messages of a datagram to `take`. Returns an error for a refusal.
 fn decode(mut datagram: &[u8], mut take: impl FnMut(Answer)) -> io::Result<()> {
     while !datagram.is_empty() {
         let message = NetlinkBuffer::new_checked(datagram).map_err(io::Error::other)?;
-        datagram = datagram.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
-        if matches!(message.message_type() >> 8, NFTABLES | CONNTRACK) {
+        datagram = after_message(datagram, message.length());
+
+        if matches!(nfnl_subsys_id(message.message_type()), NFNL_SUBSYS_NFTABLES | NFNL_SUBSYS_CTNETLINK) {
             take(Answer(message.payload().to_vec()));
         } else if message.message_type() == NLMSG_ERROR
             && let Some(code) = ErrorBuffer::new_checked(message.payload()).map_err(io::Error::other)?.code()

@@ -22,29 +22,18 @@ use super::socket::{Answer, Netfilter};
 use super::{failed, program};
 use crate::kernel::KernelError;
 use crate::kernel::netns::{self, DIRECTORY};
+use crate::kernel::uapi::{
+    NFNLGRP_NFTRACE, NFTA_TRACE_CHAIN, NFTA_TRACE_ID, NFTA_TRACE_IIF, NFTA_TRACE_NETWORK_HEADER, NFTA_TRACE_OIF,
+    NFTA_TRACE_POLICY, NFTA_TRACE_RULE_HANDLE, NFTA_TRACE_TABLE, NFTA_TRACE_TRANSPORT_HEADER, NFTA_TRACE_VERDICT,
+    NFTA_VERDICT_CODE,
+};
 
-/// NFNLGRP_NFTRACE (linux/netfilter/nfnetlink.h).
-const GROUP: u32 = 9;
 /// Room for unread messages, in bytes. Under ufw, a packet causes about a hundred.
 const BUFFER_BYTES: usize = 16 << 20;
 /// Maximum number of interfaces, and of dropping rules.
 const MAX_ITEMS: usize = 16;
 /// Maximum length of a rule in an answer, in characters.
 const MAX_RULE: usize = 160;
-
-/// Attributes of a message (`enum nft_trace_attributes` in linux/netfilter/nf_tables.h).
-mod attribute {
-    pub(super) const TABLE: u16 = 1;
-    pub(super) const CHAIN: u16 = 2;
-    pub(super) const HANDLE: u16 = 3;
-    pub(super) const VERDICT: u16 = 5;
-    pub(super) const PACKET: u16 = 6;
-    pub(super) const NETWORK_HEADER: u16 = 8;
-    pub(super) const TRANSPORT_HEADER: u16 = 9;
-    pub(super) const INCOMING: u16 = 10;
-    pub(super) const OUTGOING: u16 = 12;
-    pub(super) const POLICY: u16 = 16;
-}
 
 /// A namespace that probes pass.
 #[derive(Debug, Clone)]
@@ -57,6 +46,7 @@ pub(crate) enum Site {
 }
 
 impl Site {
+    /// Returns the file of the namespace. `None`: the host's namespace.
     fn path(&self, names: &KernelNames) -> Option<PathBuf> {
         match self {
             Self::Host(_) => None,
@@ -66,9 +56,13 @@ impl Site {
     }
 
     fn open(&self, names: &KernelNames) -> Result<File, KernelError> {
-        match self {
-            Self::Container(sandbox) => Ok(netns::open_sandbox(sandbox)?.file),
-            _ => self.path(names).map_or_else(netns::current, |path| netns::open(&path)),
+        if let Self::Container(sandbox) = self {
+            return Ok(netns::open_sandbox(sandbox)?.file);
+        }
+
+        match self.path(names) {
+            Some(path) => netns::open(&path),
+            None => netns::current(),
         }
     }
 
@@ -78,13 +72,14 @@ impl Site {
     }
 }
 
-/// No table of another daemon has a dot in this place.
+/// Returns the prefix for the tables of traces. No table of another daemon has a dot in this place.
 fn prefix(names: &KernelNames) -> String {
     format!("{}.trace", names.table())
 }
 
-fn delete(namespace: &File, start: &str) -> io::Result<()> {
-    netns::socket_in(namespace, Netfilter::open)?.delete_tables(start)
+/// Deletes the tables whose names have this prefix.
+fn delete(namespace: &File, prefix: &str) -> io::Result<()> {
+    netns::socket_in(namespace, Netfilter::open)?.delete_tables(prefix)
 }
 
 /// A running trace. Its tables go with this value.
@@ -107,6 +102,7 @@ impl Trace {
         Ok(trace)
     }
 
+    /// Writes the tables that mark the probes. Runs in the namespace.
     fn mark(&self, request: &TraceRequest) -> Result<(), KernelError> {
         let vxlan_port = if let Site::Host(port) = self.site { Some(port) } else { None };
         let script = TraceScript::new(&self.table, request, vxlan_port);
@@ -129,9 +125,12 @@ impl Trace {
 
         netns::run_in(&self.namespace, || {
             let mut log = TraceLog::new(&self.table);
-            answers.iter().for_each(|answer| log.add(decode(answer)));
+            for answer in &answers {
+                log.add(decode(answer));
+            }
 
             let mut drops = log.drops();
+            // A drop without a chain is a guess, and only iptables-legacy drops without a trace.
             drops.retain(|dropped| dropped.chain.is_some() || program::has_legacy());
             drops.truncate(MAX_ITEMS);
 
@@ -141,10 +140,13 @@ impl Trace {
                 filters = Filters { tool: HostFirewall::Iptables, has_legacy: host_has_legacy, ..filters };
             }
             let drops = drops.iter().map(|dropped| self.describe(dropped, &filters)).collect();
-            let translator = log.translator.iter().filter(|of| !self.is_own(&of.table));
-            let translator =
-                translator.map(|of| format!("{} ({})", one_line(&of.full_chain()), rule(&of.full_chain(), of.handle)));
-            NamespaceTrace { endpoint: 0, sightings: log.sightings(), drops, translator: translator.collect() }
+
+            let mut translator = Vec::new();
+            for found in log.translator.iter().filter(|found| !self.is_own(&found.table)) {
+                let chain = found.full_chain();
+                translator.push(format!("{} ({})", one_line(&chain), rule(&chain, found.handle)));
+            }
+            NamespaceTrace { endpoint: 0, sightings: log.sightings(), drops, translator }
         })
     }
 
@@ -152,29 +154,36 @@ impl Trace {
         table == self.names.table() || table == self.names.client_table()
     }
 
-    /// Runs in the namespace.
+    /// Describes a drop, with the commands that let the packets pass. Runs in the namespace.
     fn describe(&self, dropped: &Dropped, filters: &Filters) -> RuleDrop {
-        let of_legacy = || format!("{} of iptables-legacy", dropped.spot.hook.name().to_ascii_uppercase());
-        let chain = dropped.chain.clone().unwrap_or_else(of_legacy);
+        let chain = match &dropped.chain {
+            Some(chain) => chain.clone(),
+            None => format!("{} of iptables-legacy", dropped.spot.hook.name().to_ascii_uppercase()),
+        };
+        // The name of a chain has three words: family, table and chain.
         let own = chain.split(' ').nth(1).is_some_and(|table| self.is_own(table));
 
-        let enter =
-            self.site.path(&self.names).map(|at| ShellCommand::new("nsenter").value(format!("--net={}", at.display())));
-        let inside =
-            |command: ShellCommand| enter.as_ref().map_or(command.to_string(), |enter| format!("{enter} {command}"));
         let commands = if own { Vec::new() } else { filters.opening(dropped, &self.names) };
+        let commands: Vec<String> = commands.iter().map(|command| self.in_namespace(command)).collect();
 
         RuleDrop {
             chain: one_line(&chain).to_string(),
             rule: rule(&chain, dropped.handle),
             reply: dropped.spot.is_reply,
             packets: dropped.packets,
-            opening: Vec::from_iter(commands.into_iter().map(inside)).join(" && "),
+            opening: commands.join(" && "),
             own,
             guessed: dropped.chain.is_none(),
             destination: dropped.headers.destination.ip().to_string(),
             interface: dropped.headers.outgoing.clone(),
         }
+    }
+
+    /// Returns the line that runs a command in the namespace of the trace, from the host.
+    fn in_namespace(&self, command: &ShellCommand) -> String {
+        let Some(path) = self.site.path(&self.names) else { return command.to_string() };
+        let enter = ShellCommand::new("nsenter").value(format!("--net={}", path.display()));
+        format!("{enter} {command}")
     }
 }
 
@@ -194,38 +203,45 @@ fn rule(chain: &str, handle: Option<u64>) -> String {
     format!("{:.MAX_RULE$}", one_line(&text))
 }
 
+/// Opens a socket that receives the traces of the calling thread's namespace.
 fn subscribe() -> io::Result<Netfilter> {
     let socket = Netfilter::open()?;
     // In a user namespace, the usual size must do.
-    let _ = setsockopt(&socket.0, sockopt::RcvBufForce, &BUFFER_BYTES);
-    socket.0.add_membership(GROUP)?;
+    let _ = setsockopt(&socket.netlink, sockopt::RcvBufForce, &BUFFER_BYTES);
+    socket.netlink.add_membership(NFNLGRP_NFTRACE)?;
     Ok(socket)
 }
 
 /// Returns the first interfaces with an address, which leaves out the ports of bridges.
 fn devices() -> Vec<String> {
-    let has_address = |found: &InterfaceAddress| {
-        let is_global = |v6: &nix::sys::socket::SockaddrIn6| !v6.ip().is_unicast_link_local();
-        found.address.is_some_and(|of| of.as_sockaddr_in().is_some() || of.as_sockaddr_in6().is_some_and(is_global))
-    };
-
-    let names = getifaddrs().into_iter().flatten().filter(has_address).map(|found| found.interface_name);
+    let names = getifaddrs().into_iter().flatten().filter(has_ip_address).map(|found| found.interface_name);
     // A name with a colon is the label of an address.
     let names: BTreeSet<String> = names.filter(|name| !name.contains(':')).take(MAX_ITEMS).collect();
     names.into_iter().collect()
 }
 
-/// Runs in the namespace.
-fn decode(answer: &Answer) -> TraceMessage {
-    let interface = |attribute| match answer.number(attribute) as u32 {
+/// Returns whether an entry has an IPv4 address, or an IPv6 address that is not link-local.
+fn has_ip_address(entry: &InterfaceAddress) -> bool {
+    let Some(address) = entry.address else { return false };
+    address.as_sockaddr_in().is_some() || address.as_sockaddr_in6().is_some_and(|v6| !v6.ip().is_unicast_link_local())
+}
+
+/// Returns the name of the interface whose index is in an attribute, or an empty name. Runs in the namespace.
+fn interface_name(answer: &Answer, attribute: u16) -> String {
+    match answer.number(attribute) as u32 {
         0 => String::new(),
         index => if_indextoname(index).unwrap_or_default().to_string_lossy().into_owned(),
-    };
-    let headers = Headers::parse(answer.bytes(attribute::NETWORK_HEADER), answer.bytes(attribute::TRANSPORT_HEADER));
-    let of_rule = nested(answer.bytes(attribute::VERDICT), &[1]);
+    }
+}
+
+/// Converts a message of the trace. Runs in the namespace.
+fn decode(answer: &Answer) -> TraceMessage {
+    let headers = Headers::parse(answer.bytes(NFTA_TRACE_NETWORK_HEADER), answer.bytes(NFTA_TRACE_TRANSPORT_HEADER));
+    let rule_verdict = nested(answer.bytes(NFTA_TRACE_VERDICT), &[NFTA_VERDICT_CODE]);
+    let verdict = rule_verdict.unwrap_or(answer.bytes(NFTA_TRACE_POLICY));
 
     TraceMessage {
-        packet: answer.number(attribute::PACKET),
+        packet: answer.number(NFTA_TRACE_ID),
         family: match answer.family() {
             NetfilterProtoFamily::IPv4 => "ip",
             NetfilterProtoFamily::IPv6 => "ip6",
@@ -233,14 +249,14 @@ fn decode(answer: &Answer) -> TraceMessage {
             NetfilterProtoFamily::Bridge => "bridge",
             _ => "netdev",
         },
-        table: answer.text(attribute::TABLE),
-        chain: answer.text(attribute::CHAIN),
-        handle: of_rule.map(|_| answer.number(attribute::HANDLE)),
-        // NF_DROP is 0, and the upper bytes can have a reason.
-        drops: of_rule.unwrap_or(answer.bytes(attribute::POLICY)).last() == Some(&0),
+        table: answer.text(NFTA_TRACE_TABLE),
+        chain: answer.text(NFTA_TRACE_CHAIN),
+        handle: rule_verdict.map(|_| answer.number(NFTA_TRACE_RULE_HANDLE)),
+        // Only the lowest byte counts, because the upper bytes can have a reason for the drop.
+        drops: verdict.last().is_some_and(|code| i32::from(*code) == libc::NF_DROP),
         headers: headers.map(|headers| Headers {
-            incoming: interface(attribute::INCOMING),
-            outgoing: interface(attribute::OUTGOING),
+            incoming: interface_name(answer, NFTA_TRACE_IIF),
+            outgoing: interface_name(answer, NFTA_TRACE_OIF),
             ..headers
         }),
     }

@@ -7,88 +7,159 @@ use pontoon_rules::desired::{Desired, KernelNames, bridge_name, vxlan_name};
 use pontoon_rules::object::{BridgeUse, Key, Object, Place};
 use pontoon_rules::wireguard::device_name;
 use pontoon_store::model::encryption::Slot;
+use rtnetlink::{Handle, NeighbourAddRequest};
 
 use crate::kernel::error::{KernelError, Refusal};
 use crate::kernel::link::{self, Link};
 use crate::kernel::neighbour::{self, SeenNeighbour, on_bridge, on_device};
 use crate::kernel::socket::Netlink;
 
-/// Links of a namespace, by index.
-pub(super) struct Links(pub(super) BTreeMap<u32, Link>);
+/// Links of a namespace.
+pub(super) struct Links {
+    pub(super) by_index: BTreeMap<u32, Link>,
+}
 
 impl Links {
     /// Reads the links with these names and their bridges, or all links.
     pub(super) fn read(netlink: &mut Netlink, place: &Place, only: Option<Vec<String>>) -> Result<Self, KernelError> {
-        let read = || {
-            let Some(names) = only else { return link::list(netlink) };
-            let found: Result<Vec<_>, _> = names.iter().map(|name| link::find(netlink, name)).collect();
-            let mut links: Vec<Link> = found?.into_iter().flatten().collect();
-            let mut masters: BTreeSet<u32> = links.iter().filter_map(|link| link.master).collect();
-            masters.retain(|master| links.iter().all(|link| link.index != *master));
-            for master in masters {
-                links.extend(link::at(netlink, master)?);
-            }
-            Ok(links)
+        let links = match only {
+            Some(names) => find_with_bridges(netlink, &names),
+            None => link::list(netlink),
         };
-        let links = read().map_err(KernelError::netlink(format!("list the links {place}")))?;
-        Ok(Self(links.into_iter().map(|link| (link.index, link)).collect()))
+        let links = links.map_err(KernelError::netlink(format!("list the links {place}")))?;
+        Ok(Self { by_index: links.into_iter().map(|link| (link.index, link)).collect() })
     }
 
+    /// Returns the name of a link's bridge.
     pub(super) fn master_of(&self, link: &Link) -> Option<String> {
         let master = link.master?;
-        // If the bridge was deleted during the listing, use a name that none of our bridges has.
-        Some(self.0.get(&master).map_or_else(|| format!("#{master}"), |l| l.name.clone()))
+        match self.by_index.get(&master) {
+            Some(bridge) => Some(bridge.name.clone()),
+            // The bridge was deleted during the listing. None of our bridges has this name.
+            None => Some(format!("#{master}")),
+        }
     }
+}
+
+/// Returns the existing links with these names, and their bridges.
+fn find_with_bridges(netlink: &mut Netlink, names: &[String]) -> Result<Vec<Link>, Refusal> {
+    let mut links = Vec::new();
+    for name in names {
+        links.extend(link::find(netlink, name)?);
+    }
+
+    let mut missing_bridges: BTreeSet<u32> = links.iter().filter_map(|link| link.master).collect();
+    missing_bridges.retain(|bridge| links.iter().all(|link| link.index != *bridge));
+    for bridge in missing_bridges {
+        links.extend(link::at(netlink, bridge)?);
+    }
+    Ok(links)
 }
 
 /// Returns the names of the links in our namespace (false) or in the host's namespace (true) that the keys refer to.
+/// Always includes the gateway bridge on the host, and the WireGuard devices in our namespace.
 pub(super) fn link_names(names: &KernelNames, keys: &BTreeSet<Key>, host: bool) -> Vec<String> {
-    let name = |key: &Key| match key {
-        Key::Veth(egress, id) if *egress == host => Some(names.port(host, *id)),
-        Key::Bridge(BridgeUse::Overlay(vni)) if !host => Some(bridge_name(*vni)),
-        Key::Vxlan(vni, transport) if !host => Some(vxlan_name(*vni, *transport)),
-        _ => None,
-    };
-    let always = if host { vec![names.gateway.as_str()] } else { [Slot::First, Slot::Second].map(device_name).into() };
-    keys.iter().filter_map(name).chain(always.into_iter().map(str::to_owned)).collect()
+    let mut found = Vec::new();
+    for key in keys {
+        match key {
+            Key::Veth(egress, id) if *egress == host => found.push(names.port(host, *id)),
+            Key::Bridge(BridgeUse::Overlay(vni)) if !host => found.push(bridge_name(*vni)),
+            Key::Vxlan(vni, transport) if !host => found.push(vxlan_name(*vni, *transport)),
+            _ => {}
+        }
+    }
+
+    if host {
+        found.push(names.gateway.clone());
+    } else {
+        found.extend([Slot::First, Slot::Second].map(|slot| device_name(slot).to_owned()));
+    }
+    found
 }
 
-/// Reads the forwarding entries and neighbours on `links`. Looks up the entries of the extent, if the extent has a list.
+/// Reads the forwarding entries and neighbours on `links`. Looks up single entries, if the extent has a list.
+/// `gateway`: the gateway bridge among the host's links, or `None` for the links of our namespace.
 pub(super) fn entries(
     netlink: &mut Netlink,
-    Links(links): &Links,
+    links: &Links,
     desired: &Desired,
     gateway: Option<&Link>,
 ) -> Result<BTreeSet<SeenNeighbour>, Refusal> {
     let Some(keys) = desired.extent.lookups() else { return neighbour::list(netlink) };
-    let indexes: BTreeMap<&str, u32> = links.values().map(|link| (link.name.as_str(), link.index)).collect();
-    let (handle, index) = (&netlink.handle, |name: &str| indexes.get(name).copied());
-    let mut wanted = Vec::from_iter(gateway.and_then(|link| Some(on_device(handle, link.index, link.mac?))));
-    let mut flooding = BTreeSet::new();
-    for key in keys {
-        match (key, desired.objects.get(key), gateway) {
-            (Key::Fdb(vni, transport, mac), _, None) if let Some(device) = index(&vxlan_name(*vni, *transport)) => {
-                wanted.extend([on_device(handle, device, *mac), on_bridge(handle, device, *mac)]);
-            }
-            (Key::Neighbour(vni, of, address), _, None) if let Some(device) = index(&vxlan_name(*vni, *of)) => {
-                wanted.push(handle.neighbours().add(device, *address));
-            }
-            (Key::Flood(flood), _, None) => flooding.extend(index(&vxlan_name(flood.vni, flood.transport))),
-            (_, Some(Object::Accelerator(filter)), None) => {
-                wanted.extend(index(&filter.port).zip(filter.mac).map(|(port, mac)| on_bridge(handle, port, mac)));
-            }
-            _ => {}
-        }
+
+    let indexes = links.by_index.values().map(|link| (link.name.as_str(), link.index)).collect();
+    let lookups = match gateway {
+        Some(gateway) => Lookups::on_host(&netlink.handle, &indexes, desired, gateway),
+        None => Lookups::in_overlay(&netlink.handle, &indexes, desired, keys),
+    };
+
+    let mut found = BTreeSet::new();
+    for entry in lookups.entries {
+        found.extend(neighbour::find(netlink, entry)?);
     }
-    for (station, gateway) in desired.extent.stations.iter().filter_map(|station| Some((station, gateway?))) {
-        wanted.extend(index(&station.port).zip(station.mac).map(|(port, mac)| on_bridge(handle, port, mac)));
-        wanted.extend(station.addresses.iter().map(|address| handle.neighbours().add(gateway.index, *address)));
-    }
-    let found = wanted.into_iter().filter_map(|entry| neighbour::find(netlink, entry).transpose());
-    let mut found = found.collect::<Result<BTreeSet<_>, _>>()?;
-    // A lookup returns only the first VTEP of an entry.
-    for device in flooding {
+    for device in lookups.flooding_devices {
         found.extend(neighbour::list_on(netlink, AddressFamily::Bridge, device)?);
     }
     Ok(found)
+}
+
+/// Indexes of the links in a namespace, by name.
+type Indexes<'a> = BTreeMap<&'a str, u32>;
+
+/// Requests for the entries of an extent.
+#[derive(Default)]
+struct Lookups {
+    /// Single entries.
+    entries: Vec<NeighbourAddRequest>,
+    /// VXLAN devices that need a listing, because a lookup returns only the first VTEP of a flood entry.
+    flooding_devices: BTreeSet<u32>,
+}
+
+impl Lookups {
+    /// Returns the lookups for the gateway bridge's local entry, and for the static entries of the containers.
+    fn on_host(handle: &Handle, indexes: &Indexes<'_>, desired: &Desired, gateway: &Link) -> Self {
+        let mut lookups = Self::default();
+        if let Some(mac) = gateway.mac {
+            lookups.entries.push(on_device(handle, gateway.index, mac));
+        }
+
+        for station in &desired.extent.stations {
+            if let Some(&port) = indexes.get(station.port.as_str())
+                && let Some(mac) = station.mac
+            {
+                lookups.entries.push(on_bridge(handle, port, mac));
+            }
+            for address in &station.addresses {
+                lookups.entries.push(handle.neighbours().add(gateway.index, *address));
+            }
+        }
+        lookups
+    }
+
+    /// Returns the lookups for the entries of the VXLAN devices, and for the static entries of the fast path.
+    fn in_overlay(handle: &Handle, indexes: &Indexes<'_>, desired: &Desired, keys: &BTreeSet<Key>) -> Self {
+        let vxlan_index = |vni, transport| indexes.get(vxlan_name(vni, transport).as_str()).copied();
+        let mut lookups = Self::default();
+
+        for key in keys {
+            match (key, desired.objects.get(key)) {
+                (Key::Fdb(vni, transport, mac), _) if let Some(device) = vxlan_index(*vni, *transport) => {
+                    lookups.entries.extend([on_device(handle, device, *mac), on_bridge(handle, device, *mac)]);
+                }
+                (Key::Neighbour(vni, transport, address), _) if let Some(device) = vxlan_index(*vni, *transport) => {
+                    lookups.entries.push(handle.neighbours().add(device, *address));
+                }
+                (Key::Flood(flood), _) => lookups.flooding_devices.extend(vxlan_index(flood.vni, flood.transport)),
+                (_, Some(Object::Accelerator(accelerator))) => {
+                    if let Some(&port) = indexes.get(accelerator.port.as_str())
+                        && let Some(mac) = accelerator.mac
+                    {
+                        lookups.entries.push(on_bridge(handle, port, mac));
+                    }
+                }
+                _ => {}
+            }
+        }
+        lookups
+    }
 }
