@@ -32,7 +32,8 @@ impl AddressWait {
         Self { begun: Instant::now(), limit: COOLING_TIMEOUT }
     }
 
-    /// Waits before another attempt. Returns the refusal instead if the time is over, or if no address will be free soon.
+    /// Waits before another attempt. Returns the refusal instead if the time is over, or if no address will be free
+    /// soon.
     pub(super) async fn wait(
         &mut self,
         member: &Member,

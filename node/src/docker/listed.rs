@@ -329,8 +329,8 @@ impl From<Network> for SeenNetwork {
 impl Container {
     /// Returns the container without aliases and links, which the list lacks.
     pub(super) fn seen(self, networks: &[SeenNetwork]) -> SeenContainer {
-        // The engine also lists names from links, such as `/web/db`. In addition, an engine allows longer names than the
-        // cluster. One such name would make the cluster reject the whole report.
+        // The engine also lists names from links, such as `/web/db`. In addition, an engine allows longer names than
+        // the cluster. One such name would make the cluster reject the whole report.
         let name = self.names.iter().filter_map(|name| name.strip_prefix('/')).find(|name| is_name(name));
         let stopped = matches!(&*self.state, "created" | "exited");
         let connections = self.network_settings.networks.into_iter();
