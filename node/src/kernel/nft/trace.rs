@@ -141,10 +141,10 @@ impl Trace {
             }
             let drops = drops.iter().map(|dropped| self.describe(dropped, &filters)).collect();
 
-            let mut translator = Vec::new();
+            let mut translator = String::new();
             for found in log.translator.iter().filter(|found| !self.is_own(&found.table)) {
                 let chain = found.full_chain();
-                translator.push(format!("{} ({})", one_line(&chain), rule(&chain, found.handle)));
+                translator += &format!("{} ({})", one_line(&chain), rule(&chain, found.handle));
             }
             NamespaceTrace { endpoint: 0, sightings: log.sightings(), drops, translator }
         })
