@@ -11,9 +11,9 @@ use nix::net::if_::if_indextoname;
 use nix::sys::socket::{setsockopt, sockopt};
 use pontoon_proto::v1::{NamespaceTrace, RuleDrop, TraceRequest};
 use pontoon_proto::{ShellCommand, one_line};
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::doctor::{Filters, HostFirewall};
-use pontoon_rules::trace::{Dropped, Headers, TraceLog, TraceMessage, TraceScript};
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::diagnosis::doctor::{Filters, HostFirewall};
+use pontoon_rules::diagnosis::trace::{Dropped, Headers, TraceLog, TraceMessage, TraceScript};
 use pontoon_store::model::object::Sandbox;
 use tracing::{debug, warn};
 
@@ -141,11 +141,13 @@ impl Trace {
             }
             let drops = drops.iter().map(|dropped| self.describe(dropped, &filters)).collect();
 
-            let mut translator = String::new();
-            for found in log.translator.iter().filter(|found| !self.is_own(&found.table)) {
-                let chain = found.full_chain();
-                translator += &format!("{} ({})", one_line(&chain), rule(&chain, found.handle));
-            }
+            let translator = match &log.translator {
+                Some(found) if !self.is_own(&found.table) => {
+                    let chain = found.full_chain();
+                    format!("{} ({})", one_line(&chain), rule(&chain, found.handle))
+                }
+                _ => String::new(),
+            };
             NamespaceTrace { endpoint: 0, sightings: log.sightings(), drops, translator }
         })
     }
