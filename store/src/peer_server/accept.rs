@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::StoreSlot;
-use super::refusals::RefusalReason;
+use super::denials::DenialReason;
 use crate::tls::{CONNECT_TIMEOUT, CertificateError, Connection, NodeKey};
 
 /// Maximum number of concurrent handshakes.
@@ -55,9 +55,9 @@ pub(crate) async fn accept(listener: TcpListener, slot: StoreSlot, queues: Conne
         if under_way.len() >= MAX_HANDSHAKES {
             let addresses: Vec<_> = under_way.iter().map(|(address, _)| *address).collect();
             let (address, task) = under_way.remove(crowding(&addresses));
-            slot.refusals().note(
+            slot.denials().note(
                 address,
-                RefusalReason::Handshake,
+                DenialReason::Handshake,
                 &"too many handshakes are in progress: closed this handshake for a newer one",
             );
             task.abort();
@@ -65,7 +65,7 @@ pub(crate) async fn accept(listener: TcpListener, slot: StoreSlot, queues: Conne
         let (slot, queues) = (slot.clone(), queues.clone());
         let (strangers, admins) = (Arc::clone(&strangers), Arc::clone(&admins));
         let task = tasks.spawn(async move {
-            let refusals = slot.refusals();
+            let denials = slot.denials();
             // A connection without a single byte only tests whether this host is alive.
             let end = Instant::now() + CONNECT_TIMEOUT;
             if matches!(timeout_at(end, stream.peek(&mut [0])).await, Ok(Ok(0))) {
@@ -79,9 +79,9 @@ pub(crate) async fn accept(listener: TcpListener, slot: StoreSlot, queues: Conne
                         %address,
                         "a client has connected without a request"
                     ),
-                    Err(error) => refusals.note(
+                    Err(error) => denials.note(
                         address.ip(),
-                        RefusalReason::Certificate,
+                        DenialReason::Certificate,
                         &format!("the certificate is not trusted: {error}"),
                     ),
                 },
@@ -100,11 +100,11 @@ pub(crate) async fn accept(listener: TcpListener, slot: StoreSlot, queues: Conne
                     drop(queues.strangers.send(connection).await);
                 }
                 Ok(Err(error)) => {
-                    refusals.note(address.ip(), RefusalReason::Handshake, &format!("the handshake failed: {error}"))
+                    denials.note(address.ip(), DenialReason::Handshake, &format!("the handshake failed: {error}"))
                 }
-                Err(_) => refusals.note(
+                Err(_) => denials.note(
                     address.ip(),
-                    RefusalReason::Handshake,
+                    DenialReason::Handshake,
                     &format!("the handshake was not complete within {CONNECT_TIMEOUT:?}"),
                 ),
             }

@@ -1,8 +1,8 @@
 //! Listener for the other members, and access control of its services.
 
 mod accept;
+pub(crate) mod denials;
 pub(crate) mod inquiry;
-pub(crate) mod refusals;
 pub(crate) mod service;
 pub(crate) mod warnings;
 
@@ -39,9 +39,9 @@ use tonic::{Code, Request, Status};
 use self::accept::ConnectionQueues;
 use self::accept::MAX_HANDSHAKES;
 use self::accept::accept;
+use self::denials::DenialLog;
+use self::denials::DenialReason;
 use self::inquiry::{InquiryService, Responder};
-use self::refusals::RefusalReason;
-use self::refusals::Refusals;
 use self::service::Service;
 use self::warnings::Board;
 use self::warnings::BoardService;
@@ -79,7 +79,7 @@ pub struct StoreSlot {
     key: NodeKey,
     clock: fn() -> Timestamp,
     watching: Watching,
-    refusals: Refusals,
+    denials: DenialLog,
     board: Board,
     responder: Responder,
 }
@@ -93,7 +93,7 @@ impl StoreSlot {
             key,
             clock,
             watching: Watching::default(),
-            refusals: Refusals::default(),
+            denials: DenialLog::default(),
             board: Board::default(),
             responder: Responder::default(),
         }
@@ -114,9 +114,9 @@ impl StoreSlot {
         &self.watching
     }
 
-    /// Returns the recently refused callers.
-    pub(crate) fn refusals(&self) -> &Refusals {
-        &self.refusals
+    /// Returns the recently denied callers.
+    pub(crate) fn denials(&self) -> &DenialLog {
+        &self.denials
     }
 
     /// Returns whether a key may belong to a node of the cluster. Without a store, every key may belong to a node.
@@ -163,7 +163,7 @@ impl StoreSlot {
         if store.has_node(caller.from, &shown.key) {
             Ok(store)
         } else {
-            Err(self.refused(&shown, no_member(&store, caller, &shown.key)))
+            Err(self.deny(&shown, no_member(&store, caller, &shown.key)))
         }
     }
 
@@ -186,7 +186,7 @@ impl StoreSlot {
     pub(crate) fn known_member<T>(&self, request: &Request<T>) -> Result<Store, Status> {
         let (store, caller) = self.meant(request)?;
         let (known, shown) = (store.key_of(caller.from), shown(request)?);
-        admit_call(store, caller, shown, known).map_err(|status| self.refused(shown, status))
+        admit_call(store, caller, shown, known).map_err(|status| self.deny(shown, status))
     }
 
     /// Checks the caller's certificate. The local state may not contain a new caller yet.
@@ -202,14 +202,14 @@ impl StoreSlot {
             }
             None => None,
         };
-        admit_call(store, caller, shown, known).map_err(|status| self.refused(shown, status))
+        admit_call(store, caller, shown, known).map_err(|status| self.deny(shown, status))
     }
 
-    /// Logs a refusal, and returns its status.
-    fn refused(&self, shown: &PresentedChain, status: Status) -> Status {
+    /// Logs a denial, and returns its status.
+    fn deny(&self, shown: &PresentedChain, status: Status) -> Status {
         let what =
-            if status.code() == Code::Unauthenticated { RefusalReason::Certificate } else { RefusalReason::Caller };
-        self.refusals.note(shown.address.ip(), what, &status.message());
+            if status.code() == Code::Unauthenticated { DenialReason::Certificate } else { DenialReason::Caller };
+        self.denials.note(shown.address.ip(), what, &status.message());
         status
     }
 
@@ -313,7 +313,7 @@ impl Interceptor for Check {
         if let Err(error) = shown.certified() {
             let theirs =
                 request.metadata().get(metadata::TIME).and_then(|ms| ms.to_str().ok()?.parse().ok().map(Timestamp));
-            return Err(self.0.refused(shown, untrusted(shown, &error, theirs)));
+            return Err(self.0.deny(shown, untrusted(shown, &error, theirs)));
         }
         let (store, caller) = self.0.of_cluster(&request)?;
         let known = store.key_of(caller.from);
@@ -323,7 +323,7 @@ impl Interceptor for Check {
         }
         match admit_call(store, caller, shown, known) {
             Ok(_) => Ok(request),
-            Err(status) => Err(self.0.refused(shown, status)),
+            Err(status) => Err(self.0.deny(shown, status)),
         }
     }
 }

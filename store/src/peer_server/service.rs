@@ -13,7 +13,7 @@ use tracing::info;
 use zeroize::Zeroizing;
 
 use super::StoreSlot;
-use super::refusals::RefusalReason;
+use super::denials::DenialReason;
 use crate::model::admin::Origin;
 use crate::model::command::{AdmitNode, Command, Outcome};
 use crate::model::entry::{Entry, RequestId};
@@ -332,7 +332,7 @@ impl v1::entrance_server::Entrance for Service {
         let token = token.map(|secret| TokenHash(secret.hash()));
         let node = AdmitNode { raft_id: None, token, ..node };
         // Check the right to join before the call back: a stranger must not make this node open a connection.
-        self.may_admit(&store, &node).await.map_err(|refused| self.refusal_status(address, refused))?;
+        self.may_admit(&store, &node).await.map_err(|cause| self.denial_status(address, cause))?;
         if !node.behind_nat {
             reachable(self.slot.key(), &node).await?;
         }
@@ -344,7 +344,7 @@ impl v1::entrance_server::Entrance for Service {
             Ok(Outcome::Node(node)) => node,
             Ok(_) => return Err(Status::internal("the admission did not return a node")),
             Err(ProposeError::Rejected(rejection)) => {
-                return Err(self.refusal_status(address, Refused::Rejected(rejection)));
+                return Err(self.denial_status(address, NotAdmitted::Rejected(rejection)));
             }
             Err(error) => return Err(unproposed(&error)),
         };
@@ -379,8 +379,8 @@ impl v1::entrance_server::Entrance for Service {
     }
 }
 
-/// Reason to refuse a new node.
-enum Refused {
+/// Reason why a new node is not admitted.
+enum NotAdmitted {
     Rejected(Rejection),
     Unknown(ProposeError),
 }
@@ -388,7 +388,7 @@ enum Refused {
 impl Service {
     /// Checks whether a new node may join. If an outdated state may be the cause of a rejection, repeats the check with
     /// the latest state.
-    async fn may_admit(&self, store: &Store, node: &AdmitNode) -> Result<(), Refused> {
+    async fn may_admit(&self, store: &Store, node: &AdmitNode) -> Result<(), NotAdmitted> {
         let rejection = match store.state().may_admit(node) {
             Ok(()) => return Ok(()),
             Err(rejection) => rejection,
@@ -396,30 +396,30 @@ impl Service {
         if ![Reason::TokenUnknown, Reason::NodeKeyTaken, Reason::NotFounded, Reason::NodeAlive]
             .contains(&rejection.reason)
         {
-            return Err(Refused::Rejected(rejection));
+            return Err(NotAdmitted::Rejected(rejection));
         }
         match store.read_barrier(ADMIT_TIMEOUT / 2).await {
-            Ok(()) => store.state().may_admit(node).map_err(Refused::Rejected),
+            Ok(()) => store.state().may_admit(node).map_err(NotAdmitted::Rejected),
             // After the election, the new leader finds out whether the node is down.
             Err(ReadError::NoQuorum { missing })
                 if rejection.reason == Reason::NodeAlive && store.majority_answers(&missing) =>
             {
-                Err(Refused::Rejected(rejection))
+                Err(NotAdmitted::Rejected(rejection))
             }
-            Err(ReadError::NoQuorum { missing }) => Err(Refused::Unknown(ProposeError::NoQuorum { missing })),
-            Err(ReadError::Stopped { reason }) => Err(Refused::Unknown(ProposeError::Stopped { reason })),
+            Err(ReadError::NoQuorum { missing }) => Err(NotAdmitted::Unknown(ProposeError::NoQuorum { missing })),
+            Err(ReadError::Stopped { reason }) => Err(NotAdmitted::Unknown(ProposeError::Stopped { reason })),
         }
     }
 
-    /// Logs a refusal, and returns its status.
-    fn refusal_status(&self, address: SocketAddr, refused: Refused) -> Status {
-        match refused {
-            Refused::Unknown(error) => unproposed(&error),
-            Refused::Rejected(rejection) => {
+    /// Logs a denial, and returns its status.
+    fn denial_status(&self, address: SocketAddr, cause: NotAdmitted) -> Status {
+        match cause {
+            NotAdmitted::Unknown(error) => unproposed(&error),
+            NotAdmitted::Rejected(rejection) => {
                 let reason = rejection.reason.as_str();
-                self.slot.refusals().note(
+                self.slot.denials().note(
                     address.ip(),
-                    RefusalReason::Admission,
+                    DenialReason::Admission,
                     &format!("refused the admission, {reason}: {rejection}"),
                 );
                 rejected(&rejection)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::periodic::Periodic;
-use super::rollback::fence::Fence;
+use super::rollback::gate::RaftGate;
 use super::{END_STEP, Store};
 use crate::disk::wal::Wal;
 use crate::raft::node::RaftNode;
@@ -15,7 +15,7 @@ pub(crate) struct Consensus {
     pub(crate) raft: RaftNode,
     pub(super) wal: Arc<Wal>,
     /// Gate that admits or refuses the Raft calls of peers.
-    pub(crate) gate: Fence,
+    pub(crate) gate: RaftGate,
     pub(super) membership: super::membership::Reconfiguration,
 }
 

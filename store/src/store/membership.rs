@@ -15,7 +15,7 @@ pub(super) struct Reconfiguration {
     /// Locked during a change of the membership.
     pub(super) changing: tokio::sync::Mutex<()>,
     /// Time for which the peers have not answered this leader.
-    silence: Mutex<quorum::Silence>,
+    silence: Mutex<quorum::UnansweredTimes>,
     /// Number of voters that this member has replaced as the leader.
     pub(super) replaced: AtomicU64,
 }

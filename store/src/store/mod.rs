@@ -68,7 +68,7 @@ pub use self::membership::tasks::ExpelError;
 pub(crate) use self::observer::follow::Coming;
 use self::observer::follow::Observing;
 use self::observer::heartbeat::Heartbeats;
-pub use self::rollback::fence::RollbackStatus;
+pub use self::rollback::gate::RollbackStatus;
 pub use self::write::propose::MissingVoter;
 pub use self::write::propose::ProposeError;
 pub(crate) use self::write::propose::Proposed;

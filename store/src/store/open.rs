@@ -16,8 +16,8 @@ use super::health::{Health, consistency, disk_space, stall};
 use super::membership::{Reconfiguration, tasks};
 use super::observer::heartbeat::Heartbeats;
 use super::periodic::repeat;
-use super::rollback::fence::{Fence, RollbackStatus};
-use super::rollback::{Rollbacks, detection, fence};
+use super::rollback::gate::{RaftGate, RollbackStatus};
+use super::rollback::{Rollbacks, detection, gate};
 use super::write::Writes;
 use super::{Inner, Part, Store, StoreOptions};
 use crate::disk::marker;
@@ -131,7 +131,7 @@ impl Store {
             };
             let shared = storage.machine.shared();
             let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
-            let gate = Fence::new(options.raft_id, storage.confirmations.clone(), standing);
+            let gate = RaftGate::new(options.raft_id, storage.confirmations.clone(), standing);
             let raft = RaftNode::start(&settings, channels.clone(), storage).await;
             let consensus = Consensus {
                 raft: raft.map_err(|error| OpenError::raft(&error))?,
@@ -227,8 +227,8 @@ fn standing_of(
     is_new: bool,
 ) -> Result<RollbackStatus, OpenError> {
     let failed = |error: std::io::Error| OpenError::disk("data folder")(error.into());
-    fence::load_seen(&options.dir, confirmations);
-    let standing = fence::at_start(options, confirmations, is_new).map_err(failed)?;
+    gate::load_seen(&options.dir, confirmations);
+    let standing = gate::at_start(options, confirmations, is_new).map_err(failed)?;
     if standing == RollbackStatus::Sound {
         marker::mark(&options.dir);
         confirmations.begin_recording();

@@ -1,11 +1,11 @@
 //! Rollback of a data folder, for example to a snapshot of a virtual machine. Such a member has lost votes or entries
-//! that it has confirmed, so a fence keeps it out of Raft.
+//! that it has confirmed, so a gate keeps it out of Raft.
 //!
 //! Evidence comes from the last-vote record outside the folder (`disk/last_vote.rs`), from the folder's marker
 //! (`disk/marker.rs`), and from what the peers have seen (`raft/confirmations.rs`). `pontoon_model::confirmed` decides.
 
 pub(super) mod detection;
-pub(super) mod fence;
+pub(super) mod gate;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;

@@ -37,7 +37,7 @@ pub(crate) struct ObserverEvents {
     /// Index that the observer waits for.
     awaited: watch::Receiver<LogIndex>,
     /// True if the observer reports the index that it waits for. Version 0.2.0 does not.
-    hastens: bool,
+    requests_progress: bool,
 }
 
 impl ObserverEvents {
@@ -65,9 +65,9 @@ impl ObserverEvents {
             let whole = turn.keep(snapshot(&state, |object| state.concerns(object, node, &networks)));
             (networks, state.applied_index, Some(whole))
         };
-        let (awaited, hastens) = (watching.awaited.subscribe(&store.state(), node), request.hastens);
+        let awaited = watching.awaited.subscribe(&store.state(), node);
         let place = WatchPosition::new(store, index, whole, watching);
-        let mut following = Self { place, node, networks, awaited, hastens };
+        let mut following = Self { place, node, networks, awaited, requests_progress: request.hastens };
         // For a compacted index, this call fails, and not only the stream. The progress event tells the observer that
         // its copy of the state is complete.
         following.advance()?;
@@ -98,7 +98,8 @@ impl ObserverEvents {
 
     /// Collects new changes. Returns after the delay for irrelevant changes, or when the observer needs a change.
     async fn collect(&mut self) -> Result<(), WatchError> {
-        let streams = if self.hastens { u32::try_from(self.place.watching.now.get()).unwrap_or(1) } else { 1 };
+        let streams =
+            if self.requests_progress { u32::try_from(self.place.watching.now.get()).unwrap_or(1) } else { 1 };
         let (due, mut checked) = (now() + MAX_CALM_TIME.min(CALM_TIME * streams), self.place.index);
         loop {
             self.place.applied.borrow_and_update();

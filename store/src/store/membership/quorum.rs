@@ -29,13 +29,13 @@ const MIN_SILENCE: Duration = Duration::from_millis(500);
 /// Time for which each peer has not answered this leader. Each check adds the time since the previous check, up to
 /// [`MAX_SILENCE_STEP`].
 #[derive(Debug, Default)]
-pub(crate) struct Silence {
+pub(crate) struct UnansweredTimes {
     term: u64,
     looked: Option<Instant>,
     of: BTreeMap<u64, Duration>,
 }
 
-impl Silence {
+impl UnansweredTimes {
     /// Adds the time since the last check to the silence of each member that has not answered meanwhile. `heard`
     /// contains the time since the last answer of each member that has ever answered.
     fn look(&mut self, now: Instant, term: u64, members: impl Iterator<Item = u64>, heard: &BTreeMap<u64, Duration>) {
@@ -186,7 +186,7 @@ impl Store {
     }
 
     /// Returns the silence that the leader has measured, or `None` on an observer.
-    fn silence(&self) -> Option<MutexGuard<'_, Silence>> {
+    fn silence(&self) -> Option<MutexGuard<'_, UnansweredTimes>> {
         self.consensus().map(|consensus| consensus.membership.silence.lock())
     }
 }
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn silence_is_counted_by_looks_and_anew_by_each_leader() {
         let start = now();
-        let mut silence = Silence::default();
+        let mut silence = UnansweredTimes::default();
         let mut look = |at_ms: u64, term: u64, ages: &[(u64, u64)]| {
             let heard = ages.iter().map(|(id, ms)| (*id, Duration::from_millis(*ms))).collect();
             silence.look(start + Duration::from_millis(at_ms), term, [2, 3].into_iter(), &heard);

@@ -44,7 +44,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// other work to do.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which an awaited entry may arrive unasked. A member sends the entries that concern this node at once.
-const HASTEN_DELAY: Duration = Duration::from_millis(2);
+const PROGRESS_REQUEST_DELAY: Duration = Duration::from_millis(2);
 /// Maximum number of nodes outside the known membership that the observer tries.
 const MAX_OTHERS: usize = 7;
 /// Maximum number of messages written to disk together.
@@ -205,7 +205,7 @@ impl Store {
     /// Asks the followed member to report an index at once. Does nothing on a member.
     pub(crate) async fn request_progress(&self, index: LogIndex) {
         let Some(observing) = self.observing() else { return };
-        sleep(HASTEN_DELAY).await;
+        sleep(PROGRESS_REQUEST_DELAY).await;
         let Some((member, peer)) = observing.followed.lock().clone() else { return };
         let Ok(mut client) = self.0.channels.peer(member, &peer) else { return };
         // After a failure, the member reports the index a little later.

@@ -14,8 +14,8 @@ use pontoon_proto::v1;
 use thiserror::Error;
 use tonic::Code;
 
-use super::fence;
-use super::fence::{RollbackStatus, text};
+use super::gate;
+use super::gate::{RollbackStatus, text};
 use crate::disk::marker;
 use crate::model::confirmed::{Inquiry, Testimony, Verdict};
 use crate::model::id::RaftId;
@@ -45,7 +45,7 @@ const OUTDATED_AGE: Duration = Duration::from_secs(5);
 
 /// Reason why a member does not take part.
 #[derive(Debug, Error)]
-enum Fenced {
+enum NotTakingPart {
     #[error("this node waits for a report from {0} about its confirmed entries")]
     Waiting(String),
     #[error("the data folder is a copy: this node follows the leader, and votes when it has the complete log")]
@@ -84,7 +84,7 @@ impl Periodic for StandingTask {
         self.task.begin();
         let step = store.take_part(consensus, self.begun, &mut self.answers);
         let step = store.ending().run_until_cancelled(step).await?;
-        let pause = if matches!(step, Err(Fenced::Waiting(_))) { ROUND_DELAY } else { CONFIRMATIONS_INTERVAL };
+        let pause = if matches!(step, Err(NotTakingPart::Waiting(_))) { ROUND_DELAY } else { CONFIRMATIONS_INTERVAL };
         self.task.end(step);
         Some(pause)
     }
@@ -127,21 +127,26 @@ impl Store {
     pub(crate) fn no_part(&self) -> Option<String> {
         let error = match self.standing() {
             RollbackStatus::Sound | RollbackStatus::Alone { .. } => return None,
-            RollbackStatus::Rewound { reason } => Fenced::Rewound(reason),
-            RollbackStatus::CatchingUp { .. } => Fenced::CatchingUp,
+            RollbackStatus::Rewound { reason } => NotTakingPart::Rewound(reason),
+            RollbackStatus::CatchingUp { .. } => NotTakingPart::CatchingUp,
             RollbackStatus::Waiting { for_members, .. } => self.waiting(&for_members),
         };
         Some(error.to_string())
     }
 
-    fn waiting(&self, for_members: &BTreeSet<RaftId>) -> Fenced {
+    fn waiting(&self, for_members: &BTreeSet<RaftId>) -> NotTakingPart {
         let state = self.state();
         let names: Vec<String> = for_members.iter().map(|id| quorum::name(&state, *id)).collect();
-        Fenced::Waiting(if names.is_empty() { "other members".to_owned() } else { names.join(", ") })
+        NotTakingPart::Waiting(if names.is_empty() { "other members".to_owned() } else { names.join(", ") })
     }
 
     /// Takes the next step towards taking part in Raft.
-    async fn take_part(&self, consensus: &Consensus, begun: Instant, answers: &mut Answers) -> Result<(), Fenced> {
+    async fn take_part(
+        &self,
+        consensus: &Consensus,
+        begun: Instant,
+        answers: &mut Answers,
+    ) -> Result<(), NotTakingPart> {
         match self.standing() {
             RollbackStatus::Sound | RollbackStatus::Alone { .. } => Ok(self.write_seen(consensus).await?),
             RollbackStatus::Waiting { copied, .. } => {
@@ -152,18 +157,18 @@ impl Store {
                 if self.read_barrier(CATCH_UP_TIMEOUT).await.is_ok() && !self.leads() {
                     return self.begin_part(consensus, RollbackStatus::Sound).await;
                 }
-                Err(Fenced::CatchingUp)
+                Err(NotTakingPart::CatchingUp)
             }
             RollbackStatus::Rewound { reason } => {
                 if self.is_alone() {
                     if now() - begun < COPY_OBJECTION_TIME {
-                        return Err(Fenced::Waiting("members that are missing in the data folder".to_owned()));
+                        return Err(NotTakingPart::Waiting("members that are missing in the data folder".to_owned()));
                     }
                     return self.begin_part(consensus, RollbackStatus::Alone { reason }).await;
                 }
                 consensus.raft.let_lead(false);
                 self.enter_again(consensus, answers, &reason).await;
-                Err(Fenced::Rewound(reason))
+                Err(NotTakingPart::Rewound(reason))
             }
         }
     }
@@ -191,7 +196,7 @@ impl Store {
         begun: Instant,
         copied: bool,
         answers: &Answers,
-    ) -> Result<(), Fenced> {
+    ) -> Result<(), NotTakingPart> {
         let membership = self.newest_membership(answers);
         let set = |set: &BTreeSet<u64>| set.iter().copied().map(RaftId).collect();
         let inquiry = Inquiry {
@@ -206,14 +211,14 @@ impl Store {
         match inquiry.verdict() {
             Verdict::TakePart => self.begin_part(consensus, RollbackStatus::Sound).await,
             Verdict::Follow { least } => {
-                tracing::warn!("{}", Fenced::CatchingUp);
+                tracing::warn!("{}", NotTakingPart::CatchingUp);
                 *consensus.gate.standing() = RollbackStatus::CatchingUp { least };
-                Err(Fenced::CatchingUp)
+                Err(NotTakingPart::CatchingUp)
             }
             Verdict::Rewound { by, seen } => {
                 let by = quorum::name(&self.state(), by);
                 consensus.gate.rewind(format!("{by} has recorded {}", text(seen)));
-                Err(Fenced::Rewound(self.no_part().unwrap_or_default()))
+                Err(NotTakingPart::Rewound(self.no_part().unwrap_or_default()))
             }
             Verdict::Wait { for_members } => {
                 let error = self.waiting(&for_members);
@@ -232,7 +237,7 @@ impl Store {
     }
 
     /// Makes this member take part in Raft from now on.
-    async fn begin_part(&self, consensus: &Consensus, part: RollbackStatus) -> Result<(), Fenced> {
+    async fn begin_part(&self, consensus: &Consensus, part: RollbackStatus) -> Result<(), NotTakingPart> {
         let dir = self.0.options.dir.clone();
         rt::spawn_blocking(move || marker::mark(&dir)).await.map_err(io::Error::other)?;
         {
@@ -257,8 +262,8 @@ impl Store {
         }
         let dir = self.0.options.dir.clone();
         let reason = reason.to_owned();
-        if fence::mark_of(&dir).is_ok_and(|mark| mark.is_none()) {
-            let marked = rt::spawn_blocking(move || fence::mark(&dir, &reason)).await;
+        if gate::mark_of(&dir).is_ok_and(|mark| mark.is_none()) {
+            let marked = rt::spawn_blocking(move || gate::mark(&dir, &reason)).await;
             if let Err(error) = marked.map_err(io::Error::other).and_then(|marked| marked) {
                 tracing::error!(
                     %error,
@@ -371,6 +376,6 @@ impl Store {
         let is_member = |id| membership.get_node(&id).is_some();
         let Some(seen) = consensus.gate.confirmations().take_changed(is_member) else { return Ok(()) };
         let dir = self.0.options.dir.clone();
-        rt::spawn_blocking(move || fence::write_seen(&dir, &seen)).await.map_err(io::Error::other)?
+        rt::spawn_blocking(move || gate::write_seen(&dir, &seen)).await.map_err(io::Error::other)?
     }
 }

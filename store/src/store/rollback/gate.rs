@@ -65,7 +65,7 @@ impl RollbackStatus {
 
 /// Gate for Raft calls by peers. Clones share the same state.
 #[derive(Debug, Clone)]
-pub(crate) struct Fence {
+pub(crate) struct RaftGate {
     standing: Arc<Mutex<RollbackStatus>>,
     /// True after the handover of the only vote.
     closed: Arc<AtomicBool>,
@@ -73,7 +73,7 @@ pub(crate) struct Fence {
     confirmations: Confirmations,
 }
 
-impl Fence {
+impl RaftGate {
     pub(crate) fn new(me: RaftId, confirmations: Confirmations, standing: RollbackStatus) -> Self {
         Self { standing: Arc::new(Mutex::new(standing)), closed: Arc::default(), me, confirmations }
     }
@@ -102,7 +102,7 @@ impl Fence {
     /// The member does not take part.
     pub(crate) fn vote(&self) -> Result<(), Status> {
         let standing = self.standing();
-        if standing.takes_part() { Ok(()) } else { Err(refusal(&standing)) }
+        if standing.takes_part() { Ok(()) } else { Err(unavailable(&standing)) }
     }
 
     /// Checks that this member may accept entries and heartbeats from a leader. A heartbeat also contains the
@@ -127,7 +127,7 @@ impl Fence {
             RollbackStatus::Sound | RollbackStatus::Alone { .. } => Ok(()),
             RollbackStatus::CatchingUp { least } if vote >= *least => Ok(()),
             RollbackStatus::CatchingUp { .. } | RollbackStatus::Waiting { .. } | RollbackStatus::Rewound { .. } => {
-                Err(refusal(&standing))
+                Err(unavailable(&standing))
             }
         }
     }
@@ -143,7 +143,7 @@ impl Fence {
     }
 }
 
-fn refusal(standing: &RollbackStatus) -> Status {
+fn unavailable(standing: &RollbackStatus) -> Status {
     let text = match standing {
         RollbackStatus::Rewound { reason } => reason.clone(),
         _ => "this member does not take part yet: the other members have not reported its confirmed entries".to_owned(),

@@ -1,4 +1,4 @@
-//! Log of refused callers. The first refusal of an address is logged at once, repeated refusals less often.
+//! Log of denied callers. The first denial of an address is logged at once, repeated denials less often.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -9,13 +9,13 @@ use tracing::warn;
 use crate::repeats::Repeats;
 use crate::rt::now;
 
-/// Recent refusals. Clones share the list.
+/// Recent denials. Clones share the list.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Refusals(Arc<Repeats<(IpAddr, RefusalReason)>>);
+pub(crate) struct DenialLog(Arc<Repeats<(IpAddr, DenialReason)>>);
 
-/// Reason for a refusal. Each reason is logged separately.
+/// Reason for a denial. Each reason is logged separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RefusalReason {
+pub(crate) enum DenialReason {
     /// Failed handshake.
     Handshake,
     /// Untrusted certificate.
@@ -26,9 +26,9 @@ pub(crate) enum RefusalReason {
     Admission,
 }
 
-impl Refusals {
-    /// Logs a refusal, unless the same refusal was logged a moment ago.
-    pub(crate) fn note(&self, address: IpAddr, what: RefusalReason, why: &dyn Display) {
+impl DenialLog {
+    /// Logs a denial, unless the same denial was logged a moment ago.
+    pub(crate) fn note(&self, address: IpAddr, what: DenialReason, why: &dyn Display) {
         if let Some(unsaid) = self.0.count(&(address, what), now()) {
             let before =
                 if unsaid == 0 { String::new() } else { format!(", and {unsaid} times since the last such line") };
