@@ -1,4 +1,4 @@
-//! Events: the differences between two looks of a node, by name (docs/events.md).
+//! Events: the differences between two situations of a node, by name (docs/events.md).
 //!
 //! - `hosts`: nodes, the leader, paths and repairs
 //! - `containers`: networks, containers, services and backends
@@ -28,7 +28,7 @@ use crate::containers::facts::ServiceFacts;
 /// Type of an event about missing events.
 pub const GAP: &str = "gap";
 
-/// Knowledge of a node at one time.
+/// Facts that a node has at one time.
 #[derive(Debug, Clone, Copy)]
 pub struct Situation<'a> {
     /// Time.
@@ -54,11 +54,11 @@ pub struct Situation<'a> {
 }
 
 impl Situation<'_> {
-    /// Returns an event about a node. `kind` has the type and the action. `text` gets the name of the node.
-    fn event(&self, kind: [&str; 2], level: Level, node: NodeId, text: impl FnOnce(&str) -> String) -> Event {
+    /// Returns an event about a node. `kind`: the type of the event. `text` gets the name of the node.
+    fn event(&self, kind: &str, action: &str, level: Level, node: NodeId, text: impl FnOnce(&str) -> String) -> Event {
         let node = self.node_name(node);
         let text = text(&node);
-        Event { node, ..event(kind, level, text) }
+        Event { node, ..event(kind, action, level, text) }
     }
 
     fn node_name(&self, id: NodeId) -> String {
@@ -81,23 +81,28 @@ impl Tracker {
     pub fn advance(&mut self, now: &Situation<'_>, changed: Option<BTreeSet<ObjectKey>>) -> Vec<Event> {
         let mut events = Vec::new();
         self.hosts.follow_leader(now, &mut events);
+
         match changed {
             _ if !self.has_begun => {
                 self.follow(now, self.everything(now.state), &mut Vec::new());
                 let text = |me: &str| format!("node {me} begins to record; changes that it has missed may appear now");
-                events.insert(0, now.event(["node", "start"], Level::Ok, now.me, text));
+                events.insert(0, now.event("node", "start", Level::Ok, now.me, text));
             }
             Some(changed) => self.follow(now, changed, &mut events),
             None => {
                 let text = |me: &str| format!("node {me} has skipped changes, and shows only their result");
-                events.push(now.event([GAP, "skip"], Level::Warning, now.me, text));
+                events.push(now.event(GAP, "skip", Level::Warning, now.me, text));
                 self.follow(now, self.everything(now.state), &mut events);
             }
         }
+
         self.has_begun = true;
         self.hosts.follow_paths(now, &mut events);
         self.hosts.follow_repairs(now, &mut events);
-        events.iter_mut().for_each(|event| event.time_ms = now.now.0);
+
+        for event in &mut events {
+            event.time_ms = now.now.0;
+        }
         events
     }
 
@@ -106,15 +111,21 @@ impl Tracker {
         !self.hosts.broken.is_empty()
     }
 
+    /// Adds the events of the changed objects.
     fn follow(&mut self, now: &Situation<'_>, mut changed: BTreeSet<ObjectKey>, events: &mut Vec<Event>) {
+        // The outage of a node changes the state of its backends, but not their endpoints.
         for node in self.hosts.follow_nodes(now, &changed, events) {
             changed.extend(now.state.endpoints_of_node(node).map(|endpoint| ObjectKey::Endpoint(endpoint.id)));
         }
+
         self.containers.follow(now, &self.hosts, &changed, events);
         events.extend(self.settings.follow(now.state, !now.observes, &changed));
+
+        // This comes last, because the events of a removed node's containers need the node's name.
         self.hosts.forget_removed(now, &changed, events);
     }
 
+    /// Returns the keys of all present objects, and of the known objects, which may be gone.
     fn everything(&self, state: &State) -> BTreeSet<ObjectKey> {
         state
             .objects()
@@ -137,28 +148,28 @@ pub fn is_tracked(key: &ObjectKey) -> bool {
 
 /// Returns the event of a container that has taken a movable address, or that no longer has it.
 pub fn of_holder(state: &State, movable: &MovableAddress, holder: &Endpoint, has_taken: bool) -> Option<Event> {
-    let [action, verb] = if has_taken { ["take", "has taken"] } else { ["release", "no longer has"] };
+    let (action, verb) = if has_taken { ("take", "has taken") } else { ("release", "no longer has") };
     let node = state.nodes.get(&holder.node)?.name.clone();
     let network = state.networks.get(&movable.network)?.name.clone();
     let container = holder.name.clone();
 
     let addresses = settings::listed(&movable.addresses);
     let text = format!("container {container} on {node} {verb} the movable address {addresses} (network {network})");
-    Some(Event { node, network, container, ..event(["address", action], Level::Ok, text) })
+    Some(Event { node, network, container, ..event("address", action, Level::Ok, text) })
 }
 
 /// Returns the event of a disk that has become too full, with its `shortage`, or that has room again.
 pub fn of_disk(node: &str, shortage: Option<String>) -> Event {
     let event = match shortage {
         Some(shortage) => {
-            event(["disk", "full"], Level::Failure, format!("the disk of node {node} is too full: {shortage}"))
+            event("disk", "full", Level::Failure, format!("the disk of node {node} is too full: {shortage}"))
         }
-        None => event(["disk", "free"], Level::Ok, format!("the disk of node {node} has room again")),
+        None => event("disk", "free", Level::Ok, format!("the disk of node {node} has room again")),
     };
     Event { node: node.to_owned(), ..event }
 }
 
-fn event([kind, action]: [&str; 2], level: Level, text: String) -> Event {
+fn event(kind: &str, action: &str, level: Level, text: String) -> Event {
     Event { r#type: kind.to_owned(), action: action.to_owned(), level: level.into(), text, ..Event::default() }
 }
 

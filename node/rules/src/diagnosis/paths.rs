@@ -39,14 +39,17 @@ pub fn turn(
     if peers.len() <= MAX_PEERS {
         return peers.clone();
     }
+
     let is_down = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Down);
     let suspects = peers.iter().copied().filter(|id| silent.contains(id) || is_down(id)).collect();
     let sharing = peers & &sharing_nodes(state, me).collect();
+
     let mut chosen = BTreeSet::new();
     for (group, size) in [(&sharing, MAX_PEERS / 2), (&suspects, MAX_PEERS / 4), (peers, MAX_PEERS / 4)] {
         // Each node begins behind itself, so that the nodes do not all probe the same peers.
         let ring = group.range(me..).chain(group.range(..me)).copied().cycle();
-        chosen.extend(ring.skip(round.wrapping_mul(size) % group.len().max(1)).take(size));
+        let start = round.wrapping_mul(size) % group.len().max(1);
+        chosen.extend(ring.skip(start).take(size));
     }
     chosen
 }
@@ -58,7 +61,8 @@ pub fn shares_network(state: &State, me: NodeId) -> bool {
 
 /// Returns the period of the probes on each of these paths, so that one `period` has at most [`MAX_PEERS`] probes.
 pub fn stretched(period: Duration, paths: usize) -> Duration {
-    period.saturating_mul(u32::try_from(paths.div_ceil(MAX_PEERS).max(1)).unwrap_or(u32::MAX))
+    let turns = paths.div_ceil(MAX_PEERS).max(1);
+    period.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
 }
 
 /// Results of a node's probes through one transport.
@@ -83,19 +87,24 @@ pub struct Measurements {
 
 /// Returns the paths from this node. Needs no leader.
 pub fn own(reach: &Reach<'_>, measured: &Measurements) -> Vec<HostPath> {
-    let (state, me) = (reach.place.state, reach.place.me);
+    let state = reach.place.state;
+    let me = reach.place.me;
+
     let plain = probe::peers(state, me).map(|node| (node, false));
     let tunnels = wireguard::peers(state, me).map(|(node, _)| (node, true));
     plain.chain(tunnels).map(|(node, encrypted)| own_path(reach, measured, node, encrypted)).collect()
 }
 
 fn own_path(reach: &Reach<'_>, measured: &Measurements, to: &Node, encrypted: bool) -> HostPath {
-    let (me, outage) = (reach.place.me, reach.outages.get(&to.id));
+    let me = reach.place.me;
+    let outage = reach.outages.get(&to.id);
     let replies = if encrypted { &measured.tunnels } else { &measured.plain };
     let runs = to.state == NodeState::Ready && !reach.is_down(to) && outage.is_none();
+
     // The kernel answers in a tunnel, but only the daemon answers a VXLAN probe.
     let time = replies.times.get(&to.id).filter(|_| runs || encrypted);
     let narrow = reach.place.state.nodes.get(&me).and_then(|node| node.path_mtus.get(&to.id));
+
     let state = match (outage, time) {
         (Some(Outage::HostDown), _) if reach.is_down(to) => PathState::HostDown,
         (Some(Outage::HostDown), _) => PathState::Broken,
@@ -104,6 +113,7 @@ fn own_path(reach: &Reach<'_>, measured: &Measurements, to: &Node, encrypted: bo
         (_, None) if runs && replies.unreached.contains(&to.id) => PathState::Broken,
         (_, None) => PathState::Unknown,
     };
+
     HostPath {
         from: me.0,
         to: to.id.0,
@@ -127,16 +137,23 @@ pub fn report(state: &State, own: &[HostPath]) -> Vec<HostPath> {
 
 /// Returns whether a report repeats an earlier report, apart from small changes of the round-trip times.
 pub fn repeats(before: &[HostPath], now: &[HostPath]) -> bool {
-    let is_alike = |(before, now): (&HostPath, &HostPath)| {
-        let (old, new) = (before.round_trip_us(), now.round_trip_us());
-        old.abs_diff(new) < JITTER_US.max(old / 3) && *now == HostPath { round_trip_us: now.round_trip_us, ..*before }
-    };
-    before.len() == now.len() && before.iter().zip(now).all(is_alike)
+    before.len() == now.len() && before.iter().zip(now).all(|(before, now)| is_alike(before, now))
 }
 
-/// Adds the narrow paths of the state to the known paths, and sorts the paths. Also returns the number of omitted paths.
+/// Returns whether only the round-trip time of a path differs, and by less than the jitter or a third.
+fn is_alike(before: &HostPath, now: &HostPath) -> bool {
+    let old = before.round_trip_us();
+    let new = now.round_trip_us();
+    let is_time_alike = old.abs_diff(new) < JITTER_US.max(old / 3);
+
+    is_time_alike && *now == HostPath { round_trip_us: now.round_trip_us, ..*before }
+}
+
+/// Adds the narrow paths of the state to the known paths, and sorts the paths. Also returns the number of omitted
+/// paths.
 pub fn table(state: &State, mut paths: Vec<HostPath>) -> (Vec<HostPath>, u64) {
     paths.retain(|path| [path.from, path.to].iter().all(|id| state.nodes.contains_key(&NodeId(*id))));
+
     let known: BTreeSet<(u64, u64)> = paths.iter().map(|path| (path.from, path.to)).collect();
     let mut narrow = state.narrow_paths().filter(|(from, to, _)| !known.contains(&(from.id.0, to.id.0)));
     let encrypted = !state.uses_plain_vxlan();
@@ -148,6 +165,7 @@ pub fn table(state: &State, mut paths: Vec<HostPath>) -> (Vec<HostPath>, u64) {
         round_trip_us: None,
         mtu: Some(mtu),
     }));
+
     paths.sort_by_key(|path| (path.from, path.to, path.encrypted));
     (paths, narrow.count() as u64)
 }
@@ -156,16 +174,21 @@ pub fn table(state: &State, mut paths: Vec<HostPath>) -> (Vec<HostPath>, u64) {
 pub fn finding(state: &State, paths: &[HostPath]) -> Option<Finding> {
     let name = |id| state.nodes.get(&NodeId(id)).map_or("a removed node", |node| node.name.as_str());
     let ends = |path: &HostPath| format!("from {} to {}", name(path.from), name(path.to));
+
     let working = paths.iter().filter(|path| works(path.state()));
     let mut broken = paths.iter().filter(|path| path.state() == PathState::Broken);
-    let (good, bad) = (working.clone().count(), broken.clone().count());
+    let good = working.clone().count();
+    let bad = broken.clone().count();
+
     let mut evidence = format!("working paths between the hosts: {good} of {} known", good + bad);
-    if let Some(path) = working.clone().filter(|path| path.round_trip_us.is_some()).max_by_key(|p| p.round_trip_us) {
+    let timed = working.clone().filter(|path| path.round_trip_us.is_some());
+    if let Some(path) = timed.max_by_key(|path| path.round_trip_us) {
         evidence += &format!("; longest round trip {:.2} ms, {}", path.round_trip_us() as f64 / 1000.0, ends(path));
     }
     if let Some(path) = working.filter(|path| path.mtu.is_some()).min_by_key(|path| path.mtu) {
         evidence += &format!("; smallest MTU {}, {}", path.mtu(), ends(path));
     }
+
     let finding = match broken.next() {
         None if good == 0 => return None,
         None => Finding::ok(Check::Status, evidence),

@@ -61,23 +61,32 @@ pub fn find_with<'a>(
     let address = pontoon_proto::value::address(name);
     let has_address =
         |node: &&Node| address.is_some_and(|address| [node.advertise.ip(), node.data_addr].contains(&address));
-    if let (None, Some(node)) = (network, state.find_node(name).or_else(|| state.nodes.values().find(has_address))) {
+    if network.is_none()
+        && let Some(node) = state.find_node(name).or_else(|| state.nodes.values().find(has_address))
+    {
         return Some(Target::Node(node));
     }
+
     let name = name.to_ascii_lowercase();
-    let networks = state.networks.values().filter(|one| network.is_none_or(|network| network.id == one.id));
+    let networks = state.networks.values().filter(|candidate| network.is_none_or(|network| network.id == candidate.id));
     let containers = networks.flat_map(|network| {
-        let directory = own.into_iter().fold(Directory::of_network(state, network, ended), Directory::with);
+        let mut directory = Directory::of_network(state, network, ended);
+        if let Some(own) = own {
+            directory = directory.with(own);
+        }
+
         let found = match address {
             Some(address) => directory.holder(address).map(|(endpoint, _)| endpoint).into_iter().collect(),
             None => directory.called(&name),
         };
         found.into_iter().map(move |target| (target, network, sender(state, me, target, network, ended)))
     });
+
     let (target, network, sender) = containers.min_by_key(|(_, _, sender)| sender.is_none())?;
     Some(Target::Container(target, network, sender))
 }
 
+/// Returns the oldest running container of node `me` that shares the network and an address family with the target.
 fn sender(
     state: &State,
     me: NodeId,
@@ -87,15 +96,18 @@ fn sender(
 ) -> Option<Sender> {
     let can_send =
         |own: &&Endpoint| own.network == network.id && own.id != target.id && own.is_up() && !ended.contains(&own.id);
+
     Endpoint::oldest_first(state.containers_of_node(me).filter(can_send)).into_iter().find_map(|own| {
         let mut pairs = own.addresses.iter().flat_map(|from| target.addresses.iter().map(move |to| (*from, *to)));
         let (from, to) = pairs.find(|(from, to)| Family::of(*from) == Family::of(*to))?;
-        let (name, sandbox) = (own.name.clone(), own.sandbox()?.clone());
+
+        let name = own.name.clone();
+        let sandbox = own.sandbox()?.clone();
         Some(Sender { name, sandbox, from, to, sizes: sizes_up_to(network.mtu, &[]) })
     })
 }
 
-/// Way of a ping through a WireGuard tunnel.
+/// Path of a ping through a WireGuard tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TunnelWay {
     /// Address of this node inside the tunnel.
@@ -115,7 +127,11 @@ pub fn tunnel_to(state: &State, me: NodeId, target: &Target<'_>) -> Option<Tunne
         }
         Target::Container(endpoint, network, _) => (endpoint.node, network.transports().sending == Transport::Plain),
     };
-    let (_, other) = wireguard::peers(state, me).find(|(other, _)| other.id == node && !is_plain)?;
+    if is_plain {
+        return None;
+    }
+
+    let (_, other) = wireguard::peers(state, me).find(|(other, _)| other.id == node)?;
     let port = other.port_of(state.cluster.as_ref()?.rotations.slots().sending);
     Some(TunnelWay { from: wireguard::own(state, me)?.address(), to: other.address(), port })
 }

@@ -19,6 +19,38 @@ pub use self::script::TraceScript;
 /// Number of source ports that belong to a tag.
 pub const TAG_PORTS: u16 = 32;
 
+/// Numbers of the protocols in the header of IP.
+mod ip_protocol {
+    pub(super) const ICMP: u8 = 1;
+    pub(super) const TCP: u8 = 6;
+    pub(super) const UDP: u8 = 17;
+    pub(super) const ICMPV6: u8 = 58;
+}
+
+/// Layout of the header of IP in one version. All numbers are in bytes.
+struct IpHeader {
+    /// Offset of the number of the next protocol.
+    protocol: usize,
+    /// Offset of the source address.
+    source: usize,
+    /// Offset of the destination address.
+    destination: usize,
+    /// Length without options.
+    length: usize,
+}
+
+impl IpHeader {
+    /// The layout of RFC 791.
+    const V4: Self = Self { protocol: 9, source: 12, destination: 16, length: 20 };
+    /// The layout of RFC 8200.
+    const V6: Self = Self { protocol: 6, source: 8, destination: 24, length: 40 };
+}
+
+/// Offset of the source port in the header of TCP or UDP, in bytes.
+const SOURCE_PORT_OFFSET: usize = 0;
+/// Offset of the destination port in the header of TCP or UDP, in bytes.
+const DESTINATION_PORT_OFFSET: usize = 2;
+
 /// Returns a tag. Its ports lie above those that Linux gives to clients, so that other packets rarely have them.
 pub fn tag(random: u16) -> u16 {
     const FIRST: u16 = 61_024;
@@ -39,6 +71,7 @@ pub enum Hook {
 }
 
 impl Hook {
+    /// The hooks of the IP stack.
     const OF_IP: [Self; 5] = [Self::Prerouting, Self::Input, Self::Forward, Self::Output, Self::Postrouting];
 
     /// Returns the name in nft's language.
@@ -57,6 +90,7 @@ impl Hook {
         Self::OF_IP.into_iter().chain([Self::Ingress]).find(|hook| hook.name() == name)
     }
 
+    /// Returns whether the hook lies before the forwarding and the sending of a packet.
     pub(crate) fn is_inbound(self) -> bool {
         self < Self::Forward
     }

@@ -51,14 +51,14 @@ pub struct Condition {
 /// Returns the verdict on a node in a cluster. A failure means that the node rejects changes, or cannot connect
 /// containers.
 pub fn verdict(reach: &Reach<'_>, condition: &Condition) -> Finding {
-    if let Some((summary, cure)) =
-        supersession(reach).or_else(|| rejection(reach)).or_else(|| obstacle(reach, condition))
-    {
-        return Finding::failure(Check::Status, summary, cure);
+    if let Some(failure) = supersession(reach).or_else(|| rejection(reach)).or_else(|| obstacle(reach, condition)) {
+        return failure;
     }
+
     let nodes = &reach.place.state.nodes;
     let ready = nodes.values().filter(|node| node.state == NodeState::Ready).count();
     let warning = |summary: String| Finding::warning(Check::Status, summary, "pontoon status shows the details");
+
     match (nodes.len(), condition.warnings) {
         (all, _) if ready < all => warning(format!("{ready} of {all} nodes are ready")),
         (1, 0) => Finding::ok(Check::Status, "the only node is ready"),
@@ -91,12 +91,16 @@ pub fn returned_host(name: &str) -> Finding {
     Finding::warning(Check::Status, summary, format!("run pontoon token create, and then its join command on {name}"))
 }
 
-/// Returns the failure of a node whose cluster another node has replaced, and the cure.
-fn supersession(reach: &Reach<'_>) -> Option<(String, String)> {
+fn failure(summary: impl Into<String>, cure: impl Into<String>) -> Finding {
+    Finding::failure(Check::Status, summary, cure)
+}
+
+/// Returns the failure of a node whose cluster another node has replaced.
+fn supersession(reach: &Reach<'_>) -> Option<Finding> {
     let name = &reach.successor()?.name;
     let summary = format!("{name} has recovered the cluster without this host, so two clusters use the same addresses");
 
-    Some((summary, rejoin_cure(name)))
+    Some(failure(summary, rejoin_cure(name)))
 }
 
 fn rejoin_cure(successor: &str) -> String {
@@ -106,49 +110,53 @@ fn rejoin_cure(successor: &str) -> String {
     )
 }
 
-/// Returns the reason why this node reaches no leader, and the cure.
-fn rejection(reach: &Reach<'_>) -> Option<(String, String)> {
+/// Returns the failure of a node that reaches no leader.
+fn rejection(reach: &Reach<'_>) -> Option<Finding> {
     let ClusterView { state, me, leader, stopped, standstill, .. } = reach.place;
     // The id of a node is the index of its admission.
     let is_removed = !state.nodes.contains_key(&me) && state.applied_index.0 >= me.0;
+
     if is_removed || stopped.is_some_and(|reason| reason.contains("was removed from the cluster")) {
         let cure = "run pontoon leave to clean up this host (--force: also if this host has containers); the node can \
                     then join again";
-        return Some(("this node was removed from the cluster, and rejects changes".into(), cure.into()));
+        return Some(failure("this node was removed from the cluster, and rejects changes", cure));
     }
     if stopped.is_some() {
-        return Some((
-            "the store of this node has stopped, and rejects changes".into(),
-            "see the log of pontoond".into(),
-        ));
+        return Some(failure("the store of this node has stopped, and rejects changes", "see the log of pontoond"));
     }
     if standstill.is_some_and(|standstill| standstill.unheard || leader.is_none()) {
         let summary = "this node receives no entries from a leader, and rejects changes";
-        return Some((summary.into(), "pontoon doctor shows the cause".into()));
+        return Some(failure(summary, "pontoon doctor shows the cause"));
     }
-    leader.is_none().then(|| ("the cluster has no leader, and rejects changes".into(), reach.leader_cure()))
+    leader.is_none().then(|| failure("the cluster has no leader, and rejects changes", reach.leader_cure()))
 }
 
-/// Returns the reason why this node does not work although a leader answers, and the cure.
-fn obstacle(reach: &Reach<'_>, condition: &Condition) -> Option<(String, String)> {
+/// Returns the failure of a node that does not work although a leader answers.
+fn obstacle(reach: &Reach<'_>, condition: &Condition) -> Option<Finding> {
+    if condition.disk_full {
+        let summary = "the disk of the leader is full, and the cluster rejects changes";
+        return Some(failure(summary, "free disk space on the leader"));
+    }
+    if condition.is_stalled {
+        let summary = "no majority of the voters stores changes, so writes fail";
+        return Some(failure(summary, "check the disks of the voters"));
+    }
+    if condition.is_apart {
+        return Some(failure("this node takes no part in the cluster yet", WAIT_CURE));
+    }
+
     let ClusterView { state, me, .. } = reach.place;
-    let (summary, cure) = match (state.nodes.get(&me).map(|node| node.state), condition.failed_steps) {
-        _ if condition.disk_full => {
-            ("the disk of the leader is full, and the cluster rejects changes".into(), "free disk space on the leader")
-        }
-        _ if condition.is_stalled => {
-            ("no majority of the voters stores changes, so writes fail".into(), "check the disks of the voters")
-        }
-        _ if condition.is_apart => ("this node takes no part in the cluster yet".into(), WAIT_CURE),
-        (None | Some(NodeState::Joining), _) => ("this node is still joining the cluster".into(), WAIT_CURE),
-        (Some(NodeState::Down), _) => ("the leader still lists this node as down".into(), WAIT_CURE),
-        (_, None) => ("pontoond has not prepared the networks of this host yet".into(), WAIT_CURE),
-        (_, Some(0)) => return None,
+    let own_state = state.nodes.get(&me).map(|node| node.state);
+    match (own_state, condition.failed_steps) {
+        (None | Some(NodeState::Joining), _) => Some(failure("this node is still joining the cluster", WAIT_CURE)),
+        (Some(NodeState::Down), _) => Some(failure("the leader still lists this node as down", WAIT_CURE)),
+        (_, None) => Some(failure("pontoond has not prepared the networks of this host yet", WAIT_CURE)),
+        (_, Some(0)) => None,
         (_, Some(failed)) => {
-            (format!("{failed} of the latest steps on this host failed"), "pontoon status lists the failed steps")
+            let summary = format!("{failed} of the latest steps on this host failed");
+            Some(failure(summary, "pontoon status lists the failed steps"))
         }
-    };
-    Some((summary, cure.to_owned()))
+    }
 }
 
 impl Reach<'_> {
@@ -176,7 +184,10 @@ impl Reach<'_> {
     /// Returns the number of further voters that may fail while the cluster accepts changes.
     pub fn tolerated(&self) -> usize {
         let ClusterView { leader, voters, .. } = self.place;
-        leader.map_or(0, |_| voters::tolerated_losses(voters.len(), self.lost_voters().count()))
+        if leader.is_none() {
+            return 0;
+        }
+        voters::tolerated_losses(voters.len(), self.lost_voters().count())
     }
 
     /// Returns whether the loss of one more voter stops the changes of a cluster with several nodes.
@@ -189,6 +200,7 @@ impl Reach<'_> {
         self.is_fragile() && !self.place.is_pair()
     }
 
+    /// Returns the voters that are down, do not answer, or have an outdated data folder.
     fn lost_voters(&self) -> impl Iterator<Item = &Node> {
         let ClusterView { state, voters, older, .. } = self.place;
         let voters = state.nodes.values().filter(move |node| voters.contains(&node.raft_id));
@@ -213,12 +225,16 @@ impl Reach<'_> {
                     pontoon status on a voter: this node may be cut off from the leader, or may have to join again"
                 .to_owned();
         }
+
         let lost: Vec<&str> = self.lost_voters().map(|node| node.name.as_str()).take(MAX_NAMES).collect();
-        let (names, verb) = (lost.join(", "), if lost.len() == 1 { "is" } else { "are" });
+        let names = lost.join(", ");
+        let verb = if lost.len() == 1 { "is" } else { "are" };
         let recovery = self.recovery();
+
         if self.lost_voters().all(|node| self.outages.get(&node.id) == Some(&Outage::DataLost)) {
             return format!("the data of {names} is lost: {recovery}");
         }
+
         format!("bring back {names}; if {names} {verb} lost for good, {recovery}")
     }
 
@@ -230,6 +246,7 @@ impl Reach<'_> {
             self.members.contains(id) && !self.is_down(node) && !self.missing.contains(id) && !older.contains(id)
         };
         let names: Vec<&str> = state.nodes.values().filter(survives).map(|node| node.name.as_str()).collect();
+
         match names.as_slice() {
             [] => "run pontoon recover on a surviving voter or learner, or pontoon restore with a backup".to_owned(),
             [only] => format!("run pontoon recover on {only}"),
@@ -244,12 +261,14 @@ impl Reach<'_> {
 
     /// Returns the warning about a node that is down, or that does not answer this node.
     pub fn warning_about(&self, node: &Node) -> Option<String> {
-        let (name, outage) = (&node.name, self.outages.get(&node.id));
+        let name = &node.name;
+        let outage = self.outages.get(&node.id);
         let what = match (self.is_down(node), outage) {
             (true, _) => "is down",
             (false, Some(_)) => "does not answer this node",
             (false, None) => return None,
         };
+
         let cause = outage.map_or("its containers keep their leases", |outage| outage.cause());
         let cure = self.cure_for(node).map(|cure| format!("; {cure}")).unwrap_or_default();
         Some(format!("node {name} {what}: {cause}{cure}"))
@@ -257,7 +276,9 @@ impl Reach<'_> {
 
     /// Returns the cure for a node that does not answer. Names only commands that work with the present majority.
     fn cure_for(&self, node: &Node) -> Option<String> {
-        let (name, has_leader) = (&node.name, self.place.leader.is_some());
+        let name = &node.name;
+        let has_leader = self.place.leader.is_some();
+
         let repair = self.outages.get(&node.id).and_then(|outage| match outage {
             Outage::HostDown => Some(format!("start the host of {name}, or repair its link")),
             Outage::DaemonDown => Some(format!("start pontoond on {name} (systemctl status pontoond shows its state)")),
@@ -269,22 +290,27 @@ impl Reach<'_> {
             Outage::OtherNode => Some(format!("give {name} its address back, or give the other host another address")),
             Outage::Recovered => Some(rejoin_cure(name)),
         });
-        let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
-        let removal = format!("if {name} is lost for good, run {remove}");
-        let is_removable = has_leader && self.is_down(node) && self.successor().is_none();
-        let cures: Vec<String> = repair.into_iter().chain(is_removable.then_some(removal)).collect();
-        (!cures.is_empty()).then(|| cures.join("; "))
+
+        let mut cures = Vec::from_iter(repair);
+        if has_leader && self.is_down(node) && self.successor().is_none() {
+            let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
+            cures.push(format!("if {name} is lost for good, run {remove}"));
+        }
+
+        if cures.is_empty() { None } else { Some(cures.join("; ")) }
     }
 
     /// Fits the findings of `pontoon doctor` to the outages: a host that is off needs no firewall rule, and a cluster
     /// without a majority removes no node.
     pub fn advise(&self, findings: &mut Vec<Finding>) {
-        let about = |finding: &Finding| self.place.state.nodes.values().find(|node| node.name == finding.subject);
         let is_off = |node: &Node| matches!(self.outages.get(&node.id), Some(Outage::HostDown | Outage::Recovered));
-        let is_path = |check| matches!(check, Check::Encryption | Check::Vxlan);
-        findings.retain(|finding| !is_path(finding.check) || !about(finding).is_some_and(is_off));
+        findings.retain(|finding| {
+            let is_about_path = matches!(finding.check, Check::Encryption | Check::Vxlan);
+            !is_about_path || !self.subject_of(finding).is_some_and(is_off)
+        });
+
         for finding in findings.iter_mut().filter(|finding| finding.level == Severity::Failure) {
-            match (finding.check, about(finding)) {
+            match (finding.check, self.subject_of(finding)) {
                 (Check::Quorum, _) if self.place.leader.is_none() => finding.cure = self.leader_cure(),
                 (Check::Peers, Some(node)) => {
                     if let Some(outage) = self.outages.get(&node.id) {
@@ -295,5 +321,10 @@ impl Reach<'_> {
                 _ => {}
             }
         }
+    }
+
+    /// Returns the node that a finding is about.
+    fn subject_of(&self, finding: &Finding) -> Option<&Node> {
+        self.place.state.nodes.values().find(|node| node.name == finding.subject)
     }
 }

@@ -1,5 +1,5 @@
-//! Explains a connection: [`ways`] finds the pairs of containers in the state, the daemon asks their hosts, and [`walk`]
-//! turns the facts into steps.
+//! Explains a connection: [`ways`] finds the pairs of containers in the state, the daemon asks their hosts, and
+//! [`walk`] turns the facts into steps.
 //!
 //! - `question`: the user's words
 //! - `ends`: the clients and the servers behind the names
@@ -47,13 +47,26 @@ pub const MAX_WAYS: usize = 16;
 pub struct End {
     /// Endpoint.
     pub endpoint: Endpoint,
+    /// Name of the endpoint's node.
     node: String,
+    /// The endpoint's address in the tested family.
     address: IpAddr,
 }
 
 impl End {
     fn station(&self) -> Station {
         Station::of(&self.endpoint, &self.node)
+    }
+
+    /// Returns the question for the node of this end, without probes and without a name to resolve.
+    fn question_about(&self, peer: &Self, question: &Question) -> v1::EndQuestion {
+        v1::EndQuestion {
+            endpoint: self.endpoint.id.0,
+            peer: peer.endpoint.id.0,
+            peer_address: peer.address.to_string(),
+            port: question.port.map(|port| port.to_string()).unwrap_or_default(),
+            ..Default::default()
+        }
     }
 }
 
@@ -71,15 +84,25 @@ pub struct Way {
     /// Address at which the server gets the connection: its own address, or a movable address.
     called: IpAddr,
     network: Network,
-    /// Address and step of the service that the client calls.
-    service: Option<(IpAddr, WalkStep)>,
+    /// Service that the client calls.
+    service: Option<CalledService>,
     /// Addresses that are right for the called name.
     expected: Vec<IpAddr>,
+    /// Step of the network's policy, or of a host's closed port.
     policy: WalkStep,
     /// Trace of the tunnel between both hosts.
     tunnel: Option<TracePlan>,
     /// All holders of the called movable address, if there are several.
     rivals: Vec<String>,
+}
+
+/// The service between a client and its server.
+#[derive(Debug, Clone)]
+struct CalledService {
+    /// The service's address in the tested family.
+    address: IpAddr,
+    /// Step that counts the ready backends.
+    step: WalkStep,
 }
 
 /// Reason why a node has given no facts.
@@ -96,27 +119,56 @@ pub enum Silence {
 /// Answer of the node of one end.
 pub type Gathered = Result<v1::EndFacts, Silence>;
 
+/// Facts about both ends of a pair. `None`: the node of that end has not answered.
+#[derive(Debug, Clone, Copy)]
+struct PairFacts<'a> {
+    /// Facts from the client's node.
+    client: Option<&'a v1::EndFacts>,
+    /// Facts from the server's node.
+    server: Option<&'a v1::EndFacts>,
+}
+
+impl<'a> PairFacts<'a> {
+    fn of(answers: &'a [Gathered; 2]) -> Self {
+        let [client, server] = answers;
+        Self { client: client.as_ref().ok(), server: server.as_ref().ok() }
+    }
+}
+
 impl Way {
-    /// Returns the questions for the nodes of both ends. A probe that the policy refuses would appear in the suggestions
-    /// for rules.
+    /// Returns the questions for the client's node and for the server's node.
     pub fn questions(&self, question: &Question) -> [v1::EndQuestion; 2] {
         let [client, server] = &self.ends;
-        let of = |own: &End, peer: &End| v1::EndQuestion {
-            endpoint: own.endpoint.id.0,
-            peer: peer.endpoint.id.0,
-            peer_address: peer.address.to_string(),
-            port: question.port.map(|port| port.to_string()).unwrap_or_default(),
-            ..Default::default()
-        };
-        let probed = [self.called].into_iter().chain(self.service.as_ref().map(|(address, _)| *address));
-        let probed = probed.filter(|_| !self.policy.fails()).map(|to| to.to_string()).collect();
+
+        // A probe that the policy refuses would appear in the suggestions for rules.
+        let mut probed = Vec::new();
+        if !self.policy.fails() {
+            probed.push(self.called.to_string());
+            probed.extend(self.service.iter().map(|service| service.address.to_string()));
+        }
+
         let resolves = client.endpoint.owner().gets_dns() && question.to.address.is_none();
         let name = if resolves { question.to.name.clone() } else { String::new() };
         let Probing { probe, .. } = self.probing(question);
-        let of_client =
-            v1::EndQuestion { probed, name, samples: probe.samples, excused: probe.excused, ..of(client, server) };
+        let for_client = v1::EndQuestion {
+            probed,
+            name,
+            samples: probe.samples,
+            excused: probe.excused,
+            ..client.question_about(server, question)
+        };
 
-        [of_client, of(server, client)]
+        [for_client, server.question_about(client, question)]
+    }
+
+    fn client(&self) -> &End {
+        let [client, _] = &self.ends;
+        client
+    }
+
+    fn server(&self) -> &End {
+        let [_, server] = &self.ends;
+        server
     }
 
     fn is_encrypted(&self) -> bool {
@@ -124,86 +176,110 @@ impl Way {
     }
 
     fn crosses_hosts(&self) -> bool {
-        self.ends[0].endpoint.node != self.ends[1].endpoint.node
+        self.client().endpoint.node != self.server().endpoint.node
     }
 
     /// Returns the probes to the server's own address.
     fn probing(&self, question: &Question) -> Probing {
-        let [client, server] = self.ends.each_ref().map(End::station);
+        let [client, server] = &self.ends;
+
+        // WireGuard hides the tag of a probe, so only plain VXLAN shows the probes on the hosts.
         let mut stages = Vec::new();
         if self.crosses_hosts() && !self.is_encrypted() {
-            stages.extend([&client, &server].map(|end| Stage::wrapped(end.its_host())));
+            stages.push(Stage::wrapped(client.station().its_host()));
+            stages.push(Stage::wrapped(server.station().its_host()));
         }
-        stages.push(Stage::plain([server]));
+        stages.push(Stage::plain([server.station()]));
 
-        let probe = probes::to(self.called, question.port, !self.ends[1].endpoint.is_host());
-        let probe = v1::ProbeQuestion { excused: self.policy.shown.level() == Level::Warning, ..probe };
-        Probing { client, probe, stages, server: self.ends[1].to_string() }
+        // The step of the policy is a warning if an audit lets the connection pass without a rule.
+        let excused = self.policy.message.level() == Level::Warning;
+        let is_container = !server.endpoint.is_host();
+        let probe = v1::ProbeQuestion { excused, ..probes::to(self.called, question.port, is_container) };
+
+        Probing { client: client.station(), probe, stages, server: server.to_string() }
     }
 }
 
 /// Returns the steps of a connection up to its first failure. An answered probe outweighs the indirect tests.
-pub fn walk(question: &Question, way: &Way, gathered: &[Gathered; 2]) -> Vec<WalkStep> {
-    let facts = gathered.each_ref().map(|facts| facts.as_ref().ok());
-    let results = facts[0].map_or(&[][..], |facts| &facts.probes);
+/// `answers`: the answers of the client's node and of the server's node.
+pub fn walk(question: &Question, pair: &Way, answers: &[Gathered; 2]) -> Vec<WalkStep> {
+    let [client, server] = &pair.ends;
+    let facts = PairFacts::of(answers);
+    let results = facts.client.map_or(&[][..], |facts| &facts.probes);
     let works = results.first().is_some_and(probes::is_answered);
-    let [client, server] = &way.ends;
 
-    let shared = format!("{} has both: {} and {}", way.network.name, client.address, server.address);
-    let mut steps = vec![names::of_server(question, way, facts), WalkStep::ok(StepKind::Network, shared)];
-    steps.extend(way.service.iter().map(|(_, step)| step.clone()));
-    steps.extend([hosts::daemons(way, gathered, works), hosts::containers(way, facts, works)]);
+    let shared = format!("{} has both: {} and {}", pair.network.name, client.address, server.address);
+    let mut steps = vec![names::of_server(question, pair, facts), WalkStep::ok(StepKind::Network, shared)];
+    steps.extend(pair.service.iter().map(|service| service.step.clone()));
+    steps.push(hosts::daemons(pair, answers, works));
+    steps.push(hosts::containers(pair, facts, works));
 
-    let listener = question.port.map(|port| packets::listener(question, way, port, facts[1]).tolerated(works));
-    // A rule for a port without a server would not help.
-    steps.extend(listener.clone().filter(|listener| listener.fails() && way.policy.fails()));
-    steps.push(way.policy.clone());
+    let listener = question.port.map(|port| packets::listener(question, pair, port, facts.server).tolerated(works));
+    // If both fail, the listener precedes the policy: a rule for a port without a server would not help.
+    steps.extend(listener.clone().filter(|listener| listener.fails() && pair.policy.fails()));
+    steps.push(pair.policy.clone());
 
-    steps.push(hosts::kernel(StepKind::Sender, client, server, facts[0]).tolerated(works));
-    steps.extend(packets::between_hosts(way, facts, results.first()));
-    steps.push(hosts::kernel(StepKind::Receiver, server, client, facts[1]).tolerated(works));
+    steps.push(hosts::kernel(StepKind::Sender, client, server, facts.client).tolerated(works));
+    steps.extend(packets::between_hosts(pair, facts, results.first()));
+    steps.push(hosts::kernel(StepKind::Receiver, server, client, facts.server).tolerated(works));
     steps.extend(listener);
-    steps.push(probes::of_way(question, way, results));
+    steps.push(probes::of_pair(question, pair, results));
+
     until_failure(steps)
 }
 
 /// Joins the walks of one pair over IPv4 and over IPv6. Most clients try both families, but not all.
 pub fn of_families(mut walks: Vec<Vec<WalkStep>>) -> Vec<WalkStep> {
-    let (failed, family) = match walks.iter().map(|steps| steps.iter().any(WalkStep::fails)).collect::<Vec<_>>()[..] {
+    let fails: Vec<bool> = walks.iter().map(|steps| has_level(steps, Level::Failure)).collect();
+    let (failed_walk, family) = match fails[..] {
         [true, false] => (0, "IPv4"),
         [false, true] => (1, "IPv6"),
         _ => return walks.into_iter().next().unwrap_or_default(),
     };
+
     let tolerate = |mut step: WalkStep| {
         if step.fails() {
-            step.shown.evidence = format!("{family} fails: {}", step.shown.evidence);
+            step.message.evidence = format!("{family} fails: {}", step.message.evidence);
         }
         step.tolerated(true)
     };
-    walks.swap_remove(failed).into_iter().map(tolerate).collect()
+    walks.swap_remove(failed_walk).into_iter().map(tolerate).collect()
 }
 
 /// Returns the answer with the worst of the walks: the walk with the earliest failure.
 pub fn verdict(question: &Question, walks: Vec<Vec<WalkStep>>) -> v1::WhyResponse {
-    let has = |steps: &[WalkStep], level| steps.iter().any(|step| step.shown.level() == level);
-    let (all, failed) = (walks.len(), walks.iter().filter(|steps| has(steps, Level::Failure)).count());
+    let all = walks.len();
+    let failed = walks.iter().filter(|steps| has_level(steps, Level::Failure)).count();
+
+    // On a tie, a walk with a warning is worse, and then a walk with an untested step.
     let worst = walks.into_iter().min_by_key(|steps| {
-        (
-            steps.iter().position(WalkStep::fails).unwrap_or(usize::MAX),
-            !has(steps, Level::Warning),
-            !has(steps, Level::Unspecified),
-        )
+        let first_failure = steps.iter().position(WalkStep::fails).unwrap_or(usize::MAX);
+        (first_failure, !has_level(steps, Level::Warning), !has_level(steps, Level::Unspecified))
     });
-    let steps: Vec<v1::WhyStep> = worst.into_iter().flatten().map(|step| step.shown).collect();
-    let (from, to) = (&question.from, question.target());
-    let pairs = |count| if all > 1 { format!(" ({count} of {all} pairs of containers)") } else { String::new() };
-    let summary = match [Level::Failure, Level::Warning].map(|level| steps.iter().find(|step| step.level() == level)) {
-        [Some(step), _] => format!("{from} to {to}{}: {}", pairs(failed), step.evidence),
-        _ if let Some(last) = steps.last().filter(|last| last.level() == Level::Unspecified) => {
-            format!("{from} may reach {to}: {}", last.evidence)
-        }
-        [None, Some(step)] => format!("{from} reaches {to}, but {}", step.evidence),
-        [None, None] => format!("{from} reaches {to}{}", pairs(all)),
-    };
+    let steps: Vec<v1::WhyStep> = worst.into_iter().flatten().map(|step| step.message).collect();
+
+    let summary = summary(question, &steps, failed, all);
     v1::WhyResponse { works: failed == 0, summary, steps, warnings: Vec::new() }
+}
+
+fn has_level(steps: &[WalkStep], level: Level) -> bool {
+    steps.iter().any(|step| step.message.level() == level)
+}
+
+/// Sums up the steps of the worst walk in one line. `failed` and `all` count the pairs of containers.
+fn summary(question: &Question, steps: &[v1::WhyStep], failed: usize, all: usize) -> String {
+    let from = &question.from;
+    let to = question.target();
+    let pairs = |count| if all > 1 { format!(" ({count} of {all} pairs of containers)") } else { String::new() };
+    let first_with = |level| steps.iter().find(|step| step.level() == level);
+
+    if let Some(failure) = first_with(Level::Failure) {
+        format!("{from} to {to}{}: {}", pairs(failed), failure.evidence)
+    } else if let Some(untested) = steps.last().filter(|last| last.level() == Level::Unspecified) {
+        format!("{from} may reach {to}: {}", untested.evidence)
+    } else if let Some(warning) = first_with(Level::Warning) {
+        format!("{from} reaches {to}, but {}", warning.evidence)
+    } else {
+        format!("{from} reaches {to}{}", pairs(all))
+    }
 }

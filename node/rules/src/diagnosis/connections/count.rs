@@ -14,6 +14,9 @@ use pontoon_proto::v1::SocketCount;
 const EPHEMERAL: u16 = 32_768;
 /// Maximum number of a container's outside clients that keep their addresses.
 const MAX_OUTSIDERS: usize = 10;
+/// Prefix lengths within which a client counts as a neighbour on a bridge of Docker.
+const NEIGHBOUR_PREFIX_V4: u8 = 24;
+const NEIGHBOUR_PREFIX_V6: u8 = 64;
 
 /// State of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,36 +44,47 @@ pub struct OwnSocket {
     pub queued: u32,
 }
 
+/// Sockets with the same key make one sum.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     endpoint: EndpointId,
+    /// True if the container is the server.
     inbound: bool,
+    /// `None`: an outside client beyond the first [`MAX_OUTSIDERS`].
     peer: Option<IpAddr>,
+    /// The server's port.
     port: Port,
 }
 
 /// Returns the sums for a container with these endpoints, without its other networks and its way out.
 pub fn count(state: &State, endpoints: &[Endpoint], sockets: &[OwnSocket]) -> Vec<SocketCount> {
     let own_port = |socket: &OwnSocket| Port { number: socket.own.port(), protocol: socket.protocol };
-    let listening: BTreeSet<Port> =
-        sockets.iter().filter(|of| of.state == SocketState::Listening).map(own_port).collect();
-    let of_docker = docker_targets(endpoints);
+    let listeners = sockets.iter().filter(|socket| socket.state == SocketState::Listening);
+    let listening: BTreeSet<Port> = listeners.map(own_port).collect();
+    let published_by_docker = docker_targets(endpoints);
     let mut outsiders = BTreeSet::new();
     let mut sums = BTreeMap::<Key, SocketCount>::new();
 
-    for socket in sockets.iter().filter(|of| of.state != SocketState::Listening && of.own.ip() != of.peer.ip()) {
-        let [own, peer] = [socket.own, socket.peer].map(|end| end.ip().to_canonical());
+    for socket in sockets {
+        if socket.state == SocketState::Listening || socket.own.ip() == socket.peer.ip() {
+            continue;
+        }
+        let own = socket.own.ip().to_canonical();
+        let peer = socket.peer.ip().to_canonical();
+
         // A server can close its listener, and keep its connections.
         let inbound =
             listening.contains(&own_port(socket)) || socket.own.port() < EPHEMERAL && socket.peer.port() >= EPHEMERAL;
         let port =
             if inbound { own_port(socket) } else { Port { number: socket.peer.port(), protocol: socket.protocol } };
 
-        let through_docker =
-            || endpoints.first().filter(|_| inbound && of_docker.contains(&port) && !is_neighbour(own, peer));
-        let Some(endpoint) = endpoints.iter().find(|of| is_on(state, of, own)).or_else(through_docker) else {
-            continue;
+        // A client of Docker's `-p` arrives through a bridge of Docker, and counts for the first endpoint.
+        let endpoint = match endpoints.iter().find(|endpoint| is_on(state, endpoint, own)) {
+            None if inbound && published_by_docker.contains(&port) && !is_neighbour(own, peer) => endpoints.first(),
+            endpoint => endpoint,
         };
+        let Some(endpoint) = endpoint else { continue };
+
         let is_inside = is_on(state, endpoint, peer);
         if !is_inside && !inbound {
             continue;
@@ -79,7 +93,7 @@ pub fn count(state: &State, endpoints: &[Endpoint], sockets: &[OwnSocket]) -> Ve
             outsiders.insert(peer);
         }
 
-        let peer = Some(peer).filter(|peer| is_inside || outsiders.contains(peer));
+        let peer = (is_inside || outsiders.contains(&peer)).then_some(peer);
         let sum = sums.entry(Key { endpoint: endpoint.id, inbound, peer, port }).or_default();
         sum.open += u64::from(socket.state == SocketState::Open);
         sum.closed += u64::from(socket.state == SocketState::Closed);
@@ -92,11 +106,10 @@ pub fn count(state: &State, endpoints: &[Endpoint], sockets: &[OwnSocket]) -> Ve
     sums.into_iter().map(complete).collect()
 }
 
+/// Returns whether an address is in a subnet of an endpoint's network.
 pub(super) fn is_on(state: &State, endpoint: &Endpoint, address: IpAddr) -> bool {
-    state
-        .networks
-        .get(&endpoint.network)
-        .is_some_and(|of| of.subnets.iter().any(|subnet| subnet.cidr.contains(&address)))
+    let network = state.networks.get(&endpoint.network);
+    network.is_some_and(|network| network.subnets.iter().any(|subnet| subnet.cidr.contains(&address)))
 }
 
 /// Returns the container's ports behind Docker's `-p`. The texts are like `0.0.0.0:80-81->80-81/tcp`.
@@ -109,5 +122,6 @@ fn docker_targets(endpoints: &[Endpoint]) -> BTreeSet<Port> {
 
 /// Returns whether a client is most likely on the same bridge of Docker, whose addresses count up from its start.
 fn is_neighbour(own: IpAddr, peer: IpAddr) -> bool {
-    ipnet::IpNet::new(own, if own.is_ipv4() { 24 } else { 64 }).is_ok_and(|subnet| subnet.contains(&peer))
+    let prefix = if own.is_ipv4() { NEIGHBOUR_PREFIX_V4 } else { NEIGHBOUR_PREFIX_V6 };
+    ipnet::IpNet::new(own, prefix).is_ok_and(|subnet| subnet.contains(&peer))
 }

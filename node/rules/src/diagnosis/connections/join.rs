@@ -13,6 +13,7 @@ use pontoon_proto::v1::{Connection, ConnectionSample, ListDropsResponse, Party, 
 use super::count::is_on;
 use crate::containers::candidates::Candidates;
 use crate::containers::facts::ServiceFacts;
+use crate::features::movable;
 
 /// Kind and name of the clients outside the networks.
 pub const OUTSIDE: &str = "outside";
@@ -30,29 +31,61 @@ pub fn join(state: &State, facts: &ServiceFacts, samples: &[ConnectionSample]) -
             rows.add(count);
         }
     }
-    samples.iter().flat_map(|sample| &sample.refusals).for_each(|list| rows.add_refusals(list));
+
+    for refusals in samples.iter().flat_map(|sample| &sample.refusals) {
+        rows.add_refusals(refusals);
+    }
     rows.rows.into_values().collect()
 }
 
 /// The fields of a row that are not numbers, in the order of the list.
-type Key = [String; 7];
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RowKey {
+    network: String,
+    client: String,
+    client_node: String,
+    /// Only an outside client has an address here.
+    client_address: String,
+    server: String,
+    server_node: String,
+    port: String,
+}
 
-fn key(network: &str, from: &Talker, to: &Talker, port: &str) -> Key {
-    [network, &from.name, &from.node_name, &from.address, &to.name, &to.node_name, port].map(str::to_owned)
+fn key(network: &str, from: &Talker, to: &Talker, port: &str) -> RowKey {
+    RowKey {
+        network: network.to_owned(),
+        client: from.name.clone(),
+        client_node: from.node_name.clone(),
+        client_address: from.address.clone(),
+        server: to.name.clone(),
+        server_node: to.node_name.clone(),
+        port: port.to_owned(),
+    }
+}
+
+/// Open sockets at both ends of a row, in all address families.
+#[derive(Default)]
+struct OpenSockets {
+    /// Number of the client's sockets.
+    at_client: u64,
+    /// Number of the server's sockets.
+    at_server: u64,
 }
 
 fn talker(kind: &str, name: &str) -> Talker {
     Talker { kind: kind.to_owned(), name: name.to_owned(), ..Talker::default() }
 }
 
+/// The list of connections while it grows.
 struct Rows<'a> {
     state: &'a State,
     facts: &'a ServiceFacts,
+    /// Group of each container, as its host reports it.
     groups: BTreeMap<EndpointId, &'a str>,
+    /// Possible backends of the networks that have been needed so far.
     candidates: BTreeMap<NetworkId, Candidates<'a>>,
-    rows: BTreeMap<Key, Connection>,
-    /// Open sockets of each row in all address families: at the server (true), and at the client.
-    open: BTreeMap<(Key, bool), u64>,
+    rows: BTreeMap<RowKey, Connection>,
+    open: BTreeMap<RowKey, OpenSockets>,
 }
 
 impl Rows<'_> {
@@ -67,17 +100,20 @@ impl Rows<'_> {
     }
 
     fn of_endpoint(&self, endpoint: &Endpoint) -> Talker {
+        let named = if endpoint.is_host() { talker("host", "host") } else { talker("container", &endpoint.name) };
+
         Talker {
             node_name: self.state.nodes.get(&endpoint.node).map(|node| node.name.clone()).unwrap_or_default(),
             group: self.groups.get(&endpoint.id).copied().unwrap_or_default().to_owned(),
-            ..if endpoint.is_host() { talker("host", "host") } else { talker("container", &endpoint.name) }
+            ..named
         }
     }
 
-    fn add(&mut self, count: &SocketCount) -> Option<()> {
+    /// Adds one sum of a container's sockets.
+    fn add(&mut self, count: &SocketCount) {
         let state = self.state;
-        let endpoint = state.endpoints.get(&EndpointId(count.endpoint))?;
-        let network = &state.networks.get(&endpoint.network)?.name;
+        let Some(endpoint) = state.endpoints.get(&EndpointId(count.endpoint)) else { return };
+        let Some(network) = state.networks.get(&endpoint.network).map(|network| &network.name) else { return };
         let own = self.of_endpoint(endpoint);
 
         let other = match count.peer.parse::<IpAddr>().ok().filter(|peer| is_on(state, endpoint, *peer)) {
@@ -87,46 +123,47 @@ impl Rows<'_> {
             }
             Some(peer) if let Some(shared) = self.shared(endpoint.network, peer).filter(|_| !count.inbound) => {
                 self.add_shared(network, own, shared, count);
-                return Some(());
+                return;
             }
             // The last sockets of a job outlast its name.
-            Some(_) if count.open == 0 => return None,
+            Some(_) if count.open == 0 => return,
             Some(_) => talker("other", &count.peer),
         };
 
-        let [from, to] = if count.inbound { [other, own] } else { [own, other] };
-        let at_this_end = self.open.entry((key(network, &from, &to, &count.port), count.inbound)).or_default();
+        let (from, to) = if count.inbound { (other, own) } else { (own, other) };
+        let sockets = self.open.entry(key(network, &from, &to, &count.port)).or_default();
+        let at_this_end = if count.inbound { &mut sockets.at_server } else { &mut sockets.at_client };
         *at_this_end += count.open;
         let open = *at_this_end;
 
         let row = self.row(network, from, to, &count.port);
+        // Both ends count the same open connections.
         row.open = row.open.max(open);
         // Only the end that has closed first remembers a connection.
         row.closed += count.closed;
-        Some(())
     }
 
     /// Returns the service or the movable address with an address.
     fn shared(&mut self, network: NetworkId, address: IpAddr) -> Option<Shared> {
         let Self { state, facts, .. } = *self;
-        let all =
+        let candidates =
             self.candidates.entry(network).or_insert_with(|| Candidates::of(state, network, facts, &BTreeSet::new()));
 
         let (itself, servers) = match state.services_of(network).find(|service| service.addresses.contains(&address)) {
-            Some(service @ VirtualService { name, .. }) => (talker("service", name), all.backends(service)),
+            Some(service @ VirtualService { name, .. }) => (talker("service", name), candidates.backends(service)),
             None => {
                 let movable = state.movables_of(network).find(|movable| movable.addresses.contains(&address))?;
-                (talker("other", &address.to_string()), crate::features::movable::selected(all, movable))
+                (talker("other", &address.to_string()), movable::selected(candidates, movable))
             }
         };
 
         let running = servers.iter().filter(|server| server.endpoint.is_up());
         let servers: Vec<Talker> = running.map(|server| self.of_endpoint(server.endpoint)).collect();
+
+        // The address belongs to a group if all its servers do.
         let common = servers.first().filter(|first| servers.iter().all(|server| server.group == first.group));
-        Some(Shared {
-            itself: Talker { group: common.map(|of| of.group.clone()).unwrap_or_default(), ..itself },
-            servers,
-        })
+        let group = common.map(|server| server.group.clone()).unwrap_or_default();
+        Some(Shared { itself: Talker { group, ..itself }, servers })
     }
 
     /// Adds the calls of a shared address. Only what no server has counted gets a row of its own.
@@ -150,24 +187,19 @@ impl Rows<'_> {
         }
     }
 
+    /// Adds the packets that the policy of one network has refused.
     fn add_refusals(&mut self, list: &ListDropsResponse) {
         let network = self.state.networks.values().find(|network| network.name == list.network_name);
         let endpoints = network.into_iter().flat_map(|network| self.state.endpoints_of_network(network.id));
-        let known: BTreeMap<[String; 2], Talker> =
-            endpoints.map(|of| self.of_endpoint(of)).map(|of| ([of.name.clone(), of.node_name.clone()], of)).collect();
-
-        let of_party = |party: &Option<Party>| {
-            let Party { name, node_name, .. } = party.clone().unwrap_or_default();
-            match known.get(&[name.clone(), node_name.clone()]) {
-                Some(known) => known.clone(),
-                None if name == OUTSIDE => talker(OUTSIDE, OUTSIDE),
-                None if node_name.is_empty() => talker("other", &name),
-                None => Talker { node_name, ..talker("container", &name) },
-            }
-        };
+        let known: TalkersByName = endpoints
+            .map(|endpoint| self.of_endpoint(endpoint))
+            .map(|talker| ((talker.name.clone(), talker.node_name.clone()), talker))
+            .collect();
 
         for drop in &list.drops {
-            let row = self.row(&list.network_name, of_party(&drop.from), of_party(&drop.to), &drop.port);
+            let from = of_party(&known, drop.from.clone().unwrap_or_default());
+            let to = of_party(&known, drop.to.clone().unwrap_or_default());
+            let row = self.row(&list.network_name, from, to, &drop.port);
             // Both hosts of an audited connection record the same packets.
             row.refused = row.refused.max(drop.packets);
             row.audited = list.mode() == PolicyMode::Audit;
@@ -175,8 +207,25 @@ impl Rows<'_> {
     }
 }
 
+/// The talkers of one network, by their name and the name of their node.
+type TalkersByName = BTreeMap<(String, String), Talker>;
+
+/// Returns the talker for one end of a refused packet.
+fn of_party(known: &TalkersByName, party: Party) -> Talker {
+    let Party { name, node_name, .. } = party;
+
+    match known.get(&(name.clone(), node_name.clone())) {
+        Some(known) => known.clone(),
+        None if name == OUTSIDE => talker(OUTSIDE, OUTSIDE),
+        None if node_name.is_empty() => talker("other", &name),
+        None => Talker { node_name, ..talker("container", &name) },
+    }
+}
+
 /// An address that leads to one of several containers.
 struct Shared {
+    /// The service, or the movable address.
     itself: Talker,
+    /// Running containers behind the address.
     servers: Vec<Talker>,
 }

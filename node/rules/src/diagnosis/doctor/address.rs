@@ -10,21 +10,23 @@ use super::cluster::ClusterView;
 use super::{Check, Finding, HostAddress};
 
 /// Returns a failure for every address of this node without an interface that is up.
-pub fn addresses(place: &ClusterView<'_>, host: &[HostAddress]) -> Vec<Finding> {
-    let Some(me) = place.state.nodes.get(&place.me) else { return Vec::new() };
+pub fn addresses(view: &ClusterView<'_>, host: &[HostAddress]) -> Vec<Finding> {
+    let Some(me) = view.state.nodes.get(&view.me) else { return Vec::new() };
     let advertise = me.advertise.ip();
-    let one = me.data_addr == advertise;
+    let has_one_address = me.data_addr == advertise;
     let mut found = Vec::new();
+
     // A separate data address suggests address translation: then no interface has the advertise address. If the
     // leader's messages do not arrive, the advertise address is lost.
-    let translated = !one && !place.standstill.is_some_and(|standstill| standstill.unheard);
+    let translated = !has_one_address && !view.standstill.is_some_and(|standstill| standstill.unheard);
     if !translated {
-        found.extend(problem(place, host, advertise, "address", |new| {
+        found.extend(problem(view, host, advertise, "address", |new| {
             ShellCommand::new("pontoon node move").option("--advertise", with_port(me, new))
         }));
     }
-    if !one && !me.voter_only {
-        found.extend(problem(place, host, me.data_addr, "data address", |new| {
+
+    if !has_one_address && !me.voter_only {
+        found.extend(problem(view, host, me.data_addr, "data address", |new| {
             ShellCommand::new("pontoon node move").option("--data-addr", new)
         }));
     }
@@ -33,23 +35,25 @@ pub fn addresses(place: &ClusterView<'_>, host: &[HostAddress]) -> Vec<Finding> 
 
 /// Returns the problem of one of this node's addresses, if any. `cure`: the command that sets another address.
 fn problem(
-    place: &ClusterView<'_>,
+    view: &ClusterView<'_>,
     host: &[HostAddress],
     address: IpAddr,
     what: &str,
     cure: impl Fn(&str) -> ShellCommand,
 ) -> Option<Finding> {
-    let has: Vec<&HostAddress> = host.iter().filter(|known| known.address.addr() == address).collect();
-    if has.iter().any(|known| known.up) {
+    let holders: Vec<&HostAddress> = host.iter().filter(|known| known.address.addr() == address).collect();
+    if holders.iter().any(|known| known.up) {
         return None;
     }
-    if let Some(down) = has.first() {
+
+    if let Some(down) = holders.first() {
         let evidence = format!("this node's {what} {address} is on interface {}, which is down", down.interface);
         let set_up = ShellCommand::new("ip link set").value(&down.interface).words("up");
         return Some(Finding::failure(Check::Ports, evidence, set_up));
     }
+
     let evidence = format!("this node's {what} {address} is on no interface of this host");
-    let cure = match candidates(place, host, address).as_slice() {
+    let cure = match candidates(view, host, address).as_slice() {
         [new] => cure(&new.to_string()).to_string(),
         [] => {
             format!("add an address that the other nodes can reach to an interface of this host; then {}", cure("ADDR"))
@@ -64,15 +68,17 @@ fn problem(
 
 /// Returns the addresses of this host that can replace a lost address: the addresses with another node in their subnet.
 /// If there are none, the function returns the addresses that belong to no bridge.
-fn candidates(place: &ClusterView<'_>, host: &[HostAddress], lost: IpAddr) -> Vec<IpAddr> {
-    let usable = |known: &&HostAddress| known.is_reachable() && Family::of(known.address.addr()) == Family::of(lost);
-    let usable: Vec<&HostAddress> = host.iter().filter(usable).collect();
-    let others = || place.others().flat_map(|node| [node.advertise.ip(), node.data_addr]);
-    let near = usable.iter().filter(|known| others().any(|other| known.address.contains(&other)));
+fn candidates(view: &ClusterView<'_>, host: &[HostAddress], lost: IpAddr) -> Vec<IpAddr> {
+    let is_usable = |known: &&HostAddress| known.is_reachable() && Family::of(known.address.addr()) == Family::of(lost);
+    let usable: Vec<&HostAddress> = host.iter().filter(is_usable).collect();
+
+    let other_addresses = || view.others().flat_map(|node| [node.advertise.ip(), node.data_addr]);
+    let near = usable.iter().filter(|known| other_addresses().any(|other| known.address.contains(&other)));
     let mut found: Vec<IpAddr> = near.map(|known| known.address.addr()).collect();
     if found.is_empty() {
         found = usable.iter().filter(|known| !known.bridge).map(|known| known.address.addr()).collect();
     }
+
     found.sort();
     found.dedup();
     found

@@ -57,6 +57,7 @@ impl<'a> ClusterView<'a> {
     /// Returns whether a check applies to this node. A node that only votes has neither networks nor an engine.
     pub fn concerns(&self, check: Check) -> bool {
         use Check::{Driver, Encryption, Engine, Forwarding, Kernel, Mtu, Routes, Speed};
+
         let only_votes = self.state.nodes.get(&self.me).is_some_and(|node| node.voter_only);
         !only_votes || !matches!(check, Engine | Driver | Kernel | Mtu | Forwarding | Routes | Speed | Encryption)
     }
@@ -68,13 +69,13 @@ impl<'a> ClusterView<'a> {
     }
 
     /// Returns whether the answer came from node `node` of this cluster.
-    pub(super) fn is(&self, greeting: &Greeting, node: NodeId) -> bool {
+    pub(super) fn is_from(&self, greeting: &Greeting, node: NodeId) -> bool {
         greeting.cluster == Some(self.cluster) && greeting.node == node
     }
 
     /// Returns whether a node's daemon answered with the node's id.
     pub(super) fn greeted(&self, greetings: &BTreeMap<NodeId, Result<Greeting, String>>, node: NodeId) -> bool {
-        matches!(greetings.get(&node), Some(Ok(greeting)) if self.is(greeting, node))
+        matches!(greetings.get(&node), Some(Ok(greeting)) if self.is_from(greeting, node))
     }
 }
 
@@ -103,49 +104,58 @@ impl Greeting {
 }
 
 /// Checks whether this daemon takes part in a cluster.
-pub fn cluster(place: Option<&ClusterView<'_>>) -> Finding {
-    let Some(place) = place else {
+pub fn cluster(view: Option<&ClusterView<'_>>) -> Finding {
+    let Some(view) = view else {
         let cure = "pontoon init creates a cluster; pontoon join TOKEN joins an existing cluster";
         return Finding::warning(Check::Cluster, "this node is in no cluster", cure);
     };
-    let (name, id, cluster) = (place.name(), place.me, place.cluster);
-    if let Some(reason) = place.stopped {
+
+    let name = view.name();
+    let id = view.me;
+    let cluster = view.cluster;
+
+    if let Some(reason) = view.stopped {
         let evidence = format!("node {name} (id {id}) no longer takes part in cluster {cluster}: {reason}");
         let cure = "if this node was removed, run pontoon leave to clean up this host (--force: also if this host has \
                     containers); the node can then join again; otherwise see the log of pontoond";
         return Finding::failure(Check::Cluster, evidence, cure);
     }
-    if let Some((evidence, cure)) = place.apart.first() {
+    if let Some((evidence, cure)) = view.apart.first() {
         return Finding::failure(Check::Cluster, evidence.clone(), cure.clone());
     }
-    let nodes = count(place.state.nodes.len(), "node");
+
+    let nodes = count(view.state.nodes.len(), "node");
     Finding::ok(Check::Cluster, format!("node {name} (id {id}) of cluster {cluster}, which has {nodes}"))
 }
 
 /// Checks whether a majority of the voters answers, and how many voters may fail. `answer`: the error if there is no
 /// majority.
-pub fn quorum(place: &ClusterView<'_>, answer: Option<&str>) -> Finding {
-    let voters = place.voters.len();
+pub fn quorum(view: &ClusterView<'_>, answer: Option<&str>) -> Finding {
+    let voters = view.voters.len();
     let (needed, verb) = match voters {
         1 => ("the only voter".to_owned(), "does"),
         _ => (format!("{} of {voters} voters", voters::quorum(voters)), "do"),
     };
+
     if let Some(why) = answer {
         let cure = "bring the missing nodes back; if they are lost for good, run pontoon recover on a surviving node; \
                     containers keep their network";
         return Finding::failure(Check::Quorum, format!("{needed} must agree, but {verb} not: {why}"), cure);
     }
-    let down = |node: &&Node| {
-        let votes = node.state != NodeState::Down && !place.older.contains(&node.raft_id);
-        place.voters.contains(&node.raft_id) && !votes
+
+    let is_lost_voter = |node: &&Node| {
+        let votes = node.state != NodeState::Down && !view.older.contains(&node.raft_id);
+        view.voters.contains(&node.raft_id) && !votes
     };
-    let down: Vec<&str> = place.state.nodes.values().filter(down).map(|node| node.name.as_str()).collect();
+    let down: Vec<&str> = view.state.nodes.values().filter(is_lost_voter).map(|node| node.name.as_str()).collect();
+
     let tolerated = voters::tolerated_losses(voters, down.len());
     let more = if tolerated == 0 { "none".to_owned() } else { format!("{tolerated} more") };
     let evidence = format!("{needed} must agree, and {verb}; {more} may fail");
-    if tolerated > 0 || place.state.nodes.len() < 2 || place.is_pair() {
+    if tolerated > 0 || view.state.nodes.len() < 2 || view.is_pair() {
         return Finding::ok(Check::Quorum, evidence);
     }
+
     let cure = if down.is_empty() {
         "the cluster rejects changes after the loss of one more voter, but containers keep their network: add nodes \
          with pontoon join; three ready nodes tolerate the loss of one"
@@ -157,14 +167,15 @@ pub fn quorum(place: &ClusterView<'_>, answer: Option<&str>) -> Finding {
 }
 
 /// Checks whether this node's replica of the state follows the cluster.
-pub fn copy(place: &ClusterView<'_>) -> Finding {
-    let Some(standstill) = place.standstill else {
+pub fn copy(view: &ClusterView<'_>) -> Finding {
+    let Some(standstill) = view.standstill else {
         let evidence =
-            format!("this node's replica of the state follows the cluster, up to entry {}", place.state.applied_index);
+            format!("this node's replica of the state follows the cluster, up to entry {}", view.state.applied_index);
         return Finding::ok(Check::Copy, evidence);
     };
+
     let cure = if standstill.unheard {
-        let port = place.state.nodes.get(&place.me).map_or(0, |node| node.advertise.port());
+        let port = view.state.nodes.get(&view.me).map_or(0, |node| node.advertise.port());
         format!(
             "let the other nodes reach TCP port {port} of this host: {} (nft list ruleset shows the rules that drop \
              packets); if the address of this host has changed: pontoon node move --advertise ADDR",
@@ -179,19 +190,25 @@ pub fn copy(place: &ClusterView<'_>) -> Finding {
 }
 
 /// Checks whether each other node answers at its address.
-pub fn peers(place: &ClusterView<'_>, greetings: &BTreeMap<NodeId, Result<Greeting, String>>) -> Vec<Finding> {
-    let of = |node: &'_ Node| Some(peer(place, node, greetings.get(&node.id)?));
-    let found: Vec<Finding> = place.others().filter_map(of).collect();
-    let alone = if place.others().next().is_some() {
+pub fn peers(view: &ClusterView<'_>, greetings: &BTreeMap<NodeId, Result<Greeting, String>>) -> Vec<Finding> {
+    let found: Vec<Finding> =
+        view.others().filter_map(|node| Some(peer(view, node, greetings.get(&node.id)?))).collect();
+    if !found.is_empty() {
+        return found;
+    }
+
+    let evidence = if view.others().next().is_some() {
         "all other nodes are behind NAT"
     } else {
         "this cluster has no other node"
     };
-    if found.is_empty() { vec![Finding::ok(Check::Peers, alone)] } else { found }
+    vec![Finding::ok(Check::Peers, evidence)]
 }
 
-fn peer(place: &ClusterView<'_>, node: &Node, greeting: &Result<Greeting, String>) -> Finding {
-    let (name, address) = (&node.name, node.advertise);
+fn peer(view: &ClusterView<'_>, node: &Node, greeting: &Result<Greeting, String>) -> Finding {
+    let name = &node.name;
+    let address = node.advertise;
+
     let finding = match greeting {
         Err(why) => {
             let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
@@ -202,14 +219,14 @@ fn peer(place: &ClusterView<'_>, node: &Node, greeting: &Result<Greeting, String
             );
             Finding::failure(Check::Peers, format!("node {name}: {why}"), cure)
         }
-        Ok(greeting) if !place.is(greeting, node.id) => {
+        Ok(greeting) if !view.is_from(greeting, node.id) => {
             let evidence = format!("node {name}: at {address} answers {} instead", greeting.who());
             let cure = format!("give {name} its address back, or give the other host another address");
             Finding::failure(Check::Peers, evidence, cure)
         }
         Ok(greeting) => {
             let evidence = format!("node {name} answers at {address} in {} ms", greeting.took_ms);
-            if node.state == NodeState::Down && place.leader.is_some() {
+            if node.state == NodeState::Down && view.leader.is_some() {
                 let cure =
                     format!("run pontoon doctor on {name} and on the leader: these two nodes do not reach each other");
                 Finding::warning(Check::Peers, format!("{evidence}, but the leader gets no answer from the node"), cure)
@@ -222,22 +239,28 @@ fn peer(place: &ClusterView<'_>, node: &Node, greeting: &Result<Greeting, String
 }
 
 /// Checks whether the clocks of the reachable nodes agree with this host's clock.
-pub fn clock(place: &ClusterView<'_>, greetings: &BTreeMap<NodeId, Result<Greeting, String>>) -> Vec<Finding> {
-    let (mut found, mut agree) = (Vec::new(), Vec::new());
-    for node in place.others() {
+pub fn clock(view: &ClusterView<'_>, greetings: &BTreeMap<NodeId, Result<Greeting, String>>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut agree = Vec::new();
+
+    for node in view.others() {
         let Some(Ok(greeting)) = greetings.get(&node.id) else { continue };
-        if !place.is(greeting, node.id) {
+        if !view.is_from(greeting, node.id) {
             continue;
         }
         if greeting.ahead_ms.abs() <= CLOCK_TOLERATED_MS {
             agree.push(node.name.as_str());
             continue;
         }
+
         let direction = if greeting.ahead_ms > 0 { "ahead of" } else { "behind" };
-        let (whole, tenth) = (greeting.ahead_ms.unsigned_abs() / 1000, greeting.ahead_ms.unsigned_abs() % 1000 / 100);
+        let skew_ms = greeting.ahead_ms.unsigned_abs();
+        let whole = skew_ms / 1000;
+        let tenth = skew_ms % 1000 / 100;
         let evidence = format!("the clock of node {} is {whole}.{tenth} s {direction} this host's clock", node.name);
         let cure = "correct the wrong clock, and keep both clocks correct with NTP (timedatectl set-ntp true)";
-        found.push(if greeting.ahead_ms.unsigned_abs() < MAX_SKEW_MS {
+
+        found.push(if skew_ms < MAX_SKEW_MS {
             Finding::warning(Check::Clock, evidence, cure).about(&node.name)
         } else {
             let evidence =
@@ -245,6 +268,7 @@ pub fn clock(place: &ClusterView<'_>, greetings: &BTreeMap<NodeId, Result<Greeti
             Finding::failure(Check::Clock, evidence, cure).about(&node.name)
         });
     }
+
     if found.is_empty() && !agree.is_empty() {
         let evidence = format!("clocks within {CLOCK_TOLERATED_MS} ms of this host's clock: {}", agree.join(", "));
         found.push(Finding::ok(Check::Clock, evidence));

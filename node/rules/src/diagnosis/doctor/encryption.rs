@@ -16,7 +16,8 @@ use crate::features::switching::missing_handshakes;
 
 /// Returns the names of the nodes. `None`: there are no nodes.
 fn names<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<String> {
-    Some(nodes.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+    let names = nodes.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
+    if names.is_empty() { None } else { Some(names) }
 }
 
 /// Reports whether this host's kernel has WireGuard. `needed`: the cluster uses tunnels.
@@ -33,16 +34,19 @@ pub fn wireguard(present: bool, needed: bool) -> Finding {
 pub fn encryption(state: &State) -> Vec<Finding> {
     let mut found: Vec<Finding> = state.switches().map(|(network, current)| switch(state, network, current)).collect();
     let mut warn = |evidence, cure: &str| found.push(Finding::warning(Check::Encryption, evidence, cure));
+
     if let Some(old) = names(state.nodes.values().filter(|node| node.feature_level < ENCRYPTION)) {
-        warn(
-            format!("all networks stay in clear: pontoond on node {old} is too old to encrypt"),
-            "upgrade pontoond there",
-        );
+        let evidence = format!("all networks stay in clear: pontoond on node {old} is too old to encrypt");
+        warn(evidence, "upgrade pontoond there");
     }
+
     let lacking = names(state.nodes_without_tunnel().filter(|node| node.state == NodeState::Ready));
-    if let Some(lacking) = lacking.filter(|_| state.uses_tunnels()) {
+    if let Some(lacking) = lacking
+        && state.uses_tunnels()
+    {
         warn(format!("no WireGuard on node {lacking}: containers there cannot use encrypted networks"), NO_TUNNEL_HINT);
     }
+
     let remote: Vec<&Node> = state.nodes.values().filter(|node| !node.is_direct()).collect();
     for network in state.networks.values().filter(|network| !network.encrypted) {
         let name = &network.name;
@@ -67,19 +71,19 @@ pub fn switch(state: &State, network: Option<&Network>, switch: &Switch) -> Find
             (format!("the switch of network {name} to {goal}"), set)
         }
     };
+
     let waiting = || switch.waiting.iter().filter_map(|id| state.nodes.get(id));
     if switch.is_overdue() {
         let skipped = names(waiting()).unwrap_or_default();
         let evidence = format!("{subject} has skipped node {skipped}: containers there may still send in clear");
-        return Finding::warning(
-            Check::Encryption,
-            evidence,
-            "start pontoond there, or turn the host off and remove the node",
-        );
+        let cure = "start pontoond there, or turn the host off and remove the node";
+        return Finding::warning(Check::Encryption, evidence, cure);
     }
+
     // A node that is down can also fail the tests of the awaited nodes.
     let needed = network.map(|network| &state.nodes_of_network(network.id) - &switch.skipped).unwrap_or_default();
     let needed = needed.union(&switch.waiting).filter_map(|id| state.nodes.get(id));
+
     let in_clear = network.is_some_and(|network| network.transports().sending == Transport::Plain);
     let evidence = format!(
         "{subject} waits for node {} at the step {}{}",
@@ -87,6 +91,7 @@ pub fn switch(state: &State, network: Option<&Network>, switch: &Switch) -> Find
         switch.step,
         if in_clear { ", with the traffic in clear" } else { "" }
     );
+
     let cure = match names(needed.filter(|node| node.state == NodeState::Down)) {
         Some(down) => format!("start pontoond on {down}, or run {}", command.option("--force", down.replace(' ', ""))),
         None => format!("run pontoon doctor there; to skip a node, run {}", command.words("--force NODE")),
@@ -95,60 +100,69 @@ pub fn switch(state: &State, network: Option<&Network>, switch: &Switch) -> Find
 }
 
 /// Checks the tunnel from node `me` to another node. `None`: the nodes need no tunnel, or the other node is not ready.
-pub fn tunnel(state: &State, me: NodeId, other: NodeId, look: &TunnelLook) -> Option<Finding> {
-    let (cluster, mine) = (state.cluster.as_ref()?, own(state, me)?);
+pub fn tunnel(state: &State, me: NodeId, other: NodeId, tunnels: &TunnelLook) -> Option<Finding> {
+    let cluster = state.cluster.as_ref()?;
+    let own_tunnel = own(state, me)?;
     let node = state.nodes.get(&other).filter(|node| other != me && node.state == NodeState::Ready)?;
-    let (name, theirs, slot) = (&node.name, node.tunnel.as_ref()?, cluster.rotations.slots().sending);
-    if look.answered.contains(&other) {
+    let peer_tunnel = node.tunnel.as_ref()?;
+    let name = &node.name;
+    if tunnels.answered.contains(&other) {
         return Some(Finding::ok(Check::Encryption, format!("the tunnel to node {name} answers")).about(name));
     }
-    let handshake = look.session(cluster, slot, theirs).handshake;
-    let since =
-        handshake.map_or_else(|| "no handshake so far".to_owned(), |time| format!("latest handshake at {time}"));
+
+    let slot = cluster.rotations.slots().sending;
+    let since = match tunnels.session(cluster, slot, peer_tunnel).handshake {
+        Some(time) => format!("latest handshake at {time}"),
+        None => "no handshake so far".to_owned(),
+    };
     let evidence = format!("the tunnel to node {name} is silent: {since}");
     if node.behind_nat && state.nodes.get(&me)?.behind_nat {
         let cure = "both nodes are behind NAT: forward the tunnel ports to one node, and set --tunnel-addr there";
         return Some(Finding::warning(Check::Encryption, evidence, cure).about(name));
     }
+
     let rotate = ShellCommand::new("pontoon node rotate-key").arg(name);
     let cure = format!(
         "allow UDP port {} on {name} and {} on this host ({}); run pontoon doctor on {name}, which checks the key there; \
          if a clock was set back, WireGuard takes handshakes for replays: run {rotate}",
-        theirs.port_of(slot),
-        mine.port_of(slot),
-        open_port("udp", mine.port_of(slot))
+        peer_tunnel.port_of(slot),
+        own_tunnel.port_of(slot),
+        open_port("udp", own_tunnel.port_of(slot))
     );
     Some(Finding::failure(Check::Encryption, evidence, cure).about(name))
 }
 
 /// Checks the keys of this node's devices, and the handshakes that a rotation waits for.
-pub fn tunnel_keys(state: &State, me: NodeId, look: &TunnelLook) -> Vec<Finding> {
-    let (Some(cluster), Some(mine)) = (&state.cluster, own(state, me)) else { return Vec::new() };
-    let wrong = look.keys.iter().filter(|(slot, key)| **key != cluster.rotations.key_of(mine, **slot));
-    let wrong = wrong.map(|(slot, key)| {
-        let evidence =
-            format!("device {} has the public key {key}, which the other nodes do not know", device_name(*slot));
-        Finding::failure(
-            Check::Encryption,
-            evidence,
-            "stop the program that changes the key; pontoond restores the key",
-        )
-    });
-    let missing = missing_handshakes(state, me, look).into_iter().map(|(Node { name, .. }, port)| {
+pub fn tunnel_keys(state: &State, me: NodeId, tunnels: &TunnelLook) -> Vec<Finding> {
+    let (Some(cluster), Some(own_tunnel)) = (&state.cluster, own(state, me)) else { return Vec::new() };
+    let mut found = Vec::new();
+
+    for (slot, key) in &tunnels.keys {
+        if *key != cluster.rotations.key_of(own_tunnel, *slot) {
+            let evidence =
+                format!("device {} has the public key {key}, which the other nodes do not know", device_name(*slot));
+            let cure = "stop the program that changes the key; pontoond restores the key";
+            found.push(Finding::failure(Check::Encryption, evidence, cure));
+        }
+    }
+
+    for (Node { name, .. }, port) in missing_handshakes(state, me, tunnels) {
         let evidence = format!("the key rotation waits for a handshake with the second device of node {name}");
-        Finding::warning(Check::Encryption, evidence, format!("allow UDP port {port} on {name}")).about(name)
-    });
-    wrong.chain(missing).collect()
+        let cure = format!("allow UDP port {port} on {name}");
+        found.push(Finding::warning(Check::Encryption, evidence, cure).about(name));
+    }
+    found
 }
 
 /// Reports the plain packets of encrypted networks that this node has dropped.
-pub fn clear_packets(look: &TunnelLook) -> Finding {
-    let total: u64 = look.clear.values().sum();
+pub fn clear_packets(tunnels: &TunnelLook) -> Finding {
+    let total: u64 = tunnels.clear.values().sum();
     let evidence =
         format!("{} of encrypted networks since the start of pontoond", count(total as usize, "clear packet"));
     if total == 0 {
         return Finding::ok(Check::Encryption, evidence);
     }
+
     let cure = "this node has dropped the packets; pontoon node inspect shows the node that a switch has skipped, or whose \
                 address a stranger uses";
     Finding::warning(Check::Encryption, evidence, cure)

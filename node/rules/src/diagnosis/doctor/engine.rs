@@ -46,16 +46,16 @@ impl EngineLook {
     }
 }
 
-/// Checks whether the engine answers at its socket. `look`: `None` if the daemon runs without Docker. `used`: as for
+/// Checks whether the engine answers at its socket. `facts`: `None` if the daemon runs without Docker. `used`: as for
 /// [`EngineLook::is_here`].
-pub fn engine(socket: &str, look: Option<&EngineLook>, used: bool) -> Finding {
-    match look {
+pub fn engine(socket: &str, facts: Option<&EngineLook>, used: bool) -> Finding {
+    match facts {
         None => Finding::ok(Check::Engine, "disabled (--docker off)"),
         Some(EngineLook::Answers { version, api, firewall, .. }) => {
             let firewall = firewall.as_ref().map(|name| format!(", firewall {name}")).unwrap_or_default();
             Finding::ok(Check::Engine, format!("Docker {version} (API {api}{firewall}) answers at {socket}"))
         }
-        Some(look @ EngineLook::Silent { why, .. }) if !look.is_here(used) => {
+        Some(facts @ EngineLook::Silent { why, .. }) if !facts.is_here(used) => {
             let evidence = format!("Docker is not installed: neither dockerd nor {socket} exists: {why}");
             let cure = "start pontoond with --docker off if this host needs no Docker, or with --docker PATH if \
                         Docker's socket has another path";
@@ -76,6 +76,11 @@ pub fn docker_gateway(engine: &EngineLook, forwarding4: bool) -> Option<Finding>
     let EngineLook::Answers { firewall, networks, .. } = engine else { return None };
     let is_nftables = firewall.as_ref().is_some_and(|name| name.starts_with("nftables"));
     let is_missing = networks.iter().all(|network| network.name != DOCKER_GATEWAY);
+    let is_broken = !forwarding4 && (is_nftables || is_missing);
+    if !is_broken {
+        return None;
+    }
+
     let cause = if is_nftables { ", and Docker's firewall backend nftables does not set it" } else { "" };
     let effect = if is_missing {
         "Docker has no docker_gwbridge, so containers may fail to start"
@@ -83,8 +88,7 @@ pub fn docker_gateway(engine: &EngineLook, forwarding4: bool) -> Option<Finding>
         "containers cannot connect to the outside"
     };
     let evidence = format!("net.ipv4.ip_forward is 0{cause}: {effect}");
-    let failure = Finding::failure(Check::Forwarding, evidence, ENABLE_FORWARDING).about(DOCKER_GATEWAY);
-    (!forwarding4 && (is_nftables || is_missing)).then_some(failure)
+    Some(Finding::failure(Check::Forwarding, evidence, ENABLE_FORWARDING).about(DOCKER_GATEWAY))
 }
 
 /// Observations of the drivers' socket.
@@ -112,6 +116,7 @@ pub fn driver(
         let cure = "systemctl restart pontoond creates the socket again; stop any other program that uses the path";
         return Finding::failure(Check::Driver, evidence, cure);
     }
+
     if path != PLUGIN_PATH && !plugin.configured {
         let evidence = format!("this daemon answers at {path}, but Docker looks for the driver at {PLUGIN_PATH}");
         let write =
@@ -119,17 +124,17 @@ pub fn driver(
         let cure = format!("remove --docker-plugin from pontoond's options, or tell Docker the path: {write}");
         return Finding::failure(Check::Driver, evidence, cure);
     }
+
     let mut evidence = format!("this daemon answers at {path}");
     let EngineLook::Answers { networks, .. } = engine else { return Finding::ok(Check::Driver, evidence) };
+
     let ours: Vec<&SeenNetwork> = networks.iter().filter(|network| network.ours).collect();
-    let missing: Vec<&str> = cluster.map_or_else(Vec::new, |(state, me)| {
-        let wanted = state.networks.values().filter(|network| !network.provisional);
-        wanted.filter(|network| !is_there(state, me, network, &ours)).map(|network| network.name.as_str()).collect()
-    });
     evidence += &format!("; Docker has {} of the driver pontoon", count(ours.len(), "network"));
+    let missing = cluster.map_or_else(Vec::new, |(state, me)| missing_networks(state, me, &ours));
     if missing.is_empty() {
         return Finding::ok(Check::Driver, evidence);
     }
+
     let evidence = match trouble {
         Some(trouble) => format!("{evidence}, but lacks {}: {trouble}", missing.join(", ")),
         None => format!("{evidence}, but lacks {}", missing.join(", ")),
@@ -139,7 +144,13 @@ pub fn driver(
     Finding::warning(Check::Driver, evidence, cure)
 }
 
-fn is_there(state: &State, me: NodeId, network: &Network, ours: &[&SeenNetwork]) -> bool {
+/// Returns the names of the cluster's networks that the engine lacks. `ours`: the engine's networks of our driver.
+fn missing_networks<'a>(state: &'a State, me: NodeId, ours: &[&SeenNetwork]) -> Vec<&'a str> {
+    let wanted = state.networks.values().filter(|network| !network.provisional);
+    wanted.filter(|network| !is_in_engine(state, me, network, ours)).map(|network| network.name.as_str()).collect()
+}
+
+fn is_in_engine(state: &State, me: NodeId, network: &Network, ours: &[&SeenNetwork]) -> bool {
     let known = |seen: &SeenNetwork| state.network_of_engine(me, &seen.id).is_some_and(|known| known.id == network.id);
     ours.iter().any(|seen| seen.is_for(state, network.id) || known(seen))
 }

@@ -101,9 +101,14 @@ pub(super) fn nft_insert(chain: &str) -> Option<ShellCommand> {
 
 /// Returns the start of a command for a zone of firewalld, or for its default zone.
 fn in_zone(zone: Option<&str>) -> ShellCommand {
-    zone.into_iter().fold(ShellCommand::new("firewall-cmd --permanent"), |command, zone| command.option("--zone", zone))
+    let command = ShellCommand::new("firewall-cmd --permanent");
+    match zone {
+        Some(zone) => command.option("--zone", zone),
+        None => command,
+    }
 }
 
+/// Adds the reload, without which a permanent change of firewalld has no effect.
 fn reloaded(change: ShellCommand) -> ShellCommand {
     change.and(ShellCommand::new("firewall-cmd --reload"))
 }
@@ -141,6 +146,7 @@ impl HostFirewall {
             .filter(|(chain, is_input)| *is_input && !chain.contains(" pontoon"))
             .map(|(chain, _)| chain)
             .filter(|chain| nft_insert(chain).is_some());
+
         if has(" firewalld ") || has(" INPUT_ZONES") {
             Self::Firewalld
         } else if has(" ufw-user-input") {
@@ -172,6 +178,7 @@ impl HostFirewall {
         translated.unwrap_or_else(|| text.to_owned())
     }
 
+    /// Replaces the command from `open_port` in a text. `None`: the text stays as it is.
     fn translate_port(&self, text: &str, family: Family, zone: Option<&str>) -> Option<String> {
         let (before, rest) = text.split_once(IPTABLES)?;
         let (rule, after) = rest.split_once(ACCEPT)?;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use pontoon_model::id::NodeId;
-use pontoon_model::object::Family;
+use pontoon_model::object::{Endpoint, Family};
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
@@ -88,15 +88,17 @@ pub struct FeatureTest {
 
 /// Checks whether the kernel has all necessary features.
 pub fn kernel(release: &str, trials: &[FeatureTest]) -> Vec<Finding> {
-    let failed = trials.iter().filter_map(|trial| {
-        let (name, error) = (trial.feature.name(), trial.error.as_ref()?);
+    let mut failed = Vec::new();
+    for trial in trials {
+        let Some(error) = &trial.error else { continue };
+        let name = trial.feature.name();
         let evidence = format!("Linux {release}: {name} cannot be used: {error}");
-        Some(Finding::failure(Check::Kernel, evidence, trial.feature.cure()).about(name))
-    });
-    let failed: Vec<Finding> = failed.collect();
+        failed.push(Finding::failure(Check::Kernel, evidence, trial.feature.cure()).about(name));
+    }
     if !failed.is_empty() {
         return failed;
     }
+
     let names: Vec<&str> = trials.iter().map(|trial| trial.feature.name()).collect();
     vec![Finding::ok(Check::Kernel, format!("Linux {release}: {} work", names.join(", ")))]
 }
@@ -105,25 +107,27 @@ pub fn kernel(release: &str, trials: &[FeatureTest]) -> Vec<Finding> {
 /// the address belongs to this host.
 pub fn peer_port(
     listen: SocketAddr,
-    place: Option<&ClusterView<'_>>,
+    view: Option<&ClusterView<'_>>,
     greeting: Option<(&Result<Greeting, String>, bool)>,
 ) -> Finding {
     let listens = format!("this daemon listens on {listen}");
-    let node = place.and_then(|place| place.state.nodes.get(&place.me));
+    let node = view.and_then(|view| view.state.nodes.get(&view.me));
     let subject = format!("{}/tcp", listen.port());
-    let (Some(place), Some(node), Some((greeting, local))) = (place, node, greeting) else {
+    let (Some(view), Some(node), Some((greeting, is_own_address))) = (view, node, greeting) else {
         return Finding::ok(Check::Ports, listens).about(subject);
     };
-    let (address, cure) = (node.advertise, "start pontoond with a --listen address that matches the advertise address");
+
+    let address = node.advertise;
+    let cure = "start pontoond with a --listen address that matches the advertise address";
     let finding = match greeting {
-        Ok(greeting) if place.is(greeting, node.id) => {
+        Ok(greeting) if view.is_from(greeting, node.id) => {
             Finding::ok(Check::Ports, format!("this daemon answers at {address} and listens on {listen}"))
         }
         Ok(greeting) => {
             let evidence = format!("{listens}, but at {address} answers {} instead", greeting.who());
             Finding::failure(Check::Ports, evidence, cure)
         }
-        Err(why) if local => {
+        Err(why) if is_own_address => {
             let cure = format!("{cure}, and allow its port on this host");
             Finding::failure(Check::Ports, format!("{listens}, but {why}"), cure)
         }
@@ -165,37 +169,46 @@ pub fn vxlan_port(
     holders: &[PortHolder],
     devices: &[VxlanDevice],
 ) -> Vec<Finding> {
-    let own = |holder: &&PortHolder| Family::of(holder.address) == underlay;
-    let kernels = holders.iter().filter(own).any(|h| h.process.is_none() && h.address.is_unspecified());
-    // A program's socket on [::] also occupies the IPv4 port.
-    let both =
-        |holder: &PortHolder| underlay == Family::V4 && holder.address.is_ipv6() && holder.address.is_unspecified();
-    let other = holders.iter().find(|holder| own(holder) || (both(holder) && holder.process.is_some()));
-    let finding = match other {
-        _ if kernels => Finding::ok(Check::Ports, format!("VXLAN devices of this kernel use UDP port {port}")),
-        Some(holder) => {
-            let (who, what) = match &holder.process {
-                Some((pid, name)) => (format!("process {pid} ({name})"), format!("stop process {pid}")),
-                None => ("an unknown program".to_owned(), "stop that program".to_owned()),
-            };
-            let evidence = format!("{who} uses UDP port {port} on {}: VXLAN cannot use the port", holder.address);
-            let list = ShellCommand::new("ss -ulpn").arg(format!("sport = :{port}"));
-            Finding::failure(Check::Ports, evidence, format!("{what} ({list} lists it)"))
-        }
-        None => Finding::ok(Check::Ports, format!("UDP port {port} is free for VXLAN")),
-    };
-    let networks = state.into_iter().flat_map(|state| state.networks.values());
-    let taken = networks.filter_map(|network| {
-        let device = devices.iter().find(|device| device.port == port && device.vni == network.vni.get())?;
+    let mut found = vec![port_use(port, underlay, holders).about(format!("{port}/udp"))];
+
+    for network in state.into_iter().flat_map(|state| state.networks.values()) {
+        let rival = devices.iter().find(|device| device.port == port && device.vni == network.vni.get());
+        let Some(device) = rival else { continue };
+
         let evidence = format!(
             "VXLAN device {} of this host uses VNI {} and port {port}, but network {} needs both",
             device.name, device.vni, network.name
         );
         let delete = ShellCommand::new("ip link del").value(&device.name);
         let cure = format!("{delete}, or create the network again with another --vni");
-        Some(Finding::failure(Check::Ports, evidence, cure).about(&device.name))
-    });
-    std::iter::once(finding.about(format!("{port}/udp"))).chain(taken).collect()
+        found.push(Finding::failure(Check::Ports, evidence, cure).about(&device.name));
+    }
+    found
+}
+
+/// Reports who uses the VXLAN port: the kernel, a program, or nobody.
+fn port_use(port: u16, underlay: Family, holders: &[PortHolder]) -> Finding {
+    let is_in_family = |holder: &PortHolder| Family::of(holder.address) == underlay;
+    let is_kernel = |holder: &PortHolder| holder.process.is_none() && holder.address.is_unspecified();
+    if holders.iter().any(|holder| is_in_family(holder) && is_kernel(holder)) {
+        return Finding::ok(Check::Ports, format!("VXLAN devices of this kernel use UDP port {port}"));
+    }
+
+    // A program's socket on [::] also occupies the IPv4 port.
+    let is_dual_stack =
+        |holder: &PortHolder| holder.process.is_some() && holder.address.is_ipv6() && holder.address.is_unspecified();
+    let occupies = |holder: &&PortHolder| is_in_family(holder) || underlay == Family::V4 && is_dual_stack(holder);
+    let Some(holder) = holders.iter().find(occupies) else {
+        return Finding::ok(Check::Ports, format!("UDP port {port} is free for VXLAN"));
+    };
+
+    let (user, stop) = match &holder.process {
+        Some((pid, name)) => (format!("process {pid} ({name})"), format!("stop process {pid}")),
+        None => ("an unknown program".to_owned(), "stop that program".to_owned()),
+    };
+    let evidence = format!("{user} uses UDP port {port} on {}: VXLAN cannot use the port", holder.address);
+    let list = ShellCommand::new("ss -ulpn").arg(format!("sport = :{port}"));
+    Finding::failure(Check::Ports, evidence, format!("{stop} ({list} lists it)"))
 }
 
 /// A chain for forwarded packets with the policy `drop`.
@@ -231,11 +244,12 @@ pub struct HostLook {
 /// Docker's containers do not work, and the containers cannot reach other networks. Docker creates the rules when
 /// Docker starts. If another program deletes the rules later, Docker creates them again only after a reload of
 /// firewalld.
-pub fn docker_rules(look: &HostLook) -> Option<Finding> {
+pub fn docker_rules(host: &HostLook) -> Option<Finding> {
     // nft does not show the rules of iptables-legacy.
-    if look.docker_rules || look.legacy_filter.is_some() {
+    if host.docker_rules || host.legacy_filter.is_some() {
         return None;
     }
+
     let evidence = "Docker runs, but its firewall rules are missing: published ports and the outgoing connections of \
                     its containers do not work (as intended if dockerd was started with --iptables=false)";
     Some(Finding::warning(Check::Forwarding, evidence, "systemctl restart docker").about("Docker"))
@@ -243,13 +257,15 @@ pub fn docker_rules(look: &HostLook) -> Option<Finding> {
 
 /// Checks whether containers can connect to the outside. `gateway`: Pontoon's gateway bridge. `docker`: true if this
 /// host has Docker, which uses `docker_gwbridge` instead.
-pub fn forwarding(look: &HostLook, gateway: &str, docker: bool, place: Option<&ClusterView<'_>>) -> Vec<Finding> {
-    let facts = &look.facts;
+pub fn forwarding(host: &HostLook, gateway: &str, docker: bool, view: Option<&ClusterView<'_>>) -> Vec<Finding> {
+    let facts = &host.facts;
     let mut found = Vec::new();
+
     if docker && !facts.forwarding4 {
         let evidence = "net.ipv4.ip_forward is 0: Docker's containers cannot connect to the outside";
         found.push(Finding::warning(Check::Forwarding, evidence, ENABLE_FORWARDING));
     }
+
     if facts.gateway_taken {
         let evidence = format!(
             "interface {gateway} exists, but does not belong to Pontoon: containers attached with pontoon attach \
@@ -260,14 +276,16 @@ pub fn forwarding(look: &HostLook, gateway: &str, docker: bool, place: Option<&C
         // With Docker, this is only a warning: Docker's containers use the gateway bridge only for IPv6.
         found.push(if docker { Finding { level: Severity::Warning, ..finding } } else { finding });
     }
+
     let bridge = if docker { DOCKER_GATEWAY } else { gateway };
-    found.extend(closed_chains(look, bridge, Family::V4));
-    found.extend(legacy_filter(look, bridge, docker));
-    let dual = place.is_some_and(|place| has_ipv6_way_out(place.state, place.me));
-    let lacks = place.is_some_and(|place| !lacking_ipv6(place.state, place.me, facts).is_empty());
-    let needs_ipv6 = lacks || !docker && dual;
+    found.extend(closed_chains(host, bridge, Family::V4));
+    found.extend(legacy_filter(host, bridge, docker));
+
+    let has_ipv6_egress = view.is_some_and(|view| has_ipv6_way_out(view.state, view.me));
+    let docker_lacks_ipv6 = view.is_some_and(|view| !lacking_ipv6(view.state, view.me, facts).is_empty());
+    let needs_ipv6 = docker_lacks_ipv6 || !docker && has_ipv6_egress;
     if needs_ipv6 {
-        let more: Vec<_> = closed_chains(look, gateway, Family::V6).filter(|chain| !found.contains(chain)).collect();
+        let more: Vec<_> = closed_chains(host, gateway, Family::V6).filter(|chain| !found.contains(chain)).collect();
         found.extend(more);
     }
     if needs_ipv6 && facts.forwarding6 == Forwarding6::Off {
@@ -277,47 +295,52 @@ pub fn forwarding(look: &HostLook, gateway: &str, docker: bool, place: Option<&C
                     from router advertisements, first set net.ipv6.conf.INTERFACE.accept_ra=2";
         found.push(Finding::warning(Check::Forwarding, evidence, cure));
     }
+
     if found.is_empty() {
-        found.push(Finding::ok(Check::Forwarding, forwards(facts, docker)));
+        found.push(Finding::ok(Check::Forwarding, describe_forwarding(facts, docker)));
     }
     found
 }
 
 /// Warns of each chain that drops a bridge's packets of this family.
-fn closed_chains(look: &HostLook, bridge: &str, family: Family) -> impl Iterator<Item = Finding> {
+fn closed_chains(host: &HostLook, bridge: &str, family: Family) -> impl Iterator<Item = Finding> {
     // Docker's own chain accepts traffic of Docker's bridges. The daemon's rules in DOCKER-USER accept traffic of the
     // gateway bridge.
-    let is_dockers = |chain: &Chain| look.facts.docker_user && chain.name == "ip filter FORWARD";
+    let is_dockers = |chain: &Chain| host.facts.docker_user && chain.name == "ip filter FORWARD";
     let other_family = if family == Family::V4 { "ip6 " } else { "ip " };
     let closed = move |chain: &&Chain| {
         !chain.name.starts_with(other_family) && !is_dockers(chain) && !chain.gateways.iter().any(|name| name == bridge)
     };
-    look.chains.iter().filter(closed).map(move |chain| {
+
+    host.chains.iter().filter(closed).map(move |chain| {
         let evidence = format!(
             "chain {} drops forwarded packets, and no rule names {bridge}: containers may be unable to connect to the \
              outside",
             chain.name
         );
-        let opening = open_forwarding(&chain.name, bridge, look.legacy_filter.is_some());
+        let opening = open_forwarding(&chain.name, bridge, host.legacy_filter.is_some());
         let cure = format!("accept packets from {bridge} and the answers to them: {opening}");
         Finding::warning(Check::Forwarding, evidence, cure).about(&chain.name)
     })
 }
 
 /// Warns of rules of iptables-legacy that may drop packets from containers to the outside.
-fn legacy_filter(look: &HostLook, bridge: &str, docker: bool) -> Option<Finding> {
-    let rules = look.legacy_filter.as_ref()?;
+fn legacy_filter(host: &HostLook, bridge: &str, docker: bool) -> Option<Finding> {
+    let rules = host.legacy_filter.as_ref()?;
+
     // If Docker does not write its rules to nftables, the legacy filter is Docker's own and accepts traffic of Docker's
     // bridges.
-    let dockers = docker && !look.facts.docker_user;
-    let opening = format!("-i {bridge} -j ACCEPT");
-    let harmless = |rule: &String| rule == "-P FORWARD ACCEPT" || rule.ends_with("-j ACCEPT");
-    let lets_all_through = !rules.is_empty() && rules.iter().all(harmless);
+    let is_dockers = docker && !host.facts.docker_user;
+    let is_harmless = |rule: &String| rule == "-P FORWARD ACCEPT" || rule.ends_with("-j ACCEPT");
+    let lets_all_through = !rules.is_empty() && rules.iter().all(is_harmless);
+
     // The rule that accepts the bridge's packets counts only if no earlier rule can drop the packets.
-    let mut first = rules.iter().filter(|rule| rule.starts_with("-A")).take_while(|rule| harmless(rule));
-    if dockers || lets_all_through || first.any(|rule| *rule == format!("-A FORWARD {opening}")) {
+    let opening = format!("-A FORWARD -i {bridge} -j ACCEPT");
+    let mut before_any_drop = rules.iter().filter(|rule| rule.starts_with("-A")).take_while(|rule| is_harmless(rule));
+    if is_dockers || lets_all_through || before_any_drop.any(|rule| *rule == opening) {
         return None;
     }
+
     let evidence = "chain FORWARD of iptables-legacy, which nft does not show, drops forwarded packets, or may do so: \
                     containers may be unable to connect to the outside";
     let commands = forward_with_iptables(ShellCommand::new("iptables-legacy"), bridge);
@@ -327,12 +350,15 @@ fn legacy_filter(look: &HostLook, bridge: &str, docker: bool) -> Option<Finding>
 
 /// Returns whether a container of this node has an IPv6 address and an egress interface.
 fn has_ipv6_way_out(state: &State, me: NodeId) -> bool {
-    let v6 = |address: &IpAddr| address.is_ipv6();
-    state.endpoints_of_node(me).any(|endpoint| endpoint.egress.is_some() && endpoint.addresses.iter().any(v6))
+    let has_both = |endpoint: &Endpoint| endpoint.egress.is_some() && endpoint.addresses.iter().any(IpAddr::is_ipv6);
+    state.endpoints_of_node(me).any(has_both)
 }
 
-fn forwards(facts: &HostFacts, docker: bool) -> String {
-    let opened: Vec<&str> = facts.opened.iter().filter(|(f, _)| *f == Family::V4).map(|(_, n)| n.as_str()).collect();
+/// Returns the evidence for a host whose forwarding has no problem.
+fn describe_forwarding(facts: &HostFacts, docker: bool) -> String {
+    let opened = facts.opened.iter().filter(|(family, _)| *family == Family::V4);
+    let opened: Vec<&str> = opened.map(|(_, interface)| interface.as_str()).collect();
+
     match (facts.forwarding4, docker) {
         (true, true) => "net.ipv4.ip_forward is 1; Docker forwards the packets of its containers".to_owned(),
         (true, false) => "net.ipv4.ip_forward is 1".to_owned(),

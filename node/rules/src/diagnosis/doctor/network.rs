@@ -11,21 +11,22 @@ use crate::dataplane::egress::{DOCKER_GATEWAY, overlaps};
 use crate::dataplane::observed::{ENGINE_NETWORK, HostFacts};
 
 /// Checks whether the networks' packets fit through the underlay of this node and of all ready nodes.
-pub fn mtu(place: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
-    let (Some(cluster), Some(me)) = (&place.state.cluster, place.state.nodes.get(&place.me)) else { return Vec::new() };
+pub fn mtu(view: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
+    let (Some(cluster), Some(me)) = (&view.state.cluster, view.state.nodes.get(&view.me)) else { return Vec::new() };
     if facts.underlay_mtu == 0 {
         // No interface has the data address: the check `addresses` reports the problem.
         return Vec::new();
     }
-    let ready = place.others().filter(|node| node.state == NodeState::Ready);
+
+    let ready = view.others().filter(|node| node.state == NodeState::Ready);
     let ready: Vec<(&str, u32)> = ready.filter_map(|node| Some((node.name.as_str(), node.underlay_mtu?))).collect();
-    let overhead = cluster.underlay.vxlan_overhead();
     let mut found = Vec::new();
+
     for (name, mtu) in std::iter::once((me.name.as_str(), facts.underlay_mtu)).chain(ready.iter().copied()) {
-        let large =
-            place.state.networks.values().filter(|network| network.mtu + place.state.overhead_of(network) > mtu);
-        found.extend(too_large(place.state, &large.collect::<Vec<_>>(), name, mtu));
+        let large = view.state.networks.values().filter(|network| network.mtu + view.state.overhead_of(network) > mtu);
+        found.extend(too_large(view.state, &large.collect::<Vec<_>>(), name, mtu));
     }
+
     for (name, mtu) in ready.iter().filter(|(_, mtu)| *mtu != facts.underlay_mtu) {
         let evidence = format!(
             "the underlay of node {name} has MTU {mtu}, but the underlay of this host has MTU {}",
@@ -34,12 +35,14 @@ pub fn mtu(place: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
         let cure = "set the same underlay MTU on all nodes";
         found.push(Finding::warning(Check::Mtu, evidence, cure).about(*name));
     }
+
     if found.is_empty() {
+        let overhead = cluster.underlay.vxlan_overhead();
         let evidence = format!(
             "the underlay has MTU {} here and on {}: the packets of {} fit, with {overhead} bytes for VXLAN",
             facts.underlay_mtu,
             count(ready.len(), "other node"),
-            count(place.state.networks.len(), "network")
+            count(view.state.networks.len(), "network")
         );
         found.push(Finding::ok(Check::Mtu, evidence));
     }
@@ -51,6 +54,7 @@ fn too_large(state: &State, networks: &[&Network], node: &str, mtu: u32) -> Opti
     let needs = networks.iter().map(|network| (network.mtu + state.overhead_of(network), network.mtu));
     let (needed, largest) = needs.max()?;
     let overhead = needed - largest;
+
     let names: Vec<&str> = networks.iter().map(|network| network.name.as_str()).collect();
     let noun = if names.len() == 1 { "network" } else { "networks" };
     let evidence = format!(
@@ -58,6 +62,7 @@ fn too_large(state: &State, networks: &[&Network], node: &str, mtu: u32) -> Opti
          bytes for VXLAN): the node loses large packets",
         names.join(", ")
     );
+
     let raise = ShellCommand::new("ip link set dev NAME").option("mtu", needed);
     let cure = format!(
         "on {node}: raise the MTU of the interface with the data address to {} ({raise}), if the \
@@ -70,70 +75,98 @@ fn too_large(state: &State, networks: &[&Network], node: &str, mtu: u32) -> Opti
 
 /// Returns the commands that lower the MTU of the networks to fit a path of this size.
 pub(super) fn lower_mtus(state: &State, networks: &[&Network], path: u32) -> String {
-    let command = |network: &&Network| match (network.min_mtu(), path.saturating_sub(state.overhead_of(network))) {
-        (least, mtu) if least > mtu => {
+    let mut cures = Vec::new();
+
+    for network in networks {
+        let least = network.min_mtu();
+        let mtu = path.saturating_sub(state.overhead_of(network));
+        cures.push(if least > mtu {
             format!("keep network {} off these nodes (its least MTU is {least})", network.name)
-        }
-        (_, mtu) => format!("run {}", ShellCommand::new("pontoon network set").arg(&network.name).option("--mtu", mtu)),
-    };
-    networks.iter().map(command).collect::<Vec<_>>().join(", and ")
+        } else {
+            format!("run {}", ShellCommand::new("pontoon network set").arg(&network.name).option("--mtu", mtu))
+        });
+    }
+    cures.join(", and ")
 }
 
 /// Checks whether a route of this host or of a ready node overlaps a network.
-pub fn routes(place: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
-    let subnets: Vec<(&Network, IpNet)> =
-        place.state.networks.values().flat_map(|n| n.subnets.iter().map(move |subnet| (n, subnet.cidr))).collect();
-    let mine = place.name();
-    let ready: Vec<_> = place.others().filter(|node| node.state == NodeState::Ready).collect();
+pub fn routes(view: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
+    let mut subnets = Vec::new();
+    for network in view.state.networks.values() {
+        subnets.extend(network.subnets.iter().map(|subnet| NetworkSubnet { network, cidr: subnet.cidr }));
+    }
+
+    let own_name = view.name();
     // Only the state has the pools and networks of this host's engine.
-    let reported = place.state.nodes.get(&place.me).into_iter().flat_map(|own| &own.routes);
-    let routes = facts
-        .routes
-        .iter()
-        .chain(reported.filter(|route| matches!(&*route.device, HostRoute::ENGINE_POOL | ENGINE_NETWORK)));
-    let routes = routes.map(|route| (mine.as_str(), route));
-    let routes = routes.chain(ready.iter().flat_map(|n| n.routes.iter().map(|route| (n.name.as_str(), route))));
-    let (mut found, mut looked) = (Vec::new(), 0_usize);
-    for (node, route) in routes {
-        looked += 1;
-        found.extend(overlap(node, route, &hit(&subnets, route.destination)));
+    let reported = view.state.nodes.get(&view.me).into_iter().flat_map(|own| &own.routes);
+    let of_engine = reported.filter(|route| matches!(&*route.device, HostRoute::ENGINE_POOL | ENGINE_NETWORK));
+    let own_routes = facts.routes.iter().chain(of_engine).map(|route| (own_name.as_str(), route));
+
+    let ready: Vec<_> = view.others().filter(|node| node.state == NodeState::Ready).collect();
+    let other_routes = ready.iter().flat_map(|node| node.routes.iter().map(|route| (node.name.as_str(), route)));
+
+    let mut found = Vec::new();
+    let mut checked = 0_usize;
+    for (node, route) in own_routes.chain(other_routes) {
+        checked += 1;
+        found.extend(route_overlap(node, route, &overlapping(&subnets, route.destination)));
     }
-    for own in &facts.gateway_subnets {
-        found.extend(shared_way_out(&mine, "the gateway bridge", *own, &hit(&subnets, *own)));
+    for subnet in &facts.gateway_subnets {
+        found.extend(gateway_overlap(&own_name, "the gateway bridge", *subnet, &overlapping(&subnets, *subnet)));
     }
-    found.extend(super::pools(place.state));
+    found.extend(super::pools(view.state));
+
     if found.is_empty() {
-        let (nodes, networks) = (count(ready.len() + 1, "node"), count(subnets.len(), "subnet"));
-        let evidence = format!("{} of {nodes} checked against {networks}: none overlaps", count(looked, "route"));
+        let nodes = count(ready.len() + 1, "node");
+        let networks = count(subnets.len(), "subnet");
+        let evidence = format!("{} of {nodes} checked against {networks}: none overlaps", count(checked, "route"));
         found.push(Finding::ok(Check::Routes, evidence));
     }
     found
 }
 
-/// A network, and one of its subnets.
-type NetworkSubnet<'a> = (&'a Network, IpNet);
+/// One subnet of a network.
+#[derive(Clone, Copy)]
+struct NetworkSubnet<'a> {
+    /// Network that has the subnet.
+    network: &'a Network,
+    /// Addresses of the subnet.
+    cidr: IpNet,
+}
 
 /// Returns the subnets that overlap a route's destination.
-fn hit<'a>(subnets: &[NetworkSubnet<'a>], destination: IpNet) -> Vec<NetworkSubnet<'a>> {
-    subnets.iter().filter(|(_, subnet)| overlaps(destination, *subnet)).copied().collect()
+fn overlapping<'a>(subnets: &[NetworkSubnet<'a>], destination: IpNet) -> Vec<NetworkSubnet<'a>> {
+    subnets.iter().filter(|subnet| overlaps(destination, subnet.cidr)).copied().collect()
 }
 
-/// Returns the names of the networks as two texts: with subnets for the evidence, and without subnets for the subject.
-fn listed(hit: &[NetworkSubnet<'_>]) -> Option<(String, String)> {
-    let texts: Vec<String> = hit.iter().map(|(network, subnet)| format!("{} ({subnet})", network.name)).collect();
-    let mut names: Vec<&str> = hit.iter().map(|(network, _)| network.name.as_str()).collect();
+/// Lists the networks with their subnets, for the evidence.
+fn with_subnets(subnets: &[NetworkSubnet<'_>]) -> String {
+    let texts: Vec<String> =
+        subnets.iter().map(|subnet| format!("{} ({})", subnet.network.name, subnet.cidr)).collect();
+    let noun = if texts.len() == 1 { "network" } else { "networks" };
+    format!("{noun} {}", texts.join(", "))
+}
+
+/// Lists the names of the networks, for the subject.
+fn network_names(subnets: &[NetworkSubnet<'_>]) -> String {
+    let mut names: Vec<&str> = subnets.iter().map(|subnet| subnet.network.name.as_str()).collect();
     names.dedup();
-    let what = if texts.len() == 1 { "network" } else { "networks" };
-    (!texts.is_empty()).then(|| (format!("{what} {}", texts.join(", ")), names.join(", ")))
+    names.join(", ")
 }
 
-fn overlap(node: &str, route: &HostRoute, hit: &[NetworkSubnet<'_>]) -> Option<Finding> {
+/// Returns the finding for a route. `overlapped`: the subnets that the route overlaps.
+fn route_overlap(node: &str, route: &HostRoute, overlapped: &[NetworkSubnet<'_>]) -> Option<Finding> {
     if route.device == DOCKER_GATEWAY {
-        return shared_way_out(node, DOCKER_GATEWAY, route.destination, hit);
+        return gateway_overlap(node, DOCKER_GATEWAY, route.destination, overlapped);
     }
-    let (networks, names) = listed(hit)?;
-    let again = if hit.len() == 1 { "the network" } else { "the networks" };
+    if overlapped.is_empty() {
+        return None;
+    }
+
+    let networks = with_subnets(overlapped);
+    let again = if overlapped.len() == 1 { "the network" } else { "the networks" };
     let mut cure = format!("create {again} again with a --subnet that is free on every node");
+
     let HostRoute { destination, device } = route;
     let evidence = match device.as_str() {
         HostRoute::NAME_SERVER => format!(
@@ -152,19 +185,19 @@ fn overlap(node: &str, route: &HostRoute, hit: &[NetworkSubnet<'_>]) -> Option<F
             )
         }
         _ => {
-            cure += &format!(", or {}", without(node, route));
-            let way = if route.is_advisory() { "in" } else { "through" };
+            cure += &format!(", or {}", route_removal(node, route));
+            let preposition = if route.is_advisory() { "in" } else { "through" };
             format!(
-                "node {node} routes {destination} {way} {device}, but the route overlaps {networks}: containers there \
-                 cannot reach the hosts behind the route"
+                "node {node} routes {destination} {preposition} {device}, but the route overlaps {networks}: containers \
+                 there cannot reach the hosts behind the route"
             )
         }
     };
-    Some(Finding::warning(Check::Routes, evidence, cure).about(names))
+    Some(Finding::warning(Check::Routes, evidence, cure).about(network_names(overlapped)))
 }
 
 /// Returns the command that removes a route from its node. The route of a Docker network disappears with the network.
-fn without(node: &str, route: &HostRoute) -> String {
+fn route_removal(node: &str, route: &HostRoute) -> String {
     let delete = ShellCommand::new("ip route del").value(route.destination);
     match route.device.strip_prefix("br-") {
         // Docker names a bridge after the first digits of its network's id.
@@ -185,13 +218,18 @@ fn without(node: &str, route: &HostRoute) -> String {
 
 /// Returns a failure if a gateway bridge overlaps networks. A container has an interface on both, and cannot choose the
 /// right interface for an address.
-fn shared_way_out(node: &str, bridge: &str, on: IpNet, hit: &[NetworkSubnet<'_>]) -> Option<Finding> {
-    let (networks, names) = listed(hit)?;
+fn gateway_overlap(node: &str, bridge: &str, subnet: IpNet, overlapped: &[NetworkSubnet<'_>]) -> Option<Finding> {
+    if overlapped.is_empty() {
+        return None;
+    }
+
+    let networks = with_subnets(overlapped);
     let evidence = format!(
-        "on node {node}, {bridge} has subnet {on}, which overlaps {networks}: containers on {node} are connected to \
+        "on node {node}, {bridge} has subnet {subnet}, which overlaps {networks}: containers on {node} are connected to \
          both and cannot reach some addresses"
     );
-    let again = if hit.len() == 1 { "create the network again" } else { "create the networks again" };
+
+    let again = if overlapped.len() == 1 { "create the network again" } else { "create the networks again" };
     let cure = if bridge == DOCKER_GATEWAY {
         let remove = ShellCommand::new("docker network rm").arg(bridge);
         format!(
@@ -201,5 +239,5 @@ fn shared_way_out(node: &str, bridge: &str, on: IpNet, hit: &[NetworkSubnet<'_>]
     } else {
         format!("{again} with another --subnet, or start pontoond on {node} with another --egress-subnet")
     };
-    Some(Finding::failure(Check::Routes, evidence, cure).about(names))
+    Some(Finding::failure(Check::Routes, evidence, cure).about(network_names(overlapped)))
 }

@@ -38,12 +38,15 @@ pub fn port_families(state: &State, me: NodeId) -> BTreeSet<Family> {
     for (service, published) in state.published() {
         if state.host_links.get(&(service.network, me)).is_some_and(|link| link.open.contains(&published.port)) {
             let public = published.addresses.listed().iter().filter(|address| !address.is_loopback());
-            let served =
-                public.filter(|address| service.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4()));
+            let served = public.filter(|address| serves_family_of(service, address));
             families.extend(served.map(|address| Family::of(*address)));
         }
     }
     families
+}
+
+fn serves_family_of(service: &VirtualService, address: &IpAddr) -> bool {
+    service.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4())
 }
 
 /// Warns of each filter that may close the published ports of these families.
@@ -78,10 +81,12 @@ fn warning(chain: &str, opening: Option<ShellCommand>) -> Finding {
 }
 
 impl LinkFilters {
+    /// Returns the pattern for the host links in the syntax of iptables.
     fn iptables_pattern(&self) -> String {
         self.links.replace('*', "+")
     }
 
+    /// Returns the commands that open a chain of nftables for the host links. `None`: no command can name the chain.
     fn opening(&self, chain: &str) -> Option<ShellCommand> {
         match iptables_for(chain, !self.legacy.is_empty()) {
             Some(_) if self.firewall == HostFirewall::Ufw && chain.ends_with(" filter FORWARD") => {
@@ -101,7 +106,8 @@ impl LinkFilters {
         let refusals = ["-P FORWARD DROP", "-A FORWARD -j DROP", "-A FORWARD -j REJECT"];
         let refuses = rules.iter().any(|rule| refusals.iter().any(|refusal| rule.starts_with(refusal)));
         let to_links = format!(" -o {} ", self.iptables_pattern());
-        if !refuses || rules.iter().any(|rule| rule.contains(&to_links) && rule.ends_with("-j ACCEPT")) {
+        let accepts_links = rules.iter().any(|rule| rule.contains(&to_links) && rule.ends_with("-j ACCEPT"));
+        if !refuses || accepts_links {
             return None;
         }
 
@@ -110,6 +116,7 @@ impl LinkFilters {
         Some(self.accepts(&ShellCommand::new(program).option("-I FORWARD", last_of_docker + 1)))
     }
 
+    /// Returns the commands of iptables that accept packets to and from the host links.
     fn accepts(&self, add: &ShellCommand) -> ShellCommand {
         let accept = |direction| add.clone().option(direction, self.iptables_pattern()).words("-j ACCEPT");
         accept("-o").and(accept("-i"))
@@ -127,16 +134,22 @@ pub struct OwnPort {
 
 /// Returns the published ports of node `me`, except for those on loopback.
 pub fn own_ports(state: &State, me: NodeId) -> Vec<OwnPort> {
-    let own = |(service, published): (&VirtualService, &PublishedPort)| {
-        state.host_links.get(&(service.network, me)).filter(|link| link.open.contains(&published.port))?;
+    state.published().filter_map(|(service, published)| own_port(state, me, service, published)).collect()
+}
 
-        let usual = Some(state.nodes.get(&me)?.advertise.ip()).filter(|address| published.addresses.covers(*address));
-        let listed =
-            published.addresses.listed().iter().copied().filter(|of| !of.is_loopback() && !of.is_unspecified());
-        let is_served = |address: &IpAddr| service.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4());
-        Some(OwnPort { address: usual.into_iter().chain(listed).find(is_served)?, port: published.port })
-    };
-    state.published().filter_map(own).collect()
+fn own_port(state: &State, me: NodeId, service: &VirtualService, published: &PublishedPort) -> Option<OwnPort> {
+    let link = state.host_links.get(&(service.network, me))?;
+    if !link.open.contains(&published.port) {
+        return None;
+    }
+
+    let advertise = state.nodes.get(&me)?.advertise.ip();
+    let usual = published.addresses.covers(advertise).then_some(advertise);
+    let listed = published.addresses.listed().iter().copied();
+    let specific = listed.filter(|address| !address.is_loopback() && !address.is_unspecified());
+
+    let address = usual.into_iter().chain(specific).find(|address| serves_family_of(service, address))?;
+    Some(OwnPort { address, port: published.port })
 }
 
 impl OwnPort {
@@ -147,12 +160,12 @@ impl OwnPort {
         let closed =
             |how: &str| Finding::warning(Check::Ports, format!("{at} {how} node {caller}"), format!("run {why}"));
 
-        let finding = match result {
-            _ if result.sent > result.lost + result.refused => {
-                Finding::ok(Check::Ports, format!("{at} is open: a packet from node {caller} has got an answer"))
-            }
-            _ if result.refused > 0 => closed("refuses"),
-            _ => closed("does not answer"),
+        let finding = if result.sent > result.lost + result.refused {
+            Finding::ok(Check::Ports, format!("{at} is open: a packet from node {caller} has got an answer"))
+        } else if result.refused > 0 {
+            closed("refuses")
+        } else {
+            closed("does not answer")
         };
         finding.about(self.port.to_string())
     }

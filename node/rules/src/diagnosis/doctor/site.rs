@@ -9,6 +9,9 @@ use super::{Check, Finding, count};
 use crate::dataplane::egress::DOCKER_GATEWAY;
 use crate::dataplane::observed::HostFacts;
 
+/// Lowest limit that a cure suggests for a neighbour table, in entries.
+const MIN_RAISED_NEIGHBOURS: u64 = 65_536;
+
 /// Checks whether the pools have a subnet for the next network.
 pub fn pools(state: &State) -> Option<Finding> {
     let pools = &state.cluster.as_ref()?.pools;
@@ -18,6 +21,7 @@ pub fn pools(state: &State) -> Option<Finding> {
     if pools.iter().any(|pool| pool.has_free(1, &obstacles)) {
         return None;
     }
+
     let ranges: Vec<IpNet> = pools.iter().map(|pool| pool.cidr.into()).collect();
     let names = ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let covering = routes().find(|(_, route)| ranges.iter().any(|range| route.destination.contains(range)));
@@ -33,6 +37,7 @@ pub fn pools(state: &State) -> Option<Finding> {
         ),
         None => format!("the pools ({names}) have no free subnet for a new network"),
     };
+
     let free = Pool::with_room(&[obstacles, ranges].concat()).map_or("CIDR".to_owned(), |pool| pool.cidr.to_string());
     let add = ShellCommand::new("pontoon cluster set").arg(format!("add-pool={free}"));
     Some(Finding::warning(Check::Routes, evidence, add).about("pools"))
@@ -51,14 +56,23 @@ pub struct NeighbourTable {
 
 /// Warns of a neighbour table that has overflowed.
 pub fn overflow(&NeighbourTable { family, limit, overflows }: &NeighbourTable) -> Option<Finding> {
+    if overflows == 0 {
+        return None;
+    }
+
     let evidence = format!(
         "the kernel's neighbour table for {family} was full {} ({limit} entries): containers lose packets",
         count(usize::try_from(overflows).unwrap_or(usize::MAX), "time")
     );
-    let (name, more) = (format!("net.{family}.neigh.default.gc_thresh"), limit.saturating_mul(2).max(65_536));
-    let raise = ShellCommand::new("sysctl -w").arg(format!("{name}3={more}")).arg(format!("{name}2={}", more / 4 * 3));
+
+    // gc_thresh3 is the hard limit. Above gc_thresh2, the kernel removes unused entries early.
+    let name = format!("net.{family}.neigh.default.gc_thresh");
+    let hard_limit = limit.saturating_mul(2).max(MIN_RAISED_NEIGHBOURS);
+    let soft_limit = hard_limit / 4 * 3;
+    let raise =
+        ShellCommand::new("sysctl -w").arg(format!("{name}3={hard_limit}")).arg(format!("{name}2={soft_limit}"));
     let cure = format!("{raise}, and write the settings to a file in /etc/sysctl.d");
-    (overflows > 0).then(|| Finding::warning(Check::Kernel, evidence, cure).about("neighbours"))
+    Some(Finding::warning(Check::Kernel, evidence, cure).about("neighbours"))
 }
 
 /// Warns of a guard table that this host cannot load. `gap`: reason why the table lacks the rules for neighbour
@@ -66,6 +80,7 @@ pub fn overflow(&NeighbourTable { family, limit, overflows }: &NeighbourTable) -
 pub fn guard(state: Option<&State>, facts: &HostFacts, gap: Option<&str>) -> Option<Finding> {
     let subnets = state.into_iter().flat_map(|state| state.networks.values()).flat_map(|network| &network.subnets);
     let has_ipv6 = subnets.into_iter().any(|subnet| subnet.cidr.addr().is_ipv6());
+
     let (evidence, cure) = match (&facts.unguarded, gap) {
         (Some(reason), _) => (
             format!("containers can forge addresses, and encrypted networks do not work on this host: {reason}"),
@@ -103,8 +118,13 @@ impl EngineSettings {
     /// Warns of a gateway bridge with a large MTU, and of networks that cannot work.
     pub fn findings(&self, facts: &HostFacts) -> Vec<Finding> {
         let wanted = self.wanted_mtu(facts);
+        let mut found = Vec::new();
+
         // A host with jumbo frames may have a larger bridge on purpose.
-        let gateway = self.gateway_mtu.filter(|mtu| wanted < Self::DEFAULT_MTU && *mtu > wanted).map(|mtu| {
+        if let Some(mtu) = self.gateway_mtu
+            && wanted < Self::DEFAULT_MTU
+            && mtu > wanted
+        {
             let evidence = format!(
                 "{DOCKER_GATEWAY} has MTU {mtu}, but the way out of this host has MTU {wanted}: large transfers of \
                  containers may hang"
@@ -113,15 +133,16 @@ impl EngineSettings {
                 .arg(DOCKER_GATEWAY)
                 .and(ShellCommand::new("systemctl restart pontoond"));
             let cure = format!("stop the containers that use {DOCKER_GATEWAY}, then: {recreate}");
-            Finding::warning(Check::Mtu, evidence, cure).about(DOCKER_GATEWAY)
-        });
-        let half = self.half.iter().map(|name| {
+            found.push(Finding::warning(Check::Mtu, evidence, cure).about(DOCKER_GATEWAY));
+        }
+
+        for name in &self.half {
             let evidence = format!(
                 "Docker's network {name} has the IPAM driver pontoon, but another network driver: no container can start"
             );
             let cure = "remove the network, and create it again with -d pontoon (in a compose file: driver: pontoon)";
-            Finding::failure(Check::Driver, evidence, cure).about(name)
-        });
-        gateway.into_iter().chain(half).collect()
+            found.push(Finding::failure(Check::Driver, evidence, cure).about(name));
+        }
+        found
     }
 }

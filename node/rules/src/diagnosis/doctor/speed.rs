@@ -6,13 +6,26 @@ use pontoon_proto::ShellCommand;
 use super::{Check, Finding};
 use crate::dataplane::fast_path::Obstacle;
 
-/// Offloads that VXLAN profits from: the kernel's names of the offload, and the cost of its absence. A card supports an
-/// offload under one of the names. The factor was measured on veth, for 64 KiB of TCP: 51.7 instead of 13.5 µs.
-const OFFLOADS: [(&[&str], &str); 4] = [
-    (&["tx-udp_tnl-segmentation"], "TCP between hosts takes up to 3.8 times the processor time"),
-    (&["tx-checksum-ip-generic", "tx-checksum-ipv4"], "the processor computes checksums and segments TCP itself"),
-    (&["rx-checksum"], "the processor verifies the checksum of each packet"),
-    (&["rx-gro"], "a network card's packets pass the kernel one by one"),
+/// An offload that VXLAN profits from.
+struct UsefulOffload {
+    /// The kernel's names of the offload. A card supports the offload under one of the names.
+    names: &'static [&'static str],
+    /// Cost of the offload's absence.
+    cost: &'static str,
+}
+
+/// Offloads that `pontoon doctor` reports. The factor was measured on veth, for 64 KiB of TCP: 51.7 instead of 13.5 µs.
+const OFFLOADS: [UsefulOffload; 4] = [
+    UsefulOffload {
+        names: &["tx-udp_tnl-segmentation"],
+        cost: "TCP between hosts takes up to 3.8 times the processor time",
+    },
+    UsefulOffload {
+        names: &["tx-checksum-ip-generic", "tx-checksum-ipv4"],
+        cost: "the processor computes checksums and segments TCP itself",
+    },
+    UsefulOffload { names: &["rx-checksum"], cost: "the processor verifies the checksum of each packet" },
+    UsefulOffload { names: &["rx-gro"], cost: "a network card's packets pass the kernel one by one" },
 ];
 
 /// Feature of a network interface, as in `ethtool -k`.
@@ -32,6 +45,7 @@ pub fn data_path((network, obstacle): (&Network, Option<Obstacle<'_>>)) -> Findi
     let Some(obstacle) = obstacle else {
         return Finding::ok(Check::Speed, format!("network {name} takes the fast path")).about(name);
     };
+
     let evidence = format!("network {name} takes the bridge, not the fast path: {obstacle}");
     let cure = "allow the system call bpf and the modules sch_ingress and cls_bpf, and restart pontoond; or start \
                 pontoond with --fast-path off";
@@ -44,8 +58,10 @@ pub fn data_path((network, obstacle): (&Network, Option<Obstacle<'_>>)) -> Findi
 /// Reports the offloads of the underlay's interface. A missing offload is no warning: administrators switch offloads
 /// off on cards that damage VXLAN packets.
 pub fn offloads(interface: &str, features: &[Offload]) -> Vec<Finding> {
-    let (mut on, mut missing) = (Vec::new(), Vec::new());
-    for (names, cost) in OFFLOADS {
+    let mut on = Vec::new();
+    let mut missing = Vec::new();
+
+    for UsefulOffload { names, cost } in OFFLOADS {
         let known = features.iter().filter(|feature| names.contains(&feature.name.as_str()));
         match known.max_by_key(|feature| (feature.on, feature.changeable)) {
             Some(Offload { name, on: true, .. }) => on.push(name.as_str()),
@@ -57,8 +73,13 @@ pub fn offloads(interface: &str, features: &[Offload]) -> Vec<Finding> {
             None => {}
         }
     }
-    let on = (!on.is_empty()).then(|| format!("{interface} has these offloads on: {}", on.join(", ")));
-    on.into_iter().chain(missing).map(|evidence| Finding::ok(Check::Speed, evidence).about(interface)).collect()
+
+    let mut evidence = Vec::new();
+    if !on.is_empty() {
+        evidence.push(format!("{interface} has these offloads on: {}", on.join(", ")));
+    }
+    evidence.extend(missing);
+    evidence.into_iter().map(|evidence| Finding::ok(Check::Speed, evidence).about(interface)).collect()
 }
 
 #[cfg(test)]

@@ -16,15 +16,18 @@ use crate::diagnosis::trace::Loss;
 /// Checks the answers to the VXLAN probes. `answered`: nodes that replied, or the error of the probes. `host`:
 /// addresses of this host. [`super::peers`] reports the nodes whose daemon does not answer by TCP either.
 pub fn vxlan(
-    place: &ClusterView<'_>,
+    view: &ClusterView<'_>,
     answered: &Result<BTreeSet<NodeId>, String>,
     greetings: &BTreeMap<NodeId, Result<Greeting, String>>,
     host: &[HostAddress],
 ) -> Vec<Finding> {
-    let greeted = |id: &NodeId| place.greeted(greetings, *id);
-    let probed: BTreeSet<NodeId> = probe::targets(place.state, place.me).into_values().filter(greeted).collect();
+    let greeted = |id: &NodeId| view.greeted(greetings, *id);
+    let probed: BTreeSet<NodeId> = probe::targets(view.state, view.me).into_values().filter(greeted).collect();
+    if probed.is_empty() {
+        return Vec::new();
+    }
+
     let answered = match answered {
-        _ if probed.is_empty() => return Vec::new(),
         Ok(answered) => answered,
         Err(why) => {
             let evidence = format!("pontoond could not test the VXLAN path to the other nodes: {why}");
@@ -32,49 +35,55 @@ pub fn vxlan(
             return vec![Finding::warning(Check::Vxlan, evidence, cure)];
         }
     };
+
     let silent = probed.difference(answered).copied().collect();
-    let reached = probed.intersection(answered).filter_map(|id| {
-        let node = place.state.nodes.get(id)?;
+    let mut found = unreached(view, &silent, host);
+    for node in probed.intersection(answered).filter_map(|id| view.state.nodes.get(id)) {
         let evidence = format!("VXLAN packets reach node {} ({}) and return", node.name, node.data_addr);
-        Some(Finding::ok(Check::Vxlan, evidence).about(&node.name))
-    });
-    unreached(place, &silent, host).into_iter().chain(reached).collect()
+        found.push(Finding::ok(Check::Vxlan, evidence).about(&node.name));
+    }
+    found
 }
 
 /// Returns a failure for every ready node without an answer by VXLAN.
-pub fn unreached(place: &ClusterView<'_>, silent: &BTreeSet<NodeId>, host: &[HostAddress]) -> Vec<Finding> {
-    let Some(me) = place.state.nodes.get(&place.me) else { return Vec::new() };
+pub fn unreached(view: &ClusterView<'_>, silent: &BTreeSet<NodeId>, host: &[HostAddress]) -> Vec<Finding> {
+    let Some(me) = view.state.nodes.get(&view.me) else { return Vec::new() };
     let interface = host.iter().find(|known| known.address.addr() == me.data_addr);
     // Without its data address, this node reaches no other node: `addresses` reports the loss.
     let Some(interface) = interface.filter(|known| known.up) else { return Vec::new() };
-    let port = place.state.cluster.as_ref().map_or(0, |cluster| cluster.vxlan_port);
-    let probed: BTreeSet<NodeId> = probe::targets(place.state, place.me).into_values().collect();
-    let all = probed.len() > 1 && probed.is_subset(silent);
-    let of = |node: &Node| {
+
+    let port = view.state.cluster.as_ref().map_or(0, |cluster| cluster.vxlan_port);
+    let probed: BTreeSet<NodeId> = probe::targets(view.state, view.me).into_values().collect();
+    let all_are_silent = probed.len() > 1 && probed.is_subset(silent);
+
+    let mut found = Vec::new();
+    for node in silent.intersection(&probed).filter_map(|id| view.state.nodes.get(id)) {
         let evidence = format!(
             "VXLAN packets do not reach node {}'s data address {} through {}: this host cannot reach the containers \
              there (UDP port {port})",
             node.name, node.data_addr, interface.interface
         );
-        Finding::failure(Check::Vxlan, evidence, cure(me, node, all, port)).about(&node.name)
-    };
-    silent.intersection(&probed).filter_map(|id| place.state.nodes.get(id)).map(of).collect()
+        found.push(Finding::failure(Check::Vxlan, evidence, cure(me, node, all_are_silent, port)).about(&node.name));
+    }
+    found
 }
 
 /// Addition to each cure that opens the VXLAN port. The daemon exempts these packets from connection tracking.
 pub(crate) const UNTRACKED: &str = " (in and out, and without --state: the packets are untracked)";
 
-/// Returns the command that most likely repairs the VXLAN path. `all`: true if no other node answers either.
-fn cure(me: &Node, other: &Node, all: bool, port: u16) -> String {
-    let apart = |node: &Node| node.data_addr != node.advertise.ip();
-    let back = |address: IpAddr| ShellCommand::new("pontoon node move").option("--data-addr", address).to_string();
-    let opens = open_port("udp", port);
+/// Returns the command that most likely repairs the VXLAN path. `all_are_silent`: no other node answers either.
+fn cure(me: &Node, other: &Node, all_are_silent: bool, port: u16) -> String {
+    let has_separate_address = |node: &Node| node.data_addr != node.advertise.ip();
+    let move_to = |address: IpAddr| ShellCommand::new("pontoon node move").option("--data-addr", address).to_string();
+    let opening = open_port("udp", port);
     let name = &other.name;
-    match (apart(me), apart(other)) {
-        (false, true) => format!("on {name}: {}", back(other.advertise.ip())),
-        (true, false) => back(me.advertise.ip()),
-        _ if all => format!("allow UDP port {port} on this host{UNTRACKED}: {opens}"),
-        _ => format!("allow UDP port {port} on {name} or on this host{UNTRACKED}: {opens}"),
+
+    // If only one of both nodes has a separate data address, that address is the suspect.
+    match (has_separate_address(me), has_separate_address(other)) {
+        (false, true) => format!("on {name}: {}", move_to(other.advertise.ip())),
+        (true, false) => move_to(me.advertise.ip()),
+        _ if all_are_silent => format!("allow UDP port {port} on this host{UNTRACKED}: {opening}"),
+        _ => format!("allow UDP port {port} on {name} or on this host{UNTRACKED}: {opening}"),
     }
 }
 
@@ -84,9 +93,10 @@ pub fn with_losses(finding: &mut Finding, losses: &[Loss]) {
 
     for Loss { evidence, cure, command } in losses {
         finding.evidence += &format!("; {evidence}");
-        cures.push(
-            command.as_ref().map_or(cure.clone(), |command| format!("on {}: {}", command.node_name, command.line)),
-        );
+        cures.push(match command {
+            Some(command) => format!("on {}: {}", command.node_name, command.line),
+            None => cure.clone(),
+        });
     }
     cures.dedup();
 

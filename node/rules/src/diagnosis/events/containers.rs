@@ -15,6 +15,7 @@ use super::hosts::KnownHosts;
 use super::{Situation, event};
 use crate::containers::candidates::{Backend, Candidates};
 
+/// Networks, containers and services, as of the previous situation.
 #[derive(Debug, Default)]
 pub(super) struct KnownContainers {
     networks: BTreeMap<NetworkId, String>,
@@ -43,8 +44,17 @@ struct KnownService {
     backends: BTreeMap<EndpointId, BackendState>,
 }
 
-/// Containers by endpoint, each with its present form. `None`: the container does not run.
-type Compared<'a> = BTreeMap<EndpointId, (KnownContainer, Option<Backend<'a>>)>;
+/// A container whose endpoint or service has changed.
+#[derive(Clone)]
+struct ComparedContainer<'a> {
+    /// The container as it runs, or as it ran last.
+    container: KnownContainer,
+    /// Present form of the container. `None`: the container does not run.
+    backend: Option<Backend<'a>>,
+}
+
+/// Compared containers by their endpoint.
+type Compared<'a> = BTreeMap<EndpointId, ComparedContainer<'a>>;
 
 /// Collects events, and adds the names.
 struct Report<'a> {
@@ -64,6 +74,7 @@ impl KnownContainers {
         networks.chain(self.running.keys().copied().map(ObjectKey::Endpoint)).chain(services)
     }
 
+    /// Adds the events of the changed networks, containers and services, and then those of the backends.
     pub(super) fn follow(
         &mut self,
         now: &Situation<'_>,
@@ -76,6 +87,7 @@ impl KnownContainers {
             let before = mem::replace(&mut self.followed, now.state.networks_of_node(now.me));
             report.muted = &before ^ &self.followed;
         }
+
         let mut touched = BTreeMap::<NetworkId, Compared<'_>>::new();
         for key in changed {
             match *key {
@@ -83,7 +95,7 @@ impl KnownContainers {
                 ObjectKey::Endpoint(id) | ObjectKey::Workload(_, id) => {
                     let backend = running(now, id);
                     let Some(container) = self.follow_container(id, backend.as_ref(), report) else { continue };
-                    touched.entry(container.network).or_default().insert(id, (container, backend));
+                    touched.entry(container.network).or_default().insert(id, ComparedContainer { container, backend });
                 }
                 ObjectKey::VirtualService(network, id) => {
                     self.follow_service(network, id, report);
@@ -92,9 +104,11 @@ impl KnownContainers {
                 _ => {}
             }
         }
+
         for (network, compared) in &touched {
             let mut candidates = None;
             for service in now.state.services_of(*network) {
+                // A changed service can also gain or lose containers that have not changed.
                 if changed.contains(&ObjectKey::VirtualService(*network, service.id)) {
                     let all =
                         candidates.get_or_insert_with(|| Candidates::of(now.state, *network, now.facts, now.stopped));
@@ -116,7 +130,8 @@ impl KnownContainers {
                 (report.removed.entry(id).or_insert(name), "remove")
             }
         };
-        let event = event(["network", action], Level::Ok, format!("network {name} was {action}d"));
+
+        let event = event("network", action, Level::Ok, format!("network {name} was {action}d"));
         report.events.push(Event { network: name.clone(), ..event });
     }
 
@@ -132,8 +147,9 @@ impl KnownContainers {
                 (known.name, "remove")
             }
         };
+
         let network = report.network(network);
-        let event = event(["service", action], Level::Ok, format!("service {service}.{network} was {action}d"));
+        let event = event("service", action, Level::Ok, format!("service {service}.{network} was {action}d"));
         report.events.push(Event { service, network, ..event });
     }
 
@@ -144,17 +160,22 @@ impl KnownContainers {
         backend: Option<&Backend<'_>>,
         report: &mut Report<'_>,
     ) -> Option<KnownContainer> {
-        let (mut before, after) = (self.running.remove(&id), backend.map(KnownContainer::of));
+        let mut before = self.running.remove(&id);
+        let after = backend.map(KnownContainer::of);
+
+        // A container with another start has stopped in between.
         let stopped = before.take_if(|before| after.as_ref().is_none_or(|after| after.start != before.start));
         if let Some(stopped) = &stopped {
             report.container(stopped, "stop", Level::Ok, "has stopped");
         }
+
         let Some(after) = after else { return stopped };
         match &before {
             None => report.container(&after, "start", Level::Ok, "has started"),
             Some(before) if before.name == after.name => {}
             Some(before) => report.container(&after, "rename", Level::Ok, &format!("was named {}", before.name)),
         }
+
         match (before.and_then(|before| before.health), after.health) {
             (before, after) if before == after => {}
             (_, Some(Health::Unhealthy)) => {
@@ -165,6 +186,7 @@ impl KnownContainers {
             }
             _ => {}
         }
+
         self.running.insert(id, after.clone());
         Some(after)
     }
@@ -179,14 +201,19 @@ impl KnownContainers {
     ) -> Compared<'a> {
         let former = self.services.get(&service.id).into_iter().flat_map(|known| known.backends.keys().copied());
         let ids = all.matching(&service.selector).into_iter().map(|backend| backend.endpoint.id).chain(former);
-        let unchanged = |id: EndpointId| Some((self.running.get(&id)?.clone(), running(now, id)));
+
+        let unchanged = |id: EndpointId| {
+            Some(ComparedContainer { container: self.running.get(&id)?.clone(), backend: running(now, id) })
+        };
         ids.filter_map(|id| Some((id, compared.get(&id).cloned().or_else(|| unchanged(id))?))).collect()
     }
 
+    /// Adds the events of the backends that enter or leave a service.
     fn follow_backends(&mut self, service: &VirtualService, compared: &Compared<'_>, report: &mut Report<'_>) {
         let Some(KnownService { backends, .. }) = self.services.get_mut(&service.id) else { return };
-        let mut outs = Vec::new();
-        for (id, (container, backend)) in compared {
+        let mut leaving = Vec::new();
+
+        for (id, ComparedContainer { container, backend }) in compared {
             match backend.filter(|backend| backend.serves(service)).map(|backend| backend.in_service(service)) {
                 Some(selected) if backends.get(id) == Some(&selected.state) => {}
                 Some(selected) if selected.is_ready() => {
@@ -199,12 +226,14 @@ impl KnownContainers {
                     report.backend(service, container, "standby", Level::Warning, reason);
                 }
                 _ if !backends.contains_key(id) => {}
-                Some(selected) => outs.push((id, container, selected.reason())),
-                None if backend.is_some() => outs.push((id, container, "the selector no longer matches")),
-                None => outs.push((id, container, "the container does not run")),
+                Some(selected) => leaving.push((id, container, selected.reason())),
+                None if backend.is_some() => leaving.push((id, container, "the selector no longer matches")),
+                None => leaving.push((id, container, "the container does not run")),
             }
         }
-        for (id, container, reason) in outs {
+
+        // The new backends come first, so that a replaced backend does not count as the last one.
+        for (id, container, reason) in leaving {
             backends.remove(id);
             // An observer that has left the network no longer knows the other backends.
             let is_last = backends.is_empty() && !report.muted.contains(&service.network);
@@ -244,22 +273,34 @@ impl Report<'_> {
         name.map_or_else(|| id.to_string(), Clone::clone)
     }
 
-    fn container(&mut self, of: &KnownContainer, action: &str, level: Level, predicate: &str) {
-        let (node, network) = (self.hosts.name(of.node), self.network(of.network));
-        let text = format!("container {} on {node} {predicate} (network {network})", of.name);
-        let addresses = of.addresses.iter().map(IpAddr::to_string).collect();
-        self.add(of, Event { node, network, addresses, ..event(["container", action], level, text) });
+    fn container(&mut self, container: &KnownContainer, action: &str, level: Level, predicate: &str) {
+        let node = self.hosts.name(container.node);
+        let network = self.network(container.network);
+        let addresses = container.addresses.iter().map(IpAddr::to_string).collect();
+
+        let text = format!("container {} on {node} {predicate} (network {network})", container.name);
+        self.add(container, Event { node, network, addresses, ..event("container", action, level, text) });
     }
 
-    fn backend(&mut self, service: &VirtualService, of: &KnownContainer, action: &str, level: Level, reason: &str) {
-        let (node, network, service) = (self.hosts.name(of.node), self.network(of.network), service.name.clone());
-        let text = format!("backend {} on {node} of service {service}.{network} is {action}: {reason}", of.name);
-        self.add(of, Event { node, network, service, ..event(["backend", action], level, text) });
+    fn backend(
+        &mut self,
+        service: &VirtualService,
+        backend: &KnownContainer,
+        action: &str,
+        level: Level,
+        reason: &str,
+    ) {
+        let node = self.hosts.name(backend.node);
+        let network = self.network(backend.network);
+        let service = service.name.clone();
+
+        let text = format!("backend {} on {node} of service {service}.{network} is {action}: {reason}", backend.name);
+        self.add(backend, Event { node, network, service, ..event("backend", action, level, text) });
     }
 
-    fn add(&mut self, of: &KnownContainer, event: Event) {
-        if of.node == self.now.me || !self.muted.contains(&of.network) {
-            self.events.push(Event { container: of.name.to_string(), ..event });
+    fn add(&mut self, container: &KnownContainer, event: Event) {
+        if container.node == self.now.me || !self.muted.contains(&container.network) {
+            self.events.push(Event { container: container.name.to_string(), ..event });
         }
     }
 }

@@ -17,9 +17,15 @@ const LOOP_ENDS: u32 = 3;
 /// Longest time between two ends of a loop. Docker waits up to a minute before a restart.
 const LOOP_GAP: Duration = Duration::from_secs(90);
 
+/// Exit codes of a program that a signal has ended: 128 and the number of the signal.
+const ENDED_BY_SIGINT: i64 = 130;
+const ENDED_BY_SIGKILL: i64 = 137;
+const ENDED_BY_SIGTERM: i64 = 143;
+
 /// Returns whether a container has ended with an error. The codes of SIGINT, SIGKILL and SIGTERM mean a stop.
 pub fn has_failed(run: &ContainerRun) -> bool {
-    run.out_of_memory || !run.error.is_empty() || !matches!(run.exit_code, 0 | 130 | 137 | 143)
+    let is_stop = matches!(run.exit_code, 0 | ENDED_BY_SIGINT | ENDED_BY_SIGKILL | ENDED_BY_SIGTERM);
+    run.out_of_memory || !run.error.is_empty() || !is_stop
 }
 
 /// An end of a container that nobody has asked for.
@@ -35,41 +41,48 @@ pub struct Exit {
     pub at: Timestamp,
 }
 
+/// Ends of one container in a row.
 #[derive(Debug)]
 struct Series {
+    /// The latest end.
     latest: Exit,
+    /// Number of ends.
     ends: u32,
 }
 
 /// The latest ends, by the id of the container.
 #[derive(Debug, Default)]
-pub struct Exits(BTreeMap<String, Series>);
+pub struct Exits {
+    by_container: BTreeMap<String, Series>,
+}
 
 impl Exits {
     /// Notes an end on this node. Returns the event of a loop that begins, or of a failure without a restart.
     pub fn add(&mut self, id: &str, exit: Exit, node: &str) -> Option<Event> {
-        let continued = self.0.get(id).filter(|known| exit.at < known.latest.at + LOOP_GAP && exit.run.restarts > 0);
+        let known = self.by_container.get(id);
+        let continued = known.filter(|known| exit.at < known.latest.at + LOOP_GAP && exit.run.restarts > 0);
         let ends = continued.map_or(0, |known| known.ends) + 1;
-        let Exit { run, is_failure, .. } = exit.clone();
-        self.0.insert(id.to_owned(), Series { latest: exit, ends });
 
-        let [action, predicate] = match run.status.as_str() {
-            "exited" if is_failure => ["fail", "has failed"],
-            _ if ends == LOOP_ENDS => ["loop", "is in a restart loop"],
+        let Exit { run, is_failure, .. } = exit.clone();
+        self.by_container.insert(id.to_owned(), Series { latest: exit, ends });
+
+        let (action, predicate) = match run.status.as_str() {
+            "exited" if is_failure => ("fail", "has failed"),
+            _ if ends == LOOP_ENDS => ("loop", "is in a restart loop"),
             _ => return None,
         };
         let text = format!("container {} on {node} {predicate} ({})", run.name, cause(&run));
-        Some(Event { node: node.to_owned(), container: run.name, ..event(["container", action], Level::Failure, text) })
+        Some(Event { node: node.to_owned(), container: run.name, ..event("container", action, Level::Failure, text) })
     }
 
     /// Forgets a container that a user has stopped or removed.
     pub fn forget(&mut self, id: &str) {
-        self.0.remove(id);
+        self.by_container.remove(id);
     }
 
     /// Forgets the failure of a container that runs again. A loop goes on.
     pub fn note_start(&mut self, id: &str) {
-        if self.0.get(id).is_some_and(|known| known.latest.run.status == "exited") {
+        if self.by_container.get(id).is_some_and(|known| known.latest.run.status == "exited") {
             self.forget(id);
         }
     }
@@ -79,7 +92,7 @@ impl Exits {
         let mut warnings = Vec::new();
         let mut services = BTreeSet::new();
 
-        for Series { latest: Exit { run, service, is_failure, at }, ends } in self.0.values() {
+        for Series { latest: Exit { run, service, is_failure, at }, ends } in self.by_container.values() {
             let logs = ShellCommand::new("docker logs --tail 20").arg(&run.name);
             let has_ended = run.status == "exited";
 
@@ -101,9 +114,11 @@ fn cause(run: &ContainerRun) -> String {
     if run.out_of_memory { "out of memory".to_owned() } else { format!("exit code {}", run.exit_code) }
 }
 
+/// Returns whether no container runs for the services with a name.
 fn is_deserted(state: &State, facts: &ServiceFacts, name: &str) -> bool {
     let named = state.services.values().filter(|service| service.name.eq_ignore_ascii_case(name.trim()));
-    let mut backends = named.flat_map(|of| Candidates::of(state, of.network, facts, &BTreeSet::new()).backends(of));
+    let mut backends =
+        named.flat_map(|service| Candidates::of(state, service.network, facts, &BTreeSet::new()).backends(service));
 
     !name.is_empty() && backends.all(|backend| backend.state == BackendState::Stopped)
 }

@@ -15,7 +15,7 @@ use crate::cluster::hosts::{Outage, Outages};
 
 /// Time without a leader after which the majority counts as lost. An election takes less.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
-/// Time between two looks after which the daemon must have stood still. A node looks every second.
+/// Time between two situations after which the daemon must have stood still. A node checks every second.
 const STANDSTILL_TIME: Duration = Duration::from_secs(10);
 /// Time after which the probes have noticed the return of a node: two periods.
 const PROBE_TIME: Duration = Duration::from_secs(20);
@@ -44,22 +44,26 @@ pub struct RepairCount {
     pub latest: String,
 }
 
+/// Nodes, leader, paths and repairs, as of the previous situation.
 #[derive(Debug, Default)]
 pub(super) struct KnownHosts {
     nodes: BTreeMap<NodeId, KnownNode>,
     outages: Outages,
     leader: Option<RaftId>,
-    /// Time of the latest look with a leader, or of the first look.
+    /// Time of the latest situation with a leader, or of the first situation.
     contact: Option<Timestamp>,
+    /// True after the event of a lost leader, until a leader answers.
     is_lost: bool,
     /// Paths with an event `down`, by protocol and peer.
     pub(super) broken: BTreeSet<(&'static str, NodeId)>,
+    /// Number of repairs, by place.
     repairs: BTreeMap<&'static str, u64>,
 }
 
 #[derive(Debug, Default)]
 struct KnownNode {
     name: String,
+    /// True if the leader lists the node as down.
     is_listed_down: bool,
     /// Time until which the probes may still show the node's latest outage.
     excused_until: Timestamp,
@@ -80,20 +84,23 @@ impl KnownHosts {
         let contact = *self.contact.get_or_insert(now.now);
         let Some(leader) = now.leader.and_then(|id| now.state.node_with_raft_id(id)) else {
             if now.leader.is_none() && !self.is_lost && now.now.since(contact) >= ELECTION_TIME {
-                (self.is_lost, self.leader) = (true, None);
+                self.is_lost = true;
+                self.leader = None;
                 let text = |me: &str| format!("node {me} reaches no leader with a majority, and rejects changes");
-                events.push(now.event(["leader", "lost"], Level::Failure, now.me, text));
+                events.push(now.event("leader", "lost", Level::Failure, now.me, text));
             }
             return;
         };
+
         self.contact = Some(now.now);
         if mem::replace(&mut self.leader, now.leader) != now.leader {
-            events.push(now.event(["leader", "elect"], Level::Ok, leader.id, |name| format!("node {name} leads")));
+            events.push(now.event("leader", "elect", Level::Ok, leader.id, |name| format!("node {name} leads")));
         }
+
         if mem::take(&mut self.is_lost) || now.now.since(contact) >= STANDSTILL_TIME {
             let effect = "changes of that time appear late, or not at all";
             let text = |me: &str| format!("node {me} was without a leader since about {contact}: {effect}");
-            events.push(now.event([GAP, "contact"], Level::Warning, now.me, text));
+            events.push(now.event(GAP, "contact", Level::Warning, now.me, text));
         }
     }
 
@@ -104,23 +111,29 @@ impl KnownHosts {
         changed: &BTreeSet<ObjectKey>,
         events: &mut Vec<Event>,
     ) -> Vec<NodeId> {
-        let (outages, mut affected) = (mem::replace(&mut self.outages, now.outages.clone()), Vec::new());
-        let ids: BTreeSet<NodeId> = nodes(changed).chain(outages.keys().chain(now.outages.keys()).copied()).collect();
+        let old_outages = mem::replace(&mut self.outages, now.outages.clone());
+        let with_outage = old_outages.keys().chain(now.outages.keys()).copied();
+        let ids: BTreeSet<NodeId> = nodes(changed).chain(with_outage).collect();
+        let mut affected = Vec::new();
+
         for node in ids.iter().filter_map(|id| now.state.nodes.get(id)) {
             let known = self.nodes.entry(node.id).or_insert_with(|| {
-                events.push(now.event(["node", "join"], Level::Ok, node.id, |name| format!("node {name} has joined")));
+                events.push(now.event("node", "join", Level::Ok, node.id, |name| format!("node {name} has joined")));
                 KnownNode { name: node.name.clone(), ..KnownNode::default() }
             });
-            let before = (known.is_listed_down, outages.get(&node.id).copied());
+
+            let before = Signs { is_listed_down: known.is_listed_down, outage: old_outages.get(&node.id).copied() };
             known.is_listed_down = node.state == NodeState::Down && node.id != now.me;
-            let after = (known.is_listed_down, now.outages.get(&node.id).copied());
+            let after = Signs { is_listed_down: known.is_listed_down, outage: now.outages.get(&node.id).copied() };
             if before != after {
                 affected.push(node.id);
                 known.excused_until = now.now + PROBE_TIME;
                 events.extend(down_or_back(now, node.id, before, after));
             }
+
             if known.path_mtus != node.path_mtus {
-                narrow_paths(now, node, &mem::replace(&mut known.path_mtus, node.path_mtus.clone()), events);
+                let old_mtus = mem::replace(&mut known.path_mtus, node.path_mtus.clone());
+                narrow_paths(now, node, &old_mtus, events);
             }
         }
         affected
@@ -135,7 +148,7 @@ impl KnownHosts {
         for id in nodes(changed).filter(|id| !now.state.nodes.contains_key(id)) {
             self.broken.retain(|(_, peer)| *peer != id);
             let Some(KnownNode { name, .. }) = self.nodes.remove(&id) else { continue };
-            let removed = event(["node", "remove"], Level::Ok, format!("node {name} was removed"));
+            let removed = event("node", "remove", Level::Ok, format!("node {name} was removed"));
             events.push(Event { node: name, ..removed });
         }
     }
@@ -144,28 +157,32 @@ impl KnownHosts {
         // The outage of a node explains the silence.
         let must_answer = |node: &KnownNode| !node.is_listed_down && now.now >= node.excused_until;
         let runs = |id: &NodeId| !now.outages.contains_key(id) && self.nodes.get(id).is_some_and(must_answer);
+
         for PathResults { protocol, unreached, answered } in now.paths {
             for peer in unreached.iter().copied().filter(runs) {
                 if self.broken.insert((*protocol, peer)) {
                     let text = format!("carries no {protocol} packets");
-                    events.push(path(now, [now.me, peer], "down", Level::Failure, &text));
+                    events.push(path(now, now.me, peer, "down", Level::Failure, &text));
                 }
             }
-            for (_, peer) in self.broken.extract_if(.., |(of, peer)| of == protocol && answered.contains(peer)) {
-                events.push(path(now, [now.me, peer], "up", Level::Ok, &format!("carries {protocol} packets again")));
+
+            let repaired = self.broken.extract_if(.., |(kind, peer)| kind == protocol && answered.contains(peer));
+            for (_, peer) in repaired {
+                events.push(path(now, now.me, peer, "up", Level::Ok, &format!("carries {protocol} packets again")));
             }
         }
     }
 
     pub(super) fn follow_repairs(&mut self, now: &Situation<'_>, events: &mut Vec<Event>) {
         for &RepairCount { place, count, ref latest } in now.repairs {
-            let repairs = match count.saturating_sub(self.repairs.insert(place, count).unwrap_or_default()) {
+            let before = self.repairs.insert(place, count).unwrap_or_default();
+            let repairs = match count.saturating_sub(before) {
                 0 => continue,
                 1 => "a repair".to_owned(),
                 new => format!("{new} repairs; the last"),
             };
             let text = |me: &str| format!("node {me} has made {repairs}: {latest:.MAX_REPAIR$}");
-            events.push(now.event(["repair", place], Level::Warning, now.me, text));
+            events.push(now.event("repair", place, Level::Warning, now.me, text));
         }
     }
 }
@@ -174,34 +191,52 @@ fn nodes(changed: &BTreeSet<ObjectKey>) -> impl Iterator<Item = NodeId> {
     changed.iter().filter_map(|key| if let ObjectKey::Node(id) = key { Some(*id) } else { None })
 }
 
-/// Signs of an outage: true if the leader lists the node as down, and the result of this node's test.
-type Signs = (bool, Option<Outage>);
+/// Signs of a node's outage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Signs {
+    /// True if the leader lists the node as down.
+    is_listed_down: bool,
+    /// Result of this node's test.
+    outage: Option<Outage>,
+}
 
-/// A node is down with the first sign and with each new cause, and back after the last sign.
+impl Signs {
+    const NONE: Self = Self { is_listed_down: false, outage: None };
+}
+
+/// Returns the event for changed signs. A node is down with the first sign and with each new cause, and back after the
+/// last sign.
 fn down_or_back(now: &Situation<'_>, node: NodeId, before: Signs, after: Signs) -> Option<Event> {
-    let cause = match after {
-        (false, None) => {
-            return Some(now.event(["node", "up"], Level::Ok, node, |name| format!("node {name} is back")));
-        }
-        (_, Some(outage)) if before.1 != after.1 => outage.cause(),
-        _ if before == (false, None) => "the leader has lost contact",
+    if after == Signs::NONE {
+        return Some(now.event("node", "up", Level::Ok, node, |name| format!("node {name} is back")));
+    }
+
+    let cause = match after.outage {
+        Some(outage) if before.outage != after.outage => outage.cause(),
+        _ if before == Signs::NONE => "the leader has lost contact",
         _ => return None,
     };
-    Some(now.event(["node", "down"], Level::Failure, node, |name| format!("node {name} is down: {cause}")))
+    Some(now.event("node", "down", Level::Failure, node, |name| format!("node {name} is down: {cause}")))
 }
 
+/// Adds the events of a node's paths whose MTU has changed.
 fn narrow_paths(now: &Situation<'_>, node: &Node, before: &BTreeMap<NodeId, u32>, events: &mut Vec<Event>) {
-    for (peer, mtu) in node.path_mtus.iter().filter(|(peer, mtu)| before.get(*peer) != Some(*mtu)) {
-        events.push(path(now, [node.id, *peer], "mtu", Level::Warning, &format!("has an MTU of only {mtu}")));
+    for (peer, mtu) in &node.path_mtus {
+        if before.get(peer) != Some(mtu) {
+            events.push(path(now, node.id, *peer, "mtu", Level::Warning, &format!("has an MTU of only {mtu}")));
+        }
     }
-    for peer in before.keys().filter(|peer| !node.path_mtus.contains_key(*peer) && now.state.nodes.contains_key(*peer))
-    {
-        events.push(path(now, [node.id, *peer], "mtu", Level::Ok, "no longer limits the MTU"));
+
+    for peer in before.keys() {
+        if !node.path_mtus.contains_key(peer) && now.state.nodes.contains_key(peer) {
+            events.push(path(now, node.id, *peer, "mtu", Level::Ok, "no longer limits the MTU"));
+        }
     }
 }
 
-fn path(now: &Situation<'_>, [from, to]: [NodeId; 2], action: &str, level: Level, predicate: &str) -> Event {
+/// Returns an event about the path between two nodes.
+fn path(now: &Situation<'_>, from: NodeId, to: NodeId, action: &str, level: Level, predicate: &str) -> Event {
     let peer = now.node_name(to);
-    let event = now.event(["path", action], level, from, |from| format!("the path from {from} to {peer} {predicate}"));
+    let event = now.event("path", action, level, from, |from| format!("the path from {from} to {peer} {predicate}"));
     Event { peer, ..event }
 }

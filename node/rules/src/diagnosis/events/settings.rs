@@ -9,16 +9,20 @@ use pontoon_proto::v1::{Event, Level};
 
 use super::event;
 
-/// Each object as the sentences that describe it.
+/// Settings as of the previous situation.
 #[derive(Debug, Default)]
-pub(super) struct KnownSettings(BTreeMap<ObjectKey, Vec<String>>);
+pub(super) struct KnownSettings {
+    /// Each object as the phrases that describe it.
+    descriptions: BTreeMap<ObjectKey, Vec<String>>,
+}
 
 impl KnownSettings {
     pub(super) fn keys(&self) -> impl Iterator<Item = ObjectKey> {
-        self.0.keys().copied()
+        self.descriptions.keys().copied()
     }
 
-    /// `is_complete`: the replica has the rules and the addresses of all networks.
+    /// Returns the events of the changed objects. `is_complete`: the replica has the rules and the addresses of all
+    /// networks.
     pub(super) fn follow(&mut self, state: &State, is_complete: bool, changed: &BTreeSet<ObjectKey>) -> Vec<Event> {
         let mut events = Vec::new();
 
@@ -29,14 +33,16 @@ impl KnownSettings {
                 ObjectKey::MovableAddress(id, _) if is_complete => (id, "address"),
                 _ => continue,
             };
-            let before = self.0.remove(key).unwrap_or_default();
+
+            let before = self.descriptions.remove(key).unwrap_or_default();
             let Some(network) = state.networks.get(&id).filter(|network| !network.provisional) else { continue };
             let after = describe(state, network, *key).unwrap_or_default();
 
             let mut add = |action: &str, what: &str| {
                 let text = format!("network {} {what}", network.name);
-                events.push(Event { network: network.name.clone(), ..event([kind, action], Level::Ok, text) });
+                events.push(Event { network: network.name.clone(), ..event(kind, action, Level::Ok, text) });
             };
+            // A rule or an address has one phrase. A network has several, and its creation is an event of `containers`.
             match (&before[..], &after[..]) {
                 ([], [new]) => add("create", &format!("has a new {new}")),
                 ([old], []) => add("remove", &format!("no longer has the {old}")),
@@ -46,12 +52,16 @@ impl KnownSettings {
                     }
                 }
             }
-            self.0.extend((!after.is_empty()).then_some((*key, after)));
+
+            if !after.is_empty() {
+                self.descriptions.insert(*key, after);
+            }
         }
         events
     }
 }
 
+/// Returns a phrase for each setting of an object. `None`: the object is gone.
 fn describe(state: &State, network: &Network, key: ObjectKey) -> Option<Vec<String>> {
     let on = |is_on: bool| if is_on { "on" } else { "off" };
 

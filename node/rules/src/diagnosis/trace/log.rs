@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use pontoon_model::service::Protocol;
 use pontoon_proto::v1::Sighting;
 
-use super::{Hook, Marker, Spot};
+use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot, ip_protocol};
 
 /// Result of one rule, or of a chain's policy, for one packet.
 #[derive(Debug, Clone, Default)]
@@ -52,21 +52,26 @@ pub struct Headers {
 impl Headers {
     /// Reads the header of IP, and the start of the next header.
     pub fn parse(ip: &[u8], transport: &[u8]) -> Option<Self> {
+        // The upper half of the first byte has the version.
         let is_v4 = ip.first()? >> 4 == 4;
-        let end = |nth: usize| {
-            let address: IpAddr = match is_v4 {
-                true => (*ip.get(12 + 4 * nth..)?.first_chunk::<4>()?).into(),
-                false => (*ip.get(8 + 16 * nth..)?.first_chunk::<16>()?).into(),
-            };
-            Some(SocketAddr::new(address, u16::from_be_bytes(*transport.get(2 * nth..)?.first_chunk()?)))
-        };
-        let protocol = match ip.get(if is_v4 { 9 } else { 6 })? {
-            6 => Some(Protocol::Tcp),
-            17 => Some(Protocol::Udp),
+        let header = if is_v4 { IpHeader::V4 } else { IpHeader::V6 };
+        let protocol = match *ip.get(header.protocol)? {
+            ip_protocol::TCP => Some(Protocol::Tcp),
+            ip_protocol::UDP => Some(Protocol::Udp),
             _ => None,
         };
 
-        Some(Self { source: end(0)?, destination: end(1)?, protocol, incoming: String::new(), outgoing: String::new() })
+        let socket_at = |address_offset: usize, port_offset: usize| {
+            let bytes = ip.get(address_offset..)?;
+            let address: IpAddr =
+                if is_v4 { (*bytes.first_chunk::<4>()?).into() } else { (*bytes.first_chunk::<16>()?).into() };
+            let port = u16::from_be_bytes(*transport.get(port_offset..)?.first_chunk()?);
+            Some(SocketAddr::new(address, port))
+        };
+        let source = socket_at(header.source, SOURCE_PORT_OFFSET)?;
+        let destination = socket_at(header.destination, DESTINATION_PORT_OFFSET)?;
+
+        Some(Self { source, destination, protocol, incoming: String::new(), outgoing: String::new() })
     }
 }
 
@@ -85,10 +90,14 @@ pub struct Dropped {
     pub packets: u32,
 }
 
+/// Packets of one kind at one hook.
 #[derive(Debug)]
 struct Count {
+    /// Number of packets before the hook's chains.
     entered: u32,
+    /// Number of packets behind the hook's chains.
     passed: u32,
+    /// The latest packet.
     latest: Headers,
 }
 
@@ -124,8 +133,11 @@ impl TraceLog {
         if let Some(headers) = headers {
             let is_request = self.packets.get(&packet).is_some_and(|spot| !spot.is_reply);
             let has_moved = self.headers.get(&packet).is_some_and(|old| old.destination != headers.destination);
-            if let Some(rule) =
-                previous.filter(|of| is_request && has_moved && of.handle.is_some() && of.table != self.table)
+
+            // If the destination is new, the previous rule has changed it, unless that rule is one of the markers.
+            if is_request
+                && has_moved
+                && let Some(rule) = previous.filter(|rule| rule.handle.is_some() && rule.table != self.table)
             {
                 self.translator = Some(rule);
             }
@@ -134,7 +146,9 @@ impl TraceLog {
 
         if message.drops {
             self.add_drop(&message);
-        } else if let Some(marker) = Marker::of_chain(&message.chain).filter(|_| message.table == self.table) {
+        } else if message.table == self.table
+            && let Some(marker) = Marker::of_chain(&message.chain)
+        {
             self.add_mark(marker, message.packet);
         }
     }
@@ -144,6 +158,7 @@ impl TraceLog {
 
         let count = self.counts.entry(spot).or_insert_with(|| Count { entered: 0, passed: 0, latest: headers.clone() });
         count.entered += u32::from(!has_passed);
+        // The hook ingress has only the first marker, which therefore counts for both sides.
         count.passed += u32::from(has_passed || spot.hook == Hook::Ingress);
         count.latest.clone_from(headers);
         self.packets.insert(packet, spot);
@@ -153,6 +168,7 @@ impl TraceLog {
         let Some(spot) = self.packets.remove(&message.packet) else { return };
         let Some(headers) = self.headers.remove(&message.packet) else { return };
         self.previous.remove(&message.packet);
+
         let chain = Some(message.full_chain());
         let handle = message.handle;
 

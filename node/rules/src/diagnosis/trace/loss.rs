@@ -47,10 +47,12 @@ pub fn locate(plan: &TracePlan, traces: &Traces) -> Located {
         losses.extend(by_rule(plan, traces, leg).or_else(|| by_counts(plan, &points)));
     }
 
-    match losses.is_empty() {
-        false => Located::Lost(losses),
-        true if is_complete => Located::Passed,
-        true => Located::Unknown,
+    if !losses.is_empty() {
+        Located::Lost(losses)
+    } else if is_complete {
+        Located::Passed
+    } else {
+        Located::Unknown
     }
 }
 
@@ -58,6 +60,7 @@ fn trace_of<'a>(traces: &'a Traces, station: &Station) -> Option<&'a NamespaceTr
     traces.get(&station.node)?.iter().find(|trace| trace.endpoint == station.endpoint())
 }
 
+/// Returns the word for the packets in one direction. In a tunnel, both hosts send probes.
 fn noun(plan: &TracePlan, is_reply: bool) -> &'static str {
     if is_reply && !plan.is_of_tunnel() { "the answers" } else { "the probes" }
 }
@@ -70,15 +73,19 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
         let drops = trace_of(traces, station).into_iter().flat_map(|trace| &trace.drops);
         drops.filter(is_on_leg).map(move |drop| (station, drop))
     });
+    // A certain drop outranks a guess. On a tie, a request outranks an answer.
     let (station, drop) = drops.max_by_key(|(_, drop)| (!drop.guessed, drop.packets, !drop.reply))?;
 
     let RuleDrop { chain, rule, .. } = drop;
     let packets = noun(plan, drop.reply);
-    let evidence = match drop.guessed {
-        true => format!("{packets} end in {}, probably in chain {chain}", station.name),
-        false => format!("chain {chain} of {} drops {packets} ({rule})", station.name),
+    let evidence = if drop.guessed {
+        format!("{packets} end in {}, probably in chain {chain}", station.name)
+    } else {
+        format!("chain {chain} of {} drops {packets} ({rule})", station.name)
     };
-    if let Some(bridge) = protected_bridge(drop).filter(|_| station.container.is_none()) {
+    if station.container.is_none()
+        && let Some(bridge) = protected_bridge(drop)
+    {
         return Some(isolation(evidence, &drop.destination, bridge, &trace_of(traces, station)?.translator));
     }
 
@@ -88,15 +95,17 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
         None => "change that rule, or accept the packets before it; keep the change in the firewall's files".to_owned(),
     };
 
-    let command = CureCommand { node_name: station.node_name.clone(), line: drop.opening.clone() };
-    Some(Loss { evidence, cure, command: Some(command).filter(|command| !command.line.is_empty()) })
+    let has_opening = !drop.opening.is_empty();
+    let command = has_opening.then(|| CureCommand { node_name: station.node_name.clone(), line: drop.opening.clone() });
+    Some(Loss { evidence, cure, command })
 }
 
 /// Returns the bridge, if the rule is Docker's protection of one. An accept there would only hide a wrong destination.
 fn protected_bridge(RuleDrop { chain, rule, interface, .. }: &RuleDrop) -> Option<&str> {
     // Since version 28, a rule before the routing keeps other interfaces from a container's own address.
     if chain.contains("raw") && chain.ends_with("PREROUTING") {
-        return rule.split_once("iifname != \"")?.1.split('"').next().filter(|name| is_bridge(name));
+        let (_, from_name) = rule.split_once("iifname != \"")?;
+        return from_name.split('"').next().filter(|name| is_bridge(name));
     }
 
     let is_of_docker = chain.contains(" filter DOCKER") || chain.contains(" docker-bridges ");
@@ -107,6 +116,7 @@ fn is_bridge(interface: &str) -> bool {
     interface.starts_with("br-") || interface.starts_with("docker")
 }
 
+/// Returns the loss at Docker's protection of a bridge. `translator`: the chain that has set the destination, if any.
 fn isolation(evidence: String, destination: &str, interface: &str, translator: &str) -> Loss {
     let evidence = format!("{evidence}, on their way to {destination} through {interface}{}", translated(translator));
     let cure = match translator {
@@ -116,16 +126,18 @@ fn isolation(evidence: String, destination: &str, interface: &str, translator: &
     Loss { evidence, cure, command: None }
 }
 
+/// Returns the clause about the chain that has set the destination, if any.
 fn translated(translator: &str) -> String {
     if translator.is_empty() { String::new() } else { format!("; chain {translator} has set that destination") }
 }
 
 /// Returns the remedy for an address in the subnet of one of Docker's bridges.
 fn hidden_by(bridge: &str) -> String {
-    let listing = bridge
-        .strip_prefix("br-")
-        .map(|id| ShellCommand::new("docker network ls").option("--filter", format!("id={id}")));
-    let network = listing.map_or(bridge.to_owned(), |listing| listing.to_string());
+    // Docker names a bridge after the first digits of its network's id.
+    let network = match bridge.strip_prefix("br-") {
+        Some(id) => ShellCommand::new("docker network ls").option("--filter", format!("id={id}")).to_string(),
+        None => bridge.to_owned(),
+    };
 
     format!(
         "a network of Docker on that host has the address ({network}): if the server is elsewhere, give that network \
@@ -142,12 +154,15 @@ struct Point<'a> {
     seen: Option<Seen<'a>>,
 }
 
+/// Probes on one side of a hook, in one station.
 #[derive(Debug, Clone, Copy)]
 struct Seen<'a> {
     station: &'a Station,
     hook: Hook,
+    /// True behind the hook's chains, and false before them.
     has_passed: bool,
     sighting: &'a Sighting,
+    /// Chain that has changed the destination of the requests. Empty: there is none.
     translator: &'a str,
 }
 
@@ -158,8 +173,9 @@ fn points<'a>(traces: &'a Traces, stage: &'a Stage) -> Option<Vec<Point<'a>>> {
         let trace = trace_of(traces, station)?;
         let translator = if stage.is_reply { "" } else { &trace.translator };
 
-        for sighting in trace.sightings.iter().filter(|of| of.reply == stage.is_reply && of.wrapped == stage.is_wrapped)
-        {
+        let is_of_stage =
+            |sighting: &&Sighting| sighting.reply == stage.is_reply && sighting.wrapped == stage.is_wrapped;
+        for sighting in trace.sightings.iter().filter(is_of_stage) {
             let Some(hook) = Hook::named(&sighting.hook) else { continue };
             // A packet takes only one of these three hooks.
             let rank = if matches!(hook, Hook::Forward | Hook::Output) { Hook::Input } else { hook };
@@ -168,15 +184,16 @@ fn points<'a>(traces: &'a Traces, stage: &'a Stage) -> Option<Vec<Point<'a>>> {
     }
 
     let mut points = Vec::new();
-    for all in by_hook.values() {
-        let busiest = all.iter().max_by_key(|seen| seen.sighting.entered).copied();
-        let entered = all.iter().map(|seen| seen.sighting.entered).sum();
-        let passed = all.iter().map(|seen| seen.sighting.passed).sum();
+    for at_hook in by_hook.values() {
+        let busiest = at_hook.iter().max_by_key(|seen| seen.sighting.entered).copied();
+        let entered = at_hook.iter().map(|seen| seen.sighting.entered).sum();
+        let passed = at_hook.iter().map(|seen| seen.sighting.passed).sum();
 
         points.push(Point { stage, packets: entered, seen: busiest });
         points.push(Point { stage, packets: passed, seen: busiest.map(|seen| Seen { has_passed: true, ..seen }) });
     }
 
+    // A packet's path through a namespace ends at input or at postrouting. Otherwise the probes have ended early.
     let last = points.last().and_then(|point| point.seen);
     if !last.is_some_and(|seen| matches!(seen.hook, Hook::Input | Hook::Postrouting)) {
         points.push(Point { stage, packets: 0, seen: None });
@@ -191,22 +208,27 @@ fn by_counts(plan: &TracePlan, points: &[Point<'_>]) -> Option<Loss> {
     let mut most = 0;
     let mut worst = None;
 
-    for pair in points.windows(2).filter(|pair| plan.has_equal_counts() || pair[1].packets == 0) {
-        let missing = left.saturating_sub(pair[1].packets);
+    for (before, point) in points.iter().zip(&points[1..]) {
+        // With unequal counts, only a place without any probe proves a loss.
+        if !plan.has_equal_counts() && point.packets > 0 {
+            continue;
+        }
+
+        let missing = left.saturating_sub(point.packets);
         left -= missing;
         if missing > most {
             most = missing;
-            worst = Some(pair);
+            worst = Some((before, point));
         }
     }
 
-    let [last, next] = worst? else { return None };
+    let (last, next) = worst?;
     let gap = Gap { seen: last.seen?, from: last.stage, to: next.stage, first: points.first()?.seen? };
     let some = if next.packets > 0 { "some of " } else { "" };
-    let [evidence, guess] = gap.describe();
+    let Explanation { fate, guess } = gap.explain();
 
     Some(Loss {
-        evidence: format!("{some}{} {evidence}{}", noun(plan, last.stage.is_reply), translated(gap.seen.translator)),
+        evidence: format!("{some}{} {fate}{}", noun(plan, last.stage.is_reply), translated(gap.seen.translator)),
         cure: format!("a guess, because no rule of nftables drops them: {guess}"),
         command: None,
     })
@@ -214,19 +236,34 @@ fn by_counts(plan: &TracePlan, points: &[Point<'_>]) -> Option<Loss> {
 
 /// The last sighting of lost probes, and the stage that lacks them.
 struct Gap<'a> {
+    /// The last sighting.
     seen: Seen<'a>,
+    /// Stage of the last sighting.
     from: &'a Stage,
+    /// Stage that lacks the probes.
     to: &'a Stage,
     /// Sighting at the sender.
     first: Seen<'a>,
 }
 
+/// A gap in words.
+struct Explanation {
+    /// Fate of the packets, as the predicate of a sentence.
+    fate: String,
+    /// Likely causes.
+    guess: String,
+}
+
 impl Gap<'_> {
-    /// Returns what happens to the packets, and the likely causes.
-    fn describe(&self) -> [String; 2] {
+    /// Returns whether the gap lies between the last stage of the requests and the first stage of the answers.
+    fn is_at_turn(&self) -> bool {
+        self.from.is_reply != self.to.is_reply
+    }
+
+    fn explain(&self) -> Explanation {
         let Seen { station, hook, has_passed, sighting, .. } = self.seen;
         let here = &station.name;
-        let says = |evidence: String, guess: &str| [evidence, guess.to_owned()];
+        let says = |fate: String, guess: &str| Explanation { fate, guess: guess.to_owned() };
 
         match hook {
             _ if !has_passed => says(
@@ -244,7 +281,7 @@ impl Gap<'_> {
                 ),
                 "check there that forwarding is on, the routes to both addresses, and rp_filter",
             ),
-            Hook::Input if self.from.is_reply != self.to.is_reply => says(
+            Hook::Input if self.is_at_turn() => says(
                 format!("pass the firewall of {here}, which sends no answer"),
                 "the server accepts no more connections, has no route back, or ignores pings",
             ),
@@ -256,10 +293,11 @@ impl Gap<'_> {
         }
     }
 
-    fn after_leaving(&self) -> [String; 2] {
+    /// Explains probes that have left a namespace, and have not arrived anywhere.
+    fn after_leaving(&self) -> Explanation {
         let Seen { station, sighting, translator, .. } = self.seen;
         let Sighting { source, destination, interface, .. } = sighting;
-        let is_last = self.from.is_reply != self.to.is_reply;
+        let is_last = self.is_at_turn();
         let stays_on_host = !is_last && self.to.stations.iter().all(|next| next.node == station.node);
         let lacks_nat = self.first.station.container.is_some() && *source == self.first.sighting.source;
         let route = format!("a wrong route or routing rule leads {destination} to {interface}");
@@ -279,9 +317,11 @@ impl Gap<'_> {
         };
 
         let end = if is_last { "no answer returns".to_owned() } else { format!("do not reach {}", self.next()) };
-        [format!("leave {} through {interface} for {destination}, and {end}", station.name), guess]
+        let fate = format!("leave {} through {interface} for {destination}, and {end}", station.name);
+        Explanation { fate, guess }
     }
 
+    /// Returns the names of the stations that lack the probes.
     fn next(&self) -> String {
         Vec::from_iter(self.to.stations.iter().map(|station| station.name.as_str())).join(" or ")
     }

@@ -13,7 +13,9 @@ use crate::dataplane::wireguard;
 /// A host, or a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Station {
+    /// The host, or the container's host.
     pub(crate) node: NodeId,
+    /// Name of that node.
     pub(crate) node_name: String,
     /// `None`: the host.
     pub(super) container: Option<EndpointId>,
@@ -47,8 +49,11 @@ impl Station {
 /// Stations of which each probe passes one, such as the backends of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stage {
+    /// The stations. Empty: no host traces this stage.
     pub(super) stations: Vec<Station>,
+    /// True if the packets are inside a tunnel.
     pub(super) is_wrapped: bool,
+    /// True if the packets are answers.
     pub(super) is_reply: bool,
 }
 
@@ -62,6 +67,7 @@ impl Stage {
         Self::plain([])
     }
 
+    /// Returns the stage of a host that sees the probes inside a tunnel.
     pub(crate) fn wrapped(host: Station) -> Self {
         Self { is_wrapped: true, ..Self::plain([host]) }
     }
@@ -72,8 +78,9 @@ impl Stage {
 pub struct TracePlan {
     /// Probes without their tag, by the node that sends them.
     pub probes: BTreeMap<NodeId, ProbeQuestion>,
+    /// Request for each tracing node, without tag and endpoints.
     request: TraceRequest,
-    /// Ways that lose packets independently: one round trip, or both directions of a tunnel.
+    /// Paths that lose packets independently: one round trip, or both directions of a tunnel.
     pub(super) legs: Vec<Vec<Stage>>,
 }
 
@@ -103,11 +110,13 @@ impl TracePlan {
         let mut probes = BTreeMap::new();
         let mut there = Vec::new();
 
-        for [own, other] in [ends, [ends[1], ends[0]]] {
+        let [first, second] = ends;
+        for (own, other) in [(first, second), (second, first)] {
             let node = state.nodes.get(&own).filter(|node| node.is_direct())?;
-            let port = match encrypted {
-                true => wireguard::own(state, own)?.port_of(cluster.rotations.slots().sending),
-                false => cluster.vxlan_port,
+            let port = if encrypted {
+                wireguard::own(state, own)?.port_of(cluster.rotations.slots().sending)
+            } else {
+                cluster.vxlan_port
             };
 
             request.tunnel.push(SocketAddr::new(node.data_addr, port).to_string());
@@ -151,6 +160,7 @@ impl TracePlan {
     }
 }
 
+/// Returns the stages of the answers.
 fn back(there: &[Stage]) -> Vec<Stage> {
     there.iter().rev().map(|stage| Stage { is_reply: true, ..stage.clone() }).collect()
 }

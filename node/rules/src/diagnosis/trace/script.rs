@@ -6,15 +6,33 @@ use pontoon_model::port::Port;
 use pontoon_model::service::Protocol;
 use pontoon_proto::v1::TraceRequest;
 
-use super::{Hook, Marker, Spot, TAG_PORTS};
+use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot, TAG_PORTS, ip_protocol};
 use crate::dataplane::nft::nft_interface;
+use crate::dataplane::probe;
 
 /// Priority behind all usual chains. Its negative lies before them.
 const LAST: i32 = 2_000_000_000;
 /// Bytes of UDP, VXLAN and Ethernet before the packet in a tunnel.
-const WRAPPING: u32 = 30;
+const WRAPPING: usize = 30;
 /// Keeps a busy tunnel, or a stranger's flow on a port of the tag, from filling the trace.
 const LIMIT: &str = "limit rate 20/second burst 64 packets";
+
+/// Offset of the inner frame's EtherType in a VXLAN packet: the last two bytes of the wrapping.
+const ETHERTYPE_OFFSET: usize = WRAPPING - 2;
+const ETHERTYPE_IPV4: u16 = 0x0800;
+const ETHERTYPE_IPV6: u16 = 0x86dd;
+
+/// Offset of the identifier in an echo message, in bytes. The type is the first byte.
+const ECHO_ID_OFFSET: usize = 4;
+const ICMP_ECHO_REQUEST: u8 = 8;
+const ICMP_ECHO_REPLY: u8 = 0;
+const ICMPV6_ECHO_REQUEST: u8 = 128;
+const ICMPV6_ECHO_REPLY: u8 = 129;
+
+/// Offset of the flags in the header of TCP, in bytes.
+const TCP_FLAGS_OFFSET: usize = 13;
+const TCP_SYN: u8 = 0x02;
+const TCP_RST: u8 = 0x04;
 
 /// Tables for one namespace.
 #[derive(Debug)]
@@ -28,6 +46,7 @@ pub struct TraceScript {
 struct Selection {
     is_reply: bool,
     is_wrapped: bool,
+    /// Condition in nft's language.
     condition: String,
 }
 
@@ -107,45 +126,53 @@ fn transport(request: &TraceRequest) -> Option<Protocol> {
 /// Returns the number of the protocol in IP.
 fn protocol(request: &TraceRequest) -> u8 {
     match transport(request) {
-        Some(Protocol::Tcp) => 6,
-        Some(Protocol::Udp) => 17,
-        None if request.ipv6 => 58,
-        None => 1,
+        Some(Protocol::Tcp) => ip_protocol::TCP,
+        Some(Protocol::Udp) => ip_protocol::UDP,
+        None if request.ipv6 => ip_protocol::ICMPV6,
+        None => ip_protocol::ICMP,
     }
 }
 
 /// Returns the expression for some bytes behind the start of the outer transport header.
-fn bytes(offset: u32, length: u32) -> String {
+fn bytes(offset: usize, length: usize) -> String {
     format!("@th,{},{}", offset * 8, length * 8)
 }
 
 /// Returns the condition for a probe whose transport header begins at an offset.
-fn tagged(request: &TraceRequest, is_reply: bool, start: u32) -> String {
+fn tagged(request: &TraceRequest, is_reply: bool, start: usize) -> String {
+    // A ping has no ports, and carries the tag as its identifier.
     let Some(protocol) = transport(request) else {
-        let [echo, answer] = if request.ipv6 { [128, 129] } else { [8, 0] };
-        let kind = if is_reply { answer } else { echo };
-        return format!("{} {kind} {} {}", bytes(start, 1), bytes(start + 4, 2), request.tag);
+        let kind = match (request.ipv6, is_reply) {
+            (false, false) => ICMP_ECHO_REQUEST,
+            (false, true) => ICMP_ECHO_REPLY,
+            (true, false) => ICMPV6_ECHO_REQUEST,
+            (true, true) => ICMPV6_ECHO_REPLY,
+        };
+        return format!("{} {kind} {} {}", bytes(start, 1), bytes(start + ECHO_ID_OFFSET, 2), request.tag);
     };
 
-    let own_port = bytes(if is_reply { start + 2 } else { start }, 2);
-    let has_tag = format!("{own_port} & {} == {}", !(TAG_PORTS - 1), request.tag);
+    let port_offset = if is_reply { DESTINATION_PORT_OFFSET } else { SOURCE_PORT_OFFSET };
+    let client_port = bytes(start + port_offset, 2);
+    let has_tag = format!("{client_port} & {} == {}", !(TAG_PORTS - 1), request.tag);
     if protocol == Protocol::Udp || request.whole {
         return has_tag;
     }
 
-    // A request has SYN. An answer has SYN or RST.
-    format!("{has_tag} {} & {} != 0", bytes(start + 13, 1), if is_reply { 6 } else { 2 })
+    let flags = if is_reply { TCP_SYN | TCP_RST } else { TCP_SYN };
+    format!("{has_tag} {} & {flags} != 0", bytes(start + TCP_FLAGS_OFFSET, 1))
 }
 
+/// Returns the condition for a probe inside VXLAN.
 fn wrapped(request: &TraceRequest, is_reply: bool, port: u16) -> String {
-    let [ethertype, protocol_at, header] = if request.ipv6 { [0x86dd, 6, 40] } else { [0x0800, 9, 20] };
+    let (ethertype, header) =
+        if request.ipv6 { (ETHERTYPE_IPV6, IpHeader::V6) } else { (ETHERTYPE_IPV4, IpHeader::V4) };
 
     format!(
         "udp dport {port} {} {ethertype} {} {} {}",
-        bytes(WRAPPING - 2, 2),
-        bytes(WRAPPING + protocol_at, 1),
+        bytes(ETHERTYPE_OFFSET, 2),
+        bytes(WRAPPING + header.protocol, 1),
         protocol(request),
-        tagged(request, is_reply, WRAPPING + header)
+        tagged(request, is_reply, WRAPPING + header.length)
     )
 }
 
@@ -154,9 +181,5 @@ fn in_tunnel(from: SocketAddr, to: SocketAddr, is_encrypted: bool) -> String {
     let ip = if to.is_ipv4() { "ip" } else { "ip6" };
     let between = format!("{ip} saddr {} {ip} daddr {} udp dport {}", from.ip(), to.ip(), to.port());
 
-    if is_encrypted {
-        between
-    } else {
-        format!("{between} {} {}", bytes(WRAPPING - 2, 2), crate::dataplane::probe::ETHERTYPE)
-    }
+    if is_encrypted { between } else { format!("{between} {} {}", bytes(ETHERTYPE_OFFSET, 2), probe::ETHERTYPE) }
 }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use pontoon_model::id::NetworkId;
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::owner::Owner;
 use pontoon_model::time::Timestamp;
@@ -14,118 +15,139 @@ use super::hosts::{docker, stopped};
 use super::question::Called;
 use super::{FollowUp, Knowledge, Missing, Question, WalkStep};
 
+/// Maximum number of edits between a misspelt name and the name that a cure suggests.
+const MAX_EDITS: usize = 2;
+
 impl Knowledge<'_> {
-    /// Explains a name that no network has. `with` returns the question with another name.
-    pub(super) fn unknown(&self, called: &Called, with: impl Fn(Called) -> Question) -> WalkStep {
+    /// Explains a name that no network has. `question_with` returns the question with another name.
+    pub(super) fn unknown(&self, called: &Called, question_with: impl Fn(Called) -> Question) -> WalkStep {
         if let Some(other) = self.on_other_node(called) {
-            let (name, node) = (&called.name, self.node(other));
+            let name = &called.name;
+            let node = self.node(other);
             let evidence = format!("{name} runs on {node}, and not on {}", called.node.as_deref().unwrap_or_default());
+            let corrected = question_with(Called { node: Some(node.to_owned()), ..called.clone() });
             return WalkStep::failure(StepKind::Name, evidence, "name that node, or leave @NODE out")
-                .run("", with(Called { node: Some(node.to_owned()), ..called.clone() }).command());
+                .run("", corrected.command());
         }
-        if self.state.movables.values().any(|of| called.address.is_some_and(|address| of.addresses.contains(&address)))
+
+        if let Some(address) = called.address
+            && self.state.movables.values().any(|movable| movable.addresses.contains(&address))
         {
             let evidence = format!("no container on a host that answers has the movable address {called}");
-            return WalkStep::failure(
-                StepKind::Name,
-                evidence,
-                "start the program that takes it in a selected container",
-            )
-            .run("", "pontoon address ls".to_owned());
+            let cure = "start the program that takes it in a selected container";
+            return WalkStep::failure(StepKind::Name, evidence, cure).run("", "pontoon address ls".to_owned());
         }
-        let follow_up = called.address.map_or_else(|| Missing::called(called), FollowUp::History);
-        self.misspelt(called, with).followed_by(follow_up)
+
+        let follow_up = match called.address {
+            Some(address) => FollowUp::History(address),
+            None => Missing::called(called),
+        };
+        self.misspelt(called, question_with).followed_by(follow_up)
     }
 
-    fn misspelt(&self, called: &Called, with: impl Fn(Called) -> Question) -> WalkStep {
+    /// Guesses what the user has meant by an unknown name.
+    fn misspelt(&self, called: &Called, question_with: impl Fn(Called) -> Question) -> WalkStep {
+        if called.name == "localhost" || called.address.is_some_and(|address| address.is_loopback()) {
+            let evidence = format!("{called} never leaves the client's own container");
+            return WalkStep::failure(StepKind::Name, evidence, "call the server by its name");
+        }
+
         let evidence =
             format!("no container and no service on a network of Pontoon is called {:?}", called.to_string());
-        let services = self.state.services.values().map(|service| service.name.clone());
-        let names =
-            self.state.endpoints.values().filter(|of| !of.is_spare()).flat_map(Endpoint::called).chain(services);
-        let similar = names.filter(|name| name.len().abs_diff(called.name.len()) <= 2);
-        match similar.map(|name| (strsim::osa_distance(&name, &called.name), name)).min() {
-            _ if called.name == "localhost" || called.address.is_some_and(|address| address.is_loopback()) => {
-                WalkStep::failure(
-                    StepKind::Name,
-                    format!("{called} never leaves the client's own container"),
-                    "call the server by its name",
-                )
-            }
-            Some((distance @ 1..=2, name)) if distance * 2 <= called.name.len() => {
-                let cure = format!("a guess: use the name {name}");
-                WalkStep::failure(StepKind::Name, evidence, cure).run("", with(called.renamed(&name)).command())
-            }
-            _ if self.state.node_named(&called.name).is_some() => WalkStep::failure(
-                StepKind::Name,
-                evidence,
-                format!("a host of pontoon expose has the name {}.pontoon", called.name),
-            ),
-            _ => WalkStep::failure(
-                StepKind::Name,
-                evidence,
-                "use a name of pontoon ps, or connect the container to such a network",
-            ),
+        if let Some(name) = self.similar_name(&called.name) {
+            let cure = format!("a guess: use the name {name}");
+            let corrected = question_with(called.renamed(&name));
+            return WalkStep::failure(StepKind::Name, evidence, cure).run("", corrected.command());
         }
+
+        let cure = if self.state.node_named(&called.name).is_some() {
+            format!("a host of pontoon expose has the name {}.pontoon", called.name)
+        } else {
+            "use a name of pontoon ps, or connect the container to such a network".to_owned()
+        };
+        WalkStep::failure(StepKind::Name, evidence, cure)
     }
 
+    /// Returns the closest name of a container or a service, if the edits change at most half of the unknown name.
+    fn similar_name(&self, unknown: &str) -> Option<String> {
+        let containers = self.state.endpoints.values().filter(|endpoint| !endpoint.is_spare());
+        let services = self.state.services.values().map(|service| service.name.clone());
+        let names = containers.flat_map(Endpoint::called).chain(services);
+
+        let of_similar_length = names.filter(|name| name.len().abs_diff(unknown.len()) <= MAX_EDITS);
+        let (edits, name) = of_similar_length.map(|name| (strsim::osa_distance(&name, unknown), name)).min()?;
+
+        let is_similar = (1..=MAX_EDITS).contains(&edits) && edits * 2 <= unknown.len();
+        is_similar.then_some(name)
+    }
+
+    /// Returns a running container with the name, if the question has named a node.
     fn on_other_node(&self, called: &Called) -> Option<&Endpoint> {
         let any_node = called.node.is_some().then(|| Called { node: None, ..called.clone() })?;
         self.everywhere(&any_node).find_map(|found| found.running.first().copied())
     }
 
-    /// Explains a name without a running server on the client's networks.
-    pub(super) fn no_server(&self, question: &Question, own: &[&Endpoint], found: &Found<'_>) -> WalkStep {
-        let elsewhere = |of: Found<'_>| {
-            of.service.map(|of| of.network).or(of.running.first().copied().or(of.stopped).map(|of| of.network))
-        };
-        let network = self.everywhere(&question.to).find_map(elsewhere).and_then(|id| self.state.networks.get(&id));
-        match (found.service, found.stopped, network) {
-            (Some(service), ..) => self.no_backend(question, service),
-            (_, Some(server), _) => stopped(server, self.node(server)),
-            (.., Some(network)) => self.apart(question, own[0], network),
-            _ => self.unknown(&question.to, |to| Question { to, ..question.clone() }),
+    /// Explains a name without a running server on the client's networks. `interfaces`: the client's endpoints.
+    pub(super) fn no_server(&self, question: &Question, interfaces: &[&Endpoint], found: &Found<'_>) -> WalkStep {
+        if let Some(service) = found.service {
+            return self.no_backend(question, service);
+        }
+        if let Some(server) = found.stopped {
+            return stopped(server, self.node(server));
+        }
+
+        let other_network = self.everywhere(&question.to).find_map(|found| network_of(&found));
+        match other_network.and_then(|id| self.state.networks.get(&id)) {
+            Some(network) => self.on_other_network(question, interfaces[0], network),
+            None => self.unknown(&question.to, |to| Question { to, ..question.clone() }),
         }
     }
 
-    fn apart(&self, question: &Question, client: &Endpoint, network: &Network) -> WalkStep {
+    /// Explains a server on a network that the client lacks.
+    fn on_other_network(&self, question: &Question, client: &Endpoint, network: &Network) -> WalkStep {
         let node = self.node(client);
         let command = match (client.owner(), client.sandbox()) {
-            (Owner::Attach, Some(at)) => ShellCommand::new("pontoon attach")
+            (Owner::Attach, Some(sandbox)) => ShellCommand::new("pontoon attach")
                 .option("--network", &network.name)
-                .option("--netns", &at.netns)
+                .option("--netns", &sandbox.netns)
                 .option("--name", &client.name),
             (Owner::Host, _) => ShellCommand::new("pontoon expose").arg(&network.name),
             _ => ShellCommand::new("docker network connect").arg(&network.name).arg(&client.name),
         };
+
         let evidence = format!("{} is on network {}, and {} on {node} is not", question.to, network.name, client.name);
         WalkStep::failure(StepKind::Network, evidence, "connect the client to that network, also in its compose file")
             .run(node, command)
     }
 
+    /// Explains a service without a ready backend, by the state of one of its backends.
     pub(super) fn no_backend(&self, question: &Question, service: &VirtualService) -> WalkStep {
-        let (name, backends) = (self.state.full_name(service), self.backends(service));
-        let meant = question.to.node.as_ref().and_then(|node| self.state.find_node(node));
-        let is_elsewhere = |endpoint: &Endpoint| meant.is_some_and(|node| node.id != endpoint.node);
-        let place = meant.map(|node| format!(" on {}", node.name)).unwrap_or_default();
+        let name = self.state.full_name(service);
+        let backends = self.backends(service);
+        let called_node = question.to.node.as_ref().and_then(|node| self.state.find_node(node));
+        let is_elsewhere = |endpoint: &Endpoint| called_node.is_some_and(|node| node.id != endpoint.node);
+
+        let place = called_node.map(|node| format!(" on {}", node.name)).unwrap_or_default();
         let failure = |why: String, cure: &str| {
             WalkStep::failure(StepKind::Service, format!("service {name} has no ready backend{place}{why}"), cure)
         };
-        let Some(backend) = backends.iter().min_by_key(|backend| (is_elsewhere(backend.endpoint), backend.state))
-        else {
-            return failure(
-                format!(": {} matches no container", service.selector),
-                "start such a container on the network",
-            )
-            .followed_by(Missing::called(&question.to.renamed(&service.name)));
+
+        let best = backends.iter().min_by_key(|backend| (is_elsewhere(backend.endpoint), backend.state));
+        let Some(backend) = best else {
+            let why = format!(": {} matches no container", service.selector);
+            let follow_up = Missing::called(&question.to.renamed(&service.name));
+            return failure(why, "start such a container on the network").followed_by(follow_up);
         };
-        let (endpoint, node) = (backend.endpoint, self.node(backend.endpoint));
+
+        let endpoint = backend.endpoint;
+        if is_elsewhere(endpoint) {
+            let to = Called { node: None, ..question.to.clone() };
+            return failure(String::new(), "leave @NODE out").run("", Question { to, ..question.clone() }.command());
+        }
+
+        let node = self.node(endpoint);
         let why = format!("; {} on {node}: {}", backend.name, backend.reason());
         match backend.state {
-            _ if is_elsewhere(endpoint) => {
-                let to = Called { node: None, ..question.to.clone() };
-                failure(String::new(), "leave @NODE out").run("", Question { to, ..question.clone() }.command())
-            }
             BackendState::Drained => {
                 let drain = ShellCommand::new("pontoon service drain").arg(&name).arg(backend.name);
                 failure(why, "resume the backend").run("", drain.option("--node", node).words("--undo"))
@@ -141,15 +163,22 @@ impl Knowledge<'_> {
     }
 }
 
+/// Returns the network on which a name has a meaning.
+fn network_of(found: &Found<'_>) -> Option<NetworkId> {
+    match found.service {
+        Some(service) => Some(service.network),
+        None => found.running.first().copied().or(found.stopped).map(|endpoint| endpoint.network),
+    }
+}
+
 impl WalkStep {
     /// Makes the step for an unused address exact, with the latest event of a container that had the address.
     pub fn name_last_holder(&mut self, address: IpAddr, Event { container, node, time_ms, .. }: &Event) {
         let time = Timestamp(*time_ms);
 
-        self.shown.evidence = format!("no container has {address}; {container} on {node} had the address at {time}");
-        self.shown.cure =
-            "a new container can get another address: let the client look the name up again, or give the \
-                           server a service, whose address stays"
-                .to_owned();
+        self.message.evidence = format!("no container has {address}; {container} on {node} had the address at {time}");
+        let cure = "a new container can get another address: let the client look the name up again, or give the \
+                    server a service, whose address stays";
+        self.message.cure = cure.to_owned();
     }
 }

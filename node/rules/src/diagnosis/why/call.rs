@@ -1,7 +1,7 @@
 //! Connections that leave the networks: from outside, to a host's port, and to the outside.
 //!
-//! [`Knowledge::caller`] finds who sends the probes, [`Knowledge::callee`] finds the address, and [`Knowledge::call`] finds
-//! the published port behind the address.
+//! [`Knowledge::caller`] finds who sends the probes, [`Knowledge::callee`] finds the address, and [`Knowledge::call`]
+//! finds the published port behind the address.
 
 mod published;
 
@@ -14,6 +14,7 @@ use pontoon_proto::v1::{EndQuestion, ProbeQuestion, ProbeResult, Resolution, Ste
 use self::published::Published;
 use super::probes::{self, Probing};
 use super::{End, Gathered, Knowledge, Question, Silence, WalkStep, Way, hosts, names, until_failure};
+use crate::cluster::hosts::Outage;
 use crate::diagnosis::trace::{Stage, Station};
 
 /// The word for a client outside the cluster. A container with this name takes precedence.
@@ -44,7 +45,9 @@ pub struct Callee {
 pub struct Call {
     /// Steps that the state decides.
     known: Vec<WalkStep>,
+    /// Probes from the client to the address.
     probing: Probing,
+    /// Published port behind the address.
     published: Option<Published>,
     /// True if a node has the address.
     is_to_host: bool,
@@ -81,17 +84,15 @@ impl Knowledge<'_> {
             return None;
         }
 
-        let lacks_name = |own: &&Vec<_>| {
-            let found = self.find_for(own, to);
+        let lacks_name = |interfaces: &&Vec<_>| {
+            let found = self.find_for(interfaces, to);
             found.service.is_none() && found.running.is_empty() && found.stopped.is_none()
         };
         let endpoint = *clients.iter().find(lacks_name)?.first()?;
+
         let node = self.node(endpoint).to_owned();
-        Some(Caller::Container(Box::new(End {
-            endpoint: endpoint.clone(),
-            node,
-            address: *endpoint.addresses.first()?,
-        })))
+        let client = End { endpoint: endpoint.clone(), node, address: *endpoint.addresses.first()? };
+        Some(Caller::Container(Box::new(client)))
     }
 
     /// Returns the node that a question calls by its name.
@@ -99,8 +100,8 @@ impl Knowledge<'_> {
         self.state.node_named(&question.to.name)
     }
 
-    /// Returns the called address. `found`: the answer of the client's resolver. `absent`: the step if the name is meant
-    /// for a container.
+    /// Returns the called address. `found`: the answer of the client's resolver. `absent`: the step if the name is
+    /// meant for a container.
     ///
     /// # Errors
     /// The failed step, if the name has no address.
@@ -113,34 +114,40 @@ impl Knowledge<'_> {
     ) -> Result<Callee, WalkStep> {
         let name = &question.to.name;
         let answer = found.and_then(|found| found.addresses.first()?.parse::<IpAddr>().ok());
-        let of_node = self.called_node(question).map(|node| node.advertise.ip());
+        let node_address = self.called_node(question).map(|node| node.advertise.ip());
 
-        let Some(address) = question.to.address.or(answer).or(of_node) else {
-            let is_of_cluster = name.rsplit_once('.').is_none_or(|(_, last)| {
-                last == "pontoon" || self.state.networks.values().any(|network| network.name.eq_ignore_ascii_case(last))
-            });
+        let Some(address) = question.to.address.or(answer).or(node_address) else {
             return Err(match (caller, found) {
                 (Caller::Outside, _) => failure(
                     StepKind::Name,
                     format!("{name} is no node, and this host finds no address for that name"),
                     "use a name of pontoon node ls, or the address that the clients call",
                 ),
-                (Caller::Container(client), Some(found)) if !is_of_cluster => names::unresolved(client, name, found),
+                (Caller::Container(client), Some(found)) if !self.is_cluster_name(name) => {
+                    names::unresolved(client, name, found)
+                }
                 _ => absent,
             });
         };
 
-        let resolved = match (caller, found.filter(|_| answer.is_some())) {
-            (Caller::Container(client), Some(found)) => {
+        let resolved = match (caller, found) {
+            (Caller::Container(client), Some(found)) if answer.is_some() => {
                 Some(names::resolved(client, name, &address.to_string(), found))
             }
             _ => None,
         };
+
         let has_address = |node: &&Node| [node.advertise.ip(), node.data_addr].contains(&address);
         let named = question.to.node.as_ref().and_then(|node| self.state.find_node(node));
         let owner = self.state.nodes.values().find(has_address).or(named).map(|node| node.id);
 
         Ok(Callee { address: address.to_canonical(), owner, resolved })
+    }
+
+    /// Returns whether a name has a single label, or ends in `pontoon` or in the name of a network.
+    fn is_cluster_name(&self, name: &str) -> bool {
+        let Some((_, last)) = name.rsplit_once('.') else { return true };
+        last == "pontoon" || self.state.networks.values().any(|network| network.name.eq_ignore_ascii_case(last))
     }
 
     /// Returns the call. `may_leave`: the user may probe addresses and ports that are not the cluster's.
@@ -156,10 +163,8 @@ impl Knowledge<'_> {
     ) -> Result<Call, WalkStep> {
         let Callee { address, owner, resolved } = callee;
         let owner = owner.and_then(|id| self.state.nodes.get(&id));
-        if address.is_loopback() && matches!(caller, Caller::Outside)
-            || address.is_unspecified()
-            || address.is_multicast()
-        {
+        let is_from_outside = matches!(caller, Caller::Outside);
+        if address.is_loopback() && is_from_outside || address.is_unspecified() || address.is_multicast() {
             let evidence = format!("cannot test {address}, which is no address of another machine");
             return Err(failure(StepKind::Name, evidence, "use the address of the server's host"));
         }
@@ -175,28 +180,26 @@ impl Knowledge<'_> {
             Caller::Container(client) => client.station(),
             Caller::Outside => self.stand_in(question, owner)?,
         };
-        let entry = owner.map(|node| Station::host(node.id, &node.name));
-        let server = entry.as_ref().map_or(address.to_string(), |entry| format!("{} at {address}", entry.name));
+        let called_host = owner.map(|node| Station::host(node.id, &node.name));
+        let server = called_host.as_ref().map_or(address.to_string(), |host| format!("{} at {address}", host.name));
 
-        let mut known =
-            vec![resolved.unwrap_or_else(|| WalkStep::ok(StepKind::Name, format!("{} calls {server}", client.name)))];
-        known.extend(self.called_host(question, caller, owner));
+        let name_step =
+            resolved.unwrap_or_else(|| WalkStep::ok(StepKind::Name, format!("{} calls {server}", client.name)));
+        let mut known = vec![name_step];
+        known.extend(self.called_host_step(question, caller, owner));
 
-        let mut hosts = Vec::from_iter(
-            [client.its_host()]
-                .into_iter()
-                .chain(entry.clone())
-                .filter(|host| *host != client && !address.is_loopback()),
-        );
-        hosts.dedup();
-        let mut stages: Vec<Stage> = hosts.into_iter().map(|host| Stage::plain([host])).collect();
+        // A packet to loopback never leaves the client's namespace.
+        let mut stages = if address.is_loopback() { Vec::new() } else { host_stages(&client, called_host.clone()) };
         stages.extend(published.as_ref().and_then(Published::stage));
 
-        let doubt = entry.filter(|entry| matches!(caller, Caller::Outside) && *entry == client).map(|entry| {
-            let evidence = format!("cannot test from outside: {} has only called itself, with success", entry.name);
+        let calls_itself = is_from_outside && called_host.as_ref() == Some(&client);
+        let doubt = calls_itself.then(|| {
+            let evidence = format!("cannot test from outside: {} has only called itself, with success", client.name);
             failure(StepKind::Host, evidence, "call the port from another node or machine")
         });
-        let probe = probes::to(address, question.port, published.as_ref().is_some_and(|of| !of.ways.is_empty()));
+
+        let reaches_container = published.as_ref().is_some_and(|published| !published.pairs.is_empty());
+        let probe = probes::to(address, question.port, reaches_container);
         let probing = Probing { probe: ProbeQuestion { endpoint: client.endpoint(), ..probe }, client, stages, server };
         Ok(Call { known, probing, published, is_to_host: owner.is_some(), doubt })
     }
@@ -208,16 +211,18 @@ impl Knowledge<'_> {
             |node: &&Node| is_me(node) || node.state == NodeState::Ready && !node.behind_nat && !self.is_dead(node.id);
         let best = || self.state.nodes.values().filter(answers).min_by_key(|node| (Some(*node) == owner, !is_me(node)));
 
-        let node = question.from.node.as_ref().and_then(|name| self.state.find_node(name)).or_else(best);
-        let station = node.map(|node| Station::host(node.id, &node.name));
-        station.ok_or_else(|| failure(StepKind::Host, "no node can send the probes".to_owned(), "see pontoon status"))
+        let named = question.from.node.as_ref().and_then(|name| self.state.find_node(name));
+        match named.or_else(best) {
+            Some(node) => Ok(Station::host(node.id, &node.name)),
+            None => Err(failure(StepKind::Host, "no node can send the probes".to_owned(), "see pontoon status")),
+        }
     }
 
     /// Returns the step for a called host that is dead or unknown.
-    fn called_host(&self, question: &Question, caller: &Caller, owner: Option<&Node>) -> Option<WalkStep> {
+    fn called_host_step(&self, question: &Question, caller: &Caller, owner: Option<&Node>) -> Option<WalkStep> {
         match (caller, owner) {
             (_, Some(node)) if self.is_dead(node.id) => {
-                Some(hosts::silent(&node.name, Silence::Outage(crate::cluster::hosts::Outage::HostDown), ""))
+                Some(hosts::silent(&node.name, Silence::Outage(Outage::HostDown), ""))
             }
             (Caller::Outside, None) => {
                 let reason =
@@ -227,6 +232,16 @@ impl Knowledge<'_> {
             _ => None,
         }
     }
+}
+
+/// Returns a stage for each host that the probes pass behind the client: the client's host, and the called host.
+fn host_stages(client: &Station, called_host: Option<Station>) -> Vec<Stage> {
+    let mut hosts = vec![client.its_host()];
+    hosts.extend(called_host);
+    hosts.retain(|host| host != client);
+    hosts.dedup();
+
+    hosts.into_iter().map(|host| Stage::plain([host])).collect()
 }
 
 impl Call {
@@ -240,7 +255,7 @@ impl Call {
         self.probing.probe.clone()
     }
 
-    /// Returns the ways from the called host to its backends, each with the questions for both ends.
+    /// Returns the pairs of the called host and a backend, each with the questions for both ends.
     pub fn backends(&self) -> Vec<(&Way, [EndQuestion; 2])> {
         self.published.iter().flat_map(Published::questions).collect()
     }

@@ -13,13 +13,14 @@ use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 
 use super::hosts::stopped;
 use super::question::Called;
-use super::{End, MAX_WAYS, Question, WalkStep, Way};
+use super::{CalledService, End, MAX_WAYS, Question, WalkStep, Way};
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::facts::ServiceFacts;
+use crate::containers::workloads::on_all_networks;
 use crate::diagnosis::trace::TracePlan;
 use crate::features::dns::{Directory, OwnFacts};
 use crate::features::movable::rivals;
-use crate::features::policy::{Identity, Policy};
+use crate::features::policy::Policy;
 
 /// Everything that the asked node knows without a further question.
 #[derive(Debug, Clone, Copy)]
@@ -38,85 +39,125 @@ pub struct Knowledge<'a> {
 
 /// Meaning of a name for a client.
 pub(super) struct Found<'a> {
+    /// Service with the name or the address.
     pub(super) service: Option<&'a VirtualService>,
+    /// Running containers with the name or the address, or the ready backends of the service.
     pub(super) running: Vec<&'a Endpoint>,
+    /// A container that has or had the name or the address. It explains a name without a running container.
     pub(super) stopped: Option<&'a Endpoint>,
 }
 
-/// Returns up to [`MAX_WAYS`] pairs of containers, each with a way for each address family, and the number of all pairs.
+/// A client and a server on one network, before the choice of an address family.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct EndpointPair<'a> {
+    /// The client's endpoint.
+    pub(super) client: &'a Endpoint,
+    /// The server's endpoint.
+    pub(super) server: &'a Endpoint,
+    /// Service through which the client reaches the server.
+    pub(super) service: Option<&'a VirtualService>,
+}
+
+/// Returns up to [`MAX_WAYS`] pairs of containers, each with a way for each address family, and the number of all
+/// pairs.
 ///
 /// # Errors
 /// The failed step, if the state alone explains the failure.
 pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Vec<Way>>, usize), WalkStep> {
-    let mut pairs = Vec::new();
-    for (nth, own) in known.clients(question)?.into_iter().enumerate() {
-        let found = known.find_for(&own, &question.to);
-        if found.running.is_empty() {
-            return Err(known.no_server(question, &own, &found));
-        }
-        let (service, count) = (found.service, found.running.len());
-        for (at, server) in found.running.into_iter().enumerate() {
-            let client = own.iter().find(|client| client.network == server.network);
-            // In this order, the first pairs have each client once, and as many servers as possible.
-            pairs.extend(client.map(|client| ((at + nth) % count, [*client, server], service)));
-        }
-    }
-    pairs.sort_by_key(|(round, ..)| *round);
-    let families =
-        [Family::V4, Family::V6].into_iter().filter(|of| question.to.address.is_none_or(|to| Family::of(to) == *of));
+    let pairs = known.endpoint_pairs(question)?;
+
     let mut expected = known.addresses(&question.to);
     // A backend gets its own address for its own name, also while it is not ready.
-    let own = pairs.iter().filter(|(_, [client, server], _)| client.id == server.id);
-    expected.extend(own.flat_map(|(_, [client, _], _)| &client.addresses));
-    let of_pair = |&(_, ends, service)| {
-        Vec::from_iter(families.clone().filter_map(|of| known.way(question, ends, service, of, &expected)))
-    };
-    let ways = pairs.iter().take(MAX_WAYS).map(of_pair).filter(|ways| !ways.is_empty());
-    match ways.collect::<Vec<_>>() {
-        none if none.is_empty() => Err(WalkStep::failure(StepKind::Network, "a network has just changed", "ask again")),
-        ways => Ok((ways, pairs.len())),
+    for pair in pairs.iter().filter(|pair| pair.client.id == pair.server.id) {
+        expected.extend(&pair.client.addresses);
     }
+
+    let is_asked = |family: &Family| question.to.address.is_none_or(|to| Family::of(to) == *family);
+    let mut tested = Vec::new();
+    for pair in pairs.iter().take(MAX_WAYS) {
+        let families = [Family::V4, Family::V6].into_iter().filter(is_asked);
+        let by_family: Vec<Way> =
+            families.filter_map(|family| known.pair(question, *pair, family, &expected)).collect();
+        if !by_family.is_empty() {
+            tested.push(by_family);
+        }
+    }
+
+    if tested.is_empty() {
+        return Err(WalkStep::failure(StepKind::Network, "a network has just changed", "ask again"));
+    }
+    Ok((tested, pairs.len()))
 }
 
 impl<'a> Knowledge<'a> {
+    /// Returns the name of an endpoint's node.
     pub(super) fn node(&self, endpoint: &Endpoint) -> &'a str {
         self.state.nodes.get(&endpoint.node).map_or("?", |node| &node.name)
     }
 
+    /// Returns each client with each of its servers. The first pairs have each client once, and as many servers as
+    /// possible, because only the first pairs are tested.
+    fn endpoint_pairs(&self, question: &Question) -> Result<Vec<EndpointPair<'a>>, WalkStep> {
+        let mut pairs = Vec::new();
+
+        for (client_number, interfaces) in self.clients(question)?.into_iter().enumerate() {
+            let found = self.find_for(&interfaces, &question.to);
+            if found.running.is_empty() {
+                return Err(self.no_server(question, &interfaces, &found));
+            }
+
+            for (server_number, &server) in found.running.iter().enumerate() {
+                let Some(&client) = interfaces.iter().find(|client| client.network == server.network) else { continue };
+                let round = (server_number + client_number) % found.running.len();
+                pairs.push((round, EndpointPair { client, server, service: found.service }));
+            }
+        }
+
+        pairs.sort_by_key(|(round, _)| *round);
+        Ok(pairs.into_iter().map(|(_, pair)| pair).collect())
+    }
+
+    /// Looks for a name or an address in one directory.
     fn find(&self, directory: Directory<'a>, called: &Called) -> Found<'a> {
         let directory = directory.with(self.names).with_services(self.services);
-        let is_meant = |of: &&Endpoint| {
-            called.node.as_ref().is_none_or(|node| self.state.find_node(node).is_some_and(|node| node.id == of.node))
+        let is_on_called_node = |endpoint: &&Endpoint| match &called.node {
+            Some(name) => self.state.find_node(name).is_some_and(|node| node.id == endpoint.node),
+            None => true,
         };
+
         let (service, mut running) = match called.address {
             Some(address) if let Some(movable) = directory.movable_at(address) => {
                 let holders = self.holders.iter().filter(|holder| holder.movable == movable.id.0);
                 (None, holders.filter_map(|holder| self.state.endpoints.get(&EndpointId(holder.endpoint))).collect())
             }
             Some(address) => {
-                (directory.service_at(address), Vec::from_iter(directory.holder(address).map(|(of, _)| of)))
+                let holder = directory.holder(address).map(|(endpoint, _)| endpoint);
+                (directory.service_at(address), Vec::from_iter(holder))
             }
-            None => (
-                directory.service(&called.name).filter(|(_, tasks)| !tasks).map(|(of, _)| of),
-                directory.called(&called.name),
-            ),
+            None => {
+                let service = directory.service(&called.name).filter(|(_, means_tasks)| !means_tasks);
+                (service.map(|(service, _)| service), directory.called(&called.name))
+            }
         };
+
         if let Some(service) = service {
-            running = self.backends(service).iter().filter(|of| of.is_ready()).map(|of| of.endpoint).collect();
+            let ready = self.backends(service).into_iter().filter(|backend| backend.is_ready());
+            running = ready.map(|backend| backend.endpoint).collect();
         } else if called.address.is_none() && called.node.is_none() && directory.service(&called.name).is_none() {
             running = directory.serving(&called.name);
         }
-        running.retain(is_meant);
-        let known = match called.address {
+        running.retain(is_on_called_node);
+
+        let ever_known = match called.address {
             Some(address) => Vec::from_iter(directory.last_holder(address)),
             None => directory.ever_called(&called.name),
         };
-        Found { service, running, stopped: known.into_iter().find(is_meant) }
+        Found { service, running, stopped: ever_known.into_iter().find(is_on_called_node) }
     }
 
-    /// Looks for a name on the networks of one client.
-    pub(super) fn find_for(&self, own: &[&Endpoint], called: &Called) -> Found<'a> {
-        let ids = own.iter().map(|endpoint| endpoint.id).collect();
+    /// Looks for a name on the networks of one client. `interfaces`: the client's endpoints.
+    pub(super) fn find_for(&self, interfaces: &[&Endpoint], called: &Called) -> Found<'a> {
+        let ids = interfaces.iter().map(|endpoint| endpoint.id).collect();
         self.find(Directory::of_container(self.state, &ids, self.ended), called)
     }
 
@@ -138,95 +179,133 @@ impl<'a> Knowledge<'a> {
 
     /// Returns the endpoints of each client, on all its networks.
     pub(super) fn clients(&self, question: &Question) -> Result<Vec<Vec<&'a Endpoint>>, WalkStep> {
-        let (mut clients, mut idle) = (BTreeMap::new(), None);
+        let called_node = question.from.node.as_deref();
+        // The key of node and name counts a container on several networks once.
+        let mut clients = BTreeMap::new();
+        let mut stopped_client = None;
+
         for found in self.everywhere(&question.from) {
             // A backend that gets no connections can still open connections.
             let backends = found.service.iter().flat_map(|service| self.backends(service));
-            let backends =
-                backends.filter(|of| question.from.node.as_deref().is_none_or(|node| node == self.node(of.endpoint)));
-            let (off, on): (Vec<_>, Vec<_>) = backends.partition(|of| of.state == BackendState::Stopped);
-            idle = idle.or(found.stopped).or(off.first().map(|of| of.endpoint));
-            let running = found.running.into_iter().chain(on.iter().map(|of| of.endpoint));
+            let (stopped_backends, running_backends): (Vec<_>, Vec<_>) = backends
+                .filter(|backend| called_node.is_none_or(|node| node == self.node(backend.endpoint)))
+                .partition(|backend| backend.state == BackendState::Stopped);
+
+            let stopped_backend = stopped_backends.first().map(|backend| backend.endpoint);
+            stopped_client = stopped_client.or(found.stopped).or(stopped_backend);
+
+            let running = found.running.into_iter().chain(running_backends.iter().map(|backend| backend.endpoint));
             clients.extend(running.map(|client| ((client.node, &client.name), client)));
         }
+
         // After a failover, nobody waits for the clients of the dead host.
         if clients.values().any(|client| !self.is_dead(client.node)) {
             clients.retain(|_, client| !self.is_dead(client.node));
         }
-        match idle {
-            _ if !clients.is_empty() => Ok(clients.into_values().map(|client| self.interfaces(client)).collect()),
-            Some(idle) => Err(stopped(idle, self.node(idle))),
+
+        if !clients.is_empty() {
+            return Ok(clients.into_values().map(|client| self.interfaces(client)).collect());
+        }
+        match stopped_client {
+            Some(client) => Err(stopped(client, self.node(client))),
             None => Err(self.unknown(&question.from, |from| Question { from, ..question.clone() })),
         }
     }
 
+    /// Returns the endpoints of a client's container, on all its networks.
     fn interfaces(&self, client: &'a Endpoint) -> Vec<&'a Endpoint> {
-        match &client.container_id {
-            Some(id) => self
-                .everywhere(&Called { name: id.clone(), address: None, node: None })
-                .flat_map(|of| of.running)
-                .chain([client])
-                .collect(),
-            None => crate::containers::workloads::on_all_networks(self.state, client).collect(),
-        }
+        let Some(id) = &client.container_id else { return on_all_networks(self.state, client).collect() };
+
+        let by_id = Called { name: id.clone(), address: None, node: None };
+        self.everywhere(&by_id).flat_map(|found| found.running).chain([client]).collect()
     }
 
     /// Returns the right addresses for a name. A server on several networks of the client has one on each network.
     fn addresses(&self, called: &Called) -> Vec<IpAddr> {
         let any_node = Called { node: None, ..called.clone() };
-        let addresses =
-            |of: Found<'a>| of.running.into_iter().map(|of| &of.addresses).chain(of.service.map(|of| &of.addresses));
-        self.everywhere(&any_node).flat_map(addresses).flatten().copied().collect()
+        let mut addresses: Vec<IpAddr> = Vec::new();
+
+        for found in self.everywhere(&any_node) {
+            addresses.extend(found.running.iter().flat_map(|server| &server.addresses));
+            addresses.extend(found.service.iter().flat_map(|service| &service.addresses));
+        }
+        addresses
     }
 
-    pub(super) fn way(
+    /// Returns everything that the state says about a pair, in one family. `expected`: the right addresses for the
+    /// called name. `None`: the network is gone, or an end has no address of the family.
+    pub(super) fn pair(
         &self,
         question: &Question,
-        ends: [&Endpoint; 2],
-        service: Option<&VirtualService>,
+        endpoints: EndpointPair<'_>,
         family: Family,
         expected: &[IpAddr],
     ) -> Option<Way> {
-        let network = self.state.networks.get(&ends[1].network)?;
-        let of_family = |addresses: &[IpAddr]| addresses.iter().copied().find(|address| Family::of(*address) == family);
-        let end = |of: &Endpoint| {
-            // This node's own names can be older than the placement.
-            let placement = of.placement.clone().or_else(|| self.state.endpoints.get(&of.id)?.placement.clone());
-            Some(End {
-                endpoint: Endpoint { placement, ..of.clone() },
-                node: self.node(of).to_owned(),
-                address: of_family(&of.addresses)?,
-            })
-        };
-        let service = service.and_then(|service| {
-            let (address, backends) = (of_family(&service.addresses)?, self.backends(service));
-            let ready = backends.iter().filter(|backend| backend.is_ready()).count();
-            let evidence = format!("{} at {address} has {ready} of {} backends ready", service.name, backends.len());
-            Some((address, WalkStep::ok(StepKind::Service, evidence)))
-        });
-        let expected = expected.to_vec();
-        let policy =
-            self.closed_host(question, network, ends[1]).unwrap_or_else(|| self.policy(question, network, ends));
-        let ends = [end(ends[0])?, end(ends[1])?];
-        let called = question.to.address.filter(|_| service.is_none()).unwrap_or(ends[1].address);
-        let rivals = self.rivals(called);
-        let way = Way { ends, called, network: network.clone(), service, expected, policy, tunnel: None, rivals };
+        let EndpointPair { client, server, service } = endpoints;
+        let network = self.state.networks.get(&server.network)?;
+        let service = service.and_then(|service| self.called_service(service, family));
+        let policy = self
+            .closed_host(question, network, server)
+            .unwrap_or_else(|| self.policy(question, network, client, server));
 
-        let nodes = way.ends.each_ref().map(|end| end.endpoint.node);
-        Some(Way { tunnel: TracePlan::of_tunnel(self.state, nodes, way.is_encrypted()), ..way })
+        let client = self.end(client, family)?;
+        let server = self.end(server, family)?;
+        let nodes = [client.endpoint.node, server.endpoint.node];
+        let called = match question.to.address {
+            Some(address) if service.is_none() => address,
+            _ => server.address,
+        };
+
+        let pair = Way {
+            ends: [client, server],
+            called,
+            network: network.clone(),
+            service,
+            expected: expected.to_vec(),
+            policy,
+            tunnel: None,
+            rivals: self.rivals(called),
+        };
+        Some(Way { tunnel: TracePlan::of_tunnel(self.state, nodes, pair.is_encrypted()), ..pair })
     }
 
+    fn end(&self, endpoint: &Endpoint, family: Family) -> Option<End> {
+        // This node's own names can be older than the placement.
+        let placement =
+            endpoint.placement.clone().or_else(|| self.state.endpoints.get(&endpoint.id)?.placement.clone());
+
+        Some(End {
+            endpoint: Endpoint { placement, ..endpoint.clone() },
+            node: self.node(endpoint).to_owned(),
+            address: address_in(family, &endpoint.addresses)?,
+        })
+    }
+
+    fn called_service(&self, service: &VirtualService, family: Family) -> Option<CalledService> {
+        let address = address_in(family, &service.addresses)?;
+        let backends = self.backends(service);
+        let ready = backends.iter().filter(|backend| backend.is_ready()).count();
+
+        let evidence = format!("{} at {address} has {ready} of {} backends ready", service.name, backends.len());
+        Some(CalledService { address, step: WalkStep::ok(StepKind::Service, evidence) })
+    }
+
+    /// Returns all holders of a called movable address, if there are several.
     fn rivals(&self, called: IpAddr) -> Vec<String> {
         let movable = self.state.movables.values().find(|movable| movable.addresses.contains(&called));
         movable.map(|movable| rivals(self.state, movable, self.holders)).unwrap_or_default()
     }
 
-    /// Explains a port that a host has not opened for the containers. The command replaces all settings of the host.
+    /// Explains a port that a host has not opened for the containers.
     fn closed_host(&self, question: &Question, network: &Network, server: &Endpoint) -> Option<WalkStep> {
-        let link = self.state.host_links.get(&(network.id, server.node)).filter(|_| server.is_host())?;
+        if !server.is_host() {
+            return None;
+        }
+        let link = self.state.host_links.get(&(network.id, server.node))?;
         let exposure = link.exposure.clone().unwrap_or_default();
         let port = question.port.filter(|port| !exposure.allow_in.contains(port) && !link.open.contains(port))?;
 
+        // The command replaces all settings of the host, so it repeats the present ones.
         let mut command = ShellCommand::new("pontoon expose").arg(&network.name);
         for port in exposure.allow_in.iter().chain([&port]) {
             command = command.option("--allow-in", port);
@@ -236,37 +315,33 @@ impl<'a> Knowledge<'a> {
         }
 
         let node = self.node(server);
-        Some(
-            WalkStep::failure(
-                StepKind::Policy,
-                format!("host {node} has not opened {port} for containers"),
-                "open the port",
-            )
-            .run(node, command),
-        )
+        let evidence = format!("host {node} has not opened {port} for containers");
+        Some(WalkStep::failure(StepKind::Policy, evidence, "open the port").run(node, command))
     }
 
-    fn policy(&self, question: &Question, network: &Network, ends: [&Endpoint; 2]) -> WalkStep {
-        if !network.is_policed() || ends[0].id == ends[1].id {
-            return WalkStep::ok(
-                StepKind::Policy,
-                if network.is_policed() { "the container calls itself" } else { "off" },
-            );
+    /// Returns the step of the network's policy. In an audit, a missing rule is only a warning.
+    fn policy(&self, question: &Question, network: &Network, client: &Endpoint, server: &Endpoint) -> WalkStep {
+        if !network.is_policed() {
+            return WalkStep::ok(StepKind::Policy, "off");
         }
-        let (policy, traffic) = (
-            Policy::of(self.state, network, self.services, self.ended),
-            question.port.map_or(Traffic::Icmp, Into::into),
-        );
-        let [from, to]: [Identity; 2] = ends.map(|end| policy.identity(end));
+        if client.id == server.id {
+            return WalkStep::ok(StepKind::Policy, "the container calls itself");
+        }
+
+        let policy = Policy::of(self.state, network, self.services, self.ended);
+        let traffic = question.port.map_or(Traffic::Icmp, Into::into);
+        let from = policy.identity(client);
+        let to = policy.identity(server);
         if let Some(rule) = policy.rule_for(&from, &to, traffic) {
             return WalkStep::ok(StepKind::Policy, format!("a rule allows {traffic} from {}", rule.from));
         }
+
         let evidence = format!(
             "no rule of network {} ({}) allows {traffic} from {} to {}",
             network.name,
             network.policy(),
-            ends[0].name,
-            ends[1].name
+            client.name,
+            server.name
         );
         let cure = if question.port.is_some() { "add a rule" } else { "ask for TO:PORT, or add a rule for ping" };
 
@@ -278,4 +353,8 @@ impl<'a> Knowledge<'a> {
         let step = WalkStep::failure(StepKind::Policy, evidence, cure).tolerated(network.policy() == PolicyMode::Audit);
         step.run("", allow.option("--port", traffic))
     }
+}
+
+fn address_in(family: Family, addresses: &[IpAddr]) -> Option<IpAddr> {
+    addresses.iter().copied().find(|address| Family::of(*address) == family)
 }

@@ -8,15 +8,18 @@ use pontoon_proto::v1::{ContainerRun, StepKind};
 
 use super::question::Called;
 use super::{FollowUp, Missing, Question, WalkStep};
+use crate::diagnosis::events::has_failed;
 
 /// Time after which Docker takes a start for a success, in milliseconds.
 const STABLE_MS: u64 = 10_000;
 
 impl Missing {
+    /// Returns the question for the container with a called name.
     pub(super) fn called(called: &Called) -> FollowUp {
         FollowUp::Engines(Self { name: called.name.clone(), node: called.node.clone() })
     }
 
+    /// Returns the question for a stopped container. `None`: the container is not Docker's.
     pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> Option<FollowUp> {
         let missing = Self { name: endpoint.name.clone(), node: Some(node.to_owned()) };
         (endpoint.owner() == Owner::Engine).then_some(FollowUp::Engines(missing))
@@ -39,18 +42,19 @@ impl Missing {
         };
 
         // Such a client may still reach its server in another way.
-        if self.name == question.from.name && matches!(exact.shown.kind(), StepKind::Network | StepKind::Host) {
-            exact.shown.evidence = format!("cannot test the connection: {}", exact.shown.evidence);
+        if self.name == question.from.name && matches!(exact.message.kind(), StepKind::Network | StepKind::Host) {
+            exact.message.evidence = format!("cannot test the connection: {}", exact.message.evidence);
         }
-        if step.shown.kind() == StepKind::Service {
-            exact.shown.set_kind(StepKind::Service);
-            exact.shown.evidence = format!("the service has no ready backend; {}", exact.shown.evidence);
+        if step.message.kind() == StepKind::Service {
+            exact.message.set_kind(StepKind::Service);
+            exact.message.evidence = format!("the service has no ready backend; {}", exact.message.evidence);
         }
+
         *step = exact;
     }
 }
 
-/// A container in a loop also runs for moments.
+/// Returns whether a container is in a restart loop. Such a container also runs for moments.
 pub(super) fn is_in_loop(run: &ContainerRun) -> bool {
     run.status == "restarting" || run.status == "running" && run.restarts >= 2 && run.age_ms < STABLE_MS
 }
@@ -66,6 +70,7 @@ fn logs(run: &ContainerRun) -> ShellCommand {
     ShellCommand::new("docker logs --tail 20").arg(&run.name)
 }
 
+/// Describes how the container has ended.
 fn ending(run: &ContainerRun) -> String {
     match run.status.as_str() {
         _ if !run.error.is_empty() => format!("its start has failed: {}", run.error),
@@ -75,16 +80,19 @@ fn ending(run: &ContainerRun) -> String {
     }
 }
 
+/// Returns the step for a container that does not run.
 fn ended(run: &ContainerRun, node: &str) -> WalkStep {
     let evidence = format!("{} on {node} does not run ({})", run.name, ending(run));
-    let step = match crate::diagnosis::events::has_failed(run) {
-        true => WalkStep::failure(StepKind::Container, evidence, "mend the cause, and start the container")
-            .run(node, logs(run)),
-        false => WalkStep::failure(StepKind::Container, evidence, "start the container"),
+    let step = if has_failed(run) {
+        WalkStep::failure(StepKind::Container, evidence, "mend the cause, and start the container").run(node, logs(run))
+    } else {
+        WalkStep::failure(StepKind::Container, evidence, "start the container")
     };
+
     step.run(node, ShellCommand::new("docker start").arg(&run.name))
 }
 
+/// Returns the step for a container that runs, although the state has no such name.
 fn running(state: &State, question: &Question, run: &ContainerRun, node: &str) -> WalkStep {
     let ContainerRun { name, shares_with: owner, networks, .. } = run;
 
@@ -94,6 +102,7 @@ fn running(state: &State, question: &Question, run: &ContainerRun, node: &str) -
         return WalkStep::failure(StepKind::Name, evidence, format!("call {owner}, or give it the alias"))
             .run("", corrected.command());
     }
+
     if state.networks.values().any(|network| networks.contains(&network.name)) {
         let evidence = format!("{name} runs on {node}, but this node has not learnt of it under that name");
         let cure = format!("ask again, or on {node}; pontoon status there shows whether the host is cut off");
@@ -103,17 +112,15 @@ fn running(state: &State, question: &Question, run: &ContainerRun, node: &str) -
     let others = if networks.is_empty() { "none".to_owned() } else { networks.join(", ") };
     let evidence = format!("{name} runs on {node}, but on no network of Pontoon (its networks: {others})");
     if ["host", "none"].iter().any(|mode| networks.iter().any(|network| network == mode)) {
-        return WalkStep::failure(
-            StepKind::Network,
-            evidence,
-            "create the container on a network, without network_mode",
-        );
+        let cure = "create the container on a network, without network_mode";
+        return WalkStep::failure(StepKind::Network, evidence, cure);
     }
 
     let step = WalkStep::failure(StepKind::Network, evidence, "connect the container, also in its compose file");
     let is_other_end =
-        |of: &&Endpoint| of.called().any(|name| [&question.from.name, &question.to.name].contains(&&name));
-    match state.endpoints.values().find(is_other_end).and_then(|other| state.networks.get(&other.network)) {
+        |endpoint: &&Endpoint| endpoint.called().any(|name| name == question.from.name || name == question.to.name);
+    let other_end = state.endpoints.values().find(is_other_end);
+    match other_end.and_then(|endpoint| state.networks.get(&endpoint.network)) {
         Some(network) => step.run(node, ShellCommand::new("docker network connect").arg(&network.name).arg(name)),
         None => step,
     }

@@ -8,7 +8,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, StepKind};
 
 use super::engines::{is_in_loop, restart_loop};
-use super::{End, Gathered, Missing, Silence, WalkStep, Way};
+use super::{End, Gathered, Missing, PairFacts, Silence, WalkStep, Way};
 use crate::cluster::hosts::Outage;
 
 /// Adds a command of Docker, if the container is Docker's.
@@ -20,6 +20,7 @@ pub(super) fn docker(step: WalkStep, verb: &'static str, endpoint: &Endpoint, no
     }
 }
 
+/// Returns the step for a container that does not run.
 pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> WalkStep {
     let evidence = format!("{} on {node} does not run", endpoint.name);
     docker(WalkStep::failure(StepKind::Container, evidence, "start the container"), "start", endpoint, node)
@@ -28,26 +29,31 @@ pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> WalkStep {
 
 /// Returns the start of a command that runs in the network namespace of a container.
 fn inside(end: &End) -> Option<ShellCommand> {
-    let sandbox = end.endpoint.sandbox().filter(|of| !of.is_host())?;
+    let sandbox = end.endpoint.sandbox().filter(|sandbox| !sandbox.is_host())?;
     Some(ShellCommand::new("nsenter").value(format!("--net={}", sandbox.netns)))
 }
 
-/// Only the client's daemon can send the probe.
-pub(super) fn daemons(way: &Way, gathered: &[Gathered; 2], works: bool) -> WalkStep {
-    let [client, server] = way.ends.each_ref().map(|end| &end.node);
-    match gathered {
-        [_, Err(silence @ Silence::Outage(Outage::HostDown))] if !works => silent(server, *silence, ""),
-        [Err(silence @ Silence::Outage(Outage::HostDown)), _] => silent(client, *silence, ""),
-        [Err(silence), _] => silent(client, *silence, "cannot test the connection: "),
-        [_, Err(silence)] => silent(server, *silence, "").tolerated(works),
+/// Checks whether the daemons of both ends answer. Only the client's daemon can send the probe.
+pub(super) fn daemons(pair: &Way, answers: &[Gathered; 2], works: bool) -> WalkStep {
+    let client = &pair.client().node;
+    let server = &pair.server().node;
+    let [client_answer, server_answer] = answers;
+
+    match (client_answer, server_answer) {
+        (_, Err(silence @ Silence::Outage(Outage::HostDown))) if !works => silent(server, *silence, ""),
+        (Err(silence @ Silence::Outage(Outage::HostDown)), _) => silent(client, *silence, ""),
+        (Err(silence), _) => silent(client, *silence, "cannot test the connection: "),
+        (_, Err(silence)) => silent(server, *silence, "").tolerated(works),
         _ if client == server => WalkStep::ok(StepKind::Host, format!("{client} answers")),
         _ => WalkStep::ok(StepKind::Host, format!("{client} and {server} answer")),
     }
 }
 
+/// Returns the step for a node without an answer. The evidence begins with `effect`.
 pub(super) fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
     let failure =
         |why: &str, cure: String| WalkStep::failure(StepKind::Host, format!("{effect}node {node} {why}"), cure);
+
     match silence {
         Silence::Older => failure("has an older daemon", format!("upgrade pontoond on {node}")),
         Silence::Unexplained => failure("does not answer this node", format!("ask on {node}")),
@@ -67,25 +73,33 @@ pub(super) fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
     }
 }
 
-pub(super) fn containers(way: &Way, facts: [Option<&EndFacts>; 2], works: bool) -> WalkStep {
-    if let Some((end, _)) = way.ends.iter().zip(facts).find(|(_, facts)| facts.is_some_and(|facts| !facts.runs)) {
-        return stopped(&end.endpoint, &end.node);
+/// Checks whether both containers run, and whether the server is healthy.
+pub(super) fn containers(pair: &Way, facts: PairFacts<'_>, works: bool) -> WalkStep {
+    let [client, server] = &pair.ends;
+    let ends = [(client, facts.client), (server, facts.server)];
+
+    for (end, facts) in ends {
+        if facts.is_some_and(|facts| !facts.runs) {
+            return stopped(&end.endpoint, &end.node);
+        }
     }
-    if let Some((end, _)) = way.ends.iter().zip(facts).find(|(_, facts)| facts.is_some_and(|facts| facts.paused)) {
-        let step = WalkStep::failure(StepKind::Container, format!("{end} is paused"), "resume the container");
-        return docker(step, "unpause", &end.endpoint, &end.node);
+    for (end, facts) in ends {
+        if facts.is_some_and(|facts| facts.paused) {
+            let step = WalkStep::failure(StepKind::Container, format!("{end} is paused"), "resume the container");
+            return docker(step, "unpause", &end.endpoint, &end.node);
+        }
     }
-    let server = &way.ends[1];
-    let Some(of_server) = facts[1] else {
+
+    let Some(server_facts) = facts.server else {
         return WalkStep::untested(StepKind::Container, format!("could not ask {}", server.node));
     };
-    if let Some(run) = of_server.run.as_ref().filter(|run| is_in_loop(run)) {
+    if let Some(run) = server_facts.run.as_ref().filter(|run| is_in_loop(run)) {
         return restart_loop(run, &server.node).tolerated(works);
     }
 
     let warning =
         |state, cure| WalkStep::failure(StepKind::Container, format!("{server} {state}"), cure).tolerated(true);
-    let run = if facts[0].is_some() { "both run".to_owned() } else { format!("{server} runs") };
+    let run = if facts.client.is_some() { "both run".to_owned() } else { format!("{server} runs") };
     match server.endpoint.service.health {
         Some(Health::Unhealthy) => {
             docker(warning("is unhealthy", "read its log, and restart it"), "restart", &server.endpoint, &server.node)
@@ -98,26 +112,16 @@ pub(super) fn containers(way: &Way, facts: [Option<&EndFacts>; 2], works: bool) 
 
 /// Checks the objects of one end, and the container's own route to the other end.
 pub(super) fn kernel(kind: StepKind, own: &End, peer: &End, facts: Option<&EndFacts>) -> WalkStep {
-    let (node, doctor) = (&own.node, format!("run pontoon doctor on {}", own.node));
+    let node = &own.node;
+    let doctor = format!("run pontoon doctor on {node}");
     let Some(facts) = facts else { return WalkStep::untested(kind, format!("could not ask {node}")) };
+
     if !facts.knows_peer {
         WalkStep::failure(kind, format!("{node} has not learnt of {peer}"), doctor)
     } else if !facts.failure.is_empty() {
         WalkStep::failure(kind, format!("the kernel of {node} lacks an object: {}", facts.failure), doctor)
     } else if facts.source.parse() != Ok(own.address) {
-        let evidence = format!("a route in {own} leads {} away from the network", peer.address);
-        let step = WalkStep::failure(
-            kind,
-            evidence,
-            "correct the route or its rule, and the program that has set it, such as a VPN",
-        );
-        let command = inside(own).zip(own.endpoint.placement.as_ref()).map(|(inside, at)| {
-            let route = inside.clone().words("ip route replace").value(peer.address).option("dev", &at.ifname);
-            // A VPN has its routes in a table of its own.
-            let rule = inside.words(if peer.address.is_ipv4() { "ip rule add" } else { "ip -6 rule add" });
-            route.option("src", own.address).and(rule.option("to", peer.address).words("lookup main"))
-        });
-        command.into_iter().fold(step, |step, command| step.run(node, command))
+        wrong_route(kind, own, peer)
     } else if facts.static_mac.parse().is_ok_and(|mac: Mac| mac != peer.endpoint.mac) {
         wrong_neighbour(kind, own, peer, &facts.static_mac)
     } else {
@@ -126,11 +130,29 @@ pub(super) fn kernel(kind: StepKind, own: &End, peer: &End, facts: Option<&EndFa
     }
 }
 
+fn wrong_route(kind: StepKind, own: &End, peer: &End) -> WalkStep {
+    let evidence = format!("a route in {own} leads {} away from the network", peer.address);
+    let cure = "correct the route or its rule, and the program that has set it, such as a VPN";
+    let step = WalkStep::failure(kind, evidence, cure);
+    let (Some(inside), Some(placement)) = (inside(own), &own.endpoint.placement) else { return step };
+
+    let route = inside.clone().words("ip route replace").value(peer.address);
+    let route = route.option("dev", &placement.ifname).option("src", own.address);
+
+    // A VPN has its routes in a table of its own.
+    let rule = inside.words(if peer.address.is_ipv4() { "ip rule add" } else { "ip -6 rule add" });
+    let rule = rule.option("to", peer.address).words("lookup main");
+
+    step.run(&own.node, route.and(rule))
+}
+
 fn wrong_neighbour(kind: StepKind, own: &End, peer: &End, mac: &str) -> WalkStep {
     let evidence =
         format!("a static ARP entry in {own} leads {} to {mac}, but {peer} has {}", peer.address, peer.endpoint.mac);
     let step = WalkStep::failure(kind, evidence, "remove the entry, and correct the program that has set it");
 
-    let command = inside(own).map(|inside| inside.words("ip neigh flush nud permanent to").value(peer.address));
-    command.into_iter().fold(step, |step, command| step.run(&own.node, command))
+    match inside(own) {
+        Some(inside) => step.run(&own.node, inside.words("ip neigh flush nud permanent to").value(peer.address)),
+        None => step,
+    }
 }

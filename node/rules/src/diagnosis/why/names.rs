@@ -4,34 +4,43 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use pontoon_model::port::Port;
 use pontoon_model::service::Protocol;
-use pontoon_proto::v1::{EndFacts, ProbeResult, Resolution, StepKind};
+use pontoon_proto::v1::{ProbeResult, Resolution, StepKind};
 
 use super::probes::{self, Probing};
-use super::{End, Question, WalkStep, Way};
+use super::{End, PairFacts, Question, WalkStep, Way};
+use crate::features::movable::RIVALS_CURE;
 
 /// Address of the resolver in Docker's containers.
 pub const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
+/// Port of a name server.
+const DNS_PORT: Port = Port { number: 53, protocol: Protocol::Udp };
+
+/// Cure for a container whose `/etc/resolv.conf` has a foreign name server.
 const RESOLVER_CURE: &str = "leave /etc/resolv.conf to Docker: remove its volume, or the program that writes it, and \
                              create the container again; dns: in the compose file sets your own servers";
 
-/// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a reason.
-pub(super) fn of_server(question: &Question, way: &Way, facts: [Option<&EndFacts>; 2]) -> WalkStep {
-    let [client, server] = &way.ends;
+/// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a
+/// reason.
+pub(super) fn of_server(question: &Question, pair: &Way, facts: PairFacts<'_>) -> WalkStep {
+    let [client, server] = &pair.ends;
     let name = &question.to.name;
-    if !way.rivals.is_empty() {
-        let evidence = format!("several containers hold the movable address {name}: {}", way.rivals.join(", "));
-        return failure(evidence, crate::features::movable::RIVALS_CURE).tolerated(true);
+    if !pair.rivals.is_empty() {
+        let evidence = format!("several containers hold the movable address {name}: {}", pair.rivals.join(", "));
+        return failure(evidence, RIVALS_CURE).tolerated(true);
     }
 
-    let is_comparable = |own: &&EndFacts| own.knows_peer && facts[1].is_none_or(|server| server.runs);
-    let Some(found) = facts[0].filter(is_comparable).and_then(|facts| facts.resolution.as_ref()) else {
+    let server_runs = facts.server.is_none_or(|server| server.runs);
+    let comparable = facts.client.filter(|client| client.knows_peer && server_runs);
+    let Some(found) = comparable.and_then(|client| client.resolution.as_ref()) else {
         return WalkStep::ok(StepKind::Name, format!("{client} calls {server}"));
     };
 
-    let is_right = |address: &&String| address.parse().is_ok_and(|address| way.expected.contains(&address));
+    let is_right = |address: &&String| address.parse().is_ok_and(|address| pair.expected.contains(&address));
     let right = found.addresses.iter().find(is_right);
-    match (right, found.addresses.iter().find(|address| !is_right(address))) {
+    let wrong = found.addresses.iter().find(|address| !is_right(address));
+
+    match (right, wrong) {
         (_, Some(wrong)) if found.from_hosts => {
             let evidence =
                 format!("/etc/hosts of {client} leads {name} to {wrong}, but {server} has {}", server.address);
@@ -46,7 +55,7 @@ pub(super) fn of_server(question: &Question, way: &Way, facts: [Option<&EndFacts
             failure(evidence, RESOLVER_CURE)
         }
         (None, Some(wrong)) => {
-            let to = question.to.renamed(&format!("{name}.{}", way.network.name));
+            let to = question.to.renamed(&format!("{name}.{}", pair.network.name));
             let evidence = format!("{client} resolves {name} to {wrong}, and not to {server}");
             let cure = format!("another network or a search domain of the client has the name too: call {}", to.name);
             failure(evidence, &cure).run("", Question { to, ..question.clone() }.command())
@@ -67,7 +76,7 @@ fn foreign_server(found: &Resolution) -> Option<&String> {
     let mut asked = [&found.server].into_iter().chain(&found.silent).filter(|server| !server.is_empty());
     let has_docker = asked.clone().any(|server| server.parse() == Ok(RESOLVER));
 
-    asked.next().filter(|_| !has_docker)
+    if has_docker { None } else { asked.next() }
 }
 
 /// Returns the step for a name with a right address.
@@ -93,7 +102,7 @@ pub(super) fn unresolved(client: &End, name: &str, found: &Resolution) -> WalkSt
         return failure(format!("the resolver of {client} has no address for {name}"), &cure);
     };
 
-    let probe = probes::to(silent, Some(Port { number: 53, protocol: Protocol::Udp }), false);
+    let probe = probes::to(silent, Some(DNS_PORT), false);
     let probing = Probing { client: client.station(), probe, stages: Vec::new(), server: silent.to_string() };
     let evidence = format!("the name server {silent} of {client} does not answer for {name}");
     failure(evidence, &cure).followed_by(probing.trace(&ProbeResult::default()))

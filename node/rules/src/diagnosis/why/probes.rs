@@ -43,7 +43,9 @@ pub(super) fn is_lossy(result: &ProbeResult) -> bool {
 /// Probes, and the places that they must pass.
 #[derive(Debug, Clone)]
 pub(super) struct Probing {
+    /// Sender of the probes.
     pub(super) client: Station,
+    /// Question that makes the client's node send the probes.
     pub(super) probe: ProbeQuestion,
     /// Stages behind the client.
     pub(super) stages: Vec<Stage>,
@@ -60,6 +62,7 @@ impl Probing {
             Some(Protocol::Udp) => "an empty datagram",
             None => "a ping",
         };
+
         let failure = |evidence: String| WalkStep::failure(StepKind::Probe, evidence, format!("a guess: {guess}"));
         let fails = |how: &str| failure(format!("{probe} to {} fails: {how}", self.server));
         let ProbeResult { sent, lost, .. } = *result;
@@ -94,11 +97,14 @@ impl Probing {
 
     /// Returns the trace that repeats the probes which have failed.
     pub(super) fn trace(&self, result: &ProbeResult) -> FollowUp {
+        // A stall shows only in a whole connection. The other faults show in single packets.
         let connects = result.stalls && !is_lossy(result);
-        let samples = match is_answered(result) {
-            _ if connects => 0,
-            true => SAMPLES,
-            false => FEW_SAMPLES,
+        let samples = if connects {
+            0
+        } else if is_answered(result) {
+            SAMPLES
+        } else {
+            FEW_SAMPLES
         };
 
         let probe = ProbeQuestion { connects, samples, ..self.probe.clone() };
@@ -107,20 +113,23 @@ impl Probing {
 }
 
 /// Returns the step for the probes to the server, and then to its service.
-pub(super) fn of_way(question: &Question, way: &Way, results: &[ProbeResult]) -> WalkStep {
-    let Some(result) = results.first() else { return WalkStep::untested(StepKind::Probe, "not sent") };
-    let direct = way.probing(question);
-    let step = direct.step(result, "look for an overloaded server, or for a firewall inside a container");
+pub(super) fn of_pair(question: &Question, pair: &Way, results: &[ProbeResult]) -> WalkStep {
+    let [client, server] = &pair.ends;
+    let Some(server_result) = results.first() else { return WalkStep::untested(StepKind::Probe, "not sent") };
+    let direct = pair.probing(question);
+    let server_step = direct.step(server_result, "look for an overloaded server, or for a firewall inside a container");
 
-    let Some(((address, _), result)) = way.service.as_ref().zip(results.get(1)) else { return step };
-    let probe = ProbeQuestion { address: address.to_string(), ..direct.probe };
+    let (Some(service), Some(service_result)) = (&pair.service, results.get(1)) else { return server_step };
+    let probe = ProbeQuestion { address: service.address.to_string(), ..direct.probe };
     // The service may choose any backend, so only the client is certain to see the probes.
-    let of_service =
+    let through_service =
         Probing { probe, stages: vec![Stage::unknown()], server: "its service".to_owned(), client: direct.client };
     let guess =
-        format!("another backend fails; see pontoon service inspect, and run pontoon doctor on {}", way.ends[0].node);
+        format!("another backend fails; see pontoon service inspect, and run pontoon doctor on {}", client.node);
 
-    let mut second = of_service.step(result, &guess);
-    second.shown.evidence = format!("{} answers, but {}", way.ends[1], second.shown.evidence);
-    if step.shown.cure.is_empty() && second.fails() { second } else { step }
+    let mut service_step = through_service.step(service_result, &guess);
+    service_step.message.evidence = format!("{server} answers, but {}", service_step.message.evidence);
+
+    // Only a step with a problem has a cure.
+    if server_step.message.cure.is_empty() && service_step.fails() { service_step } else { server_step }
 }

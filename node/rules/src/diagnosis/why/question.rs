@@ -17,15 +17,21 @@ const MAX_WORD: usize = 600;
 pub(super) struct Called {
     /// Name in lower case.
     pub(super) name: String,
+    /// The name as an address, if it is one.
     pub(super) address: Option<IpAddr>,
+    /// Node behind the `@`.
     pub(super) node: Option<String>,
 }
 
 impl Called {
     fn parse(text: &str) -> Result<Self, Rejection> {
-        let (name, node) = text.rsplit_once('@').map_or((text, None), |(name, node)| (name, Some(node.to_owned())));
-        let (name, address) =
-            (name.trim_end_matches('.').to_ascii_lowercase(), value::address(name.trim_matches(['[', ']'])));
+        let (name, node) = match text.rsplit_once('@') {
+            Some((name, node)) => (name, Some(node.to_owned())),
+            None => (text, None),
+        };
+        let address = value::address(name.trim_matches(['[', ']']));
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+
         if name.is_empty() || address.is_none() && name.contains([':', '/']) {
             return Err(refusal(format!("{text:?} is no name and no address")));
         }
@@ -64,15 +70,22 @@ impl Question {
     /// # Errors
     /// When a name or the port is malformed.
     pub fn parse(from: &str, to: &str) -> Result<Self, Rejection> {
-        let (from, to) = (value::trimmed(from), value::trimmed(to));
+        let from = value::trimmed(from);
+        let to = value::trimmed(to);
         if from.len().max(to.len()) > MAX_WORD {
             return Err(refusal(format!("a name has more than {MAX_WORD} bytes")));
         }
-        let has_port = value::address(to.trim_matches(['[', ']'])).is_none() && !to.contains("//");
-        let (to, port) = to.rsplit_once(':').filter(|_| has_port).map_or((to, None), |(to, port)| (to, Some(port)));
+
+        // The last colon of an IPv6 address, or of a URL, begins no port.
+        let may_have_port = value::address(to.trim_matches(['[', ']'])).is_none() && !to.contains("//");
+        let (to, port) = match to.rsplit_once(':') {
+            Some((to, port)) if may_have_port => (to, Some(port)),
+            _ => (to, None),
+        };
         if port.is_some() && to.contains(':') && !to.starts_with('[') {
             return Err(refusal(format!("{to:?} is no name, and an IPv6 address before a port needs brackets")));
         }
+
         Ok(Self { from: Called::parse(from)?, to: Called::parse(to)?, port: port.map(str::parse).transpose()? })
     }
 
@@ -91,6 +104,7 @@ impl Question {
         self.to.address.is_none().then_some(&self.to.name)
     }
 
+    /// Returns the server and its port, as a user writes them.
     pub(super) fn target(&self) -> String {
         match self.port {
             Some(Port { number, protocol: Protocol::Tcp }) => format!("{}:{number}", self.to),

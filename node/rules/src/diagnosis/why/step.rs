@@ -9,7 +9,8 @@ use crate::diagnosis::trace::{Located, TracePlan};
 /// A step with its result.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WalkStep {
-    pub(super) shown: v1::WhyStep,
+    /// The step as the API returns it.
+    pub(super) message: v1::WhyStep,
     follow_up: Option<Box<FollowUp>>,
 }
 
@@ -35,8 +36,8 @@ pub struct Missing {
 
 impl WalkStep {
     fn new(kind: StepKind, level: Level, evidence: String, cure: String) -> Self {
-        let shown = v1::WhyStep { kind: kind.into(), level: level.into(), evidence, cure, commands: Vec::new() };
-        Self { shown, follow_up: None }
+        let message = v1::WhyStep { kind: kind.into(), level: level.into(), evidence, cure, commands: Vec::new() };
+        Self { message, follow_up: None }
     }
 
     pub(super) fn ok(kind: StepKind, evidence: impl Into<String>) -> Self {
@@ -53,14 +54,14 @@ impl WalkStep {
 
     /// Adds a command for a node, or for any node.
     pub(super) fn run(mut self, node: &str, line: impl Into<String>) -> Self {
-        self.shown.commands.push(v1::CureCommand { node_name: node.to_owned(), line: line.into() });
+        self.message.commands.push(v1::CureCommand { node_name: node.to_owned(), line: line.into() });
         self
     }
 
     /// Turns a failure into a warning if the connection works all the same.
     pub(super) fn tolerated(mut self, works: bool) -> Self {
         if works && self.fails() {
-            self.shown.set_level(Level::Warning);
+            self.message.set_level(Level::Warning);
         }
         self
     }
@@ -70,7 +71,7 @@ impl WalkStep {
     }
 
     pub(super) fn fails(&self) -> bool {
-        self.shown.level() == Level::Failure
+        self.message.level() == Level::Failure
     }
 
     /// Returns the question that can make this step more exact.
@@ -80,7 +81,8 @@ impl WalkStep {
 
     /// Replaces the step's guess with the result of its trace.
     pub fn locate(&mut self, located: Located) {
-        let is_silent_datagram = self.shown.level() == Level::Unspecified;
+        // Of the steps with a trace, only a datagram without an answer is untested.
+        let is_silent_datagram = self.message.level() == Level::Unspecified;
         let sees_server = matches!(self.follow_up(), Some(FollowUp::Trace(plan)) if plan.ends_in_container());
 
         match located {
@@ -88,13 +90,14 @@ impl WalkStep {
                 if is_silent_datagram {
                     *self = Self::failure(StepKind::Probe, "an empty datagram does not arrive", "");
                 }
+
                 let places: Vec<&str> = losses.iter().map(|loss| loss.evidence.as_str()).collect();
                 let mut cures: Vec<&str> = losses.iter().map(|loss| loss.cure.as_str()).collect();
                 cures.dedup();
 
-                self.shown.evidence += &format!("; {}", places.join("; "));
-                self.shown.cure = cures.join("; ");
-                self.shown.commands = losses.into_iter().filter_map(|loss| loss.command).collect();
+                self.message.evidence += &format!("; {}", places.join("; "));
+                self.message.cure = cures.join("; ");
+                self.message.commands = losses.into_iter().filter_map(|loss| loss.command).collect();
             }
             Located::Passed if is_silent_datagram && sees_server => {
                 *self =
@@ -107,6 +110,8 @@ impl WalkStep {
 
 /// Returns the steps up to the first failure.
 pub(super) fn until_failure(mut steps: Vec<WalkStep>) -> Vec<WalkStep> {
-    steps.truncate(steps.iter().position(WalkStep::fails).map_or(steps.len(), |failed| failed + 1));
+    if let Some(failed) = steps.iter().position(WalkStep::fails) {
+        steps.truncate(failed + 1);
+    }
     steps
 }

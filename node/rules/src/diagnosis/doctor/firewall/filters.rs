@@ -27,18 +27,16 @@ pub struct Filters {
 impl Filters {
     /// Returns firewalld's zone for packets from an address. The rules for sources precede those for interfaces.
     pub(super) fn zone(&self, interface: &str, source: IpAddr) -> Option<&str> {
-        let fits = |word: &str| {
-            let word = word.trim_matches(['"', ',']);
-            word.strip_suffix('*').map_or(word == interface, |start| interface.starts_with(start))
-                || word.parse() == Ok(source)
-                || word.parse::<IpNet>().is_ok_and(|subnet| subnet.contains(&source))
-        };
+        for rule in self.zones.lines() {
+            let Some((start, zone)) = rule.trim().rsplit_once(" filter_IN_") else { continue };
 
-        self.zones.lines().find_map(|rule| {
-            let (start, zone) = rule.trim().rsplit_once(" filter_IN_")?;
-            let applies = !start.contains(' ') || start.split(' ').any(fits);
-            (applies && !zone.starts_with("policy_")).then_some(zone)
-        })
+            // A rule with only `jump` or `goto` has no condition, and leads to the default zone.
+            let applies = !start.contains(' ') || start.split(' ').any(|word| matches_packet(word, interface, source));
+            if applies && !zone.starts_with("policy_") {
+                return Some(zone);
+            }
+        }
+        None
     }
 
     /// Adapts the command in the cure of a finding. `underlay`: the address at which the other hosts call.
@@ -54,6 +52,10 @@ impl Filters {
 
     /// Returns the warning about the ports of a first host that its firewall does not name.
     pub fn before_join(&self, ports: &[Port], underlay: &HostAddress) -> Option<Finding> {
+        if ports.is_empty() {
+            return None;
+        }
+
         let names: Vec<String> = ports.iter().map(Port::to_string).collect();
         let commands: Vec<String> = ports.iter().map(|port| self.open(*port, underlay)).collect();
 
@@ -62,19 +64,22 @@ impl Filters {
             names.join(" and ")
         );
         let cure = format!("open the ports: {}", commands.join(" && "));
-        (!ports.is_empty()).then(|| Finding::warning(Check::Ports, evidence, cure))
+        Some(Finding::warning(Check::Ports, evidence, cure))
     }
 
     /// Returns the warning about a link with `--allow-in` that the `closed` chains do not name. The daemon's own table
     /// lets only the allowed ports through the link.
     pub fn for_allow_in(&self, link: &str, closed: &[String]) -> Option<Finding> {
+        if closed.is_empty() {
+            return None;
+        }
+
         let terms = [Term::In(link.to_owned())];
         let in_chain = |chain: &String| match iptables_for(chain, self.has_legacy) {
             Some(iptables) => Some(with_iptables(iptables.words("-I INPUT"), &terms)),
             None => with_nft(nft_insert(chain)?, &terms),
         };
         let command = match self.tool {
-            _ if closed.is_empty() => return None,
             HostFirewall::Ufw => ShellCommand::new("ufw allow in on").value(link),
             HostFirewall::Firewalld => trust(link),
             _ => closed.iter().filter_map(in_chain).reduce(ShellCommand::and)?,
@@ -103,26 +108,45 @@ impl Filters {
 
     /// Returns the commands that accept forwarded packets in a policy of firewalld.
     pub(super) fn forward(&self, policy: &str, rules: impl IntoIterator<Item = String>) -> ShellCommand {
-        let accept = rules.into_iter().fold(in_policy(policy), |command, rule| with_rich_rule(command, &rule));
+        let mut accept = in_policy(policy);
+        for rule in rules {
+            accept = with_rich_rule(accept, &rule);
+        }
         if self.has_policy(policy) {
             return reloaded(accept);
         }
 
         // firewall-cmd takes one of these settings at a time.
-        let settings = ["--add-ingress-zone ANY", "--add-egress-zone ANY", "--set-priority=-30000"];
-        let settings = settings.into_iter().map(|setting| in_policy(policy).words(setting));
-        reloaded(settings.fold(in_zone(None).option("--new-policy", policy), ShellCommand::and).and(accept))
+        let mut create = in_zone(None).option("--new-policy", policy);
+        for setting in ["--add-ingress-zone ANY", "--add-egress-zone ANY", "--set-priority=-30000"] {
+            create = create.and(in_policy(policy).words(setting));
+        }
+        reloaded(create.and(accept))
     }
 }
 
+/// Returns whether a word of a listed rule names the interface or the source of a packet.
+fn matches_packet(word: &str, interface: &str, source: IpAddr) -> bool {
+    let word = word.trim_matches(['"', ',']);
+    let names_interface = match word.strip_suffix('*') {
+        Some(prefix) => interface.starts_with(prefix),
+        None => word == interface,
+    };
+
+    names_interface || word.parse() == Ok(source) || word.parse::<IpNet>().is_ok_and(|subnet| subnet.contains(&source))
+}
+
+/// Returns the command that moves an interface into firewalld's zone `trusted`, which accepts all packets.
 pub(super) fn trust(link: &str) -> ShellCommand {
     reloaded(in_zone(Some("trusted")).option("--add-interface", link))
 }
 
+/// Returns the start of a command for a policy of firewalld.
 pub(super) fn in_policy(name: &str) -> ShellCommand {
     in_zone(None).option("--policy", name)
 }
 
+/// Returns the condition of a rich rule for the family of an address.
 pub(super) fn rich_family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "family=ipv4" } else { "family=ipv6" }
 }

@@ -14,21 +14,25 @@ impl Filters {
     pub fn opening(&self, dropped: &Dropped, names: &KernelNames) -> Vec<ShellCommand> {
         let rules = rules(dropped, names);
         let hook = dropped.spot.hook.name().to_ascii_uppercase();
-        let each = |insert: ShellCommand| rules.iter().map(|terms| with_iptables(insert.clone(), terms)).collect();
+        let in_iptables =
+            |insert: ShellCommand| rules.iter().map(|terms| with_iptables(insert.clone(), terms)).collect();
 
-        let Some(chain) = &dropped.chain else { return each(legacy(dropped).option("-I", hook)) };
+        // nftables has not dropped the packets, so iptables-legacy is the suspect.
+        let Some(chain) = &dropped.chain else { return in_iptables(legacy(dropped).option("-I", hook)) };
         let Some([family, table, name]) = parts(chain) else { return Vec::new() };
-        if let Some(command) = self.with_own_tool(dropped, [table, name], &rules[0]) {
+        if let Some(command) = self.with_own_tool(dropped, table, name, &rules[0]) {
             return vec![command];
         }
 
+        // A table of iptables has a base chain with the hook's name in capitals.
         let has_base_chain = self.chains.contains(&format!("{family} {table} {hook}"));
-        match self.iptables(family, table).filter(|_| has_base_chain) {
-            Some(iptables) => each(iptables.option("-I", name)),
-            None => rules.iter().filter_map(|terms| with_nft(nft_insert(chain)?, terms)).collect(),
+        match self.iptables(family, table) {
+            Some(iptables) if has_base_chain => in_iptables(iptables.option("-I", name)),
+            _ => rules.iter().filter_map(|terms| with_nft(nft_insert(chain)?, terms)).collect(),
         }
     }
 
+    /// Returns the start of a command for a table. `None`: iptables has no filters in such a table.
     fn iptables(&self, family: &str, table: &str) -> Option<ShellCommand> {
         let program = super::iptables_for(&format!("{family} filter INPUT"), self.has_legacy)?;
 
@@ -40,11 +44,13 @@ impl Filters {
     }
 
     /// Returns the command of ufw or of firewalld, if its rules precede the drop. Both accept answers by themselves.
-    fn with_own_tool(&self, dropped: &Dropped, [table, chain]: [&str; 2], terms: &[Term]) -> Option<ShellCommand> {
-        let is_of_ufw = dropped.handle.is_none() || chain.starts_with("ufw") && !chain.contains("-before-");
+    fn with_own_tool(&self, dropped: &Dropped, table: &str, chain: &str, terms: &[Term]) -> Option<ShellCommand> {
+        if dropped.spot.is_reply && !dropped.spot.is_wrapped {
+            return None;
+        }
 
+        let is_of_ufw = dropped.handle.is_none() || chain.starts_with("ufw") && !chain.contains("-before-");
         match self.tool {
-            _ if dropped.spot.is_reply && !dropped.spot.is_wrapped => None,
             HostFirewall::Ufw if table == "filter" && is_of_ufw && !dropped.chain.as_ref()?.starts_with("inet") => {
                 with_ufw(dropped.spot.hook, terms, chain.contains("-user-"))
             }
@@ -67,8 +73,10 @@ impl Filters {
             };
         }
 
+        // The chains `_pre` and `_deny` precede the open ports of a zone, so only a rich rule can precede them.
         let before_ports = ["_pre", "_deny"].into_iter().find_map(|part| chain.strip_suffix(part));
-        if let Some((_, policy)) = before_ports.unwrap_or(chain.trim_end_matches("_post")).split_once("_policy_") {
+        let stem = before_ports.unwrap_or(chain.trim_end_matches("_post"));
+        if let Some((_, policy)) = stem.split_once("_policy_") {
             return Some(reloaded(with_rich_rule(in_policy(policy), &rule)));
         }
 
@@ -88,40 +96,53 @@ impl Filters {
 /// Returns narrow rules that survive a new address of a container, where that is safe.
 fn rules(Dropped { spot, headers, .. }: &Dropped, names: &KernelNames) -> Vec<Vec<Term>> {
     let Headers { source, destination, incoming, outgoing, .. } = headers;
-    let is_inbound = spot.hook.is_inbound();
-    let [from_port, to_port] = match headers.protocol {
-        Some(protocol) => [
+    let (from_port, to_port) = match headers.protocol {
+        Some(protocol) => (
             Term::FromPort(Port { number: source.port(), protocol }),
             Term::ToPort(Port { number: destination.port(), protocol }),
-        ],
-        None => [(); 2].map(|()| Term::Ping(if source.is_ipv4() { "icmp" } else { "ipv6-icmp" })),
+        ),
+        None => {
+            let icmp = if source.is_ipv4() { "icmp" } else { "ipv6-icmp" };
+            (Term::Ping(icmp), Term::Ping(icmp))
+        }
     };
 
     if spot.hook == Hook::Forward {
         // The rules name the interface towards the containers.
         let is_inner = |name: &str| names.is_host_link(name) || name == names.gateway || name.starts_with("docker");
-        let [there, back] = match is_inner(incoming) && !names.is_host_link(outgoing) {
-            true => [Term::In(incoming.clone()), Term::Out(incoming.clone())],
-            false => [Term::Out(outgoing.clone()), Term::In(outgoing.clone())],
+        let (there, back) = if is_inner(incoming) && !names.is_host_link(outgoing) {
+            (Term::In(incoming.clone()), Term::Out(incoming.clone()))
+        } else {
+            (Term::Out(outgoing.clone()), Term::In(outgoing.clone()))
         };
-        return match spot.is_reply {
-            true => vec![vec![there, Term::Established]],
-            false => vec![vec![there, to_port], vec![back, Term::Established]],
-        };
+
+        if spot.is_reply {
+            return vec![vec![there, Term::Established]];
+        }
+        return vec![vec![there, to_port], vec![back, Term::Established]];
     }
 
-    vec![match is_inbound {
-        true if incoming == "lo" => vec![Term::In(incoming.clone())],
-        false if outgoing == "lo" => vec![Term::Out(outgoing.clone())],
+    let is_inbound = spot.hook.is_inbound();
+    let terms = if is_inbound && incoming == "lo" {
+        vec![Term::In(incoming.clone())]
+    } else if !is_inbound && outgoing == "lo" {
+        vec![Term::Out(outgoing.clone())]
+    } else if spot.is_wrapped {
         // The rule must also serve the next host. The daemon's own table refuses strangers.
-        _ if spot.is_wrapped => vec![to_port],
-        true if spot.is_reply && spot.hook == Hook::Input => vec![from_port, Term::Established],
+        vec![to_port]
+    } else if spot.is_reply && spot.hook == Hook::Input {
+        vec![from_port, Term::Established]
+    } else if spot.is_reply && is_inbound {
         // Earlier hooks can precede connection tracking.
-        true if spot.is_reply => vec![Term::From(source.ip()), from_port],
-        false if spot.is_reply => vec![from_port],
-        true if names.is_host_link(incoming) => vec![Term::In(incoming.clone()), to_port],
-        _ => vec![to_port],
-    }]
+        vec![Term::From(source.ip()), from_port]
+    } else if spot.is_reply {
+        vec![from_port]
+    } else if is_inbound && names.is_host_link(incoming) {
+        vec![Term::In(incoming.clone()), to_port]
+    } else {
+        vec![to_port]
+    };
+    vec![terms]
 }
 
 /// Returns the program, with the usual table for filters at the hook.
@@ -136,7 +157,7 @@ fn legacy(dropped: &Dropped) -> ShellCommand {
     }
 }
 
-/// `is_denied`: a rule of the user drops the packets, and not the default.
+/// Returns the command of ufw. `is_denied`: a rule of the user drops the packets, and not the default.
 fn with_ufw(hook: Hook, terms: &[Term], is_denied: bool) -> Option<ShellCommand> {
     let mut words: Vec<String> = Vec::new();
 

@@ -10,41 +10,50 @@ use crate::dataplane::nft::nft_interface;
 /// One condition of a rule.
 #[derive(Debug, Clone)]
 pub(super) enum Term {
+    /// Incoming interface.
     In(String),
+    /// Outgoing interface.
     Out(String),
+    /// Source address.
     From(IpAddr),
+    /// Source port.
     FromPort(Port),
+    /// Destination port.
     ToPort(Port),
     /// The name of ICMP in one family.
     Ping(&'static str),
+    /// The packet belongs to a tracked connection.
     Established,
 }
 
-pub(super) fn with_iptables(insert: ShellCommand, terms: &[Term]) -> ShellCommand {
-    let add = |command: ShellCommand, term: &Term| match term {
-        Term::In(name) => command.option("-i", name),
-        Term::Out(name) => command.option("-o", name),
-        Term::From(address) => command.option("-s", address),
-        Term::FromPort(port) => command.option("-p", port.protocol).option("--sport", port.number),
-        Term::ToPort(port) => command.option("-p", port.protocol).option("--dport", port.number),
-        Term::Ping(icmp) => command.option("-p", icmp),
-        Term::Established => command.words("-m conntrack --ctstate ESTABLISHED,RELATED"),
-    };
-    terms.iter().fold(insert, add).words("-j ACCEPT")
+/// Completes a command of iptables with the conditions and an accept.
+pub(super) fn with_iptables(mut command: ShellCommand, terms: &[Term]) -> ShellCommand {
+    for term in terms {
+        command = match term {
+            Term::In(name) => command.option("-i", name),
+            Term::Out(name) => command.option("-o", name),
+            Term::From(address) => command.option("-s", address),
+            Term::FromPort(port) => command.option("-p", port.protocol).option("--sport", port.number),
+            Term::ToPort(port) => command.option("-p", port.protocol).option("--dport", port.number),
+            Term::Ping(icmp) => command.option("-p", icmp),
+            Term::Established => command.words("-m conntrack --ctstate ESTABLISHED,RELATED"),
+        };
+    }
+    command.words("-j ACCEPT")
 }
 
-pub(super) fn with_nft(insert: ShellCommand, terms: &[Term]) -> Option<ShellCommand> {
-    let ip = |address: &IpAddr| if address.is_ipv4() { "ip" } else { "ip6" };
-    let add = |command: ShellCommand, term: &Term| {
-        Some(match term {
+/// Completes a command of nft with the conditions and an accept. `None`: nft's language cannot name an interface.
+pub(super) fn with_nft(mut command: ShellCommand, terms: &[Term]) -> Option<ShellCommand> {
+    for term in terms {
+        command = match term {
             Term::In(name) => command.option("iifname", nft_interface(name)?),
             Term::Out(name) => command.option("oifname", nft_interface(name)?),
-            Term::From(address) => command.words(ip(address)).option("saddr", address),
+            Term::From(address) => command.words(if address.is_ipv4() { "ip" } else { "ip6" }).option("saddr", address),
             Term::FromPort(port) => command.value(port.protocol).option("sport", port.number),
             Term::ToPort(port) => command.value(port.protocol).option("dport", port.number),
             Term::Ping(icmp) => command.option("meta l4proto", icmp),
             Term::Established => command.words("ct state established,related"),
-        })
-    };
-    Some(terms.iter().try_fold(insert, add)?.words("accept"))
+        };
+    }
+    Some(command.words("accept"))
 }

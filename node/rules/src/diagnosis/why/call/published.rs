@@ -4,39 +4,45 @@ use std::net::IpAddr;
 
 use pontoon_model::object::{Family, Node};
 use pontoon_model::port::Port;
-use pontoon_model::virtual_service::{PublishedPort, VirtualService};
+use pontoon_model::virtual_service::PublishedPort;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, EndQuestion, ProbeResult, StepKind};
 
 use crate::diagnosis::trace::Stage;
+use crate::diagnosis::why::ends::EndpointPair;
 use crate::diagnosis::why::probes::is_answered;
-use crate::diagnosis::why::{Gathered, Knowledge, MAX_WAYS, Question, WalkStep, Way, hosts, packets};
+use crate::diagnosis::why::{Gathered, Knowledge, MAX_WAYS, PairFacts, Question, WalkStep, Way, hosts, packets};
 use crate::features::services::{behind_port, port_refusal};
 
 /// A published port at one host.
 #[derive(Debug, Clone)]
 pub(super) struct Published {
+    /// Step of the service behind the port.
     service: WalkStep,
+    /// Settings of the port.
     port: PublishedPort,
     /// The question for the service and the target port.
     inner: Question,
-    /// Ways from the host's link to the first ready backends.
-    pub(super) ways: Vec<Way>,
-    /// True if the ways have all ready backends.
+    /// The host's link, paired with each of the first ready backends.
+    pub(super) pairs: Vec<Way>,
+    /// True if the pairs have all ready backends.
     is_complete: bool,
 }
 
 impl Knowledge<'_> {
     /// Returns the service behind a port. `None`: no service publishes the port.
     pub(super) fn published(&self, question: &Question, node: &Node, address: IpAddr, port: Port) -> Option<Published> {
-        let link = |service: &VirtualService| self.state.host_links.get(&(service.network, node.id));
+        // If several services publish the port, a service that has selected this node comes first.
         let with_port = self.state.published().filter(|(_, published)| published.port == port);
         let (service, published) =
-            with_port.max_by_key(|(_, of)| of.selected(self.state).any(|of| of.id == node.id))?;
+            with_port.max_by_key(|(_, published)| published.selected(self.state).any(|host| host.id == node.id))?;
+        let link = self.state.host_links.get(&(service.network, node.id));
+        let family = Family::of(address);
 
         let name = self.state.full_name(service);
         let target = Port { number: published.target, ..port };
         let inner = Question { to: question.to.renamed(&name), port: Some(target), ..question.clone() };
+
         let backends = self.backends(service);
         let mut ready = behind_port(published, &backends);
         ready.retain(|backend| backend.is_ready());
@@ -44,14 +50,14 @@ impl Knowledge<'_> {
         let inspect = ShellCommand::new("pontoon service inspect").arg(&name);
         let failure = |evidence: String, cure| WalkStep::failure(StepKind::Service, evidence, cure).run("", inspect);
         let of_service = format!("the published port {port} of service {name}");
-        let step = match link(service) {
+        let step = match link {
             Some(link) if link.taken.contains(&port) => {
                 failure(format!("another program on {} has taken {of_service}", node.name), "free the port there")
             }
-            link if link.is_none_or(|link| !link.open.contains(&port)) => {
+            _ if link.is_none_or(|link| !link.open.contains(&port)) => {
                 failure(format!("node {} does not serve {of_service}", node.name), "call a host that has the port")
             }
-            _ if service.addresses.iter().all(|own| Family::of(*own) != Family::of(address)) => failure(
+            _ if service.addresses.iter().all(|own| Family::of(*own) != family) => failure(
                 format!("{of_service} lacks the address family of {address}"),
                 "remove that DNS record, or use a network with both families",
             ),
@@ -74,65 +80,97 @@ impl Knowledge<'_> {
             ),
         };
 
-        let entry = link(service).and_then(|link| self.state.endpoints.get(&link.endpoint)).filter(|_| !step.fails());
-        let ways =
-            ready.iter().filter_map(|of| self.way(&inner, [entry?, of.endpoint], None, Family::of(address), &[]));
-        let ways: Vec<Way> = ways.take(MAX_WAYS).collect();
+        let pairs: Vec<Way> = match link.and_then(|link| self.state.endpoints.get(&link.endpoint)) {
+            Some(client) if !step.fails() => ready
+                .iter()
+                .map(|backend| EndpointPair { client, server: backend.endpoint, service: None })
+                .filter_map(|endpoints| self.pair(&inner, endpoints, family, &[]))
+                .take(MAX_WAYS)
+                .collect(),
+            _ => Vec::new(),
+        };
 
-        Some(Published { service: step, port: published.clone(), inner, is_complete: ways.len() == ready.len(), ways })
+        let is_complete = pairs.len() == ready.len();
+        Some(Published { service: step, port: published.clone(), inner, pairs, is_complete })
     }
 }
 
 impl Published {
     /// Returns the stage of the backends.
     pub(super) fn stage(&self) -> Option<Stage> {
-        let backends = Stage::plain(self.ways.iter().map(|way| way.ends[1].station()));
-        (!self.ways.is_empty()).then(|| if self.is_complete { backends } else { Stage::unknown() })
+        if self.pairs.is_empty() {
+            return None;
+        }
+        // A probe that goes to a backend without a trace would count as lost.
+        if !self.is_complete {
+            return Some(Stage::unknown());
+        }
+        Some(Stage::plain(self.pairs.iter().map(|pair| pair.server().station())))
     }
 
-    /// The link itself may open no connection, so its questions have no probes.
+    /// Returns each pair with its questions. The link itself may open no connection, so the questions have no probes.
     pub(super) fn questions(&self) -> impl Iterator<Item = (&Way, [EndQuestion; 2])> {
-        let passive = |of| EndQuestion { probed: Vec::new(), name: String::new(), excused: false, ..of };
-        self.ways.iter().map(move |way| (way, way.questions(&self.inner).map(passive)))
+        let passive = |question| EndQuestion { probed: Vec::new(), name: String::new(), excused: false, ..question };
+        self.pairs.iter().map(move |pair| (pair, pair.questions(&self.inner).map(passive)))
     }
 
     /// Returns the step of the service, and the steps of its worst backend.
     pub(super) fn steps(&self, result: Option<&ProbeResult>, backends: &[[Gathered; 2]]) -> Vec<WalkStep> {
         // Of several backends, one can fail while the others answer.
-        let is_clean = |result: &ProbeResult| self.ways.len() == 1 || result.lost + result.refused == 0;
+        let is_clean = |result: &ProbeResult| self.pairs.len() == 1 || result.lost + result.refused == 0;
         let works = result.is_some_and(|result| is_answered(result) && is_clean(result));
 
-        let of_backend = |(way, gathered): (&Way, &[Gathered; 2])| {
-            let facts = gathered.each_ref().map(|facts| facts.as_ref().ok());
-            let mut steps = vec![hosts::containers(way, [None, facts[1]], works)];
-            steps.extend(packets::between_hosts(way, facts, result));
-            steps.push(self.listener(way, facts[1]).tolerated(works));
-            steps
-        };
-        let troubles = |steps: &Vec<WalkStep>| steps.iter().filter(|step| !step.shown.cure.is_empty()).count();
-        let worst = self.ways.iter().zip(backends).map(of_backend).max_by_key(troubles);
+        let answered = self.pairs.iter().zip(backends);
+        let walks = answered.map(|(pair, answers)| self.backend_steps(pair, PairFacts::of(answers), result, works));
+        // Only a step with a problem has a cure.
+        let worst = walks.max_by_key(|steps| steps.iter().filter(|step| !step.message.cure.is_empty()).count());
 
-        [self.service.clone().tolerated(works)].into_iter().chain(worst.into_iter().flatten()).collect()
+        let mut steps = vec![self.service.clone().tolerated(works)];
+        steps.extend(worst.unwrap_or_default());
+        steps
     }
 
-    /// For another port of the server, the cure is another target, and not another question.
-    fn listener(&self, way: &Way, facts: Option<&EndFacts>) -> WalkStep {
+    /// Returns the steps from the host's link to one backend.
+    fn backend_steps(
+        &self,
+        pair: &Way,
+        facts: PairFacts<'_>,
+        result: Option<&ProbeResult>,
+        works: bool,
+    ) -> Vec<WalkStep> {
+        // The client is the host's link, and no container.
+        let mut steps = vec![hosts::containers(pair, PairFacts { client: None, ..facts }, works)];
+        steps.extend(packets::between_hosts(pair, facts, result));
+        steps.push(self.listener(pair, facts.server).tolerated(works));
+        steps
+    }
+
+    /// Returns the step of a backend's listener. If the server has another port, the cure is another target, and not
+    /// another question.
+    fn listener(&self, pair: &Way, facts: Option<&EndFacts>) -> WalkStep {
         let PublishedPort { port, target, declared, ref nodes, ref addresses } = self.port;
         let target = Port { number: target, ..port };
-        let step = packets::listener(&self.inner, way, target, facts);
-        let other = facts.and_then(|facts| packets::nearest_port(way, target, facts));
-        let Some(number) = other.filter(|_| !step.shown.commands.is_empty()) else { return step };
+        let step = packets::listener(&self.inner, pair, target, facts);
+
+        // The step has a command only if it suggests another port.
+        let number = match facts.and_then(|facts| packets::nearest_port(pair, target, facts)) {
+            Some(number) if !step.message.commands.is_empty() => number,
+            _ => return step,
+        };
 
         let mapping = format!("{}:{}", port.number, Port { number, ..port });
         let place = if declared { " in the label pontoon.publish" } else { "" };
         let cure = format!("the container listens on {number}: if that is the right server, publish {mapping}{place}");
-        let step = WalkStep::failure(StepKind::Listener, step.shown.evidence, cure);
+        let step = WalkStep::failure(StepKind::Listener, step.message.evidence, cure);
         if declared || !addresses.is_default() {
             return step;
         }
 
         let remove = ShellCommand::new("pontoon publish rm").arg(&self.inner.to.name).arg(port);
-        let publish = ShellCommand::new("pontoon publish add").arg(&self.inner.to.name).arg(mapping);
-        step.run("", remove.and(nodes.0.iter().fold(publish, |command, term| command.option("--nodes", term))))
+        let mut publish = ShellCommand::new("pontoon publish add").arg(&self.inner.to.name).arg(mapping);
+        for term in &nodes.0 {
+            publish = publish.option("--nodes", term);
+        }
+        step.run("", remove.and(publish))
     }
 }
