@@ -14,6 +14,7 @@ use pontoon_proto::v1::BackendState;
 use super::compose;
 use super::facts::ServiceFacts;
 
+/// Labels of a container without a workload.
 pub(crate) static NO_LABELS: Labels = Labels::new();
 
 /// A container that a service may select.
@@ -29,48 +30,77 @@ pub struct Backend<'a> {
     pub(crate) aliases: &'a [String],
     pub(crate) labels: &'a Labels,
     pub(crate) health: Option<Health>,
+    /// Reason why the container's host is the last choice.
     doubt: Option<&'static str>,
 }
 
 impl<'a> Backend<'a> {
-    /// Returns the container of an endpoint. `None`: the endpoint may have passed to a container that is not known yet.
+    /// Returns the container of an endpoint. `None`: the endpoint may have passed to a container that is still unknown.
     pub(crate) fn of(
         state: &'a State,
         endpoint: &'a Endpoint,
         facts: &'a ServiceFacts,
         has_ended: bool,
     ) -> Option<Self> {
-        let (is_own, workload) = (facts.node == Some(endpoint.node), state.workload(endpoint));
-        let engine = facts.containers.as_ref().filter(|_| is_own).zip(endpoint.engine_id.as_ref());
-        let local = engine.and_then(|(running, id)| running.get(id));
+        let is_own = facts.node == Some(endpoint.node);
+        let workload = state.workload(endpoint);
+
+        // For a container of this node, the engine's report takes precedence over the state.
+        let engine_report = facts.containers.as_ref().filter(|_| is_own).zip(endpoint.engine_id.as_ref());
+        let local = engine_report.and_then(|(running, id)| running.get(id));
         if local.is_none() && endpoint.is_up() && !endpoint.is_identified() {
             return None;
         }
+
         let health = local.map_or(endpoint.service.health, |local| local.health);
-        let is_down = !is_own && state.nodes.get(&endpoint.node).is_some_and(|node| node.state == NodeState::Down);
-        let is_gone = engine.is_some() && local.is_none() && endpoint.is_placed();
+        let is_stopping = match local {
+            Some(local) => local.stopping,
+            None => workload.is_some_and(|workload| workload.stopping),
+        };
+        let is_daemon_down =
+            !is_own && state.nodes.get(&endpoint.node).is_some_and(|node| node.state == NodeState::Down);
+        let has_left_engine = engine_report.is_some() && local.is_none() && endpoint.is_placed();
         let doubt = facts.doubts.about(state, endpoint);
+
         let state = match health {
-            _ if !endpoint.is_up() || has_ended || is_gone => BackendState::Stopped,
+            _ if !endpoint.is_up() || has_ended || has_left_engine => BackendState::Stopped,
             _ if facts.dead.contains(&endpoint.node) => BackendState::HostDown,
-            _ if local.map_or(workload.is_some_and(|of| of.stopping), |of| of.stopping) => BackendState::Stopping,
+            _ if is_stopping => BackendState::Stopping,
             _ if local.is_none() && endpoint.state == EndpointState::Pending => BackendState::Starting,
             Some(Health::Starting) => BackendState::Starting,
             Some(Health::Unhealthy) => BackendState::Unhealthy,
             _ if doubt.is_some() => BackendState::Unreachable,
-            _ if is_down => BackendState::Standby,
+            _ if is_daemon_down => BackendState::Standby,
             _ => BackendState::Ready,
         };
-        let labels = workload.map_or(&NO_LABELS, |workload| &workload.labels);
-        let (name, container_id, aliases, labels) = match local {
-            Some(local) => (&local.name, Some(&local.id), &local.aliases, &local.labels.effective),
-            None => (&endpoint.name, endpoint.container_id.as_ref(), &endpoint.aliases, labels),
-        };
-        Some(Self { endpoint, name, state, container_id, aliases, labels, health, doubt })
+
+        Some(match local {
+            Some(local) => Self {
+                endpoint,
+                name: &local.name,
+                state,
+                container_id: Some(&local.id),
+                aliases: &local.aliases,
+                labels: &local.labels.effective,
+                health,
+                doubt,
+            },
+            None => Self {
+                endpoint,
+                name: &endpoint.name,
+                state,
+                container_id: endpoint.container_id.as_ref(),
+                aliases: &endpoint.aliases,
+                labels: workload.map_or(&NO_LABELS, |workload| &workload.labels),
+                health,
+                doubt,
+            },
+        })
     }
 
     /// Returns the container with its state in a service, which may have drained the container.
     pub(crate) fn in_service(self, service: &VirtualService) -> Self {
+        // Most services have drained nothing, and the key costs an allocation.
         let is_drained = !service.drained.is_empty() && service.drained.contains(&self.key());
         if is_drained && self.state != BackendState::Stopped {
             Self { state: BackendState::Drained, ..self }
@@ -106,10 +136,12 @@ impl<'a> Backend<'a> {
         }
     }
 
+    /// Returns whether a selector matches the container.
     pub(crate) fn is_in(&self, selector: &Selector) -> bool {
         selector.matches(self.name, self.aliases, self.labels)
     }
 
+    /// Returns whether a service selects the container. Labels do not make a job of `compose run` a backend.
     pub(crate) fn serves(&self, service: &VirtualService) -> bool {
         let is_job = compose::is_job(self.aliases, self.labels);
         service.selector.matches(self.name, self.aliases, if is_job { &NO_LABELS } else { self.labels })
@@ -127,11 +159,13 @@ pub struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    /// Collects the containers. `ended`: endpoints of this node that have ended, although the state may not say so yet.
+    /// Collects the containers of a network. `ended`: endpoints of this node that have ended, although the state may
+    /// not say so yet.
     pub fn of(state: &'a State, network: NetworkId, facts: &'a ServiceFacts, ended: &BTreeSet<EndpointId>) -> Self {
         Self::among(state, state.containers_of_network(network), facts, ended)
     }
 
+    /// Collects the containers of some endpoints. `ended`: see [`Self::of`].
     pub(crate) fn among(
         state: &'a State,
         endpoints: impl Iterator<Item = &'a Endpoint>,
@@ -139,19 +173,28 @@ impl<'a> Candidates<'a> {
         ended: &BTreeSet<EndpointId>,
     ) -> Self {
         let mut found = Self::default();
-        let known = |endpoint: &'a Endpoint| Backend::of(state, endpoint, facts, ended.contains(&endpoint.id));
-        for (at, backend) in Endpoint::oldest_first(endpoints).into_iter().filter_map(known).enumerate() {
-            for name in backend.aliases.iter().map(String::as_str).chain([backend.name]) {
-                let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
-                let name = if is_lower { Cow::Borrowed(name) } else { Cow::Owned(name.to_ascii_lowercase()) };
-                found.names.entry(name).or_default().push(at);
+        for endpoint in Endpoint::oldest_first(endpoints) {
+            if let Some(backend) = Backend::of(state, endpoint, facts, ended.contains(&endpoint.id)) {
+                found.push(backend);
             }
-            for (key, value) in backend.labels {
-                found.labels.entry(key).or_default().entry(value).or_default().push(at);
-            }
-            found.all.push(backend);
         }
         found
+    }
+
+    /// Appends a container, and enters its position in the lookup tables.
+    fn push(&mut self, backend: Backend<'a>) {
+        let position = self.all.len();
+
+        for name in backend.aliases.iter().map(String::as_str).chain([backend.name]) {
+            let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
+            let name = if is_lower { Cow::Borrowed(name) } else { Cow::Owned(name.to_ascii_lowercase()) };
+            self.names.entry(name).or_default().push(position);
+        }
+        for (key, value) in backend.labels {
+            self.labels.entry(key).or_default().entry(value).or_default().push(position);
+        }
+
+        self.all.push(backend);
     }
 
     /// Returns all containers, the oldest first.
@@ -177,25 +220,34 @@ impl<'a> Candidates<'a> {
                 },
             }
         }
-        positions.into_iter().map(|at| self.all[at]).filter(|backend| backend.is_in(selector)).collect()
+
+        // The tables have found the containers that match any term. The selector decides among these.
+        positions.into_iter().map(|position| self.all[position]).filter(|backend| backend.is_in(selector)).collect()
     }
 
     /// Returns the backends of a service, the oldest first.
     pub fn backends(&self, service: &VirtualService) -> Vec<Backend<'a>> {
         let mut backends = self.matching(&service.selector);
         backends.retain(|backend| backend.serves(service));
-        backends.iter_mut().for_each(|backend| *backend = backend.in_service(service));
+
+        for backend in &mut backends {
+            *backend = backend.in_service(service);
+        }
         with_last_resort(backends)
     }
 }
 
-/// A host without its daemon cannot report a failed container, so its backends serve only without a ready one.
-/// An unreachable backend comes last: the test of its path can be wrong.
+/// Makes the next best backends ready if no backend is ready. A host without its daemon cannot report a failed
+/// container, so its backends serve only without a ready one. An unreachable backend comes last: the test of its path
+/// can be wrong.
 pub(crate) fn with_last_resort(mut backends: Vec<Backend<'_>>) -> Vec<Backend<'_>> {
     for next_best in [BackendState::Standby, BackendState::Unreachable] {
-        if !backends.iter().any(Backend::is_ready) {
-            let chosen = backends.iter_mut().filter(|backend| backend.state == next_best);
-            chosen.for_each(|backend| backend.state = BackendState::Ready);
+        if backends.iter().any(Backend::is_ready) {
+            break;
+        }
+
+        for backend in backends.iter_mut().filter(|backend| backend.state == next_best) {
+            backend.state = BackendState::Ready;
         }
     }
     backends

@@ -9,11 +9,12 @@ pub const SERVICE: &str = "com.docker.compose.service";
 /// Marks a container of `compose run`.
 pub(crate) const ONE_OFF: &str = "com.docker.compose.oneoff";
 
+/// Returns the Compose project of a container or a network.
 pub(crate) fn project(labels: &Labels) -> Option<&str> {
     labels.get(PROJECT).map(String::as_str)
 }
 
-/// Returns a container's service as `PROJECT/SERVICE`.
+/// Returns a container's service as `PROJECT/SERVICE`. Each part is cut to 64 characters.
 pub fn group(labels: &Labels) -> Option<String> {
     Some(format!("{:.64}/{:.64}", project(labels)?, labels.get(SERVICE)?))
 }
@@ -26,6 +27,6 @@ pub(crate) fn is_one_off(labels: &Labels) -> bool {
 /// Returns whether a container is a one-off that no client is meant to reach. `compose run --use-aliases` gives the
 /// container the name of its service.
 pub(crate) fn is_job(aliases: &[String], labels: &Labels) -> bool {
-    is_one_off(labels)
-        && !labels.get(SERVICE).is_some_and(|name| aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name)))
+    let is_alias = |name: &String| aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name));
+    is_one_off(labels) && !labels.get(SERVICE).is_some_and(is_alias)
 }

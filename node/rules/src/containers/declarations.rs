@@ -32,8 +32,11 @@ pub struct Warning {
 }
 
 impl Declarations {
+    /// Adds a warning about a container, unless the container is stopped.
     pub(crate) fn warn(&mut self, state: &State, endpoint: &Endpoint, service: Option<&VirtualService>, text: &str) {
-        let text = format!("{}: {text}", describe(state, endpoint));
-        self.warnings.extend(endpoint.is_up().then(|| Warning { service: service.map(|service| service.id), text }));
+        if endpoint.is_up() {
+            let text = format!("{}: {text}", describe(state, endpoint));
+            self.warnings.push(Warning { service: service.map(|service| service.id), text });
+        }
     }
 }

@@ -71,27 +71,30 @@ pub struct Fence {
     pub fenced: BTreeSet<IpAddr>,
     /// Addresses that may connect.
     pub admitted: BTreeSet<IpAddr>,
-    /// Subnets of the fenced addresses. Clients outside these subnets come through a host link, and get replies only if
-    /// the link is admitted.
+    /// Subnets of the fenced addresses. Clients outside these subnets come through a host link, and get replies only
+    /// if the link is admitted.
     pub subnets: BTreeSet<IpNet>,
 }
 
 /// Returns the value for [`ServiceFacts::containers`].
 pub fn running_containers(observed: &Observation) -> BTreeMap<String, RunningContainer> {
-    let running = observed.seen.containers.iter().filter(|container| !container.idle);
-    let attached = running.flat_map(|container| container.attachments.iter().map(move |on| (container, on)));
-    let inspected = attached.filter_map(|(container, on)| {
-        let inspected = observed.inspected.get(&on.endpoint)?;
-        let running = RunningContainer {
-            id: container.id.clone(),
-            name: container.name.clone(),
-            aliases: on.aliases.clone(),
-            netns: inspected.netns.clone(),
-            health: container.service.health,
-            labels: limits::usable(&container.name, &inspected.labels),
-            stopping: inspected.stopping,
-        };
-        Some((on.endpoint.clone(), running))
-    });
-    inspected.collect()
+    let mut containers = BTreeMap::new();
+
+    for container in observed.running() {
+        for attachment in &container.attachments {
+            let Some(inspected) = observed.inspected.get(&attachment.endpoint) else { continue };
+
+            let running = RunningContainer {
+                id: container.id.clone(),
+                name: container.name.clone(),
+                aliases: attachment.aliases.clone(),
+                netns: inspected.netns.clone(),
+                health: container.service.health,
+                labels: limits::usable(&container.name, &inspected.labels),
+                stopping: inspected.stopping,
+            };
+            containers.insert(attachment.endpoint.clone(), running);
+        }
+    }
+    containers
 }

@@ -33,8 +33,8 @@ impl SeenNetwork {
     /// Returns whether this network was created for `network` of this cluster. Another cluster, such as a previous
     /// cluster of this node, can have a network with the same id and name.
     pub fn is_for(&self, state: &State, network: NetworkId) -> bool {
-        let here = state.cluster.as_ref().map(|cluster| cluster.id);
-        self.ours && self.made_for == Some(network) && self.cluster.is_some() && self.cluster == here
+        let this_cluster = state.cluster.as_ref().map(|cluster| cluster.id);
+        self.ours && self.made_for == Some(network) && self.cluster.is_some() && self.cluster == this_cluster
     }
 }
 
@@ -101,8 +101,9 @@ impl SeenEngine {
     /// refers to it. `known`: the engine's ids of the cluster's networks now.
     pub fn after(mut self, before: &Self, known: BTreeSet<String>) -> Self {
         let attachments = self.containers.iter().flat_map(|container| &container.attachments);
-        let spoken: BTreeSet<&str> = attachments.map(|attachment| attachment.network.as_str()).collect();
-        self.past = before.past.iter().filter(|id| spoken.contains(id.as_str())).cloned().chain(known).collect();
+        let referenced: BTreeSet<&str> = attachments.map(|attachment| attachment.network.as_str()).collect();
+
+        self.past = before.past.iter().filter(|id| referenced.contains(id.as_str())).cloned().chain(known).collect();
         self
     }
 }
@@ -133,7 +134,7 @@ pub struct NetworkKind {
     pub of_swarm: bool,
 }
 
-/// Result of a look at the engine.
+/// Everything that one observation of the engine has found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observation {
     /// Networks and containers.
@@ -147,7 +148,7 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// Returns whether two looks differ at most in containers that do not run.
+    /// Returns whether two observations differ at most in containers that do not run.
     pub fn has_same_running(&self, other: &Self) -> bool {
         self.running().eq(other.running())
             && self.inspected == other.inspected
@@ -156,6 +157,7 @@ impl Observation {
             && self.internal_has_gateway == other.internal_has_gateway
     }
 
+    /// Returns the containers that run or are paused.
     pub(crate) fn running(&self) -> impl Iterator<Item = &SeenContainer> {
         self.seen.containers.iter().filter(|container| !container.idle)
     }

@@ -19,17 +19,19 @@ pub(crate) fn labelled(state: &State) -> Vec<(&Endpoint, &Labels)> {
     let endpoints = state.workloads.keys().filter_map(|(_, id)| state.endpoints.get(id));
     let mut all: Vec<_> =
         endpoints.filter_map(|endpoint| Some((endpoint, &state.workload(endpoint)?.labels))).collect();
+
     all.sort_by_key(|(endpoint, _)| (!endpoint.is_up(), endpoint.created, endpoint.id));
     all
 }
 
-/// Returns all endpoints of an endpoint's container.
+/// Returns all endpoints of an endpoint's container, the given endpoint first.
 pub(crate) fn on_all_networks<'a>(state: &'a State, endpoint: &'a Endpoint) -> impl Iterator<Item = &'a Endpoint> {
-    let all =
+    let in_sandbox =
         endpoint.sandbox().into_iter().flat_map(|sandbox| state.endpoints_of_sandbox(endpoint.node, &sandbox.key));
-    [endpoint].into_iter().chain(all.filter(|other| other.id != endpoint.id))
+    [endpoint].into_iter().chain(in_sandbox.filter(|other| other.id != endpoint.id))
 }
 
+/// Names a container and its node in a message.
 pub(crate) fn describe(state: &State, endpoint: &Endpoint) -> String {
     format!("container {} on node {}", endpoint.name, state.nodes.get(&endpoint.node).map_or("?", |node| &node.name))
 }
@@ -40,30 +42,38 @@ pub fn reports(
     me: NodeId,
     running: &BTreeMap<String, RunningContainer>,
 ) -> (Vec<Workload>, BTreeSet<String>) {
-    let (used, mut reports, mut notes) = (used_keys(state), Vec::new(), BTreeSet::new());
+    let used = used_keys(state);
+    let mut reports = Vec::new();
+    let mut notes = BTreeSet::new();
+
     for (engine_id, RunningContainer { id, name, aliases, labels, stopping, .. }) in running {
         let is_known = |endpoint: &&Endpoint| endpoint.container_id.as_ref() == Some(id);
         let Some(endpoint) = state.endpoint_of_engine(me, engine_id).filter(is_known) else { continue };
-        notes.extend(labels.inherited.iter().map(|key| {
-            format!(
+
+        for key in &labels.inherited {
+            notes.insert(format!(
                 "label {key:?} of container {name} declares nothing, because it may come from the image: remove the \
                  label from the image, or give the container another or an empty value"
-            )
-        }));
-        let is_needed =
-            |key: &str| key.starts_with(PREFIX) || used.get(&endpoint.network).is_some_and(|keys| keys.contains(key));
-        let needed = labels.effective.iter().filter(|(key, _)| is_needed(key));
-        let mut needed: Labels = needed.map(|(key, value)| (key.clone(), value.clone())).collect();
-        add_compose_labels(&mut needed, &labels.effective);
+            ));
+        }
+
+        let mut needed = needed_labels(&labels.effective, used.get(&endpoint.network));
         notes.extend(limits::cut_to_fit(name, &mut needed));
         if let Err(refused) = check_level(state, name, &needed) {
             notes.insert(format!("{refused}, so no label of the container counts; {}", refused.hint));
             needed.clear();
         }
+
+        // Other hosts need to know of the stop signal only for a backend.
         let selects = |service: &VirtualService| service.selector.matches(name, aliases, &needed);
         let stopping = *stopping && state.services_of(endpoint.network).any(selects);
+
         let workload = Workload::of(endpoint, needed, stopping);
-        if state.workloads.get(&(endpoint.network, endpoint.id)).map_or(!workload.is_empty(), |old| *old != workload) {
+        let has_changed = match state.workloads.get(&(endpoint.network, endpoint.id)) {
+            Some(reported) => *reported != workload,
+            None => !workload.is_empty(),
+        };
+        if has_changed {
             reports.push(workload);
         }
     }
@@ -73,25 +83,53 @@ pub fn reports(
 /// Returns the keys of the labels that the selectors on each network use.
 fn used_keys(state: &State) -> BTreeMap<NetworkId, BTreeSet<String>> {
     let mut used = BTreeMap::<_, BTreeSet<_>>::new();
-    let mut add = |network, keys: &mut dyn Iterator<Item = &str>| {
-        used.entry(network).or_default().extend(keys.map(str::to_owned))
-    };
-    state.services.values().for_each(|service| add(service.network, &mut service.selector.keys()));
-    state.movables.values().for_each(|movable| add(movable.network, &mut movable.selector.keys()));
-    state.rules.values().for_each(|rule| add(rule.network, &mut rule.from.keys().chain(rule.to.keys())));
-    let labels = state.workloads.values().filter_map(|of| Some((of.network, of.labels.get(ALLOW_LABEL)?)));
-    for (network, text) in labels.collect::<BTreeSet<_>>() {
-        allow::parse(text).flatten().for_each(|(clients, _)| add(network, &mut clients.keys()));
+
+    for service in state.services.values() {
+        used.entry(service.network).or_default().extend(service.selector.keys().map(str::to_owned));
+    }
+    for movable in state.movables.values() {
+        used.entry(movable.network).or_default().extend(movable.selector.keys().map(str::to_owned));
+    }
+    for rule in state.rules.values() {
+        used.entry(rule.network).or_default().extend(rule.from.keys().chain(rule.to.keys()).map(str::to_owned));
+    }
+
+    // Replicas have the same label, and the set lets that label be parsed once.
+    let allow_labels: BTreeSet<_> = state
+        .workloads
+        .values()
+        .filter_map(|workload| Some((workload.network, workload.labels.get(ALLOW_LABEL)?)))
+        .collect();
+    for (network, text) in allow_labels {
+        for rule in allow::parse(text).flatten() {
+            used.entry(network).or_default().extend(rule.clients.keys().map(str::to_owned));
+        }
     }
     used
 }
 
-/// Adds the labels by which other hosts tell the projects of a service apart, and a job from a backend.
-fn add_compose_labels(needed: &mut Labels, all: &Labels) {
-    let project = needed.contains_key(SERVICE_LABEL).then_some(compose::PROJECT);
-    let one_off = (!needed.is_empty() && compose::is_one_off(all)).then_some([compose::ONE_OFF, compose::SERVICE]);
+/// Returns the labels of a container that the cluster needs: Pontoon's own, the labels with the keys that selectors
+/// use, and some labels of Compose.
+fn needed_labels(all: &Labels, used_keys: Option<&BTreeSet<String>>) -> Labels {
+    let is_needed = |key: &str| key.starts_with(PREFIX) || used_keys.is_some_and(|keys| keys.contains(key));
+    let mut needed: Labels =
+        all.iter().filter(|(key, _)| is_needed(key)).map(|(key, value)| (key.clone(), value.clone())).collect();
 
-    for key in project.into_iter().chain(one_off.into_iter().flatten()) {
-        needed.extend(all.get(key).map(|value| (key.to_owned(), value.clone())));
+    // Other hosts must tell the projects of a service apart.
+    if needed.contains_key(SERVICE_LABEL) {
+        copy_label(all, &mut needed, compose::PROJECT);
+    }
+
+    // Other hosts must tell a job from a backend.
+    if !needed.is_empty() && compose::is_one_off(all) {
+        copy_label(all, &mut needed, compose::ONE_OFF);
+        copy_label(all, &mut needed, compose::SERVICE);
+    }
+    needed
+}
+
+fn copy_label(from: &Labels, to: &mut Labels, key: &str) {
+    if let Some(value) = from.get(key) {
+        to.insert(key.to_owned(), value.clone());
     }
 }

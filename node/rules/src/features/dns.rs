@@ -15,16 +15,15 @@ use pontoon_model::owner::Owner;
 use pontoon_model::service::{Health, Protocol};
 use pontoon_model::state::State;
 use pontoon_model::virtual_service::VirtualService;
-use pontoon_model::workload::Workload;
 use pontoon_proto::v1::BackendState;
 
+pub use self::fence::Fences;
+pub use self::local::LocalNames;
+use self::local::Rank;
 use crate::containers::candidates::{Backend, Candidates, NO_LABELS};
 use crate::containers::facts::ServiceFacts;
 use crate::containers::labels::keys::SERVICE_LABEL;
 use crate::containers::seen::Links;
-pub use fence::Fences;
-pub use local::LocalNames;
-use local::Rank;
 
 /// Returns the domain in which an exposed host finds the names of a network.
 pub fn domain(network: &Network) -> String {
@@ -66,11 +65,12 @@ pub fn namespaces(state: &State, me: NodeId) -> impl Iterator<Item = (EndpointId
 /// for the endpoint's network.
 pub fn aliases<'n>(state: &State, endpoints: &BTreeSet<EndpointId>, name: &'n str) -> Vec<(EndpointId, &'n str)> {
     let whole = endpoints.iter().map(|id| (*id, name));
-    let alone = endpoints.iter().filter_map(|id| {
-        let network = state.networks.get(&state.endpoints.get(id)?.network)?;
-        Some((*id, without_network(name, network)?))
-    });
-    whole.chain(alone).collect()
+    let shortened = endpoints.iter().filter_map(|id| Some((*id, without_network(name, network_of(state, *id)?)?)));
+    whole.chain(shortened).collect()
+}
+
+fn network_of(state: &State, endpoint: EndpointId) -> Option<&Network> {
+    state.networks.get(&state.endpoints.get(&endpoint)?.network)
 }
 
 /// Returns the part of a name before `.NETWORK`.
@@ -96,18 +96,27 @@ static NO_LINKS: Links = Links::new();
 enum Source<'a> {
     /// The cluster has the network.
     Cluster(NetworkId),
-    /// The name belongs to a service. True: the name is `tasks.NAME`.
-    Service(&'a VirtualService, bool),
+    /// The name belongs to a service. `is_tasks`: the name is `tasks.NAME`.
+    Service { service: &'a VirtualService, is_tasks: bool },
     /// Only the engine has the network, with these names and address families.
-    Engine(&'a BTreeSet<String>, &'a [Family]),
+    Engine { names: &'a BTreeSet<String>, families: &'a [Family] },
 }
 
 /// A network of the client.
 #[derive(Debug, Clone, Copy)]
 struct Scope<'a> {
+    /// Name of the network.
     name: &'a str,
     source: Source<'a>,
+    /// Links of the client on the network.
     links: &'a Links,
+}
+
+/// Result of the search for a name.
+struct Found<'a> {
+    source: Source<'a>,
+    /// Running containers with the name. Empty for a service, and on a network of another driver.
+    endpoints: Vec<&'a Endpoint>,
 }
 
 /// The names that a client may resolve: the names on the client's networks, by the rules of Docker's resolver.
@@ -122,6 +131,7 @@ pub struct Directory<'a> {
     scopes: Vec<Scope<'a>>,
     /// Endpoints of this node that have ended, although the state may not say so yet.
     ended: &'a BTreeSet<EndpointId>,
+    /// `None`: the directory has only the cluster's state.
     own: Option<OwnFacts<'a>>,
     /// `None`: the directory has no services.
     services: Option<&'a ServiceFacts>,
@@ -130,9 +140,9 @@ pub struct Directory<'a> {
 impl<'a> Directory<'a> {
     /// Creates the directory of the container to which `endpoints` belong.
     pub fn of_container(state: &'a State, endpoints: &BTreeSet<EndpointId>, ended: &'a BTreeSet<EndpointId>) -> Self {
-        let on = endpoints.iter().filter_map(|id| state.networks.get(&state.endpoints.get(id)?.network));
-        let mut networks: Vec<&Network> = on.collect();
+        let mut networks: Vec<&Network> = endpoints.iter().filter_map(|id| network_of(state, *id)).collect();
         networks.sort_by_key(|network| Rank::of(network));
+
         Self { client: endpoints.iter().copied().collect(), ..Self::of_networks(state, networks, ended) }
     }
 
@@ -148,6 +158,7 @@ impl<'a> Directory<'a> {
             links: &NO_LINKS,
         };
         let scopes = networks.iter().map(scope).collect();
+
         Self { state, client: Vec::new(), scopes, networks, ended, own: None, services: None }
     }
 
@@ -158,47 +169,61 @@ impl<'a> Directory<'a> {
 
     /// Adds the names of services, which hide equal names of other containers than the client.
     pub fn with_services(self, facts: &'a ServiceFacts) -> Self {
-        Self { services: Some(facts).filter(|_| !self.state.services.is_empty()), ..self }
+        let has_services = !self.state.services.is_empty();
+        Self { services: has_services.then_some(facts), ..self }
     }
 
     /// Returns the service with a name, and true if the name is `tasks.NAME`. [`Self::called`] has its ready backends.
     pub fn service(&self, name: &str) -> Option<(&'a VirtualService, bool)> {
-        match self.services.and_then(|_| self.search(name))? {
-            (Source::Service(service, tasks), _) => Some((service, tasks)),
+        // A directory without services needs no search.
+        self.services?;
+
+        match self.search(name)?.source {
+            Source::Service { service, is_tasks } => Some((service, is_tasks)),
             _ => None,
         }
     }
 
     /// Returns the service at an address.
     pub fn service_at(&self, address: IpAddr) -> Option<&'a VirtualService> {
-        let mut all = self.networks.iter().flat_map(|network| self.state.services_of(network.id));
-        all.find(|service| service.addresses.contains(&address))
+        let mut services = self.networks.iter().flat_map(|network| self.state.services_of(network.id));
+        services.find(|service| service.addresses.contains(&address))
     }
 
-    fn service_on(&self, scope: &Scope<'a>, name: &str) -> Option<(Source<'a>, Vec<&'a Endpoint>)> {
+    /// Looks a name up among the services of one network. `None`: no service answers for the name.
+    fn service_on(&self, scope: &Scope<'a>, name: &str) -> Option<Found<'a>> {
         let (Source::Cluster(network), Some(_)) = (scope.source, self.services) else { return None };
-        let of_tasks = name.strip_prefix("tasks.");
-        let service = self.state.service_named(network, of_tasks.unwrap_or(name))?;
+        let after_tasks = name.strip_prefix("tasks.");
+        let service = self.state.service_named(network, after_tasks.unwrap_or(name))?;
 
         // A server can bind its own address, but neither that of the service nor that of another replica.
-        let namesakes = self.on(scope, name);
+        let namesakes = self.containers_on(scope, name);
         let own = namesakes.iter().flatten().find(|endpoint| self.client.contains(&endpoint.id));
         if let Some(own) = own.filter(|own| self.is_selected(own, service)) {
-            return Some((scope.source, vec![own]));
+            return Some(Found { source: scope.source, endpoints: vec![own] });
         }
 
-        // A declared service outlasts its label, and must not keep the name from the containers that have lost the label.
-        let is_label = |workload: &&Workload| workload.labels.get(SERVICE_LABEL) == Some(&service.name);
-        let mut declarers = self.state.workloads.values().filter(|of| of.network == network).filter(is_label);
-        let runs = |workload: &Workload| self.state.endpoints.get(&workload.endpoint).is_some_and(Endpoint::is_up);
-        if service.declared && namesakes.is_some() && !declarers.any(runs) {
+        // A declared service outlasts its label, and must not keep the name from the containers that lost the label.
+        if service.declared && namesakes.is_some() && !self.has_running_declarer(service) {
             return None;
         }
-        Some((Source::Service(service, of_tasks.is_some()), Vec::new()))
+
+        let source = Source::Service { service, is_tasks: after_tasks.is_some() };
+        Some(Found { source, endpoints: Vec::new() })
     }
 
-    /// A container asks for its own name before the cluster has its labels.
+    /// Returns whether a running container has the label that declares a service.
+    fn has_running_declarer(&self, service: &VirtualService) -> bool {
+        self.state.workloads.values().any(|workload| {
+            workload.network == service.network
+                && workload.labels.get(SERVICE_LABEL) == Some(&service.name)
+                && self.state.endpoints.get(&workload.endpoint).is_some_and(Endpoint::is_up)
+        })
+    }
+
+    /// Returns whether a service selects a container of this node.
     fn is_selected(&self, endpoint: &Endpoint, service: &VirtualService) -> bool {
+        // A container asks for its own name before the cluster has its labels.
         let local = self.own.and_then(|own| own.local.labels(endpoint.id));
         let labels = local.or_else(|| Some(&self.state.workload(endpoint)?.labels));
 
@@ -209,10 +234,11 @@ impl<'a> Directory<'a> {
     /// [`Self::with`] first.
     pub fn asked_in(mut self, netns: &str) -> Self {
         let Some(scopes) = self.own.and_then(|own| own.local.scopes(netns)) else { return self };
+
         // The container may have left a network since the engine was observed.
         let is_on = |scope: &Scope<'_>| match scope.source {
             Source::Cluster(id) => self.networks.iter().any(|network| network.id == id),
-            Source::Engine(..) | Source::Service(..) => true,
+            Source::Engine { .. } | Source::Service { .. } => true,
         };
         self.scopes = scopes.filter(is_on).collect();
         self
@@ -244,70 +270,92 @@ impl<'a> Directory<'a> {
     /// network belongs to another driver: Docker's resolver then has the answer. For the names, see
     /// [`Directory::ever_called`].
     pub fn called(&self, name: &str) -> Vec<&'a Endpoint> {
-        match (self.search(name), self.services) {
-            (Some((Source::Service(service, is_tasks), _)), Some(facts)) => {
-                let present = self.state.endpoints_of_network(service.network).filter_map(|known| self.present(known));
-                let backends = Candidates::among(self.state, present, facts, self.ended).backends(service);
+        let Some(found) = self.search(name) else { return Vec::new() };
 
-                // The members of a starting cluster become healthy only after they have found each other.
-                let states: &[BackendState] = if is_tasks && !backends.iter().any(Backend::is_ready) {
-                    &[BackendState::Starting, BackendState::Unhealthy]
-                } else {
-                    &[BackendState::Ready]
-                };
-                backends
-                    .iter()
-                    .filter(|backend| states.contains(&backend.state))
-                    .map(|backend| backend.endpoint)
-                    .collect()
-            }
-            (found, _) => found.map(|(_, found)| found).unwrap_or_default(),
+        match (found.source, self.services) {
+            (Source::Service { service, is_tasks }, Some(facts)) => self.backends(service, is_tasks, facts),
+            _ => found.endpoints,
         }
+    }
+
+    /// Returns the backends behind the name of a service, or behind `tasks.NAME`.
+    fn backends(&self, service: &VirtualService, is_tasks: bool, facts: &'a ServiceFacts) -> Vec<&'a Endpoint> {
+        let present = self.state.endpoints_of_network(service.network).filter_map(|known| self.present(known));
+        let backends = Candidates::among(self.state, present, facts, self.ended).backends(service);
+
+        // The members of a starting cluster become healthy only after they have found each other.
+        let states: &[BackendState] = if is_tasks && !backends.iter().any(Backend::is_ready) {
+            &[BackendState::Starting, BackendState::Unhealthy]
+        } else {
+            &[BackendState::Ready]
+        };
+
+        backends.iter().filter(|backend| states.contains(&backend.state)).map(|backend| backend.endpoint).collect()
     }
 
     /// Returns an endpoint with its present container. The state lacks a reuse without a majority.
     fn present(&self, known: &'a Endpoint) -> Option<&'a Endpoint> {
         match self.own.filter(|own| own.rebound.contains_key(&known.id)) {
             Some(own) => own.local.endpoints().endpoints.get(&known.id).filter(|local| self.runs_here(local)),
-            None => Some(known).filter(|known| known.is_container()),
+            None => known.is_container().then_some(known),
         }
     }
 
-    /// Returns whether the first network with this name belongs to another driver, and lacks an address family. Docker's
-    /// resolver before version 28 would answer from a later network.
+    /// Returns whether the first network with this name belongs to another driver, and lacks an address family.
+    /// Docker's resolver before version 28 would answer from a later network.
     pub fn is_without(&self, name: &str, family: Family) -> bool {
-        matches!(self.search(name), Some((Source::Engine(_, families), _)) if !families.contains(&family))
+        match self.search(name) {
+            Some(Found { source: Source::Engine { families, .. }, .. }) => !families.contains(&family),
+            _ => false,
+        }
     }
 
     /// Like Docker, tries the whole name first, and then each `NAME.NETWORK` with the longest name first.
-    fn search(&self, name: &str) -> Option<(Source<'a>, Vec<&'a Endpoint>)> {
-        let splits = name.rmatch_indices('.').map(|(dot, _)| (&name[..dot], Some(&name[dot + 1..])));
-        [(name, None)].into_iter().chain(splits).find_map(|(name, network)| self.on_first_network(name, network))
+    fn search(&self, name: &str) -> Option<Found<'a>> {
+        self.on_first_network(name, None).or_else(|| {
+            let mut dots = name.rmatch_indices('.');
+            dots.find_map(|(dot, _)| self.on_first_network(&name[..dot], Some(&name[dot + 1..])))
+        })
     }
 
     /// Searches the links on all networks, and then the names. A link hides the equal name on its own network.
-    fn on_first_network(&self, name: &str, network: Option<&str>) -> Option<(Source<'a>, Vec<&'a Endpoint>)> {
+    fn on_first_network(&self, name: &str, network: Option<&str>) -> Option<Found<'a>> {
         let is_meant = |scope: &&Scope<'_>| network.is_none_or(|network| scope.name.eq_ignore_ascii_case(network));
-        let scopes = || self.scopes.iter().filter(is_meant);
-        let linked = |scope: &Scope<'a>| {
-            let target = scope.links.get(name)?;
-            Some((scope.source, self.linked(self.on(scope, target)?, target)))
-        };
-        let named =
-            |scope: &Scope<'a>| self.service_on(scope, name).or_else(|| Some((scope.source, self.on(scope, name)?)));
-        scopes().find_map(linked).or_else(|| scopes().filter(|scope| !scope.links.contains_key(name)).find_map(named))
+
+        let linked = self.scopes.iter().filter(is_meant).find_map(|scope| self.link_on(scope, name));
+        if linked.is_some() {
+            return linked;
+        }
+
+        let mut without_link = self.scopes.iter().filter(is_meant).filter(|scope| !scope.links.contains_key(name));
+        without_link.find_map(|scope| self.name_on(scope, name))
+    }
+
+    /// Looks a name up among the client's links on one network.
+    fn link_on(&self, scope: &Scope<'a>, name: &str) -> Option<Found<'a>> {
+        let target = scope.links.get(name)?;
+        let endpoints = self.linked(self.containers_on(scope, target)?, target);
+        Some(Found { source: scope.source, endpoints })
+    }
+
+    /// Looks a name up among the services of one network, and then among its containers.
+    fn name_on(&self, scope: &Scope<'a>, name: &str) -> Option<Found<'a>> {
+        self.service_on(scope, name)
+            .or_else(|| Some(Found { source: scope.source, endpoints: self.containers_on(scope, name)? }))
     }
 
     /// Returns the running containers with a name on one network; `None` if the network lacks the name.
-    fn on(&self, scope: &Scope<'a>, name: &str) -> Option<Vec<&'a Endpoint>> {
+    fn containers_on(&self, scope: &Scope<'a>, name: &str) -> Option<Vec<&'a Endpoint>> {
         let network = match scope.source {
             Source::Cluster(network) => network,
-            Source::Service(service, _) => service.network,
-            Source::Engine(names, _) => return names.contains(name).then(Vec::new),
+            Source::Service { service, .. } => service.network,
+            Source::Engine { names, .. } => return names.contains(name).then(Vec::new),
         };
+
         let known = named(self.state, network, name).filter(|endpoint| self.runs(endpoint));
         let local = self.own.into_iter().flat_map(|own| named(own.local.endpoints(), network, name));
         let found = in_order(known.chain(local.filter(|endpoint| self.runs_here(endpoint))));
+
         (!found.is_empty()).then_some(found)
     }
 
@@ -316,6 +364,7 @@ impl<'a> Directory<'a> {
     fn linked(&self, mut found: Vec<&'a Endpoint>, target: &str) -> Vec<&'a Endpoint> {
         let is_local = |endpoint: &Endpoint| self.own.is_some_and(|own| own.local.is_authority(endpoint));
         let is_target = |endpoint: &Endpoint| endpoint.name.eq_ignore_ascii_case(target);
+
         if found.iter().any(|endpoint| is_local(endpoint) && is_target(endpoint)) {
             found.retain(|endpoint| is_local(endpoint) || !is_target(endpoint));
         }
@@ -327,50 +376,56 @@ impl<'a> Directory<'a> {
         self.healthiest(self.called(name))
     }
 
-    /// Leaves out the containers on dead and on unreachable hosts, unless they are the last. Then leaves out each container
-    /// for which a healthier container exists on a node that is not down. A container without a health check counts as
-    /// healthy. If all checks fail, all containers stay: the check itself may be broken.
+    /// Leaves out the containers on dead and on unreachable hosts, unless they are the last. Then leaves out each
+    /// container for which a healthier container exists on a node that is not down. A container without a health check
+    /// counts as healthy. If all checks fail, all containers stay: the check itself may be broken.
     fn healthiest(&self, mut endpoints: Vec<&'a Endpoint>) -> Vec<&'a Endpoint> {
         let lives = |endpoint: &&Endpoint| self.own.is_none_or(|own| !own.dead.contains(&endpoint.node));
         if endpoints.iter().any(lives) {
             endpoints.retain(lives);
         }
+
         let is_reached =
             |endpoint: &&Endpoint| self.services.is_none_or(|own| own.doubts.about(self.state, endpoint).is_none());
         if endpoints.iter().any(is_reached) {
             endpoints.retain(is_reached);
         }
+
         let health = |endpoint: &&Endpoint| endpoint.service.health.unwrap_or(Health::Healthy);
-        let is_alive = |endpoint: &&&Endpoint| {
+        let has_daemon = |endpoint: &&&Endpoint| {
             self.state.nodes.get(&endpoint.node).is_some_and(|node| node.state != NodeState::Down)
         };
-        let best = endpoints.iter().filter(is_alive).map(health).min().unwrap_or(Health::Unhealthy);
+        let best = endpoints.iter().filter(has_daemon).map(health).min().unwrap_or(Health::Unhealthy);
         endpoints.retain(|endpoint| health(endpoint) <= best);
+
         endpoints
     }
 
     /// Returns the containers and ports for an SRV query. `NAME` gives all ports, and `_SERVICE._PROTOCOL.NAME` gives
     /// one port (RFC 2782).
     pub fn services(&self, query: &str) -> Vec<(&'a Endpoint, u16)> {
-        let (wanted, name) = service_query(query).map_or((None, query), |(port, name)| (Some(port), name));
-        let ports = |endpoint: &Endpoint| -> BTreeSet<u16> {
-            let ports = endpoint.service.ports.iter().filter(|port| wanted.is_none_or(|wanted| **port == wanted));
-            ports.map(|(_, number)| *number).collect()
-        };
-        let offering = self.called(name).into_iter().filter(|endpoint| !ports(endpoint).is_empty()).collect();
-        let targets = |endpoint| ports(endpoint).into_iter().map(move |port| (endpoint, port));
-        self.healthiest(offering).into_iter().flat_map(targets).collect()
+        let query = SrvQuery::of_one_port(query).unwrap_or(SrvQuery { name: query, port: None });
+
+        // Health counts only among the containers that have the port.
+        let mut offering = self.called(query.name);
+        offering.retain(|endpoint| !query.ports_of(endpoint).is_empty());
+
+        let mut targets = Vec::new();
+        for endpoint in self.healthiest(offering) {
+            targets.extend(query.ports_of(endpoint).into_iter().map(|port| (endpoint, port)));
+        }
+        targets
     }
 
     /// Returns the containers with this name on all networks, including stopped containers. A container has a name,
     /// aliases, and the engine's id, which may be shortened. `.NETWORK` may follow each of these names. `name` is in
     /// lower case, without a final dot.
     pub fn ever_called(&self, name: &str) -> Vec<&'a Endpoint> {
-        let on = |network: &&'a Network| {
-            let (id, names) = (network.id, [Some(name), without_network(name, network)]);
-            names.into_iter().flatten().flat_map(move |name| named(self.state, id, name))
+        let on_network = |network: &'a Network| {
+            let names = [Some(name), without_network(name, network)];
+            names.into_iter().flatten().flat_map(move |name| named(self.state, network.id, name))
         };
-        in_order(self.networks.iter().flat_map(on))
+        in_order(self.networks.iter().copied().flat_map(on_network))
     }
 
     /// Returns the running container at an address, and the container's network.
@@ -378,9 +433,12 @@ impl<'a> Directory<'a> {
         self.networks.iter().find_map(|network| {
             let lease = self.state.leases.get(&(network.id, address))?;
             let id = lease.endpoint?;
+
             let local = self.own.and_then(|own| own.local.endpoints().endpoints.get(&id));
             let known = || self.state.endpoints.get(&id).filter(|endpoint| self.runs(endpoint));
-            Some((local.filter(|endpoint| self.runs_here(endpoint)).or_else(known)?, *network))
+            let endpoint = local.filter(|endpoint| self.runs_here(endpoint)).or_else(known)?;
+
+            Some((endpoint, *network))
         })
     }
 
@@ -402,6 +460,7 @@ impl<'a> Directory<'a> {
         if let Some(service) = self.service_at(address) {
             return Some(self.state.full_name(service));
         }
+
         let (endpoint, network) = self.holder(address).filter(|(endpoint, _)| endpoint.is_named())?;
         Some(format!("{}.{}", endpoint.name, network.name))
     }
@@ -420,18 +479,41 @@ fn in_order<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> Vec<&'a Endpoi
     endpoints
 }
 
-/// Splits `_SERVICE._PROTOCOL.NAME` into a port and the name. The service is a number or one of [`SERVICE_NAMES`].
-fn service_query(query: &str) -> Option<((Protocol, u16), &str)> {
-    let (service, rest) = query.strip_prefix('_')?.split_once('.')?;
-    let named = SERVICE_NAMES.iter().find(|(name, _)| *name == service).map(|(_, port)| *port);
-    let port = named.or(service.parse().ok())?;
-    match rest.split_once('.')? {
-        ("_tcp", name) => Some(((Protocol::Tcp, port), name)),
-        ("_udp", name) => Some(((Protocol::Udp, port), name)),
-        _ => None,
+/// The question of an SRV query.
+struct SrvQuery<'n> {
+    /// Name of the containers.
+    name: &'n str,
+    /// Protocol and number of the wanted port. `None`: all ports.
+    port: Option<(Protocol, u16)>,
+}
+
+impl<'n> SrvQuery<'n> {
+    /// Parses `_SERVICE._PROTOCOL.NAME`. The service is a number or one of [`SERVICE_NAMES`].
+    fn of_one_port(query: &'n str) -> Option<Self> {
+        let (service, rest) = query.strip_prefix('_')?.split_once('.')?;
+        let number = match SERVICE_NAMES.iter().find(|(name, _)| *name == service) {
+            Some((_, number)) => *number,
+            None => service.parse().ok()?,
+        };
+
+        let (protocol, name) = rest.split_once('.')?;
+        let protocol = match protocol {
+            "_tcp" => Protocol::Tcp,
+            "_udp" => Protocol::Udp,
+            _ => return None,
+        };
+
+        Some(Self { name, port: Some((protocol, number)) })
+    }
+
+    /// Returns the numbers of a container's ports that answer the query.
+    fn ports_of(&self, endpoint: &Endpoint) -> BTreeSet<u16> {
+        let ports = endpoint.service.ports.iter().filter(|port| self.port.is_none_or(|wanted| **port == wanted));
+        ports.map(|(_, number)| *number).collect()
     }
 }
 
+/// Returns whether a name can be the id of a container, or the beginning of an id.
 fn is_id(name: &str) -> bool {
     name.len() >= SHORTEST_ID && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -23,6 +23,7 @@ use crate::containers::workloads::{labelled, on_all_networks};
 pub const RIVALS_CURE: &str = "their programs do not agree on one holder: compare the settings, such as \
                                virtual_router_id and the password, and allow vrrp in each policy and firewall";
 
+/// Returns the well-formed addresses in a container's label.
 fn declared(labels: &Labels) -> impl Iterator<Item = IpAddr> {
     labels.get(MOVABLE_LABEL).into_iter().flat_map(|label| addresses::parse(label).flatten())
 }
@@ -32,6 +33,7 @@ pub fn selected<'a>(containers: &Candidates<'a>, movable: &MovableAddress) -> Ve
     if !movable.declared {
         return containers.matching(&movable.selector);
     }
+
     let mut labelled = containers.matching(&Selector(vec![Term::Label(MOVABLE_LABEL.to_owned(), None)]));
     labelled.retain(|container| declared(container.labels).any(|address| movable.addresses.contains(&address)));
     labelled
@@ -39,55 +41,68 @@ pub fn selected<'a>(containers: &Candidates<'a>, movable: &MovableAddress) -> Ve
 
 /// Compares the labels of all containers, running or stopped, with the movable addresses.
 pub fn declarations(state: &State) -> Declarations {
-    let (mut found, mut wanted) = (Declarations::default(), BTreeSet::new());
+    let mut found = Declarations::default();
+    let mut wanted = BTreeSet::new();
+
     for (endpoint, labels) in labelled(state) {
         for address in declared(labels) {
-            match missing(state, endpoint, labels, address) {
+            match missing_reservation(state, endpoint, labels, address) {
                 // The other networks of a starting container are not known yet.
                 Err(_) if endpoint.is_up() && !endpoint.is_placed() => {}
                 Err(why) => {
-                    found.warn(state, endpoint, None, &format!("label {MOVABLE_LABEL}={address} has no effect: {why}"))
+                    let text = format!("label {MOVABLE_LABEL}={address} has no effect: {why}");
+                    found.warn(state, endpoint, None, &text);
                 }
                 Ok(creation) => {
                     let is_first = wanted.insert((endpoint.network, address));
-                    found
-                        .commands
-                        .extend(creation.filter(|_| is_first).map(|new| (Command::CreateMovable(new), Duration::ZERO)));
+                    if is_first && let Some(creation) = creation {
+                        found.commands.push((Command::CreateMovable(creation), Duration::ZERO));
+                    }
                 }
             }
         }
     }
-    for &MovableAddress { network, id, ref addresses, .. } in state.movables.values().filter(|movable| movable.declared)
-    {
-        if !addresses.iter().any(|address| wanted.contains(&(network, *address))) {
-            found.commands.push((Command::RemoveMovable(RemoveMovable { network, movable: id }), GRACE));
+
+    for movable in state.movables.values().filter(|movable| movable.declared) {
+        if !movable.addresses.iter().any(|address| wanted.contains(&(movable.network, *address))) {
+            let removal = RemoveMovable { network: movable.network, movable: movable.id };
+            found.commands.push((Command::RemoveMovable(removal), GRACE));
         }
     }
     found
 }
 
 /// Returns the reservation that an address of a label lacks on the endpoint's network, or the problem of the label.
-fn missing(
+fn missing_reservation(
     state: &State,
     endpoint: &Endpoint,
     labels: &Labels,
     address: IpAddr,
 ) -> Result<Option<CreateMovable>, String> {
     let has_address = |network: &&Network| network.subnets.iter().any(|subnet| subnet.cidr.contains(&address));
-    let network = on_all_networks(state, endpoint).filter_map(|of| state.networks.get(&of.network)).find(has_address);
-    let network = network.ok_or("no network of the container has the address; see pontoon network ls")?;
+    let mut networks = on_all_networks(state, endpoint).filter_map(|own| state.networks.get(&own.network));
+    let network =
+        networks.find(has_address).ok_or("no network of the container has the address; see pontoon network ls")?;
     network.check_multicast().map_err(|refused| format!("{refused}; {}", refused.hint))?;
+
+    // The container's endpoint on that network asks for the reservation.
+    if network.id != endpoint.network {
+        return Ok(None);
+    }
+
     match state.movables_of(network.id).find(|movable| movable.addresses.contains(&address)) {
-        _ if network.id != endpoint.network => Ok(None),
         Some(known) if known.selector.matches(&endpoint.name, &endpoint.aliases, labels) => Ok(None),
         Some(MovableAddress { name, selector, .. }) => Err(format!(
             "movable address {name} selects {selector}; remove the label, or run {}",
             ShellCommand::new("pontoon address rm").arg(address)
         )),
-        None => {
-            let (name, selector) = (address.to_string(), Selector::default());
-            Ok(Some(CreateMovable { network: network.id, name, selector, addresses: vec![address], declared: true }))
-        }
+        None => Ok(Some(CreateMovable {
+            network: network.id,
+            name: address.to_string(),
+            selector: Selector::default(),
+            addresses: vec![address],
+            declared: true,
+        })),
     }
 }
 

@@ -24,9 +24,18 @@ pub const ROUTES: [IpNet; 2] = [
 /// Ports of the senders.
 const SENDERS: Set = Set::new("senders", &[Type::Ifname]);
 /// Sets with a limit for each port. A flood of one kind leaves room for the other kinds.
-const LIMITS: [&str; 4] = ["advert_rates", "control_rates", "frame_rates", "byte_rates"];
+const LIMITS: [&str; 4] = [ADVERT_RATES, CONTROL_RATES, FRAME_RATES, BYTE_RATES];
+const ADVERT_RATES: &str = "advert_rates";
+const CONTROL_RATES: &str = "control_rates";
+const FRAME_RATES: &str = "frame_rates";
+const BYTE_RATES: &str = "byte_rates";
 
-/// Returns the nodes with an endpoint on a network. A stopped container can start without a majority, and so counts too.
+// Numbers of protocols in IP.
+const IGMP: u8 = 2;
+const ICMPV6: u8 = 58;
+const VRRP: u8 = 112;
+
+/// Returns the nodes with an endpoint on a network. A stopped container counts too: it can start without a majority.
 pub fn hosts(state: &State, network: NetworkId) -> BTreeSet<NodeId> {
     state.endpoints_of_network(network).map(|endpoint| endpoint.node).collect()
 }
@@ -36,16 +45,23 @@ pub fn has_routes(network: &Network, endpoint: &Endpoint) -> bool {
     network.multicast && !endpoint.is_host() && endpoint.addresses.iter().any(IpAddr::is_ipv4)
 }
 
-/// Adds the rate limits to the guard table. The protocols are IGMP (2), ICMPv6 (58) and VRRP (112).
+/// Adds the rate limits to the guard table.
+///
+/// `throttle` sends the multicast and broadcast of each sender to `flooded`. There, VRRP goes to `adverts`, and IGMP,
+/// ICMPv6 and ARP go to `control`. All other frames have a limit of frames and a limit of bytes.
 pub(crate) fn extend(table: &mut Table) {
+    const FRAME_LIMIT: &str = "1000/second burst 200 packets";
+
     table.sets.push(SENDERS);
-    table.sets.extend(
-        LIMITS.map(|name| Set::new(name, SENDERS.key).filled_by_rules(16_384, "flags dynamic, timeout; timeout 10s")),
-    );
-    let limit =
-        |set, rate| format!("update @{set} {{ iifname limit rate over {rate} }} counter name {LIMITED_COUNTER} drop");
-    let [adverts, control, frames, _] = LIMITS.map(|set| limit(set, "1000/second burst 200 packets"));
-    let bytes = limit(LIMITS[3], "2 mbytes/second");
+    for name in LIMITS {
+        table.sets.push(Set::new(name, SENDERS.key).filled_by_rules(16_384, "flags dynamic, timeout; timeout 10s"));
+    }
+
+    let adverts = drop_over(ADVERT_RATES, FRAME_LIMIT);
+    let control = drop_over(CONTROL_RATES, FRAME_LIMIT);
+    let frames = drop_over(FRAME_RATES, FRAME_LIMIT);
+    let bytes = drop_over(BYTE_RATES, "2 mbytes/second");
+
     table.rules += &format!(
         "
     counter {LIMITED_COUNTER} {{ }}
@@ -56,8 +72,8 @@ pub(crate) fn extend(table: &mut Table) {
         {control}
     }}
     chain flooded {{
-        meta l4proto 112 goto adverts
-        meta l4proto {{ 2, 58 }} goto control
+        meta l4proto {VRRP} goto adverts
+        meta l4proto {{ {IGMP}, {ICMPV6} }} goto control
         meta protocol arp goto control
         {frames}
         {bytes}
@@ -67,6 +83,11 @@ pub(crate) fn extend(table: &mut Table) {
         {GROUP_FRAME} iifname @senders goto flooded
     }}"
     );
+}
+
+/// Returns the rule that counts and drops the frames of a port above a rate. `set` keeps the state of each port.
+fn drop_over(set: &str, rate: &str) -> String {
+    format!("update @{set} {{ iifname limit rate over {rate} }} counter name {LIMITED_COUNTER} drop")
 }
 
 /// Adds the port of a container or of a host link.

@@ -1,6 +1,5 @@
 //! Policies: the rules of a network from all their origins, and their effect (docs/decisions/policy.md).
 //!
-//! - `label`: rules in the label of a container
 //! - `classes`: groups of endpoints with equal rights, and the ports between two groups
 //! - `table`: rules and elements in the guard table
 //! - `drops`: refused connections by name, and the rules that would allow them
@@ -28,7 +27,7 @@ pub use self::view::{audited, warnings};
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::compose;
 use crate::containers::facts::ServiceFacts;
-use crate::containers::labels::allow;
+use crate::containers::labels::allow::{self, LabelRule};
 use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL};
 use crate::dataplane::observed::HostFacts;
 
@@ -43,6 +42,13 @@ enum RuleOrigin {
     Label,
     PublishedPort,
     MovableAddress,
+}
+
+/// A rule of a network with its origin. Only the rules of commands are in the state; the others are derived.
+#[derive(Debug)]
+struct NetworkRule<'a> {
+    origin: RuleOrigin,
+    rule: Cow<'a, PolicyRule>,
 }
 
 /// Everything about one end of a connection that a rule can select.
@@ -65,16 +71,20 @@ impl From<&Backend<'_>> for Identity {
 }
 
 impl Identity {
+    /// Returns whether this end is among the clients or the servers of a rule.
     fn is_in(&self, peers: &Peers) -> bool {
         match (self, peers) {
-            (Self::Container(name, aliases, labels), Peers::Selected(of)) => of.matches(name, aliases, labels),
+            (Self::Container(name, aliases, labels), Peers::Selected(selector)) => {
+                selector.matches(name, aliases, labels)
+            }
             (Self::Container(..), Peers::Any) | (Self::Host, Peers::Host) | (Self::Outside, Peers::Outside) => true,
-            _ => *self == Self::Group,
+            (Self::Group, _) => true,
+            _ => false,
         }
     }
 
-    /// Returns the term for a new rule. An alias within the container's name is the service of a compose file, and also
-    /// selects the other replicas.
+    /// Returns the term for a new rule. An alias within the container's name is the service of a compose file, and
+    /// also selects the other replicas.
     pub fn selector(&self) -> String {
         match self {
             // `compose run` gives a random name, and no alias.
@@ -85,8 +95,9 @@ impl Identity {
                 format!("label={}={service}", compose::SERVICE)
             }
             Self::Container(name, aliases, _) => {
-                let within = aliases.iter().filter(|alias| *alias != name && name.contains(alias.as_str()));
-                format!("name={}", within.max_by_key(|alias| alias.len()).unwrap_or(name))
+                let within_name = aliases.iter().filter(|alias| *alias != name && name.contains(alias.as_str()));
+                let longest = within_name.max_by_key(|alias| alias.len());
+                format!("name={}", longest.unwrap_or(name))
             }
             Self::Host => Peers::Host.to_string(),
             Self::Outside => Peers::Outside.to_string(),
@@ -101,41 +112,51 @@ pub struct Policy<'a> {
     state: &'a State,
     network: &'a Network,
     containers: Candidates<'a>,
-    rules: Vec<(RuleOrigin, Cow<'a, PolicyRule>)>,
+    rules: Vec<NetworkRule<'a>>,
 }
 
 impl<'a> Policy<'a> {
     /// Collects the rules. `ended`: see [`Candidates::of`].
     pub fn of(state: &'a State, network: &'a Network, own: &'a ServiceFacts, ended: &BTreeSet<EndpointId>) -> Self {
-        let (id, containers) = (network.id, Candidates::of(state, network.id, own, ended));
-        let mut rules: Vec<_> = state.rules_of(id).map(|rule| (RuleOrigin::Command, Cow::Borrowed(rule))).collect();
-        let mut add =
-            |origin, from, to, ports| rules.push((origin, Cow::Owned(PolicyRule::derived(id, from, to, ports))));
-        let labelled = |key: &str, value| Peers::Selected(Selector(vec![Term::Label(key.to_owned(), value)]));
+        let containers = Candidates::of(state, network.id, own, ended);
+
+        let stored = |rule| NetworkRule { origin: RuleOrigin::Command, rule: Cow::Borrowed(rule) };
+        let mut rules: Vec<_> = state.rules_of(network.id).map(stored).collect();
+        let mut add = |origin, from, to, ports| {
+            let rule = PolicyRule::derived(network.id, from, to, ports);
+            rules.push(NetworkRule { origin, rule: Cow::Owned(rule) });
+        };
+
+        // All containers with the same value of the label share its rules.
         for text in containers.values_of(ALLOW_LABEL) {
-            for (from, ports) in allow::parse(text).flatten() {
-                add(RuleOrigin::Label, from, labelled(ALLOW_LABEL, Some(text.to_owned())), ports);
+            for LabelRule { clients, ports } in allow::parse(text).flatten() {
+                let servers = Peers::Selected(label_selector(ALLOW_LABEL, Some(text.to_owned())));
+                add(RuleOrigin::Label, clients, servers, ports);
             }
         }
-        for service in state.services_of(id).filter(|service| !service.published.is_empty()) {
-            let targets = service.published.iter().map(|of| Traffic::Ports(of.port.protocol, of.target, of.target));
+
+        for service in state.services_of(network.id).filter(|service| !service.published.is_empty()) {
+            let targets = service
+                .published
+                .iter()
+                .map(|published| Traffic::Ports(published.port.protocol, published.target, published.target));
+
             // A process of a host has the address of the host link if the process calls the port at that address.
-            for from in [Peers::Outside, Peers::Host] {
-                add(
-                    RuleOrigin::PublishedPort,
-                    from,
-                    Peers::Selected(service.selector.clone()),
-                    targets.clone().collect(),
-                );
+            for clients in [Peers::Outside, Peers::Host] {
+                let servers = Peers::Selected(service.selector.clone());
+                add(RuleOrigin::PublishedPort, clients, servers, targets.clone().collect());
             }
         }
-        let holders = state.movables_of(id).map(|movable| match movable.declared {
-            true => labelled(MOVABLE_LABEL, None),
+
+        // The containers of a movable address agree on its holder by VRRP.
+        let holders = state.movables_of(network.id).map(|movable| match movable.declared {
+            true => Peers::Selected(label_selector(MOVABLE_LABEL, None)),
             false => Peers::Selected(movable.selector.clone()),
         });
         for peers in holders.collect::<BTreeSet<_>>() {
             add(RuleOrigin::MovableAddress, peers.clone(), peers, vec![Traffic::Vrrp]);
         }
+
         Self { state, network, containers, rules }
     }
 
@@ -151,24 +172,42 @@ impl<'a> Policy<'a> {
     /// Returns the terms for a new rule to a server. Its clients may have called a service or a movable address, and
     /// reach another of the containers next time.
     pub fn server_terms(&self, server: &Identity) -> Vec<String> {
-        let own = server.selector();
-        let Identity::Container(name, aliases, labels) = server else { return vec![own] };
-        let declared = Selector(vec![Term::Label(MOVABLE_LABEL.to_owned(), labels.get(MOVABLE_LABEL).cloned())]);
-        let movables =
-            self.state.movables_of(self.network.id).map(|of| if of.declared { &declared } else { &of.selector });
-        let groups = self.state.services_of(self.network.id).map(|service| &service.selector).chain(movables);
-        let groups = groups.filter(|of| of.matches(name, aliases, labels)).map(|of| (of, self.containers.matching(of)));
-        let Some((group, members)) = groups.min_by_key(|(_, members)| members.len()) else { return vec![own] };
+        let own_term = server.selector();
+        let Identity::Container(name, aliases, labels) = server else { return vec![own_term] };
+
+        let same_label = label_selector(MOVABLE_LABEL, labels.get(MOVABLE_LABEL).cloned());
+        let of_services = self.state.services_of(self.network.id).map(|service| &service.selector);
+        let movables = self.state.movables_of(self.network.id);
+        let of_movables = movables.map(|movable| if movable.declared { &same_label } else { &movable.selector });
+
+        let smallest_group = of_services
+            .chain(of_movables)
+            .filter(|selector| selector.matches(name, aliases, labels))
+            .map(|selector| (selector, self.containers.matching(selector)))
+            .min_by_key(|(_, members)| members.len());
+        let Some((Selector(group_terms), members)) = smallest_group else { return vec![own_term] };
+
         // The service of a compose file is the better name for the same containers.
-        let is_shared = own != format!("name={name}") && members.iter().all(|of| Identity::from(of).selector() == own);
-        if is_shared { vec![own] } else { group.0.iter().map(Term::to_string).collect() }
+        let is_shared = own_term != format!("name={name}")
+            && members.iter().all(|member| Identity::from(member).selector() == own_term);
+        if is_shared { vec![own_term] } else { group_terms.iter().map(Term::to_string).collect() }
     }
 
     /// Returns the first rule that allows a connection, whatever the mode is.
     pub fn rule_for(&self, from: &Identity, to: &Identity, traffic: Traffic) -> Option<&PolicyRule> {
-        let covers = |rule: &&PolicyRule| rule.ports.iter().any(|ports| ports.covers(traffic));
-        self.rules.iter().map(|(_, rule)| &**rule).filter(covers).find(|of| from.is_in(&of.from) && to.is_in(&of.to))
+        self.all_rules().find(|rule| {
+            rule.ports.iter().any(|ports| ports.covers(traffic)) && from.is_in(&rule.from) && to.is_in(&rule.to)
+        })
     }
+
+    fn all_rules(&self) -> impl Iterator<Item = &PolicyRule> {
+        self.rules.iter().map(|listed| &*listed.rule)
+    }
+}
+
+/// Returns the selector of the containers with a label. Without a value, any value matches.
+fn label_selector(key: &str, value: Option<String>) -> Selector {
+    Selector(vec![Term::Label(key.to_owned(), value)])
 }
 
 /// Returns whether a network needs the guard table's rules for policies and multicast.
@@ -178,9 +217,13 @@ pub fn needs_rules(network: &Network) -> bool {
 
 /// Returns the names of the nodes that would ignore a policy.
 fn older_nodes(state: &State) -> Option<String> {
+    if state.has_level(POLICIES) {
+        return None;
+    }
+
     let older = state.nodes.values().filter(|node| node.feature_level < POLICIES);
     let names: Vec<&str> = older.map(|node| node.name.as_str()).collect();
-    (!state.has_level(POLICIES) && !names.is_empty()).then(|| names.join(", "))
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// Refuses the label of a policy while a node would ignore the label.
@@ -189,10 +232,11 @@ fn older_nodes(state: &State) -> Option<String> {
 /// When a node does not know policies.
 pub fn check_level(state: &State, labels: &Labels) -> Result<(), Rejection> {
     let is_on = labels.get(PolicyMode::LABEL).is_some_and(|text| PolicyMode::named(text) != Some(PolicyMode::Off));
-    older_nodes(state).filter(|_| is_on).map_or(Ok(()), |nodes| {
+    if is_on && let Some(nodes) = older_nodes(state) {
         let message = format!("pontoond on {nodes} would ignore the label {}", PolicyMode::LABEL);
-        Err(Rejection::new(Reason::FeatureLevelTooLow, message, format!("upgrade pontoond on {nodes}")))
-    })
+        return Err(Rejection::new(Reason::FeatureLevelTooLow, message, format!("upgrade pontoond on {nodes}")));
+    }
+    Ok(())
 }
 
 /// Refuses a new container on an enforced network that would be open.
@@ -200,12 +244,16 @@ pub fn check_level(state: &State, labels: &Labels) -> Result<(), Rejection> {
 /// # Errors
 /// When this host cannot load the rules, or another node does not know policies.
 pub fn check_enforceable(state: &State, network: &Network, facts: &HostFacts) -> Result<(), Rejection> {
+    if network.policy() != PolicyMode::Enforce {
+        return Ok(());
+    }
+
     let (why, hint) = match (&facts.unpoliced, older_nodes(state)) {
-        _ if network.policy() != PolicyMode::Enforce => return Ok(()),
         (Some(reason), _) => (format!("this host cannot load the rules: {reason}"), CURE.to_owned()),
         (None, Some(nodes)) => (format!("pontoond on {nodes} is too old"), format!("upgrade pontoond on {nodes}")),
         (None, None) => return Ok(()),
     };
+
     let message = format!("cannot enforce the policy of network {}: {why}", network.name);
     Err(Rejection::new(Reason::PolicyUnenforceable, message, hint))
 }

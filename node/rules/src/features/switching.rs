@@ -60,17 +60,25 @@ impl KeyChore {
 pub fn key_chore(state: &State, me: NodeId, held: &BTreeSet<TunnelKey>, options: TunnelOptions) -> Option<KeyChore> {
     let cluster = state.cluster.as_ref().filter(|cluster| cluster.feature_level >= ENCRYPTION)?;
     let known = state.nodes.get(&me).filter(|node| !node.voter_only)?.tunnel;
-    if let Some(unused) = held.difference(&known.iter().flat_map(Tunnel::keys).collect()).next() {
+
+    let reported_keys: BTreeSet<TunnelKey> = known.iter().flat_map(Tunnel::keys).collect();
+    if let Some(unused) = held.difference(&reported_keys).next() {
         return Some(KeyChore::Delete(*unused));
     }
+
     let Some(known) = known.filter(|known| held.contains(&known.key)) else {
         return Some(KeyChore::Create(known.and_then(|known| known.next_key)));
     };
+
     let rotation = cluster.rotations.switch.as_ref();
-    let is_asked = rotation.is_some_and(|switch| switch.step == SwitchStep::Preparing && switch.waiting.contains(&me));
-    if known.next_key.map_or(is_asked, |key| !held.contains(&key)) {
+    let needs_next_key = match known.next_key {
+        Some(key) => !held.contains(&key),
+        None => rotation.is_some_and(|switch| switch.step == SwitchStep::Preparing && switch.waiting.contains(&me)),
+    };
+    if needs_next_key {
         return Some(KeyChore::CreateNext(known));
     }
+
     let wanted = Tunnel { port: options.port, public_addr: options.public_addr, ..known };
     (wanted != known).then_some(KeyChore::Report(wanted))
 }
@@ -104,47 +112,66 @@ pub fn reached_steps(
     failed: &[Scope],
 ) -> Vec<(ConfirmStep, Option<Proof>)> {
     let has_next_key = state.nodes.get(&me).and_then(|node| node.tunnel?.next_key).is_some();
-    let sending = state.cluster.as_ref().map(|cluster| cluster.rotations.slots().sending);
-    let is_reached = |network: Option<&Network>, switch: &Switch| {
-        let blocks = |scope: &Scope| match scope {
-            Scope::Node => true,
-            Scope::Tunnel(slot) => network.is_none_or(|network| network.encrypted && Some(*slot) == sending),
-            Scope::Network(vni) => network.is_some_and(|network| network.vni == *vni),
-            Scope::Egress | Scope::Endpoint(_) | Scope::FastPath(_) | Scope::Services => false,
-        };
-        match (network, switch.step) {
+    let mut reached = Vec::new();
+
+    // A switch without a network is a rotation of the keys.
+    for (network, switch) in state.switches().filter(|(_, switch)| switch.waiting.contains(&me)) {
+        let is_reached = match (network, switch.step) {
             (None, SwitchStep::Preparing) => has_next_key,
-            _ => reconciled >= switch.since && !failed.iter().any(blocks),
+            _ => reconciled >= switch.since && !failed.iter().any(|scope| blocks_switch(state, scope, network)),
+        };
+
+        if is_reached {
+            let step = ConfirmStep { node: me, network: network.map(|network| network.id), since: switch.since };
+            let proof = (switch.step == SwitchStep::Adding).then(|| proof(state, me, network, switch));
+            reached.push((step, proof));
         }
-    };
-    let reached = state.switches().filter(|(of, switch)| switch.waiting.contains(&me) && is_reached(*of, switch));
-    let confirmation = |(network, switch): (Option<&Network>, &Switch)| {
-        let step = ConfirmStep { node: me, network: network.map(|network| network.id), since: switch.since };
-        (step, (switch.step == SwitchStep::Adding).then(|| proof(state, me, network, switch)))
-    };
-    reached.map(confirmation).collect()
+    }
+    reached
 }
 
+/// Returns whether a failure in a scope holds up the switch of a network. Without a network, the switch is a rotation.
+fn blocks_switch(state: &State, failed: &Scope, network: Option<&Network>) -> bool {
+    match failed {
+        Scope::Node => true,
+        Scope::Tunnel(slot) => {
+            let sending = state.cluster.as_ref().map(|cluster| cluster.rotations.slots().sending);
+            network.is_none_or(|network| network.encrypted && Some(*slot) == sending)
+        }
+        Scope::Network(vni) => network.is_some_and(|network| network.vni == *vni),
+        Scope::Egress | Scope::Endpoint(_) | Scope::FastPath(_) | Scope::Services => false,
+    }
+}
+
+/// Returns the test of the new devices of a switch.
 fn proof(state: &State, me: NodeId, network: Option<&Network>, switch: &Switch) -> Proof {
     let Some(network) = network else { return Proof::Handshakes };
     let mut others = &state.nodes_of_network(network.id) - &switch.skipped;
+
     // Two nodes behind NAT may have no path at all.
     let behind_nat = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.behind_nat);
     others.retain(|other| *other != me && !(behind_nat(&me) && behind_nat(other)));
+
     if network.encrypted { Proof::Tunnels(others) } else { Proof::Plain(others) }
 }
 
 /// Returns the nodes with a session on the old device of a rotation, and no handshake with the new device. Each
 /// node comes with the UDP port of its new device.
-pub fn missing_handshakes<'a>(state: &'a State, me: NodeId, look: &TunnelLook) -> Vec<(&'a Node, u16)> {
-    let missing = |(node, tunnel): (&'a Node, &Tunnel)| {
-        let cluster = state.cluster.as_ref()?;
-        let switch = cluster.rotations.switch.as_ref().filter(|switch| switch.step == SwitchStep::Adding)?;
-        let slot = cluster.rotations.slots().standby?;
-        let old = look.session(cluster, cluster.rotations.slots().sending, tunnel);
-        let is_needed =
-            (look.answered.contains(&node.id) || old.is_live(look.time)) && !switch.skipped.contains(&node.id);
-        (is_needed && look.session(cluster, slot, tunnel).handshake.is_none()).then(|| (node, tunnel.port_of(slot)))
-    };
-    peers(state, me).filter_map(missing).collect()
+pub fn missing_handshakes<'a>(state: &'a State, me: NodeId, tunnels: &TunnelLook) -> Vec<(&'a Node, u16)> {
+    let Some(cluster) = &state.cluster else { return Vec::new() };
+    let adding = cluster.rotations.switch.as_ref().filter(|switch| switch.step == SwitchStep::Adding);
+    let slots = cluster.rotations.slots();
+    let (Some(switch), Some(new_slot)) = (adding, slots.standby) else { return Vec::new() };
+
+    let mut missing = Vec::new();
+    for (node, tunnel) in peers(state, me) {
+        let old_session = tunnels.session(cluster, slots.sending, tunnel);
+        let is_reached = tunnels.answered.contains(&node.id) || old_session.is_live(tunnels.time);
+        let is_needed = is_reached && !switch.skipped.contains(&node.id);
+
+        if is_needed && tunnels.session(cluster, new_slot, tunnel).handshake.is_none() {
+            missing.push((node, tunnel.port_of(new_slot)));
+        }
+    }
+    missing
 }

@@ -12,8 +12,7 @@ use crate::containers::labels::keys::{
     ALLOW_LABEL, KEYS, KeyKind, KeyPlace, MOVABLE_LABEL, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL,
 };
 use crate::containers::labels::values::ContainerLabels;
-use crate::containers::labels::{allow, limits};
-use crate::features::movable;
+use crate::containers::labels::{addresses, allow, limits};
 use crate::features::services::declarations;
 
 fn labels(service: &str, ports: &str) -> Labels {
@@ -254,7 +253,7 @@ fn a_malformed_entry_makes_no_address_movable() {
         ("# 10.0.1.7, 10.0.1.8\n10.0.1.9", 1),
         ("10.0.1.7/24 10.0.1.8/255.255.255.0\nfd00::1:0/64, fd00:1::, ::2", 5),
     ] {
-        assert_eq!(movable::parse(&stored(MOVABLE_LABEL, list)).flatten().count(), count, "{list:?}");
+        assert_eq!(addresses::parse(&stored(MOVABLE_LABEL, list)).flatten().count(), count, "{list:?}");
     }
 }
 
@@ -268,7 +267,7 @@ fn a_comment_or_half_a_rule_allows_nothing() {
         ("label=room=hall #2, label=url=http://a#b:80", "label=room=hall #2 label=url=http://a#b"),
     ] {
         let rules = stored(ALLOW_LABEL, text);
-        let clients: Vec<_> = label::parse(&rules).flatten().map(|(clients, _)| clients.to_string()).collect();
+        let clients: Vec<_> = allow::parse(&rules).flatten().map(|rule| rule.clients.to_string()).collect();
         assert_eq!(clients, [expected], "{text:?}");
     }
 }

@@ -15,10 +15,10 @@ use super::*;
 use crate::containers::facts::ServiceFacts;
 use crate::containers::labels::allow;
 use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL};
-use crate::features::admission::check_port;
 use crate::features::movable::declarations;
-use crate::features::policy::classes::Numbers;
+use crate::features::policy::classes::{ClassPair, Numbers};
 use crate::features::policy::{DropLog, Policy, Refusal, RefusalKey, suggestions};
+use crate::features::preflight::check_port;
 
 const NET: NetworkId = NetworkId(1);
 
@@ -63,18 +63,19 @@ fn has_grant(state: &State, from: u64, to: u64) -> bool {
     let own = ServiceFacts::default();
     let compiled =
         Policy::of(state, &state.networks[&NET], &own, &BTreeSet::new()).compile(ME, &mut Numbers::default());
-    compiled
-        .pairs
-        .contains_key(&(compiled.endpoints[&EndpointId(from)].client, compiled.endpoints[&EndpointId(to)].server))
+    compiled.pairs.contains_key(&ClassPair {
+        client: compiled.endpoints[&EndpointId(from)].client,
+        server: compiled.endpoints[&EndpointId(to)].server,
+    })
 }
 
 #[test]
 fn a_wrong_separator_in_a_label_allows_nothing() {
     for wrong in ["name=web", "name=web;5432", "web 5432", "name=web:80, host:9187", "web:80 db:81", ":80", "web:"] {
-        assert_eq!(label::parse(wrong).flatten().count(), 0, "{wrong}");
+        assert_eq!(allow::parse(wrong).flatten().count(), 0, "{wrong}");
     }
-    let rules: Vec<_> = label::parse("web, label=a=b:c:80,53/udp;; host:http;").collect();
-    assert_eq!(rules[0].as_ref().unwrap().0.to_string(), "name=web label=a=b:c");
+    let rules: Vec<_> = allow::parse("web, label=a=b:c:80,53/udp;; host:http;").collect();
+    assert_eq!(rules[0].as_ref().unwrap().clients.to_string(), "name=web label=a=b:c");
     assert_eq!(rules[1].as_ref().unwrap_err().message, r#"rule 2 ("host:http") allows nothing: "http" is no port"#);
 }
 
@@ -224,7 +225,7 @@ proptest! {
 
     #[test]
     fn fuzz_rules_of_labels(text in "(name=|label=|host|web|[0-9]{1,5}|/udp|all|[-:;,= ]|\\PC){0,12}") {
-        for (_, ports) in label::parse(&text).flatten() {
+        for allow::LabelRule { ports, .. } in allow::parse(&text).flatten() {
             let written: Vec<String> = ports.iter().map(Traffic::to_string).collect();
             prop_assert_eq!(Traffic::parse_list(&written.join(",")), Ok(ports));
         }

@@ -16,6 +16,7 @@ pub fn idle_labels(state: &State) -> impl Iterator<Item = String> {
     of_networks.chain(of_nodes).chain(of_attached_containers(state))
 }
 
+/// Returns the warnings about the labels of a network.
 fn of_network(network: &Network) -> impl Iterator<Item = String> {
     let name = &network.name;
     let place = KeyPlace::Network(name);
@@ -25,14 +26,17 @@ fn of_network(network: &Network) -> impl Iterator<Item = String> {
             return Some(format!("label {key}={text} of network {name} has no effect: use {key}=true or false"));
         }
 
-        place.ignores(key).then(|| {
-            let cure = place.cure(key);
-            let removal = ShellCommand::new("pontoon network set").arg(name).option("--label", format!("{key}-"));
-            format!("label {key} of network {name} has no effect: {cure}; remove this label with {removal}")
-        })
+        if !place.ignores(key) {
+            return None;
+        }
+
+        let cure = place.cure(key);
+        let removal = ShellCommand::new("pontoon network set").arg(name).option("--label", format!("{key}-"));
+        Some(format!("label {key} of network {name} has no effect: {cure}; remove this label with {removal}"))
     })
 }
 
+/// Returns the warnings about the labels of a node. Any key has an effect if a published port selects its hosts by it.
 fn of_node(state: &State, node: &Node) -> impl Iterator<Item = String> {
     let selects_hosts = |key: &str| state.published().any(|(_, port)| port.nodes.keys().any(|used| used == key));
     let ignored = node.labels.keys().filter(move |key| KeyPlace::Other.ignores(key) && !selects_hosts(key));
@@ -44,7 +48,8 @@ fn of_node(state: &State, node: &Node) -> impl Iterator<Item = String> {
     })
 }
 
-/// `pontoon attach` refuses an unknown key with the exact prefix, but stores a key such as `Pontoon.Service`.
+/// Returns the warnings about the containers of `pontoon attach`. That command refuses an unknown key with the exact
+/// prefix, but stores a key such as `Pontoon.Service`.
 fn of_attached_containers(state: &State) -> impl Iterator<Item = String> {
     let attached = labelled(state).into_iter().filter(|(endpoint, _)| endpoint.owner() != Owner::Engine);
 

@@ -34,7 +34,7 @@ pub fn engine_warnings(observed: &Observation, settings: &BTreeMap<String, Conta
     let seen = &observed.seen;
     let mut warnings: Vec<String> = seen.networks.iter().flat_map(of_network).collect();
 
-    for container in seen.containers.iter().filter(|container| !container.idle) {
+    for container in observed.running() {
         let Some(settings) = settings.get(&container.id) else { continue };
 
         warnings.extend(of_keys(seen, container, settings));
@@ -50,11 +50,18 @@ pub fn engine_warnings(observed: &Observation, settings: &BTreeMap<String, Conta
     warnings
 }
 
+/// Returns whether a container is connected to a network with Pontoon's driver.
 fn is_on_pontoon(seen: &SeenEngine, container: &SeenContainer) -> bool {
     let mut ours = seen.networks.iter().filter(|network| network.ours);
-    ours.any(|network| container.attachments.iter().any(|on| on.network == network.id || on.name == network.name))
+    ours.any(|network| {
+        container
+            .attachments
+            .iter()
+            .any(|attachment| attachment.network == network.id || attachment.name == network.name)
+    })
 }
 
+/// Returns the warnings about the labels and the options of a network.
 fn of_network(network: &SeenNetwork) -> impl Iterator<Item = String> {
     // The labels of Pontoon's networks are in the cluster's state, and get their warnings there.
     let labels = network.labels.keys().filter(|key| !network.ours && is_meant_for_pontoon(key));
@@ -70,11 +77,13 @@ fn of_network(network: &SeenNetwork) -> impl Iterator<Item = String> {
     of_labels.chain(of_options("network", &network.name, options))
 }
 
+/// Returns a warning for each driver option that looks like a label of Pontoon. `kind`: `network` or `container`.
 fn of_options<'a>(kind: &str, name: &str, keys: impl Iterator<Item = &'a String>) -> impl Iterator<Item = String> {
     keys.filter(|key| is_meant_for_pontoon(key))
         .map(move |key| format!("option {key} of {kind} {name} has no effect: {}", KeyPlace::Other.cure(key)))
 }
 
+/// Returns a warning for each label of a container that never reaches the cluster.
 fn of_keys(seen: &SeenEngine, container: &SeenContainer, settings: &ContainerSettings) -> impl Iterator<Item = String> {
     settings.labels.iter().filter_map(move |(key, value)| {
         let is_empty = trimmed(value).is_empty();
@@ -92,7 +101,8 @@ fn of_keys(seen: &SeenEngine, container: &SeenContainer, settings: &ContainerSet
     })
 }
 
-/// Docker refuses to connect a container with the mode `host`, `none` or `container:…` to a network.
+/// Returns the cure for a correct label of a container without a network of Pontoon. Docker refuses to connect a
+/// container with the mode `host`, `none` or `container:…` to a network.
 fn cure_without_network(seen: &SeenEngine, mode: &str) -> String {
     const NETWORK: &str = "a network with the driver pontoon";
 
@@ -114,14 +124,16 @@ fn cure_without_network(seen: &SeenEngine, mode: &str) -> String {
     if is_on_pontoon(seen, owner) { cure } else { format!("{cure}, and run {name} on {NETWORK}") }
 }
 
+/// Returns a warning for each label of a container whose value the cluster cannot use.
 fn of_values(observed: &Observation, container: &SeenContainer) -> Vec<String> {
     // All endpoints of a container have the same labels.
-    let inspected = container.attachments.iter().find_map(|on| observed.inspected.get(&on.endpoint));
+    let inspected = container.attachments.iter().find_map(|attachment| observed.inspected.get(&attachment.endpoint));
     let unusable = inspected.into_iter().flat_map(|found| limits::unusable(&container.name, &found.labels.effective));
 
     unusable.map(|(key, reason)| limits::warning(&container.name, key, &reason)).collect()
 }
 
+/// Returns the warnings about the names and ports of a container that exceed the cluster's limits.
 fn of_cut_lists(container: &str, settings: &ContainerSettings) -> Vec<String> {
     let mut warnings = Vec::new();
 

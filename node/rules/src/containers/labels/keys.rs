@@ -64,6 +64,7 @@ pub(crate) enum KeyPlace<'a> {
 }
 
 impl KeyPlace<'_> {
+    /// Returns whether labels of a kind belong at this place.
     fn takes(self, kind: KeyKind) -> bool {
         matches!((self, kind), (Self::Container, KeyKind::Container) | (Self::Network(_), KeyKind::Network))
     }

@@ -7,9 +7,8 @@ use pontoon_model::rejection::Rejection;
 use pontoon_model::workload::Workload;
 
 use super::addresses;
-use super::keys::MOVABLE_LABEL;
-use super::keys::{KeyPlace, PREFIX};
-use crate::containers::labels::values::ContainerLabels;
+use super::keys::{KeyPlace, MOVABLE_LABEL, PREFIX};
+use super::values::ContainerLabels;
 
 /// Returns the keys of Pontoon's labels of which no part counts, each with the reason.
 pub(crate) fn unusable<'a>(container: &'a str, labels: &'a Labels) -> impl Iterator<Item = (&'a String, Rejection)> {
@@ -21,8 +20,11 @@ fn check_usable(container: &str, key: &str, value: &str) -> Result<(), Rejection
     Workload::check_labels(container, &[(key.to_owned(), value.to_owned())].into())?;
 
     // A policy allows VRRP between all containers with this label, whatever the value is.
-    if key == MOVABLE_LABEL && addresses::parse(value).all(|address| address.is_err()) {
-        addresses::parse(value).next().transpose()?;
+    if key == MOVABLE_LABEL
+        && addresses::parse(value).all(|address| address.is_err())
+        && let Some(Err(first_error)) = addresses::parse(value).next()
+    {
+        return Err(first_error);
     }
     Ok(())
 }
@@ -58,6 +60,7 @@ pub(crate) fn cut_to_fit(container: &str, labels: &mut Labels) -> Vec<String> {
     warnings
 }
 
+/// Returns the warning about a label that the cluster cannot use.
 pub(crate) fn warning(container: &str, key: &str, reason: &Rejection) -> String {
     format!("label {key:?} of container {container} has no effect: {reason}; {}", reason.hint)
 }

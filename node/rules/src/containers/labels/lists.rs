@@ -31,6 +31,7 @@ pub(crate) fn parse<T>(list: &str, parse_item: ItemParser<T>) -> Vec<Result<T, R
     found
 }
 
+/// Splits a list at its separators, and joins the pieces that belong to one entry.
 fn entries(list: &str) -> Vec<String> {
     let mut entries: Vec<String> = Vec::new();
 
@@ -93,18 +94,23 @@ pub(crate) fn rules_on_one_line(text: &str) -> String {
     rules
 }
 
+/// Returns the lines of a text without their comments.
 fn lines(text: &str) -> Vec<String> {
     text.replace(['\r', '\t'], " ").split('\n').map(|line| without_comment(line).to_owned()).collect()
 }
 
 fn without_comment(line: &str) -> &str {
-    let mut splits = line.char_indices().map(|(position, _)| line.split_at(position));
-    let comment = splits
-        .find(|(before, rest)| COMMENT_MARKS.iter().any(|mark| rest.starts_with(mark)) && may_precede_comment(before));
-    comment.map_or(line, |(before, _)| before.trim_end())
+    for (position, _) in line.char_indices() {
+        let (before, rest) = line.split_at(position);
+        if COMMENT_MARKS.iter().any(|mark| rest.starts_with(mark)) && may_precede_comment(before) {
+            return before.trim_end();
+        }
+    }
+    line
 }
 
-/// A comment begins neither within a word, nor within a selector such as `label=room=hall #2`.
+/// Returns whether a comment can begin after a text. A comment begins neither within a word, nor within a selector such
+/// as `label=room=hall #2`.
 fn may_precede_comment(text: &str) -> bool {
     let term = text.rsplit(SEPARATORS).next().unwrap_or_default();
     let is_in_selector = || term.contains('=') && !term.contains(':');

@@ -19,13 +19,19 @@ use super::{addresses, allow, lists};
 pub fn check_labels(state: &State, container: &str, labels: &Labels) -> Result<(), Rejection> {
     Workload::check_labels(container, labels)?;
     check_level(state, container, labels)?;
-    parse(labels).problems.into_iter().next().map_or(Ok(()), Err)
+
+    match parse(labels).problems.into_iter().next() {
+        Some(problem) => Err(problem),
+        None => Ok(()),
+    }
 }
 
+/// Refuses all labels of a container while a node is too old for services.
 pub(crate) fn check_level(state: &State, container: &str, labels: &Labels) -> Result<(), Rejection> {
     if labels.is_empty() || state.has_level(BALANCING) {
         return Ok(());
     }
+
     let older = state.nodes.values().filter(|node| node.feature_level < BALANCING).map(|node| node.name.as_str());
     let message = format!("the labels of container {container} have no effect while a node lacks services");
     let hint = format!("upgrade pontoond on {}", older.collect::<Vec<_>>().join(", "));
@@ -35,47 +41,67 @@ pub(crate) fn check_level(state: &State, container: &str, labels: &Labels) -> Re
 /// Meaning of the labels of one container.
 #[derive(Default)]
 pub(crate) struct Parsed<'a> {
+    /// Name of the declared service.
     pub(crate) service: Option<&'a str>,
+    /// Ports to publish for that service.
     pub(crate) ports: Vec<PublishedPort>,
+    /// Labels and entries without effect.
     pub(crate) problems: Vec<Rejection>,
 }
 
+impl Parsed<'_> {
+    fn add_problem(&mut self, key: &str, why: &str, hint: &str) {
+        self.problems.push(Rejection::new(Reason::InvalidLabel, format!("label {key}: {why}"), hint));
+    }
+
+    /// Takes the ports from the value of [`PUBLISH_LABEL`].
+    fn set_ports(&mut self, list: &str) {
+        let mut mappings = Vec::new();
+        for mapping in lists::parse(list, str::parse::<PortMapping>) {
+            match mapping {
+                Ok(mapping) => mappings.push(mapping),
+                Err(wrong) => self.add_problem(PUBLISH_LABEL, &wrong.message, &wrong.hint),
+            }
+        }
+
+        self.ports = PublishedPort::of_mappings(&mappings, &Selector::default(), true);
+        if self.ports.len() > PortMapping::MAX_PORTS {
+            let why = format!("{} ports are too many, so none is published", self.ports.len());
+            self.add_problem(PUBLISH_LABEL, &why, &format!("use {} at most", PortMapping::MAX_PORTS));
+            self.ports.clear();
+        }
+    }
+}
+
+/// Parses Pontoon's labels of one container.
 pub(crate) fn parse(labels: &Labels) -> Parsed<'_> {
     let mut parsed = Parsed::default();
+
     for (key, value) in labels.iter().filter(|(key, _)| key.starts_with(PREFIX)) {
-        let mut refuse = |why: &str, hint: &str| {
-            parsed.problems.push(Rejection::new(Reason::InvalidLabel, format!("label {key}: {why}"), hint));
-        };
         match key.as_str() {
             SERVICE_LABEL => match VirtualService::check_name(value) {
                 Ok(()) => parsed.service = Some(value),
-                Err(wrong) => refuse(&wrong.message, &wrong.hint),
+                Err(wrong) => parsed.add_problem(key, &wrong.message, &wrong.hint),
             },
             PUBLISH_LABEL if !labels.contains_key(SERVICE_LABEL) => {
-                refuse("only a service has published ports", "add the label pontoon.service=NAME");
+                parsed.add_problem(key, "only a service has published ports", "add the label pontoon.service=NAME");
             }
-            PUBLISH_LABEL => {
-                let mut mappings = Vec::new();
-                for mapping in lists::parse(value, str::parse) {
-                    match mapping {
-                        Ok(mapping) => mappings.push(mapping),
-                        Err(wrong) => refuse(&wrong.message, &wrong.hint),
-                    }
-                }
-                parsed.ports = PublishedPort::of_mappings(&mappings, &Selector::default(), true);
-                if parsed.ports.len() > PortMapping::MAX_PORTS {
-                    let why = format!("{} ports are too many, so none is published", parsed.ports.len());
-                    refuse(&why, &format!("use {} at most", PortMapping::MAX_PORTS));
-                    parsed.ports.clear();
-                }
-            }
+            PUBLISH_LABEL => parsed.set_ports(value),
             PUBLISH_NETWORK_LABEL if labels.contains_key(PUBLISH_LABEL) => {}
-            PUBLISH_NETWORK_LABEL => refuse("the container publishes no port", "add the label pontoon.publish=PORT"),
-            ALLOW_LABEL => allow::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint)),
-            MOVABLE_LABEL => {
-                addresses::parse(value).filter_map(Result::err).for_each(|of| refuse(&of.message, &of.hint))
+            PUBLISH_NETWORK_LABEL => {
+                parsed.add_problem(key, "the container publishes no port", "add the label pontoon.publish=PORT");
             }
-            _ => refuse("the key is unknown for a container", &KeyPlace::Container.cure(key)),
+            ALLOW_LABEL => {
+                for wrong in allow::parse(value).filter_map(Result::err) {
+                    parsed.add_problem(key, &wrong.message, &wrong.hint);
+                }
+            }
+            MOVABLE_LABEL => {
+                for wrong in addresses::parse(value).filter_map(Result::err) {
+                    parsed.add_problem(key, &wrong.message, &wrong.hint);
+                }
+            }
+            _ => parsed.add_problem(key, "the key is unknown for a container", &KeyPlace::Container.cure(key)),
         }
     }
     parsed

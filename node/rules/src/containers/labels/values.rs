@@ -19,7 +19,9 @@ pub struct ContainerLabels {
 impl ContainerLabels {
     /// Sorts out Pontoon's labels that are empty, or that `is_inherited` reports.
     pub fn new(mut effective: Labels, is_inherited: impl Fn(&str, &str) -> bool) -> Self {
+        // An empty value switches off a label of the image.
         effective.retain(|key, value| !key.starts_with(PREFIX) || !trimmed(value).is_empty());
+
         let inherited = effective.extract_if(.., |key, value| key.starts_with(PREFIX) && is_inherited(key, value));
         let inherited = inherited.map(|(key, _)| key).collect();
 

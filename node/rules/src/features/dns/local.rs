@@ -41,16 +41,18 @@ impl<'a> Rank<'a> {
 }
 
 impl Observation {
-    fn rank<'a>(&self, on: &'a SeenAttachment) -> Option<Rank<'a>> {
-        let inspected = self.inspected.get(&on.endpoint)?;
-        let NetworkKind { internal, of_swarm } = self.kinds.get(&on.network).copied().unwrap_or_default();
+    /// Returns the rank of a container's network. `None`: the endpoint has not been inspected.
+    fn rank<'a>(&self, attachment: &'a SeenAttachment) -> Option<Rank<'a>> {
+        let inspected = self.inspected.get(&attachment.endpoint)?;
+        let NetworkKind { internal, of_swarm } = self.kinds.get(&attachment.network).copied().unwrap_or_default();
         let gateways = Reverse(if internal && !self.internal_has_gateway { 0 } else { inspected.families.len() });
+
         Some(Rank {
             of_swarm: Reverse(of_swarm),
             priority: Reverse(inspected.priority),
             internal,
             gateways,
-            name: &on.name,
+            name: &attachment.name,
         })
     }
 }
@@ -64,6 +66,7 @@ struct Client {
     endpoints: BTreeMap<EndpointId, String>,
 }
 
+/// A network of a [`Client`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ClientNetwork {
     name: String,
@@ -94,51 +97,69 @@ impl LocalNames {
     /// Collects the names of node `me`. `state` must contain the endpoints that were reused without a majority.
     pub fn new(state: &State, me: NodeId, observed: &Observation) -> Self {
         let mut names = Self { node: Some(me), ..Self::default() };
-        let ours: BTreeSet<&str> = observed.seen.networks.iter().filter(|net| net.ours).map(|net| &*net.id).collect();
+        let pontoon_networks: BTreeSet<&str> =
+            observed.seen.networks.iter().filter(|network| network.ours).map(|network| &*network.id).collect();
+
         for container in observed.running() {
-            let mut attached: Vec<_> = container.attachments.iter().filter(|on| !on.endpoint.is_empty()).collect();
-            attached.sort_by_key(|on| observed.rank(on));
+            let mut attachments: Vec<_> =
+                container.attachments.iter().filter(|attachment| !attachment.endpoint.is_empty()).collect();
+            attachments.sort_by_key(|attachment| observed.rank(attachment));
+
             let mut client = Client::default();
-            for on in &attached {
-                let facts = observed.inspected.get(&on.endpoint);
-                let id = match state.endpoint_of_engine(me, &on.endpoint).filter(|known| known.is_up()) {
-                    Some(known) => {
-                        names.endpoints.endpoints.insert(known.id, as_reported(known, container, on));
-                        client.endpoints.insert(known.id, on.endpoint.clone());
-                        names.labels.extend(facts.map(|facts| (known.id, facts.labels.clone())));
-                        Some(known.network)
+            for attachment in &attachments {
+                let inspected = observed.inspected.get(&attachment.endpoint);
+                let known = state.endpoint_of_engine(me, &attachment.endpoint).filter(|known| known.is_up());
+
+                if let Some(known) = known {
+                    names.endpoints.endpoints.insert(known.id, as_reported(known, container, attachment));
+                    client.endpoints.insert(known.id, attachment.endpoint.clone());
+                    if let Some(inspected) = inspected {
+                        names.labels.insert(known.id, inspected.labels.clone());
                     }
-                    None => {
-                        names.is_partial |= ours.contains(on.network.as_str());
-                        names.add_other(container, on);
-                        None
-                    }
-                };
-                let families = facts.map(|facts| facts.families.clone()).unwrap_or_default();
-                client.networks.push(ClientNetwork { name: on.name.clone(), id, families, links: on.links.clone() });
+                } else {
+                    names.is_partial |= pontoon_networks.contains(attachment.network.as_str());
+                    names.add_other(container, attachment);
+                }
+
+                client.networks.push(ClientNetwork {
+                    name: attachment.name.clone(),
+                    id: known.map(|known| known.network),
+                    families: inspected.map(|inspected| inspected.families.clone()).unwrap_or_default(),
+                    links: attachment.links.clone(),
+                });
             }
-            let inspected: Option<Vec<_>> = attached.iter().map(|on| observed.inspected.get(&on.endpoint)).collect();
-            if let Some(first) = inspected.as_ref().and_then(|all| all.first()).filter(|_| !client.endpoints.is_empty())
+
+            // The order of the networks is known only after the inspection of all endpoints.
+            let is_inspected =
+                attachments.iter().all(|attachment| observed.inspected.contains_key(&attachment.endpoint));
+            let first = attachments.first().and_then(|attachment| observed.inspected.get(&attachment.endpoint));
+            if is_inspected
+                && !client.endpoints.is_empty()
+                && let Some(first) = first
             {
                 names.clients.insert(first.netns.clone(), client);
             }
         }
+
         names.endpoints.reindex();
         names
     }
 
-    fn add_other(&mut self, container: &SeenContainer, on: &SeenAttachment) {
-        if on.name != DEFAULT_BRIDGE {
+    /// Adds the names of a container on a network for which the state has no endpoint of that container.
+    fn add_other(&mut self, container: &SeenContainer, attachment: &SeenAttachment) {
+        if attachment.name != DEFAULT_BRIDGE {
             let names = [container.name.clone(), Endpoint::short_id(&container.id)];
-            let names = names.iter().chain(&on.aliases).map(|name| name.to_ascii_lowercase());
-            self.others.entry(on.name.clone()).or_default().extend(names);
+            let names = names.iter().chain(&attachment.aliases).map(|name| name.to_ascii_lowercase());
+            self.others.entry(attachment.name.clone()).or_default().extend(names);
         }
     }
 
-    /// Returns a state with this node's containers as its engine reports them, for lists without a majority. `state` must
-    /// contain the reuses.
+    /// Returns a state with this node's containers as its engine reports them, for lists without a majority. `state`
+    /// must contain the reuses.
     pub fn shown_in(&self, state: &State, stopped: &BTreeSet<EndpointId>) -> State {
-        let (mut shown, running) = (state.clone(), &self.endpoints);
+        let running = &self.endpoints;
+        let mut shown = state.clone();
+
         for known in shown.endpoints.values_mut().filter(|known| self.is_authority(known) && !known.is_spare()) {
             let has_moved = known.container_id.iter().any(|id| running.endpoints_called(known.network, id).count() > 0);
             match running.endpoints.get(&known.id).filter(|local| local.engine_id == known.engine_id) {
@@ -150,11 +171,15 @@ impl LocalNames {
                 }
                 _ => {}
             }
+
             for address in &known.addresses {
-                let lease = shown.leases.entry((known.network, *address));
-                lease.and_modify(|lease| (lease.state, lease.name) = (known.state.of_leases(), known.name.clone()));
+                if let Some(lease) = shown.leases.get_mut(&(known.network, *address)) {
+                    lease.state = known.state.of_leases();
+                    lease.name.clone_from(&known.name);
+                }
             }
         }
+
         shown.reindex();
         shown
     }
@@ -169,10 +194,12 @@ impl LocalNames {
         self.node == Some(endpoint.node) && endpoint.owner() == Owner::Engine
     }
 
+    /// Returns the labels of the container with an endpoint.
     pub(super) fn labels(&self, endpoint: EndpointId) -> Option<&Labels> {
         Some(&self.labels.get(&endpoint)?.effective)
     }
 
+    /// Returns a state that has only the engine's endpoints.
     pub(super) fn endpoints(&self) -> &State {
         &self.endpoints
     }
@@ -180,8 +207,10 @@ impl LocalNames {
     /// Returns the networks of the container in the namespace at `netns`, in Docker's order.
     pub(super) fn scopes(&self, netns: &str) -> Option<impl Iterator<Item = Scope<'_>>> {
         let scopes = self.clients.get(netns)?.networks.iter().filter_map(|network| {
-            let other = || Some(Source::Engine(self.others.get(&network.name)?, &network.families));
-            let source = network.id.map(Source::Cluster).or_else(other)?;
+            let source = match network.id {
+                Some(id) => Source::Cluster(id),
+                None => Source::Engine { names: self.others.get(&network.name)?, families: &network.families },
+            };
             Some(Scope { name: &network.name, source, links: &network.links })
         });
         Some(scopes)
@@ -196,10 +225,8 @@ impl LocalNames {
     pub fn placed<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (EndpointId, &'a str)> {
         self.clients.iter().flat_map(move |(netns, client)| {
             let is_same = |(id, engine_id): &(&EndpointId, &String)| {
-                state
-                    .endpoints
-                    .get(id)
-                    .is_some_and(|known| known.is_up() && known.engine_id.as_ref() == Some(engine_id))
+                let Some(known) = state.endpoints.get(id) else { return false };
+                known.is_up() && known.engine_id.as_ref() == Some(engine_id)
             };
             client.endpoints.iter().filter(is_same).map(|(id, _)| (*id, netns.as_str()))
         })
@@ -207,11 +234,11 @@ impl LocalNames {
 }
 
 /// Returns an endpoint with the names and the health of its present container.
-fn as_reported(known: &Endpoint, container: &SeenContainer, on: &SeenAttachment) -> Endpoint {
+fn as_reported(known: &Endpoint, container: &SeenContainer, attachment: &SeenAttachment) -> Endpoint {
     Endpoint {
         name: container.name.clone(),
         container_id: Some(container.id.clone()),
-        aliases: on.aliases.clone(),
+        aliases: attachment.aliases.clone(),
         state: EndpointState::Active,
         ports: container.ports.clone(),
         service: container.service.clone(),

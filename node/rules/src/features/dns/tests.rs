@@ -1,7 +1,7 @@
 //! Tests of the names with the report of the local engine.
 
 use super::*;
-use crate::containers::seen::{SeenAttachment, SeenContainer, SeenNetwork};
+use crate::containers::seen::{Inspected, NetworkKind, Observation, SeenAttachment, SeenContainer, SeenNetwork};
 use crate::tests::{ME, endpoint, network, state};
 
 const OTHER: NodeId = NodeId(2);

@@ -34,11 +34,13 @@ pub(crate) struct PortTarget {
 pub struct Translations {
     /// Namespaces to examine.
     pub places: BTreeSet<Place>,
-    /// Further namespaces, which need no look unless they have called an address in `shrunk`.
+    /// Further namespaces, which need no search unless they have called an address in `shrunk`.
     pub callers: BTreeSet<Place>,
     /// Addresses of the services that have lost a backend.
     pub shrunk: BTreeSet<IpAddr>,
+    /// Ready backends, by the address of their service.
     pub(crate) services: BTreeMap<IpAddr, Vec<IpAddr>>,
+    /// Published ports that the host serves.
     pub(crate) ports: BTreeMap<Port, PortTarget>,
     /// Addresses of the host.
     pub(crate) local: Vec<IpAddr>,
@@ -48,12 +50,17 @@ impl Translations {
     /// Adds the work of an earlier value. A service or port that has gone since then has no backends.
     #[must_use]
     pub fn after(mut self, earlier: Self) -> Self {
-        earlier.services.into_keys().for_each(|address| _ = self.services.entry(address).or_default());
+        for address in earlier.services.into_keys() {
+            self.services.entry(address).or_default();
+        }
         for (port, PortTarget { addresses, .. }) in earlier.ports {
             self.ports.entry(port).or_insert(PortTarget { addresses, ..PortTarget::default() });
         }
-        self.local
-            .extend(earlier.local.into_iter().filter(|address| !self.local.contains(address)).collect::<Vec<_>>());
+
+        let former_addresses: Vec<IpAddr> =
+            earlier.local.into_iter().filter(|address| !self.local.contains(address)).collect();
+        self.local.extend(former_addresses);
+
         self.places.extend(earlier.places);
         self.callers.extend(earlier.callers);
         self.shrunk.extend(earlier.shrunk);
@@ -67,8 +74,9 @@ impl Translations {
 
     /// Returns whether a flow in a namespace must get another backend.
     pub fn is_stale(&self, place: &Place, flow: Flow) -> bool {
-        let published = || Some(&self.target(place, flow)?.backends);
-        self.services.get(&flow.address).or_else(published).is_some_and(|ready| !ready.contains(&flow.backend))
+        let of_port = || Some(&self.target(place, flow)?.backends);
+        let ready = self.services.get(&flow.address).or_else(of_port);
+        ready.is_some_and(|ready| !ready.contains(&flow.backend))
     }
 
     /// Returns whether a flow leads to another port of its backend than its published port does now.
@@ -76,6 +84,7 @@ impl Translations {
         self.target(place, flow).is_some_and(|target| target.port != backend_port)
     }
 
+    /// Returns the destination of the published port that a flow has called.
     fn target(&self, place: &Place, flow: Flow) -> Option<&PortTarget> {
         let is_to_host = *place == Place::Host && (flow.address.is_loopback() || self.local.contains(&flow.address));
         self.ports.get(&flow.port).filter(|target| is_to_host && target.addresses.covers(flow.address))

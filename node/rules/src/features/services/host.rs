@@ -1,10 +1,25 @@
 //! A host with links: its published ports, and the filter that keeps the links from opening their networks.
+//!
+//! ```text
+//! NAT of a new connection
+//!   from another place ─► routed ─┐  ┌─► @services ───────────────────────────┐
+//!                                 ├──┤                                        ├─► pickN or sticky ─► translate
+//!   from this host ─────► own ────┘  └─► published ─► @tcp_ports, @udp_ports ─┘
+//!
+//! filter
+//!   link to this host ────► input ───► from_link
+//!   link to another place ► forward ─► from_link
+//!   another place to link ► forward ─► transit
+//!   this host to link ────► output ──► to_link
+//! ```
+//!
+//! The module `steering` routes the translated packets into a link, and `addresses` limits a port to some addresses.
 
 mod addresses;
 mod steering;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use pontoon_model::host_link::Exposure;
@@ -18,12 +33,15 @@ use pontoon_model::virtual_service::PublishedPort;
 use pontoon_proto::HOST_DNS_PORT;
 
 use super::client::{Pools, pools_of};
-use super::table::{BUCKETS, Dialect, Pool};
+use super::table::{BUCKETS, Dialect, Pool, PoolMaps};
 use crate::dataplane::egress::overlaps;
 use crate::dataplane::firewall::AWAITS_ENGINE;
 use crate::dataplane::nft::{Set, Table, Type, Value};
 use crate::dataplane::object::Place;
 use crate::dataplane::observed::HostFacts;
+
+/// Protocols of published ports and of DNS.
+const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
 /// Returns the published ports that select node `me`, by network.
 pub fn wanted_ports(state: &State, me: NodeId) -> BTreeMap<NetworkId, BTreeSet<Port>> {
@@ -42,8 +60,10 @@ pub fn wanted_ports(state: &State, me: NodeId) -> BTreeMap<NetworkId, BTreeSet<P
 /// When a subnet of the network overlaps a route of the host.
 pub fn check_routes(network: &Network, facts: &HostFacts) -> Result<(), Rejection> {
     let mut routes = facts.routes.iter().filter(|route| !route.is_advisory());
-    let found = routes.find(|route| network.subnets.iter().any(|subnet| overlaps(subnet.cidr, route.destination)));
-    let Some(route) = found else { return Ok(()) };
+    let overlapping =
+        routes.find(|route| network.subnets.iter().any(|subnet| overlaps(subnet.cidr, route.destination)));
+    let Some(route) = overlapping else { return Ok(()) };
+
     let message = format!(
         "this host cannot be on network {}: the network overlaps its route to {} through {}",
         network.name, route.destination, route.device
@@ -56,6 +76,7 @@ pub(crate) struct Link<'a> {
     pub(crate) network: &'a Network,
     pub(crate) ifname: String,
     pub(crate) addresses: &'a [IpAddr],
+    /// Settings of `pontoon expose`. `None`: the link serves only published ports.
     pub(crate) exposure: Option<&'a Exposure>,
 }
 
@@ -67,6 +88,7 @@ pub(crate) struct Host<'a> {
     pub(crate) pools: &'a Pools,
     /// Ports that the host serves.
     pub(crate) ports: Vec<(&'a PublishedPort, &'a Pool)>,
+    /// Number of chains that the largest service needs.
     pub(crate) slots: usize,
     /// Addresses with which the clients of a port on loopback can appear, the best first.
     pub(crate) own_addresses: Vec<IpAddr>,
@@ -77,7 +99,7 @@ pub(crate) struct Host<'a> {
 /// Rules that single links add to the chains of these names.
 #[derive(Default)]
 struct LinkRules {
-    own: String,
+    names: String,
     routed: String,
     input: String,
     from_link: String,
@@ -85,65 +107,104 @@ struct LinkRules {
     to_link: String,
 }
 
-/// Returns the maps of a protocol: the chain of each port, the backend of each slot, and the target of each port.
-fn port_maps(dialect: &Dialect, protocol: Protocol) -> [Set; 3] {
-    let [ports, backends, targets] = match protocol {
-        Protocol::Tcp => ["tcp_ports", "tcp_backends", "tcp_targets"],
-        Protocol::Udp => ["udp_ports", "udp_backends", "udp_targets"],
-    };
-    [
-        Set::map(ports, &[Type::Port], Type::Verdict),
-        Set::map(backends, &[Type::Port, Type::Slot], dialect.address[0]),
-        Set::map(targets, &[Type::Port], Type::Port),
-    ]
+/// The maps for the published ports of one protocol.
+struct PortMaps {
+    /// Maps from a port to its backends.
+    pool: PoolMaps,
+    /// Port of the backends, for each published port.
+    targets: Set,
+}
+
+impl PortMaps {
+    fn of(dialect: &Dialect, protocol: Protocol) -> Self {
+        let [ports, backends, targets] = match protocol {
+            Protocol::Tcp => ["tcp_ports", "tcp_backends", "tcp_targets"],
+            Protocol::Udp => ["udp_ports", "udp_backends", "udp_targets"],
+        };
+
+        let pool = PoolMaps {
+            chains: Set::map(ports, &[Type::Port], Type::Verdict),
+            backends: Set::map(backends, &[Type::Port, Type::Slot], dialect.address[0]),
+        };
+        Self { pool, targets: Set::map(targets, &[Type::Port], Type::Port) }
+    }
+}
+
+/// Returns the rule of chain `translate` for published ports. The port and the slot give the backend, and the port
+/// alone gives the backend's port.
+fn port_translation(protocol: Protocol) -> String {
+    let backend = format!("{protocol} dport . meta priority map @{protocol}_backends");
+    format!("\n        meta l4proto {protocol} dnat to {backend} : {protocol} dport map @{protocol}_targets")
 }
 
 impl Host<'_> {
     /// Returns the table of a family. `forwards`: the host can forward this family, and so can serve its ports.
     pub(crate) fn table(&self, family: Family, forwards: bool) -> Table {
-        let (dialect, protocols) = (Dialect::of(family), [Protocol::Tcp, Protocol::Udp]);
-        let translate = protocols.map(|of| {
-            format!("\n        meta l4proto {of} dnat to {of} dport . meta priority map @{of}_backends : {of} dport map @{of}_targets")
-        });
-        let subnets = self.subnets(family);
-        // A local backend that stops loses its return path, and then replies through the gateway bridge.
-        let of_backends = format!("{} saddr {subnets}", dialect.ip);
-        let mut table = dialect.table(Place::Host, self.slots, &translate.concat(), &of_backends);
-        let mut rules = LinkRules::default();
-        self.links.iter().for_each(|link| rules.add(&dialect, link));
-        table.rules += &(self.nat(&dialect, &rules) + &self.filter(&dialect, &rules));
-        table.sets.extend(protocols.into_iter().flat_map(|protocol| port_maps(&dialect, protocol)));
-        table.rules += &steering::chains(dialect.ip, &self.pattern, &subnets);
-        table.sets.extend(protocols.map(steering::ports));
-        table.sets.extend(self.awaits_engine.then_some(AWAITS_ENGINE));
+        let dialect = Dialect::of(family);
+        let mut table = self.empty_table(&dialect);
+
+        // Only an exposed host reaches the addresses of services.
         let exposed = self.links.iter().filter(|link| link.exposure.is_some());
         for pool in exposed.flat_map(|link| pools_of(self.pools, link.network.id)) {
             let Some(address) = dialect.only(&pool.addresses).next() else { continue };
-            pool.add(&mut table, &dialect, dialect.maps(), &Value::Address(address), None);
+            pool.add(&mut table, &dialect, dialect.services, &Value::Address(address), None);
         }
-        table.sets.extend(addresses::sets(&dialect));
+
         if forwards {
             self.add_ports(&mut table, &dialect);
         }
         table
     }
 
+    /// Returns the table without elements, and without the chains for ports on loopback.
+    fn empty_table(&self, dialect: &Dialect) -> Table {
+        let subnets = self.subnets(dialect.family);
+        let translations = PROTOCOLS.map(port_translation).concat();
+
+        // A local backend that stops loses its return path, and then replies through the gateway bridge. So the
+        // condition tests the address, and not the interface.
+        let is_from_backend = format!("{} saddr {subnets}", dialect.ip);
+        let mut table = dialect.table(Place::Host, self.slots, &translations, &is_from_backend);
+
+        let mut link_rules = LinkRules::default();
+        for link in &self.links {
+            link_rules.add(dialect, link);
+        }
+        table.rules += &self.nat_chains(dialect, &link_rules);
+        table.rules += &self.filter_chains(dialect, &link_rules);
+        table.rules += &steering::chains(dialect.ip, &self.pattern, &subnets);
+
+        for protocol in PROTOCOLS {
+            let PortMaps { pool, targets } = PortMaps::of(dialect, protocol);
+            table.sets.extend([pool.chains, pool.backends, targets]);
+        }
+        table.sets.extend(PROTOCOLS.map(steering::ports));
+        if self.awaits_engine {
+            table.sets.push(AWAITS_ENGINE);
+        }
+        table.sets.extend(addresses::sets(dialect));
+
+        table
+    }
+
+    /// Adds the elements of the published ports, and the chains for loopback if a port needs them.
     fn add_ports(&self, table: &mut Table, dialect: &Dialect) {
         let mut has_loopback = false;
 
         for (published, pool) in self.ports.iter().filter(|(_, pool)| dialect.only(&pool.addresses).count() > 0) {
-            let [ports, backends, targets] = port_maps(dialect, published.port.protocol);
+            let maps = PortMaps::of(dialect, published.port.protocol);
             let port = Value::Port(published.port.number);
 
-            pool.add(table, dialect, [ports, backends], &port, None);
+            pool.add(table, dialect, maps.pool, &port, None);
             table.extend(&steering::ports(published.port.protocol), [[port.clone()]]);
-            table.elements.insert(targets.element([port]), Some(Value::Port(published.target)));
+            table.elements.insert(maps.targets.element([port]), Some(Value::Port(published.target)));
+
             addresses::add(table, dialect, published);
             has_loopback |= dialect.only(published.addresses.listed()).any(|address| address.is_loopback());
         }
 
-        let of_links = self.links.iter().flat_map(|link| dialect.only(link.addresses));
-        if has_loopback && let Some(source) = dialect.only(&self.own_addresses).chain(of_links).next() {
+        let link_addresses = self.links.iter().flat_map(|link| dialect.only(link.addresses));
+        if has_loopback && let Some(source) = dialect.only(&self.own_addresses).chain(link_addresses).next() {
             table.rules += &addresses::loopback_chains(dialect, source);
         }
     }
@@ -161,12 +222,31 @@ impl Host<'_> {
         format!("{{ {} }}", subnets.join(", "))
     }
 
-    /// Returns the chains for new connections, which run after Docker's. Loopback stays with the host's own programs.
-    /// The kernel routes the host's own packet within the translation, so chain `own` marks the packet first.
-    fn nat(&self, dialect: &Dialect, LinkRules { own, routed, .. }: &LinkRules) -> String {
-        let (ip, links) = (dialect.ip, &self.pattern);
+    /// Returns the chains that translate new connections. Loopback stays with the host's own programs.
+    ///
+    /// `sticky` takes the slot from the client's address. The seed is fixed, so all hosts choose alike.
+    ///
+    /// `published` returns for an address at which the port does not answer. Otherwise the chain sends a connection to
+    /// the chain that draws a slot for its port.
+    ///
+    /// `own` gets the connections of the host's processes, after Docker's chains:
+    /// 1. Translates the address of a service.
+    /// 2. Marks a connection to a published port. The kernel routes the host's own packet within the translation, so
+    ///    the mark comes first.
+    /// 3. Translates that connection.
+    ///
+    /// `names` runs before Docker's chains, and leads the host's DNS queries to pontoond.
+    ///
+    /// `routed` gets the connections from other places, after Docker's chains:
+    /// 1. Translates nothing that comes from a link.
+    /// 2. Translates the address of a service for the clients of `--route-for`.
+    /// 3. Translates a connection to a published port.
+    fn nat_chains(&self, dialect: &Dialect, LinkRules { names, routed, .. }: &LinkRules) -> String {
+        let ip = dialect.ip;
+        let links = &self.pattern;
         let loopback = if dialect.family == Family::V4 { "127.0.0.0/8" } else { "::1" };
         let other_address = addresses::exception(ip);
+
         format!(
             r#"
     chain sticky {{ meta priority set jhash {ip} saddr mod {BUCKETS} seed 0x5054 goto translate; }}
@@ -182,7 +262,7 @@ impl Host<'_> {
         {ip} daddr != {loopback} fib daddr type local goto published
     }}
     chain names {{
-        type nat hook output priority -110; policy accept;{own}
+        type nat hook output priority -110; policy accept;{names}
     }}
     chain routed {{
         type nat hook prerouting priority -90; policy accept;
@@ -193,7 +273,19 @@ impl Host<'_> {
     }
 
     /// Returns the chains that let only replies, published ports and the settings of `pontoon expose` through a link.
-    fn filter(&self, dialect: &Dialect, LinkRules { input, from_link, transit, to_link, .. }: &LinkRules) -> String {
+    ///
+    /// `input` and `forward` send each packet from a link to `from_link`. That chain accepts replies, neighbour
+    /// discovery and the ports of `--allow-in`, and drops the rest. `input` also closes the address of each link to
+    /// the other interfaces.
+    ///
+    /// `forward` sends each packet towards a link to `transit`. That chain accepts open connections, translated
+    /// connections and the clients of `--route-for`, and drops the rest. While the host awaits its engine, only open
+    /// connections pass.
+    ///
+    /// `output` sends each packet towards a link to `to_link`. That chain accepts translated connections, and
+    /// everything through an exposed link. `pick0` refuses any other new connection.
+    fn filter_chains(&self, dialect: &Dialect, link_rules: &LinkRules) -> String {
+        let LinkRules { input, from_link, transit, to_link, .. } = link_rules;
         let links = &self.pattern;
         let admitted =
             if self.awaits_engine { String::new() } else { format!("\n        ct status dnat accept{transit}") };
@@ -201,6 +293,7 @@ impl Host<'_> {
             Family::V4 => "",
             Family::V6 => "\n        icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept",
         };
+
         format!(
             r#"
     chain from_link {{
@@ -234,26 +327,40 @@ impl Host<'_> {
 
 impl LinkRules {
     fn add(&mut self, dialect: &Dialect, Link { network, ifname, addresses, exposure }: &Link<'_>) {
+        let ip = dialect.ip;
         let Some(address) = dialect.only(addresses).next() else { return };
-        let (ip, line) = (dialect.ip, |rule: String| format!("\n        {rule}"));
-        self.input += &line(format!("{ip} daddr {address} iifname != \"lo\" drop"));
+
+        // Linux accepts an address on every interface. Packets from the link itself have left chain `input` already.
+        push_rule(&mut self.input, &format!("{ip} daddr {address} iifname != \"lo\" drop"));
+
+        // All processes of an exposed host may connect to the network, and resolve its names at the link's address.
         let Some(Exposure { allow_in, route_for }) = exposure else { return };
-        self.to_link += &line(format!("oifname \"{ifname}\" accept"));
-        let resolver = std::net::SocketAddr::new(address, HOST_DNS_PORT);
-        for protocol in [Protocol::Tcp, Protocol::Udp] {
-            self.own += &line(format!("{ip} daddr {address} {protocol} dport 53 dnat to {resolver}"));
+        push_rule(&mut self.to_link, &format!("oifname \"{ifname}\" accept"));
+        let resolver = SocketAddr::new(address, HOST_DNS_PORT);
+        for protocol in PROTOCOLS {
+            push_rule(&mut self.names, &format!("{ip} daddr {address} {protocol} dport 53 dnat to {resolver}"));
         }
+
         // The original port also matches a port that Docker publishes with `-p`.
         for Port { number, protocol } in allow_in {
-            self.from_link += &line(format!(
-                "iifname \"{ifname}\" ct original {ip} daddr {address} meta l4proto {protocol} ct original proto-dst {number} accept"
-            ));
+            let rule = format!(
+                "iifname \"{ifname}\" ct original {ip} daddr {address} meta l4proto {protocol} \
+                 ct original proto-dst {number} accept"
+            );
+            push_rule(&mut self.from_link, &rule);
         }
+
+        // The clients of `--route-for` reach the services and the containers of this network only.
         let is_of_family = |prefix: &IpNet| Family::of(prefix.addr()) == dialect.family;
         let Some(subnet) = network.subnets.iter().map(|subnet| subnet.cidr).find(is_of_family) else { return };
         for clients in route_for.iter().map(IpNet::trunc).filter(is_of_family) {
-            self.routed += &line(format!("{ip} saddr {clients} {ip} daddr {subnet} {ip} daddr vmap @services"));
-            self.transit += &line(format!("{ip} saddr {clients} oifname \"{ifname}\" accept"));
+            push_rule(&mut self.routed, &format!("{ip} saddr {clients} {ip} daddr {subnet} {ip} daddr vmap @services"));
+            push_rule(&mut self.transit, &format!("{ip} saddr {clients} oifname \"{ifname}\" accept"));
         }
     }
+}
+
+/// Appends a rule on a line of its own.
+fn push_rule(chain: &mut String, rule: &str) {
+    chain.extend(["\n        ", rule]);
 }

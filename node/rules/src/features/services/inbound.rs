@@ -1,9 +1,18 @@
 //! Rules in a container that outside clients reach.
 //!
+//! A published port keeps the client's address. The container must therefore send each reply to the host that has
+//! delivered the request, and not along its default route. The mark of the connection names that host.
+//!
 //! ```text
-//! request → zoning → tracking → requests (mark) → NAT (unique port) → datagrams → socket
-//! reply   → sources → tracking → back (mark) → NAT → return path
+//! request ─► zoning ─► (tracking) ─► requests ─► (NAT: unique port) ─► datagrams ─► (socket)
+//!              └► by_host              └► from_ingress                   └► note
+//!                                           └► stray                          └► deliver ─► connected
+//!
+//! reply ─► sources ─► (tracking) ─► back ─► (NAT) ─► (return path)
+//!                                     └► to_ingress
 //! ```
+//!
+//! The steps in brackets are the kernel's own.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -28,6 +37,10 @@ const UDP_FLOWS: [&str; 8] = ["asked0", "asked1", "asked2", "asked3", "asked4", 
 const LINKS: Set = Set::new("links", &[Type::Mac]);
 /// Zone of a host: the last two bytes of its MAC, which are those of its address. nft 0.9.8 garbles a map of zones.
 const ZONE: &str = "@ll,80,16";
+/// Size of the headers of IPv4 and TCP without options, in bytes.
+const HEADERS_V4: u32 = 40;
+/// Size of the headers of IPv6 and TCP without options, in bytes.
+const HEADERS_V6: u32 = 60;
 
 /// A host through which outside clients enter a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +52,7 @@ pub(crate) struct Ingress {
 }
 
 impl Ingress {
+    /// Returns the mark of the connections that this host delivers.
     pub(super) fn mark(&self) -> u32 {
         ReturnPath::MARKS | u32::from(self.number)
     }
@@ -47,8 +61,10 @@ impl Ingress {
 /// Facts about an interface that outside clients reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Inbound {
+    /// Hosts whose clients get replies.
     pub(crate) hosts: Arc<[Ingress]>,
     pub(crate) mtu: u32,
+    /// True if datagrams from outside can reach the interface.
     pub(crate) udp: bool,
     /// True if the kernel lacks the rules for zones and for sockets.
     pub(crate) lacks_rules: bool,
@@ -58,32 +74,53 @@ pub(crate) struct Inbound {
     pub(crate) addresses: Vec<IpAddr>,
 }
 
+/// An interface that outside clients reach, with its address of one family.
+pub(super) struct InboundAddress<'a> {
+    pub(super) inbound: &'a Inbound,
+    pub(super) address: IpAddr,
+}
+
 impl Inbound {
     /// Adds the elements for the interface with the address `own`.
     pub(super) fn add_elements(&self, table: &mut Table, dialect: &Dialect, own: IpAddr) {
-        let others = dialect.only(&self.addresses).filter(move |other| *other != own);
-        let own = || Value::Address(own);
-        let [ingresses, gateways, targets] = sets(dialect);
-
         for host in self.hosts.iter() {
-            table.elements.insert(ingresses.element([Value::Mac(host.mac), own()]), Some(Value::Mark(host.mark())));
-            table.extend(&gateways, dialect.only(&host.addresses).map(|gateway| [Value::Address(gateway)]));
+            let ingress = ingresses(dialect).element([Value::Mac(host.mac), Value::Address(own)]);
+            table.elements.insert(ingress, Some(Value::Mark(host.mark())));
+            table.extend(&gateways(dialect), dialect.only(&host.addresses).map(|gateway| [Value::Address(gateway)]));
+
             if !self.lacks_rules {
                 table.extend(&LINKS, [[Value::Mac(host.mac)]]);
             }
         }
 
-        table.extend(&targets, self.targets.iter().map(|port| [own(), port.protocol.into(), Value::Port(port.number)]));
+        let sockets =
+            self.targets.iter().map(|port| [Value::Address(own), port.protocol.into(), Value::Port(port.number)]);
+        table.extend(&targets(dialect), sockets);
+
+        let others = dialect.only(&self.addresses).filter(|other| *other != own);
         for (map, other) in other_addresses(dialect).iter().zip(others) {
-            table.elements.insert(map.element([own()]), Some(Value::Address(other)));
+            table.elements.insert(map.element([Value::Address(own)]), Some(Value::Address(other)));
         }
     }
 }
 
-/// Returns the mark for each host's MAC and own address, the addresses of these hosts, and the targets of published ports.
-fn sets(dialect: &Dialect) -> [Set; 3] {
-    let frame: &[Type] = if dialect.family == Family::V4 { &[Type::Mac, Type::Ipv4] } else { &[Type::Mac, Type::Ipv6] };
-    [Set::map("ingresses", frame, Type::Mark), Set::new("gateways", dialect.address), dialect.sockets("targets")]
+/// Returns the map from a host's MAC and an own address to the mark of that host.
+fn ingresses(dialect: &Dialect) -> Set {
+    let key: &[Type] = match dialect.family {
+        Family::V4 => &[Type::Mac, Type::Ipv4],
+        Family::V6 => &[Type::Mac, Type::Ipv6],
+    };
+    Set::map("ingresses", key, Type::Mark)
+}
+
+/// Returns the set of the addresses of the hosts that deliver requests.
+fn gateways(dialect: &Dialect) -> Set {
+    Set::new("gateways", dialect.address)
+}
+
+/// Returns the set of the addresses and ports to which published ports lead.
+fn targets(dialect: &Dialect) -> Set {
+    dialect.sockets("targets")
 }
 
 /// Returns the maps from an own address to the container's first other addresses.
@@ -91,17 +128,18 @@ fn other_addresses(dialect: &Dialect) -> [Set; 4] {
     ["other0", "other1", "other2", "other3"].map(|name| Set::map(name, dialect.address, dialect.address[0]))
 }
 
-/// Adds the sets and the chains for all interfaces of a container, each with its address.
-pub(super) fn add_rules(table: &mut Table, dialect: &Dialect, interfaces: &[(&Inbound, IpAddr)]) {
-    let Some(mtu) = interfaces.iter().map(|(inbound, _)| inbound.mtu).min() else { return };
-    let has_all_rules = interfaces.iter().any(|(inbound, _)| !inbound.lacks_rules);
-    let udp: Vec<IpAddr> = interfaces.iter().filter(|(inbound, _)| inbound.udp).map(|(_, own)| *own).collect();
+/// Adds the sets and the chains for all interfaces of a container.
+pub(super) fn add_rules(table: &mut Table, dialect: &Dialect, interfaces: &[InboundAddress<'_>]) {
+    let Some(mtu) = interfaces.iter().map(|own| own.inbound.mtu).min() else { return };
+    let has_all_rules = interfaces.iter().any(|own| !own.inbound.lacks_rules);
+    let udp: Vec<IpAddr> = interfaces.iter().filter(|own| own.inbound.udp).map(|own| own.address).collect();
 
-    table.sets.extend(sets(dialect));
+    table.sets.extend([ingresses(dialect), gateways(dialect), targets(dialect)]);
     table.sets.extend(other_addresses(dialect));
-    let of_requests = if has_all_rules { add_zones(table, dialect) } else { String::new() };
-    let of_replies = if udp.is_empty() { String::new() } else { add_udp(table, dialect, &udp, has_all_rules) };
-    table.rules += &marking(dialect, mtu, &of_requests, &of_replies);
+
+    let request_rules = if has_all_rules { add_zones(table, dialect) } else { String::new() };
+    let reply_rules = if udp.is_empty() { String::new() } else { add_udp(table, dialect, &udp, has_all_rules) };
+    table.rules += &marking_chains(dialect, mtu, &request_rules, &reply_rules);
 }
 
 /// Returns whether a container's table tracks the requests of each host in a zone of their own.
@@ -109,27 +147,37 @@ pub fn has_zones(table: &Table) -> bool {
     table.sets.contains(&LINKS)
 }
 
+/// Returns the condition for a connection that a host has delivered.
 fn is_from_outside() -> String {
     format!("ct mark & 0xffff0000 == {:#x}", ReturnPath::MARKS)
 }
 
-/// Returns the chains that mark replies for their [`ReturnPath`], with further rules for each direction.
+/// Returns the chains that mark replies for their [`ReturnPath`], with further rules for each direction. The chains run
+/// after the table `mangle`, in which VPN clients set marks of their own.
 ///
-/// - A socket has its route before a rule sets the mark, so the rules correct the size of TCP segments.
-/// - The container's own connections must not take a return path, so an internal network stays closed.
-/// - Chain `requests` also sees the replies that the container forwards, as Docker in Docker does.
-/// - The chains run after the table `mangle`, in which VPN clients set marks of their own.
-fn marking(dialect: &Dialect, mtu: u32, of_requests: &str, of_replies: &str) -> String {
+/// `requests` sees the incoming packets:
+/// 1. Gives a connection the mark of the host whose MAC has sent the request.
+/// 2. Marks the replies that the container forwards, as Docker in Docker does.
+///
+/// `back` sees the container's own packets:
+/// 1. Sends a reply to an outside client to `to_ingress`, which copies the connection's mark to the packet. The kernel
+///    then routes the packet again.
+/// 2. Refuses a new connection that would leave through a host. The container's own connections must not take a return
+///    path, so an internal network stays closed.
+///
+/// `from_ingress` and `to_ingress` limit the size of TCP segments to the network's MTU. A socket has its route before a
+/// rule sets the mark, so the socket may assume the MTU of another interface.
+fn marking_chains(dialect: &Dialect, mtu: u32, request_rules: &str, reply_rules: &str) -> String {
     let ip = dialect.ip;
     let is_from_outside = is_from_outside();
-    let headers = if dialect.family == Family::V4 { 40 } else { 60 };
+    let headers = if dialect.family == Family::V4 { HEADERS_V4 } else { HEADERS_V6 };
     let clamp = format!("tcp flags & syn == syn tcp option maxseg size set {}", mtu.saturating_sub(headers));
 
     format!(
         "
     chain from_ingress {{
         {clamp}
-        {of_requests}
+        {request_rules}
     }}
     chain requests {{
         type filter hook prerouting priority -140; policy accept;
@@ -138,7 +186,7 @@ fn marking(dialect: &Dialect, mtu: u32, of_requests: &str, of_replies: &str) -> 
     }}
     chain to_ingress {{
         meta mark set ct mark {clamp}
-        {of_replies}
+        {reply_rules}
     }}
     chain back {{
         type route hook output priority -140; policy accept;
@@ -150,12 +198,26 @@ fn marking(dialect: &Dialect, mtu: u32, of_requests: &str, of_replies: &str) -> 
 
 /// Adds the chains that track the requests of each host in a zone of their own. Returns a rule for requests.
 ///
-/// A client may use one source port towards two hosts. After the hosts' translation, both connections look alike. In two
-/// zones they stay apart, and the kernel's NAT gives the later one another source port.
+/// A client may use one source port towards two hosts. After the hosts' translation, both connections look alike. In
+/// two zones they stay apart, and the kernel's NAT gives the later one another source port.
 ///
 /// Only the targets of published ports get zones, so that a routed client can change its router. An open connection
-/// therefore misses its tracking entry after a change of the ports, or after an upgrade. Its next segment would get another
-/// port, and then a reset. Chain `stray` drops that segment, and a set leads the repetition to the other zone.
+/// therefore misses its tracking entry after a change of the ports, or after an upgrade. Its next segment would get
+/// another port, and then a reset. Chain `stray` drops that segment, and a set leads the repetition to the other zone.
+///
+/// `zoning` runs before the tracking, and sends these packets to `by_host`:
+/// 1. Requests to the target of a published port, except those from a host's own address on the network.
+/// 2. Connections in `@zoned`, whose port is no target any more.
+/// 3. ICMP errors, which must find the entry of their connection.
+///
+/// `by_host`:
+/// 1. Leaves the connections in `@unzoned` in the default zone. They are older than their port's zones.
+/// 2. Gives a frame from a host the zone of that host.
+///
+/// `stray` gets a segment without SYN that has no tracking entry; the returned rule selects these segments. The chain
+/// moves each connection only once:
+/// 1. From the zone of a host to the default zone, through `@unzoned`.
+/// 2. From the default zone to the zone of its host, through `@zoned`.
 fn add_zones(table: &mut Table, dialect: &Dialect) -> String {
     let ip = dialect.ip;
     let connection = format!("ether saddr . {ip} saddr . tcp sport . tcp dport");
@@ -165,9 +227,10 @@ fn add_zones(table: &mut Table, dialect: &Dialect) -> String {
     };
 
     table.sets.push(LINKS);
-    table.sets.extend(
-        ["zoned", "unzoned"].map(|name| Set { key, ..dialect.flows(name, "flags dynamic, timeout; timeout 10m") }),
-    );
+    for name in ["zoned", "unzoned"] {
+        table.sets.push(Set { key, ..dialect.flows(name, "flags dynamic, timeout; timeout 10m") });
+    }
+
     table.rules += &format!(
         "
     chain by_host {{
@@ -185,13 +248,27 @@ fn add_zones(table: &mut Table, dialect: &Dialect) -> String {
         ct original zone 0 {connection} != @unzoned {connection} != @zoned add @zoned {{ {connection} }} drop
     }}"
     );
+
     format!("ct state new tcp flags & syn == 0 {ip} saddr != @gateways goto stray")
 }
 
 /// Adds the chains for UDP sockets that take their address from the default route. Returns rules for replies.
 ///
-/// Each own address has a set of its clients, whose replies get this address as their source. Most flows
-/// have one request, and end early. A datagram through `-p` ends the flow of an earlier client with the same port.
+/// Each own address has a set of its clients, whose replies get this address as their source. The chains have each of
+/// their rules once for each address.
+///
+/// `datagrams` runs after the NAT, and so sees the same port of the client as the socket does:
+/// 1. Sends a datagram from outside to `note`.
+/// 2. Ends the flow for any other datagram. So a client through `-p` replaces an earlier client with the same port.
+///
+/// `note`:
+/// 1. Stores a new flow for one minute only. Most flows have one request, and end early.
+/// 2. Prolongs an older flow to the three minutes of the set.
+/// 3. Counts a datagram whose flow has found no room.
+///
+/// `sources` corrects the source of a reply before the tracking, which then finds the connection of the request.
+///
+/// The returned rules let the replies of a lasting flow prolong that flow.
 fn add_udp(table: &mut Table, dialect: &Dialect, addresses: &[IpAddr], has_all_rules: bool) -> String {
     let ip = dialect.ip;
     let is_from_outside = is_from_outside();
@@ -199,21 +276,18 @@ fn add_udp(table: &mut Table, dialect: &Dialect, addresses: &[IpAddr], has_all_r
     let reply = format!("{ip} daddr . udp dport . udp sport");
 
     let deliver = if has_all_rules { add_delivery(table, dialect) } else { "accept" };
-    let sets = || UDP_FLOWS.into_iter().zip(addresses);
-    for (name, _) in sets() {
+    for name in UDP_FLOWS.into_iter().take(addresses.len()) {
         table.sets.push(Set { size: Some(MAX_UDP_FLOWS), ..dialect.flows(name, "flags dynamic, timeout; timeout 3m") });
     }
 
-    let for_each = |rule: &dyn Fn(&str, &IpAddr) -> String| {
-        sets().map(|(set, own)| rule(set, own)).collect::<Vec<_>>().join("\n        ")
-    };
-    let begin = for_each(&|set, own| {
+    let begin = per_address(addresses, &|set, own| {
         format!("ct state new {ip} daddr {own} update @{set} {{ {request} timeout 1m }} {deliver}")
     });
-    let prolong = for_each(&|set, own| format!("{ip} daddr {own} update @{set} {{ {request} }} {deliver}"));
-    let count = for_each(&|_, own| format!("{ip} daddr {own} counter name {OVERFLOW_COUNTER}"));
-    let end = for_each(&|set, _| format!("delete @{set} {{ {request} }}"));
-    let correct = for_each(&|set, own| format!("{reply} @{set} {ip} saddr set {own}"));
+    let prolong =
+        per_address(addresses, &|set, own| format!("{ip} daddr {own} update @{set} {{ {request} }} {deliver}"));
+    let count = per_address(addresses, &|_, own| format!("{ip} daddr {own} counter name {OVERFLOW_COUNTER}"));
+    let end = per_address(addresses, &|set, _| format!("delete @{set} {{ {request} }}"));
+    let correct = per_address(addresses, &|set, own| format!("{reply} @{set} {ip} saddr set {own}"));
 
     table.rules += &format!(
         "
@@ -233,21 +307,44 @@ fn add_udp(table: &mut Table, dialect: &Dialect, addresses: &[IpAddr], has_all_r
         {correct}
     }}"
     );
-    for_each(&|set, own| format!("meta l4proto udp ct status assured {ip} saddr {own} update @{set} {{ {reply} }}"))
+
+    per_address(addresses, &|set, own| {
+        format!("meta l4proto udp ct status assured {ip} saddr {own} update @{set} {{ {reply} }}")
+    })
+}
+
+/// Returns one line for each own address. `rule` gets the name of the address's set in [`UDP_FLOWS`], and the address.
+fn per_address(addresses: &[IpAddr], rule: &dyn Fn(&str, &IpAddr) -> String) -> String {
+    let rules: Vec<String> = UDP_FLOWS.into_iter().zip(addresses).map(|(set, own)| rule(set, own)).collect();
+    rules.join("\n        ")
 }
 
 /// Adds the chains for a server that connects its UDP socket. Returns the verdict that leads there.
 ///
-/// Such a socket takes the address of its route to the client, and then only datagrams to that address, as those of `-p` are.
-/// A datagram gets another address of the container if a socket is bound there, and none to the datagram's own address.
+/// Such a socket takes the address of its route to the client, and then only datagrams to that address, as those of
+/// `-p` are. A datagram gets another address of the container if a socket is bound there, and none to the datagram's
+/// own address. `socket wildcard 0` finds such a socket only at the present destination, so each test first writes the
+/// destination. The tracking entry keeps the own address.
+///
+/// `deliver`:
+/// 1. Leaves a datagram alone unless a published port leads to its port.
+/// 2. Tries each other address, and goes to `connected` if a socket is bound there.
+/// 3. Restores the own address.
+///
+/// `connected`:
+/// 1. Prefers a socket at the own address.
+/// 2. Takes the first other address with a socket.
 fn add_delivery(table: &mut Table, dialect: &Dialect) -> &'static str {
     let ip = dialect.ip;
     let to_own = format!("{ip} daddr set ct reply {ip} saddr");
-    let [find_other, take_other] = ["goto connected", "accept"].map(|verdict| {
-        other_addresses(dialect)
-            .map(|map| format!("\n        {to_own} map @{} socket wildcard 0 {verdict}", map.name))
-            .concat()
-    });
+
+    let try_others = |verdict: &str| {
+        let rules = other_addresses(dialect)
+            .map(|map| format!("\n        {to_own} map @{} socket wildcard 0 {verdict}", map.name));
+        rules.concat()
+    };
+    let find_other = try_others("goto connected");
+    let take_other = try_others("accept");
 
     table.rules += &format!(
         "

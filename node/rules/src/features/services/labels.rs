@@ -32,55 +32,71 @@ pub fn declarer(state: &State, service: &VirtualService) -> Option<String> {
 
 /// Compares the labels of all containers, running or stopped, with the services.
 pub fn declarations(state: &State) -> Declarations {
-    let services: BTreeMap<_, _> = state.services.values().map(|of| ((of.network, of.name.as_str()), of)).collect();
-    let (mut found, mut declared) = (Declarations::default(), BTreeSet::new());
+    let services: BTreeMap<_, _> =
+        state.services.values().map(|service| ((service.network, service.name.as_str()), service)).collect();
+    let mut found = Declarations::default();
+    let mut declared = BTreeSet::new();
     let mut wishes = BTreeMap::<Port, Vec<Wish<'_>>>::new();
+
     for (endpoint, labels) in labelled(state) {
         let Parsed { service: name, ports, problems } = parse(labels);
         let service = name.and_then(|name| services.get(&(endpoint.network, name)).copied());
-        problems.iter().for_each(|wrong| found.warn(state, endpoint, service, &format!("{wrong}; {}", wrong.hint)));
-        let Some(name) = name.filter(|_| !compose::is_job(&endpoint.aliases, labels)) else {
+        for wrong in &problems {
+            found.warn(state, endpoint, service, &format!("{wrong}; {}", wrong.hint));
+        }
+
+        let Some(name) = name else { continue };
+        if compose::is_job(&endpoint.aliases, labels) {
+            continue;
+        }
+
+        let is_first = declared.insert((endpoint.network, name));
+        let Some(service) = service else {
+            if is_first {
+                found.commands.push((creation(endpoint.network, name), Duration::ZERO));
+            }
             continue;
         };
-        let is_first = declared.insert((endpoint.network, name));
-        match service {
-            None => found.commands.extend(is_first.then(|| (creation(endpoint.network, name), Duration::ZERO))),
-            Some(service) if service.selector.matches(&endpoint.name, &endpoint.aliases, labels) => {
-                if found.check_port_network(state, endpoint, labels) {
-                    for port in ports {
-                        wishes.entry(port.port).or_default().push(Wish { endpoint, labels, service, port });
-                    }
-                }
-            }
-            Some(other) => {
-                let (name, selector) = (state.full_name(other), &other.selector);
-                let remove = ShellCommand::new("pontoon service rm").arg(&name);
-                let text = format!(
-                    "label {SERVICE_LABEL} has no effect: service {name} selects {selector}; change the label, or run {remove}"
-                );
-                found.warn(state, endpoint, service, &text);
+
+        if !service.selector.matches(&endpoint.name, &endpoint.aliases, labels) {
+            found.warn(state, endpoint, Some(service), &not_selected(state, service));
+        } else if found.check_port_network(state, endpoint, labels) {
+            for port in ports {
+                wishes.entry(port.port).or_default().push(Wish { endpoint, labels, service, port });
             }
         }
     }
-    for (_, unused) in services.iter().filter(|(key, service)| service.is_only_declared() && !declared.contains(key)) {
-        let removal = RemoveService { network: unused.network, service: unused.id, declared: true };
-        found.commands.push((Command::RemoveService(removal), GRACE));
+
+    for (key, service) in &services {
+        if service.is_only_declared() && !declared.contains(key) {
+            let removal = RemoveService { network: service.network, service: service.id, declared: true };
+            found.commands.push((Command::RemoveService(removal), GRACE));
+        }
     }
+
     found.add_ports(state, wishes);
     found
 }
 
+/// Returns the command that creates the service of a label.
 fn creation(network: NetworkId, name: &str) -> Command {
-    let selector = Selector(vec![Term::Label(SERVICE_LABEL.to_owned(), Some(name.to_owned()))]);
-    let name = name.to_owned();
     Command::CreateService(CreateService {
         network,
-        name,
-        selector,
+        name: name.to_owned(),
+        selector: Selector(vec![Term::Label(SERVICE_LABEL.to_owned(), Some(name.to_owned()))]),
         addresses: Vec::new(),
         sticky: false,
         declared: true,
     })
+}
+
+/// Returns the warning for a container whose label names a service that does not select the container.
+fn not_selected(state: &State, service: &VirtualService) -> String {
+    let name = state.full_name(service);
+    let selector = &service.selector;
+    let remove = ShellCommand::new("pontoon service rm").arg(&name);
+
+    format!("label {SERVICE_LABEL} has no effect: service {name} selects {selector}; change the label, or run {remove}")
 }
 
 impl Declarations {
@@ -90,6 +106,7 @@ impl Declarations {
             return true;
         }
 
+        // A container gets one warning, not one for each of its networks.
         let is_first = on_all_networks(state, endpoint).all(|other| other.id >= endpoint.id);
         if is_first && endpoint.is_placed() && port_networks(state, endpoint, labels).is_empty() {
             let text = format!(

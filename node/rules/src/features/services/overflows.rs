@@ -26,16 +26,21 @@ pub struct TableUse {
     pub unnoted: u64,
 }
 
+/// A table of the kernel that can overflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum FullTable {
     Tracking,
     UdpFlows,
 }
 
+/// Losses of one table since its warning began.
 #[derive(Debug)]
 struct Overflow {
+    /// Number of lost flows or datagrams.
     count: u64,
+    /// Time of the latest loss.
     last: Timestamp,
+    /// `nf_conntrack_max` at that time.
     limit: u64,
 }
 
@@ -44,6 +49,7 @@ struct Overflow {
 pub struct Overflows {
     /// `None` before the first figures, whose overflows can be of any age.
     before: Option<BTreeMap<String, TableUse>>,
+    /// Overflows by place and table.
     recent: BTreeMap<(String, FullTable), Overflow>,
 }
 
@@ -51,7 +57,12 @@ impl Overflows {
     /// Compares the figures of all places with their previous figures.
     pub fn note(&mut self, figures: BTreeMap<String, TableUse>, now: Timestamp) {
         for (place, new) in &figures {
-            let old = self.before.as_ref().map_or(*new, |before| before.get(place).copied().unwrap_or_default());
+            let old = match &self.before {
+                Some(before) => before.get(place).copied().unwrap_or_default(),
+                None => *new,
+            };
+
+            // Tracking also drops packets for other reasons, so a drop counts only in a table that is over 90 % full.
             let is_full = new.tracked.max(old.tracked) * 10 > new.limit * 9;
             let dropped = if is_full { new.dropped.saturating_sub(old.dropped) } else { 0 };
 
@@ -67,8 +78,11 @@ impl Overflows {
         }
 
         // A higher limit is the cure.
-        let has_limit = |place: &String, limit: u64| figures.get(place).is_some_and(|new| new.limit <= limit);
-        self.recent.retain(|(place, _), known| now < known.last + WARNING_LIFE && has_limit(place, known.limit));
+        self.recent.retain(|(place, _), known| {
+            let is_uncured = figures.get(place).is_some_and(|new| new.limit <= known.limit);
+            now < known.last + WARNING_LIFE && is_uncured
+        });
+
         self.before = Some(figures);
     }
 

@@ -30,12 +30,13 @@ pub(super) fn port_networks<'a>(state: &'a State, endpoint: &'a Endpoint, labels
     networks
 }
 
-/// An engine lists a container on all its networks before the first endpoint exists.
+/// Returns the networks of a container. An engine lists a container on all its networks before the first endpoint
+/// exists.
 fn networks_of<'a>(state: &'a State, endpoint: &'a Endpoint) -> Vec<&'a Network> {
     let attached: BTreeSet<_> = on_all_networks(state, endpoint).map(|own| own.network).collect();
     let is_listed = |network: &Network| {
-        let copy = state.engine_networks.get(&(network.id, endpoint.node));
-        copy.is_some_and(|copy| copy.containers.iter().any(|listed| Some(&listed.id) == endpoint.container_id.as_ref()))
+        let Some(in_engine) = state.engine_networks.get(&(network.id, endpoint.node)) else { return false };
+        in_engine.containers.iter().any(|listed| Some(&listed.id) == endpoint.container_id.as_ref())
     };
 
     state.networks.values().filter(|network| attached.contains(&network.id) || is_listed(network)).collect()
@@ -51,41 +52,47 @@ pub(super) fn may_carry_ports(network: &Network, labels: &Labels) -> bool {
 
 /// Returns the backends behind a port. A port from a label leaves out the projects that have not asked for the port.
 pub(crate) fn behind_port<'a>(published: &PublishedPort, backends: &[Backend<'a>]) -> Vec<Backend<'a>> {
-    let wishes: BTreeSet<(&str, &String)> = backends
-        .iter()
-        .filter_map(|backend| compose::project(backend.labels).zip(backend.labels.get(PUBLISH_LABEL)))
-        .collect();
-    let has_port = |list: &str| {
-        let mut mappings = lists::parse(list, str::parse::<PortMapping>).into_iter().flatten();
-        mappings.any(|mapping| mapping.target_of(published.port) == Some(published.target))
-    };
-    let askers: BTreeSet<&str> =
-        wishes.into_iter().filter(|(_, list)| has_port(list)).map(|(project, _)| project).collect();
-
-    if askers.is_empty() && !published.declared {
+    let asking_projects = projects_with_port(published, backends);
+    if asking_projects.is_empty() && !published.declared {
         return backends.to_vec();
     }
 
     // Other hosts know the project only of a container with the service's label.
     let is_foreign = |backend: &Backend<'_>| {
         backend.labels.contains_key(SERVICE_LABEL)
-            && compose::project(backend.labels).is_some_and(|project| !askers.contains(project))
+            && compose::project(backend.labels).is_some_and(|project| !asking_projects.contains(project))
     };
     with_last_resort(backends.iter().filter(|backend| !is_foreign(backend)).copied().collect())
+}
+
+/// Returns the Compose projects whose labels ask for a published port with its target.
+fn projects_with_port<'a>(published: &PublishedPort, backends: &[Backend<'a>]) -> BTreeSet<&'a str> {
+    // The replicas of a project have the same label, and the set lets that label be parsed once.
+    let lists_of_projects: BTreeSet<(&str, &String)> = backends
+        .iter()
+        .filter_map(|backend| compose::project(backend.labels).zip(backend.labels.get(PUBLISH_LABEL)))
+        .collect();
+
+    let has_port = |list: &str| {
+        let mut mappings = lists::parse(list, str::parse::<PortMapping>).into_iter().flatten();
+        mappings.any(|mapping| mapping.target_of(published.port) == Some(published.target))
+    };
+    lists_of_projects.into_iter().filter(|(_, list)| has_port(list)).map(|(project, _)| project).collect()
 }
 
 /// Returns the reason why a port refuses connections although its service has a ready backend.
 pub(crate) fn port_refusal(state: &State, published: &PublishedPort, backends: &[Backend<'_>]) -> Option<String> {
     let best = behind_port(published, backends).into_iter().min_by_key(|backend| backend.state)?;
+    if best.is_ready() || !backends.iter().any(Backend::is_ready) {
+        return None;
+    }
 
-    (!best.is_ready() && backends.iter().any(Backend::is_ready)).then(|| {
-        format!(
-            "refuses connections to port {} until a backend of that port's project is ready; {}: {}",
-            published.port,
-            describe(state, best.endpoint),
-            best.reason()
-        )
-    })
+    Some(format!(
+        "refuses connections to port {} until a backend of that port's project is ready; {}: {}",
+        published.port,
+        describe(state, best.endpoint),
+        best.reason()
+    ))
 }
 
 /// Returns the warning about a declared service with running containers of several projects.
@@ -101,6 +108,7 @@ pub(super) fn mixture(state: &State, service: &VirtualService, backends: &[Backe
         .arg(&service.name)
         .option("--network", &state.networks.get(&service.network)?.name)
         .option("--select", &service.selector);
+
     Some(format!(
         "mixes the Compose projects {}: give each project its own value of {SERVICE_LABEL}, or keep the mixture with \
          {confirm}",

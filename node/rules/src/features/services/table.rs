@@ -3,6 +3,17 @@
 //! A verdict map leads to the chain for the number of backends. The chain draws a slot, and a map has the backend of
 //! each slot. The slot travels in the packet's priority, because nft 0.9.8 has no random number in a joined key. The
 //! kernel clears the priority at the next veth.
+//!
+//! ```text
+//! first packet ─► @services ─┬─► pick0 ─► reject                       no ready backend
+//!                            ├─► pickN ──┬─► translate ─► @backends    a random slot of N
+//!                            └─► sticky ─┘                             on a host: the slot of the client's address
+//!
+//! reset of a connection attempt ─► replies ─► refused                  hides the first reset
+//! ```
+//!
+//! Running hosts and containers have the names of the chains and sets, and the text of the rules. Any change of them
+//! makes the daemon rewrite the tables.
 
 use std::net::IpAddr;
 use std::sync::LazyLock;
@@ -20,6 +31,8 @@ pub const CALLED: &str = "called";
 pub(crate) const MAX_BACKENDS: usize = 512;
 /// Number of slots over which a host spreads the clients of a sticky service.
 pub(super) const BUCKETS: u32 = 256;
+/// Maximum number of elements in a set of flows, unless the set has a size of its own.
+const MAX_FLOWS: usize = 65_536;
 
 /// Chain for each number of backends, from 1. A pass needs the text twice for each client.
 static PICKS: LazyLock<Vec<String>> = LazyLock::new(|| {
@@ -27,27 +40,38 @@ static PICKS: LazyLock<Vec<String>> = LazyLock::new(|| {
     (1..=MAX_BACKENDS).map(pick).collect()
 });
 
+/// The maps that lead from a key to a backend. The key is the address of a service, or a published port.
+#[derive(Clone, Copy)]
+pub(super) struct PoolMaps {
+    /// Chain that draws a slot, for each key.
+    pub(super) chains: Set,
+    /// Backend for each key and each slot.
+    pub(super) backends: Set,
+}
+
 /// Words and sets of one address family.
 pub(super) struct Dialect {
     pub(super) family: Family,
     /// Name of the protocol in a rule.
     pub(super) ip: &'static str,
+    /// Key that consists of one address.
     pub(super) address: &'static [Type],
-    /// Chain for each address of a service.
-    services: Set,
-    /// Backend for each address of a service and each slot.
-    backends: Set,
+    /// Maps for the addresses of services.
+    pub(super) services: PoolMaps,
 }
 
 impl Dialect {
     pub(super) fn of(family: Family) -> Self {
-        let (ip, address, slot): (_, &[Type], &[Type]) = match family {
+        let (ip, address, address_and_slot): (_, &[Type], &[Type]) = match family {
             Family::V4 => ("ip", &[Type::Ipv4], &[Type::Ipv4, Type::Slot]),
             Family::V6 => ("ip6", &[Type::Ipv6], &[Type::Ipv6, Type::Slot]),
         };
-        let (services, backends) =
-            (Set::map("services", address, Type::Verdict), Set::map("backends", slot, address[0]));
-        Self { family, ip, address, services, backends }
+
+        let services = PoolMaps {
+            chains: Set::map("services", address, Type::Verdict),
+            backends: Set::map("backends", address_and_slot, address[0]),
+        };
+        Self { family, ip, address, services }
     }
 
     /// Returns the addresses of this family.
@@ -70,22 +94,33 @@ impl Dialect {
             Family::V4 => &[Type::Ipv4, Type::Port, Type::Port],
             Family::V6 => &[Type::Ipv6, Type::Port, Type::Port],
         };
-        Set { dynamic: Some(options), size: Some(65_536), ..Set::new(name, key) }
+        Set::new(name, key).filled_by_rules(MAX_FLOWS, options)
     }
 
-    /// Returns a table with the chains for up to `slots` backends, and without hooks for NAT. `more`: further rules
-    /// that translate a slot. `ours`: condition for the replies of backends.
+    /// Returns a table with the chains for up to `slots` backends, and without hooks for NAT. `more_translations`:
+    /// further rules that translate a slot. `is_from_backend`: condition for the replies of backends.
     ///
-    /// A server can close its listener before the other hosts learn that its container stops. Chain `refused` hides the
-    /// first reset of a connection attempt. That reset has ended the tracking entry, so the client's next SYN draws
-    /// another slot.
-    pub(super) fn table(&self, place: Place, slots: usize, more: &str, ours: &str) -> Table {
+    /// `translate` gets the first packet of a connection, with its slot:
+    /// 1. Adds the address to [`CALLED`]. After the loss of a backend, the daemon searches the flows of its callers.
+    /// 2. Translates the destination to the backend of the slot. Any other address takes `more_translations`.
+    ///
+    /// `pick0` refuses a connection at once: TCP with a reset, and other protocols with an ICMP error.
+    ///
+    /// `replies` finds the reset with which a backend refuses a connection; such a reset has the sequence number 0.
+    /// A server can close its listener before the other hosts learn that its container stops.
+    ///
+    /// `refused` gives that connection a second backend:
+    /// 1. Lets a further reset within 4 s reach the client.
+    /// 2. Stores the connection, and hides its first reset. That reset has ended the tracking entry, so the client's
+    ///    next SYN draws another slot. If the set is full, the reset passes.
+    pub(super) fn table(&self, place: Place, slots: usize, more_translations: &str, is_from_backend: &str) -> Table {
         let ip = self.ip;
         let picks = PICKS[..slots].concat();
+
         let rules = format!(
             "    chain translate {{
         meta l4proto {{ tcp, udp }} add @{CALLED} {{ {ip} daddr }}
-        dnat to {ip} daddr . meta priority map @backends{more}
+        dnat to {ip} daddr . meta priority map @backends{more_translations}
     }}
     chain pick0 {{
         meta l4proto tcp reject with tcp reset
@@ -97,19 +132,16 @@ impl Dialect {
     }}
     chain replies {{
         type filter hook prerouting priority -150; policy accept;
-        tcp sequence 0 tcp flags & rst == rst ct direction reply ct status dnat {ours} goto refused
+        tcp sequence 0 tcp flags & rst == rst ct direction reply ct status dnat {is_from_backend} goto refused
     }}"
         );
-        let called = Set { key: self.address, ..self.flows(CALLED, "flags dynamic") };
-        let sets =
-            vec![self.services, self.backends, called, self.flows("retried", "flags dynamic, timeout; timeout 4s")];
+
+        let called = Set::new(CALLED, self.address).filled_by_rules(MAX_FLOWS, "flags dynamic");
+        let retried = self.flows("retried", "flags dynamic, timeout; timeout 4s");
+        let sets = vec![self.services.chains, self.services.backends, called, retried];
+
         let family = if self.family == Family::V4 { nft::Family::Ip } else { nft::Family::Ip6 };
         Table::new(place, family, TITLE, sets, rules)
-    }
-
-    /// Returns the maps for the addresses of services.
-    pub(super) fn maps(&self) -> [Set; 2] {
-        [self.services, self.backends]
     }
 }
 
@@ -122,7 +154,9 @@ pub(crate) fn slots_for(containers: usize) -> usize {
 /// A service as the kernel needs it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Pool {
+    /// Addresses of the service.
     pub(crate) addresses: Vec<IpAddr>,
+    /// True if each client stays with one backend.
     pub(crate) sticky: bool,
     /// Addresses of the ready backends, of both families.
     pub(crate) backends: Vec<IpAddr>,
@@ -134,36 +168,48 @@ impl Pool {
         &self,
         table: &mut Table,
         dialect: &Dialect,
-        [chains, slots]: [Set; 2],
+        maps: PoolMaps,
         key: &Value,
         client: Option<IpAddr>,
     ) {
-        let ready = || dialect.only(&self.backends);
-        // Rendezvous hashing: a change moves only the clients of the backend that comes or goes.
-        let favourite = |seed: u64| ready().max_by_key(|backend| mix(number(*backend) ^ mix(seed)));
-        let backends: Vec<IpAddr> = match client {
-            _ if !self.sticky => ready().collect(),
-            Some(client) => favourite(number(client)).into_iter().collect(),
-            None => (0..BUCKETS).filter_map(|bucket| favourite(bucket.into())).collect(),
-        };
+        let backends = self.backends_by_slot(dialect, client);
+
         let is_hashed = self.sticky && backends.len() > 1;
         let chain = if is_hashed { "sticky".to_owned() } else { format!("pick{}", backends.len()) };
-        table.elements.insert(chains.element([key.clone()]), Some(Value::Goto(chain)));
+        table.elements.insert(maps.chains.element([key.clone()]), Some(Value::Goto(chain)));
+
         for (slot, backend) in (0..).zip(backends) {
-            table.elements.insert(slots.element([key.clone(), Value::Slot(slot)]), Some(Value::Address(backend)));
+            let element = maps.backends.element([key.clone(), Value::Slot(slot)]);
+            table.elements.insert(element, Some(Value::Address(backend)));
+        }
+    }
+
+    /// Returns the backend of each slot. A sticky service has one slot in a container, and [`BUCKETS`] on a host.
+    fn backends_by_slot(&self, dialect: &Dialect, client: Option<IpAddr>) -> Vec<IpAddr> {
+        if !self.sticky {
+            return dialect.only(&self.backends).collect();
+        }
+
+        // Rendezvous hashing: a change moves only the clients of the backend that comes or goes.
+        let favourite =
+            |seed: u64| dialect.only(&self.backends).max_by_key(|backend| mix(low_bits(*backend) ^ mix(seed)));
+        match client {
+            Some(client) => favourite(low_bits(client)).into_iter().collect(),
+            None => (0..BUCKETS).filter_map(|bucket| favourite(bucket.into())).collect(),
         }
     }
 }
 
 /// Returns the part of an address that differs within a network.
-fn number(address: IpAddr) -> u64 {
+fn low_bits(address: IpAddr) -> u64 {
     match address {
         IpAddr::V4(address) => address.to_bits().into(),
         IpAddr::V6(address) => address.to_bits() as u64,
     }
 }
 
-/// The finaliser of SplitMix64. All hosts and all releases must hash alike, which the standard library does not promise.
+/// Hashes with the finaliser of SplitMix64. All hosts and all releases must hash alike, which the standard library does
+/// not promise.
 fn mix(value: u64) -> u64 {
     let value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -14,16 +14,21 @@ use crate::containers::facts::ServiceFacts;
 /// Returns the running containers of node `me` to which a published UDP port leads.
 pub fn udp_backends(state: &State, me: NodeId, facts: &ServiceFacts) -> BTreeMap<EndpointId, Sandbox> {
     let mut found = BTreeMap::new();
-    let mut candidates = BTreeMap::new();
+    let mut candidates_by_network = BTreeMap::new();
 
-    let has_udp = |service: &&VirtualService| service.published.iter().any(|of| of.port.protocol == Protocol::Udp);
+    let has_udp =
+        |service: &&VirtualService| service.published.iter().any(|published| published.port.protocol == Protocol::Udp);
     for service in state.services.values().filter(has_udp) {
-        let own = state.containers_of_network(service.network).filter(|own| own.node == me && own.is_up());
-        let own =
-            candidates.entry(service.network).or_insert_with(|| Candidates::among(state, own, facts, &BTreeSet::new()));
+        let running_here =
+            state.containers_of_network(service.network).filter(|endpoint| endpoint.node == me && endpoint.is_up());
+        let candidates = candidates_by_network
+            .entry(service.network)
+            .or_insert_with(|| Candidates::among(state, running_here, facts, &BTreeSet::new()));
 
-        for Backend { endpoint, .. } in own.backends(service) {
-            found.extend(endpoint.sandbox().map(|sandbox| (endpoint.id, sandbox.clone())));
+        for Backend { endpoint, .. } in candidates.backends(service) {
+            if let Some(sandbox) = endpoint.sandbox() {
+                found.insert(endpoint.id, sandbox.clone());
+            }
         }
     }
     found

@@ -12,7 +12,7 @@ use pontoon_model::state::State;
 use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
 
-use super::declarations;
+use super::labels::declarations;
 use super::projects::{mixture, port_refusal};
 use super::table::MAX_BACKENDS;
 use crate::containers::candidates::{Backend, Candidates};
@@ -23,29 +23,39 @@ use crate::containers::workloads::describe;
 /// Returns the problems of all services. `is_partial`: the state has the containers of some networks only.
 pub fn warnings(state: &State, facts: &ServiceFacts, is_partial: bool) -> Vec<Warning> {
     let mut found = declarations(state).warnings;
-    for network in state.services.keys().map(|(network, _)| *network).collect::<BTreeSet<_>>() {
-        let is_known = !is_partial || state.endpoints_of_network(network).next().is_some();
+
+    let networks: BTreeSet<NetworkId> = state.services.keys().map(|(network, _)| *network).collect();
+    for network in networks {
+        let knows_containers = !is_partial || state.endpoints_of_network(network).next().is_some();
         let candidates = Candidates::of(state, network, facts, &BTreeSet::new());
+
         for service in state.services_of(network) {
-            let mut texts = if is_known { of_backends(state, &candidates, service) } else { Vec::new() };
-            texts.extend(service.published.iter().flat_map(|published| of_port(state, service, published)));
+            let mut texts = if knows_containers { backend_problems(state, &candidates, service) } else { Vec::new() };
+            texts.extend(service.published.iter().flat_map(|published| port_problems(state, service, published)));
+
             let name = state.full_name(service);
-            found.extend(
-                texts.iter().map(|text| Warning { service: Some(service.id), text: format!("service {name} {text}") }),
-            );
+            for text in texts {
+                found.push(Warning { service: Some(service.id), text: format!("service {name} {text}") });
+            }
         }
     }
     found
 }
 
-fn of_backends(state: &State, candidates: &Candidates<'_>, service: &VirtualService) -> Vec<String> {
-    let (backends, selector, mut texts) = (candidates.backends(service), &service.selector, Vec::new());
+/// Returns the problems of a service's backends. Each text continues `service NAME`.
+fn backend_problems(state: &State, candidates: &Candidates<'_>, service: &VirtualService) -> Vec<String> {
+    let backends = candidates.backends(service);
+    let selector = &service.selector;
+    let mut texts = Vec::new();
+
     // A stopped compose project is no problem, unless outside clients depend on it.
     let is_wanted = !service.declared || !service.published.is_empty() && !backends.is_empty();
     if !is_wanted && !backends.iter().any(|backend| backend.endpoint.is_up()) {
         return texts;
     }
-    if let Some(best) = backends.iter().min_by_key(|backend| backend.state).filter(|best| !best.is_ready()) {
+
+    let best = backends.iter().min_by_key(|backend| backend.state);
+    if let Some(best) = best.filter(|best| !best.is_ready()) {
         texts.push(format!(
             "refuses connections until one of its backends is ready; {}: {}",
             describe(state, best.endpoint),
@@ -61,64 +71,79 @@ fn of_backends(state: &State, candidates: &Candidates<'_>, service: &VirtualServ
     if backends.iter().filter(|backend| backend.is_ready()).count() > MAX_BACKENDS {
         texts.push(format!("uses only its first {MAX_BACKENDS} backends: split the service"));
     }
+
     texts.extend(service.published.iter().filter_map(|published| port_refusal(state, published, &backends)));
     texts.extend(mixture(state, service, &backends));
-    texts.extend(hidden(candidates, &service.name, selector).map(|other| {
+
+    if let Some(other) = hidden(candidates, &service.name, selector) {
         let other = describe(state, other.endpoint);
-        format!("hides the name of {other}, which {selector} does not select: rename one of the two, or make the container match")
-    }));
+        texts.push(format!(
+            "hides the name of {other}, which {selector} does not select: rename one of the two, or make the container \
+             match"
+        ));
+    }
     texts
 }
 
-fn of_port(state: &State, service: &VirtualService, published: &PublishedPort) -> Vec<String> {
-    let (port, nodes, most) = (published.port, &published.nodes, PublishedPort::MAX_HOSTS);
-    let taken = state.links_of(service.network).filter(|link| link.taken.contains(&port));
-    let taken = taken.filter_map(|link| state.nodes.get(&link.node)).map(|node| {
-        if let Some(holder) = state.containers_of_node(node.id).find(|own| own.is_up() && has_docker_port(own, port)) {
-            return format!(
-                "does not get port {port} on node {}: container {} has the port through Docker, and loses it to the \
-                 service at its next stop; remove the port from that container's ports: or -p, or publish another port",
-                node.name, holder.name
-            );
-        }
+/// Returns the problems of a published port. Each text continues `service NAME`.
+fn port_problems(state: &State, service: &VirtualService, published: &PublishedPort) -> Vec<String> {
+    let PublishedPort { port, nodes, addresses, .. } = published;
+    let max_hosts = PublishedPort::MAX_HOSTS;
 
-        let list = ShellCommand::new("ss -lnp")
-            .value(format!("--{}", port.protocol))
-            .option("sport =", format!(":{}", port.number));
-        format!(
-            "does not get port {port} on node {}: another program uses the port; end that program ({list} shows it), \
-             or publish another port or a single address",
-            node.name
-        )
-    });
-    let count = match published.selected(state).count() {
-        0 => Some(format!("publishes port {port} nowhere: {nodes} matches no node; see pontoon node ls")),
-        count if count > most => Some(format!(
-            "publishes port {port} on the first {most} of {count} nodes only: use pontoon publish add --nodes"
-        )),
-        _ => None,
-    };
-    let unknown = published.addresses.listed().iter().filter(|address| {
-        !address.is_unspecified()
-            && !address.is_loopback()
-            && !published.selected(state).any(|node| may_have(node, **address))
-    });
-    let unknown = unknown.map(|address| {
-        format!(
-            "publishes port {port} at {address}, which is in no subnet that its hosts have reported: if no host has this \
-             address, use one from ip address"
-        )
-    });
-    taken.chain(count).chain(unknown).collect()
+    let blocked_links = state.links_of(service.network).filter(|link| link.taken.contains(port));
+    let blocked_nodes = blocked_links.filter_map(|link| state.nodes.get(&link.node));
+    let mut texts: Vec<String> = blocked_nodes.map(|node| taken_port(state, node, *port)).collect();
+
+    let count = published.selected(state).count();
+    if count == 0 {
+        texts.push(format!("publishes port {port} nowhere: {nodes} matches no node; see pontoon node ls"));
+    } else if count > max_hosts {
+        texts.push(format!(
+            "publishes port {port} on the first {max_hosts} of {count} nodes only: use pontoon publish add --nodes"
+        ));
+    }
+
+    for address in addresses.listed() {
+        let is_on_every_host = address.is_unspecified() || address.is_loopback();
+        if !is_on_every_host && !published.selected(state).any(|node| may_have(node, *address)) {
+            texts.push(format!(
+                "publishes port {port} at {address}, which is in no subnet that its hosts have reported: if no host has \
+                 this address, use one from ip address"
+            ));
+        }
+    }
+    texts
 }
 
-/// A floating address can come to a host later, so its subnet is enough.
+/// Returns the problem of a port that a container or another program has on a node.
+fn taken_port(state: &State, node: &Node, port: Port) -> String {
+    let holder = state.containers_of_node(node.id).find(|endpoint| endpoint.is_up() && has_docker_port(endpoint, port));
+    if let Some(holder) = holder {
+        return format!(
+            "does not get port {port} on node {}: container {} has the port through Docker, and loses it to the \
+             service at its next stop; remove the port from that container's ports: or -p, or publish another port",
+            node.name, holder.name
+        );
+    }
+
+    let list = ShellCommand::new("ss -lnp")
+        .value(format!("--{}", port.protocol))
+        .option("sport =", format!(":{}", port.number));
+    format!(
+        "does not get port {port} on node {}: another program uses the port; end that program ({list} shows it), \
+         or publish another port or a single address",
+        node.name
+    )
+}
+
+/// Returns whether a host may have an address. A floating address can come to a host later, so its subnet is enough.
 fn may_have(node: &Node, address: IpAddr) -> bool {
     [node.advertise.ip(), node.data_addr].contains(&address)
         || node.routes.iter().any(|route| !route.is_advisory() && route.destination.contains(&address))
 }
 
-/// Returns whether Docker's `-p` gives a port of the host to a container. The texts are like `0.0.0.0:80-81->80-81/tcp`.
+/// Returns whether Docker's `-p` gives a port of the host to a container. The endpoint lists such ports in the form
+/// `0.0.0.0:80-81->80-81/tcp`.
 fn has_docker_port(endpoint: &Endpoint, port: Port) -> bool {
     let mut mappings = endpoint.ports.iter().filter_map(|text| text.replace("->", ":").parse::<PortMapping>().ok());
     mappings.any(|mapping| mapping.target_of(port).is_some())
@@ -136,12 +161,20 @@ fn hidden<'a>(candidates: &Candidates<'a>, name: &str, selector: &Selector) -> O
 /// # Errors
 /// When the service would hide a container.
 pub fn check_name(state: &State, network: NetworkId, name: &str, selector: &Selector) -> Result<(), Rejection> {
-    let known: BTreeSet<&str> = state.services_of(network).flat_map(|service| service.selector.keys()).collect();
-    let is_certain = |term: &&Term| !matches!(term, Term::Label(key, _) if !known.contains(key.as_str()));
-    let (certain, facts) = (Selector(selector.0.iter().filter(is_certain).cloned().collect()), ServiceFacts::default());
+    let known_keys: BTreeSet<&str> = state.services_of(network).flat_map(|service| service.selector.keys()).collect();
+    let is_certain = |term: &&Term| match term {
+        Term::Label(key, _) => known_keys.contains(key.as_str()),
+        Term::Name(_) | Term::Alias(_) => true,
+    };
+    let certain = Selector(selector.0.iter().filter(is_certain).cloned().collect());
+
+    let facts = ServiceFacts::default();
     let candidates = Candidates::of(state, network, &facts, &BTreeSet::new());
+
+    // The cluster has all labels of a container of `pontoon attach`, so the whole selector counts there.
     let attached = hidden(&candidates, name, selector).filter(|other| other.endpoint.container_id.is_none());
     let Some(other) = attached.or_else(|| hidden(&candidates, name, &certain)) else { return Ok(()) };
+
     let message = format!("{} has the name {name}, and {selector} does not select it", describe(state, other.endpoint));
     Err(Rejection::new(Reason::ServiceNameTaken, message, format!("use another name, or --select name={name}")))
 }

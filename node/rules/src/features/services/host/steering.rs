@@ -2,6 +2,11 @@
 //!
 //! The mark is one bit, and a packet has the bit only while the kernel chooses its route. The host's firewall may
 //! filter by marks of its own, and must find these marks unchanged.
+//!
+//! ```text
+//! incoming packet ─► (NAT) ─► steer_incoming ─► (routing) ─► unmark_forwarded or unmark_incoming ─► (other filters)
+//! own packet ─► steer_own ─► (NAT, routing) ─► unmark_own ─► (other filters)
+//! ```
 
 use pontoon_model::service::Protocol;
 
@@ -19,10 +24,25 @@ pub(super) fn ports(protocol: Protocol) -> Set {
 /// Returns the chains that set and clear the mark. `ip` is the family's word in a rule, `links` the pattern of the
 /// links' names, and `subnets` the set of their subnets.
 ///
-/// - The rules read the port from the connection, so that ICMP errors take the way of their connection.
-/// - A reply needs the mark only for filters of the reverse path, such as `rp_filter` and firewalld's filter. The mark
-///   would misroute a reply that the host routes by another mark, or whose client has an address in `subnets`.
-/// - Without its route, a request would leave for a foreign machine with the backend's address. A rule drops the request.
+/// `steer` marks a packet of a published port. The rules read the port from the connection, so that ICMP errors take
+/// the way of their connection.
+///
+/// `steer_incoming` runs after the translation:
+/// 1. Marks a reply from a link. A reply needs the mark only for filters of the reverse path, such as `rp_filter` and
+///    firewalld's filter. The mark would misroute a reply that the host routes by another mark, or whose client has an
+///    address in `subnets`.
+/// 2. Sends a request to `steer` if its connection is translated to a backend.
+///
+/// `steer_own` does the same for the host's own requests. The first packet has no translation yet, and gets its mark in
+/// the chain that translates the packet.
+///
+/// `unmark` clears the bit of a reply from a link, and of a packet of a published port. Any other packet has the bit
+/// from another program, and keeps it.
+///
+/// `unmark_forwarded`:
+/// 1. Drops a request that has missed its route. The request would leave for a foreign machine with the backend's
+///    address.
+/// 2. Goes to `unmark`, as `unmark_incoming` and `unmark_own` do for the packets to and from the host itself.
 pub(super) fn chains(ip: &str, links: &str, subnets: &str) -> String {
     let mark = LinkRoute::MARK;
     let is_marked = format!("meta mark & {mark:#x} == {mark:#x}");

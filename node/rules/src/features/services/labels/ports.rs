@@ -19,7 +19,7 @@ use crate::features::services::projects::port_networks;
 /// Time for which a port stays published after its last container, unless a running container waits for it.
 const PORT_GRACE: Duration = Duration::from_secs(5);
 /// Time for which a free port waits for its service on a better network of the container.
-const NETWORK_PATIENCE: Duration = Duration::from_secs(10);
+const BETTER_NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A port that the label of a container asks for.
 pub(super) struct Wish<'a> {
@@ -39,6 +39,7 @@ impl Wish<'_> {
 struct Problem<'a> {
     endpoint: &'a Endpoint,
     service: &'a VirtualService,
+    /// First port of the range.
     first: Port,
     text: String,
 }
@@ -52,19 +53,52 @@ impl<'a> Problems<'a> {
         let Wish { endpoint, service, .. } = *wish;
         let port = wish.port.port;
 
-        let begun = self.0.remove(&(Port { number: port.number - 1, ..port }, endpoint.id));
-        self.0.insert((port, endpoint.id), begun.unwrap_or(Problem { endpoint, service, first: port, text }));
+        // A problem of the preceding port grows into a range, and keeps its text.
+        let preceding = self.0.remove(&(Port { number: port.number - 1, ..port }, endpoint.id));
+        self.0.insert((port, endpoint.id), preceding.unwrap_or(Problem { endpoint, service, first: port, text }));
+    }
+
+    /// Adds the wishes that conflict with a published port. `met`: the wishes that the port fulfils.
+    fn add_conflicts(
+        &mut self,
+        state: &State,
+        service: &VirtualService,
+        published: &PublishedPort,
+        met: &[Wish<'a>],
+        unmet: &[Wish<'a>],
+    ) {
+        // A container on several networks needs its port on one network only.
+        let identity = |wish: &Wish<'_>| (wish.endpoint.node, wish.endpoint.name.clone(), wish.port.target);
+        let served: BTreeSet<_> = met.iter().map(identity).collect();
+
+        for wish in unmet.iter().filter(|wish| !served.contains(&identity(wish))) {
+            let name = state.full_name(service);
+            let cure = match met.first().filter(|_| published.declared) {
+                Some(_) if wish.service.name == service.name && wish.service.id != service.id => {
+                    format!("connect the container to the network of {name}")
+                }
+                Some(older) => format!("change the label of {}", describe(state, older.endpoint)),
+                None => format!("run {}", ShellCommand::new("pontoon publish rm").arg(&name).arg(published.port)),
+            };
+
+            let text = format!(
+                "label {PUBLISH_LABEL}={} has no effect: service {name} publishes {published}; use another port, or {cure}",
+                wish.port
+            );
+            self.add(wish, text);
+        }
     }
 }
 
 impl Declarations {
-    /// A published port stays while any container asks for the port.
+    /// Adds the commands and warnings for all ports. A published port stays while any container asks for the port.
     pub(super) fn add_ports(&mut self, state: &State, mut wishes: BTreeMap<Port, Vec<Wish<'_>>>) {
         let mut problems = Problems::default();
 
         for (service, published) in state.published() {
             let is_met = |wish: &Wish<'_>| wish.leads_to(service, published.target);
             let (met, unmet): (Vec<_>, Vec<_>) = wishes.remove(&published.port).into_iter().flatten().partition(is_met);
+
             if published.declared && met.is_empty() {
                 let ports = [published.port].into();
                 let removal = UnpublishPorts { network: service.network, service: service.id, ports, declared: true };
@@ -72,28 +106,15 @@ impl Declarations {
                 self.add_port_command(Command::UnpublishPorts(removal), grace);
                 continue;
             }
-            self.follow_addresses(state, service, published, &met, &mut problems);
 
-            // A container on several networks needs its port on one network only.
-            let identity = |wish: &Wish<'_>| (wish.endpoint.node, wish.endpoint.name.clone(), wish.port.target);
-            let served: BTreeSet<_> = met.iter().map(identity).collect();
-            for wish in unmet.iter().filter(|wish| !served.contains(&identity(wish))) {
-                let name = state.full_name(service);
-                let cure = match met.first().filter(|_| published.declared) {
-                    Some(_) if wish.service.name == service.name && wish.service.id != service.id => {
-                        format!("connect the container to the network of {name}")
-                    }
-                    Some(older) => format!("change the label of {}", describe(state, older.endpoint)),
-                    None => format!("run {}", ShellCommand::new("pontoon publish rm").arg(&name).arg(published.port)),
-                };
-                let text = format!(
-                    "label {PUBLISH_LABEL}={} has no effect: service {name} publishes {published}; use another port, or {cure}",
-                    wish.port
-                );
-                problems.add(wish, text);
-            }
+            self.follow_addresses(state, service, published, &met, &mut problems);
+            problems.add_conflicts(state, service, published, &met, &unmet);
         }
-        wishes.values().for_each(|wishes| self.add_free_port(state, wishes));
+
+        // Only the wishes for ports that no service publishes are left.
+        for wishes in wishes.values() {
+            self.add_free_port(state, wishes);
+        }
 
         for ((last, _), Problem { endpoint, service, first, text }) in problems.0 {
             let range = if first == last { String::new() } else { format!("; likewise for the ports up to {last}") };
@@ -123,6 +144,7 @@ impl Declarations {
                 true => "name an address in the labels of all its containers".to_owned(),
                 false => format!("run {}", ShellCommand::new("pontoon publish rm").arg(&name).arg(published.port)),
             };
+
             let text = format!(
                 "label {PUBLISH_LABEL}={} does not decide the port's addresses: service {name} publishes {wanted}; {cure}",
                 wish.port
@@ -134,19 +156,22 @@ impl Declarations {
             // The address of one host outlasts the replacement of that host's container.
             let loses_host = !has_wildcard(published) && published.addresses.covers_all(&wanted.addresses);
             let change = PublishPorts { network: service.network, service: service.id, ports: vec![wanted] };
-            self.add_port_command(Command::PublishPorts(change), if loses_host { PORT_GRACE } else { Duration::ZERO });
+            let delay = if loses_host { PORT_GRACE } else { Duration::ZERO };
+            self.add_port_command(Command::PublishPorts(change), delay);
         }
     }
 
     /// Adds the command for one port. A range gets one command, also if ports of the other protocol lie in between.
     fn add_port_command(&mut self, command: Command, delay: Duration) {
-        let mut latest = self.commands.iter_mut().rev().take(2).filter(|(_, other)| *other == delay);
-        if !latest.any(|(range, _)| extend_range(range, &command)) {
-            self.commands.push((command, delay));
+        for (earlier, earlier_delay) in self.commands.iter_mut().rev().take(2) {
+            if *earlier_delay == delay && extend_range(earlier, &command) {
+                return;
+            }
         }
+        self.commands.push((command, delay));
     }
 
-    /// A free port goes to the container of the first wish, on its best network.
+    /// Gives a free port to the container of the first wish, on its best network.
     fn add_free_port(&mut self, state: &State, wishes: &[Wish<'_>]) {
         let Some(Wish { endpoint, labels, service, port }) = wishes.first() else { return };
         if state.needs_port(port.port) {
@@ -156,25 +181,31 @@ impl Declarations {
 
         let is_own = |wish: &&Wish<'_>| wish.endpoint.node == endpoint.node && wish.endpoint.name == endpoint.name;
         for (rank, network) in port_networks(state, endpoint, labels).into_iter().enumerate() {
-            if let Some(wish) = wishes.iter().filter(is_own).find(|wish| wish.service.network == network.id) {
-                let alike = wishes.iter().filter(|other| other.leads_to(wish.service, wish.port.target));
-                let ports = vec![PublishedPort { addresses: wished_addresses(alike), ..wish.port.clone() }];
-                let publication = PublishPorts { network: network.id, service: wish.service.id, ports };
-                let delay = if rank == 0 { Duration::ZERO } else { NETWORK_PATIENCE };
-                return self.add_port_command(Command::PublishPorts(publication), delay);
-            }
+            let Some(wish) = wishes.iter().filter(is_own).find(|wish| wish.service.network == network.id) else {
+                continue;
+            };
+
+            let alike = wishes.iter().filter(|other| other.leads_to(wish.service, wish.port.target));
+            let ports = vec![PublishedPort { addresses: wished_addresses(alike), ..wish.port.clone() }];
+            let publication = PublishPorts { network: network.id, service: wish.service.id, ports };
+
+            let delay = if rank == 0 { Duration::ZERO } else { BETTER_NETWORK_TIMEOUT };
+            return self.add_port_command(Command::PublishPorts(publication), delay);
         }
     }
 }
 
 /// Returns the addresses of all wishes, because the containers of each host can name that host's address. A stopped
-/// container must not open a running one, so it keeps only the named addresses of a host without a running container.
+/// container must not open a running one. So a stopped container keeps only its named addresses, and only on a host
+/// without a running container.
 fn wished_addresses<'a>(wishes: impl Iterator<Item = &'a Wish<'a>> + Clone) -> HostAddresses {
-    let running: BTreeSet<NodeId> =
+    let running_hosts: BTreeSet<NodeId> =
         wishes.clone().filter(|wish| wish.endpoint.is_up()).map(|wish| wish.endpoint.node).collect();
-    let keeps =
-        |wish: &Wish<'_>| running.is_empty() || !running.contains(&wish.endpoint.node) && !has_wildcard(&wish.port);
-    let counting = wishes.filter(|wish| wish.endpoint.is_up() || keeps(wish));
+
+    let counts_while_stopped = |wish: &Wish<'_>| {
+        running_hosts.is_empty() || !running_hosts.contains(&wish.endpoint.node) && !has_wildcard(&wish.port)
+    };
+    let counting = wishes.filter(|wish| wish.endpoint.is_up() || counts_while_stopped(wish));
 
     counting.map(|wish| wish.port.addresses.clone()).reduce(|all, next| all.union(&next)).unwrap_or_default()
 }
@@ -192,12 +223,16 @@ fn extend_range(command: &mut Command, next: &Command) -> bool {
             let ends = range.ports.last().zip(next.ports.first());
             let fits =
                 ends.is_some_and(|(last, next)| follows(&last.port, &next.port) && last.addresses == next.addresses);
-            range.ports.extend(next.ports.iter().filter(|_| fits).cloned());
+            if fits {
+                range.ports.extend_from_slice(&next.ports);
+            }
             fits
         }
         (Command::UnpublishPorts(range), Command::UnpublishPorts(next)) if range.service == next.service => {
             let fits = range.ports.last().zip(next.ports.first()).is_some_and(|(last, next)| follows(last, next));
-            range.ports.extend(next.ports.iter().filter(|_| fits));
+            if fits {
+                range.ports.extend(&next.ports);
+            }
             fits
         }
         _ => false,
