@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use pontoon_rules::observed::HostFacts;
-use pontoon_rules::services::ServiceFacts;
-use pontoon_rules::switching::may_have_missed_a_switch;
+use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::dataplane::observed::HostFacts;
+use pontoon_rules::features::switching::may_have_missed_a_switch;
 use pontoon_store::Store;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;

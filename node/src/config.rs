@@ -17,8 +17,8 @@ use serde::Deserialize;
 use thiserror::Error;
 use tracing_subscriber::EnvFilter;
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::switching::TunnelOptions;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::features::switching::TunnelOptions;
 use value::{FromText, from_file};
 
 /// Default path of the configuration file. The file is optional.

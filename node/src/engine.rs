@@ -17,7 +17,7 @@ use pontoon_store::model::state::State;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-use pontoon_rules::observed::HostFacts;
+use pontoon_rules::dataplane::observed::HostFacts;
 pub(crate) use quorum::{CLUSTER_TIMEOUT, QuorumMonitor};
 
 /// Maximum age of a created container that is expected to start next. `docker run` starts a container within a second,

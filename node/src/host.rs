@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use nix::unistd::gethostname;
-use pontoon_rules::doctor::HostAddress;
+use pontoon_rules::diagnosis::doctor::HostAddress;
 use pontoon_store::model::rejection::Reason;
 
 use crate::config::value::ip;

@@ -18,7 +18,7 @@ mod report;
 
 use std::sync::Arc;
 
-use pontoon_rules::desired::KernelNames;
+use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_store::tasks::Task;
 use tokio::sync::watch;
 

@@ -6,12 +6,12 @@
 //! - [`movable`]: addresses that pass between containers
 //! - [`multicast`]: frames to all hosts
 //! - [`switching`]: tunnel keys of this node, and its confirmations in switches of the encryption
-//! - [`admission`]: requests that the state would accept, but that cannot work on the hosts
+//! - [`preflight`]: requests that the state would accept, but that cannot work on the hosts
 
-pub mod admission;
 pub mod dns;
 pub mod movable;
 pub mod multicast;
 pub mod policy;
+pub mod preflight;
 pub mod services;
 pub mod switching;

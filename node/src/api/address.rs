@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use pontoon_proto::v1::address_service_server::AddressService;
 use pontoon_proto::{ShellCommand, shell_word, v1, value};
-use pontoon_rules::movable::{MOVABLE_LABEL, RIVALS_CURE, declarations, selected};
-use pontoon_rules::multicast::hosts;
-use pontoon_rules::services::{Candidates, ServiceFacts};
+use pontoon_rules::containers::candidates::Candidates;
+use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::containers::labels::keys::MOVABLE_LABEL;
+use pontoon_rules::features::movable::{RIVALS_CURE, declarations, selected};
+use pontoon_rules::features::multicast::hosts;
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::movable::{CreateMovable, MovableAddress, RemoveMovable};
 use pontoon_store::model::rejection::Reason;

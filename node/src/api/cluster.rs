@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, StreamExt};
 use pontoon_proto::v1::cluster_service_server::ClusterService;
 use pontoon_proto::{BACKUP_PART_BYTES, v1};
-use pontoon_rules::doctor::{self, Finding};
+use pontoon_rules::diagnosis::doctor::{self, Finding};
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::pools::ConfigurePools;
 use tonic::{Request, Response, Status, Streaming};

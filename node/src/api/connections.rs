@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use pontoon_proto::v1;
 use pontoon_proto::v1::connection_service_server::ConnectionService;
-use pontoon_rules::compose;
-use pontoon_rules::connections::{count, join};
-use pontoon_rules::policy::Policy;
+use pontoon_rules::containers::compose;
+use pontoon_rules::diagnosis::connections::{count, join};
+use pontoon_rules::features::policy::Policy;
 use pontoon_store::model::object::{Endpoint, Network, Sandbox};
 use pontoon_store::rt::wall_clock;
 use tonic::{Request, Response, Status};

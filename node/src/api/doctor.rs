@@ -1,4 +1,4 @@
-//! Checks for `pontoon doctor`: examines the host, the engine and the other nodes in parallel. `pontoon_rules::doctor`
+//! Checks for `pontoon doctor`: examines the host, the engine and the other nodes in parallel. `pontoon_rules::diagnosis::doctor`
 //! interprets the results.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use pontoon_proto::v1;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
-use pontoon_rules::doctor::{
+use pontoon_rules::dataplane::fast_path::data_paths;
+use pontoon_rules::dataplane::wireguard::TunnelLook;
+use pontoon_rules::diagnosis::doctor::{
     self, Check, ClusterView, EngineLook, EngineSettings, FeatureTest, Finding, Greeting, HostLook, PathSizes,
     PluginLook, peer_port, vxlan_port,
 };
-use pontoon_rules::fast_path::data_paths;
-use pontoon_rules::wireguard::TunnelLook;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, Node};
 use pontoon_store::rt::wall_clock;
@@ -128,7 +128,7 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
 
     let (status, verdict) = status::describe(daemon, Some(&member), &answers);
     found.push(verdict);
-    found.extend(pontoon_rules::paths::finding(&member.store().state(), &status.paths));
+    found.extend(pontoon_rules::diagnosis::paths::finding(&member.store().state(), &status.paths));
     found.extend(answers.others.warnings.into_iter().map(of_other_node));
     found
 }
@@ -229,7 +229,7 @@ fn test_features(has_services: bool, policy_test: Option<FeatureTest>) -> Vec<Fe
 /// Returns the result of the reconcile loop's test of the rules, if the cluster needs these rules.
 fn policy_trial(member: &Member) -> Option<FeatureTest> {
     let error = member.reconciler.status().borrow().facts.unpoliced.clone();
-    let is_needed = member.store().state().networks.values().any(pontoon_rules::policy::needs_rules);
+    let is_needed = member.store().state().networks.values().any(pontoon_rules::features::policy::needs_rules);
     is_needed.then_some(FeatureTest { feature: doctor::Feature::Policies, error })
 }
 

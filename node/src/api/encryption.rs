@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::doctor::{self, Finding, Severity};
-use pontoon_rules::wireguard::{self, TunnelLook};
+use pontoon_rules::dataplane::wireguard::{self, TunnelLook};
+use pontoon_rules::diagnosis::doctor::{self, Finding, Severity};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::encryption::{NO_TUNNEL_HINT, RotateKeys};

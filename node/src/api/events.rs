@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use pontoon_proto::v1;
 use pontoon_proto::v1::event_service_server::EventService;
-use pontoon_rules::events::{GAP, selects};
+use pontoon_rules::diagnosis::events::{GAP, selects};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::time::Timestamp;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_proto::v1::{InquireRequest, ProbeQuestion};
-use pontoon_rules::doctor::{Finding, OwnPort, closed_ports, own_ports, port_families, untested_ports};
+use pontoon_rules::diagnosis::doctor::{Finding, OwnPort, closed_ports, own_ports, port_families, untested_ports};
 use pontoon_store::model::object::Node;
-use pontoon_store::model::service::Protocol;
+use pontoon_store::model::port::Protocol;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 

@@ -1,7 +1,7 @@
 //! Converts nodes to API messages, with their roles in the cluster.
 
 use pontoon_proto::v1;
-use pontoon_rules::verdict::Reach;
+use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::object::Node;
 use pontoon_store::model::time::millis;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pontoon_proto::v1::name_service_server::NameService;
 use pontoon_proto::{ShellCommand, v1};
-use pontoon_rules::dns::Directory;
+use pontoon_rules::features::dns::Directory;
 use pontoon_store::codec::lease_view;
 use pontoon_store::model::object::{Endpoint, Network};
 use pontoon_store::model::state::State;

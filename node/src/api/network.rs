@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use pontoon_proto::v1::network_service_server::NetworkService;
 use pontoon_proto::{v1, value};
 use pontoon_rules::engine::is_placeholder;
-use pontoon_rules::refusals;
+use pontoon_rules::features::preflight;
 use pontoon_store::model::command::{Command, CreateNetwork, Outcome, WantedSubnet};
 use pontoon_store::model::id::Vni;
 use pontoon_store::model::object::{Family, Labels, Lease, LeaseState, Network};
@@ -206,7 +206,7 @@ fn expect_network(outcome: Outcome) -> Result<Network, DaemonError> {
 
 /// Refuses labels that set a policy while a node does not know policies.
 fn check_policy(member: &Member, labels: &Labels) -> Result<(), DaemonError> {
-    let checked = pontoon_rules::policy::check_level(&member.store().state(), labels);
+    let checked = pontoon_rules::features::policy::check_level(&member.store().state(), labels);
     checked.map_err(|refused| DaemonError::new(ErrorKind::FeatureLevel, refused.message, refused.hint))
 }
 
@@ -216,12 +216,12 @@ fn creation_warnings(state: &State, wanted: &CreateNetwork) -> Vec<String> {
     let name = &wanted.name;
     let mut warnings = label_warnings(&wanted.labels);
 
-    if refusals::check_name(name).is_err() {
+    if preflight::check_name(name).is_err() {
         warnings.push(format!(
             "Docker reserves the name {name}, so only pontoon attach can use the network; use another name for Docker"
         ));
     }
-    if let Err(Rejection { hint, .. }) = refusals::check_encryption(state, wanted.encrypted, "--encrypted=off") {
+    if let Err(Rejection { hint, .. }) = preflight::check_encryption(state, wanted.encrypted, "--encrypted=off") {
         warnings.push(format!("no node has WireGuard, so the encrypted network {name} refuses all containers; {hint}"));
     }
     warnings
@@ -230,7 +230,7 @@ fn creation_warnings(state: &State, wanted: &CreateNetwork) -> Vec<String> {
 /// Returns a warning about a label without effect.
 fn label_warnings(labels: &Labels) -> Vec<String> {
     let warning = |wrong: Rejection| format!("{}, and has no effect; {}", wrong.message, wrong.hint);
-    Vec::from_iter(refusals::check_labels(labels).err().map(warning))
+    Vec::from_iter(preflight::check_labels(labels).err().map(warning))
 }
 
 /// Returns the network that contains an address. Subnets do not overlap.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::doctor::{PathSizes, path_sizes};
-use pontoon_rules::hosts::Outage;
-use pontoon_rules::ping::{Sender, Target, TunnelWay, find_with, tunnel_to};
+use pontoon_rules::cluster::hosts::Outage;
+use pontoon_rules::diagnosis::doctor::{PathSizes, path_sizes};
+use pontoon_rules::diagnosis::ping::{Sender, Target, TunnelWay, find_with, tunnel_to};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::Node;
 use pontoon_store::model::state::State;
@@ -152,7 +152,7 @@ async fn from_node(
         let state = member.state();
         let Some(own) = state.nodes.get(&member.node()) else { return Ok(()) };
         let only_votes = own.voter_only || node.voter_only;
-        (own.data_addr, !only_votes && pontoon_rules::probe::vni(&state, member.node()).is_some())
+        (own.data_addr, !only_votes && pontoon_rules::dataplane::probe::vni(&state, member.node()).is_some())
     };
 
     let times = if let Some(TunnelWay { from, to, .. }) = tunnel {

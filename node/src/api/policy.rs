@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use pontoon_proto::v1::policy_service_server::PolicyService;
 use pontoon_proto::{ShellCommand, v1};
-use pontoon_rules::multicast::hosts;
-use pontoon_rules::policy::{Policy, merge_drops, suggestions, warnings};
+use pontoon_rules::features::multicast::hosts;
+use pontoon_rules::features::policy::{Policy, merge_drops, suggestions, warnings};
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{NetworkId, RuleId};
 use pontoon_store::model::object::Network;

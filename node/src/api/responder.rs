@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::object::Scope;
-use pontoon_rules::policy::Policy;
-use pontoon_rules::services::{reports, running_containers};
+use pontoon_rules::containers::facts::running_containers;
+use pontoon_rules::containers::workloads::reports;
+use pontoon_rules::dataplane::object::Scope;
+use pontoon_rules::features::policy::Policy;
 use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::rt::wall_clock;

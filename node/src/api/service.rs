@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use pontoon_proto::v1::balancer_service_server::BalancerService;
 use pontoon_proto::{ShellCommand, shell_word, v1, value};
-use pontoon_rules::services::{Backend, check_name, declarer};
+use pontoon_rules::containers::candidates::Backend;
+use pontoon_rules::features::services::{check_name, declarer};
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::object::{Endpoint, NodeState};
 use pontoon_store::model::port::PortMapping;
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::selector::{Selector, Term};
-use pontoon_store::model::state::State;
-use pontoon_store::model::virtual_service::{
+use pontoon_store::model::service::{
     CreateService, DrainBackend, PublishPorts, PublishedPort, RemoveService, UnpublishPorts, VirtualService,
 };
+use pontoon_store::model::state::State;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 

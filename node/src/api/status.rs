@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::doctor::{Check, Finding, Severity};
-use pontoon_rules::verdict::{self, Condition};
-use pontoon_rules::{fast_path, paths};
+use pontoon_rules::dataplane::fast_path;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::diagnosis::doctor::{Check, Finding, Severity};
+use pontoon_rules::diagnosis::paths;
+use pontoon_rules::diagnosis::verdict::{self, Condition};
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::state::State;
 use pontoon_store::model::voters;

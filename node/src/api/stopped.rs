@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use pontoon_proto::{ShellCommand, v1};
-use pontoon_rules::doctor::{self, Check, Finding};
+use pontoon_rules::diagnosis::doctor::{self, Check, Finding};
 use pontoon_store::model::object::Family;
 use prost::Message;
 use tokio::net::TcpStream;

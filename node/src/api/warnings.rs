@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::doctor::{self, Check, ClusterView, Finding, narrow_paths, overflow};
-use pontoon_rules::hosts::Outage;
-use pontoon_rules::verdict::Reach;
-use pontoon_rules::{movable, paths, policy, refusals, services};
+use pontoon_rules::cluster::hosts::Outage;
+use pontoon_rules::containers::ineffective::idle_labels;
+use pontoon_rules::diagnosis::doctor::{self, Check, ClusterView, Finding, narrow_paths, overflow};
+use pontoon_rules::diagnosis::paths;
+use pontoon_rules::diagnosis::verdict::Reach;
+use pontoon_rules::features::{movable, policy, services};
 use pontoon_store::model::id::{NodeId, RaftId};
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::model::state::State;
@@ -56,7 +58,7 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
     }
 
     warnings.extend(encryption::warnings(state));
-    warnings.extend(limited(refusals::idle_labels(state), "labels"));
+    warnings.extend(limited(idle_labels(state), "labels"));
 
     let of_addresses = movable::declarations(state).warnings.into_iter().map(|warning| warning.text);
     let of_policies = policy::warnings(state, |_| true).into_iter().chain(policy::audited(state));

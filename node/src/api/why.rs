@@ -1,4 +1,4 @@
-//! `pontoon why`: gathers the facts about a connection from the nodes of its ends. `pontoon_rules::why` interprets the
+//! `pontoon why`: gathers the facts about a connection from the nodes of its ends. `pontoon_rules::diagnosis::why` interprets the
 //! facts.
 //!
 //! - `call`: connections that enter or leave the cluster's networks
@@ -15,7 +15,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use pontoon_proto::v1;
 use pontoon_proto::v1::why_service_server::WhyService;
-use pontoon_rules::why::{Gathered, Knowledge, Question, Silence, WalkStep, Way, of_families, verdict, walk, ways};
+use pontoon_rules::diagnosis::why::{
+    Gathered, Knowledge, Question, Silence, WalkStep, Way, of_families, verdict, walk, ways,
+};
 use pontoon_store::model::admin::Role;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::movable::MovableAddress;

@@ -1,9 +1,8 @@
 //! Commands for this host's firewall. Reading the firewall runs nft, so a healthy daemon never reads it unasked.
 
 use pontoon_proto::v1;
-use pontoon_rules::doctor::{Finding, HostAddress, HostFirewall};
-use pontoon_store::model::port::Port;
-use pontoon_store::model::service::Protocol;
+use pontoon_rules::diagnosis::doctor::{Finding, HostAddress, HostFirewall};
+use pontoon_store::model::port::{Port, Protocol};
 
 use super::{blocking, locate};
 use crate::daemon::Daemon;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use pontoon_proto::v1::{InquireRequest, InquireResponse, ProbeQuestion};
-use pontoon_rules::trace::{Located, TracePlan, locate, tag};
+use pontoon_rules::diagnosis::trace::{Located, TracePlan, locate, tag};
 use pontoon_store::model::id::NodeId;
 use tokio::time::timeout;
 

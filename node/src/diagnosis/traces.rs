@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_proto::v1::{NamespaceTrace, ProbeQuestion, ProbeResult, TraceRequest};
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::why::MAX_WAYS;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::diagnosis::why::MAX_WAYS;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::object::Sandbox;
 use tokio::sync::oneshot;

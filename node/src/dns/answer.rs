@@ -8,7 +8,7 @@ use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCo
 use hickory_proto::rr::rdata::{A, AAAA, PTR, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
-use pontoon_rules::dns::{Directory, addresses};
+use pontoon_rules::features::dns::{Directory, addresses};
 use pontoon_store::model::object::{Endpoint, Family};
 
 use super::counts::AnswerKind;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use pontoon_proto::v1::Resolution;
-use pontoon_rules::why::RESOLVER;
+use pontoon_rules::diagnosis::why::RESOLVER;
 use resolv_conf::Config;
 
 use crate::kernel::connection::connected;

@@ -2,7 +2,7 @@
 //! daemon. The daemon answers from the replicated state and from the report of its own engine, and forwards other
 //! queries to Docker's resolver.
 //!
-//! - `answer`: parses queries and builds responses; `pontoon_rules::dns` finds the endpoints
+//! - `answer`: parses queries and builds responses; `pontoon_rules::features::dns` finds the endpoints
 //! - `serve`: sockets of one container
 //! - `host`: sockets of an exposed host
 //! - `client`: resolves a name as a program in a container does
@@ -24,7 +24,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
-use pontoon_rules::dns::{Fences, LocalNames, Observation, OwnFacts, namespaces};
+use pontoon_rules::containers::seen::Observation;
+use pontoon_rules::features::dns::{Fences, LocalNames, OwnFacts, namespaces};
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use hickory_proto::rr::RData;
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
-use pontoon_rules::dns::{Directory, aliases};
-use pontoon_rules::object::Scope;
+use pontoon_rules::dataplane::object::Scope;
+use pontoon_rules::features::dns::{Directory, aliases};
 use pontoon_store::model::id::{EndpointId, ServiceId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};

@@ -7,7 +7,7 @@ use std::process;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use pontoon_rules::doctor::{EngineLook, EngineSettings, PluginLook};
+use pontoon_rules::diagnosis::doctor::{EngineLook, EngineSettings, PluginLook};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;

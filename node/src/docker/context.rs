@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use pontoon_rules::desired::KernelNames;
+use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_store::StoreSlot;
 use pontoon_store::tasks::Task;
 

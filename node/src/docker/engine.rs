@@ -9,12 +9,14 @@ use hyper::{Method, StatusCode};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use pontoon_rules::dns::{Inspected, NetworkKind, Observation};
-use pontoon_rules::doctor::EngineSettings;
-use pontoon_rules::egress::{DOCKER_GATEWAY, host_of};
-use pontoon_rules::engine::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
-use pontoon_rules::observed::HostFacts;
-use pontoon_rules::services::{ContainerLabels, SERVICE_LABEL};
+use pontoon_rules::containers::labels::keys::SERVICE_LABEL;
+use pontoon_rules::containers::labels::values::ContainerLabels;
+use pontoon_rules::containers::seen::{
+    Inspected, NetworkKind, Observation, SeenAttachment, SeenContainer, SeenEngine, SeenNetwork,
+};
+use pontoon_rules::dataplane::egress::{DOCKER_GATEWAY, host_of};
+use pontoon_rules::dataplane::observed::HostFacts;
+use pontoon_rules::diagnosis::doctor::EngineSettings;
 use pontoon_store::model::object::{EngineSpec, Labels, LeaseState, Network, Subnet, WrittenSubnet};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;

@@ -6,9 +6,9 @@ use std::mem;
 
 use parking_lot::Mutex;
 use pontoon_proto::v1;
-use pontoon_rules::engine::SeenEngine;
-use pontoon_rules::events::{Exit, Exits, has_failed};
-use pontoon_rules::services::SERVICE_LABEL;
+use pontoon_rules::containers::labels::keys::SERVICE_LABEL;
+use pontoon_rules::containers::seen::SeenEngine;
+use pontoon_rules::diagnosis::events::{Exit, Exits, has_failed};
 use pontoon_store::rt::wall_clock;
 use tokio::sync::Notify;
 

@@ -9,9 +9,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pontoon_rules::containers::facts::RunningContainer;
+use pontoon_rules::containers::labels::values::ContainerLabels;
+use pontoon_rules::containers::table::{ContainerNames, Event};
+use pontoon_rules::containers::workloads::reports;
 use pontoon_rules::engine::is_name;
-use pontoon_rules::services::{ContainerLabels, RunningContainer, reports};
-use pontoon_rules::table::{ContainerNames, Event};
 use pontoon_store::model::object::Endpoint;
 use serde::Deserialize;
 use serde_json::json;

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use pontoon_rules::dns::Observation;
-use pontoon_rules::engine::SeenContainer;
-use pontoon_rules::labels::{ContainerSettings, engine_warnings};
+use pontoon_rules::containers::ineffective::{ContainerSettings, engine_warnings};
+use pontoon_rules::containers::seen::{Observation, SeenContainer};
 use tracing::debug;
 
 use super::engine::Engine;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_proto::ShellCommand;
-use pontoon_rules::desired::KernelNames;
+use pontoon_rules::containers::table::Event;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_rules::engine::{is_name, stands_for};
-use pontoon_rules::observed::HostFacts;
-use pontoon_rules::table::Event;
 use pontoon_store::model::command::{ClaimSubnet, Command, Outcome};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Family, Network};

@@ -6,9 +6,9 @@ pub(super) mod rebind;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use pontoon_rules::containers::table::Start;
 use pontoon_rules::engine::{AddressRequest, likeliest, may_have_again, name_decides, waits_for_name};
-use pontoon_rules::refusals::check_port;
-use pontoon_rules::table::Start;
+use pontoon_rules::features::preflight::check_port;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{BLOCKS, Command, CreateEndpoint, HoldAddress, Outcome};
 use pontoon_store::model::id::NetworkId;

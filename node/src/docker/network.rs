@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, switch, trimmed};
+use pontoon_rules::containers::table::Event;
 use pontoon_rules::engine::{Creation, Removal, is_idle, is_left_over, is_of_compose, is_unused, survives_prune};
-use pontoon_rules::refusals::check_encryption;
-use pontoon_rules::table::Event;
+use pontoon_rules::features::preflight::check_encryption;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork, EngineRef, WantedSubnet};
 use pontoon_store::model::id::{NetworkId, NodeId, Vni};

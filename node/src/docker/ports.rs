@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use pontoon_store::model::service::{HealthAndPorts, Protocol};
+use pontoon_store::model::container::HealthAndPorts;
+use pontoon_store::model::port::Protocol;
 use serde::Deserialize;
 
 /// Maximum number of ports or port ranges in the text. The text is informational, and an engine can publish any number

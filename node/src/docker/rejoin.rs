@@ -7,9 +7,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use pontoon_proto::ShellCommand;
-use pontoon_rules::engine::{SeenAttachment, SeenContainer};
-use pontoon_rules::rejoin::successor;
-use pontoon_rules::table::{Event, Start};
+use pontoon_rules::cluster::rejoin::successor;
+use pontoon_rules::containers::seen::{SeenAttachment, SeenContainer};
+use pontoon_rules::containers::table::{Event, Start};
 use pontoon_store::model::command::PlaceEndpoint;
 use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::object::{Endpoint, EngineNetwork, Family, Placement};

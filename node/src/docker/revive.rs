@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use pontoon_proto::ShellCommand;
-use pontoon_rules::engine::SeenContainer;
+use pontoon_rules::containers::seen::SeenContainer;
 use tokio::time::sleep;
 use tracing::{info, warn};
 

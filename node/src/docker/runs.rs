@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pontoon_proto::v1::ContainerRun;
-use pontoon_rules::compose;
-use pontoon_rules::services::SERVICE_LABEL;
+use pontoon_rules::containers::compose;
+use pontoon_rules::containers::labels::keys::SERVICE_LABEL;
 use tokio::time::timeout;
 
 use super::engine::Engine;

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use pontoon_rules::containers::table::{Answer, Event, Request, Start};
 use pontoon_rules::engine::may_have_again;
-use pontoon_rules::refusals::check_port;
-use pontoon_rules::table::{Answer, Event, Request, Start};
+use pontoon_rules::features::preflight::check_port;
 use pontoon_store::model::block::GrantAddress;
 use pontoon_store::model::command::{Command, HoldAddress};
 use pontoon_store::model::id::NetworkId;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use pontoon_rules::containers::table::restartable;
 use pontoon_rules::engine::name_decides;
-use pontoon_rules::table::restartable;
 use pontoon_store::model::id::NetworkId;
 use serde::de::IgnoredAny;
 use tokio::time::{sleep, timeout};

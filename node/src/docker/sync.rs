@@ -9,11 +9,12 @@ use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::egress::DOCKER_GATEWAY;
-use pontoon_rules::engine::{EnginePlan, EngineStep, SeenEngine, gateway_subnet, plan, withheld};
-use pontoon_rules::scope::Mark;
-use pontoon_rules::table::Event;
+use pontoon_rules::containers::seen::SeenEngine;
+use pontoon_rules::containers::table::Event;
+use pontoon_rules::dataplane::egress::DOCKER_GATEWAY;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::engine::{EnginePlan, EngineStep, gateway_subnet, plan, withheld};
+use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{BLOCKS, Command, PlaceEndpoint};
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};

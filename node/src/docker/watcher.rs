@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use jiff::Timestamp;
-use pontoon_rules::dns::Observation;
-use pontoon_rules::engine::{SeenEngine, has_lost_health, is_name};
-use pontoon_store::model::service::Health;
+use pontoon_rules::containers::seen::{Observation, SeenEngine};
+use pontoon_rules::engine::{has_lost_health, is_name};
+use pontoon_store::model::container::Health;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 

@@ -10,7 +10,7 @@ use netlink_packet_route::route::{
     RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use pontoon_rules::object::{Route, SubnetRoute};
+use pontoon_rules::dataplane::object::{Route, SubnetRoute};
 use pontoon_store::model::object::Family;
 use rtnetlink::{AddressAddRequest, RouteMessageBuilder};
 

@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{setsockopt, sockopt};
 use pontoon_proto::v1::{ProbeQuestion, ProbeResult};
-use pontoon_rules::policy::PROBE_DSCP;
-use pontoon_rules::trace::TAG_PORTS;
-use pontoon_store::model::port::Port;
-use pontoon_store::model::service::Protocol;
+use pontoon_rules::diagnosis::trace::TAG_PORTS;
+use pontoon_rules::features::policy::PROBE_DSCP;
+use pontoon_store::model::port::{Port, Protocol};
 use socket2::{SockAddr, Socket, Type};
 
 use super::echo;

@@ -8,10 +8,9 @@ use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayl
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
 use netlink_packet_sock_diag::{SockDiagMessage, constants as diag};
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
-use pontoon_rules::connections::{OwnSocket, SocketState};
+use pontoon_rules::diagnosis::connections::{OwnSocket, SocketState};
 use pontoon_store::model::object::{Family, Sandbox};
-use pontoon_store::model::port::Port;
-use pontoon_store::model::service::Protocol;
+use pontoon_store::model::port::{Port, Protocol};
 
 use super::netns;
 use super::ports::parse_address;

@@ -13,7 +13,7 @@ use nix::sys::socket::{
     setsockopt, socket, sockopt,
 };
 use nix::sys::time::TimeVal;
-use pontoon_rules::doctor::PathSizes;
+use pontoon_rules::diagnosis::doctor::PathSizes;
 
 /// Maximum number of tries for a request. A lost packet says nothing about the packet size.
 const MAX_TRIES: u32 = 3;

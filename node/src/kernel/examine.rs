@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use netlink_packet_route::link::{InfoBridgePort, InfoData, InfoKind, InfoVxlan};
-use pontoon_rules::desired::{KernelNames, bridge_name, vxlan_name};
-use pontoon_rules::doctor::{Feature, FeatureTest, HostFirewall, HostLook, LinkFilters, VxlanDevice};
-use pontoon_rules::egress::DOCKER_GATEWAY;
-use pontoon_rules::object::{Bridge, BridgeUse, Firewall, Ipv6, Port, VethPeer, Vxlan, VxlanSettings};
-use pontoon_rules::services::sample_table;
+use pontoon_rules::dataplane::egress::DOCKER_GATEWAY;
+use pontoon_rules::dataplane::naming::{KernelNames, bridge_name, vxlan_name};
+use pontoon_rules::dataplane::object::{Bridge, BridgeUse, Firewall, Ipv6, Port, VethPeer, Vxlan, VxlanSettings};
+use pontoon_rules::diagnosis::doctor::{Feature, FeatureTest, HostFirewall, HostLook, LinkFilters, VxlanDevice};
+use pontoon_rules::features::services::sample_table;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{Mac, Vni};
 use pontoon_store::model::object::Family;

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::AddressFlags;
-use pontoon_rules::desired::vxlan_name;
-use pontoon_rules::diff::Step;
-use pontoon_rules::fast_path::{Accelerator, Shortcut};
-use pontoon_rules::firewall::forward::Passage;
-use pontoon_rules::multicast::Flood;
-use pontoon_rules::nft::Family;
-use pontoon_rules::object::{Address, Bridge, BridgeUse, LinkRoute, Object, Place, Route, Station, SubnetRoute, Veth};
-use pontoon_rules::wireguard::device_name;
+use pontoon_rules::dataplane::firewall::forward::Passage;
+use pontoon_rules::dataplane::naming::vxlan_name;
+use pontoon_rules::dataplane::nft::Family;
+use pontoon_rules::dataplane::object::{
+    Accelerator, Address, Bridge, BridgeUse, Flood, LinkRoute, Object, Place, Route, Shortcut, Station, SubnetRoute,
+    Veth, device_name,
+};
+use pontoon_rules::reconcile::diff::Step;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, Vni};
 use pontoon_store::model::object::Sandbox;

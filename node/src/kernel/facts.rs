@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_route::link::InfoKind;
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::observed::HostFacts;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_store::model::object::{Family, HostRoute};
 
 use super::address::{self, SeenAddress, SeenRoute};

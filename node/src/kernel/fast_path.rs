@@ -9,8 +9,7 @@ use std::error::Error;
 use aya::maps::{HashMap, Map, MapData, MapError, PerCpuArray, ProgramArray};
 use aya::programs::{ProgramError, ProgramFd, SchedClassifier};
 use aya::{Ebpf, Pod};
-use pontoon_rules::fast_path::{Accelerator, Shortcut};
-use pontoon_rules::object::{Key, Object};
+use pontoon_rules::dataplane::object::{Accelerator, Key, Object, Shortcut};
 
 use self::filter::Hook;
 use self::maps::{PortValue, ShortcutValue, StationKey};
@@ -239,7 +238,7 @@ mod tests {
     use aya::maps::IterableMap;
 
     use super::*;
-    use pontoon_rules::fast_path::MAX_SHORTCUTS;
+    use pontoon_rules::dataplane::fast_path::MAX_SHORTCUTS;
 
     #[test]
     fn the_map_holds_all_planned_shortcuts() {

@@ -9,7 +9,7 @@ use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, BridgePortState, In6AddrGenMode, InfoBridge, InfoBridgePort, InfoData, InfoKind,
     InfoPortData, InfoVeth, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, State,
 };
-use pontoon_rules::object::{Bridge, Ipv6, Port, VethPeer, Vxlan};
+use pontoon_rules::dataplane::object::{Bridge, Ipv6, Port, VethPeer, Vxlan};
 use pontoon_store::model::id::Mac;
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, LinkWireguard};
 

@@ -10,7 +10,7 @@ use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage::{DelRoute, DelRule, GetRule, NewRoute, NewRule};
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
-use pontoon_rules::object::{LinkInterface, LinkRoute};
+use pontoon_rules::dataplane::object::{LinkInterface, LinkRoute};
 
 use super::address::{PROTOCOL, family_of, list_all_routes};
 use super::error::{KernelError, Refusal};

@@ -8,14 +8,13 @@ use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
-use pontoon_rules::desired::{Desired, KernelNames};
-use pontoon_rules::diff::{Step, plan};
-use pontoon_rules::fast_path::Support;
-use pontoon_rules::nft;
-use pontoon_rules::object::{Forwarding, Key, Object, OurNamespace, Vxlan};
-use pontoon_rules::observed::{HostFacts, Observed};
-use pontoon_rules::services::Translations;
-use pontoon_rules::wireguard::device_name;
+use pontoon_rules::dataplane::desired::Desired;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::nft;
+use pontoon_rules::dataplane::object::{Forwarding, Key, Object, OurNamespace, Vxlan, device_name};
+use pontoon_rules::dataplane::observed::{HostFacts, Observed, Support};
+use pontoon_rules::features::services::Translations;
+use pontoon_rules::reconcile::diff::{Step, plan};
 use pontoon_store::model::encryption::{Slot, Transport};
 use pontoon_store::model::object::Family;
 

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pontoon_rules::desired::Desired;
-use pontoon_rules::diff::Step;
-pub use pontoon_rules::memory::{Attribute, Memory};
-use pontoon_rules::observed::{HostFacts, Observed};
+use pontoon_rules::dataplane::desired::Desired;
+use pontoon_rules::dataplane::observed::{HostFacts, Observed};
+use pontoon_rules::reconcile::diff::Step;
+pub use pontoon_rules::reconcile::memory::{Attribute, Memory};
 
 use super::{Effect, Kernel, KernelError};
 

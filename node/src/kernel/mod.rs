@@ -62,11 +62,11 @@ pub(crate) use probe::send_frames;
 pub use probe::{ProbeRequest, answer_probes, probe};
 pub use wireguard::{has_wireguard, tunnel_sessions};
 
-use pontoon_rules::desired::Desired;
-pub use pontoon_rules::diff::Effect;
-use pontoon_rules::diff::Step;
-use pontoon_rules::observed::{HostFacts, Observed};
-use pontoon_rules::services::Translations;
+use pontoon_rules::dataplane::desired::Desired;
+use pontoon_rules::dataplane::observed::{HostFacts, Observed};
+use pontoon_rules::features::services::Translations;
+pub use pontoon_rules::reconcile::diff::Effect;
+use pontoon_rules::reconcile::diff::Step;
 
 /// Kernel that carries out the steps of a plan.
 pub trait Kernel: Send + 'static {

@@ -4,7 +4,7 @@
 use std::fs;
 
 use parking_lot::Mutex;
-use pontoon_rules::doctor::NeighbourTable;
+use pontoon_rules::diagnosis::doctor::NeighbourTable;
 use tracing::{info, warn};
 
 /// Minimum values of `gc_thresh1` to `gc_thresh3`, as Docker's overlay driver sets them.

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::fstatfs;
-use pontoon_rules::desired::KernelNames;
+use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_store::model::object::Sandbox;
 
 use super::error::KernelError;

@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 
-use pontoon_rules::desired::Extent;
-use pontoon_rules::firewall::AWAITS_ENGINE;
-use pontoon_rules::inputs::guard_table;
-use pontoon_rules::nft::{Elements, Family, Table};
+use pontoon_rules::dataplane::desired::Extent;
+use pontoon_rules::dataplane::firewall::AWAITS_ENGINE;
+use pontoon_rules::dataplane::nft::{Elements, Family, Table};
+use pontoon_rules::reconcile::inputs::guard_table;
 
 pub use self::firewall::{ClearPackets, clear_packets};
 pub(super) use self::flows::FlowCleaner;

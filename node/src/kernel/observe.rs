@@ -8,15 +8,14 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoVxlan};
-use pontoon_rules::desired::{Desired, KernelNames, bridge_named, vxlan_named};
-use pontoon_rules::egress::host_of;
-use pontoon_rules::multicast::Flood;
-use pontoon_rules::object::{
-    Address, Bridge, BridgeUse, Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Station, SubnetRoute, Veth,
-    VethPeer, Vxlan, VxlanSettings,
+use pontoon_rules::dataplane::desired::Desired;
+use pontoon_rules::dataplane::egress::host_of;
+use pontoon_rules::dataplane::naming::{KernelNames, bridge_named, vxlan_named};
+use pontoon_rules::dataplane::object::{
+    Address, Bridge, BridgeUse, Fdb, Flood, Ipv6, Key, Neighbour, Object, Place, Port, Route, Station, SubnetRoute,
+    TunnelRoute, Veth, VethPeer, Vxlan, VxlanSettings, WireGuard, slot_named,
 };
-use pontoon_rules::observed::{Observed, SandboxState};
-use pontoon_rules::wireguard::{TunnelRoute, WireGuard, slot_named};
+use pontoon_rules::dataplane::observed::{Observed, SandboxState};
 use pontoon_store::model::encryption::{Slot, Transport, TunnelKey};
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::Sandbox;

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::AsRawFd;
 
-use pontoon_rules::doctor::Offload;
+use pontoon_rules::diagnosis::doctor::Offload;
 use socket2::{Domain, Socket, Type};
 
 const ETHTOOL_GSTRINGS: u32 = 0x1b;

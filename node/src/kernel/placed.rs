@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use pontoon_rules::desired::KernelNames;
+use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_store::model::id::{EndpointId, Mac};
 use pontoon_store::model::object::Sandbox;
 use tracing::warn;

@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 
-use pontoon_rules::doctor::PortHolder;
+use pontoon_rules::diagnosis::doctor::PortHolder;
 
 use super::address::ip_from_bytes;
 

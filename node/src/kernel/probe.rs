@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::bind;
-use pontoon_rules::desired::{KernelNames, bridge_name};
-use pontoon_rules::probe::ETHERTYPE;
+use pontoon_rules::dataplane::naming::{KernelNames, bridge_name};
+use pontoon_rules::dataplane::probe::ETHERTYPE;
 use pontoon_store::model::id::{Mac, Vni};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::unix::AsyncFd;

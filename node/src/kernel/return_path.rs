@@ -8,7 +8,7 @@ use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage::{DelRoute, DelRule, GetRule, NewRoute, NewRule};
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
-use pontoon_rules::services::ReturnPath;
+use pontoon_rules::dataplane::object::ReturnPath;
 use pontoon_store::model::object::{Family, Sandbox};
 
 use super::address::{PROTOCOL, list_all_routes};

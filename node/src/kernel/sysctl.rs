@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use pontoon_rules::object::Ipv6;
-use pontoon_rules::observed::Forwarding6;
+use pontoon_rules::dataplane::object::Ipv6;
+use pontoon_rules::dataplane::observed::Forwarding6;
 use pontoon_store::model::object::Family;
 
 use super::error::KernelError;

@@ -15,8 +15,8 @@ use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::scope::Mark;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::tasks::Task;
 use rtnetlink::MulticastGroup::{
     self, Ipv4Ifaddr, Ipv4Netconf, Ipv4Route, Ipv4Rule, Ipv6Ifaddr, Ipv6Netconf, Ipv6Route, Ipv6Rule, Link, Neigh, Tc,

@@ -24,8 +24,9 @@ use netlink_packet_wireguard::{
 };
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_GENERIC;
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::wireguard::{PeerSession, TunnelLook, WireGuardPeer, device_name};
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::object::{WireGuardPeer, device_name};
+use pontoon_rules::dataplane::wireguard::{PeerSession, TunnelLook};
 use pontoon_store::model::encryption::{Slot, TunnelKey};
 use pontoon_store::model::time::Timestamp;
 use zeroize::{Zeroize, Zeroizing};

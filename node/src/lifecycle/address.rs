@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use pontoon_proto::DEFAULT_PEER_PORT;
 use pontoon_proto::value::trimmed;
-use pontoon_rules::observed::HostFacts;
+use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_store::model::rejection::Reason;
 
 use crate::config::value;

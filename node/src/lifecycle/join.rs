@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::{DEFAULT_PEER_PORT, JoinToken, v1};
-use pontoon_rules::doctor::{Finding, MAX_SKEW_MS, pools, wireguard};
+use pontoon_rules::diagnosis::doctor::{Finding, MAX_SKEW_MS, pools, wireguard};
 use pontoon_store::model::command::AdmitNode;
 use pontoon_store::model::object::Node;
 use pontoon_store::model::rejection::Reason;
@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use super::{
-    Entrant, admit_command, entrant, listening_port, lock_data_dir, lock_outside_cluster, open_store, parse_address,
-    rejoin, start_member,
+    admit_command, entrant, listening_port, lock_data_dir, lock_outside_cluster, open_store, parse_address, rejoin,
+    start_member,
 };
 use crate::daemon::Daemon;
 use crate::diagnosis::advice;

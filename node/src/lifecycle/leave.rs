@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pontoon_proto::{ShellCommand, v1};
-use pontoon_rules::hosts::Outage;
+use pontoon_rules::cluster::hosts::Outage;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::rejection::Reason;

@@ -9,8 +9,8 @@ use std::{fs, io};
 
 use futures::future::join_all;
 use pontoon_proto::{ShellCommand, v1};
-use pontoon_rules::hosts::{MAX_TESTS, Outage};
-use pontoon_rules::rejoin::left_behind;
+use pontoon_rules::cluster::hosts::{MAX_TESTS, Outage};
+use pontoon_rules::cluster::rejoin::left_behind;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::host_link::Exposure;
 use pontoon_store::model::id::{ClusterId, NodeId};

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use pontoon_rules::services::{BackendFacts, udp_backends};
+use pontoon_rules::containers::facts::BackendFacts;
+use pontoon_rules::features::services::udp_backends;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Sandbox;
 use tokio::sync::watch;

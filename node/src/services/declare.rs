@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pontoon_rules::movable;
-use pontoon_rules::services::declarations;
+use pontoon_rules::features::movable;
+use pontoon_rules::features::services::declarations;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::state::State;

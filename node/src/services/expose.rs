@@ -1,10 +1,10 @@
 //! Puts this host on a network, and takes it off.
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::object::Scope;
-use pontoon_rules::refusals::check_port;
-use pontoon_rules::scope::Mark;
-use pontoon_rules::services::check_routes;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::object::Scope;
+use pontoon_rules::features::preflight::check_port;
+use pontoon_rules::features::services::check_routes;
+use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::host_link::{ExposeHost, Exposure, HostLink};

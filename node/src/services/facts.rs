@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pontoon_rules::dns::Observation;
-use pontoon_rules::services::{ContainerLabels, ServiceFacts, running_containers};
+use pontoon_rules::containers::facts::{ServiceFacts, running_containers};
+use pontoon_rules::containers::labels::values::ContainerLabels;
+use pontoon_rules::containers::seen::Observation;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::{Endpoint, Network, Sandbox};
 use pontoon_store::model::port::Port;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::services::Overflows;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::features::services::Overflows;
 use pontoon_store::model::object::Sandbox;
 use pontoon_store::rt::wall_clock;
 use tokio::sync::watch;

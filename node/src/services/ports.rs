@@ -11,10 +11,9 @@ use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::socket::{setsockopt, sockopt};
-use pontoon_rules::services::wanted_ports;
+use pontoon_rules::features::services::wanted_ports;
 use pontoon_store::model::id::NodeId;
-use pontoon_store::model::port::{HostAddresses, Port};
-use pontoon_store::model::service::Protocol;
+use pontoon_store::model::port::{HostAddresses, Port, Protocol};
 use pontoon_store::model::state::State;
 use socket2::{Domain, Socket, Type};
 

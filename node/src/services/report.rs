@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::services::{check_routes, reports, wanted_ports};
-use pontoon_rules::table::Event;
+use pontoon_rules::containers::table::Event;
+use pontoon_rules::containers::workloads::reports;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::features::services::{check_routes, wanted_ports};
 use pontoon_store::model::command::Command;
 use pontoon_store::model::host_link::ReportPorts;
 use pontoon_store::model::id::NetworkId;

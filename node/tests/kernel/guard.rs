@@ -8,8 +8,8 @@ use std::time::Instant;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, sendto, socket};
 use pontoon_node::kernel::Kernel;
-use pontoon_node::plan::guard::ALLOW_ROUTERS;
-use pontoon_node::plan::observed::SandboxState;
+use pontoon_node::plan::containers::labels::keys::ALLOW_ROUTERS;
+use pontoon_node::plan::dataplane::observed::SandboxState;
 use pontoon_store::model::id::NetworkId;
 
 use crate::lab::{Cluster1, Host, Lan, Netns, enter, wait_for};

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use pontoon_node::kernel::Kernel;
-use pontoon_node::plan::desired::Desired;
-use pontoon_node::plan::observed::SandboxState;
+use pontoon_node::plan::dataplane::desired::Desired;
+use pontoon_node::plan::dataplane::observed::SandboxState;
 
 use crate::lab::{Cluster1, Host, Lan, Netns, run, try_run, unique, wait_for};
 

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_node::kernel::memory::Memory;
-use pontoon_node::plan::desired::{KernelNames, desired};
-use pontoon_node::plan::diff::plan;
-use pontoon_node::plan::object::Key;
+use pontoon_node::plan::dataplane::naming::KernelNames;
+use pontoon_node::plan::dataplane::object::Key;
+use pontoon_node::plan::reconcile::diff::plan;
+use pontoon_node::plan::reconcile::inputs::desired;
 use pontoon_node::reconcile::{self, StateSource};
 use pontoon_store::model::command::{AdmitNode, Command, CreateToken, FEATURE_LEVEL, Outcome, ReportNode};
 use pontoon_store::model::encryption::{Encryption, Rotations, Transport};

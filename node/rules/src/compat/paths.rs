@@ -62,7 +62,7 @@ pub mod policy {
 pub mod refusals {
     pub use crate::cluster::local::{MAX_PORTS, has_port};
     pub use crate::containers::ineffective::idle_labels;
-    pub use crate::features::admission::*;
+    pub use crate::features::preflight::*;
 }
 
 pub mod services {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use pontoon_proto::{ShellCommand, v1};
-use pontoon_rules::refusals::check_name;
+use pontoon_rules::features::preflight::check_name;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Network, Node, NodeState};
 use pontoon_store::model::state::State;

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use pontoon_proto::v1;
-use pontoon_rules::services::{Backend, Candidates, ServiceFacts, warnings};
+use pontoon_rules::containers::candidates::{Backend, Candidates};
+use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::features::services::warnings;
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId, ServiceId};
+use pontoon_store::model::service::{PublishedPort, VirtualService};
 use pontoon_store::model::state::State;
-use pontoon_store::model::virtual_service::{PublishedPort, VirtualService};
 
 use crate::member::Member;
 use crate::member::read::{ReadBasis, ReadState};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_proto::v1;
-use pontoon_rules::why::{Caller, Silence, WalkStep};
+use pontoon_rules::diagnosis::why::{Caller, Silence, WalkStep};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 

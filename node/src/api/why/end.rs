@@ -6,15 +6,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::doctor::{HostAddress, PathSizes, sizes_up_to};
-use pontoon_rules::ping::{Target, TunnelWay, tunnel_to};
-use pontoon_rules::policy::check_enforceable;
-use pontoon_rules::{probe, wireguard};
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::{probe, wireguard};
+use pontoon_rules::diagnosis::doctor::{HostAddress, PathSizes, sizes_up_to};
+use pontoon_rules::diagnosis::ping::{Target, TunnelWay, tunnel_to};
+use pontoon_rules::features::policy::check_enforceable;
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::{Endpoint, Family, Network, Sandbox};
-use pontoon_store::model::port::Port;
-use pontoon_store::model::service::Protocol;
+use pontoon_store::model::port::{Port, Protocol};
 use pontoon_store::model::state::State;
 use tokio::time::{sleep, timeout};
 

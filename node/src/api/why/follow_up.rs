@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use pontoon_proto::v1;
-use pontoon_rules::why::{FollowUp, Missing, WalkStep};
+use pontoon_rules::diagnosis::why::{FollowUp, Missing, WalkStep};
 use pontoon_store::model::object::Node;
 
 use super::Investigation;

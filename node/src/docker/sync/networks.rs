@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
-use pontoon_rules::engine::{Removal, SeenEngine, SeenNetwork, is_left_over, is_of_older_compose, is_unused};
-use pontoon_rules::table::Event;
+use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
+use pontoon_rules::containers::table::Event;
+use pontoon_rules::engine::{Removal, is_left_over, is_of_older_compose, is_unused};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;

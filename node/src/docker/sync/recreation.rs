@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
-use pontoon_rules::engine::{Creation, EngineStep, Removal, SeenEngine, SeenNetwork, absence, gone};
-use pontoon_rules::services::ContainerLabels;
+use pontoon_rules::containers::labels::values::ContainerLabels;
+use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
+use pontoon_rules::engine::{Creation, EngineStep, Removal, absence, gone};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork, WantedSubnet};
 use pontoon_store::model::id::NetworkId;

@@ -5,9 +5,9 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::guard::FORGERY_KINDS;
-use pontoon_rules::object::Kind;
-use pontoon_rules::paths::MAX_PEERS;
+use pontoon_rules::dataplane::guard::FORGERY_KINDS;
+use pontoon_rules::dataplane::object::Kind;
+use pontoon_rules::diagnosis::paths::MAX_PEERS;
 use pontoon_store::Watching;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::policy::PolicyMode;

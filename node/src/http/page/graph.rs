@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_proto::v1::{Connection, Talker};
-use pontoon_rules::connections::OUTSIDE;
+use pontoon_rules::diagnosis::connections::OUTSIDE;
 
 /// Maximum number of lines. The refusals and the busiest lines stay.
 const MAX_LINES: usize = 24;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use pontoon_proto::{ShortName, v1};
-use pontoon_rules::policy::Policy;
-use pontoon_rules::services::ServiceFacts;
+use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::features::policy::Policy;
 use pontoon_store::codec::lease_state;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::{Endpoint, Lease, Network, Subnet};

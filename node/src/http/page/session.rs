@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use pontoon_proto::v1;
-use pontoon_rules::services::ServiceFacts;
+use pontoon_rules::containers::facts::ServiceFacts;
 use pontoon_store::rt::wall_clock;
 use tokio::sync::Notify;
 use tokio::time::timeout;

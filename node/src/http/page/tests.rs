@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use pontoon_proto::v1;
-use pontoon_rules::services::ServiceFacts;
+use pontoon_rules::containers::facts::ServiceFacts;
 use pontoon_store::model::command::{Command, Outcome};
+use pontoon_store::model::container::Health;
 use pontoon_store::model::entry::{Entry, RequestId};
 use pontoon_store::model::fixtures::world::{World, report, with_subnets};
 use pontoon_store::model::fixtures::{admission, container};
@@ -16,10 +17,9 @@ use pontoon_store::model::id::NodeId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{EndpointState, LeaseState, Node};
 use pontoon_store::model::selector::Selector;
-use pontoon_store::model::service::Health;
+use pontoon_store::model::service::CreateService;
 use pontoon_store::model::state::State;
 use pontoon_store::model::time::Timestamp;
-use pontoon_store::model::virtual_service::CreateService;
 
 use super::FILES;
 use super::inventory::Inventory;

@@ -20,7 +20,7 @@ use ipnet::IpNet;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
 use nix::time::{ClockId, clock_gettime};
-use pontoon_rules::dns::Fence;
+use pontoon_rules::containers::facts::Fence;
 use sha2::{Digest, Sha256};
 use tracing::warn;
 

@@ -3,7 +3,7 @@
 use std::os::fd::AsRawFd;
 
 use netlink_packet_route::link::{InfoBridge, InfoBridgePort};
-use pontoon_rules::object::{Bridge, BridgeUse, Ipv6, Object, Place, Port, Veth, VethPeer, Vxlan};
+use pontoon_rules::dataplane::object::{Bridge, BridgeUse, Ipv6, Object, Place, Port, Veth, VethPeer, Vxlan};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Sandbox;
 

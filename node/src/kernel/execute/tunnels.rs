@@ -1,7 +1,6 @@
 //! Steps for the tunnels: WireGuard devices, peers and routes.
 
-use pontoon_rules::object::{Object, Place};
-use pontoon_rules::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name};
+use pontoon_rules::dataplane::object::{Object, Place, TunnelRoute, WireGuard, WireGuardPeer, device_name};
 
 use super::{Outcome, Run, absent_is_fine};
 use crate::kernel::error::{KernelError, Refusal};

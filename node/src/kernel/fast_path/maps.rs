@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use pontoon_rules::fast_path::Accelerator;
+use pontoon_rules::dataplane::object::Accelerator;
 use pontoon_store::model::id::{Mac, Vni};
 
 /// `struct station`: VNI, and MAC with two zeros.

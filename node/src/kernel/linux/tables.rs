@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use pontoon_rules::desired::{Desired, Extent};
-use pontoon_rules::firewall::forward::Passage;
-use pontoon_rules::guard::{self, Guard};
-use pontoon_rules::nft::{Family, Table};
-use pontoon_rules::object::{DockerUser, Firewall, Key, Object, Place};
-use pontoon_rules::observed::{Observed, SandboxState};
-use pontoon_rules::services::has_zones;
+use pontoon_rules::dataplane::desired::{Desired, Extent};
+use pontoon_rules::dataplane::firewall::forward::Passage;
+use pontoon_rules::dataplane::guard;
+use pontoon_rules::dataplane::nft::{Family, Table};
+use pontoon_rules::dataplane::object::{DockerUser, Firewall, Guard, Key, Object, Place};
+use pontoon_rules::dataplane::observed::{Observed, SandboxState};
+use pontoon_rules::features::services::has_zones;
 use pontoon_store::model::object::Sandbox;
 
 use super::Linux;

@@ -1,10 +1,10 @@
 //! Reads and writes the daemon's rules in the table `filter` of iptables. A comment marks the rules.
-//! [`pontoon_rules::firewall::forward`] chooses the rules.
+//! [`pontoon_rules::dataplane::firewall::forward`] chooses the rules.
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::firewall::forward::{DOCKER_USER, ForwardRule, HostFilter, Passage};
-use pontoon_rules::nft::{Family, Table};
-use pontoon_rules::object::{DockerUser, Place};
+use pontoon_rules::dataplane::firewall::forward::{DOCKER_USER, ForwardRule, HostFilter, Passage};
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::nft::{Family, Table};
+use pontoon_rules::dataplane::object::{DockerUser, Place};
 
 use super::listing::{digest, nested};
 use super::socket::{Answer, Get, text};

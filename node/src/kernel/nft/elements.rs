@@ -6,7 +6,7 @@ use netlink_packet_netfilter::nftables::{
     DataAttribute, ListAttribute, NfTablesMessage, SetElementAttribute, SetElementList, SetElementMessage, Verdict,
     VerdictAttribute,
 };
-use pontoon_rules::nft::{Element, Elements, Value};
+use pontoon_rules::dataplane::nft::{Element, Elements, Value};
 
 use crate::kernel::uapi::NFT_REG32_SIZE;
 

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-use pontoon_rules::desired::{Extent, KernelNames};
-use pontoon_rules::firewall::{CLEAR, OPENED, TITLE};
-use pontoon_rules::nft::{Family, Table};
-use pontoon_rules::object::{Firewall, Place};
+use pontoon_rules::dataplane::desired::Extent;
+use pontoon_rules::dataplane::firewall::{CLEAR, OPENED, TITLE};
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::nft::{Family, Table};
+use pontoon_rules::dataplane::object::{Firewall, Place};
 use pontoon_store::model::object::Family as AddressFamily;
 
 use super::listing::{counters, elements, key_of, packets_of};

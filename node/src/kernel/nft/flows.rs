@@ -13,12 +13,11 @@ use std::{fs, io, thread};
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_DUMP};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::conntrack::{ConntrackMessage, ConntrackMessageType};
-use pontoon_rules::nft::{Family, Value};
-use pontoon_rules::object::Place;
-use pontoon_rules::services::{CALLED, Flow, Translations};
+use pontoon_rules::dataplane::nft::{Family, Value};
+use pontoon_rules::dataplane::object::Place;
+use pontoon_rules::features::services::{CALLED, Flow, Translations};
 use pontoon_store::model::object::Sandbox;
-use pontoon_store::model::port::Port;
-use pontoon_store::model::service::Protocol;
+use pontoon_store::model::port::{Port, Protocol};
 use tracing::warn;
 
 use super::elements::bytes;

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hash};
 use std::io;
 use std::sync::LazyLock;
 
-use pontoon_rules::nft::{Element, Elements, Family, Table, Value};
+use pontoon_rules::dataplane::nft::{Element, Elements, Family, Table, Value};
 
 use super::elements::{Edit, bytes, key};
 use super::socket::{Answer, Get, Netfilter, number};

@@ -6,8 +6,8 @@ use std::path::Path;
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::conntrack::ConntrackMessage;
-use pontoon_rules::nft::Family;
-use pontoon_rules::services::{OVERFLOW_COUNTER, TableUse};
+use pontoon_rules::dataplane::nft::Family;
+use pontoon_rules::features::services::{OVERFLOW_COUNTER, TableUse};
 use pontoon_store::model::object::Sandbox;
 
 use super::failed;

@@ -4,7 +4,8 @@ use std::fmt;
 use std::io::{self, Write};
 use std::process::{Command, Stdio};
 
-use pontoon_rules::doctor::{Chain, Filters, HostFirewall, is_nft_identifier};
+use pontoon_rules::dataplane::nft::is_nft_identifier;
+use pontoon_rules::diagnosis::doctor::{Chain, Filters, HostFirewall};
 use serde_json::Value;
 
 use crate::kernel::error::KernelError;

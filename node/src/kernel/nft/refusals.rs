@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::nft::{Family, Value};
-use pontoon_rules::policy::{EXCUSED, REFUSAL_LIFE, REFUSAL_SETS, Refusal, RefusalKey};
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::nft::{Family, Value};
+use pontoon_rules::features::policy::{EXCUSED, REFUSAL_LIFE, REFUSAL_SETS, Refusal, RefusalKey};
 use pontoon_store::model::id::Mac;
 use pontoon_store::model::time::{Timestamp, millis};
 

@@ -12,7 +12,7 @@ use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
-use pontoon_rules::nft::Family;
+use pontoon_rules::dataplane::nft::Family;
 
 use crate::kernel::socket::{after_message, attribute, connect};
 use crate::kernel::uapi::{

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, UdpSocket};
 use std::process::Command;
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::guard::{FORGERY_KINDS, Guard, Set};
-use pontoon_rules::object::Firewall;
+use pontoon_rules::dataplane::guard::FORGERY_KINDS;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::object::{Firewall, Guard, GuardSet as Set};
 
 use super::*;
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use netlink_packet_route::AddressFamily;
-use pontoon_rules::desired::{Desired, KernelNames, bridge_name, vxlan_name};
-use pontoon_rules::object::{BridgeUse, Key, Object, Place};
-use pontoon_rules::wireguard::device_name;
+use pontoon_rules::dataplane::desired::Desired;
+use pontoon_rules::dataplane::naming::{KernelNames, bridge_name, vxlan_name};
+use pontoon_rules::dataplane::object::{BridgeUse, Key, Object, Place, device_name};
 use pontoon_store::model::encryption::Slot;
 use rtnetlink::{Handle, NeighbourAddRequest};
 

@@ -11,8 +11,8 @@ use netlink_packet_route::RouteNetlinkMessage::{
 use netlink_packet_route::link::InfoKind;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
 use netlink_packet_route::route::RouteMessage;
-use pontoon_rules::desired::{KernelNames, bridge_named, vxlan_named};
-use pontoon_rules::scope::{Entry, Mark};
+use pontoon_rules::dataplane::naming::{KernelNames, bridge_named, vxlan_named};
+use pontoon_rules::reconcile::scope::{Entry, Mark};
 use pontoon_store::model::id::Mac;
 
 use crate::kernel::address::{self, parse_route};

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_rules::table::{Answer, Context, Event, Holding, Request, Start, Table};
+use pontoon_rules::containers::table::{Answer, Context, Event, Holding, Request, Start, Table};
 use pontoon_store::model::block::{GrantAddress, RecallAddress};
 use pontoon_store::model::command::{Command, HoldAddress};
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};

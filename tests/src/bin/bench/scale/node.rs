@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use pontoon_node::kernel::memory::Memory;
-use pontoon_node::plan::desired::KernelNames;
+use pontoon_node::plan::dataplane::naming::KernelNames;
 use pontoon_node::reconcile::{self, Reconciler, StateSource};
 use pontoon_proto::{JoinToken, Secret};
 use pontoon_store::model::command::{AdmitNode, Command, CreateToken, FEATURE_LEVEL, Outcome, ReportNode};

@@ -7,18 +7,22 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_proto::value;
 
+use super::multicast::{self, MAX_HOSTS};
 use crate::cluster::local::{MAX_PORTS, has_port};
 use crate::containers::labels::keys::ALLOW_ROUTERS;
 use crate::dataplane::egress::DOCKER_GATEWAY;
-use crate::features::multicast::{self, MAX_HOSTS};
 
 /// Names of networks that every engine has or reserves (moby: `IsPredefined`), and the bridge of the way out.
 const RESERVED_NAMES: [&str; 5] = ["bridge", "host", "none", "default", DOCKER_GATEWAY];
 
 /// Refuses a further host on a network with multicast.
 fn check_hosts(state: &State, network: NetworkId, node: NodeId) -> Result<(), Rejection> {
-    let is_full = || multicast::hosts(state, network).iter().filter(|other| **other != node).count() >= MAX_HOSTS;
-    let Some(network) = state.networks.get(&network).filter(|of| of.multicast && is_full()) else { return Ok(()) };
+    let Some(network) = state.networks.get(&network).filter(|network| network.multicast) else { return Ok(()) };
+    let other_hosts = multicast::hosts(state, network.id).iter().filter(|other| **other != node).count();
+    if other_hosts < MAX_HOSTS {
+        return Ok(());
+    }
+
     let message = format!("network {} is full: a network with multicast can span {MAX_HOSTS} hosts", network.name);
     Err(Rejection::new(Reason::NetworkFull, message, "use one of its hosts, or another network"))
 }
@@ -26,7 +30,12 @@ fn check_hosts(state: &State, network: NetworkId, node: NodeId) -> Result<(), Re
 /// Refuses a container for which the bridge has no port, or whose host does not fit into the network.
 pub fn check_port(state: &State, network: NetworkId, node: NodeId) -> Result<(), Rejection> {
     check_hosts(state, network, node)?;
-    let Some(network) = state.networks.get(&network).filter(|_| !has_port(state, network, node)) else { return Ok(()) };
+
+    let Some(network) = state.networks.get(&network) else { return Ok(()) };
+    if has_port(state, network.id, node) {
+        return Ok(());
+    }
+
     let message = format!(
         "network {} is full on this host: a host can have {MAX_PORTS} running containers on one network",
         network.name
@@ -39,16 +48,19 @@ pub fn check_name(name: &str) -> Result<(), Rejection> {
     if !RESERVED_NAMES.contains(&name) && !name.starts_with("container:") {
         return Ok(());
     }
+
     let message = format!("{name:?} cannot be a network's name: Docker reserves the name");
     Err(Rejection::new(Reason::InvalidName, message, "use another name, or --force if no host runs Docker"))
 }
 
 /// Refuses a new encrypted network that no node can run. `plain`: the user's way to ask for a plain network.
 pub fn check_encryption(state: &State, wanted: Option<bool>, plain: &str) -> Result<(), Rejection> {
-    let has_containers = state.nodes.values().any(|node| !node.voter_only);
-    if !wanted.unwrap_or(state.encryption() != Encryption::Off) || !has_containers || state.tunnels().next().is_some() {
+    let is_encrypted = wanted.unwrap_or(state.encryption() != Encryption::Off);
+    let may_run_containers = state.nodes.values().any(|node| !node.voter_only);
+    if !is_encrypted || !may_run_containers || state.tunnels().next().is_some() {
         return Ok(());
     }
+
     let message = "cannot create an encrypted network: no node has WireGuard";
     Err(Rejection::new(Reason::NoTunnel, message, format!("{NO_TUNNEL_HINT}; or create a plain network: {plain}")))
 }
@@ -56,9 +68,12 @@ pub fn check_encryption(state: &State, wanted: Option<bool>, plain: &str) -> Res
 /// Refuses a label of Pontoon with a value that has no meaning.
 pub fn check_labels(labels: &Labels) -> Result<(), Rejection> {
     let Some(text) = labels.get(ALLOW_ROUTERS) else { return Ok(()) };
-    value::switch(text).map(drop).map_err(|error| {
-        Rejection::new(Reason::InvalidLabel, format!("label {ALLOW_ROUTERS} cannot be {text:?}"), error.to_string())
-    })
+
+    if let Err(error) = value::switch(text) {
+        let message = format!("label {ALLOW_ROUTERS} cannot be {text:?}");
+        return Err(Rejection::new(Reason::InvalidLabel, message, error.to_string()));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
