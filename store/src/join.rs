@@ -195,7 +195,7 @@ pub fn hello_member(store: &Store, address: SocketAddr, deadline: Duration) -> B
     Box::pin(async move {
         let (id, peer) =
             store.peers().into_iter().find(|(_, peer)| !store.observes() && peer.address.parse() == Ok(address))?;
-        let mut client = store.channels().join_client(id.0, &peer).ok()?;
+        let mut client = store.jobs.channels.join_client(id.0, &peer).ok()?;
         let response = timeout(deadline, client.hello(v1::HelloRequest {})).await.ok()?.ok()?;
         identified_as(address, response.into_inner(), peer.key).ok()
     })

@@ -210,7 +210,7 @@ impl Watcher {
     ) -> Result<Self, WatchError> {
         let from_index = LogIndex(request.from_index);
         check(&store, &request.cluster_id, from_index).await?;
-        let ends = [end, store.ending()];
+        let ends = [end, store.jobs.lifecycle.ending()];
         // Rejects an invalid request before waiting for the backlog.
         let interest = Interest::of(&store.state(), &request)?;
         let turn = if from_index == LogIndex::ZERO {

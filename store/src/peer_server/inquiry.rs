@@ -57,9 +57,9 @@ impl StoreSlot {
         }
         let known = store.state().nodes.get(&node).map(|of| (of.raft_id.0, of.advertise.to_string(), of.public_key));
         let (id, address, key) = known.ok_or_else(|| Status::not_found("the node was removed"))?;
-        let link = store.channels().temporary(id, &RaftPeer { address, key });
+        let link = store.jobs.channels.temporary(id, &RaftPeer { address, key });
         let mut client = InquiryClient::new(link.map_err(|error| Status::unavailable(error.to_string()))?);
-        client.inquire(store.channels().request(id, request)).await.map(Response::into_inner)
+        client.inquire(store.jobs.channels.request(id, request)).await.map(Response::into_inner)
     }
 }
 

@@ -121,12 +121,12 @@ impl StoreSlot {
 
     /// Returns whether a key may belong to a node of the cluster. Without a store, every key may belong to a node.
     pub(crate) fn may_be_node(&self, key: &PublicKey) -> bool {
-        self.get().is_none_or(|store| store.knows(key))
+        self.get().is_none_or(|store| store.jobs.keys.knows(key))
     }
 
     /// Returns a future that ends when an admin loses remote access. `None`: the key has no remote access now.
     pub(crate) fn without_admin(&self, key: PublicKey) -> Option<impl Future<Output = ()> + Send + use<>> {
-        self.get().and_then(|store| store.without_admin(key))
+        self.get().and_then(|store| store.jobs.keys.without_admin(key))
     }
 
     pub(crate) fn key(&self) -> &NodeKey {
@@ -160,7 +160,7 @@ impl StoreSlot {
         let (store, caller) = self.meant(request)?;
         let shown = shown(request)?.clone();
         let store = self.identified(store, caller, &shown).await?;
-        if store.has_node(caller.from, &shown.key) {
+        if store.jobs.keys.has_node(caller.from, &shown.key) {
             Ok(store)
         } else {
             Err(self.deny(&shown, no_member(&store, caller, &shown.key)))
@@ -185,18 +185,18 @@ impl StoreSlot {
     /// not ask further nodes.
     pub(crate) fn known_member<T>(&self, request: &Request<T>) -> Result<Store, Status> {
         let (store, caller) = self.meant(request)?;
-        let (known, shown) = (store.key_of(caller.from), shown(request)?);
+        let (known, shown) = (store.jobs.keys.key_of(caller.from), shown(request)?);
         admit_call(store, caller, shown, known).map_err(|status| self.deny(shown, status))
     }
 
     /// Checks the caller's certificate. The local state may not contain a new caller yet.
     async fn identified(&self, store: Store, caller: Caller, shown: &PresentedChain) -> Result<Store, Status> {
-        let known = match store.key_of(caller.from) {
+        let known = match store.jobs.keys.key_of(caller.from) {
             Some(known) => Some(known),
-            None if store.may_be_newer(caller.from) => {
-                let vouched = store.vouched_key_of(caller.from).await;
+            None if store.jobs.keys.may_be_newer(caller.from) => {
+                let vouched = store.jobs.keys.vouched_key_of(caller.from).await;
                 if vouched.is_none() && shown.certified().is_ok_and(|shown| shown.cluster == store.cluster()) {
-                    store.note_newer(caller.from);
+                    store.jobs.evidence.note_newer(caller.from);
                 }
                 vouched
             }
@@ -265,7 +265,7 @@ fn no_member(store: &Store, caller: Caller, key: &PublicKey) -> Status {
     let current = store.state().node_with_key(key).map(|node| node.raft_id);
     if let Some(current) = current.filter(|id| *id > caller.from) {
         status.metadata_mut().insert(metadata::RAFT_ID, current.0.into());
-    } else if !store.may_be_newer(caller.from) && !store.needs_vote_of(caller.from) {
+    } else if !store.jobs.keys.may_be_newer(caller.from) && !store.jobs.keys.needs_vote_of(caller.from) {
         status.metadata_mut().insert(metadata::REMOVED, AsciiMetadataValue::from_static("true"));
     }
     status
@@ -316,9 +316,9 @@ impl Interceptor for Check {
             return Err(self.0.deny(shown, untrusted(shown, &error, theirs)));
         }
         let (store, caller) = self.0.of_cluster(&request)?;
-        let known = store.key_of(caller.from);
-        let has_key = store.is_node(caller.from, &shown.key) || store.knows(&shown.key);
-        if has_key || known.is_none() && store.may_be_newer(caller.from) {
+        let known = store.jobs.keys.key_of(caller.from);
+        let has_key = store.jobs.keys.is_node(caller.from, &shown.key) || store.jobs.keys.knows(&shown.key);
+        if has_key || known.is_none() && store.jobs.keys.may_be_newer(caller.from) {
             return Ok(request);
         }
         match admit_call(store, caller, shown, known) {

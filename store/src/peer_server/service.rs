@@ -86,7 +86,7 @@ impl Service {
             origin: message.origin.map(Into::into),
             settled: LogIndex::ZERO,
         };
-        match store.propose_here(entry, &AtomicBool::new(!message.first_try)).await {
+        match store.jobs.leader_writer.propose(entry, &AtomicBool::new(!message.first_try)).await {
             Proposed::Done { index, result } => {
                 let result = match &*result {
                     Ok(outcome) => v1::response::Result::Outcome(outcome.into()),
@@ -124,8 +124,8 @@ impl v1::raft_server::Raft for Service {
         let store = self.slot.member(&request).await?;
         // The stream can outlive the store. A stream that held the store would keep the data folder open.
         let (channels, disk_space, gate) =
-            (store.channels().clone(), store.disk_space_watch().clone(), store.in_raft()?.gate.clone());
-        let on_break = store.in_raft()?.raft.on_break();
+            (store.jobs.channels.clone(), store.jobs.disk.space().clone(), store.jobs.role.in_raft()?.gate.clone());
+        let on_break = store.jobs.role.in_raft()?.raft.on_break();
         let requests = request.into_inner().map(move |message| {
             let message = message.inspect_err(|_| on_break())?;
             let vote = convert::elected_in(message.vote.as_ref().and_then(|vote| vote.leader.as_ref()));
@@ -137,28 +137,28 @@ impl v1::raft_server::Raft for Service {
             }
             Ok(message)
         });
-        let answers = store.in_raft()?.raft.append(requests);
+        let answers = store.jobs.role.in_raft()?.raft.append(requests);
         // The stream must end with Raft, even while the leader has nothing to send.
-        Ok(Response::new(answers.take_until(store.ended()).boxed()))
+        Ok(Response::new(answers.take_until(store.jobs.lifecycle.ended()).boxed()))
     }
 
     async fn vote(&self, request: Request<v1::VoteRequest>) -> RpcResult<v1::VoteResponse> {
         let store = self.slot.member(&request).await?;
-        let consensus = store.in_raft()?;
+        let consensus = store.jobs.role.in_raft()?;
         consensus.gate.vote()?;
         Ok(Response::new(consensus.raft.vote(request.get_ref()).await?))
     }
 
     async fn pre_vote(&self, request: Request<v1::VoteRequest>) -> RpcResult<v1::VoteResponse> {
         let store = self.slot.member(&request).await?;
-        let consensus = store.in_raft()?;
+        let consensus = store.jobs.role.in_raft()?;
         consensus.gate.vote()?;
         Ok(Response::new(consensus.raft.pre_vote(request.get_ref()).await?))
     }
 
     async fn snapshot_progress(&self, request: Request<v1::SnapshotHeader>) -> RpcResult<v1::SnapshotProgressResponse> {
         let store = self.slot.member(&request).await?;
-        Ok(Response::new(store.in_raft()?.raft.snapshot_progress(request.into_inner()).await))
+        Ok(Response::new(store.jobs.role.in_raft()?.raft.snapshot_progress(request.into_inner()).await))
     }
 
     async fn install_snapshot(
@@ -172,7 +172,7 @@ impl v1::raft_server::Raft for Service {
         else {
             return Err(Status::invalid_argument("the first message of a snapshot must be its header"));
         };
-        let consensus = store.in_raft()?;
+        let consensus = store.jobs.role.in_raft()?;
         consensus.gate.append(convert::elected_in(header.vote.as_ref().and_then(|vote| vote.leader.as_ref())), &[])?;
         Ok(Response::new(consensus.raft.install_snapshot(header, chunks).await?))
     }
@@ -182,7 +182,7 @@ impl v1::raft_server::Raft for Service {
         request: Request<v1::TransferLeaderRequest>,
     ) -> RpcResult<v1::TransferLeaderResponse> {
         let store = self.slot.member(&request).await?;
-        let consensus = store.in_raft()?;
+        let consensus = store.jobs.role.in_raft()?;
         consensus.gate.vote()?;
         Ok(Response::new(consensus.raft.transfer_leader(request.get_ref()).await?))
     }
@@ -199,7 +199,7 @@ impl v1::peer_server::Peer for Service {
 
     async fn forward(&self, request: Request<Streaming<v1::ForwardRequest>>) -> RpcResult<Self::ForwardStream> {
         let (call, requests) = split(request);
-        let ended = self.slot.current_member(&call).await?.ended();
+        let ended = self.slot.current_member(&call).await?.jobs.lifecycle.ended();
         let shared = Arc::new((self.clone(), call));
         let answers = requests.map(move |request| {
             let shared = Arc::clone(&shared);
@@ -222,7 +222,7 @@ impl v1::peer_server::Peer for Service {
         let store = self.serving(&request).await?;
         let caller = Caller::of(request.metadata())?.from;
         let node = node_of(&store, caller)?;
-        let removed = store.without_node(caller, shown(&request)?.key);
+        let removed = store.jobs.keys.without_node(caller, shown(&request)?.key);
         let following = ObserverEvents::follow(store, self.slot.watching().clone(), node, request.into_inner()).await;
         let following = following.map_err(|error| error.status())?;
         let events = following.stream().map(|event| event.map_err(|error| error.status()));
@@ -240,7 +240,7 @@ impl v1::peer_server::Peer for Service {
         request: Request<v1::CountContainersRequest>,
     ) -> RpcResult<v1::CountContainersResponse> {
         let store = self.serving(&request).await?;
-        store.wait_applied(LogIndex(request.get_ref().index)).await;
+        store.jobs.reader.wait_applied(LogIndex(request.get_ref().index)).await;
         let state = store.state();
         let count = |network: &NetworkId| (network.0, state.containers_of_network(*network).count() as u64);
         Ok(Response::new(v1::CountContainersResponse { containers: state.networks.keys().map(count).collect() }))
@@ -250,8 +250,8 @@ impl v1::peer_server::Peer for Service {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let store = self.serving(&request).await?;
-        let removed = store.without_node(Caller::of(request.metadata())?.from, shown(&request)?.key);
-        let (end, watching) = (store.ending(), self.slot.watching().clone());
+        let removed = store.jobs.keys.without_node(Caller::of(request.metadata())?.from, shown(&request)?.key);
+        let (end, watching) = (store.jobs.lifecycle.ending(), self.slot.watching().clone());
         let watcher = Watcher::follow(store, end, watching, request.into_inner()).await;
         let watcher = watcher.map_err(|error| error.status())?;
         let events = watcher.stream().map(|event| event.map_err(|error| error.status()));
@@ -260,7 +260,7 @@ impl v1::peer_server::Peer for Service {
 
     async fn attend(&self, request: Request<v1::AttendRequest>) -> RpcResult<v1::AttendResponse> {
         let store = self.serving(&request).await?;
-        Ok(Response::new(store.record_heartbeats(request.get_ref())))
+        Ok(Response::new(store.jobs.heartbeats.record(request.get_ref())))
     }
 
     async fn hashes(&self, request: Request<v1::HashesRequest>) -> RpcResult<v1::HashesResponse> {
@@ -268,18 +268,18 @@ impl v1::peer_server::Peer for Service {
         if store.observes() {
             return Err(observer());
         }
-        Ok(Response::new(v1::HashesResponse { hashes: store.hashes().iter().map(hash_out).collect() }))
+        Ok(Response::new(v1::HashesResponse { hashes: store.jobs.local.hashes().iter().map(hash_out).collect() }))
     }
 
     async fn read_index(&self, request: Request<v1::ReadIndexRequest>) -> RpcResult<v1::ReadIndexResponse> {
         let store = self.slot.current_member(&request).await?;
-        let index = store.read_index_here().await.ok_or_else(not_leader)?;
+        let index = store.jobs.reader.read_index_here().await.ok_or_else(not_leader)?;
         Ok(Response::new(v1::ReadIndexResponse { index: index.0 }))
     }
 
     async fn expel(&self, request: Request<v1::ExpelRequest>) -> RpcResult<v1::ExpelResponse> {
         let store = self.slot.member(&request).await?;
-        if store.expel_here(RaftId(request.get_ref().raft_id)).await {
+        if store.jobs.removal.remove_here(RaftId(request.get_ref().raft_id)).await {
             Ok(Response::new(v1::ExpelResponse {}))
         } else {
             Err(not_leader())
@@ -298,13 +298,15 @@ impl v1::peer_server::Peer for Service {
     async fn confirmed(&self, request: Request<v1::ConfirmedRequest>) -> RpcResult<v1::ConfirmedResponse> {
         let store = self.slot.any_member(&request).await?;
         let caller = Caller::of(request.metadata())?.from;
-        Ok(Response::new(store.testify(caller, request.get_ref())))
+        Ok(Response::new(store.jobs.evidence.testify(caller, request.get_ref())))
     }
 
     async fn key_of(&self, request: Request<v1::KeyOfRequest>) -> RpcResult<v1::KeyOfResponse> {
         let store = self.slot.known_member(&request)?;
         let member = RaftId(request.get_ref().raft_id);
         let key = store
+            .jobs
+            .keys
             .key_of(member)
             .ok_or_else(|| Status::not_found(format!("this member does not know member {member}")))?;
         Ok(Response::new(v1::KeyOfResponse { public_key: key.to_vec() }))
@@ -354,10 +356,15 @@ impl v1::entrance_server::Entrance for Service {
             cluster_id: store.cluster().to_string(),
             node_id: admitted.id.0,
             raft_id: admitted.raft_id.0,
-            members: store.members(),
-            observer: store.is_full() || admitted.voting == Voting::Demoted,
+            members: store.jobs.local.members(),
+            observer: store.jobs.local.is_membership_full() || admitted.voting == Voting::Demoted,
             certificate: Some(certificate.into()),
-            cluster_key: store.cluster_key_of_newcomers().map(|key| key.bytes().to_vec()).unwrap_or_default(),
+            cluster_key: store
+                .jobs
+                .certifier
+                .cluster_key_of_newcomers()
+                .map(|key| key.bytes().to_vec())
+                .unwrap_or_default(),
         }))
     }
 

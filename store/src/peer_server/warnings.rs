@@ -55,7 +55,7 @@ impl Board {
         texts.truncate(MAX_WARNINGS);
         texts.iter_mut().for_each(|text| text.truncate(text.floor_char_boundary(MAX_TEXT)));
         paths.truncate(MAX_PATHS);
-        let term = store.raft_status().term;
+        let term = store.jobs.local.raft_status().term;
         let nodes: BTreeSet<RaftId> = store.state().nodes.values().map(|node| node.raft_id).collect();
         let mut board = self.0.lock();
         board.retain(|id, posted| *id != node && nodes.contains(id) && posted.is_current(term));
@@ -67,7 +67,7 @@ impl Board {
     /// Returns the posts of the ready nodes, except the post of `asker`.
     fn list(&self, store: &Store, asker: RaftId) -> v1::ListWarningsResponse {
         let disk_full = store.disk_space().level != DiskLevel::Ample;
-        let term = store.raft_status().term;
+        let term = store.jobs.local.raft_status().term;
         let (state, board) = (store.state(), self.0.lock());
         let nodes = state.nodes.values().filter(|node| node.raft_id != asker && node.state == NodeState::Ready);
         let posts = nodes.filter_map(|node| Some((node, board.get(&node.raft_id)?)));
@@ -97,12 +97,12 @@ impl StoreSlot {
     pub fn post_warnings(&self, post: v1::PostWarningsRequest) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let Some(store) = self.get() else { return false };
-            if store.leads() {
+            if store.jobs.local.leads() {
                 self.board.post(&store, store.id(), post);
                 return true;
             }
             let Some((leader, mut client)) = leader_client(&store) else { return false };
-            let request = store.channels().request(leader, post);
+            let request = store.jobs.channels.request(leader, post);
             matches!(timeout(ANSWER_TIMEOUT, client.post_warnings(request)).await, Ok(Ok(_)))
         })
     }
@@ -112,20 +112,20 @@ impl StoreSlot {
     pub fn warnings_of_others(&self) -> BoxFuture<'_, Option<v1::ListWarningsResponse>> {
         Box::pin(async move {
             let store = self.get()?;
-            if store.leads() {
+            if store.jobs.local.leads() {
                 return Some(self.board.list(&store, store.id()));
             }
             let (leader, mut client) = leader_client(&store)?;
-            let request = store.channels().request(leader, v1::ListWarningsRequest {});
+            let request = store.jobs.channels.request(leader, v1::ListWarningsRequest {});
             Some(timeout(ANSWER_TIMEOUT, client.list_warnings(request)).await.ok()?.ok()?.into_inner())
         })
     }
 }
 
 fn leader_client(store: &Store) -> Option<(u64, WarningBoardClient<Link>)> {
-    let status = store.raft_status();
+    let status = store.jobs.local.raft_status();
     let leader = status.leader?;
-    let link = store.channels().to(leader, status.membership.get_node(&leader)?, Purpose::Control).ok()?;
+    let link = store.jobs.channels.to(leader, status.membership.get_node(&leader)?, Purpose::Control).ok()?;
     Some((leader, WarningBoardClient::new(link)))
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::model::command::Outcome;
 use crate::model::log_index::LogIndex;
+use crate::model::object;
 use crate::model::rejection::Rejection;
 use crate::tls::PublicKey;
 
@@ -30,6 +31,13 @@ pub struct RaftPeer {
     pub address: String,
     /// Public key of the member's node.
     pub key: PublicKey,
+}
+
+impl RaftPeer {
+    /// Returns the address and the key of a node.
+    pub(crate) fn of_node(node: &object::Node) -> Self {
+        Self { address: node.advertise.to_string(), key: node.public_key }
+    }
 }
 
 openraft::declare_raft_types!(

@@ -1,21 +1,30 @@
 //! Members and voters: changes of the membership, and the health of the quorum.
 
 pub(super) mod handover;
+pub(super) mod own;
+pub(super) mod presence;
 pub(super) mod quorum;
 pub(super) mod reachability;
-pub(super) mod tasks;
+pub(super) mod removal;
+pub(super) mod upkeep;
+pub(super) mod voter_probe;
 
-use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
-use parking_lot::Mutex;
+use super::LocalNode;
 
-/// State of a leader's work on the membership.
-#[derive(Default)]
-pub(super) struct Reconfiguration {
-    /// Locked during a change of the membership.
-    pub(super) changing: tokio::sync::Mutex<()>,
-    /// Time for which the peers have not answered this leader.
-    silence: Mutex<quorum::UnansweredTimes>,
-    /// Number of voters that this member has replaced as the leader.
-    pub(super) replaced: AtomicU64,
+/// Interval between two checks, which is rounded to the nearest heartbeat.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between two checks of the leader in a large cluster, for each node. A check reads all nodes, so the
+/// leader's load stays the same up to [`MAX_CHECK_INTERVAL`].
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(1);
+/// Maximum interval between two checks: a third of the time after which a node counts as down.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time for one change of the membership.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the interval between two runs of the membership task, and of the presence task.
+fn check_interval(local: &LocalNode) -> Duration {
+    let nodes = if local.leads() { u32::try_from(local.state().nodes.len()).unwrap_or(u32::MAX) } else { 0 };
+    (INTERVAL_PER_NODE * nodes).clamp(CHECK_INTERVAL, MAX_CHECK_INTERVAL)
 }

@@ -1,25 +1,28 @@
-//! Opens a store.
+//! Opens a store, as a member or as an observer.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use pontoon_proto::v1;
 use thiserror::Error;
-use tokio_util::sync::CancellationToken;
 
-use super::auth::VouchedKeys;
 use super::consensus::{Consensus, LogLimit};
-use super::health::{Health, consistency, disk_space, stall};
-use super::membership::{Reconfiguration, tasks};
-use super::observer::heartbeat::Heartbeats;
+use super::health::consistency::{self, CompareTask};
+use super::health::disk_space::{self, DiskSpaceTask};
+use super::health::stall::StallTask;
+use super::local::{Part, guess_membership};
+use super::membership::presence::PresenceTask;
+use super::membership::upkeep::MembershipTask;
+use super::observer::follow::FollowTask;
+use super::observer::observing::Observing;
+use super::observer::replica::Replica;
+use super::observer::sender::HeartbeatTask;
 use super::periodic::repeat;
-use super::rollback::gate::{RaftGate, RollbackStatus};
-use super::rollback::{Rollbacks, detection, gate};
-use super::write::Writes;
-use super::{Inner, Part, Store, StoreOptions};
+use super::rollback::detection::RollbackTask;
+use super::rollback::gate::{self, RaftGate, RollbackStatus};
+use super::{Jobs, LocalNode, Store, StoreOptions};
 use crate::disk::marker;
 use crate::disk::snapshot::{SnapshotDir, SnapshotError, SnapshotFile};
 use crate::disk::state::{StateDb, StateError, StateMeta};
@@ -111,80 +114,106 @@ impl OpenError {
     }
 }
 
-impl Store {
-    /// Opens the log and the state of a member, and starts Raft.
-    ///
-    /// # Errors
-    ///
-    /// See [`OpenError`].
-    pub fn open(options: StoreOptions) -> BoxFuture<'static, Result<Self, OpenError>> {
-        Box::pin(async move {
-            let opening = options.clone();
-            let OpenedFolder { wal, storage, standing } = when_free(move || open_disk(&opening)).await?;
-            let settings = RaftSettings {
-                cluster: options.cluster,
-                raft_id: options.raft_id,
-                timing: options.timing,
-                may_lead: standing == RollbackStatus::Sound,
-                snapshot_every: options.snapshot_every,
-                keep_entries: options.keep_entries,
-            };
-            let shared = storage.machine.shared();
-            let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
-            let gate = RaftGate::new(options.raft_id, storage.confirmations.clone(), standing);
-            let raft = RaftNode::start(&settings, channels.clone(), storage).await;
-            let consensus = Consensus {
-                raft: raft.map_err(|error| OpenError::raft(&error))?,
-                wal,
-                gate,
-                membership: Reconfiguration::default(),
-            };
-            let store = Self::of(Part::Member(Box::new(consensus)), shared, channels, options);
-            let mut tasks = tasks::spawn(&store);
-            tasks.extend([
-                consistency::spawn(&store),
-                stall::spawn(&store),
-                disk_space::spawn(&store),
-                detection::spawn(&store),
-                repeat(&store, LogLimit),
-            ]);
-            *store.0.tasks.lock().await = tasks;
-            Ok(store)
-        })
-    }
+/// Opens the log and the state of a member, and starts Raft and the background tasks.
+pub(super) async fn member(options: StoreOptions) -> Result<Store, OpenError> {
+    let opening = options.clone();
+    let OpenedFolder { wal, storage, standing } = when_free(move || open_disk(&opening)).await?;
 
-    /// Returns a store without background tasks.
-    pub(super) fn of(part: Part, shared: Arc<SharedState>, channels: Channels, options: StoreOptions) -> Self {
-        Self(Arc::new(ThreadSafe::new(Inner {
-            part,
-            shared,
-            health: Health::new(),
-            channels,
-            writes: Writes::default(),
-            heartbeats: Heartbeats::default(),
-            role: rt::watch::channel(None).0,
-            vouched: VouchedKeys::default(),
-            rollbacks: Rollbacks::default(),
-            ending: CancellationToken::new(),
-            ended: CancellationToken::new(),
-            tasks: tokio::sync::Mutex::default(),
-            options,
-        })))
-    }
+    let settings = RaftSettings {
+        cluster: options.cluster,
+        raft_id: options.raft_id,
+        timing: options.timing,
+        may_lead: standing == RollbackStatus::Sound,
+        snapshot_every: options.snapshot_every,
+        keep_entries: options.keep_entries,
+    };
+    let shared = storage.machine.shared();
+    let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
+    let gate = RaftGate::new(options.raft_id, storage.confirmations.clone(), standing);
+    let raft = RaftNode::start(&settings, channels.clone(), storage).await;
+    let consensus = Consensus { raft: raft.map_err(|error| OpenError::raft(&error))?, wal, gate };
+    let store = assemble(options, Part::Member(Box::new(consensus)), shared, channels);
+
+    let board = &store.jobs.options.tasks;
+    let tasks = vec![
+        repeat(&store, MembershipTask::new(board), |jobs| &jobs.upkeep),
+        repeat(&store, PresenceTask::new(board), |jobs| &jobs.presence),
+        repeat(&store, CompareTask::new(board), |jobs| &jobs.consistency),
+        repeat(&store, StallTask, |jobs| &jobs.stall),
+        repeat(&store, DiskSpaceTask::new(board), |jobs| &jobs.disk),
+        repeat(&store, RollbackTask::new(board), |jobs| &jobs.rollback_detector),
+        repeat(&store, LogLimit, |jobs| &jobs.local),
+    ];
+    *store.jobs.lifecycle.tasks.lock().await = tasks;
+    Ok(store)
 }
 
+/// Opens an observer's copy of the state, and starts the background tasks. `seed` is the state of a former member.
+pub(super) async fn observer(options: StoreOptions, seed: Option<State>) -> Result<Store, OpenError> {
+    let failed = |error: std::io::Error| OpenError::disk("data folder")(error.into());
+    disk_space::prepare(&options).map_err(failed)?;
+    let copied = marker::is_copy(&options.dir).map_err(failed)?;
+    if !copied {
+        marker::mark(&options.dir);
+    }
+
+    let dir = options.dir.join("observed");
+    let seed = seed.map(|seed| concerning(seed, &options));
+    let (replica, shared, stored) = when_free(move || {
+        let opened = StateDb::open(&dir).map_err(|error| match error {
+            StateError::InUse { .. } => OpenError::InUse { dir: dir.clone() },
+            error => OpenError::disk("copy of the state")(error.into()),
+        })?;
+        Replica::new(opened, seed.clone()).map_err(|error| OpenError::disk("copy of the state")(error.into()))
+    })
+    .await?;
+
+    let stored = stored.and_then(|(membership, id)| convert::stored_membership_in(&membership, id.as_ref()).ok());
+    let membership = stored.unwrap_or_else(|| guess_membership(&options.members));
+    let observing = Observing::new(replica, membership, copied);
+    let channels = Channels::new(options.cluster, options.raft_id, options.key.clone());
+    let store = assemble(options, Part::Observer(observing), shared, channels);
+
+    let board = &store.jobs.options.tasks;
+    let tasks = vec![
+        repeat(&store, FollowTask::new(board), |jobs| &jobs.follower),
+        repeat(&store, HeartbeatTask::new(board), |jobs| &jobs.heartbeat_sender),
+        repeat(&store, StallTask, |jobs| &jobs.stall),
+        repeat(&store, DiskSpaceTask::new(board), |jobs| &jobs.disk),
+    ];
+    *store.jobs.lifecycle.tasks.lock().await = tasks;
+    Ok(store)
+}
+
+/// Returns a store without background tasks.
+fn assemble(options: StoreOptions, part: Part, shared: Arc<SharedState>, channels: Channels) -> Store {
+    let local = LocalNode::new(&options, part, shared);
+    Store { jobs: Arc::new(ThreadSafe::new(Jobs::new(options, local, channels))) }
+}
+
+/// Returns the part of a former member's state that still concerns this node.
+fn concerning(mut seed: State, options: &StoreOptions) -> State {
+    let own = seed.node_with_key(&options.key.public()).map_or(options.node, |node| node.id);
+    let networks = seed.networks.keys().copied().collect();
+    seed.forget(own, &networks);
+    seed
+}
+
+/// Opens the log, the state and the snapshots of a member, and checks that the three fit together.
 fn open_disk(options: &StoreOptions) -> Result<OpenedFolder, OpenError> {
     let mark = consistency::mark_of(&options.dir).map_err(|error| OpenError::disk("data folder")(error.into()))?;
     if let Some(reason) = mark {
         return Err(OpenError::Differs { reason });
     }
     disk_space::prepare(options).map_err(|error| OpenError::disk("data folder")(error.into()))?;
+
     let log_dir = options.dir.join(LOG_FOLDER);
     let state_dir = options.dir.join("state");
     let snapshot_dir = options.dir.join("snapshots");
     if is_empty(&log_dir) && (options.begun || !(is_empty(&state_dir) && is_empty(&snapshot_dir))) {
         return Err(OpenError::LogMissing { dir: options.dir.clone() });
     }
+
     let is_new = is_empty(&log_dir);
     let identity = Identity { cluster: options.cluster, raft_id: options.raft_id };
     let wal_options = WalOptions { dir: log_dir, identity, segment_bytes: options.segment_bytes };
@@ -200,6 +229,7 @@ fn open_disk(options: &StoreOptions) -> Result<OpenedFolder, OpenError> {
     let confirmations = Confirmations::new(identity, options.witness.clone());
     let log = LogStore::new(Arc::clone(&wal), recovered, confirmations.clone());
     let log = log.map_err(|error| OpenError::disk("log")(error.into()))?;
+
     let state = StateDb::open(&state_dir).map_err(|error| match error {
         StateError::InUse { .. } => OpenError::InUse { dir: options.dir.clone() },
         error => OpenError::disk("state")(error.into()),
@@ -208,10 +238,12 @@ fn open_disk(options: &StoreOptions) -> Result<OpenedFolder, OpenError> {
         open_snapshots(snapshot_dir).map_err(|error| OpenError::disk("snapshots")(error.into()))?;
     confirmations.note_covered(current.as_ref().and_then(|(meta, _)| meta.last_log_id.as_ref()));
     let standing = standing_of(options, &confirmations, is_new)?;
+
     let current = cover(&state, &log, &snapshots, current)?;
     let snapshot_index = index_of(current.as_ref().and_then(|(meta, _)| meta.last_log_id));
     let machine = StateMachine::new(state, log.clone(), snapshots.clone(), current);
     let machine = machine.map_err(|error| OpenError::disk("state")(error.into()))?;
+
     let applied = index_of(machine.applied()).max(snapshot_index);
     let purged = index_of(log.purged());
     if applied < purged {
@@ -236,9 +268,9 @@ fn standing_of(
     Ok(standing)
 }
 
-/// Writes the state to a snapshot if the state is ahead of the log. The end of the log may be damaged, and version 0.2.0
-/// could write an entry to sled first. Raft continues the log after the state, so a snapshot must contain the earlier
-/// entries.
+/// Writes the state to a snapshot if the state is ahead of the log. The end of the log may be damaged, and version
+/// 0.2.0 could write an entry to sled first. Raft continues the log after the state, so a snapshot must contain the
+/// earlier entries.
 fn cover(
     (_, state, meta): &(StateDb, State, StateMeta),
     log: &LogStore,
@@ -269,7 +301,7 @@ struct OpenedFolder {
 }
 
 /// Opens a folder. Retries for a few seconds while an ending daemon still uses the folder.
-pub(super) async fn when_free<T: Send + 'static>(
+async fn when_free<T: Send + 'static>(
     open: impl Fn() -> Result<T, OpenError> + Send + Sync + 'static,
 ) -> Result<T, OpenError> {
     let end = rt::now() + LOCK_WAIT;

@@ -5,20 +5,5 @@
 //! (`disk/marker.rs`), and from what the peers have seen (`raft/confirmations.rs`). `pontoon_model::confirmed` decides.
 
 pub(super) mod detection;
+pub(super) mod evidence;
 pub(super) mod gate;
-
-use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
-
-use parking_lot::Mutex;
-
-use crate::rt::Instant;
-
-/// Signs of rollbacks in the calls of peers.
-#[derive(Default)]
-pub(super) struct Rollbacks {
-    /// True once a member that is newer than the local state has called.
-    called_by_newer: AtomicBool,
-    /// Members that have called with an outdated data folder, by Raft id, and the time of the latest call.
-    callers: Mutex<BTreeMap<u64, Instant>>,
-}

@@ -59,7 +59,13 @@ impl ObserverEvents {
             let networks = request.networks.into_iter().map(NetworkId).collect();
             (networks, from_index, None)
         } else {
-            let turn = store.ending().run_until_cancelled(watching.backlog.turn()).await.ok_or(WatchError::Ended)??;
+            let turn = store
+                .jobs
+                .lifecycle
+                .ending()
+                .run_until_cancelled(watching.backlog.turn())
+                .await
+                .ok_or(WatchError::Ended)??;
             let state = store.state();
             let networks = state.networks_of_node(node);
             let whole = turn.keep(snapshot(&state, |object| state.concerns(object, node, &networks)));
@@ -127,7 +133,7 @@ impl ObserverEvents {
 
 impl EventSource for ObserverEvents {
     async fn next(&mut self) -> Result<Event, WatchError> {
-        let ending = self.place.store.ending();
+        let ending = self.place.store.jobs.lifecycle.ending();
         loop {
             if let Some(event) = self.place.take_ready()? {
                 return Ok(event);
@@ -153,17 +159,6 @@ impl EventSource for ObserverEvents {
 
     fn sent(&self) -> &Counter {
         &self.place.watching.sent
-    }
-}
-
-impl Store {
-    /// Returns the latest index if no change after `index` affects the kernel of a node.
-    pub fn unaffected_until(&self, node: NodeId, index: LogIndex) -> Option<LogIndex> {
-        let state = self.state();
-        let (changes, reached) = self.changes_after(index, usize::MAX).ok()?;
-        let networks = state.networks_of_node(node);
-        let mut objects = changes.iter().flat_map(|changes| &changes.objects);
-        (!objects.any(|(object, _)| state.affects(object, node, &networks))).then_some(reached)
     }
 }
 

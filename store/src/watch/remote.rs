@@ -15,9 +15,9 @@ use crate::model::id::NetworkId;
 use crate::model::log_index::LogIndex;
 use crate::model::state::State;
 use crate::model::time::Timestamp;
-use crate::raft::channel::PeerClient;
+use crate::raft::channel::{Channels, PeerClient};
 use crate::rt::{now, sleep, timeout, timeout_at};
-use crate::store::{Coming, Store};
+use crate::store::{EventAssembler, LocalNode, Store, candidates};
 
 /// Delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
@@ -45,29 +45,64 @@ impl Store {
             if !self.observes() {
                 return Ok(Watcher::follow(self.clone(), end, watching, request).await?.stream().boxed());
             }
-            let mut failed = None;
-            for (id, peer) in self.candidates() {
-                let Ok(client) = self.channels().watch(id, &peer) else { continue };
-                match self.watch_at(id, client, request.clone()).await {
-                    Ok(events) => {
-                        let ending = self.ending();
-                        let ended = async move { end.run_until_cancelled(ending.cancelled()).await }.map(drop);
-                        return Ok(events.take_until(ended.boxed()).boxed());
-                    }
-                    Err(error) if !error.is_of_one_node() => return Err(error),
-                    // A member that does not answer is less informative than a member that refuses the watch.
-                    Err(WatchError::Ended) => {}
-                    Err(error) => failed = Some(error),
-                }
-            }
-            Err(failed.unwrap_or_else(|| match self.ending().is_cancelled() {
-                true => WatchError::Ended,
-                false => WatchError::Remote {
-                    reason: WatchReason::NoQuorum,
-                    message: "no member answers this observer".to_owned(),
-                },
-            }))
+            RemoteObjects::of(self).watch(request, end, self.jobs.lifecycle.ending()).await
         })
+    }
+
+    /// Asks a member for the number of containers on each network, at least as new as this node's state. `None`: the
+    /// nearest member does not answer, or has an earlier version.
+    pub async fn fetch_container_counts(&self) -> Option<BTreeMap<NetworkId, u64>> {
+        RemoteObjects::of(self).container_counts().await
+    }
+
+    /// Fetches the objects that match a filter, at least as new as this node's state. `None`: no member sent the
+    /// objects by the deadline.
+    pub fn fetch(&self, filter: v1::WatchRequest, deadline: Duration) -> BoxFuture<'_, Option<State>> {
+        Box::pin(async move { RemoteObjects::of(self).fetch(filter, deadline).await })
+    }
+}
+
+/// Asks the members for objects that this node may lack.
+struct RemoteObjects<'a> {
+    local: &'a LocalNode,
+    channels: &'a Channels,
+}
+
+impl<'a> RemoteObjects<'a> {
+    fn of(store: &'a Store) -> Self {
+        Self { local: &store.jobs.local, channels: &store.jobs.channels }
+    }
+
+    /// Forwards the events of the first member that accepts the watch, until `end` or `store_ending` is cancelled.
+    async fn watch(
+        &self,
+        request: v1::WatchRequest,
+        end: CancellationToken,
+        store_ending: CancellationToken,
+    ) -> Result<RemoteWatch, WatchError> {
+        let mut failed = None;
+        for member in candidates(self.local) {
+            let Ok(client) = self.channels.watch(member.id, &member.peer) else { continue };
+            match self.watch_at(member.id, client, request.clone()).await {
+                Ok(events) => {
+                    let ended = async move { end.run_until_cancelled(store_ending.cancelled()).await }.map(drop);
+                    return Ok(events.take_until(ended.boxed()).boxed());
+                }
+                Err(error) if !error.is_of_one_node() => return Err(error),
+                // A member that does not answer is less informative than a member that refuses the watch.
+                Err(WatchError::Ended) => {}
+                Err(error) => failed = Some(error),
+            }
+        }
+
+        match failed {
+            Some(error) => Err(error),
+            None if store_ending.is_cancelled() => Err(WatchError::Ended),
+            None => Err(WatchError::Remote {
+                reason: WatchReason::NoQuorum,
+                message: "no member answers this observer".to_owned(),
+            }),
+        }
     }
 
     async fn watch_at(
@@ -76,49 +111,49 @@ impl Store {
         mut client: PeerClient,
         request: v1::WatchRequest,
     ) -> Result<RemoteWatch, WatchError> {
-        let answer = client.watch(self.channels().request(member, request)).await;
-        self.channels().note(&answer);
+        let answer = client.watch(self.channels.request(member, request)).await;
+        self.channels.note(&answer);
+
         let events = answer.map_err(|status| WatchError::of(&status))?;
         Ok(events.into_inner().map(|event| event.map_err(|status| WatchError::of(&status))).boxed())
     }
 
-    /// Asks a member for the number of containers on each network, at least as new as this node's state. `None`: the
-    /// nearest member does not answer, or has an earlier version.
-    pub async fn fetch_container_counts(&self) -> Option<BTreeMap<NetworkId, u64>> {
-        let (id, peer) = self.candidates().into_iter().next()?;
-        let request = v1::CountContainersRequest { index: self.applied().borrow().0 };
-        let mut client = self.channels().peer(id, &peer).ok()?;
-        let answer = timeout(BEGIN_TIMEOUT, client.count_containers(self.channels().request(id, request))).await;
+    /// Asks the first candidate for the number of containers on each network.
+    async fn container_counts(&self) -> Option<BTreeMap<NetworkId, u64>> {
+        let member = candidates(self.local).into_iter().next()?;
+        let request = v1::CountContainersRequest { index: self.local.applied_index().0 };
+        let mut client = self.channels.peer(member.id, &member.peer).ok()?;
+        let answer = timeout(BEGIN_TIMEOUT, client.count_containers(self.channels.request(member.id, request))).await;
+
         let counts = answer.ok()?.ok()?.into_inner().containers;
         Some(counts.into_iter().map(|(network, count)| (NetworkId(network), count)).collect())
     }
 
-    /// Fetches the objects that match a filter, at least as new as this node's state. `None`: no member sent the objects
-    /// by the deadline.
-    pub fn fetch(&self, mut filter: v1::WatchRequest, deadline: Duration) -> BoxFuture<'_, Option<State>> {
-        Box::pin(async move {
-            let (end, least) = (now() + deadline, *self.applied().borrow());
-            let found = async {
-                loop {
-                    if let Some(state) = self.fetch_once(&filter).await.filter(|state| state.applied_index >= least) {
-                        return state;
-                    }
-                    // Members refuse a filter with a network that was removed meanwhile.
-                    if filter.networks.iter().any(|network| self.state().find_network(network).is_none()) {
-                        filter.networks.clear();
-                    }
-                    sleep(RETRY_DELAY).await;
+    /// Repeats the request until a member sends objects that are at least as new as this node's state.
+    async fn fetch(&self, mut filter: v1::WatchRequest, deadline: Duration) -> Option<State> {
+        let end = now() + deadline;
+        let least = self.local.applied_index();
+
+        let found = async {
+            loop {
+                if let Some(state) = self.fetch_once(&filter).await.filter(|state| state.applied_index >= least) {
+                    return state;
                 }
-            };
-            timeout_at(end, found).await.ok()
-        })
+                // Members refuse a filter with a network that was removed meanwhile.
+                if filter.networks.iter().any(|network| self.local.state().find_network(network).is_none()) {
+                    filter.networks.clear();
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        timeout_at(end, found).await.ok()
     }
 
     async fn fetch_once(&self, filter: &v1::WatchRequest) -> Option<State> {
-        for (id, peer) in self.candidates() {
+        for member in candidates(self.local) {
             // A slow watcher can block the connection for watchers. The connection for following changes stays free.
-            let Ok(client) = self.channels().follow(id, &peer) else { continue };
-            let events = timeout(BEGIN_TIMEOUT, self.watch_at(id, client, filter.clone())).await;
+            let Ok(client) = self.channels.follow(member.id, &member.peer) else { continue };
+            let events = timeout(BEGIN_TIMEOUT, self.watch_at(member.id, client, filter.clone())).await;
             if let Ok(Ok(events)) = events {
                 return whole_of(events).await;
             }
@@ -127,11 +162,12 @@ impl Store {
     }
 }
 
+/// Returns the state from the first snapshot of a watch.
 async fn whole_of(mut events: RemoteWatch) -> Option<State> {
-    let mut coming = Coming::default();
+    let mut assembler = EventAssembler::default();
     loop {
         let event = events.next().await?.ok()?.event?;
-        if let Some(Event::Snapshot(all)) = coming.whole(event) {
+        if let Some(Event::Snapshot(all)) = assembler.whole(event) {
             return State::of_watched(all.objects, LogIndex(all.index), Timestamp(all.time_ms)).ok();
         }
     }

@@ -2,22 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::{ShellCommand, v1};
 use thiserror::Error;
+use tokio_util::sync::CancellationToken;
 
 use crate::disk::durable::write_durably;
 use crate::model::agreement::{Difference, IndexedHash, odd_one_out};
 use crate::model::hash::StateHash;
 use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
-use crate::rt::{self, JoinHandle, fs, timeout};
-use crate::store::Store;
-use crate::store::membership::quorum;
-use crate::store::periodic::{Periodic, repeat};
-use crate::tasks::Task;
+use crate::raft::channel::Channels;
+use crate::raft::types::StoredMembership;
+use crate::rt::{self, fs, timeout};
+use crate::store::local::member_name;
+use crate::store::periodic::Periodic;
+use crate::store::{LocalNode, StoreOptions};
+use crate::tasks::{Task, TaskBoard};
 
 /// Interval between two comparisons.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,23 +35,30 @@ const DIVERGED_FILE: &str = "differs";
 #[error("{0}")]
 struct Differs(String);
 
-/// Starts the task that compares the hashes.
-pub(crate) fn spawn(store: &Store) -> JoinHandle<()> {
-    repeat(store, CompareTask { task: store.0.options.tasks.task("compare"), is_first: true })
-}
-
-struct CompareTask {
+/// Task that compares the hashes.
+pub(crate) struct CompareTask {
     task: Task,
     /// True until the first run, which compares nothing.
     is_first: bool,
 }
 
+impl CompareTask {
+    pub(crate) fn new(board: &TaskBoard) -> Self {
+        Self { task: board.task("compare"), is_first: true }
+    }
+}
+
 impl Periodic for CompareTask {
-    async fn run(&mut self, store: &Store) -> Option<Duration> {
+    type Job = ConsistencyCheck;
+
+    async fn run(&mut self, check: &ConsistencyCheck, ending: &CancellationToken) -> Option<Duration> {
         if !std::mem::take(&mut self.is_first) {
             self.task.begin();
-            let compared = store.ending().run_until_cancelled(store.compare()).await;
-            self.task.end(compared.flatten().map_or(Ok(()), |reason| Err(Differs(reason))));
+            let result = match ending.run_until_cancelled(check.compare()).await.flatten() {
+                Some(reason) => Err(Differs(reason)),
+                None => Ok(()),
+            };
+            self.task.end(result);
         }
         Some(COMPARE_INTERVAL)
     }
@@ -66,37 +77,59 @@ pub(crate) fn mark_of(dir: &Path) -> io::Result<Option<String>> {
     }
 }
 
-impl Store {
+/// Compares the state of this member with the states of the peers, and stops a member that has diverged.
+pub(crate) struct ConsistencyCheck {
+    local: Arc<LocalNode>,
+    channels: Channels,
+    /// Data folder.
+    dir: PathBuf,
+}
+
+impl ConsistencyCheck {
+    pub(crate) fn new(options: &StoreOptions, local: &Arc<LocalNode>, channels: &Channels) -> Self {
+        Self { local: Arc::clone(local), channels: channels.clone(), dir: options.dir.clone() }
+    }
+
     /// Compares the state with all peers. If this member's state has diverged, stops Raft and returns the reason.
     pub(crate) async fn compare(&self) -> Option<String> {
-        let membership = self.membership();
+        let membership = self.local.membership();
+        let others = self.hashes_of_peers(&membership).await;
+        let leader = self.local.leader().map(RaftId);
+        let found = odd_one_out(&self.local.hashes(), &others, membership.nodes().count(), leader)?;
+
+        let reason = self.describe(&found);
+        tracing::error!(reason);
+        let path = self.dir.join(DIVERGED_FILE);
+        let text = reason.clone();
+        let marked = rt::spawn_blocking(move || write_durably(&path, text.as_bytes())).await;
+        if let Err(error) = marked.map_err(io::Error::other).and_then(|marked| marked) {
+            tracing::error!(%error, "cannot record that the replica of this member must not be used again");
+        }
+
+        self.local.shared().view().stopped = Some(reason.clone());
+        self.local.consensus()?.raft.shutdown().await;
+        Some(reason)
+    }
+
+    /// Returns the recent hashes of each peer that answers.
+    async fn hashes_of_peers(&self, membership: &StoredMembership) -> BTreeMap<RaftId, Vec<IndexedHash>> {
         let mut others = BTreeMap::new();
-        for (id, peer) in membership.nodes().filter(|(id, _)| **id != self.id().0) {
-            let Ok(mut client) = self.0.channels.peer(*id, peer) else { continue };
-            let call = client.hashes(self.0.channels.request(*id, v1::HashesRequest {}));
+        for (id, peer) in membership.nodes().filter(|(id, _)| **id != self.local.id().0) {
+            let Ok(mut client) = self.channels.peer(*id, peer) else { continue };
+            let call = client.hashes(self.channels.request(*id, v1::HashesRequest {}));
             if let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, call).await {
                 let known = answer.into_inner().hashes.iter().filter_map(hash_in).collect();
                 others.insert(RaftId(*id), known);
             }
         }
-        let leader = self.leader().map(RaftId);
-        let found = odd_one_out(&self.hashes(), &others, membership.nodes().count(), leader)?;
-        let reason = self.difference(&found);
-        tracing::error!(reason);
-        let (path, text) = (self.0.options.dir.join(DIVERGED_FILE), reason.clone());
-        let marked = rt::spawn_blocking(move || write_durably(&path, text.as_bytes())).await;
-        if let Err(error) = marked.map_err(io::Error::other).and_then(|marked| marked) {
-            tracing::error!(%error, "cannot record that the replica of this member must not be used again");
-        }
-        self.0.shared.view().stopped = Some(reason.clone());
-        self.consensus()?.raft.shutdown().await;
-        Some(reason)
+        others
     }
 
-    fn difference(&self, found: &Difference) -> String {
-        let state = self.state();
-        let others = found.others.iter().map(|id| quorum::name(&state, *id)).collect::<Vec<_>>().join(", ");
-        let me = quorum::name(&state, self.id());
+    /// Returns the message for a difference, with the remedy.
+    fn describe(&self, found: &Difference) -> String {
+        let state = self.local.state();
+        let others = found.others.iter().map(|id| member_name(&state, *id)).collect::<Vec<_>>().join(", ");
+        let me = member_name(&state, self.local.id());
         let join = ShellCommand::new("pontoon join TOKEN").option("--replace", me);
         format!(
             "the state of this node after log entry {} differs from the state of {others}: pontoond no longer uses the \
@@ -104,11 +137,6 @@ impl Store {
              pontoond, and run {join}: the containers stay (pontoon token create on another node prints a TOKEN)",
             found.index
         )
-    }
-
-    /// Returns the recent state hashes of this member, oldest first.
-    pub(crate) fn hashes(&self) -> Vec<IndexedHash> {
-        self.0.shared.view().hashes()
     }
 }
 

@@ -2,17 +2,18 @@
 //! for a new start. Therefore, a member stops writing early, and keeps a ballast file for the next start.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use thiserror::Error;
+use tokio_util::sync::CancellationToken;
 
-use crate::rt::{self, Instant, JoinHandle, fs, now};
-use crate::store::periodic::{Periodic, repeat};
-use crate::store::{Store, StoreOptions};
-use crate::tasks::Task;
+use crate::rt::{self, Instant, fs, now};
+use crate::store::periodic::Periodic;
+use crate::store::{LocalNode, StoreOptions};
+use crate::tasks::{Task, TaskBoard};
 
 /// Interval between two checks of the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -125,8 +126,9 @@ fn ballast_bytes(free: u64, reserve: u64) -> u64 {
 }
 
 /// Checks the free space, and creates or enlarges the ballast file if the disk has space.
-fn look(dir: &Path, reserve: u64, before: DiskLevel) -> Result<DiskSpace, DiskSpaceError> {
+fn check_disk(dir: &Path, reserve: u64, before: DiskLevel) -> Result<DiskSpace, DiskSpaceError> {
     let free = fs::free(dir).map_err(DiskSpaceError::of("read the free space on the disk of the data folder"))?;
+
     let ballast = dir.join(BALLAST_FILE);
     let existing = fs::File::open(&ballast).and_then(|file| file.metadata()).map_or(0, |found| found.len());
     let bytes = ballast_bytes(free.saturating_add(existing), reserve);
@@ -141,47 +143,77 @@ fn look(dir: &Path, reserve: u64, before: DiskLevel) -> Result<DiskSpace, DiskSp
     Ok(DiskSpace::of(free, reserve, before))
 }
 
-/// Starts the task that checks the free space.
-pub(crate) fn spawn(store: &Store) -> JoinHandle<()> {
-    repeat(store, DiskSpaceTask { task: store.0.options.tasks.task("room"), handed_over: None })
-}
-
-struct DiskSpaceTask {
+/// Task that checks the free space.
+pub(crate) struct DiskSpaceTask {
     task: Task,
     /// Time of the latest handover because of a full disk.
     handed_over: Option<Instant>,
 }
 
-impl Periodic for DiskSpaceTask {
-    async fn run(&mut self, store: &Store) -> Option<Duration> {
-        self.task.begin();
-        let (dir, reserve, before) = (store.0.options.dir.clone(), store.0.options.reserve, store.disk_space().level);
-        let looked = rt::spawn_blocking(move || look(&dir, reserve, before)).await;
-        let looked = looked.unwrap_or_else(|error| {
-            Err(DiskSpaceError {
-                operation: "read the free space on the disk of the data folder",
-                source: io::Error::other(error),
-            })
-        });
-        self.task.end(looked.map(|space| store.note_disk_space(space)));
-        store.ending().run_until_cancelled(store.leave_to_others(&mut self.handed_over)).await;
-        Some(if store.disk_space().free > PLENTY { RARE_CHECK_INTERVAL } else { CHECK_INTERVAL })
+impl DiskSpaceTask {
+    pub(crate) fn new(board: &TaskBoard) -> Self {
+        Self { task: board.task("room"), handed_over: None }
     }
 }
 
-impl Store {
-    /// Returns the free space on the disk of the data folder.
-    pub fn disk_space(&self) -> DiskSpace {
-        self.0.health.disk_space.get()
+impl Periodic for DiskSpaceTask {
+    type Job = DiskMonitor;
+
+    async fn run(&mut self, monitor: &DiskMonitor, ending: &CancellationToken) -> Option<Duration> {
+        self.task.begin();
+        let checked = monitor.check().await;
+        self.task.end(checked);
+
+        ending.run_until_cancelled(monitor.leave_to_others(&mut self.handed_over)).await;
+        Some(if monitor.space.get().free > PLENTY { RARE_CHECK_INTERVAL } else { CHECK_INTERVAL })
+    }
+}
+
+/// Measures the free space, keeps the ballast file, and makes a leader without space resign.
+pub(crate) struct DiskMonitor {
+    local: Arc<LocalNode>,
+    /// Data folder.
+    dir: PathBuf,
+    /// Bytes that must stay free.
+    reserve: u64,
+    space: DiskSpaceWatch,
+}
+
+impl DiskMonitor {
+    pub(crate) fn new(options: &StoreOptions, local: &Arc<LocalNode>) -> Self {
+        Self {
+            local: Arc::clone(local),
+            dir: options.dir.clone(),
+            reserve: options.reserve,
+            space: DiskSpaceWatch::default(),
+        }
     }
 
-    pub(crate) fn disk_space_watch(&self) -> &DiskSpaceWatch {
-        &self.0.health.disk_space
+    /// Returns the result of the latest check. A clone of the result does not hold the store.
+    pub(crate) fn space(&self) -> &DiskSpaceWatch {
+        &self.space
     }
 
-    fn note_disk_space(&self, disk_space: DiskSpace) {
-        let before = self.disk_space().level;
-        self.0.health.disk_space.set(disk_space);
+    /// Checks the disk, and records the result.
+    async fn check(&self) -> Result<(), DiskSpaceError> {
+        let dir = self.dir.clone();
+        let reserve = self.reserve;
+        let before = self.space.get().level;
+        let checked = rt::spawn_blocking(move || check_disk(&dir, reserve, before)).await;
+        let space = checked.map_err(|error| DiskSpaceError {
+            operation: "read the free space on the disk of the data folder",
+            source: io::Error::other(error),
+        })??;
+
+        self.record(space);
+        Ok(())
+    }
+
+    /// Records the result of a check, and logs a change of the level.
+    fn record(&self, disk_space: DiskSpace) {
+        let before = self.space.get().level;
+        self.space.set(disk_space);
+
         match disk_space.level {
             level if level == before => {}
             DiskLevel::Ample => tracing::info!("the disk of the data folder has enough free space again"),
@@ -192,9 +224,11 @@ impl Store {
     /// Hands leadership over if this leader lacks free space.
     async fn leave_to_others(&self, handed_over: &mut Option<Instant>) {
         let lately = handed_over.is_some_and(|last| now() < last + HAND_OVER_INTERVAL);
-        if self.disk_space().level != DiskLevel::Ample && self.leads() && !lately {
+        if self.space.get().level != DiskLevel::Ample && self.local.leads() && !lately {
             *handed_over = Some(now());
-            self.resign().await;
+            if let Some(consensus) = self.local.consensus() {
+                consensus.resign().await;
+            }
         }
     }
 }

@@ -1,25 +1,27 @@
 //! Detects copies of the state that do not receive the cluster's entries.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use pontoon_proto::v1;
+use tokio_util::sync::CancellationToken;
 
 pub use crate::model::health::ReplicationStall;
 use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
 use crate::raft::types::index_of;
-use crate::rt::{Instant, JoinHandle, now, timeout};
-use crate::store::Store;
-use crate::store::periodic::{Periodic, repeat};
+use crate::rt::{Instant, now, timeout};
+use crate::store::contact::Contact;
+use crate::store::observer::heartbeat::HeartbeatRelay;
+use crate::store::periodic::Periodic;
+use crate::store::{LocalNode, StoreOptions};
 
 /// Interval between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time for the leader's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time without an answer after which an observer has lost the cluster: two heartbeats.
-const OBSERVER_SILENCE: Duration = Duration::from_millis(2200);
 /// Time after which a copy is reported if the copy lacks entries and does not advance.
 const STANDSTILL_AGE: Duration = Duration::from_secs(5);
 
@@ -47,12 +49,6 @@ impl Progress {
 }
 
 /// Results of the checks.
-#[derive(Debug)]
-pub(crate) struct StallDetector {
-    opened: Instant,
-    found: Mutex<Found>,
-}
-
 #[derive(Debug, Default)]
 struct Found {
     /// Progress of this node's own copy.
@@ -65,16 +61,7 @@ struct Found {
     others: BTreeMap<RaftId, Progress>,
 }
 
-impl StallDetector {
-    pub(crate) fn new() -> Self {
-        Self { opened: now(), found: Mutex::default() }
-    }
-
-    fn found(&self) -> MutexGuard<'_, Found> {
-        self.found.lock()
-    }
-}
-
+/// Returns the progress after a check. `progress` is `None` at the first check.
 fn note(progress: Option<&Progress>, applied: LogIndex, committed: LogIndex) -> Progress {
     let at = now();
     let mut progress = progress.copied().unwrap_or(Progress { applied, committed, since: at });
@@ -82,78 +69,91 @@ fn note(progress: Option<&Progress>, applied: LogIndex, committed: LogIndex) -> 
     progress
 }
 
-/// Starts the task that checks the progress of the copies.
-pub(crate) fn spawn(store: &Store) -> JoinHandle<()> {
-    repeat(store, HearingTask)
-}
+/// Task that checks the progress of the copies.
+pub(crate) struct StallTask;
 
-struct HearingTask;
+impl Periodic for StallTask {
+    type Job = StallDetector;
 
-impl Periodic for HearingTask {
-    async fn run(&mut self, store: &Store) -> Option<Duration> {
-        store.ending().run_until_cancelled(store.look_at_hearing()).await?;
+    async fn run(&mut self, detector: &StallDetector, ending: &CancellationToken) -> Option<Duration> {
+        ending.run_until_cancelled(detector.check()).await?;
         Some(CHECK_INTERVAL)
     }
 }
 
-impl Store {
+/// Follows the progress of this node's copy and of the commits. On the leader, also follows the other copies.
+pub(crate) struct StallDetector {
+    local: Arc<LocalNode>,
+    contact: Arc<Contact>,
+    heartbeats: Arc<HeartbeatRelay>,
+    down_after: Duration,
+    opened: Instant,
+    found: Mutex<Found>,
+}
+
+impl StallDetector {
+    pub(crate) fn new(options: &StoreOptions, contact: &Arc<Contact>, heartbeats: &Arc<HeartbeatRelay>) -> Self {
+        Self {
+            local: Arc::clone(&contact.local),
+            contact: Arc::clone(contact),
+            heartbeats: Arc::clone(heartbeats),
+            down_after: options.timing.down_after,
+            opened: now(),
+            found: Mutex::default(),
+        }
+    }
+
     /// Returns details if this node's copy lacks entries and does not advance, or if no message from a leader arrives.
-    /// Returns `None` if the copy follows the cluster.
-    pub fn standstill(&self) -> Option<ReplicationStall> {
-        let (own, unheard) = {
-            let found = self.0.health.stall.found();
-            (found.own, found.unheard)
-        };
-        let applied = *self.applied().borrow();
-        if let Some(committed) = unheard.filter(|_| self.is_unheard()) {
+    pub(crate) fn standstill(&self) -> Option<ReplicationStall> {
+        let found = self.found.lock();
+        let own = found.own;
+        let unheard = found.unheard;
+        drop(found);
+
+        let applied = self.local.applied_index();
+        if let Some(committed) = unheard
+            && self.is_unheard()
+        {
             return Some(ReplicationStall { applied, committed, since: self.leader_silence(), unheard: true });
         }
         own.filter(|own| own.applied == applied)?.standstill(now())
     }
 
-    /// Returns whether entries in this member's log have waited for a majority for seconds. A leader with a hung disk
-    /// still answers heartbeats and reads. An observer has no log, and returns false.
-    pub fn is_commit_stalled(&self) -> bool {
-        let committed = index_of(self.raft_status().committed);
-        let commits = self.0.health.stall.found().commits.filter(|commits| commits.applied == committed);
+    /// Returns whether entries in this member's log have waited for a majority for seconds.
+    pub(crate) fn is_commit_stalled(&self) -> bool {
+        let committed = index_of(self.local.raft_status().committed);
+        let commits = self.found.lock().commits.filter(|commits| commits.applied == committed);
         commits.is_some_and(|commits| commits.standstill(now()).is_some())
     }
 
     /// Returns the number of entries that each other node lacks and does not receive. Empty unless this member leads.
-    pub fn standing_still(&self) -> BTreeMap<RaftId, u64> {
+    pub(crate) fn standing_still(&self) -> BTreeMap<RaftId, u64> {
         let at = now();
-        let found = self.0.health.stall.found();
+        let found = self.found.lock();
         let missing = |(id, progress): (&RaftId, &Progress)| Some((*id, progress.standstill(at)?.missing()));
         found.others.iter().filter_map(missing).collect()
     }
 
-    /// Returns the Raft id of the leader, if this node is in contact with the cluster. Raft alone names a lost leader
-    /// until the next term begins, and no term begins without a majority.
-    pub fn live_leader(&self) -> Option<RaftId> {
-        // The member of an observer has already waited for the leader before it stops answering.
-        let heard =
-            self.observing().map_or_else(|| self.is_connected(), |own| own.is_answered_within(OBSERVER_SILENCE));
-        self.leader().filter(|_| heard).map(RaftId)
-    }
-
     /// Returns whether this follower has received nothing from a leader for longer than `down_after`.
     fn is_unheard(&self) -> bool {
-        !self.observes() && !self.leads() && self.leader_silence() > self.0.options.timing.down_after
+        !self.local.observes() && !self.local.leads() && self.leader_silence() > self.down_after
     }
 
     /// Returns the time since a leader sent something, or since the store was opened.
     fn leader_silence(&self) -> Duration {
-        let opened = now() - self.0.health.stall.opened;
-        self.0.channels.silence().map_or(opened, |silence| silence.min(opened))
+        let opened = now() - self.opened;
+        self.contact.channels.silence().map_or(opened, |silence| silence.min(opened))
     }
 
-    async fn look_at_hearing(&self) {
+    /// Records the current progress of the copies.
+    async fn check(&self) {
         let unheard = if self.is_unheard() { self.index_of_silent_leader().await } else { None };
-        let status = self.raft_status();
+        let status = self.local.raft_status();
         let committed = index_of(status.committed);
-        let applied = *self.applied().borrow();
+        let applied = self.local.applied_index();
         let others = self.progress_of_others(committed);
-        let mut found = self.0.health.stall.found();
+
+        let mut found = self.found.lock();
         found.own = Some(note(found.own.as_ref(), applied, committed.max(unheard.unwrap_or_default())));
         found.commits = Some(note(found.commits.as_ref(), committed, status.last_index));
         found.unheard = unheard;
@@ -163,23 +163,27 @@ impl Store {
 
     /// Returns the last known entry of each other node, if this node leads.
     fn progress_of_others(&self, committed: LogIndex) -> BTreeMap<RaftId, LogIndex> {
-        if committed == LogIndex::ZERO || !self.leads() {
+        if committed == LogIndex::ZERO || !self.local.leads() {
             return BTreeMap::new();
         }
-        let status = self.status();
-        let members = status.members.iter().filter(|(id, _)| **id != self.id());
-        let members = members.filter_map(|(id, member)| Some((*id, member.matched_index?)));
-        members.chain(status.observers.iter().map(|(id, (_, index))| (*id, *index))).collect()
+
+        let status = self.local.raft_status();
+        let members = status.membership.nodes().filter(|(id, _)| **id != self.local.id().0);
+        let members = members.filter_map(|(id, _)| Some((RaftId(*id), *status.matched.get(id)?)));
+        let observers = self.heartbeats.observers(&status.membership).map(|(id, latest)| (id, latest.index));
+        members.chain(observers).collect()
     }
 
     /// Returns the index of the leader's last entry, if the leader answers this node although no message from the
     /// leader arrives. Returns `None` if no leader is known or answers: the whole cluster may stand still then.
     async fn index_of_silent_leader(&self) -> Option<LogIndex> {
-        for (id, peer) in self.peers().into_iter().filter(|(id, _)| *id != self.id()) {
-            let Some((leader, mut client, _)) = self.leader_known_by(id.0, &peer).await else { continue };
-            let call = client.read_index(self.0.channels.request(leader, v1::ReadIndexRequest {}));
+        let channels = &self.contact.channels;
+        for (id, peer) in self.local.other_peers() {
+            let Some(mut leader) = self.contact.leader_known_by(id.0, &peer).await else { continue };
+
+            let call = leader.client.read_index(channels.request(leader.id, v1::ReadIndexRequest {}));
             let answer = timeout(ANSWER_TIMEOUT, call).await.ok()?;
-            self.0.channels.note(&answer);
+            channels.note(&answer);
             return answer.ok().map(|response| LogIndex(response.into_inner().index));
         }
         None

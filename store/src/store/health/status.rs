@@ -1,20 +1,27 @@
 //! Status of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::v1;
 use prometheus_client::metrics::histogram::Histogram;
 use prost::Message;
 
+use super::disk_space::DiskSpaceWatch;
+use super::stall::StallDetector;
 use crate::model::admin::Audited;
 use crate::model::hash::StateHash;
 use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
 use crate::model::state::StoredAnswer;
-use crate::raft::types::{RaftPeer, index_of};
-use crate::store::{DiskSpace, ReplicationStall, RollbackStatus, Store};
+use crate::raft::status::RaftStatus;
+use crate::raft::types::index_of;
+use crate::store::contact::Contact;
+use crate::store::membership::upkeep::MembershipUpkeep;
+use crate::store::observer::heartbeat::HeartbeatRelay;
+use crate::store::rollback::evidence::RollbackEvidence;
+use crate::store::{DiskSpace, LocalNode, ReplicationStall, RollbackStatus};
 
 /// Status of a node, with the node's knowledge of the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,99 +94,146 @@ pub struct MemberStatus {
     pub heard: Option<Duration>,
 }
 
-impl Store {
-    /// Returns the name and the approximate size in bytes of each table that grows with the writes. The limits are in
-    /// docs/decisions/memory.md.
-    pub fn table_bytes(&self) -> Vec<(&'static str, u64)> {
-        let log = self.consensus().map_or(0, |consensus| consensus.raft.log.bytes());
-        let changes = self.0.shared.change_log().bytes();
-        let hashes = size_of_val(self.hashes().as_slice());
-        let state = self.state();
-        let texts = |entry: &Audited| entry.origin.who.len() + entry.origin.from.len() + entry.what.len();
-        let audit = state.audit.values().map(|entry| size_of::<Audited>() + texts(entry)).sum();
-        let whole = |answer: &StoredAnswer| match answer {
-            StoredAnswer::Whole(result) => {
-                size_of_val(&**result)
-                    + match &**result {
-                        Ok(outcome) => v1::Outcome::from(outcome).encoded_len(),
-                        Err(rejection) => rejection.message.len() + rejection.hint.len(),
-                    }
-            }
-            _ => 0,
-        };
-        let answers = state.sessions.values().flat_map(|session| session.answers.values());
-        let answers = answers.map(|answer| size_of::<(u64, StoredAnswer)>() + whole(answer)).sum();
+/// Collects the status and the metrics of this node from the other jobs.
+pub(crate) struct StatusReporter {
+    local: Arc<LocalNode>,
+    contact: Arc<Contact>,
+    heartbeats: Arc<HeartbeatRelay>,
+    stall: Arc<StallDetector>,
+    evidence: Arc<RollbackEvidence>,
+    disk_space: DiskSpaceWatch,
+    upkeep: Arc<MembershipUpkeep>,
+}
+
+impl StatusReporter {
+    pub(crate) fn new(
+        contact: &Arc<Contact>,
+        heartbeats: &Arc<HeartbeatRelay>,
+        stall: &Arc<StallDetector>,
+        evidence: &Arc<RollbackEvidence>,
+        disk_space: &DiskSpaceWatch,
+        upkeep: &Arc<MembershipUpkeep>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(&contact.local),
+            contact: Arc::clone(contact),
+            heartbeats: Arc::clone(heartbeats),
+            stall: Arc::clone(stall),
+            evidence: Arc::clone(evidence),
+            disk_space: disk_space.clone(),
+            upkeep: Arc::clone(upkeep),
+        }
+    }
+
+    /// Returns the name and the approximate size in bytes of each table that grows with the writes.
+    pub(crate) fn table_bytes(&self) -> Vec<(&'static str, u64)> {
+        let log = self.local.consensus().map_or(0, |consensus| consensus.raft.log.bytes());
+        let changes = self.local.shared().change_log().bytes();
+        let hashes = size_of_val(self.local.hashes().as_slice());
+
+        let state = self.local.state();
+        let audit = state.audit.values().map(audit_bytes).sum();
+        let answers = state.sessions.values().flat_map(|session| session.answers.values()).map(answer_bytes).sum();
+
         let tables = [("log", log), ("changes", changes), ("answers", answers), ("audit", audit), ("hashes", hashes)];
         tables.map(|(name, bytes)| (name, bytes as u64)).into()
     }
 
-    /// Returns a histogram of the duration of the log's `fdatasync` calls, in seconds. The histogram keeps counting.
-    /// Returns `None` on an observer, which has no log.
-    pub fn log_sync_seconds(&self) -> Option<Histogram> {
-        self.consensus().map(|consensus| consensus.wal.sync_seconds())
+    /// Returns a histogram of the duration of the log's `fdatasync` calls, or `None` on an observer.
+    pub(crate) fn log_sync_seconds(&self) -> Option<Histogram> {
+        self.local.consensus().map(|consensus| consensus.wal.sync_seconds())
     }
 
     /// Returns the status of this node.
-    pub fn status(&self) -> StoreStatus {
-        let status = self.raft_status();
-        let (applied_index, state_hash, snapshot_index, stored_index) = {
-            let view = self.0.shared.view();
-            let snapshot = view.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
-            (view.index, view.hash, index_of(snapshot), view.stored)
-        };
-        let counts = self.consensus().map(|consensus| consensus.wal.counts()).unwrap_or_default();
-        let replaced = self.consensus().map_or(0, |consensus| consensus.membership.replaced.load(Ordering::Relaxed));
+    pub(crate) fn status(&self) -> StoreStatus {
+        let status = self.local.raft_status();
+        // Read under one lock: with entries coming in, the index and the hash could otherwise belong to different
+        // states.
+        let view = self.local.shared().view();
+        let applied_index = view.index;
+        let state_hash = view.hash;
+        let snapshot_index = index_of(view.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id));
+        let stored_index = view.stored;
+        drop(view);
+
+        let counts = self.local.consensus().map(|consensus| consensus.wal.counts()).unwrap_or_default();
+        let replaced_voters = self.upkeep.replaced_voters();
         let voters = lasting_voters(status.membership.get_joint_config());
-        let member = |(id, node): (&u64, &RaftPeer)| {
-            let member = MemberStatus {
-                address: node.address.clone(),
-                voter: voters.contains(&RaftId(*id)),
-                matched_index: status.matched.get(id).copied(),
-                heard: status.heard.get(id).copied(),
-            };
-            (RaftId(*id), member)
-        };
+
         StoreStatus {
-            raft_id: self.id(),
+            raft_id: self.local.id(),
             term: status.term,
             leader: status.leader.map(RaftId),
-            is_leader: status.leader == Some(self.id().0),
+            is_leader: status.leader == Some(self.local.id().0),
             last_index: status.last_index,
             committed_index: index_of(status.committed),
-            // Read together with the hash: with entries coming in, the index and the hash could otherwise belong to
-            // different states.
             applied_index,
-            state_hash: self.consensus().map(|_| state_hash),
+            state_hash: self.local.consensus().map(|_| state_hash),
             snapshot_index,
             purged_index: status.purged_index,
-            members: status.membership.nodes().map(member).collect(),
-            observers: self.observers_heard(&status.membership),
+            members: member_statuses(&status, &voters),
+            observers: self
+                .heartbeats
+                .observers(&status.membership)
+                .map(|(id, latest)| (id, (latest.age, latest.index)))
+                .collect(),
             voters,
-            standstill: self.standstill(),
-            standing_still: self.standing_still(),
-            standing: self.standing(),
-            rewound: self.rewound(),
-            disk_space: self.disk_space(),
-            in_memory: self.0.shared.is_in_memory(),
-            stopped: self.stopped(),
+            standstill: self.stall.standstill(),
+            standing_still: self.stall.standing_still(),
+            standing: self.evidence.standing(),
+            rewound: self.evidence.rewound(),
+            disk_space: self.disk_space.get(),
+            in_memory: self.local.shared().is_in_memory(),
+            stopped: self.contact.stopped(),
             log_groups: counts.groups,
             log_syncs: counts.syncs,
             log_entries: counts.entries,
             stored_index,
-            replaced_voters: replaced,
+            replaced_voters,
         }
     }
+}
+
+/// Returns the approximate size of an entry of the audit log in memory.
+fn audit_bytes(entry: &Audited) -> usize {
+    size_of::<Audited>() + entry.origin.who.len() + entry.origin.from.len() + entry.what.len()
+}
+
+/// Returns the approximate size of a stored answer in memory, with its request number.
+fn answer_bytes(answer: &StoredAnswer) -> usize {
+    let inline = size_of::<(u64, StoredAnswer)>();
+    let StoredAnswer::Whole(result) = answer else { return inline };
+
+    let contents = match &**result {
+        Ok(outcome) => v1::Outcome::from(outcome).encoded_len(),
+        Err(rejection) => rejection.message.len() + rejection.hint.len(),
+    };
+    inline + size_of_val(&**result) + contents
+}
+
+fn member_statuses(status: &RaftStatus, voters: &BTreeSet<RaftId>) -> BTreeMap<RaftId, MemberStatus> {
+    let mut members = BTreeMap::new();
+    for (id, peer) in status.membership.nodes() {
+        let member = MemberStatus {
+            address: peer.address.clone(),
+            voter: voters.contains(&RaftId(*id)),
+            matched_index: status.matched.get(id).copied(),
+            heard: status.heard.get(id).copied(),
+        };
+        members.insert(RaftId(*id), member);
+    }
+    members
 }
 
 /// Returns the voters that belong to every configuration of a membership. A joint membership needs a majority of each
 /// configuration, so a voter of only one configuration cannot replace a common voter. Without a common voter, returns
 /// the voters of the first configuration.
 fn lasting_voters(configs: &[BTreeSet<u64>]) -> BTreeSet<RaftId> {
-    let (first, rest) = configs.split_first().map_or((None, configs), |(first, rest)| (Some(first), rest));
-    let lasting = |id: &&u64| rest.iter().all(|config| config.contains(id));
-    let voting = || first.into_iter().flatten();
-    let lasts = voting().any(|id| lasting(&id));
-    voting().filter(|id| !lasts || lasting(id)).copied().map(RaftId).collect()
+    let Some((first, rest)) = configs.split_first() else { return BTreeSet::new() };
+
+    let common = first.iter().filter(|id| rest.iter().all(|config| config.contains(*id)));
+    let common: BTreeSet<RaftId> = common.copied().map(RaftId).collect();
+    if common.is_empty() { first.iter().copied().map(RaftId).collect() } else { common }
 }
 
 #[cfg(test)]

@@ -3,19 +3,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use parking_lot::MutexGuard;
+use parking_lot::Mutex;
 use thiserror::Error;
 
+use super::voter_probe::VoterProbe;
 use crate::model::id::RaftId;
 use crate::model::object::{Cluster, NodeState, Voting};
-use crate::model::state::State;
 use crate::model::voters::{self, Members, Traits};
 use crate::raft::status::RaftStatus;
-use crate::rt::{Instant, now, timeout};
-use crate::store::{Part, Store};
+use crate::rt::{Instant, now};
+use crate::store::contact::Contact;
+use crate::store::local::member_name;
+use crate::store::observer::heartbeat::HeartbeatRelay;
+use crate::store::{LocalNode, StoreOptions};
 
 /// Maximum number of log entries that a learner may lack. A learner that lacks more entries counts as unreachable,
 /// because the learner would not help as a voter.
@@ -29,26 +32,34 @@ const MIN_SILENCE: Duration = Duration::from_millis(500);
 /// Time for which each peer has not answered this leader. Each check adds the time since the previous check, up to
 /// [`MAX_SILENCE_STEP`].
 #[derive(Debug, Default)]
-pub(crate) struct UnansweredTimes {
+struct UnansweredTimes {
+    /// Term in which the times were measured.
     term: u64,
-    looked: Option<Instant>,
-    of: BTreeMap<u64, Duration>,
+    /// Time of the latest check.
+    checked: Option<Instant>,
+    /// Time without an answer, by Raft id. Contains only the silent peers.
+    by_peer: BTreeMap<u64, Duration>,
 }
 
 impl UnansweredTimes {
     /// Adds the time since the last check to the silence of each member that has not answered meanwhile. `heard`
     /// contains the time since the last answer of each member that has ever answered.
-    fn look(&mut self, now: Instant, term: u64, members: impl Iterator<Item = u64>, heard: &BTreeMap<u64, Duration>) {
+    fn check(&mut self, now: Instant, term: u64, members: impl Iterator<Item = u64>, heard: &BTreeMap<u64, Duration>) {
         if self.term != term {
             // Start again from zero: another leader has heard from the members meanwhile.
             *self = Self { term, ..Self::default() };
         }
-        let passed = self.looked.map_or(Duration::ZERO, |looked| now - looked);
-        self.looked = Some(now);
-        let before = std::mem::take(&mut self.of);
-        let silent = members.filter(|id| heard.get(id).is_none_or(|age| *age > passed.max(MIN_SILENCE)));
-        let longer = |id: u64| (id, before.get(&id).copied().unwrap_or_default() + passed.min(MAX_SILENCE_STEP));
-        self.of = silent.map(longer).collect();
+        let passed = self.checked.map_or(Duration::ZERO, |checked| now - checked);
+        self.checked = Some(now);
+
+        let before = std::mem::take(&mut self.by_peer);
+        for id in members {
+            let is_silent = heard.get(&id).is_none_or(|age| *age > passed.max(MIN_SILENCE));
+            if is_silent {
+                let earlier = before.get(&id).copied().unwrap_or_default();
+                self.by_peer.insert(id, earlier + passed.min(MAX_SILENCE_STEP));
+            }
+        }
     }
 }
 
@@ -86,114 +97,124 @@ impl fmt::Display for NeededError {
     }
 }
 
-impl Store {
+/// Judges the voters: their answers, their successors, and the need for each voter.
+pub(crate) struct Quorum {
+    local: Arc<LocalNode>,
+    contact: Arc<Contact>,
+    heartbeats: Arc<HeartbeatRelay>,
+    voter_probe: Arc<VoterProbe>,
+    down_after: Duration,
+    unanswered: Mutex<UnansweredTimes>,
+}
+
+impl Quorum {
+    pub(crate) fn new(
+        options: &StoreOptions,
+        contact: &Arc<Contact>,
+        heartbeats: &Arc<HeartbeatRelay>,
+        voter_probe: &Arc<VoterProbe>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(&contact.local),
+            contact: Arc::clone(contact),
+            heartbeats: Arc::clone(heartbeats),
+            voter_probe: Arc::clone(voter_probe),
+            down_after: options.timing.down_after,
+            unanswered: Mutex::default(),
+        }
+    }
+
     /// Returns the members as known to the leader. Also updates the time for which peers have been silent.
-    pub(crate) fn known(&self, status: &RaftStatus) -> Members {
-        let heard = self.heard(status);
-        let near = |id: u64| status.matched.get(&id).is_some_and(|index| *index + MAX_LAG >= status.last_index);
+    pub(super) fn known(&self, status: &RaftStatus) -> Members {
+        let me = self.local.id();
+        let heard = self.heartbeats.heard(status);
         let written = self.as_written(status);
-        let answers = |id: &u64| {
-            let age = heard.get(id);
-            age.is_some_and(|age| *age < self.0.options.timing.down_after)
-                && (!written.learners.contains(&RaftId(*id)) || near(*id))
+        if self.local.observes() {
+            return written;
+        }
+
+        let mut alive = BTreeSet::from([me]);
+        for (id, age) in &heard {
+            let is_near = || status.matched.get(id).is_some_and(|index| *index + MAX_LAG >= status.last_index);
+            if *age < self.down_after && (!written.learners.contains(&RaftId(*id)) || is_near()) {
+                alive.insert(RaftId(*id));
+            }
+        }
+
+        let mut unanswered = self.unanswered.lock();
+        let others = status.membership.nodes().map(|(id, _)| *id).filter(|id| *id != me.0);
+        unanswered.check(now(), status.term, others, &heard);
+
+        let replace_after = self.local.state().cluster.as_ref().map(|cluster| cluster.replace_after());
+        let is_gone = |id: &&RaftId| match (unanswered.by_peer.get(&id.0), replace_after) {
+            (Some(silent), Some(limit)) => *silent >= limit,
+            _ => false,
         };
-        let mut alive: BTreeSet<RaftId> = heard.keys().filter(|id| answers(id)).copied().map(RaftId).collect();
-        alive.insert(self.id());
-        let Some(mut silence) = self.silence() else { return written };
-        let others = status.membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.id().0);
-        silence.look(now(), status.term, others, &heard);
-        let after = self.state().cluster.as_ref().map(|cluster| cluster.replace_after());
-        let is_gone = |id: &&RaftId| silence.of.get(&id.0).zip(after).is_some_and(|(silent, after)| *silent >= after);
         let gone = written.voters.iter().filter(is_gone).copied().collect();
-        Members { alive, gone, leader: self.id(), ..written }
+        Members { alive, gone, leader: me, ..written }
     }
 
     /// Returns the members according to the replicated state, in which the leader records the nodes that answer.
     fn as_written(&self, status: &RaftStatus) -> Members {
-        let state = self.state();
+        let state = self.local.state();
         let up = state.nodes.values().filter(|node| node.state != NodeState::Down);
         let voters: BTreeSet<RaftId> = status.membership.voter_ids().map(RaftId).collect();
         let learners = status.membership.nodes().map(|(id, _)| RaftId(*id)).filter(|id| !voters.contains(id));
+
         Members {
             nodes: state.nodes.values().map(|node| (node.raft_id, Traits::of(node))).collect(),
             learners: learners.collect(),
             voters,
             alive: up.map(|node| node.raft_id).collect(),
             gone: BTreeSet::new(),
-            leader: status.leader.map_or(self.id(), RaftId),
+            leader: status.leader.map_or(self.local.id(), RaftId),
             limit: state.cluster.as_ref().and_then(|cluster| cluster.voters),
             observers: state.cluster.as_ref().is_some_and(Cluster::has_observers),
         }
     }
 
     /// Returns the voters that do not answer or were demoted, with their successors.
-    pub fn outlook(&self) -> Vec<Outlook> {
-        let status = self.raft_status();
+    pub(crate) fn outlook(&self) -> Vec<Outlook> {
+        let status = self.local.raft_status();
         let members = self.as_written(&status);
-        let silence = self.silence();
+        let unanswered = self.unanswered.lock();
         // Only the leader measures the silence.
-        let silence = silence.filter(|silence| status.leader == Some(self.id().0) && silence.term == status.term);
-        let nodes = members.voters.iter().filter_map(|id| Some((*id, members.nodes.get(id)?)));
-        let outlook = nodes.filter_map(|(voter, traits)| {
+        let is_measured = status.leader == Some(self.local.id().0) && unanswered.term == status.term;
+
+        let mut outlook = Vec::new();
+        for &voter in &members.voters {
+            let Some(traits) = members.nodes.get(&voter) else { continue };
             let down = !members.alive.contains(&voter);
             let demoted = !down && traits.voting == Voting::Demoted;
-            let silent = silence.as_ref().and_then(|silence| silence.of.get(&voter.0).copied()).filter(|_| down);
-            (down || demoted).then(|| Outlook { voter, demoted, silent, successor: voters::successor(&members, voter) })
-        });
-        outlook.collect()
+            if down || demoted {
+                let silent = if down && is_measured { unanswered.by_peer.get(&voter.0).copied() } else { None };
+                outlook.push(Outlook { voter, demoted, silent, successor: voters::successor(&members, voter) });
+            }
+        }
+        outlook
     }
 
-    /// Checks within a second that the cluster can spare a voter. The voter is to be demoted if `stays` is true, and
-    /// removed otherwise. Succeeds if the member does not vote, or if the cluster has no majority anyway.
-    ///
-    /// # Errors
-    ///
-    /// The cluster needs the voter.
-    pub fn spare(&self, voter: RaftId, stays: bool) -> BoxFuture<'_, Result<(), NeededError>> {
-        Box::pin(async move {
-            let mut members = self.as_written(&self.raft_status());
-            if self.stopped().is_some() || !members.voters.contains(&voter) {
-                return Ok(());
-            }
-            for missing in self.missing().await {
-                members.alive.remove(&missing.raft_id);
-            }
-            let answering = members.voters.intersection(&members.alive).count();
-            if answering < voters::quorum(members.voters.len()) || voters::can_spare(&members, voter, stays) {
-                return Ok(());
-            }
-            let state = self.state();
-            let names = |ids: &mut dyn Iterator<Item = &RaftId>| ids.map(|id| name(&state, *id)).collect();
-            let voters = names(&mut members.voters.iter());
-            Err(NeededError { voters, down: names(&mut members.voters.difference(&members.alive)) })
-        })
-    }
+    /// Checks that the cluster can spare a voter. The voter is to be demoted if `stays` is true, and removed otherwise.
+    pub(crate) async fn spare(&self, voter: RaftId, stays: bool) -> Result<(), NeededError> {
+        let mut members = self.as_written(&self.local.raft_status());
+        if self.contact.stopped().is_some() || !members.voters.contains(&voter) {
+            return Ok(());
+        }
 
-    /// Waits until `member` votes, or no longer votes if `votes` is false. Also waits for the end of the membership
-    /// change. Returns false after the deadline.
-    pub async fn wait_voting(&self, member: RaftId, votes: bool, deadline: Duration) -> bool {
-        let is_so = |status: &RaftStatus| {
-            let configs = status.membership.get_joint_config();
-            matches!(configs.as_slice(), [config] if config.contains(&member.0) == votes)
-        };
-        let changed = async {
-            match &self.0.part {
-                Part::Member(consensus) => consensus.raft.wait_until(is_so).await.is_some(),
-                Part::Observer(observing) => observing.wait_for_status(is_so).await,
-            }
-        };
-        timeout(deadline, changed).await.unwrap_or(false)
-    }
+        for missing in self.voter_probe.missing().await {
+            members.alive.remove(&missing.raft_id);
+        }
+        let answering = members.voters.intersection(&members.alive).count();
+        if answering < voters::quorum(members.voters.len()) || voters::can_spare(&members, voter, stays) {
+            return Ok(());
+        }
 
-    /// Returns the silence that the leader has measured, or `None` on an observer.
-    fn silence(&self) -> Option<MutexGuard<'_, UnansweredTimes>> {
-        self.consensus().map(|consensus| consensus.membership.silence.lock())
+        let state = self.local.state();
+        let name = |id: &RaftId| member_name(&state, *id);
+        let voters = members.voters.iter().map(name).collect();
+        let down = members.voters.difference(&members.alive).map(name).collect();
+        Err(NeededError { voters, down })
     }
-}
-
-/// Returns the name of a member for messages.
-pub(crate) fn name(state: &State, id: RaftId) -> String {
-    state.node_with_raft_id(id).map_or_else(|| format!("member {id}"), |node| node.name.clone())
 }
 
 #[cfg(test)]
@@ -206,8 +227,8 @@ mod tests {
         let mut silence = UnansweredTimes::default();
         let mut look = |at_ms: u64, term: u64, ages: &[(u64, u64)]| {
             let heard = ages.iter().map(|(id, ms)| (*id, Duration::from_millis(*ms))).collect();
-            silence.look(start + Duration::from_millis(at_ms), term, [2, 3].into_iter(), &heard);
-            let of = |id| silence.of.get(&id).map(Duration::as_millis);
+            silence.check(start + Duration::from_millis(at_ms), term, [2, 3].into_iter(), &heard);
+            let of = |id| silence.by_peer.get(&id).map(Duration::as_millis);
             (of(2), of(3))
         };
         assert_eq!(look(0, 1, &[(2, 0)]), (None, Some(0)), "never heard of");

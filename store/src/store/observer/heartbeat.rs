@@ -2,6 +2,7 @@
 //! answers. The members forward the heartbeats to the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -9,21 +10,19 @@ use pontoon_proto::v1;
 
 use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
+use crate::model::object::NodeState;
 use crate::model::time::millis;
-use crate::model::voters::quorum;
-use crate::raft::channel::PeerClient;
 use crate::raft::convert;
 use crate::raft::status::RaftStatus;
-use crate::raft::types::{RaftPeer, StoredMembership};
-use crate::rt::{Instant, now, timeout};
-use crate::store::Store;
-
-/// Maximum time for the answer to a heartbeat.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::raft::types::StoredMembership;
+use crate::rt::{Instant, now};
+use crate::store::contact::Contact;
+use crate::store::write::watermark::Watermark;
+use crate::store::{LocalNode, StoreOptions};
 
 /// Latest heartbeat of each observer, by Raft id.
 #[derive(Debug, Default)]
-pub(crate) struct Heartbeats(Mutex<BTreeMap<u64, LatestHeartbeat>>);
+struct Heartbeats(Mutex<BTreeMap<u64, LatestHeartbeat>>);
 
 /// Latest heartbeat of an observer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +33,15 @@ struct LatestHeartbeat {
     at: Instant,
     /// Age of the heartbeat at the time of the record.
     age: Duration,
+}
+
+/// Latest heartbeat of an observer, as of now.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ObserverProgress {
+    /// Age of the heartbeat.
+    pub(crate) age: Duration,
+    /// Index to which the observer had followed the log.
+    pub(crate) index: LogIndex,
 }
 
 /// Latest heartbeats that a member has forwarded with success.
@@ -62,7 +70,7 @@ impl Heartbeats {
 
     /// Removes the heartbeats of all other nodes. A new observer counts as heard now, so that the observer has time for
     /// its first heartbeat.
-    pub(crate) fn expect(&self, observers: &BTreeSet<u64>) {
+    fn expect(&self, observers: &BTreeSet<u64>) {
         let mut seen = self.lock();
         seen.retain(|id, _| observers.contains(id));
         for id in observers {
@@ -71,8 +79,8 @@ impl Heartbeats {
     }
 
     /// Returns the age of each observer's latest heartbeat, and the index to which the observer had followed the log.
-    pub(crate) fn ages(&self) -> BTreeMap<u64, (Duration, LogIndex)> {
-        self.lock().iter().map(|(id, seen)| (*id, (seen.age(), seen.index))).collect()
+    fn ages(&self) -> BTreeMap<u64, ObserverProgress> {
+        self.lock().iter().map(|(id, seen)| (*id, ObserverProgress { age: seen.age(), index: seen.index })).collect()
     }
 
     /// Returns the heartbeats that this member has recorded since a time, and that are younger than `max_age`.
@@ -88,108 +96,123 @@ impl Heartbeats {
     }
 }
 
-impl Store {
+/// Records the heartbeats of observers and the applied indexes of members, and forwards both to the leader. The leader
+/// derives the [`Watermark`] from the records.
+pub(crate) struct HeartbeatRelay {
+    local: Arc<LocalNode>,
+    contact: Arc<Contact>,
+    watermark: Arc<Watermark>,
+    down_after: Duration,
+    heartbeats: Heartbeats,
+}
+
+impl HeartbeatRelay {
+    pub(crate) fn new(options: &StoreOptions, contact: &Arc<Contact>, watermark: &Arc<Watermark>) -> Self {
+        Self {
+            local: Arc::clone(&contact.local),
+            contact: Arc::clone(contact),
+            watermark: Arc::clone(watermark),
+            down_after: options.timing.down_after,
+            heartbeats: Heartbeats::default(),
+        }
+    }
+
     /// Returns the time since this member heard from each other node, directly or through peers.
     pub(crate) fn heard(&self, status: &RaftStatus) -> BTreeMap<u64, Duration> {
         let mut heard = status.heard.clone();
-        for (id, (age, _)) in self.0.heartbeats.ages() {
+        for (id, ObserverProgress { age, .. }) in self.heartbeats.ages() {
             heard.entry(id).and_modify(|known| *known = age.min(*known)).or_insert(age);
         }
         heard
     }
 
-    /// Returns whether this node is in contact with the cluster. A leader needs contact to a majority, an observer needs
-    /// contact to a member, and every other member needs contact to a leader.
-    pub fn is_connected(&self) -> bool {
-        let lately = self.0.options.timing.down_after;
-        if let Some(observing) = self.observing() {
-            return observing.is_answered_within(lately);
-        }
-        let status = self.raft_status();
-        if status.leader != Some(self.id().0) {
-            return !self.0.channels.alone_for(lately);
-        }
-        let answers = |id: &u64| *id == self.id().0 || status.heard.get(id).is_some_and(|age| *age < lately);
-        let voters: Vec<u64> = status.membership.voter_ids().collect();
-        voters.iter().filter(|id| answers(id)).count() >= quorum(voters.len())
+    /// Returns the latest heartbeat of each node outside the membership.
+    pub(crate) fn observers(&self, membership: &StoredMembership) -> impl Iterator<Item = (RaftId, ObserverProgress)> {
+        let outside = self.heartbeats.ages().into_iter().filter(move |(id, _)| membership.get_node(id).is_none());
+        outside.map(|(id, latest)| (RaftId(id), latest))
     }
 
-    /// Returns the age of each observer's latest heartbeat, and the index to which the observer had followed the log.
-    pub(crate) fn observers_heard(&self, membership: &StoredMembership) -> BTreeMap<RaftId, (Duration, LogIndex)> {
-        let outside = |(id, _): &(u64, _)| membership.get_node(id).is_none();
-        let ages = self.0.heartbeats.ages().into_iter().filter(outside);
-        ages.map(|(id, (age, index))| (RaftId(id), (age, index))).collect()
+    /// Expects heartbeats, as the leader, from the nodes outside the membership. `nodes` has the Raft ids of all nodes.
+    pub(crate) fn expect_observers(&self, mut nodes: BTreeSet<u64>, membership: &StoredMembership) {
+        // An observer that has just become a learner cannot answer Raft yet, so its latest heartbeat still counts.
+        let ages = self.heartbeats.ages();
+        let is_recent = |id: &u64| ages.get(id).is_some_and(|latest| latest.age < self.down_after);
+
+        nodes.retain(|id| membership.get_node(id).is_none() || is_recent(id));
+        self.heartbeats.expect(&nodes);
+    }
+
+    /// Records, as the leader, the lowest index that the ready nodes have applied.
+    pub(crate) fn update_watermark(&self) {
+        let observers = self.heartbeats.ages();
+        let lowest = {
+            let state = self.local.state();
+            let applied_by = |id: u64| {
+                if id == self.local.id().0 {
+                    return Some(state.applied_index);
+                }
+                self.watermark.applied(id).or_else(|| observers.get(&id).map(|latest| latest.index))
+            };
+            let ready = state.nodes.values().filter(|node| node.state == NodeState::Ready);
+            // `None` is less than every index, so one unknown node makes the result unknown.
+            ready.map(|node| applied_by(node.raft_id.0)).min().flatten()
+        };
+
+        self.watermark.note_lowest(lowest.unwrap_or_default());
+    }
+
+    /// Forgets the applied indexes that this member has recorded as the leader.
+    pub(crate) fn forget_watermark(&self) {
+        self.watermark.forget();
     }
 
     /// Records the heartbeats of observers, and returns the voters and the leader.
-    pub(crate) fn record_heartbeats(&self, request: &v1::AttendRequest) -> v1::AttendResponse {
-        let state = self.state();
+    pub(crate) fn record(&self, request: &v1::AttendRequest) -> v1::AttendResponse {
+        let state = self.local.state();
         let is_known = |seen: &&v1::Attendance| state.node_with_raft_id(RaftId(seen.raft_id)).is_some();
         for seen in request.observers.iter().filter(is_known) {
-            self.0.heartbeats.note(seen.raft_id, LogIndex(seen.index), Duration::from_millis(seen.age_ms));
+            self.heartbeats.note(seen.raft_id, LogIndex(seen.index), Duration::from_millis(seen.age_ms));
         }
         if let Some(applied) = request.applied.as_ref().filter(is_known) {
-            self.0.writes.watermark.note(applied.raft_id, LogIndex(applied.index));
+            self.watermark.note(applied.raft_id, LogIndex(applied.index));
         }
         drop(state);
-        let status = self.raft_status();
+
+        let status = self.local.raft_status();
         let membership = &status.membership;
         // Report only a committed membership. An uncommitted removal may be undone, and the removed voter could have
         // deleted its log by then.
-        let lasts = *membership.log_id() <= status.committed;
+        let is_committed = *membership.log_id() <= status.committed;
         v1::AttendResponse {
             term: status.term,
             leader: status.leader.unwrap_or(0),
-            membership: lasts.then(|| convert::membership_out(membership.membership())),
+            membership: is_committed.then(|| convert::membership_out(membership.membership())),
             membership_log_id: membership.log_id().as_ref().map(convert::log_id_out),
             committed: status.committed.as_ref().map(convert::log_id_out),
         }
     }
 
     /// Forwards the heartbeats that the leader lacks, with the index that this member has applied.
-    pub(crate) async fn forward_heartbeats(&self, forwarded: &mut Option<Forwarded>) {
-        let (term, until) = (self.raft_status().term, now());
+    pub(crate) async fn forward(&self, forwarded: &mut Option<Forwarded>) {
+        let term = self.local.raft_status().term;
+        let until = now();
         let since = forwarded.filter(|forwarded| forwarded.term == term).map(|forwarded| forwarded.until);
-        let observers = self.0.heartbeats.news(since, self.0.options.timing.down_after);
-        let Some(leader) = self.leader() else { return };
-        let index = *self.applied().borrow();
-        if observers.is_empty() && !self.0.writes.watermark.is_news(leader, index) {
+        let observers = self.heartbeats.news(since, self.down_after);
+
+        let Some(leader) = self.local.leader() else { return };
+        let index = self.local.applied_index();
+        if observers.is_empty() && !self.watermark.is_news(leader, index) {
             return;
         }
-        let membership = self.membership();
+
+        let membership = self.local.membership();
         let Some(peer) = membership.get_node(&leader) else { return };
-        let applied = Some(v1::Attendance { raft_id: self.id().0, index: index.0, age_ms: 0 });
+        let applied = Some(v1::Attendance { raft_id: self.local.id().0, index: index.0, age_ms: 0 });
         // After a failure, the next tick sends the heartbeats again.
-        if self.send_heartbeats(leader, peer, v1::AttendRequest { observers, applied }).await.is_some() {
-            self.0.writes.watermark.note_reported(leader, index);
+        if self.contact.send_heartbeats(leader, peer, v1::AttendRequest { observers, applied }).await.is_some() {
+            self.watermark.note_reported(leader, index);
             *forwarded = Some(Forwarded { term, until });
         }
-    }
-
-    /// Asks a peer for the leader. Returns the leader's Raft id, a client for the leader, and the membership.
-    pub(crate) async fn leader_known_by(
-        &self,
-        member: u64,
-        peer: &RaftPeer,
-    ) -> Option<(u64, PeerClient, v1::Membership)> {
-        let answer = self.send_heartbeats(member, peer, v1::AttendRequest::default()).await?;
-        let membership = answer.membership?;
-        let leader = convert::peer_in(membership.members.get(&answer.leader)?).ok()?;
-        Some((answer.leader, self.0.channels.peer(answer.leader, &leader).ok()?, membership))
-    }
-
-    /// Sends heartbeats of observers to a member, and returns the answer.
-    pub(crate) async fn send_heartbeats(
-        &self,
-        member: u64,
-        peer: &RaftPeer,
-        request: v1::AttendRequest,
-    ) -> Option<v1::AttendResponse> {
-        let mut client = self.0.channels.peer(member, peer).ok()?;
-        let call = client.attend(self.0.channels.request(member, request));
-        let answer = timeout(ANSWER_TIMEOUT, call).await.ok()?;
-        self.0.channels.note(&answer);
-        answer.ok().map(tonic::Response::into_inner)
     }
 }
 
@@ -207,7 +230,7 @@ mod tests {
         heartbeats.expect(&BTreeSet::from([7, 9]));
         let ages = heartbeats.ages();
         assert_eq!(ages.keys().copied().collect::<Vec<_>>(), [7, 9], "8 is none any more");
-        assert_eq!(ages[&7].1, LogIndex(120));
-        assert!(ages[&7].0 >= second && ages[&7].0 < minute && ages[&9].0 < second, "{ages:?}");
+        assert_eq!(ages[&7].index, LogIndex(120));
+        assert!(ages[&7].age >= second && ages[&7].age < minute && ages[&9].age < second, "{ages:?}");
     }
 }

@@ -8,7 +8,7 @@ use pontoon_timing::bench_bound;
 use super::*;
 use crate::AdmitError;
 use crate::raft::channel::Channels;
-use crate::store::write::propose::{PROBE_TIME, was_not_sent};
+use crate::store::membership::voter_probe::PROBE_TIME;
 
 /// Maximum time for any answer of the daemon.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -120,8 +120,8 @@ async fn a_write_that_no_leader_can_have_got_is_not_unknown() {
         }
     });
     // A write on an old connection, whose end has not arrived yet, is rightly unknown.
-    daemons[last].store().0.writes.forwarder.close();
-    daemons[last].store().0.channels.close();
+    daemons[last].store().jobs.proposer.route.forwarder.close();
+    daemons[last].store().jobs.channels.close();
     let error = daemons[last].create("never").await.unwrap_err();
     assert!(matches!(&error, ProposeError::NoQuorum { missing } if missing.len() == 2), "{error:?}");
     hangs_up.abort();

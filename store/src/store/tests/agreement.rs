@@ -10,7 +10,7 @@ async fn astray(daemons: &mut [Daemon], which: usize) -> String {
     daemons[0].create("first").await.unwrap();
     let index = daemons[0].store().status().applied_index;
     for daemon in daemons.iter() {
-        daemon.store().wait_applied(index).await;
+        daemon.store().jobs.reader.wait_applied(index).await;
     }
     let id = daemons[which].flush_and_kill().await;
     lose_an_object(&daemons[which].dir.path().join("state"), true);
@@ -20,7 +20,7 @@ async fn astray(daemons: &mut [Daemon], which: usize) -> String {
     for number in 0.. {
         daemons[0].create(&format!("net-{number}")).await.unwrap();
         for (at, daemon) in daemons.iter().enumerate() {
-            let found = daemon.store().compare().await;
+            let found = daemon.store().jobs.consistency.compare().await;
             assert!(found.is_none() || at == which, "{at}: {found:?}");
             reason = reason.or(found);
         }
@@ -29,7 +29,7 @@ async fn astray(daemons: &mut [Daemon], which: usize) -> String {
         }
     }
     let reason = reason.unwrap();
-    assert_eq!(daemons[which].store().stopped(), Some(reason.clone()));
+    assert_eq!(daemons[which].store().jobs.contact.stopped(), Some(reason.clone()));
     let refused = daemons[which].create("by-the-odd-one").await.unwrap_err();
     assert!(matches!(&refused, ProposeError::Stopped { .. }), "{refused}");
     // The copy stays unused after a restart.

@@ -169,7 +169,7 @@ async fn a_retried_request_is_not_applied_twice() {
     let open = std::sync::atomic::AtomicBool::new(false);
     let mut answers = Vec::new();
     for _ in 0..2 {
-        let Proposed::Done { result, .. } = store.propose_here(entry.clone(), &open).await else {
+        let Proposed::Done { result, .. } = store.jobs.leader_writer.propose(entry.clone(), &open).await else {
             panic!("not done");
         };
         answers.push(result.unwrap());

@@ -147,7 +147,7 @@ async fn an_unknown_command_stops_applying_and_says_so() {
     let command = Some(pontoon_proto::v1::Command { kind: None });
     let entry = pontoon_proto::v1::Entry { time_ms: wall_clock().0, request, command, origin: None, settled: 0 }
         .encode_to_vec();
-    let written = store.in_raft().unwrap().raft.write(entry).await;
+    let written = store.jobs.role.in_raft().unwrap().raft.write(entry).await;
     assert!(written.is_err());
     until("it says so", || store.status().stopped.is_some()).await;
     let status = store.status();

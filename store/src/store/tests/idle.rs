@@ -2,7 +2,7 @@ use super::*;
 use crate::hello_member;
 
 fn is_idle(daemon: &Daemon) -> bool {
-    daemon.store().in_raft().unwrap().raft.idle.is_set()
+    daemon.store().jobs.role.in_raft().unwrap().raft.idle.is_set()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,9 +33,9 @@ async fn the_followers_of_an_idle_leader_wait_one_heartbeat_longer() {
     until("an idle cluster", || daemons.iter().all(is_idle)).await;
     let (lead, timing) = (leader(&daemons), Timing::default());
     let followers = [1, 2].map(|offset| &daemons[(lead + offset) % 3]);
-    let heard = followers.map(|follower| Instant::now() - follower.store().channels().silence().unwrap());
+    let heard = followers.map(|follower| Instant::now() - follower.store().jobs.channels.silence().unwrap());
     // The port stays open, so only the silence shows the loss.
-    daemons[lead].store().in_raft().unwrap().raft.shutdown().await;
+    daemons[lead].store().jobs.role.in_raft().unwrap().raft.shutdown().await;
     until("the loss of the leader", || !followers.into_iter().all(is_idle)).await;
     let silence = heard[0].min(heard[1]).elapsed();
     assert!(silence >= timing.election_max + timing.heartbeat, "{silence:?}");

@@ -11,7 +11,6 @@ use crate::AdmitError;
 use crate::model::encryption::ReportTunnel;
 use crate::model::fixtures::tunnel;
 use crate::raft::channel::Purpose;
-use crate::store::write::propose::was_not_sent;
 
 fn channels(me: RaftId, key: &NodeKey) -> Channels {
     Channels::new(CLUSTER, me, key.clone())
@@ -171,7 +170,7 @@ async fn a_newer_member_is_trusted_if_a_known_member_confirms_its_key() {
     newcomer.slot.set(Some(Store::open(options(only(sponsor))).await.unwrap()));
     until("it has the log", || newcomer.store().node() != NodeId(0)).await;
     // The sponsor does not vouch for an unknown member.
-    assert_eq!(newcomer.store().vouched_key_of(RaftId(u64::MAX)).await, None);
+    assert_eq!(newcomer.store().jobs.keys.vouched_key_of(RaftId(u64::MAX)).await, None);
 }
 
 /// A member talks only to the owner of a member's key, not to any process at the member's address.

@@ -22,13 +22,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_proto::{JoinToken, Secret};
+use pontoon_proto::{JoinToken, Secret, v1};
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::model::command::{AdmitNode, Command, CreateNetwork, CreateToken, FEATURE_LEVEL, Outcome, ReportNode};
@@ -36,7 +37,9 @@ use crate::model::fixtures;
 use crate::model::hash::TokenHash;
 use crate::model::id::FOUNDER;
 use crate::model::object::{Cluster, NodeState, Token, TokenRole};
-use crate::rt::wall_clock;
+use crate::model::rejection::Reason;
+use crate::raft::channel::Channels;
+use crate::rt::{timeout, wall_clock};
 use crate::{AdmitError, Admitted, Authority, Certificate, JoinClient, PeerServer, StoreSlot, hello};
 
 const CLUSTER: ClusterId = ClusterId(0x5eed);
@@ -272,16 +275,16 @@ impl Daemon {
         self.slot.set(None);
         self.free_port().await;
         let id = store.id();
-        store.0.ending.cancel();
+        store.jobs.lifecycle.ending().cancel();
         // The streams of a killed process end, too.
-        store.0.ended.cancel();
-        store.in_raft().unwrap().raft.shutdown().await;
+        store.jobs.lifecycle.ended.cancel();
+        store.jobs.role.in_raft().unwrap().raft.shutdown().await;
         id
     }
 
     /// Kills the daemon at a moment when sled has the whole state.
     async fn flush_and_kill(&mut self) -> RaftId {
-        self.store().in_raft().unwrap().raft.flush().await.unwrap();
+        self.store().jobs.role.in_raft().unwrap().raft.flush().await.unwrap();
         self.kill().await
     }
 

@@ -35,7 +35,7 @@ impl Daemon {
                 let store = Store::open(StoreOptions { members, requests, ..self.options(old.id()) }).await.unwrap();
                 self.slot.set(Some(store.clone()));
                 let known = *old.applied().borrow();
-                let caught_up = tokio::time::timeout(PATIENCE, store.wait_applied(known)).await;
+                let caught_up = tokio::time::timeout(PATIENCE, store.jobs.reader.wait_applied(known)).await;
                 assert!(caught_up.is_ok(), "it gets no log");
                 old.shutdown().await;
             }
@@ -58,8 +58,8 @@ impl Daemon {
         }
         self.slot.set(None);
         self.free_port().await;
-        store.0.ending.cancel();
-        for task in store.0.tasks.lock().await.drain(..) {
+        store.jobs.lifecycle.ending().cancel();
+        for task in store.jobs.lifecycle.tasks.lock().await.drain(..) {
             task.await.unwrap();
         }
         store.id()
@@ -134,7 +134,7 @@ async fn until_a_follower_hears(daemons: &[Daemon]) {
     let since = Instant::now() + Duration::from_millis(300);
     let hears = |store: Store| {
         let age = store.status().observers.get(&observer).map(|(age, _)| *age);
-        store.leader().is_some() && !store.leads() && age.is_some_and(|age| age < since.elapsed())
+        store.jobs.local.leader().is_some() && !store.jobs.local.leads() && age.is_some_and(|age| age < since.elapsed())
     };
     until("a follower gets the heartbeats", || daemons.iter().filter_map(|daemon| daemon.slot.get()).any(hears)).await;
 }
@@ -145,10 +145,10 @@ async fn an_observer_moves_its_heartbeats_away_from_the_leader() {
     let mut daemons = three_and_an_observer().await;
     for next in daemons[..3].iter().map(Daemon::store) {
         let end = Instant::now() + PATIENCE;
-        while !next.leads() {
+        while !next.jobs.local.leads() {
             assert!(Instant::now() < end, "no handover");
             for voter in daemons[..3].iter().map(Daemon::store) {
-                voter.consensus().unwrap().raft.hand_over(|id| id == next.id()).await;
+                voter.jobs.local.consensus().unwrap().raft.hand_over(|id| id == next.id()).await;
             }
         }
         until_a_follower_hears(&daemons).await;
@@ -249,7 +249,7 @@ async fn watchers_that_take_nothing_do_not_hold_an_observer_up() {
     let mut watchers = Vec::new();
     for _ in 0..30 {
         let request = pontoon_proto::v1::WatchRequest::default();
-        watchers.push(observer.watch(request, observer.ending(), Watching::default()).await.unwrap());
+        watchers.push(observer.watch(request, observer.jobs.lifecycle.ending(), Watching::default()).await.unwrap());
     }
     for number in 0..20 {
         daemons[0].create(&format!("more-{number}")).await.unwrap();
@@ -285,7 +285,7 @@ async fn an_observer_rejects_an_empty_membership() {
     let membership = Some(pontoon_proto::v1::Membership::default());
     let answer =
         pontoon_proto::v1::AttendResponse { term: 9, leader: 1, membership, membership_log_id: None, committed: None };
-    store.observing().unwrap().take_status(answer).unwrap();
+    store.jobs.local.observing().unwrap().take_status(answer).unwrap();
     assert_eq!(store.status().leader, Some(RaftId(1)));
     assert_eq!(store.peers(), members);
 }
@@ -405,6 +405,6 @@ async fn a_new_learner_is_not_down_while_it_opens_its_log() {
     until("the observer to be ready", || !is_down()).await;
     vote(&lead, node, Voting::Auto).await;
     daemons[3].store().other_role().await;
-    let down = tokio::time::timeout(lead.0.options.timing.down_after * 2, until("the node to be down", is_down));
+    let down = tokio::time::timeout(lead.jobs.options.timing.down_after * 2, until("the node to be down", is_down));
     assert!(down.await.is_err(), "the node is down, although the node sends heartbeats");
 }

@@ -72,7 +72,7 @@ async fn a_command_waits_for_what_is_under_way() {
         let entry = Entry { time: Timestamp(0), request, command: remove, origin: None, settled: LogIndex::ZERO };
         let before = last_index(lead);
         let bytes = crate::codec::encode_entry(&entry);
-        let written = tokio::spawn(async move { store.in_raft().unwrap().raft.write(bytes).await });
+        let written = tokio::spawn(async move { store.jobs.role.in_raft().unwrap().raft.write(bytes).await });
         until("it is in the log", || last_index(lead) > before).await;
         lead.create("web").await.expect("the network was about to go");
         written.await.unwrap().unwrap().1.unwrap();
@@ -91,7 +91,7 @@ async fn a_retry_is_refused_by_an_entry() {
     let store = lead.store();
     let request = RequestId { node: NodeId(999), run: 77, seq: 1 };
     let entry = Entry { time: Timestamp(0), request, command: named("web"), origin: None, settled: LogIndex::ZERO };
-    let ask = async |open: bool| match store.propose_here(entry.clone(), &AtomicBool::new(open)).await {
+    let ask = async |open: bool| match store.jobs.leader_writer.propose(entry.clone(), &AtomicBool::new(open)).await {
         Proposed::Done { result, .. } => result.unwrap_err().reason,
         other => panic!("{other:?}"),
     };
@@ -104,7 +104,8 @@ async fn a_retry_is_refused_by_an_entry() {
     assert_eq!(ask(false).await, Reason::NetworkNameTaken, "that is what the request was answered");
     let gone = Command::RemoveNetwork { network: NetworkId(u64::MAX) };
     let answered = Entry { command: gone, ..entry.clone() };
-    let Proposed::Done { result, .. } = store.propose_here(answered, &AtomicBool::new(false)).await else {
+    let Proposed::Done { result, .. } = store.jobs.leader_writer.propose(answered, &AtomicBool::new(false)).await
+    else {
         panic!("not done")
     };
     assert_eq!(result.unwrap_err().reason, Reason::NetworkNameTaken, "the request counts, not the command");

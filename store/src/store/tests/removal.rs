@@ -32,15 +32,15 @@ async fn a_member_whose_peer_has_become_another_is_still_one() {
     let store = daemons[2].store();
     let peer = daemons[1].peer();
     for _ in 0..3 {
-        let mut client = store.0.channels.peer(second.0, &peer).unwrap();
-        let answer = client.read_index(store.0.channels.request(second.0, v1::ReadIndexRequest {})).await;
+        let mut client = store.jobs.channels.peer(second.0, &peer).unwrap();
+        let answer = client.read_index(store.jobs.channels.request(second.0, v1::ReadIndexRequest {})).await;
         assert_eq!(answer.as_ref().unwrap_err().code(), tonic::Code::PermissionDenied);
-        store.0.channels.note(&answer);
-        assert_eq!(store.stopped(), None);
+        store.jobs.channels.note(&answer);
+        assert_eq!(store.jobs.contact.stopped(), None);
     }
     daemons[2].create("from-the-third").await.unwrap();
     store.read_barrier(DEADLINE).await.unwrap();
-    assert_eq!(store.stopped(), None);
+    assert_eq!(store.jobs.contact.stopped(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,7 +51,7 @@ async fn a_member_that_was_removed_while_it_was_away_says_so() {
     remove(&daemons[0], node, third).await;
     daemons[2].restart(third).await;
     let store = daemons[2].store();
-    until("it knows that it was removed", || store.stopped().is_some()).await;
+    until("it knows that it was removed", || store.jobs.contact.stopped().is_some()).await;
     let error = daemons[2].create("never").await.unwrap_err().to_string();
     assert!(error.contains("removed from the cluster"), "{error}");
     assert!(matches!(store.read_barrier(DEADLINE).await, Err(ReadError::Stopped { .. })));
@@ -65,17 +65,17 @@ async fn a_removed_node_gets_no_more_data_on_open_connections() {
     let first = leader(&daemons);
     let (leader, other) = (&daemons[first], &daemons[(first + 1) % 3]);
     let (store, id) = (other.store(), leader.store().id().0);
-    let mut client = store.channels().peer(id, &leader.peer()).unwrap();
-    let request = store.channels().request(id, v1::WatchRequest::default());
+    let mut client = store.jobs.channels.peer(id, &leader.peer()).unwrap();
+    let request = store.jobs.channels.request(id, v1::WatchRequest::default());
     let mut events = client.watch(request).await.unwrap().into_inner();
     assert!(events.message().await.unwrap().is_some());
     leader.store().propose(Command::RemoveNode { node: store.node(), force: true }, PATIENCE).await.unwrap();
     let ended = async { while events.message().await.unwrap().is_some() {} };
     tokio::time::timeout(Duration::from_secs(1), ended).await.expect("nothing more is told");
-    let answer = client.read_index(store.channels().request(id, v1::ReadIndexRequest {})).await.unwrap_err();
+    let answer = client.read_index(store.jobs.channels.request(id, v1::ReadIndexRequest {})).await.unwrap_err();
     assert_eq!(answer.code(), tonic::Code::PermissionDenied, "{answer}");
     assert!(answer.message().contains("no longer"), "{answer}");
-    let proposal = store.channels().request(id, v1::ProposeRequest::default());
+    let proposal = store.jobs.channels.request(id, v1::ProposeRequest::default());
     assert_eq!(client.propose(proposal).await.unwrap_err().code(), tonic::Code::PermissionDenied);
     leader.create("goes-on").await.unwrap();
 }
@@ -87,12 +87,12 @@ async fn a_removed_node_stays_until_its_vote_was_taken() {
     let daemons = three().await;
     let first = leader(&daemons);
     let (leader, other) = (daemons[first].store(), daemons[(first + 1) % 3].store());
-    let changing = leader.in_raft().unwrap().membership.changing.lock().await;
+    let changing = leader.jobs.upkeep.change_lock().lock().await;
     leader.propose(Command::RemoveNode { node: other.node(), force: true }, PATIENCE).await.unwrap();
-    let mut client = other.channels().peer(leader.id().0, &daemons[first].peer()).unwrap();
-    let answer = client.read_index(other.channels().request(leader.id().0, v1::ReadIndexRequest {})).await;
+    let mut client = other.jobs.channels.peer(leader.id().0, &daemons[first].peer()).unwrap();
+    let answer = client.read_index(other.jobs.channels.request(leader.id().0, v1::ReadIndexRequest {})).await;
     assert_eq!(answer.as_ref().unwrap_err().code(), tonic::Code::PermissionDenied);
-    other.channels().note(&answer);
+    other.jobs.channels.note(&answer);
     let early = other.expel(other.id(), Duration::from_millis(500)).await;
     assert!(matches!(early, Err(ExpelError::NoQuorum { .. })), "{early:?}");
     drop(changing);
@@ -113,7 +113,7 @@ async fn a_member_without_a_vote_that_was_removed_while_it_was_away_says_so() {
     fourth.restart(id).await;
     let store = fourth.store();
     assert!(!store.status().voters.contains(&id));
-    until("it knows that it was removed", || store.stopped().is_some()).await;
+    until("it knows that it was removed", || store.jobs.contact.stopped().is_some()).await;
     let error = fourth.create("never").await.unwrap_err().to_string();
     assert!(error.contains("removed from the cluster"), "{error}");
 }
@@ -127,8 +127,8 @@ async fn a_member_that_is_led_is_none_that_was_removed() {
         let store = daemons[at].store();
         let mut status = tonic::Status::permission_denied("no member");
         status.metadata_mut().insert(pontoon_proto::metadata::REMOVED, "true".parse().unwrap());
-        store.0.channels.note::<()>(&Err(status));
-        assert_eq!(store.stopped(), None);
+        store.jobs.channels.note::<()>(&Err(status));
+        assert_eq!(store.jobs.contact.stopped(), None);
         daemons[at].create(&format!("net-{at}")).await.unwrap();
     }
 }

@@ -96,7 +96,7 @@ async fn a_log_that_has_lost_its_end_is_older_and_not_voted_from() {
     daemons[0].create("acknowledged").await.unwrap();
     until("the third has it", || daemons[2].networks().len() == 1).await;
     // A follower can apply an entry before its own disk has the entry.
-    daemons[2].store().in_raft().unwrap().raft.log.drain().await;
+    daemons[2].store().jobs.role.in_raft().unwrap().raft.log.drain().await;
     let id = daemons[2].store().id();
     daemons[2].kill().await;
     let log = daemons[2].dir.path().join("log");

@@ -54,7 +54,7 @@ async fn a_snapshot_that_is_cut_off_again_and_again_goes_on_where_it_was() {
     daemons[0].create_many(800, 60).await;
     let first = daemons[0].store();
     until("the log is purged", || first.status().purged_index > LogIndex::ZERO).await;
-    let size = first.0.shared.view().snapshot.as_ref().unwrap().1.data_bytes;
+    let size = first.jobs.local.shared().view().snapshot.as_ref().unwrap().1.data_bytes;
     assert!(size > 4 * LASTS as u64, "{size}");
     let real = daemons[1].address;
     let (address, cuts) = cutting(real).await;

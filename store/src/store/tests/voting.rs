@@ -38,7 +38,7 @@ async fn leadership_is_handed_over_without_an_election() {
         first.resign().await;
         took.push(start.elapsed());
         // Raft announces the new leader a moment before the full status.
-        let has_resigned = first.in_raft().unwrap().raft.wait_leader(|leader| leader != Some(first.id().0));
+        let has_resigned = first.jobs.role.in_raft().unwrap().raft.wait_leader(|leader| leader != Some(first.id().0));
         assert_eq!(has_resigned.now_or_never(), Some(true));
         until("all know the new leader", || {
             daemons.iter().all(|daemon| daemon.store().status().leader.is_some_and(|id| id != first.id()))
@@ -100,7 +100,7 @@ async fn a_leader_that_is_demoted_hands_over_and_votes_no_more() {
     assert!(lead.wait_voting(lead.id(), false, PATIENCE).await && !lead.status().is_leader);
     let status = other.status();
     assert!(status.voters.len() == 3 && status.voters.contains(&fourth.id()), "{status:?}");
-    until("it is to be an observer", || lead.0.role.borrow().is_some()).await;
+    until("it is to be an observer", || lead.jobs.role.is_changing()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

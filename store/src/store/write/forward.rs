@@ -45,7 +45,8 @@ impl Forwarder {
     pub(crate) async fn propose(
         &self,
         channels: &Channels,
-        (leader, mut client): (u64, PeerClient),
+        leader: u64,
+        mut client: PeerClient,
         proposal: impl Fn() -> v1::ProposeRequest,
     ) -> Result<v1::ProposeResponse, Status> {
         let (sender, answer) = oneshot::channel();

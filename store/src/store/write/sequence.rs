@@ -6,6 +6,8 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use crate::model::entry::RequestId;
+use crate::model::id::NodeId;
 use crate::model::rejection::Reason;
 use crate::model::state::Session;
 
@@ -25,11 +27,6 @@ impl Requests {
     /// Returns the request numbers for a run with a random id.
     pub fn of_run(run: u64) -> Self {
         Self(Arc::new(Window { run, ..Window::default() }))
-    }
-
-    /// Returns the id of the run.
-    pub(crate) fn run(&self) -> u64 {
-        self.0.run
     }
 
     /// Counts a refused request.
@@ -69,6 +66,13 @@ pub(crate) struct Numbered<'a> {
     window: &'a Window,
     /// Number of the request, from 1.
     pub(crate) number: u64,
+}
+
+impl Numbered<'_> {
+    /// Returns the id by which the cluster recognises this request of a node.
+    pub(crate) fn id(&self, node: NodeId) -> RequestId {
+        RequestId { node, run: self.window.run, seq: self.number }
+    }
 }
 
 impl Window {

@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::model::log_index::LogIndex;
-use crate::model::object::{Lease, NodeState};
+use crate::model::object::Lease;
 use crate::rt::{Instant, now};
-use crate::store::Store;
 
 /// Index that each peer has applied, and the recent history of the lowest index.
 #[derive(Debug, Default)]
@@ -32,14 +31,16 @@ impl Watermark {
         *applied = index.max(*applied);
     }
 
-    fn applied(&self, raft_id: u64) -> Option<LogIndex> {
+    /// Returns the index that a peer has applied, if the peer has reported an index.
+    pub(crate) fn applied(&self, raft_id: u64) -> Option<LogIndex> {
         self.lock().applied.get(&raft_id).copied()
     }
 
     /// Records the lowest index that the ready nodes have applied.
-    fn look(&self, least: LogIndex) {
-        let (mut known, now) = (self.lock(), now());
-        known.history.push_back((now, least));
+    pub(crate) fn note_lowest(&self, lowest: LogIndex) {
+        let mut known = self.lock();
+        let now = now();
+        known.history.push_back((now, lowest));
         while known.history.get(1).is_some_and(|(at, _)| now - *at >= Lease::SETTLING) {
             known.history.pop_front();
         }
@@ -79,24 +80,6 @@ impl Watermark {
     }
 }
 
-impl Store {
-    /// Records, as the leader, the lowest index that the ready nodes have applied.
-    pub(crate) fn look_how_far(&self) {
-        let observers = self.0.heartbeats.ages();
-        let least = {
-            let state = self.state();
-            let far = |id: u64| match id == self.id().0 {
-                true => Some(state.applied_index),
-                false => self.0.writes.watermark.applied(id).or_else(|| observers.get(&id).map(|(_, index)| *index)),
-            };
-            let ready = state.nodes.values().filter(|node| node.state == NodeState::Ready);
-            // `None` is less than every index, so one unknown node makes the result unknown.
-            ready.map(|node| far(node.raft_id.0)).min().flatten()
-        };
-        self.0.writes.watermark.look(least.unwrap_or_default());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -105,12 +88,12 @@ mod tests {
     fn an_index_settles_once_every_node_has_had_it_for_a_while() {
         let settled = Watermark::default();
         assert_eq!(settled.index(), LogIndex::ZERO);
-        settled.look(LogIndex(10));
+        settled.note_lowest(LogIndex(10));
         assert_eq!(settled.index(), LogIndex::ZERO, "only just");
         let long_ago = now() - Lease::SETTLING;
         settled.lock().history = [(long_ago, LogIndex(10)), (now(), LogIndex(20))].into();
         assert_eq!(settled.index(), LogIndex(10));
-        settled.look(LogIndex(7));
+        settled.note_lowest(LogIndex(7));
         assert_eq!(settled.index(), LogIndex(7), "a node came back that is behind");
         settled.forget();
         assert_eq!(settled.index(), LogIndex::ZERO);
