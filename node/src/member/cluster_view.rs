@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pontoon_rules::doctor::{self, ClusterView, Finding};
+use pontoon_rules::diagnosis::doctor::{self, ClusterView, Finding};
 use pontoon_store::StoreStatus;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::state::State;
@@ -14,8 +14,9 @@ use crate::host;
 pub(crate) fn with_place<T>(member: &Member, call: impl FnOnce(&ClusterView<'_>) -> T) -> T {
     let status = member.store().status();
     let state = member.state();
-    let apart = rollback::apart(&state, &status).into_iter().map(|apart| (apart.evidence, apart.cure));
-    let apart: Vec<(String, String)> = apart.collect();
+
+    let notices = rollback::apart(&state, &status);
+    let apart: Vec<(String, String)> = notices.into_iter().map(|notice| (notice.evidence, notice.cure)).collect();
     call(&ClusterView { apart: &apart, ..place(member, &state, &status) })
 }
 
@@ -39,9 +40,11 @@ pub(crate) fn unreached(member: &Member, place: &ClusterView<'_>, silent: &BTree
     if silent.is_empty() {
         return Vec::new();
     }
-    let host = host::interface_addresses().unwrap_or_default();
-    let mut findings = doctor::unreached(place, silent, &host);
 
-    findings.iter_mut().for_each(|finding| member.monitors.losses.explain(finding));
+    let host_addresses = host::interface_addresses().unwrap_or_default();
+    let mut findings = doctor::unreached(place, silent, &host_addresses);
+    for finding in &mut findings {
+        member.monitors.losses.explain(finding);
+    }
     findings.into_iter().map(Finding::warning_text).collect()
 }

@@ -1,4 +1,5 @@
-//! The containers of this node's engine. [`pontoon_rules::table`] decides; these modules have the disk and the network.
+//! The containers of this node's engine. [`pontoon_rules::containers::table`] decides; these modules have the disk
+//! and the network.
 //!
 //! - `file`: the table on disk
 //! - `view`: the replica with the rows that the log lacks
@@ -23,8 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_rules::containers::table::{Answer, Context, Event, Table};
 use pontoon_rules::engine::is_given_up;
-use pontoon_rules::table::{Answer, Context, Event, Table};
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::{ClusterId, NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
@@ -57,7 +58,7 @@ pub(crate) struct Containers {
 #[derive(Debug, Default)]
 struct Tables {
     /// `None`: the cluster has an older node, or the table was lost. Each start then goes through the log.
-    own: Option<Arc<Table>>,
+    local: Option<Arc<Table>>,
     /// Rows that other nodes have sent directly.
     peers: BTreeMap<NodeId, Table>,
     /// Number of changes.
@@ -68,14 +69,15 @@ impl Containers {
     /// Reads the table in a folder.
     pub(crate) fn open(folder: &Path, cluster: ClusterId, node: NodeId) -> Result<Self, DaemonError> {
         let mut file = TableFile::new(folder, cluster, node);
-        let own = file.read().map_err(|error| file.error("read", &error))?.map(Arc::new);
+        let local = file.read().map_err(|error| file.error("read", &error))?.map(Arc::new);
+        let (changes, _) = watch::channel(LogIndex::ZERO);
 
         Ok(Self {
             node,
             file: Arc::new(tokio::sync::Mutex::new(file)),
-            tables: Mutex::new(Tables { own, ..Tables::default() }),
+            tables: Mutex::new(Tables { local, ..Tables::default() }),
             cache: Mutex::default(),
-            changes: watch::channel(LogIndex::ZERO).0,
+            changes,
         })
     }
 
@@ -127,7 +129,7 @@ impl Member {
 
     /// Returns this node's table, if the node has one.
     pub(crate) fn table(&self) -> Option<Arc<Table>> {
-        self.own.containers.tables.lock().own.clone()
+        self.own.containers.tables.lock().local.clone()
     }
 
     /// Returns whether this node starts and stops containers without the log.
@@ -162,14 +164,16 @@ impl Member {
         let is_named = self.store.state().networks.get(&copy.network).is_some_and(|network| !network.provisional);
 
         if is_named && self.has_table() {
-            self.record(copy.network, Event::Copied(copy, handles)).await.map(drop)
+            self.record(copy.network, Event::Copied(copy, handles)).await?;
         } else {
-            self.propose(Command::ReportEngineNetwork(copy), None).await.map(drop)
+            self.propose(Command::ReportEngineNetwork(copy), None).await?;
         }
+        Ok(())
     }
 
     /// Records that the engine no longer has a network.
     pub(crate) async fn forget_copy(&self, network: NetworkId) -> Result<(), DaemonError> {
+        // An empty id stands for a missing network.
         let gone = EngineNetwork { network, node: self.node, id: String::new(), containers: Vec::new() };
         self.record_copy(gone, BTreeSet::new()).await
     }
@@ -187,17 +191,26 @@ impl Member {
     /// Waits until the log has an endpoint's row, so that a user's next command on another host finds the change. Returns
     /// at once while the log takes no reports.
     pub(crate) async fn wait_reported(&self, endpoint: &Endpoint) {
-        let is_over = || {
-            let Some(holding) = self.table().and_then(|table| table.holdings.get(&endpoint.network).cloned()) else {
-                return true;
-            };
-            let replica = self.store.state();
-            let is_gone = !replica.endpoints.contains_key(&endpoint.id);
-            holding.stock.is_shared || holding.row(endpoint.id).map_or(is_gone, |row| row.is_in(&replica))
-        };
-        let _ = timeout(REPORT_TIMEOUT, self.changes().wait_for(|_| is_over())).await;
+        let _ = timeout(REPORT_TIMEOUT, self.changes().wait_for(|_| !self.awaits_report(endpoint))).await;
     }
 
+    /// Returns whether the log lacks the latest change of an endpoint, and still takes reports.
+    fn awaits_report(&self, endpoint: &Endpoint) -> bool {
+        let Some(holding) = self.table().and_then(|table| table.holdings.get(&endpoint.network).cloned()) else {
+            return false;
+        };
+        if holding.stock.is_shared {
+            return false;
+        }
+
+        let replica = self.store.state();
+        match holding.row(endpoint.id) {
+            Some(row) => !row.is_in(&replica),
+            None => replica.endpoints.contains_key(&endpoint.id),
+        }
+    }
+
+    /// Calls `decide` with the inputs of the table's pure functions. The replica is locked during the call.
     fn with_context<R>(&self, decide: impl FnOnce(Context<'_>) -> R) -> R {
         let is_cut_off = self.store.live_leader().is_none() || !self.outages().is_empty();
         let replica = &*self.store.state();
@@ -206,6 +219,7 @@ impl Member {
         decide(Context { replica, me: self.node, now: wall_clock(), random: rand::random(), has_absent_hosts })
     }
 
+    /// Applies `change` to a copy of the table. Writes a changed copy to disk, and then puts it into the view.
     async fn change_table<R>(&self, change: impl FnOnce(&mut Table, Context<'_>) -> R) -> Result<R, DaemonError> {
         let mut file = self.own.containers.file.clone().lock_owned().await;
         let old = self.table();
@@ -221,15 +235,16 @@ impl Member {
         }
 
         // The thread also publishes the table, so that a cancelled request cannot leave the memory behind the disk.
-        let own = self.own.clone();
-        let write = tokio::task::spawn_blocking(move || {
+        let endpoints = self.own.clone();
+        let write = tokio::task::spawn_blocking(move || -> Result<(), DaemonError> {
             let is_visible = file.write(old.as_deref(), &new).map_err(|error| file.error("write", &error))?;
-            own.containers.publish(|tables| {
-                tables.own = Some(Arc::new(new));
+            endpoints.containers.publish(|tables| {
+                tables.local = Some(Arc::new(new));
                 is_visible
             });
             Ok(())
         });
-        write.await.unwrap_or_else(|error| Err(DaemonError::bug(error.to_string()))).map(|()| result)
+        write.await.map_err(|error| DaemonError::bug(error.to_string()))??;
+        Ok(result)
     }
 }

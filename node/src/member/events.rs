@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_proto::v1::{Event, HistoryQuery};
-use pontoon_rules::dns::Observation;
-use pontoon_rules::events::{Exits, PathResults, RepairCount, Situation, Tracker, is_tracked, of_disk};
-use pontoon_rules::hosts::Outage;
-use pontoon_rules::services::{ServiceFacts, running_containers};
+use pontoon_rules::cluster::hosts::Outage;
+use pontoon_rules::containers::facts::{ServiceFacts, running_containers};
+use pontoon_rules::containers::seen::Observation;
+use pontoon_rules::diagnosis::events::{Exits, PathResults, RepairCount, Situation, Tracker, is_tracked, of_disk};
 use pontoon_store::DiskLevel;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::log_index::LogIndex;
-use pontoon_store::model::state::ObjectKey;
+use pontoon_store::model::state::{ObjectKey, State};
 use pontoon_store::rt::wall_clock;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
@@ -28,6 +28,7 @@ use tracing::debug;
 use self::file::EventFile;
 use self::history::{History, Topic};
 use super::Member;
+use super::monitors::probe::ProbeResults;
 use crate::periodic::changed;
 
 /// Delay after a change to collect further changes. The write itself has the processor first.
@@ -41,9 +42,11 @@ pub(crate) struct Events {
     pub(crate) history: Mutex<History>,
     /// Containers that have ended by themselves.
     pub(crate) exits: Mutex<Exits>,
-    /// Events of other tasks, which the next look takes.
+    /// Events of other tasks, which the next check takes.
     waiting: Mutex<Vec<Event>>,
+    /// Wakes the recorder for a check.
     due: Notify,
+    /// Wakes the task that writes the file.
     unsaved: Notify,
 }
 
@@ -60,59 +63,68 @@ impl Default for Events {
 }
 
 impl Events {
-    /// Records events that no look would find.
+    /// Records events that no check would find.
     pub(crate) fn add(&self, events: impl IntoIterator<Item = Event>) {
         for event in events {
             self.waiting.lock().push(Event { time_ms: wall_clock().0, ..event });
-            self.look_soon();
+            self.check_soon();
         }
     }
 
-    /// Requests a look at the facts that no commit announces: outages, the leader, paths and repairs.
-    pub(super) fn look_soon(&self) {
+    /// Requests a check of the facts that no commit announces: outages, the leader, paths and repairs.
+    pub(super) fn check_soon(&self) {
         self.due.notify_one();
     }
 }
 
-/// Records events until the member stops. `observed`: the looks at the engine.
-pub(crate) async fn run(member: Arc<Member>, mut observed: watch::Receiver<Option<Arc<Observation>>>, path: PathBuf) {
+/// Records events until the member stops. `observed`: the latest observation of the engine.
+pub(crate) async fn run(member: Arc<Member>, observed: watch::Receiver<Option<Arc<Observation>>>, path: PathBuf) {
     let file = EventFile::new(path);
     let earlier = file.read();
     member.events.history.lock().restore(earlier);
 
-    let record = async {
-        let (mut applied, mut recorder) = (member.changes(), Recorder::default());
-        while !member.store().is_known_in(&member.store().state()) {
-            changed(&mut applied).await;
-        }
-        recorder.facts.node = Some(member.node());
-        observed.mark_changed();
-        loop {
-            applied.borrow_and_update();
-            let has_engine_news = observed.has_changed().unwrap_or(false);
-            if has_engine_news {
-                recorder.facts.containers = observed.borrow_and_update().as_deref().map(running_containers);
-            }
-            recorder.look(&member, has_engine_news);
-            tokio::select! {
-                () = member.events.due.notified() => continue,
-                () = changed(&mut applied) => {}
-                Ok(()) = observed.changed() => observed.mark_changed(),
-            }
-            sleep(COALESCE_DELAY).await;
-        }
-    };
-    tokio::join!(member.unless_stopped::<()>(record), save(&member, file));
+    tokio::join!(member.unless_stopped(record(&member, observed)), save(&member, file));
 }
 
-/// Writes new events to the file. A slow disk delays no look, and no write outlasts the member.
+/// Checks for new events after each change of the view or of the engine, and on request. Never returns.
+async fn record(member: &Member, mut observed: watch::Receiver<Option<Arc<Observation>>>) {
+    let mut applied = member.changes();
+    let mut recorder = Recorder::default();
+
+    // In a state from before the node's admission, the node id may belong to another node.
+    while !member.store().is_known_in(&member.store().state()) {
+        changed(&mut applied).await;
+    }
+    recorder.facts.node = Some(member.node());
+    observed.mark_changed();
+
+    loop {
+        applied.borrow_and_update();
+        let has_engine_news = observed.has_changed().unwrap_or(false);
+        if has_engine_news {
+            recorder.facts.containers = observed.borrow_and_update().as_deref().map(running_containers);
+        }
+        recorder.check(member, has_engine_news);
+
+        tokio::select! {
+            () = member.events.due.notified() => continue,
+            () = changed(&mut applied) => {}
+            // The wait marks the observation as seen, but the next iteration must still find the change.
+            Ok(()) = observed.changed() => observed.mark_changed(),
+        }
+        sleep(COALESCE_DELAY).await;
+    }
+}
+
+/// Writes new events to the file. A slow disk delays no check, and no write outlasts the member.
 async fn save(member: &Member, mut file: EventFile) -> Option<()> {
     let events = &member.events;
     let mut saved = None;
 
     loop {
         member.unless_stopped(events.unsaved.notified()).await?;
-        let query = HistoryQuery { filter: None, limit: u32::MAX, after: saved.filter(|_| !file.needs_all()) };
+        let after = if file.needs_all() { None } else { saved };
+        let query = HistoryQuery { filter: None, limit: u32::MAX, after };
         let excerpt = events.history.lock().read(&Topic::ALL, &query);
         saved = excerpt.end;
 
@@ -127,41 +139,55 @@ async fn save(member: &Member, mut file: EventFile) -> Option<()> {
     }
 }
 
+/// Derives events from the differences between two checks.
 #[derive(Default)]
 struct Recorder {
     tracker: Tracker,
-    /// Index of the state at the previous look.
+    /// Index of the state at the previous check.
     index: LogIndex,
     facts: ServiceFacts,
+    /// Endpoints of this node whose containers had stopped at the previous check.
     stopped: BTreeSet<EndpointId>,
-    /// Objects in which the view differed from the replica at the previous look.
+    /// Objects in which the view differed from the replica at the previous check.
     overlaid: BTreeSet<ObjectKey>,
     is_disk_full: bool,
 }
 
 impl Recorder {
-    fn look(&mut self, member: &Member, has_engine_news: bool) {
-        let (me, store, outages) = (member.node(), member.store(), &member.outages());
+    /// Adds the events since the previous check to the history.
+    fn check(&mut self, member: &Member, has_engine_news: bool) {
+        let outages = member.outages();
         let dead = outages.iter().filter(|(_, outage)| **outage == Outage::HostDown);
         self.facts.dead = Arc::new(dead.map(|(id, _)| *id).collect());
-        let (leader, observes, repairs) = (store.live_leader(), store.observes(), &repairs(member));
+
+        let leader = member.store().live_leader();
+        let observes = member.store().observes();
+        let repairs = repairs(member);
         member.events.add(self.follow_disk(member));
-        let paths = &paths(member, self.tracker.has_broken_paths());
-        let state = &member.view();
-        let stopped = state.stopped();
-        let mut overlaid = mem::replace(&mut self.overlaid, member.own.containers.overlaid());
-        overlaid.extend(&self.overlaid);
-        let changed = store.changes_after(self.index, usize::MAX).ok().map(|(batches, _)| {
-            let keys =
-                batches.iter().flat_map(|batch| &batch.objects).map(|(key, _)| *key).chain(overlaid).filter(is_tracked);
-            let own = (has_engine_news || stopped != self.stopped).then(|| state.endpoints_of_node(me));
-            keys.chain(own.into_iter().flatten().map(|endpoint| ObjectKey::Endpoint(endpoint.id))).collect()
-        });
-        (self.index, self.stopped) = (state.applied_index, stopped);
-        let (now, facts, stopped) = (wall_clock(), &self.facts, &self.stopped);
-        let now = Situation { now, me, state, observes, leader, outages, facts, stopped, paths, repairs };
+        let paths = paths(member, self.tracker.has_broken_paths());
+
+        // The view comes last: `follow_disk` locks the state too, and a thread must not lock the state twice.
+        let view = member.view();
+        let stopped = view.stopped();
+        let has_local_news = has_engine_news || stopped != self.stopped;
+        let changed = self.changed_objects(member, &view, has_local_news);
+        self.index = view.applied_index;
+        self.stopped = stopped;
+
+        let situation = Situation {
+            now: wall_clock(),
+            me: member.node(),
+            state: &view,
+            observes,
+            leader,
+            outages: &outages,
+            facts: &self.facts,
+            stopped: &self.stopped,
+            paths: &paths,
+            repairs: &repairs,
+        };
         let mut events = mem::take(&mut *member.events.waiting.lock());
-        events.extend(self.tracker.advance(&now, changed));
+        events.extend(self.tracker.advance(&situation, changed));
 
         if !events.is_empty() {
             member.events.history.lock().add(events);
@@ -169,28 +195,54 @@ impl Recorder {
         }
     }
 
+    /// Returns the objects that may have changed since the previous check; `None` if the store has lost the changes.
+    /// With `has_local_news`, all endpoints of this node count as changed.
+    fn changed_objects(&mut self, member: &Member, state: &State, has_local_news: bool) -> Option<BTreeSet<ObjectKey>> {
+        // The log does not show when an object enters or leaves the overlay.
+        let mut overlaid = mem::replace(&mut self.overlaid, member.own.containers.overlaid());
+        overlaid.extend(&self.overlaid);
+
+        let (batches, _) = member.store().changes_after(self.index, usize::MAX).ok()?;
+        let in_log = batches.iter().flat_map(|batch| &batch.objects).map(|(key, _)| *key);
+        let mut changed: BTreeSet<ObjectKey> = in_log.chain(overlaid).filter(is_tracked).collect();
+
+        if has_local_news {
+            changed.extend(state.endpoints_of_node(member.node()).map(|endpoint| ObjectKey::Endpoint(endpoint.id)));
+        }
+        Some(changed)
+    }
+
+    /// Returns an event if the disk has become too full, or has space again.
     fn follow_disk(&mut self, member: &Member) -> Option<Event> {
         let space = member.store().disk_space();
         let is_full = space.level != DiskLevel::Ample;
-        if mem::replace(&mut self.is_disk_full, is_full) == is_full {
+        let was_full = mem::replace(&mut self.is_disk_full, is_full);
+        if was_full == is_full {
             return None;
         }
-        Some(of_disk(&member.store().state().nodes.get(&member.node())?.name, is_full.then(|| space.text())))
+
+        let state = member.store().state();
+        let node = state.nodes.get(&member.node())?;
+        Some(of_disk(&node.name, is_full.then(|| space.text())))
     }
 }
 
 /// Returns the results of the probes. The lists of answers grow with the cluster, and matter only for broken paths.
 fn paths(member: &Member, has_broken: bool) -> [PathResults; 2] {
-    let monitors = &member.monitors;
-    [("VXLAN", &monitors.probes.results), ("WireGuard", &monitors.tunnels.results)].map(|(protocol, results)| {
+    let results_of = |protocol, results: &ProbeResults| {
         let answered = if has_broken { results.round_trips().into_keys().collect() } else { BTreeSet::new() };
         PathResults { protocol, unreached: results.unreached(), answered }
-    })
+    };
+
+    let monitors = &member.monitors;
+    [results_of("VXLAN", &monitors.probes.results), results_of("WireGuard", &monitors.tunnels.results)]
 }
 
 fn repairs(member: &Member) -> [RepairCount; 2] {
-    let (engine, status) = (member.repairs(), member.reconciler.status());
+    let engine = member.repairs();
+    let status = member.reconciler.status();
     let kernel = status.borrow();
+
     [
         RepairCount { place: "kernel", count: kernel.drift.values().sum(), latest: kernel.last_drift.clone() },
         RepairCount { place: "docker", count: engine.counts.values().sum(), latest: engine.latest },

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pontoon_rules::doctor::ClusterView;
-use pontoon_rules::verdict::Reach;
+use pontoon_rules::diagnosis::doctor::ClusterView;
+use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_store::model::id::RaftId;
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::{MissingVoter, ProposeError, ReadError, StoreStatus};
@@ -40,13 +40,14 @@ impl Contact {
 }
 
 impl Member {
-    /// Tests the way of a write without a write: a majority must confirm the leader, and this node must have all
+    /// Tests the path of a write without a write: a majority must confirm the leader, and this node must have all
     /// entries. Heartbeats alone prove neither, for example if a firewall blocks only one direction.
     pub(crate) async fn ask_leader(&self) -> Contact {
         let deadline = if self.store.is_connected() { ANSWER_DEADLINE } else { SILENT_DEADLINE };
         let Err(error) = self.store.read_barrier(deadline).await else {
             return Contact { answered: true, ..Contact::default() };
         };
+
         let contact = match &error {
             ReadError::NoQuorum { missing } => Contact::lost(missing),
             ReadError::Stopped { .. } => Contact::default(),
@@ -63,9 +64,13 @@ impl Member {
     /// after an answer. The caller must not hold the state.
     pub(crate) fn with_reach<T>(&self, contact: &Contact, call: impl FnOnce(&Reach<'_>, &StoreStatus) -> T) -> T {
         let mut status = self.store.status();
-        status.leader = status.leader.filter(|_| contact.answered);
-        let (members, outages) = (&status.members.keys().copied().collect(), &self.outages());
+        if !contact.answered {
+            status.leader = None;
+        }
+        let members = &status.members.keys().copied().collect();
+        let outages = &self.outages();
         let older = &rollback::older(&status);
+
         let state = self.state();
         let place = ClusterView { older, ..cluster_view::place(self, &state, &status) };
         call(&Reach { place, members, missing: &contact.missing, outages }, &status)
@@ -80,11 +85,13 @@ impl Member {
 
     /// Returns a warning if the other nodes reject the certificate of this node.
     pub(crate) fn distrust(&self) -> Option<String> {
-        self.store.is_certificate_rejected().then(|| {
-            "the other nodes reject the certificate of this node; if the node was away during two rotations of the \
-             authority, run pontoon leave --force here, and join again"
-                .to_owned()
-        })
+        if !self.store.is_certificate_rejected() {
+            return None;
+        }
+
+        let warning = "the other nodes reject the certificate of this node; if the node was away during two \
+                       rotations of the authority, run pontoon leave --force here, and join again";
+        Some(warning.to_owned())
     }
 
     /// Converts the error of a write, with advice that names the hosts.
@@ -118,6 +125,7 @@ impl Member {
                 changed(&mut applied).await;
             }
         };
+
         // After a timeout, `pontoon status` names the reason.
         let _ = timeout(READY_TIMEOUT, self.unless_stopped(ready)).await;
         self.store.state().nodes.get(&self.node).cloned()

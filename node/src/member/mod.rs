@@ -45,6 +45,7 @@ pub(crate) const READ_DEADLINE: Duration = Duration::from_secs(2);
 const EXPEL_DEADLINE: Duration = Duration::from_secs(15);
 /// Interval of quorum checks during a change of the Raft membership.
 const QUORUM_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Running member of a cluster.
 pub struct Member {
     cluster: ClusterId,
@@ -54,13 +55,16 @@ pub struct Member {
     pub(crate) reconciler: Reconciler,
     /// Facts about this node's endpoints that the cluster's state does not have yet.
     pub(crate) own: Arc<LocalEndpoints>,
+    /// Number of endpoints that the collector has ended.
     reclaimed: AtomicU64,
     repairs: Mutex<Repairs>,
     /// Changes that the engine accepted and the cluster refused later.
     pub(crate) undone: Arc<RevertedChanges>,
     pub(crate) events: Arc<events::Events>,
     pub(crate) monitors: monitors::Monitors,
+    /// Ends the background tasks.
     stop: CancellationToken,
+    /// `None` before the tasks start, and after they have ended.
     background: Mutex<Option<Background>>,
 }
 
@@ -92,7 +96,7 @@ impl Member {
     pub(crate) fn new(
         membership: Membership,
         store: Store,
-        CarriedState { own, undone, events, .. }: CarriedState,
+        carried: CarriedState,
         reconciler: Reconciler,
         stop: CancellationToken,
     ) -> Self {
@@ -102,11 +106,11 @@ impl Member {
             raft_id: membership.raft_id,
             store,
             reconciler,
-            own,
+            own: carried.own,
             reclaimed: AtomicU64::new(0),
             repairs: Mutex::default(),
-            undone,
-            events,
+            undone: carried.undone,
+            events: carried.events,
             monitors: monitors::Monitors::default(),
             stop,
             background: Mutex::new(None),
@@ -130,11 +134,13 @@ impl Member {
     pub(crate) async fn end_work(&self) -> Option<Linux> {
         self.stop.cancel();
         let background = self.background.lock().take()?;
+
         for task in background.others {
             if let Err(error) = task.await {
                 warn!(%error, "a background task ended with an error");
             }
         }
+
         let linux = background.reconcile.await;
         linux.inspect_err(|error| warn!(%error, "the reconcile loop ended with an error")).ok()
     }
@@ -159,7 +165,7 @@ impl Member {
         &self.store
     }
 
-    /// Returns the work on this node's endpoints.
+    /// Returns the state that the next member of this daemon takes over, after a change of the node's role.
     pub(crate) fn at_work(&self) -> CarriedState {
         let reached = *self.store.applied().borrow();
         CarriedState { own: self.own.clone(), undone: self.undone.clone(), events: self.events.clone(), reached }
@@ -214,8 +220,8 @@ impl Member {
         command: Command,
         origin: Option<&Origin>,
     ) -> Result<Outcome, DaemonError> {
-        let written = self.store.propose(command.by(origin), end.saturating_duration_since(Instant::now())).await;
-        written.map_err(|error| self.write_error(error))
+        let time_left = end.saturating_duration_since(Instant::now());
+        self.store.propose(command.by(origin), time_left).await.map_err(|error| self.write_error(error))
     }
 
     /// Updates the local state to include every write acknowledged before this call.
@@ -241,9 +247,10 @@ impl Member {
     {
         let end = Instant::now() + WRITE_DEADLINE;
         let refresh = async || {
-            let left = end.saturating_duration_since(Instant::now());
-            self.store.read_barrier(left.min(READ_DEADLINE)).await.map_err(|error| self.read_error(error))
+            let time_left = end.saturating_duration_since(Instant::now());
+            self.store.read_barrier(time_left.min(READ_DEADLINE)).await.map_err(|error| self.read_error(error))
         };
+
         if wanted.parse::<u64>().is_ok() {
             refresh().await?;
             return write(end).await;

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use pontoon_proto::v1::NamespaceTrace;
-use pontoon_rules::doctor::Finding;
+use pontoon_rules::diagnosis::doctor::Finding;
 use tokio::sync::oneshot::Sender;
 
 /// Latest results of the checks.

@@ -53,13 +53,17 @@ pub(crate) fn lease(state: &State, lease: &Lease) -> v1::LeaseView {
     let network = state.networks.get(&lease.network);
     let node = lease.node.and_then(|id| state.nodes.get(&id));
     let endpoint = lease.endpoint.and_then(|id| state.endpoints.get(&id));
-    let name_of = |id| state.nodes.get(&id).map(|node| node.name.clone());
+    let previous_nodes = lease.previous.iter().filter_map(|past| {
+        let node = state.nodes.get(&past.node)?;
+        Some((past.node.0, node.name.clone()))
+    });
+
     v1::LeaseView {
         lease: Some(lease_view(lease, state.clock)),
         network_name: network.map(|network| network.name.clone()).unwrap_or_default(),
         node_name: node.map(|node| node.name.clone()).unwrap_or_default(),
         mac: endpoint.map(|endpoint| endpoint.mac.to_string()).unwrap_or_default(),
-        previous_nodes: lease.previous.iter().filter_map(|past| Some((past.node.0, name_of(past.node)?))).collect(),
+        previous_nodes: previous_nodes.collect(),
         node_down: false,
         host: endpoint.is_some_and(Endpoint::is_host),
         health: endpoint.and_then(|endpoint| v1::Endpoint::from(endpoint).service).map_or(0, |service| service.health),

@@ -40,20 +40,26 @@ impl ReadExtent<'_> {
             Audited, Cluster, Endpoint, EngineNetwork, HostLink, Lease, MovableAddress, Network, Node, PolicyRule,
             VirtualService, Workload,
         };
-        let (kinds, network): (&[_], _) = match self {
-            Self::Everything => (&[], ""),
-            Self::Network(network) => (&[Cluster, Node, Network, Endpoint, Lease, EngineNetwork], network),
-            Self::Endpoints => (&[Cluster, Node, Network, Endpoint], ""),
-            Self::Services => (&[Cluster, Node, Network, Endpoint, VirtualService, Workload, HostLink], ""),
-            Self::Policies => (
-                &[Cluster, Node, Network, Endpoint, VirtualService, Workload, HostLink, PolicyRule, MovableAddress],
-                "",
-            ),
-            Self::Audit => (&[Audited], ""),
+
+        let kinds: &[v1::ObjectKind] = match self {
+            // An empty list does not restrict the kinds.
+            Self::Everything => &[],
+            Self::Network(_) => &[Cluster, Node, Network, Endpoint, Lease, EngineNetwork],
+            Self::Endpoints => &[Cluster, Node, Network, Endpoint],
+            Self::Services => &[Cluster, Node, Network, Endpoint, VirtualService, Workload, HostLink],
+            Self::Policies => {
+                &[Cluster, Node, Network, Endpoint, VirtualService, Workload, HostLink, PolicyRule, MovableAddress]
+            }
+            Self::Audit => &[Audited],
         };
+        let networks = match self {
+            Self::Network(network) if !network.is_empty() => vec![network.to_owned()],
+            _ => Vec::new(),
+        };
+
         v1::WatchRequest {
             kinds: kinds.iter().map(|kind| i32::from(*kind)).collect(),
-            networks: (!network.is_empty()).then(|| network.to_owned()).into_iter().collect(),
+            networks,
             ..v1::WatchRequest::default()
         }
     }
@@ -63,6 +69,7 @@ impl ReadExtent<'_> {
 #[derive(Debug)]
 pub struct ReadBasis {
     linearizable: bool,
+    /// Reason why the answer is not linearizable. Empty if the answer is, or if the client has asked for a stale read.
     reason: String,
     /// Objects from a member. Only on an observer.
     fetched: Option<Box<State>>,
@@ -92,20 +99,29 @@ impl Deref for ReadState<'_> {
 }
 
 impl ReadBasis {
+    /// Creates the basis of a read from the local state, without the leader's confirmation.
+    fn stale(reason: String) -> Self {
+        Self { linearizable: false, reason, fetched: None }
+    }
+
     /// Returns the state to answer from.
     pub fn look<'a>(&'a self, member: &'a Member) -> ReadState<'a> {
         if let Some(fetched) = &self.fetched {
             return ReadState::Fetched(fetched);
         }
+
         match member.state() {
-            ViewState::Shared(replica) => ReadState::Own(replica),
-            ViewState::Own(view) => ReadState::Overlaid(view),
+            ViewState::Replica(replica) => ReadState::Own(replica),
+            ViewState::Overlaid(view) => ReadState::Overlaid(view),
         }
     }
 
     /// Returns the state as the log has it, for a backup and for the audit log.
     pub(crate) fn replica<'a>(&'a self, member: &'a Member) -> ReadState<'a> {
-        self.fetched.as_deref().map_or_else(|| ReadState::Own(member.store().state()), ReadState::Fetched)
+        match self.fetched.as_deref() {
+            Some(fetched) => ReadState::Fetched(fetched),
+            None => ReadState::Own(member.store().state()),
+        }
     }
 
     /// Returns whether the read wanted a majority, and got no answer.
@@ -140,6 +156,7 @@ impl Member {
         {
             return (basis, counts);
         }
+
         (self.complete(basis, ReadExtent::Endpoints).await, BTreeMap::new())
     }
 
@@ -147,11 +164,15 @@ impl Member {
     /// these kinds.
     pub(crate) async fn read_services(&self, options: Option<v1::ReadOptions>) -> ReadBasis {
         let basis = self.read_own(options).await;
-        let extents = [(POLICIES, ReadExtent::Policies), (BALANCING, ReadExtent::Services)];
-        match extents.into_iter().find(|(level, _)| self.store().state().has_level(*level)) {
-            Some((_, extent)) => self.complete(basis, extent).await,
-            None => basis,
-        }
+
+        let extent = if self.store().state().has_level(POLICIES) {
+            ReadExtent::Policies
+        } else if self.store().state().has_level(BALANCING) {
+            ReadExtent::Services
+        } else {
+            return basis;
+        };
+        self.complete(basis, extent).await
     }
 
     /// Adds the objects that an observer lacks.
@@ -159,28 +180,27 @@ impl Member {
         if !self.store().observes() {
             return basis;
         }
+
         if basis.linearizable
             && let Some(fetched) = self.store().fetch(extent.filter(), READ_DEADLINE).await
         {
             return ReadBasis { fetched: Some(Box::new(fetched)), ..basis };
         }
-        let why = match basis.linearizable {
-            true => "no member sends the missing objects".to_owned(),
-            false => basis.reason,
-        };
-        let reason = if why.is_empty() { OBSERVER_REASON.to_owned() } else { format!("{why}; {OBSERVER_REASON}") };
-        ReadBasis { linearizable: false, reason, fetched: None }
+
+        let cause = if basis.linearizable { "no member sends the missing objects".to_owned() } else { basis.reason };
+        let reason = if cause.is_empty() { OBSERVER_REASON.to_owned() } else { format!("{cause}; {OBSERVER_REASON}") };
+        ReadBasis::stale(reason)
     }
 
     /// Prepares a read of settings, nodes or networks, which every node has in its local state.
     pub async fn read_own(&self, options: Option<v1::ReadOptions>) -> ReadBasis {
-        let local = |reason: String| ReadBasis { linearizable: false, reason, fetched: None };
         if options.is_some_and(|options| options.stale) {
-            return local(String::new());
+            return ReadBasis::stale(String::new());
         }
+
         match self.store().read_barrier(READ_DEADLINE).await {
-            Ok(()) => ReadBasis { linearizable: true, ..local(String::new()) },
-            Err(error) => local(error.to_string()),
+            Ok(()) => ReadBasis { linearizable: true, reason: String::new(), fetched: None },
+            Err(error) => ReadBasis::stale(error.to_string()),
         }
     }
 }

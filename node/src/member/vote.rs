@@ -19,35 +19,38 @@ pub(crate) enum VotingEnd {
 
 impl Member {
     /// Returns an error if the cluster needs the node's vote.
-    pub(crate) async fn spare(&self, node: NodeId, going: VotingEnd) -> Result<(), DaemonError> {
+    pub(crate) async fn spare(&self, node: NodeId, end: VotingEnd) -> Result<(), DaemonError> {
         let (name, raft_id) = match self.store().state().nodes.get(&node) {
             Some(node) => (node.name.clone(), node.raft_id),
             // The caller's write to the store reports an unknown node.
             None => return Ok(()),
         };
-        let needed = match self.store().spare(raft_id, going == VotingEnd::Demoted).await {
-            Ok(()) => return Ok(()),
-            Err(needed) => needed,
-        };
-        let what = match going {
+        let Err(needed) = self.store().spare(raft_id, end == VotingEnd::Demoted).await else { return Ok(()) };
+
+        let action = match end {
             VotingEnd::Leaves => "leave",
             VotingEnd::Removed => "be removed",
             VotingEnd::Demoted => "be demoted",
         };
-        let back = match needed.down.as_slice() {
-            [] => "add a node first (pontoon join)".to_owned(),
-            down => {
-                let remove = |name| ShellCommand::new("pontoon node rm").arg(name).words("--force").to_string();
-                let removals: Vec<String> = down.iter().map(remove).collect();
-                format!("bring back {}, or remove it ({}); or add a node", down.join(", "), removals.join("; "))
-            }
+        let message = format!("node {name} cannot {action}: {needed}");
+
+        let cure = missing_votes_cure(&needed.down);
+        let hint = match end {
+            VotingEnd::Leaves => format!("{cure}; --force leaves anyway, but the cluster then rejects changes"),
+            VotingEnd::Removed => cure,
+            VotingEnd::Demoted => format!("{cure}; or use fewer voters (pontoon cluster set voters=1)"),
         };
-        let hint = match going {
-            VotingEnd::Leaves => format!("{back}; --force leaves anyway, but the cluster then rejects changes"),
-            VotingEnd::Removed => back,
-            VotingEnd::Demoted => format!("{back}; or use fewer voters (pontoon cluster set voters=1)"),
-        };
-        let message = format!("node {name} cannot {what}: {needed}");
         Err(DaemonError::new(ErrorKind::VoterNeeded, message, hint))
     }
+}
+
+/// Returns advice for a cluster that cannot spare a vote. `down`: the names of the voters that do not answer.
+fn missing_votes_cure(down: &[String]) -> String {
+    if down.is_empty() {
+        return "add a node first (pontoon join)".to_owned();
+    }
+
+    let remove = |name| ShellCommand::new("pontoon node rm").arg(name).words("--force").to_string();
+    let removals: Vec<String> = down.iter().map(remove).collect();
+    format!("bring back {}, or remove it ({}); or add a node", down.join(", "), removals.join("; "))
 }

@@ -5,14 +5,15 @@ use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pontoon_rules::desired::{Desired, KernelNames};
-use pontoon_rules::diff::Step;
-use pontoon_rules::drift::drift;
-use pontoon_rules::inputs::{Difference, Inputs, Plan, Sweep};
-use pontoon_rules::object::{Key, Kind, Object, Place, Scope};
-use pontoon_rules::observed::{HostFacts, Observed, SandboxState};
-use pontoon_rules::scope::Mark;
-use pontoon_store::model::id::NodeId;
+use pontoon_rules::dataplane::desired::Desired;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::object::{Key, Kind, Object, Place, Scope};
+use pontoon_rules::dataplane::observed::{HostFacts, Observed, SandboxState};
+use pontoon_rules::reconcile::diff::Step;
+use pontoon_rules::reconcile::drift::drift;
+use pontoon_rules::reconcile::inputs::{Difference, Inputs, Plan, Sweep};
+use pontoon_rules::reconcile::scope::Mark;
+use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::repeats::Repeats;
 use pontoon_store::rt::Instant;
@@ -36,6 +37,7 @@ pub(super) struct PassState<K> {
     unsettled: BTreeSet<Key>,
     /// Scopes of the next pass. Scopes with a problem stay marked, so that each report has all problems.
     pub(super) marks: BTreeSet<Mark>,
+    /// Progress of the periodic check.
     sweep: Sweep,
     /// Data address for which the facts were gathered.
     vtep: Option<IpAddr>,
@@ -47,6 +49,12 @@ pub(super) struct PassState<K> {
     /// Steps that were logged recently.
     warnings: Repeats<String>,
     task: Task,
+}
+
+/// Step that has failed in this pass, or that waits for the end of its backoff.
+struct FailedStep {
+    step: Step,
+    error: Arc<KernelError>,
 }
 
 impl<K: Kernel> PassState<K> {
@@ -69,34 +77,45 @@ impl<K: Kernel> PassState<K> {
         }
     }
 
-    /// Returns how the current state differs from the state of the latest pass.
-    pub(super) fn change(&mut self, source: &impl StateSource) -> Difference {
-        let Some(me) = source.node().filter(|_| self.is_current) else { return Difference::Objects };
-        let (change, index) = match source.unaffected_until(self.index) {
-            Some(index) => (Difference::None, index),
-            None => match self.inputs(source, me, &self.status.facts) {
-                Some(inputs) => (inputs.change_since(&self.inputs), inputs.index()),
-                None => return Difference::Objects,
-            },
-        };
-        if change == Difference::None {
-            (self.index, self.status.reconciled_index) = (index, index);
+    /// Returns how the current state differs from the state of the latest pass. Without a difference, the current state
+    /// counts as reconciled.
+    pub(super) fn compare_inputs(&mut self, source: &impl StateSource) -> Difference {
+        let Some(me) = source.node() else { return Difference::Objects };
+        if !self.is_current {
+            return Difference::Objects;
         }
-        change
+
+        // The source can often rule out a difference, which saves the derivation of the inputs.
+        if let Some(index) = source.unaffected_until(self.index) {
+            self.set_reconciled(index);
+            return Difference::None;
+        }
+
+        let Some(inputs) = self.derive_inputs(source, me, &self.status.facts) else { return Difference::Objects };
+        let difference = inputs.change_since(&self.inputs);
+        if difference == Difference::None {
+            self.set_reconciled(inputs.index());
+        }
+        difference
+    }
+
+    fn set_reconciled(&mut self, index: LogIndex) {
+        self.index = index;
+        self.status.reconciled_index = index;
     }
 
     /// Returns the inputs of the current state; `None` while this node is not a member.
-    fn inputs(&self, source: &impl StateSource, me: NodeId, facts: &HostFacts) -> Option<Inputs> {
-        let own = source.service_facts();
+    fn derive_inputs(&self, source: &impl StateSource, me: NodeId, facts: &HostFacts) -> Option<Inputs> {
+        let service_facts = source.service_facts();
         source.with_state(|state, ending| {
             // Ignore a state that is older than the reconciled state.
             let usable = state.nodes.contains_key(&me) && source.is_known(state) && state.applied_index >= self.index;
-            usable.then(|| Inputs::with_own_facts(state, me, &self.names, (facts, &own), ending))
+            usable.then(|| Inputs::with_own_facts(state, me, &self.names, (facts, &service_facts), ending))
         })
     }
 
     /// Marks the next slice of the periodic check.
-    pub(super) fn sweep(&mut self) {
+    pub(super) fn mark_next_slice(&mut self) {
         self.marks.extend(self.sweep.advance(&self.inputs));
     }
 
@@ -105,175 +124,263 @@ impl<K: Kernel> PassState<K> {
         Sweep::slices(&self.inputs)
     }
 
-    pub(super) fn pass(&mut self, source: &impl StateSource, requested: bool, now: Instant) -> Answer {
-        if !mem::take(&mut self.is_current) {
+    /// Makes a pass, and reports the result to the task board. With `is_requested`, a client waits for the pass.
+    pub(super) fn pass(&mut self, source: &impl StateSource, is_requested: bool, now: Instant) -> Answer {
+        // A pass that returned an error may have lost its marks.
+        let was_current = mem::take(&mut self.is_current);
+        if !was_current {
             self.marks.insert(Mark::Everything);
         }
         self.offers.lock().clear();
+
         self.task.begin();
-        let answer = self.try_pass(source, requested, now);
+        let answer = self.try_pass(source, is_requested, now);
         match &answer {
             Ok(report) => self.task.end(report.failures.first().map_or(Ok(()), |failure| Err(failure.clone()))),
-            Err(PassError::NoMember) => self.task.end(Ok::<(), PassError>(())),
-            Err(error) => self.task.end(Err(error.clone())),
-        }
-        if let Err(error) = &answer {
-            self.status.failures = match error {
-                PassError::NoMember => Vec::new(),
-                _ => vec![error.to_string()],
-            };
+            // A node outside a cluster has no work, which is no failure.
+            Err(PassError::NoMember) => {
+                self.task.end(Ok::<(), PassError>(()));
+                self.status.failures = Vec::new();
+            }
+            Err(error) => {
+                self.task.end(Err(error.clone()));
+                self.status.failures = vec![error.to_string()];
+            }
         }
         answer
     }
 
-    fn try_pass(&mut self, source: &impl StateSource, requested: bool, now: Instant) -> Answer {
+    fn try_pass(&mut self, source: &impl StateSource, is_requested: bool, now: Instant) -> Answer {
         // A node without an entry in the state keeps its kernel configuration. Losing the store, or the removal of the
         // node, must not cut running containers off. `pontoon leave` removes the configuration.
         let me = source.node().ok_or(PassError::NoMember)?;
         let vtep = source.with_state(|state, _| state.nodes.get(&me).map(|node| node.data_addr));
         let vtep = vtep.ok_or(PassError::NoMember)?;
-        let failed = |error| PassError::Kernel(Arc::new(error));
+
         let marks = mem::take(&mut self.marks);
-        let moved = self.vtep.replace(vtep) != Some(vtep);
-        let facts = match moved || marks.contains(&Mark::Host) || marks.contains(&Mark::Everything) {
-            true => self.kernel.facts(Some(vtep)).map_err(failed)?,
-            false => self.status.facts.clone(),
+        let has_moved = self.vtep.replace(vtep) != Some(vtep);
+        let facts = if has_moved || marks.contains(&Mark::Host) || marks.contains(&Mark::Everything) {
+            self.kernel.facts(Some(vtep)).map_err(read_error)?
+        } else {
+            self.status.facts.clone()
         };
-        let inputs = self.inputs(source, me, &facts).ok_or(PassError::NoMember)?;
-        let plan = inputs.plan(&self.inputs, marks, |desired| self.kernel.observe(desired)).map_err(failed)?;
-        let report = self.carry_out(plan, requested, now);
+
+        let inputs = self.derive_inputs(source, me, &facts).ok_or(PassError::NoMember)?;
+        let plan = inputs.plan(&self.inputs, marks, |desired| self.kernel.observe(desired)).map_err(read_error)?;
+        let report = self.carry_out(plan, is_requested, now);
+
+        // After a failed step, an offered interface may be missing.
         if report.failures.is_empty() {
             *self.offers.lock() = inputs.offers().collect();
         }
-        let lacks_table = |sandbox| {
-            self.unsettled.iter().any(|key| matches!(key, Key::Table(Place::Sandbox(of), _) if of == sandbox))
-        };
-        let clients = inputs.clients().filter(|(_, sandbox)| !lacks_table(*sandbox));
-        self.status.clients = clients.map(|(id, _)| id).collect();
-        (self.status.facts, self.inputs, self.is_current) = (facts, inputs, true);
+        self.status.clients = self.clients_with_tables(&inputs);
+        self.status.facts = facts;
+        self.inputs = inputs;
+        self.is_current = true;
         Ok(Arc::new(report))
     }
 
-    fn carry_out(&mut self, plan: Plan, requested: bool, now: Instant) -> PassReport {
-        let Plan { before: mut established, ref desired, ref observed, steps, flows } = plan;
-        established.retain(|key, _| !self.unsettled.contains(key));
-        let mut report = PassReport { index: desired.index, steps: steps.len(), ..PassReport::default() };
-        if !self.status.first_pass_done {
-            self.status.first_pass_steps =
-                steps.iter().filter(|step| step.object().kind() != Kind::FastPath).count() as u64;
-            self.status.first_pass_done = true;
+    /// Returns the endpoints whose containers have their service tables.
+    fn clients_with_tables(&self, inputs: &Inputs) -> BTreeSet<EndpointId> {
+        let mut clients = BTreeSet::new();
+        for (endpoint, sandbox) in inputs.clients() {
+            let is_table_of_client =
+                |key: &Key| matches!(key, Key::Table(Place::Sandbox(place), _) if place == sandbox);
+            if !self.unsettled.iter().any(is_table_of_client) {
+                clients.insert(endpoint);
+            }
         }
-        for step in self.retries.begin(&steps, now) {
+        clients
+    }
+
+    /// Executes the steps of a plan that are due, and records the results.
+    fn carry_out(&mut self, plan: Plan, is_requested: bool, now: Instant) -> PassReport {
+        let Plan { before: mut established, ref desired, ref observed, steps, flows } = plan;
+        // Only an object that was in place can drift.
+        established.retain(|key, _| !self.unsettled.contains(key));
+
+        let mut report = PassReport { index: desired.index, steps: steps.len(), ..PassReport::default() };
+        self.count_first_pass(&steps);
+        self.count_repairs(&steps, now);
+
+        let (due, mut failed) = self.split_by_backoff(steps, is_requested, now);
+        let outcomes = self.kernel.execute(&due);
+        if let Some(flows) = flows {
+            self.kernel.move_flows(flows);
+        }
+        failed.extend(self.record_outcomes(&established, observed, &due, outcomes, now));
+
+        let failed_objects = failed.iter().map(|failure| failure.step.object().key()).collect();
+        add_failures(&mut report, failed);
+        add_sandbox_problems(&mut report, desired, observed);
+
+        // The next pass covers each scope with a problem again.
+        self.marks.extend(self.retries.open_steps().flat_map(Mark::containing));
+        self.marks.extend(report.vanished.keys().chain(report.hidden.keys()).copied().map(Mark::Endpoint));
+        self.unsettled = unsettled_objects(desired, observed, &established, &failed_objects);
+
+        self.update_status(desired, &report);
+        report
+    }
+
+    fn count_first_pass(&mut self, steps: &[Step]) {
+        if self.status.first_pass_done {
+            return;
+        }
+
+        let without_fast_path = steps.iter().filter(|step| step.object().kind() != Kind::FastPath);
+        self.status.first_pass_steps = without_fast_path.count() as u64;
+        self.status.first_pass_done = true;
+    }
+
+    /// Gives the planned steps to the retries, and counts the repairs of the previous pass that have lasted.
+    fn count_repairs(&mut self, steps: &[Step], now: Instant) {
+        for step in self.retries.begin_pass(steps, now) {
             let kind = step.object().kind().as_str();
             *self.status.drift.entry(kind).or_default() += 1;
             self.status.last_drift = step.to_string();
             info!(kind, %step, "repaired a change by another program");
         }
-        let (mut due, mut failed, mut waiting) = (Vec::new(), Vec::new(), BTreeSet::new());
+    }
+
+    /// Returns the steps that are due, and the steps whose backoff is not over.
+    fn split_by_backoff(&mut self, steps: Vec<Step>, is_requested: bool, now: Instant) -> (Vec<Step>, Vec<FailedStep>) {
+        let mut due = Vec::new();
+        let mut in_backoff = Vec::new();
+        let mut blocked_objects = BTreeSet::new();
+
         for step in steps {
             let key = step.object().key();
-            match self.retries.waits(&step, requested, now) {
+            match self.retries.error_in_backoff(&step, is_requested, now) {
                 // A step also waits for an earlier step of the same object.
-                None if waiting.contains(&key) => {}
+                None if blocked_objects.contains(&key) => {}
                 None => due.push(step),
                 Some(error) => {
-                    waiting.insert(key);
-                    failed.push((step, error));
+                    blocked_objects.insert(key);
+                    in_backoff.push(FailedStep { step, error });
                 }
             }
         }
-        let outcomes = self.kernel.execute(&due);
-        flows.into_iter().for_each(|work| self.kernel.move_flows(work));
-        failed.extend(self.take((&established, observed), &due, outcomes, now));
-        self.marks.extend(self.retries.open().flat_map(Mark::containing));
-        let mut keys = BTreeSet::new();
-        for (step, error) in failed {
-            if let Step::Remove(Object::Veth(veth)) = &step
-                && veth.network.is_some()
-            {
-                report.not_removed.insert(veth.endpoint, error.to_string());
-            }
-            keys.insert(step.object().key());
-            report.failures.push(StepFailure { scope: step.scope(), step: step.to_string(), error });
-        }
-        for (sandbox, endpoints) in &desired.sandboxes {
-            let (list, text) = match observed.sandboxes.get(sandbox) {
-                Some(SandboxState::Vanished(text)) => (&mut report.vanished, text),
-                Some(SandboxState::Hidden(text) | SandboxState::Unreachable(text)) => (&mut report.hidden, text),
-                Some(SandboxState::Present) | None => continue,
-            };
-            list.extend(endpoints.iter().map(|id| (*id, text.clone())));
-        }
-        self.marks.extend(report.vanished.keys().chain(report.hidden.keys()).copied().map(Mark::Endpoint));
-        // An established object that needs a repair stays established until the repair succeeds.
-        let is_unsettled = |(key, object): &(&Key, &Object)| {
-            let sandbox = object.sandbox().and_then(|sandbox| observed.sandboxes.get(sandbox));
-            keys.contains(key) && established.get(key) != Some(object)
-                || sandbox.is_some_and(|state| *state != SandboxState::Present)
-        };
-        self.unsettled = desired.objects.iter().filter(is_unsettled).map(|(key, _)| key.clone()).collect();
-        self.note(desired, &report);
-        report
+        (due, in_backoff)
     }
 
     /// Records the outcomes of steps. Returns the failed steps.
-    fn take(
+    fn record_outcomes(
         &mut self,
-        (established, observed): (&BTreeMap<Key, Object>, &Observed),
+        established: &BTreeMap<Key, Object>,
+        observed: &Observed,
         steps: &[Step],
         outcomes: Vec<Result<Effect, KernelError>>,
         now: Instant,
-    ) -> Vec<(Step, Arc<KernelError>)> {
-        // Before the first pass, no object is known to be a stray.
+    ) -> Vec<FailedStep> {
+        // Before the first pass, no object is known to be an orphan.
         let repairs = if self.status.passes == 0 { Vec::new() } else { drift(established, observed, steps) };
         let mut repairs = repairs.into_iter().peekable();
-        let (mut failed, mut logged) = (Vec::new(), 0);
+        let mut failed = Vec::new();
+        let mut warnings_due = 0;
+
         for (step, outcome) in steps.iter().zip(outcomes) {
-            let repairs = repairs.next_if(|(_, repair)| std::ptr::eq(*repair, step)).is_some();
+            // The repairs are references into `steps`, in the same order.
+            let is_repair = repairs.next_if(|(_, repair)| std::ptr::eq(*repair, step)).is_some();
             let error = match outcome.map_err(Arc::new) {
                 Ok(effect) => {
                     debug!(%step, ?effect, "done");
-                    self.retries.done(step, repairs && effect == Effect::Changed, now)
+                    self.retries.record_success(step, is_repair && effect == Effect::Changed, now)
                 }
                 Err(error) => {
-                    self.retries.failed(step, &error, now);
+                    self.retries.record_failure(step, &error, now);
                     Some(error)
                 }
             };
             let Some(error) = error else { continue };
+
             if let Some(unlogged) = self.warnings.count(&step.to_string(), now) {
-                logged += 1;
-                if logged <= MAX_FAILURES {
+                warnings_due += 1;
+                if warnings_due <= MAX_FAILURES {
                     let times = unlogged + 1;
                     warn!(%step, %error, times, "a step failed: trying again with growing delays");
                 }
             }
-            failed.push((step.clone(), error));
+            failed.push(FailedStep { step: step.clone(), error });
         }
-        if logged > MAX_FAILURES {
-            warn!(steps = logged - MAX_FAILURES, "more steps failed: see pontoon status");
+
+        if warnings_due > MAX_FAILURES {
+            warn!(steps = warnings_due - MAX_FAILURES, "more steps failed: see pontoon status");
         }
         failed
     }
 
-    fn note(&mut self, desired: &Desired, report: &PassReport) {
+    fn update_status(&mut self, desired: &Desired, report: &PassReport) {
+        self.set_reconciled(report.index);
+
         let status = &mut self.status;
         status.passes += 1;
         status.last_pass_steps = report.steps as u64;
-        status.reconciled_index = report.index;
-        let failures = report.failures.iter().take(MAX_FAILURES);
-        status.failures = failures.map(ToString::to_string).collect();
-        status.failed_scopes = report.failures.iter().map(|failure| failure.scope).collect();
-        let of_fast_path = |failure: &StepFailure| match failure.scope {
-            Scope::FastPath(vni) => Some((vni, failure.error.to_string())),
-            _ => None,
-        };
-        status.fast_path_failures = report.failures.iter().filter_map(of_fast_path).collect();
         status.notes = desired.notes.clone();
-        let sandboxes = desired.sandboxes.iter().flat_map(|(sandbox, ids)| ids.iter().map(move |id| (*id, sandbox)));
-        let vanished = sandboxes.filter(|(id, _)| report.vanished.contains_key(id));
-        status.vanished = vanished.map(|(id, sandbox)| (id, sandbox.key.clone())).collect();
+
+        status.failures = report.failures.iter().take(MAX_FAILURES).map(ToString::to_string).collect();
+        status.failed_scopes = report.failures.iter().map(|failure| failure.scope).collect();
+        status.fast_path_failures.clear();
+        for failure in &report.failures {
+            if let Scope::FastPath(vni) = failure.scope {
+                status.fast_path_failures.insert(vni, failure.error.to_string());
+            }
+        }
+
         status.hidden = report.hidden.clone();
-        self.index = report.index;
+        status.vanished.clear();
+        for (sandbox, endpoints) in &desired.sandboxes {
+            for endpoint in endpoints.iter().filter(|id| report.vanished.contains_key(id)) {
+                status.vanished.insert(*endpoint, sandbox.key.clone());
+            }
+        }
     }
+}
+
+fn read_error(error: KernelError) -> PassError {
+    PassError::Kernel(Arc::new(error))
+}
+
+fn add_failures(report: &mut PassReport, failed: Vec<FailedStep>) {
+    for FailedStep { step, error } in failed {
+        if let Step::Remove(Object::Veth(veth)) = &step
+            && veth.network.is_some()
+        {
+            report.not_removed.insert(veth.endpoint, error.to_string());
+        }
+        report.failures.push(StepFailure { scope: step.scope(), step: step.to_string(), error });
+    }
+}
+
+/// Adds the endpoints whose sandboxes are gone or inaccessible.
+fn add_sandbox_problems(report: &mut PassReport, desired: &Desired, observed: &Observed) {
+    for (sandbox, endpoints) in &desired.sandboxes {
+        let (problems, reason) = match observed.sandboxes.get(sandbox) {
+            Some(SandboxState::Vanished(reason)) => (&mut report.vanished, reason),
+            Some(SandboxState::Hidden(reason) | SandboxState::Unreachable(reason)) => (&mut report.hidden, reason),
+            Some(SandboxState::Present) | None => continue,
+        };
+        problems.extend(endpoints.iter().map(|id| (*id, reason.clone())));
+    }
+}
+
+/// Returns the desired objects that the pass has neither created nor found in place.
+fn unsettled_objects(
+    desired: &Desired,
+    observed: &Observed,
+    established: &BTreeMap<Key, Object>,
+    failed_objects: &BTreeSet<Key>,
+) -> BTreeSet<Key> {
+    let mut unsettled = BTreeSet::new();
+    for (key, object) in &desired.objects {
+        // An established object that needs a repair stays established until the repair succeeds.
+        let is_not_created = failed_objects.contains(key) && established.get(key) != Some(object);
+        let sandbox = object.sandbox().and_then(|sandbox| observed.sandboxes.get(sandbox));
+        let is_out_of_reach = sandbox.is_some_and(|state| *state != SandboxState::Present);
+
+        if is_not_created || is_out_of_reach {
+            unsettled.insert(key.clone());
+        }
+    }
+    unsettled
 }

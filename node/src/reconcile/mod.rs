@@ -3,6 +3,14 @@
 //! State changes, kernel events, requests and a timer wake the loop. A pass covers the scopes that were marked or whose
 //! inputs have changed. The first pass covers all scopes, so a restart needs no special code. If a state change leaves
 //! the desired state of this node unchanged, the loop does not read the kernel.
+//!
+//! - This module has the loop ([`ReconcileLoop::run`]) and its handle for other tasks ([`Reconciler`]).
+//! - `core` makes one pass, and keeps the results that the next pass needs.
+//! - `pace` decides when the next pass is due.
+//! - `retry` has the backoff of each failed step.
+//!
+//! The simulation runs this loop too. Time and threads therefore come from [`pontoon_store::rt`], and each choice
+//! between futures is `biased`: a random choice would not repeat with the simulation's seed.
 
 mod core;
 mod pace;
@@ -14,12 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::inputs::Difference;
-use pontoon_rules::object::Scope;
-use pontoon_rules::observed::HostFacts;
-use pontoon_rules::scope::Mark;
-use pontoon_rules::services::ServiceFacts;
+use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::object::Scope;
+use pontoon_rules::dataplane::observed::HostFacts;
+use pontoon_rules::reconcile::inputs::Difference;
+use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, Mac, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
@@ -68,9 +76,9 @@ pub trait StateSource: Send + Sync + 'static {
         Arc::default()
     }
 
-    /// Calls `look` with a consistent state and the ending endpoints. Ending endpoints lose their interfaces although
+    /// Calls `read` with a consistent state and the ending endpoints. Ending endpoints lose their interfaces although
     /// the state still contains the endpoints.
-    fn with_state<R>(&self, look: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R;
+    fn with_state<R>(&self, read: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R;
 }
 
 /// Status of the reconcile loop since the daemon started.
@@ -141,25 +149,33 @@ pub struct PassReport {
 impl PassReport {
     /// Returns the reason why the tunnels cannot carry the frames of an endpoint; `None` also on a plain network.
     pub fn tunnel_problem(&self, state: &State, endpoint: &Endpoint) -> Option<String> {
-        state.networks.get(&endpoint.network).filter(|network| network.transports().sending == Transport::Encrypted)?;
+        let network = state.networks.get(&endpoint.network)?;
+        if network.transports().sending != Transport::Encrypted {
+            return None;
+        }
         if state.nodes.get(&endpoint.node)?.tunnel.is_none() {
             return Some(KernelError::NoWireGuard.to_string());
         }
-        let sending = Scope::Tunnel(state.cluster.as_ref()?.rotations.slots().sending);
-        self.failures.iter().find(|failure| failure.scope == sending).map(|failure| failure.error.to_string())
+
+        let sending_tunnel = Scope::Tunnel(state.cluster.as_ref()?.rotations.slots().sending);
+        let failure = self.failures.iter().find(|failure| failure.scope == sending_tunnel)?;
+        Some(failure.error.to_string())
     }
 
     /// Returns the first problem of an endpoint of this node on a network; `None` if the endpoint works.
     pub fn problem_of(&self, endpoint: EndpointId, network: Vni, has_egress: bool) -> Option<String> {
-        let sandbox = self.vanished.get(&endpoint).or_else(|| self.hidden.get(&endpoint)).cloned();
-        let concerns = |failure: &&StepFailure| match failure.scope {
+        if let Some(sandbox_problem) = self.vanished.get(&endpoint).or_else(|| self.hidden.get(&endpoint)) {
+            return Some(sandbox_problem.clone());
+        }
+
+        let failure = self.failures.iter().find(|failure| match failure.scope {
             Scope::Node => true,
             Scope::Egress => has_egress,
             Scope::Network(vni) => vni == network,
             Scope::Endpoint(id) => id == endpoint,
             Scope::FastPath(_) | Scope::Tunnel(_) | Scope::Services => false,
-        };
-        sandbox.or_else(|| self.failures.iter().find(concerns).map(|failure| failure.error.to_string()))
+        })?;
+        Some(failure.error.to_string())
     }
 }
 
@@ -177,18 +193,26 @@ pub enum PassError {
     NoMember,
 }
 
+/// Result of a pass. All requests that the pass has served share the report.
 type Answer = Result<Arc<PassReport>, PassError>;
 
 /// Interfaces that wait for an engine, with their MACs. Empty during a pass, which may remove any of them.
 type Offers = Arc<Mutex<BTreeMap<EndpointId, Mac>>>;
 
-/// Scopes of a requested pass, and the receiver of its report.
-type Request = (Vec<Mark>, oneshot::Sender<Answer>);
+/// Request for a pass.
+#[derive(Debug)]
+struct Request {
+    /// Scopes that the pass must cover.
+    marks: Vec<Mark>,
+    /// Receives the result of the pass.
+    reply: oneshot::Sender<Answer>,
+}
 
 /// Scopes that events have marked since the latest pass began.
 #[derive(Debug, Default)]
 struct Marked {
     marks: Mutex<BTreeSet<Mark>>,
+    /// Wakes the loop after a new mark.
     changed: Notify,
 }
 
@@ -229,7 +253,8 @@ impl Reconciler {
     /// # Errors
     /// If the pass was not made.
     pub async fn pass_for(&self, endpoints: impl IntoIterator<Item = EndpointId>) -> Answer {
-        self.begin_pass_over(endpoints.into_iter().map(Mark::Endpoint).collect()).await?.report().await
+        let marks = endpoints.into_iter().map(Mark::Endpoint).collect();
+        self.begin_pass_over(marks).await?.report().await
     }
 
     /// Requests a pass over all scopes that begins after this call, without waiting for the end of the pass.
@@ -242,9 +267,9 @@ impl Reconciler {
 
     /// Requests a pass over some scopes, without waiting for the end of the pass.
     pub(crate) async fn begin_pass_over(&self, marks: Vec<Mark>) -> Result<PendingPass, PassError> {
-        let (answer, result) = oneshot::channel();
-        self.requests.send((marks, answer)).await.map_err(|_| PassError::Stopped)?;
-        Ok(PendingPass(result))
+        let (reply, answer) = oneshot::channel();
+        self.requests.send(Request { marks, reply }).await.map_err(|_| PassError::Stopped)?;
+        Ok(PendingPass(answer))
     }
 
     /// Requests a pass after a container has taken a spare; the source of the state must already show the container. If
@@ -253,15 +278,18 @@ impl Reconciler {
     /// # Errors
     /// If the loop has ended.
     pub async fn begin_pass_after_spare(&self, used: &Endpoint) -> Result<PendingPass, PassError> {
-        let is_made = self.offers.lock().get(&used.id) == Some(&used.mac);
+        // Read the offers before the request: the pass clears them.
+        let has_interface = self.offers.lock().get(&used.id) == Some(&used.mac);
         let pass = self.begin_pass_over(vec![Mark::Endpoint(used.id)]).await?;
-        if !is_made {
+        if !has_interface {
             return Ok(pass);
         }
-        let (answer, result) = oneshot::channel();
+
+        let report = PassReport { index: used.epoch.index(), ..PassReport::default() };
+        let (reply, answer) = oneshot::channel();
         // The receiver exists, so the send cannot fail.
-        let _ = answer.send(Ok(Arc::new(PassReport { index: used.epoch.index(), ..PassReport::default() })));
-        Ok(PendingPass(result))
+        let _ = reply.send(Ok(Arc::new(report)));
+        Ok(PendingPass(answer))
     }
 
     /// Makes the loop check all scopes soon.
@@ -288,11 +316,14 @@ impl Reconciler {
 /// Reconcile loop, not yet running.
 #[derive(Debug)]
 pub struct ReconcileLoop<K, S> {
+    /// The kernel handle, and the results of earlier passes.
     core: PassState<K>,
     source: Arc<S>,
+    /// Log index up to which the state is applied.
     changes: watch::Receiver<LogIndex>,
     requests: mpsc::Receiver<Request>,
     marked: Arc<Marked>,
+    /// Asks for a pass over all scopes.
     wake: Arc<Notify>,
     status: watch::Sender<DataPlaneStatus>,
 }
@@ -310,12 +341,20 @@ pub fn new<K: Kernel, S: StateSource>(
     wake: Arc<Notify>,
     task: Task,
 ) -> (Reconciler, ReconcileLoop<K, S>) {
-    let (requests, inbox) = mpsc::channel(MAX_REQUESTS);
-    let (status, seen) = watch::channel(DataPlaneStatus::default());
+    let (request_sender, request_receiver) = mpsc::channel(MAX_REQUESTS);
+    let (status_sender, status_receiver) = watch::channel(DataPlaneStatus::default());
     let core = PassState::new(kernel, names, task);
     let marked = Arc::<Marked>::default();
-    let handle = Reconciler { requests, marked: marked.clone(), status: seen, offers: core.offers.clone() };
-    (handle, ReconcileLoop { core, source, changes, requests: inbox, marked, wake, status })
+
+    let handle = Reconciler {
+        requests: request_sender,
+        marked: marked.clone(),
+        status: status_receiver,
+        offers: core.offers.clone(),
+    };
+    let reconcile_loop =
+        ReconcileLoop { core, source, changes, requests: request_receiver, marked, wake, status: status_sender };
+    (handle, reconcile_loop)
 }
 
 /// Reason for an iteration of the loop.
@@ -323,9 +362,18 @@ pub fn new<K: Kernel, S: StateSource>(
 enum Reason {
     /// Only the state has changed since the last successful pass. No pass is needed if the desired state of this node
     /// is the same.
-    State,
-    /// Any other reason: a pass is needed.
-    Look,
+    StateChanged,
+    /// Any other reason: a request, or the timer. Events and retries set the timer.
+    PassNeeded,
+}
+
+/// Result of an iteration of the loop.
+#[derive(Debug)]
+enum Iteration {
+    /// The loop has made a pass, or has tried to.
+    Passed(Answer),
+    /// The change of the state needs no pass now.
+    Skipped(Difference),
 }
 
 impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
@@ -338,90 +386,117 @@ impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
 
     /// Runs until `stop`, and returns the kernel handle. The kernel keeps its configuration, so traffic continues.
     pub async fn run(mut self, stop: CancellationToken) -> K {
-        let mut pace = PassTimer::new();
+        let mut timer = PassTimer::new();
         let mut waiting = Vec::new();
+
         loop {
             let reason = tokio::select! {
                 biased;
                 () = stop.cancelled() => return self.core.kernel,
-                reason = self.wait(&mut waiting, &mut pace) => reason,
+                reason = self.wait(&mut waiting, &mut timer) => reason,
             };
             let Some(reason) = reason else { return self.core.kernel };
+
+            // One pass serves all requests that have arrived.
             while let Ok(request) = self.requests.try_recv() {
                 waiting.push(request);
             }
-            self.core.marks.extend(waiting.iter().flat_map(|(marks, _)| marks));
-            let reason = if waiting.is_empty() { reason } else { Reason::Look };
-            if reason == Reason::Look && pace.take_slice() {
-                self.core.sweep();
+            self.core.marks.extend(waiting.iter().flat_map(|request| &request.marks));
+            let is_requested = !waiting.is_empty();
+            let reason = if is_requested { Reason::PassNeeded } else { reason };
+
+            if reason == Reason::PassNeeded && timer.take_slice() {
+                self.core.mark_next_slice();
             }
+
+            // The iteration reads the newest state, so only later changes must wake the loop again.
             self.changes.borrow_and_update();
             let begin = now();
-            let done;
-            (self, done) = self.pass(reason, !waiting.is_empty()).await;
-            let answer = match done {
-                Ok(answer) => answer,
-                Err(Difference::IdleRules) => {
-                    pace.ahead();
+            let iteration;
+            (self, iteration) = self.iterate(reason, is_requested).await;
+            let answer = match iteration {
+                Iteration::Passed(answer) => answer,
+                Iteration::Skipped(Difference::IdleRules) => {
+                    timer.schedule_idle_rules();
                     continue;
                 }
-                Err(_) => continue,
+                Iteration::Skipped(_) => continue,
             };
-            let failed = matches!(&answer, Err(error) if !matches!(error, PassError::NoMember));
-            for (_, request) in mem::take(&mut waiting) {
+
+            for request in mem::take(&mut waiting) {
                 // The requester may have stopped waiting.
-                let _ = request.send(answer.clone());
+                let _ = request.reply.send(answer.clone());
             }
-            pace.after(now() - begin, failed, self.core.retries.next(), self.core.slices());
-            if self.core.retries.is_unseen() {
-                pace.hurry();
+
+            let has_failed = matches!(&answer, Err(error) if !matches!(error, PassError::NoMember));
+            timer.schedule_after_pass(now() - begin, has_failed, self.core.retries.next_due(), self.core.slices());
+            if self.core.retries.has_unconfirmed_repair() {
+                timer.schedule_soon();
             }
         }
     }
 
-    /// Runs a pass on a blocking thread. If no pass is needed now, returns the [`Difference`] instead of an answer.
-    async fn pass(mut self, reason: Reason, requested: bool) -> (Self, Result<Answer, Difference>) {
-        let (mut core, source, marked) = (self.core, self.source.clone(), self.marked.clone());
-        let pass = rt::spawn_blocking(move || {
-            let change = if reason == Reason::State { core.change(source.as_ref()) } else { Difference::Objects };
-            if change != Difference::Objects {
-                return (core, Err(change));
+    /// Makes a pass if one is needed, and publishes the status.
+    ///
+    /// Calls to the kernel block, so the pass runs on a blocking thread. That thread must own the [`PassState`]: the
+    /// method therefore takes the loop by value, and returns it.
+    async fn iterate(mut self, reason: Reason, is_requested: bool) -> (Self, Iteration) {
+        let mut core = self.core;
+        let source = self.source.clone();
+        let marked = self.marked.clone();
+        let thread = rt::spawn_blocking(move || {
+            if reason == Reason::StateChanged {
+                let difference = core.compare_inputs(source.as_ref());
+                if difference != Difference::Objects {
+                    return (core, Iteration::Skipped(difference));
+                }
             }
+
             core.marks.append(&mut marked.marks.lock());
-            let answer = core.pass(source.as_ref(), requested, now());
-            (core, Ok(answer))
+            let answer = core.pass(source.as_ref(), is_requested, now());
+            (core, Iteration::Passed(answer))
         });
-        let done;
-        (self.core, done) = match pass.await {
-            Ok(done) => done,
+
+        let iteration;
+        (self.core, iteration) = match thread.await {
+            Ok(result) => result,
             Err(error) => panic!("nobody cancels a pass: {error}"),
         };
-        if done.is_ok() {
-            self.status.send_replace(self.core.status.clone());
-        } else {
-            let index = self.core.status.reconciled_index;
-            self.status.send_modify(|status| status.reconciled_index = index);
+
+        match iteration {
+            Iteration::Passed(_) => {
+                self.status.send_replace(self.core.status.clone());
+            }
+            // Without a pass, only the index can have changed.
+            Iteration::Skipped(_) => {
+                let index = self.core.status.reconciled_index;
+                self.status.send_modify(|status| status.reconciled_index = index);
+            }
         }
-        (self, done)
+        (self, iteration)
     }
 
     /// Waits for a reason to make a pass; `None` if the store has ended. Cancel-safe: a change stays marked as unseen,
-    /// a wake-up stays stored or is in `pace`, and a request stays in its channel or is in `waiting`.
-    async fn wait(&mut self, waiting: &mut Vec<Request>, pace: &mut PassTimer) -> Option<Reason> {
+    /// a wake-up stays stored or is in `timer`, and a request stays in its channel or is in `waiting`.
+    async fn wait(&mut self, waiting: &mut Vec<Request>, timer: &mut PassTimer) -> Option<Reason> {
+        // An event only moves the timer, so that a burst of events causes one pass.
         loop {
             tokio::select! {
                 biased;
                 Some(request) = self.requests.recv() => {
                     waiting.push(request);
-                    return Some(Reason::Look);
+                    return Some(Reason::PassNeeded);
                 }
-                () = sleep_until(pace.due) => return Some(Reason::Look),
-                () = self.marked.changed.notified() => if !self.marked.marks.lock().is_empty() {
-                    pace.hurry();
-                },
+                () = sleep_until(timer.due) => return Some(Reason::PassNeeded),
+                () = self.marked.changed.notified() => {
+                    // The latest pass may have taken the marks already.
+                    if !self.marked.marks.lock().is_empty() {
+                        timer.schedule_soon();
+                    }
+                }
                 () = self.wake.notified() => {
                     self.core.marks.insert(Mark::Everything);
-                    pace.hurry();
+                    timer.schedule_soon();
                 }
                 changed = self.changes.changed() => {
                     // The store ends before the loop only when the daemon stops.
@@ -429,17 +504,20 @@ impl<K: Kernel, S: StateSource> ReconcileLoop<K, S> {
                     if self.core.is_current {
                         break;
                     }
-                    pace.hurry();
+                    // Without a successful pass, the loop has no inputs to compare the new state with.
+                    timer.schedule_soon();
                 }
             }
         }
+
+        // The state has changed. Collect further changes, unless a client waits for a pass.
         tokio::select! {
             biased;
             Some(request) = self.requests.recv() => {
                 waiting.push(request);
-                Some(Reason::Look)
+                Some(Reason::PassNeeded)
             }
-            () = sleep(COALESCE_DELAY) => Some(Reason::State),
+            () = sleep(COALESCE_DELAY) => Some(Reason::StateChanged),
         }
     }
 }

@@ -5,16 +5,16 @@ mod refused;
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
+use pontoon_rules::dataplane::object::{Key, Kind, Object};
+use pontoon_rules::dataplane::observed::SandboxState;
 use pontoon_rules::fixtures::{node, sandbox, small_state};
-use pontoon_rules::object::{Key, Kind, Object};
-use pontoon_rules::observed::SandboxState;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{EndpointState, EngineNetwork};
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::{TaskBoard, TaskState};
 
-use super::pace::DEBOUNCE;
+use super::pace::MIN_DEBOUNCE;
 use super::*;
 use crate::kernel::memory::Memory;
 
@@ -319,7 +319,7 @@ async fn a_request_does_not_wait_for_the_events_that_others_make() {
     bench.wait(|s| s.first_pass_done).await;
     for _ in 0..20 {
         bench.reconciler.wake();
-        let report = tokio::time::timeout(DEBOUNCE.0, bench.reconciler.pass_now()).await;
+        let report = tokio::time::timeout(MIN_DEBOUNCE, bench.reconciler.pass_now()).await;
         assert!(report.expect("it waited for more events").is_ok());
     }
 }

@@ -1,9 +1,9 @@
-//! Sends the frames of [`pontoon_rules::announcement`].
+//! Sends the frames of [`pontoon_rules::reconcile::announcement`].
 
 use std::sync::Arc;
 
-use pontoon_rules::announcement::UnusualMacs;
-use pontoon_rules::desired::KernelNames;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::reconcile::announcement::UnusualMacs;
 use tokio::task::spawn_blocking;
 use tracing::debug;
 
@@ -18,16 +18,17 @@ pub(crate) async fn run(member: Arc<Member>, names: KernelNames) {
 async fn announce(member: &Member, names: &KernelNames) {
     let mut status = member.reconciler.status();
     let mut macs = UnusualMacs::default();
-    let mut seen = 0;
+    let mut seen_passes = 0;
 
-    while status.wait_for(|status| status.passes != seen).await.is_ok() {
-        seen = status.borrow().passes;
+    while status.wait_for(|status| status.passes != seen_passes).await.is_ok() {
+        seen_passes = status.borrow().passes;
         let frames = macs.follow(&member.state(), member.node());
 
         // The VXLAN device must no longer answer with the old MAC.
         if frames.is_empty() || member.reconciler.pass_for([]).await.is_err() {
             continue;
         }
+
         for (vni, frames) in frames {
             let names = names.clone();
             if let Ok(Err(error)) = spawn_blocking(move || kernel::send_frames(&names, vni, &frames)).await {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pontoon_proto::v1;
-use pontoon_rules::table::{Holding, Table};
+use pontoon_rules::containers::table::{Holding, Table};
 use pontoon_store::model::id::{ClusterId, NodeId};
 use pontoon_store::model::report::ReportContainers;
 use prost::Message;
@@ -24,6 +24,9 @@ use crate::error::{DaemonError, ErrorKind};
 
 /// Minimum size of a file, in bytes: enough for some hundred containers.
 const MIN_SIZE: u64 = 256 << 10;
+
+/// Size of a new file, as a multiple of the size of the whole table.
+const SPACE_FACTOR: u64 = 4;
 
 /// Changes of the table that take effect together.
 #[derive(Clone, PartialEq, Message)]
@@ -41,7 +44,7 @@ struct Frame {
 struct ChangedHolding {
     #[prost(message, required, tag = "1")]
     containers: v1::ReportContainers,
-    /// [`pontoon_rules::table::Stock`] as JSON; empty if unchanged.
+    /// [`pontoon_rules::containers::table::Stock`] as JSON; empty if unchanged.
     #[prost(bytes = "vec", tag = "2")]
     stock: Vec<u8>,
 }
@@ -52,16 +55,27 @@ pub(super) struct TableFile {
     folder: PathBuf,
     cluster: ClusterId,
     node: NodeId,
+    /// Generation of the file that has the table.
     generation: u64,
     /// `None`: the next write begins a generation. No frame ever follows a frame that may be incomplete.
     open: Option<OpenFile>,
 }
 
+/// The file of the current generation.
 #[derive(Debug)]
 struct OpenFile {
     file: File,
+    /// Offset of the next frame.
     used: u64,
+    /// Size with the unused space, in bytes.
     size: u64,
+}
+
+/// Content of a file.
+struct FileContent<'a> {
+    generation: u64,
+    /// The complete frames, still encoded.
+    frames: Vec<&'a [u8]>,
 }
 
 impl TableFile {
@@ -73,21 +87,26 @@ impl TableFile {
     pub(super) fn read(&mut self) -> io::Result<Option<Table>> {
         // The missing file may have been the newer one.
         if !self.path(0).try_exists()? || !self.path(1).try_exists()? {
-            return self.remove().map(|()| None);
+            self.remove()?;
+            return Ok(None);
         }
 
         let files = [fs::read(self.path(0))?, fs::read(self.path(1))?];
-        let newest = files.iter().filter_map(|bytes| frames(bytes)).max_by_key(|(generation, _)| *generation);
-        let Some((generation, frames)) = newest else { return self.remove().map(|()| None) };
-        self.generation = generation;
+        let newest = files.iter().filter_map(|bytes| parse(bytes)).max_by_key(|content| content.generation);
+        let Some(newest) = newest else {
+            self.remove()?;
+            return Ok(None);
+        };
+        self.generation = newest.generation;
 
         let mut table = Table::default();
-        for frame in frames {
+        for frame in newest.frames {
             self.replay(&mut table, Frame::decode(frame)?)?;
         }
         Ok(Some(table))
     }
 
+    /// Applies the changes of a frame to a table.
     fn replay(&self, table: &mut Table, frame: Frame) -> io::Result<()> {
         table.holdings.retain(|network, _| !frame.removed.contains(&network.0));
 
@@ -115,23 +134,30 @@ impl TableFile {
                 return Ok(false);
             }
 
-            let bytes = framed(self.generation, &changes);
-            if let Some(open) = self.open.take().filter(|open| open.used + bytes.len() as u64 <= open.size) {
+            // After a failed write, `self.open` stays empty.
+            let bytes = encode_frame(self.generation, &changes);
+            if let Some(open) = self.open.take()
+                && open.used + bytes.len() as u64 <= open.size
+            {
                 open.file.write_all_at(&bytes, open.used)?;
                 open.file.sync_data()?;
                 self.open = Some(OpenFile { used: open.used + bytes.len() as u64, ..open });
                 return Ok(true);
             }
         }
-        self.begin_generation(new).map(|()| true)
+
+        self.begin_generation(new)?;
+        Ok(true)
     }
 
+    /// Writes the whole table to the other file. The present file stays valid until the new first frame is complete.
     fn begin_generation(&mut self, table: &Table) -> io::Result<()> {
         let generation = self.generation + 1;
-        let whole = framed(generation, &self.changes(&Table::default(), table)?);
-        let mut bytes = [&generation.to_le_bytes()[..], &whole].concat();
+        let first_frame = encode_frame(generation, &self.changes(&Table::default(), table)?);
+        let mut bytes = [&generation.to_le_bytes()[..], &first_frame].concat();
         let used = bytes.len() as u64;
 
+        // Both files must exist, or `read` finds no table.
         DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
         self.allocate(self.generation, used)?;
         let file = self.allocate(generation, used)?;
@@ -141,25 +167,30 @@ impl TableFile {
         bytes.resize(size as usize, 0);
         file.write_all_at(&bytes, 0)?;
         file.sync_all()?;
-        self.folder.ancestors().take(2).try_for_each(|folder| File::open(folder)?.sync_all())?;
+
+        // The files and their folder may be new, so the folder and its parent need a sync too.
+        for folder in self.folder.ancestors().take(2) {
+            File::open(folder)?.sync_all()?;
+        }
 
         self.generation = generation;
         self.open = Some(OpenFile { file, used, size });
         Ok(())
     }
 
-    /// Opens the file of a generation, with room for a table of four times the present size.
+    /// Opens the file of a generation, and grows the file to [`SPACE_FACTOR`] times the `used` bytes.
     fn allocate(&self, generation: u64, used: u64) -> io::Result<File> {
         let file =
             OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(self.path(generation))?;
         let size = file.metadata()?.len();
-        let missing = MIN_SIZE.max(4 * used).saturating_sub(size);
+        let missing = MIN_SIZE.max(SPACE_FACTOR * used).saturating_sub(size);
 
         // On a full disk, the present space may be enough.
         let _ = file.write_all_at(&vec![0; missing as usize], size);
         Ok(file)
     }
 
+    /// Returns the frame that turns `old` into `new`.
     fn changes(&self, old: &Table, new: &Table) -> io::Result<Frame> {
         let removed = old.holdings.keys().filter(|id| !new.holdings.contains_key(id)).map(|id| id.0).collect();
         let empty = Arc::<Holding>::default();
@@ -195,25 +226,35 @@ fn checksum(generation: u64, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&generation.to_le_bytes()), bytes)
 }
 
-fn framed(generation: u64, frame: &Frame) -> Vec<u8> {
+/// Returns a frame behind its length and its checksum.
+fn encode_frame(generation: u64, frame: &Frame) -> Vec<u8> {
     let bytes = frame.encode_to_vec();
-    [&(bytes.len() as u32).to_le_bytes()[..], &checksum(generation, &bytes).to_le_bytes(), &bytes].concat()
+    let length = (bytes.len() as u32).to_le_bytes();
+    let sum = checksum(generation, &bytes).to_le_bytes();
+    [&length[..], &sum, &bytes].concat()
 }
 
 /// Returns the generation of a file, and its complete frames; `None` without any.
-fn frames(file: &[u8]) -> Option<(u64, Vec<&[u8]>)> {
+fn parse(file: &[u8]) -> Option<FileContent<'_>> {
     let (generation, mut rest) = file.split_first_chunk()?;
     let generation = u64::from_le_bytes(*generation);
 
-    let next = || {
-        let (length, after_length) = rest.split_first_chunk()?;
-        let (sum, after_sum) = after_length.split_first_chunk()?;
-        let (frame, after_frame) = after_sum.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    let mut frames = Vec::new();
+    while let Some((frame, after_frame)) = split_frame(generation, rest) {
+        frames.push(frame);
         rest = after_frame;
-        (!frame.is_empty() && checksum(generation, frame) == u32::from_le_bytes(*sum)).then_some(frame)
-    };
-    let frames: Vec<&[u8]> = std::iter::from_fn(next).collect();
-    (!frames.is_empty()).then_some((generation, frames))
+    }
+    (!frames.is_empty()).then_some(FileContent { generation, frames })
+}
+
+/// Returns the first frame and the bytes behind it; `None` at unused space or at an incomplete frame.
+fn split_frame(generation: u64, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    let (sum, rest) = rest.split_first_chunk()?;
+    let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+
+    let is_valid = !frame.is_empty() && checksum(generation, frame) == u32::from_le_bytes(*sum);
+    is_valid.then_some((frame, rest))
 }
 
 #[cfg(test)]

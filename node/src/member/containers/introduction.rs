@@ -28,10 +28,12 @@ pub(crate) async fn introduce(member: &Member, slot: &StoreSlot, endpoint: &Endp
 
     // A silent host must not prevent a start.
     let ask = async |node| drop(slot.inquire(node, request.clone(), TIMEOUT).await);
-    let _ = timeout(TIMEOUT, stream::iter(audience(member, endpoint)).for_each_concurrent(MAX_CALLS, ask)).await;
+    let calls = stream::iter(nodes_to_ask(member, endpoint)).for_each_concurrent(MAX_CALLS, ask);
+    let _ = timeout(TIMEOUT, calls).await;
 }
 
-fn audience(member: &Member, endpoint: &Endpoint) -> BTreeSet<NodeId> {
+/// Returns this node, and the reachable nodes with a running container on the endpoint's network.
+fn nodes_to_ask(member: &Member, endpoint: &Endpoint) -> BTreeSet<NodeId> {
     let outages = member.outages();
     let has_leader = member.store().live_leader().is_some();
     let state = member.state();

@@ -21,9 +21,10 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the command that removes a network.
 pub(crate) fn command(network: NetworkId, silent: BTreeSet<NodeId>) -> Command {
-    match silent.is_empty() {
-        true => Command::RemoveNetwork { network },
-        false => Command::RetireNetwork(RetireNetwork { network, silent }),
+    if silent.is_empty() {
+        Command::RemoveNetwork { network }
+    } else {
+        Command::RetireNetwork(RetireNetwork { network, silent })
     }
 }
 
@@ -36,6 +37,7 @@ pub(crate) async fn silent_holders(member: &Member, slot: &StoreSlot, network: N
     answers.filter(|(_, has_confirmed)| !has_confirmed).map(|(node, _)| *node).collect()
 }
 
+/// Returns whether the log has all containers of a node on a network.
 async fn confirms(member: &Member, slot: &StoreSlot, network: NetworkId, node: NodeId) -> bool {
     // No call reaches a node behind NAT. While the leader hears such a node, its reports arrive.
     let behind_nat = member.store().state().nodes.get(&node).filter(|known| known.behind_nat).map(|known| known.state);
@@ -52,7 +54,8 @@ pub(crate) async fn finish_report(member: &Member, network: NetworkId) -> Result
     let mut changes = member.changes();
     let reported = changes.wait_for(|_| !unreported(member).contains_key(&network));
 
-    timeout(REPORT_TIMEOUT, reported).await.map(drop).map_err(|_| {
-        DaemonError::new(ErrorKind::NoQuorum, "the cluster lacks this node's latest containers", "see pontoon status")
-    })
+    if timeout(REPORT_TIMEOUT, reported).await.is_ok() {
+        return Ok(());
+    }
+    Err(DaemonError::new(ErrorKind::NoQuorum, "the cluster lacks this node's latest containers", "see pontoon status"))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_rules::table::{Event, Table};
+use pontoon_rules::containers::table::{Event, Table};
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::log_index::LogIndex;
@@ -17,7 +17,7 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::periodic::{PERIOD, Periodic, changed};
 
-/// Time from a change to the next look at all networks. A surplus address is due for its return by then.
+/// Time from a change to the next review of all networks. A surplus address is due for its return by then.
 const REVIEW_DELAY: Duration = Duration::from_millis(1200);
 
 /// The task that reports this node's containers.
@@ -28,8 +28,8 @@ pub(crate) struct Reporter {
     index: LogIndex,
     /// The table at the previous run.
     table: Arc<Table>,
-    /// Time of the next look at all networks.
-    review: Instant,
+    /// Time of the next review of all networks.
+    next_review: Instant,
 }
 
 impl Periodic for Reporter {
@@ -42,6 +42,7 @@ impl Periodic for Reporter {
         let mut result = Ok(());
         for network in networks {
             let reported = report(&self.member, network).await;
+            // While the log takes no writes, the other networks would fail too.
             let stops_all = reported.as_ref().is_err_and(DaemonError::is_unwritten);
             result = result.and(reported);
             if stops_all {
@@ -49,8 +50,12 @@ impl Periodic for Reporter {
             }
         }
 
-        result.inspect_err(|_| self.review = Instant::now())?;
-        Ok(self.review.saturating_duration_since(Instant::now()))
+        if let Err(error) = result {
+            // The networks of this run no longer count as changed, so the retry must cover all networks.
+            self.next_review = Instant::now();
+            return Err(error);
+        }
+        Ok(self.next_review.saturating_duration_since(Instant::now()))
     }
 
     async fn wake(&mut self) {
@@ -65,30 +70,32 @@ impl Periodic for Reporter {
 impl Reporter {
     pub(crate) fn new(member: Arc<Member>) -> Self {
         let changes = member.changes();
-        Self { member, changes, index: LogIndex::ZERO, table: Arc::default(), review: Instant::now() }
+        Self { member, changes, index: LogIndex::ZERO, table: Arc::default(), next_review: Instant::now() }
     }
 
     /// Returns the networks that have changed since the previous run, or all networks.
     fn due_networks(&mut self) -> BTreeSet<NetworkId> {
         let now = Instant::now();
-        let is_review = self.review <= now;
+        let is_review = self.next_review <= now;
         if is_review {
-            self.review = now + PERIOD;
+            self.next_review = now + PERIOD;
             self.member.own.containers.drop_unused_copy();
             super::sharing::forget_reported(&self.member);
         }
 
         let Some(table) = self.member.table() else { return BTreeSet::new() };
         let replica = self.member.store().state();
-        let keys = changed_keys(self.member.store(), self.index, &replica);
-        let changed = table.holdings.iter().filter(|(id, holding)| self.table.holdings.get(id) != Some(holding));
+        let changed_in_log = changed_keys(self.member.store(), self.index, &replica);
+        let changed_in_table =
+            table.holdings.iter().filter(|(id, holding)| self.table.holdings.get(id) != Some(holding));
 
-        let mut networks: BTreeSet<NetworkId> = changed.map(|(id, _)| *id).collect();
-        networks.extend(keys.iter().flatten().filter_map(ObjectKey::network));
+        let mut networks: BTreeSet<NetworkId> = changed_in_table.map(|(id, _)| *id).collect();
+        networks.extend(changed_in_log.iter().flatten().filter_map(ObjectKey::network));
         if networks.iter().any(|network| replica.blocks.contains_key(&(*network, self.member.node()))) {
-            self.review = self.review.min(now + REVIEW_DELAY);
+            self.next_review = self.next_review.min(now + REVIEW_DELAY);
         }
-        if is_review || keys.is_none() {
+
+        if is_review || changed_in_log.is_none() {
             let blocks = replica.blocks.keys().map(|(network, _)| network);
             networks.extend(table.holdings.keys().chain(replica.networks.keys()).chain(blocks));
         }
@@ -119,7 +126,8 @@ async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonErr
         if !report.returned.is_empty() || !table.holdings.contains_key(&network) {
             member.reconciler.pass_for([]).await?;
         }
-        return member.propose(Command::ReportContainers(report), None).await.map(drop);
+        member.propose(Command::ReportContainers(report), None).await?;
+        return Ok(());
     }
 
     // A return cannot be undone, and a node without a majority needs all its addresses.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_proto::v1;
-use pontoon_rules::table::{Event, Holding};
+use pontoon_rules::containers::table::{Event, Holding};
 use pontoon_store::StoreSlot;
 use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::report::ReportContainers;
@@ -19,7 +19,7 @@ use crate::member::Member;
 use crate::periodic::changed;
 
 /// Time without a new report in the log after which the rows go to the other nodes.
-const PATIENCE: Duration = Duration::from_millis(500);
+const SHARING_DELAY: Duration = Duration::from_millis(500);
 /// Interval of the repetitions. A receiver keeps the rows only in memory.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay after a change, to collect further changes.
@@ -34,7 +34,7 @@ pub(crate) async fn run(member: Arc<Member>, slot: StoreSlot) {
 
 /// Returns the networks with rows that the replica lacks, each with its number of reports.
 pub(super) fn unreported(member: &Member) -> BTreeMap<NetworkId, u64> {
-    if matches!(member.state(), ViewState::Shared(_)) {
+    if matches!(member.state(), ViewState::Replica(_)) {
         return BTreeMap::new();
     }
 
@@ -43,15 +43,19 @@ pub(super) fn unreported(member: &Member) -> BTreeMap<NetworkId, u64> {
     with_rows.map(|report| (report.network, report.base)).collect()
 }
 
+/// Marks a network as shared if it has unreported rows, and the log has taken no report for [`SHARING_DELAY`].
 async fn mark_overdue(member: &Member) {
     let mut changes = member.changes();
     loop {
         let before = unreported(member);
         if !before.is_empty() {
-            sleep(PATIENCE).await;
+            sleep(SHARING_DELAY).await;
         }
 
-        for (network, _) in unreported(member).iter().filter(|(network, count)| before.get(network) == Some(count)) {
+        for (network, report_count) in &unreported(member) {
+            if before.get(network) != Some(report_count) {
+                continue;
+            }
             if let Err(error) = member.record(*network, Event::Shared).await {
                 warn!(%network, %error, "cannot give this node's containers to the other nodes");
             }
@@ -60,6 +64,7 @@ async fn mark_overdue(member: &Member) {
     }
 }
 
+/// Sends the rows of the shared networks after each change, and every [`REPEAT_INTERVAL`].
 async fn keep_sending(member: &Member, slot: &StoreSlot) {
     let mut changes = member.changes();
     loop {
@@ -82,6 +87,7 @@ fn requests(member: &Member) -> BTreeMap<NodeId, v1::InquireRequest> {
     let mut requests = BTreeMap::<NodeId, v1::InquireRequest>::new();
 
     for (&network, holding) in table.holdings.iter().filter(|(_, holding)| holding.stock.is_shared) {
+        // The changes since an empty holding are all rows.
         let rows = v1::ReportContainers::from(&holding.changes_since(&Holding::default(), network, member.node()));
         let dead = member.dead_hosts();
         let replica = member.store().state();
@@ -114,7 +120,8 @@ pub(crate) fn receive(member: &Member, rows: v1::ReportContainers) -> Result<(),
     holding.apply(rows);
     let holding = Arc::new(holding);
     member.own.containers.publish(|tables| {
-        tables.peers.entry(node).or_default().holdings.insert(network, holding.clone()) != Some(holding)
+        let previous = tables.peers.entry(node).or_default().holdings.insert(network, holding.clone());
+        previous != Some(holding)
     });
     Ok(())
 }

@@ -16,9 +16,9 @@ use super::{Containers, Tables};
 /// The state of a view.
 pub(crate) enum ViewState<'a> {
     /// The replica, without changes.
-    Shared(StateGuard<'a>),
-    /// A changed copy.
-    Own(Arc<State>),
+    Replica(StateGuard<'a>),
+    /// A copy of the replica with the changes that the log lacks.
+    Overlaid(Arc<State>),
 }
 
 impl Deref for ViewState<'_> {
@@ -26,8 +26,8 @@ impl Deref for ViewState<'_> {
 
     fn deref(&self) -> &State {
         match self {
-            Self::Shared(state) => state,
-            Self::Own(state) => state,
+            Self::Replica(state) => state,
+            Self::Overlaid(state) => state,
         }
     }
 }
@@ -44,9 +44,12 @@ pub(super) struct ViewCache {
     overlaid: BTreeSet<ObjectKey>,
 }
 
+/// Inputs of a view. The cached view is current while the version stays the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Version {
+    /// Revision of the tables.
     revision: u64,
+    /// Index of the replica.
     index: LogIndex,
     /// An observer can get or forget the objects of a network without a new index.
     leases: usize,
@@ -73,13 +76,15 @@ impl Containers {
             drop(tables);
 
             // The change log of an observer does not explain all its changes.
-            cache.copy.take_if(|_| version.observes || before.is_some_and(|before| before.observes));
+            if version.observes || before.is_some_and(|before| before.observes) {
+                cache.copy = None;
+            }
             cache.update(store, &replica, &reports);
         }
 
         match &cache.copy {
-            Some(copy) if cache.differs => ViewState::Own(copy.clone()),
-            _ => ViewState::Shared(replica),
+            Some(copy) if cache.differs => ViewState::Overlaid(copy.clone()),
+            _ => ViewState::Replica(replica),
         }
     }
 
@@ -103,16 +108,20 @@ impl Tables {
     fn unreported(&self, replica: &State, me: NodeId) -> Vec<ReportContainers> {
         let mut reports = Vec::new();
         for (node, table) in &self.peers {
+            // The rows of another node count only until the log has that node's next report.
             let is_news = |report: &ReportContainers| report.base <= table.holdings[&report.network].stock.reports;
             reports.extend(table.unreported(replica, *node).into_iter().filter(is_news));
         }
 
-        reports.extend(self.own.iter().flat_map(|table| table.unreported(replica, me)));
+        if let Some(table) = &self.local {
+            reports.extend(table.unreported(replica, me));
+        }
         reports
     }
 }
 
 impl ViewCache {
+    /// Brings the copy up to date with the replica, and lays the reports over the copy.
     fn update(&mut self, store: &Store, replica: &State, reports: &[ReportContainers]) {
         self.differs = !reports.is_empty();
         if !self.differs {
@@ -121,11 +130,19 @@ impl ViewCache {
 
         let overlaid = mem::take(&mut self.overlaid);
         let changed = self.copy.as_ref().and_then(|copy| changed_keys(store, copy.applied_index, replica));
-        let mut copy = self.copy.take().filter(|_| changed.is_some()).map(Arc::unwrap_or_clone).unwrap_or_default();
-        match changed {
-            Some(changed) => copy.copy_from(replica, changed.into_iter().chain(overlaid)),
-            None => copy.copy_from(replica, replica.objects()),
-        }
+        let mut copy = match (self.copy.take(), changed) {
+            // The objects of the previous overlay return to their values in the replica too.
+            (Some(previous), Some(changed)) => {
+                let mut copy = Arc::unwrap_or_clone(previous);
+                copy.copy_from(replica, changed.into_iter().chain(overlaid));
+                copy
+            }
+            _ => {
+                let mut copy = State::default();
+                copy.copy_from(replica, replica.objects());
+                copy
+            }
+        };
 
         self.overlaid = reports.iter().flat_map(|report| copy.lay_over(report)).collect();
         self.copy = Some(Arc::new(copy));

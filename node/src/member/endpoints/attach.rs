@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_proto::{ShellCommand, v1};
-use pontoon_rules::egress::host_of;
-use pontoon_rules::policy::check_enforceable;
-use pontoon_rules::refusals::check_port;
-use pontoon_rules::services::{ContainerLabels, check_labels};
+use pontoon_rules::containers::labels::meaning::check_labels;
+use pontoon_rules::containers::labels::values::ContainerLabels;
+use pontoon_rules::dataplane::egress::host_of;
+use pontoon_rules::features::preflight::check_port;
+use pontoon_rules::features::policy::check_enforceable;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateEndpoint, Outcome};
 use pontoon_store::model::id::{EndpointId, Epoch, Mac, NetworkId};
@@ -24,6 +25,7 @@ use pontoon_store::rt::watch;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::local::Attaching;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::{Member, WRITE_DEADLINE, objects};
@@ -82,35 +84,12 @@ pub(crate) async fn attach_with_labels(
         _ => refused.into(),
     })?;
     let sandbox = kernel::sandbox(&wanted.netns).map_err(|error| netns_error(&wanted.netns, &error))?;
-    let create = async |by| {
-        let network = objects::find_network(&member.store().state(), &wanted.network)?.id;
-        let guard = member.own.begin_attaching(network, &sandbox)?;
-        finish(member, network, &sandbox, origin).await?;
-        check_port(&member.view(), network, member.node())?;
-        let command = Command::CreateEndpoint(CreateEndpoint {
-            network,
-            node: member.node(),
-            name: wanted.name.clone(),
-            container_id: None,
-            aliases: wanted.aliases.clone(),
-            mac: wanted.mac,
-            addresses: wanted.addresses.clone(),
-            sandbox: Some(sandbox.clone()),
-            ifname: wanted.ifname.clone(),
-            engine_id: None,
-        });
-        let propose = || member.propose_with_addresses(by, (network, &wanted.addresses), command.clone(), origin);
-        let mut created = propose().await;
-        // Shortly after a start, the local state can be outdated. The first `finish` may then have missed the
-        // unfinished endpoint that causes the conflict.
-        let refused = matches!(&created, Err(error) if error.is(Reason::AlreadyAttached));
-        if refused && finish(member, network, &sandbox, origin).await? {
-            created = propose().await;
-        }
-        Ok((expect_endpoint(created?)?, guard))
-    };
+
+    // The guard lasts to the end of the attach. Without the guard, the collector would end the pending endpoint.
+    let create = |deadline| create_endpoint(deadline, member, &wanted, &sandbox, origin);
     let (endpoint, _guard) = member.write_named(&wanted.network, create).await?;
-    match carry_out(member, &endpoint, labels, origin).await {
+
+    match activate(member, &endpoint, labels, origin).await {
         Ok(endpoint) => {
             kernel::enable_mtu_probing(&sandbox);
             Ok(response(&member.store().state(), &endpoint))
@@ -122,18 +101,57 @@ pub(crate) async fn attach_with_labels(
     }
 }
 
+/// Asks the cluster for a pending endpoint. Also returns the guard that keeps other requests from the namespace.
+async fn create_endpoint<'a>(
+    deadline: Instant,
+    member: &'a Member,
+    wanted: &Attachment,
+    sandbox: &Sandbox,
+    origin: Option<&Origin>,
+) -> Result<(Endpoint, Attaching<'a>), DaemonError> {
+    let network = objects::find_network(&member.store().state(), &wanted.network)?.id;
+    let guard = member.own.begin_attaching(network, sandbox)?;
+    end_unfinished(member, network, sandbox, origin).await?;
+    check_port(&member.view(), network, member.node())?;
+
+    let command = Command::CreateEndpoint(CreateEndpoint {
+        network,
+        node: member.node(),
+        name: wanted.name.clone(),
+        container_id: None,
+        aliases: wanted.aliases.clone(),
+        mac: wanted.mac,
+        addresses: wanted.addresses.clone(),
+        sandbox: Some(sandbox.clone()),
+        ifname: wanted.ifname.clone(),
+        engine_id: None,
+    });
+    let propose = || member.propose_with_addresses(deadline, (network, &wanted.addresses), command.clone(), origin);
+    let mut created = propose().await;
+
+    // Shortly after a start, the local state can be outdated. The first `end_unfinished` may then have missed the
+    // unfinished endpoint that causes the conflict.
+    let is_conflict = matches!(&created, Err(error) if error.is(Reason::AlreadyAttached));
+    if is_conflict && end_unfinished(member, network, sandbox, origin).await? {
+        created = propose().await;
+    }
+    Ok((expect_endpoint(created?)?, guard))
+}
+
 /// Ends unfinished endpoints of a namespace in a network. Returns whether there were any.
-async fn finish(
+async fn end_unfinished(
     member: &Member,
     network: NetworkId,
     sandbox: &Sandbox,
     origin: Option<&Origin>,
 ) -> Result<bool, DaemonError> {
     let unfinished = unfinished(member, network, sandbox);
-    if !unfinished.is_empty() {
-        end(member, &unfinished, origin).await?;
+    if unfinished.is_empty() {
+        return Ok(false);
     }
-    Ok(!unfinished.is_empty())
+
+    end(member, &unfinished, origin).await?;
+    Ok(true)
 }
 
 /// Returns the endpoints that earlier attaches or detaches of a namespace have left unfinished. The caller holds the
@@ -141,12 +159,17 @@ async fn finish(
 fn unfinished(member: &Member, network: NetworkId, sandbox: &Sandbox) -> Vec<(EndpointId, Epoch)> {
     let state = member.store().state();
     let ending = member.own.ending();
-    let endpoints = state.endpoints_of_sandbox(member.node(), &sandbox.key).filter(|e| e.network == network);
-    let unfinished = endpoints.filter(|e| e.state == EndpointState::Pending || ending.contains_key(&e.id));
-    unfinished.map(|endpoint| (endpoint.id, endpoint.epoch)).collect()
+
+    state
+        .endpoints_of_sandbox(member.node(), &sandbox.key)
+        .filter(|endpoint| endpoint.network == network)
+        .filter(|endpoint| endpoint.state == EndpointState::Pending || ending.contains_key(&endpoint.id))
+        .map(|endpoint| (endpoint.id, endpoint.epoch))
+        .collect()
 }
 
-async fn carry_out(
+/// Reports the labels of a pending endpoint, makes its interfaces, and then records the endpoint as active.
+async fn activate(
     member: &Member,
     endpoint: &Endpoint,
     labels: Labels,
@@ -155,23 +178,31 @@ async fn carry_out(
     if !labels.is_empty() {
         member.propose(Command::ReportWorkload(Workload::of(endpoint, labels, false)), origin).await?;
     }
-    made(member, endpoint, &*member.reconciler.pass_for([endpoint.id]).await?)?;
-    let active = Command::ActivateEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch };
-    expect_endpoint(member.propose(active, origin).await?)
+
+    let report = member.reconciler.pass_for([endpoint.id]).await?;
+    made(member, endpoint, &report)?;
+
+    let command = Command::ActivateEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch };
+    expect_endpoint(member.propose(command, origin).await?)
 }
 
 /// Returns an error if the pass could not make the interfaces of an endpoint.
 pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) -> Result<(), DaemonError> {
     let vni = {
-        let (state, status) = (member.store().state(), member.reconciler.status());
+        let state = member.store().state();
+        let status = member.reconciler.status();
         let network = state.networks.get(&endpoint.network);
-        network.iter().try_for_each(|network| check_enforceable(&state, network, &status.borrow().facts))?;
+        if let Some(network) = network {
+            check_enforceable(&state, network, &status.borrow().facts)?;
+        }
         network.map(|network| network.vni)
     };
+
     let problem = vni.and_then(|vni| report.problem_of(endpoint.id, vni, endpoint.egress.is_some()));
     let Some(problem) = problem.or_else(|| report.tunnel_problem(&member.store().state(), endpoint)) else {
         return Ok(());
     };
+
     let place = endpoint.sandbox().map_or("its namespace", |sandbox| &sandbox.netns);
     let message = format!("cannot create the interfaces of {:?} in {place}: {problem}", endpoint.name);
     let hint = "pontoond has removed the incomplete interfaces; see pontoon status";
@@ -181,11 +212,13 @@ pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) ->
 /// Ends the endpoint of a failed attach. If this fails, the collector ends the endpoint later.
 async fn undo(member: &Member, endpoint: &Endpoint, failure: &DaemonError, origin: Option<&Origin>) {
     let endpoints = [(endpoint.id, endpoint.epoch)];
+    // If the cluster has just failed to answer, another write would only delay the error.
     let undone = if failure.is_unanswered() {
         end_later(member, &endpoints).await
     } else {
         end(member, &endpoints, origin).await
     };
+
     if let Err(error) = undone {
         warn!(
             endpoint = %endpoint.id,
@@ -204,10 +237,12 @@ pub async fn detach(
     // An outdated state could lack some of the endpoints to detach.
     member.refresh().await?;
     let selected = select(member, &selection)?;
+
     let views = {
         let state = member.store().state();
         selected.iter().map(|endpoint| objects::endpoint(&state, endpoint)).collect()
     };
+
     let endpoints: Vec<_> = selected.iter().map(|endpoint| (endpoint.id, endpoint.epoch)).collect();
     end(member, &endpoints, origin).await.map_err(|error| DaemonError {
         message: format!("detaching has begun, but is not complete: {}", error.message),
@@ -217,21 +252,30 @@ pub async fn detach(
     Ok(views)
 }
 
+/// Returns the endpoints of this node that a detach selects. Fails without any, or if one belongs to an engine.
 fn select(member: &Member, selection: &Selection) -> Result<Vec<Endpoint>, DaemonError> {
-    // The namespace file may already be gone. Its path still identifies the endpoints.
-    let sandbox = selection.netns.as_deref().map(|path| (path, kernel::sandbox(path).ok()));
-    let state = member.store().state();
-    let network =
-        selection.network.as_deref().map(|name| objects::find_network(&state, name)).transpose()?.map(|n| n.id);
-    let in_sandbox = |endpoint: &Endpoint| match &sandbox {
-        None => true,
-        Some((_, Some(sandbox))) => endpoint.is_in(&sandbox.key),
-        Some((path, None)) => endpoint.sandbox().is_some_and(|sandbox| sandbox.netns == *path),
+    let sandbox = selection.netns.as_deref().and_then(|path| kernel::sandbox(path).ok());
+    let is_in_namespace = |endpoint: &Endpoint| match (&sandbox, &selection.netns) {
+        (Some(sandbox), _) => endpoint.is_in(&sandbox.key),
+        // The namespace file may already be gone. Its path still identifies the endpoints.
+        (None, Some(path)) => endpoint.sandbox().is_some_and(|sandbox| sandbox.netns == *path),
+        (None, None) => true,
     };
-    let endpoints = state.endpoints_of_node(member.node()).filter(|endpoint| !endpoint.is_host());
-    let endpoints = endpoints.filter(|endpoint| network.is_none_or(|id| endpoint.network == id));
-    let endpoints = endpoints.filter(|endpoint| selection.name.as_deref().is_none_or(|name| endpoint.name == name));
-    let selected: Vec<Endpoint> = endpoints.filter(|endpoint| in_sandbox(endpoint)).cloned().collect();
+
+    let state = member.store().state();
+    let network = match &selection.network {
+        Some(name) => Some(objects::find_network(&state, name)?.id),
+        None => None,
+    };
+    let selected: Vec<Endpoint> = state
+        .endpoints_of_node(member.node())
+        .filter(|endpoint| !endpoint.is_host())
+        .filter(|endpoint| network.is_none_or(|id| endpoint.network == id))
+        .filter(|endpoint| selection.name.as_deref().is_none_or(|name| endpoint.name == name))
+        .filter(|endpoint| is_in_namespace(endpoint))
+        .cloned()
+        .collect();
+
     if let Some(endpoint) = selected.iter().find(|endpoint| endpoint.owner() == Owner::Engine) {
         let network = state.networks.get(&endpoint.network).map_or("NETWORK", |network| &network.name);
         let message = format!(
@@ -241,6 +285,7 @@ fn select(member: &Member, selection: &Selection) -> Result<Vec<Endpoint>, Daemo
         let hint = ShellCommand::new("docker network disconnect").arg(network).arg(&endpoint.name);
         return Err(DaemonError::new(ErrorKind::OfEngine, message, hint));
     }
+
     if selected.is_empty() {
         let what = selection.name.as_deref().or(selection.netns.as_deref()).unwrap_or_default();
         let message = match &selection.network {
@@ -271,22 +316,24 @@ pub(crate) async fn end(
 /// Ends endpoints like [`end`], with a deadline. The collector continues with the endpoints that the cluster has not
 /// confirmed by then.
 pub(crate) async fn end_until(
-    by: Instant,
+    deadline: Instant,
     member: &Member,
     endpoints: &[(EndpointId, Epoch)],
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
     let _guard = member.own.begin_ending(endpoints);
     let report = member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
+
     let mut result = Ok(());
     for (endpoint, epoch) in endpoints {
         if let Some(problem) = report.not_removed.get(endpoint) {
             let message = format!("cannot remove the interface of endpoint {endpoint}: {problem}");
             result = Err(DaemonError::new(ErrorKind::Kernel, message, "see pontoon status"));
         } else {
-            release(by, member, (*endpoint, *epoch), origin).await?;
+            release(deadline, member, *endpoint, *epoch, origin).await?;
         }
     }
+
     // Remove the bridge and the egress interface if no other endpoint needs them. Another endpoint of the container may
     // take over the egress interface.
     member.reconciler.pass_for([]).await?;
@@ -296,37 +343,41 @@ pub(crate) async fn end_until(
 /// Removes the interfaces of endpoints now. The collector releases the leases later.
 pub(crate) async fn end_later(member: &Member, endpoints: &[(EndpointId, Epoch)]) -> Result<(), DaemonError> {
     let _guard = member.own.begin_ending(endpoints);
-    Ok(member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await.map(drop)?)
+    member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
+    Ok(())
 }
 
 /// Releases the leases of an endpoint, or reserves them if the endpoint belongs to a container of an engine. Succeeds
 /// if the endpoint has already ended.
 async fn release(
-    by: Instant,
+    deadline: Instant,
     member: &Member,
-    (endpoint, epoch): (EndpointId, Epoch),
+    endpoint: EndpointId,
+    epoch: Epoch,
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
-    let known = member.store().state().endpoints.get(&endpoint).cloned().filter(|e| e.owner() == Owner::Engine);
-    let command = match known {
+    let known = member.store().state().endpoints.get(&endpoint).cloned();
+    let of_engine = known.filter(|known| known.owner() == Owner::Engine);
+    let command = match of_engine {
         // A container has used the spare without a majority. The spare stays for the next container.
         Some(known) if known.is_spare() && known.epoch == epoch => Command::StopEndpoint { endpoint, epoch },
         Some(known) if known.container_id.is_some() => Command::StopEndpoint { endpoint, epoch },
-        known => {
-            if known.is_some() {
-                // Without a majority, the endpoint must stay usable: its container may have started just before a power
-                // cut, and starts again now.
-                member.store().read_barrier(by.saturating_duration_since(Instant::now())).await?;
-                member.own.journal.give_up(endpoint, epoch).await?;
-            }
+        Some(_) => {
+            // Without a majority, the endpoint must stay usable: its container may have started just before a power
+            // cut, and starts again now.
+            member.store().read_barrier(deadline.saturating_duration_since(Instant::now())).await?;
+            member.own.journal.give_up(endpoint, epoch).await?;
             Command::RemoveEndpoint { endpoint, epoch }
         }
+        None => Command::RemoveEndpoint { endpoint, epoch },
     };
-    match member.propose_until(by, command, origin).await {
-        Err(error) if !error.is_over() => return Err(error),
-        _ => {}
+
+    if let Err(error) = member.propose_until(deadline, command, origin).await
+        && !error.is_over()
+    {
+        return Err(error);
     }
-    member.own.has_ended(endpoint, &member.view());
+    member.own.finish_ending(endpoint, &member.view());
     Ok(())
 }
 
@@ -348,7 +399,7 @@ impl Periodic for Collector {
     async fn wake(&mut self) {
         tokio::select! {
             () = changed(&mut self.passes) => {}
-            () = self.member.own.left() => {}
+            () = self.member.own.work_over() => {}
         }
     }
 }
@@ -356,19 +407,21 @@ impl Periodic for Collector {
 /// Ends endpoints of this node whose namespace is gone, whose attach never finished, or whose earlier ending failed.
 /// Returns their number.
 async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Result<u64, DaemonError> {
+    // The table ends the endpoints of an engine, and needs no majority.
     let in_table = |endpoint: &Endpoint| endpoint.owner() == Owner::Engine && member.has_table();
     let stopped: Vec<Endpoint> = garbage(member, vanished).into_iter().filter(in_table).collect();
     for endpoint in &stopped {
         member.record_stop(endpoint).await?;
     }
 
-    let mut endpoints = member.own.left_over(&member.view());
+    let mut endpoints = member.own.abandoned(&member.view());
     if !endpoints.is_empty() {
         tracing::info!(
             ?endpoints,
             "continuing the removal of endpoints after an interrupted detach or a failed attach"
         );
     }
+
     // If an engine reuses an endpoint, the epoch changes, and the endpoint is no longer a suspect.
     let suspects: BTreeSet<_> =
         garbage(member, vanished).iter().map(|endpoint| (endpoint.id, endpoint.epoch)).collect();
@@ -378,13 +431,19 @@ async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Re
         // endpoints of attaches that began later.
         member.refresh().await?;
     }
+
     let is_suspect = |endpoint: &Endpoint| suspects.contains(&(endpoint.id, endpoint.epoch));
     for endpoint in garbage(member, vanished).into_iter().filter(is_suspect) {
-        tracing::info!(endpoint = %endpoint.id, name = endpoint.name, netns = ?endpoint.sandbox().map(|sandbox| &sandbox.netns),
-            state = ?endpoint.state, "releasing the lease of an endpoint: its network namespace is gone, or the \
-                                      endpoint was never complete");
+        tracing::info!(
+            endpoint = %endpoint.id,
+            name = endpoint.name,
+            netns = ?endpoint.sandbox().map(|sandbox| &sandbox.netns),
+            state = ?endpoint.state,
+            "releasing the lease of an endpoint: its network namespace is gone, or the endpoint was never complete"
+        );
         endpoints.push((endpoint.id, endpoint.epoch));
     }
+
     if !endpoints.is_empty() {
         let collector = Origin { who: "pontoond".to_owned(), from: "namespace gone, or never finished".to_owned() };
         end(member, &endpoints, Some(&collector)).await?;
@@ -392,13 +451,21 @@ async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Re
     Ok((stopped.len() + endpoints.len()) as u64)
 }
 
+/// Returns the endpoints of this node whose namespace is gone or whose attach is unfinished, unless a request works on
+/// them.
 fn garbage(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Vec<Endpoint> {
     let state = member.view();
-    // Ignore an engine's pending endpoints: the sync loop compares these endpoints with the engine's list.
-    let unfinished = |e: &Endpoint| e.state == EndpointState::Pending && e.owner() != Owner::Engine;
-    let unused = |e: &&Endpoint| unfinished(e) || vanished.get(&e.id).is_some_and(|key| e.is_in(key));
-    let endpoints = state.endpoints_of_node(member.node()).filter(unused);
-    endpoints.filter(|endpoint| !member.own.is_in_work(endpoint)).cloned().collect()
+    let mut garbage = Vec::new();
+
+    for endpoint in state.endpoints_of_node(member.node()) {
+        // Ignore an engine's pending endpoints: the sync loop compares these endpoints with the engine's list.
+        let is_unfinished = endpoint.state == EndpointState::Pending && endpoint.owner() != Owner::Engine;
+        let has_vanished = vanished.get(&endpoint.id).is_some_and(|key| endpoint.is_in(key));
+        if (is_unfinished || has_vanished) && !member.own.is_busy(endpoint) {
+            garbage.push(endpoint.clone());
+        }
+    }
+    garbage
 }
 
 fn expect_endpoint(outcome: Outcome) -> Result<Endpoint, DaemonError> {
@@ -413,6 +480,7 @@ fn response(state: &State, endpoint: &Endpoint) -> v1::AttachResponse {
     let egress = endpoint.egress.iter().flat_map(|egress| {
         subnets.iter().filter_map(|subnet| IpNet::new(host_of(*subnet, egress.host)?, subnet.prefix_len()).ok())
     });
+
     v1::AttachResponse {
         endpoint: Some(objects::endpoint(state, endpoint)),
         egress_addresses: egress.map(|address| address.to_string()).collect(),

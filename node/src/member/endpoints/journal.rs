@@ -104,29 +104,38 @@ struct Content {
 impl Content {
     fn add(&mut self, line: Line) {
         match line {
-            Line::GivenUp(id, epoch) => {
-                let (id, epoch) = (EndpointId(id), Epoch(epoch));
-                let latest = Arc::make_mut(&mut self.latest);
-                self.given_up.push_back((id, epoch));
-                let known = latest.entry(id).or_insert(epoch);
-                *known = epoch.max(*known);
-                if self.given_up.len() > MAX_GIVEN_UP
-                    && let Some((oldest, epoch)) = self.given_up.pop_front()
-                    && latest.get(&oldest) == Some(&epoch)
-                {
-                    latest.remove(&oldest);
-                }
+            Line::GivenUp(id, epoch) => self.add_given_up(EndpointId(id), Epoch(epoch)),
+            Line::Rebound { endpoint, engine_id } => {
+                self.rebound.insert(EndpointId(endpoint), engine_id);
             }
-            Line::Rebound { endpoint, engine_id } => drop(self.rebound.insert(EndpointId(endpoint), engine_id)),
-            Line::Settled(id) => drop(self.rebound.remove(&EndpointId(id))),
+            Line::Settled(id) => {
+                self.rebound.remove(&EndpointId(id));
+            }
         }
     }
 
+    /// Adds a given-up endpoint. Forgets the oldest entry above [`MAX_GIVEN_UP`].
+    fn add_given_up(&mut self, id: EndpointId, epoch: Epoch) {
+        let latest = Arc::make_mut(&mut self.latest);
+        self.given_up.push_back((id, epoch));
+        let latest_epoch = latest.entry(id).or_insert(epoch);
+        *latest_epoch = epoch.max(*latest_epoch);
+
+        // An endpoint with a later entry stays given up.
+        if self.given_up.len() > MAX_GIVEN_UP
+            && let Some((oldest, oldest_epoch)) = self.given_up.pop_front()
+            && latest.get(&oldest) == Some(&oldest_epoch)
+        {
+            latest.remove(&oldest);
+        }
+    }
+
+    /// Returns lines that have this content as their result.
     fn lines(&self) -> impl Iterator<Item = Line> {
         let given_up = self.given_up.iter().map(|(id, epoch)| Line::GivenUp(id.0, epoch.0));
         let rebound =
-            |(id, engine_id): (&EndpointId, &String)| Line::Rebound { endpoint: id.0, engine_id: engine_id.clone() };
-        given_up.chain(self.rebound.iter().map(rebound))
+            self.rebound.iter().map(|(id, engine_id)| Line::Rebound { endpoint: id.0, engine_id: engine_id.clone() });
+        given_up.chain(rebound)
     }
 }
 
@@ -143,22 +152,32 @@ pub struct Journal {
 #[derive(Debug)]
 struct Log {
     file: File,
+    /// Number of lines, without [`FIRST_LINE`].
     lines: usize,
     /// True after a failed write: the file may end in half a line.
     is_torn: bool,
 }
 
 impl Log {
-    /// Replaces the file with one that has this content.
-    fn of(path: &Path, content: &Content) -> io::Result<Self> {
-        Ok(Self { file: rewrite(path, content)?, lines: content.lines().count(), is_torn: false })
+    /// Replaces the file with one that has this content, and opens the file to append.
+    fn create(path: &Path, content: &Content) -> io::Result<Self> {
+        write_durably(path, file_text(content).as_bytes())?;
+        Self::open(path, content)
+    }
+
+    /// Opens a file that has this content, to append.
+    fn open(path: &Path, content: &Content) -> io::Result<Self> {
+        let file = OpenOptions::new().append(true).open(path)?;
+        Ok(Self { file, lines: content.lines().count(), is_torn: false })
     }
 
     fn append(&mut self, lines: &[Line]) -> io::Result<()> {
+        // An early return leaves the flag set.
         self.is_torn = true;
-        self.file.write_all(lines.iter().map(text).collect::<String>().as_bytes())?;
+        self.file.write_all(lines.iter().map(line_text).collect::<String>().as_bytes())?;
         self.file.sync_data()?;
         self.is_torn = false;
+
         self.lines += lines.len();
         Ok(())
     }
@@ -175,6 +194,7 @@ impl Journal {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             text => text.map_err(io_error("read", path))?,
         };
+
         let mut content = Content::default();
         // Text after the last newline is an unfinished write.
         for (number, line) in text.split_inclusive('\n').enumerate().filter(|(_, line)| line.ends_with('\n')) {
@@ -185,13 +205,13 @@ impl Journal {
             })?;
             content.add(line);
         }
-        if text == whole(&content) {
+
+        if text == file_text(&content) {
             // Do not write the file again if the file needs no change: the daemon can then start on a full disk.
-            let file = OpenOptions::new().append(true).open(path).map_err(io_error("open", path))?;
-            let log = Log { file, lines: content.lines().count(), is_torn: false };
+            let log = Log::open(path, &content).map_err(io_error("open", path))?;
             return Ok(Self { path: path.to_owned(), log: Mutex::new(log), content: Mutex::new(content) });
         }
-        Self::of(path, content)
+        Self::create(path, content)
     }
 
     /// Creates a journal to replace a lost journal. This node will not reuse the endpoints in `given_up`. Pass every
@@ -202,12 +222,15 @@ impl Journal {
     /// When the file cannot be written.
     pub fn begin_with(path: &Path, given_up: impl Iterator<Item = (EndpointId, Epoch)>) -> Result<Self, JournalError> {
         let mut content = Content::default();
-        given_up.for_each(|(id, epoch)| content.add(Line::GivenUp(id.0, epoch.0)));
-        Self::of(path, content)
+        for (id, epoch) in given_up {
+            content.add_given_up(id, epoch);
+        }
+        Self::create(path, content)
     }
 
-    fn of(path: &Path, content: Content) -> Result<Self, JournalError> {
-        let log = Log::of(path, &content).map_err(io_error("write", path))?;
+    /// Replaces the file with a journal that has this content.
+    fn create(path: &Path, content: Content) -> Result<Self, JournalError> {
+        let log = Log::create(path, &content).map_err(io_error("write", path))?;
         Ok(Self { path: path.to_owned(), log: Mutex::new(log), content: Mutex::new(content) })
     }
 
@@ -220,7 +243,7 @@ impl Journal {
     pub fn forget_rebound(&self) -> Result<(), JournalError> {
         let mut log = self.log.lock();
         let content = Content { rebound: BTreeMap::new(), ..self.content().clone() };
-        *log = Log::of(&self.path, &content).map_err(io_error("write", &self.path))?;
+        *log = Log::create(&self.path, &content).map_err(io_error("write", &self.path))?;
         *self.content() = content;
         Ok(())
     }
@@ -242,12 +265,17 @@ impl Journal {
             if lines.is_empty() {
                 return Ok(());
             }
+
+            // A new file drops half a line, and the obsolete lines.
             if log.is_torn || log.lines > 2 * MAX_GIVEN_UP {
                 let content = journal.content().clone();
-                *log = Log::of(&journal.path, &content).map_err(io_error("write", &journal.path))?;
+                *log = Log::create(&journal.path, &content).map_err(io_error("write", &journal.path))?;
             }
+
             log.append(&lines).map_err(io_error("write", &journal.path))?;
-            lines.into_iter().for_each(|line| journal.content().add(line));
+            for line in lines {
+                journal.content().add(line);
+            }
             Ok(())
         });
         written.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
@@ -315,6 +343,7 @@ impl Journal {
         self.append_if_rebound(endpoint, engine_id, lines).await
     }
 
+    /// Appends the lines only if the endpoint is rebound to this engine id.
     async fn append_if_rebound(
         self: &Arc<Self>,
         endpoint: EndpointId,
@@ -338,20 +367,14 @@ impl Journal {
     }
 }
 
-fn text(line: &Line) -> String {
+fn line_text(line: &Line) -> String {
     let text = serde_json::to_string(line).expect("numbers and strings always serialise");
     format!("{text}\n")
 }
 
 /// Returns the text of a journal file with this content.
-fn whole(content: &Content) -> String {
-    std::iter::once(FIRST_LINE).chain(content.lines()).map(|line| text(&line)).collect()
-}
-
-/// Replaces the file with one that has this content, and opens the file to append.
-fn rewrite(path: &Path, content: &Content) -> io::Result<File> {
-    write_durably(path, whole(content).as_bytes())?;
-    OpenOptions::new().append(true).open(path)
+fn file_text(content: &Content) -> String {
+    std::iter::once(FIRST_LINE).chain(content.lines()).map(|line| line_text(&line)).collect()
 }
 
 fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> JournalError {

@@ -39,7 +39,7 @@ pub(crate) struct LocalEndpoints {
     /// Latest copy of the state with rebound endpoints. Many views follow each change, and a copy is costly.
     copy: Mutex<Option<StateCopy>>,
     /// Wakes the collector when an attach or an ending is over.
-    left: Notify,
+    work_over: Notify,
     /// Wakes the name service when the engine places an endpoint, or removes an endpoint from its namespace.
     placed: Notify,
 }
@@ -52,8 +52,8 @@ struct Facts {
     /// Endpoints to end, from detaches and failed attaches. The reconcile loop removes their interfaces. An entry stays
     /// until the cluster has confirmed the end.
     ending: BTreeMap<EndpointId, Ending>,
-    /// Passes that make the interfaces of new engine endpoints, with the request time.
-    making: BTreeMap<EndpointId, (PendingPass, Instant)>,
+    /// Passes that make the interfaces of new engine endpoints.
+    making: BTreeMap<EndpointId, InterfacePass>,
     /// Files of the network namespaces in which the engine places endpoints. An entry stays until the cluster's state
     /// has the placement.
     joined: BTreeMap<EndpointId, String>,
@@ -63,12 +63,25 @@ struct Facts {
     ended: BTreeMap<String, Instant>,
 }
 
+/// Pass that makes the interface of an endpoint.
+#[derive(Debug)]
+struct InterfacePass {
+    pass: PendingPass,
+    requested_at: Instant,
+}
+
+impl InterfacePass {
+    fn is_current(&self) -> bool {
+        self.requested_at.elapsed() < PASS_AGE
+    }
+}
+
 /// Endpoint that is to be ended.
 #[derive(Debug, Clone, Copy)]
 struct Ending {
     epoch: Epoch,
     /// True if the request returned before the endpoint had ended. The collector then ends the endpoint.
-    left: bool,
+    is_abandoned: bool,
 }
 
 impl LocalEndpoints {
@@ -80,7 +93,7 @@ impl LocalEndpoints {
             services: OwnServices::default(),
             facts: Mutex::default(),
             copy: Mutex::default(),
-            left: Notify::new(),
+            work_over: Notify::new(),
             placed: Notify::new(),
         }
     }
@@ -96,7 +109,9 @@ impl LocalEndpoints {
     /// Returns the cluster's state with the facts about this node's endpoints.
     pub(crate) fn view<'a>(&self, store: &'a Store) -> View<'a> {
         // Read the endings before the state. Otherwise an endpoint that ends in between would appear as running.
-        let (ending, given_up) = (self.ending(), self.journal.given_up());
+        let ending = self.ending();
+        let given_up = self.journal.given_up();
+
         let (state, rebound) = with_rebound(self.containers.view(store), self.journal.rebound(), &mut self.copy.lock());
         View { state, rebound, ending, given_up, vanished: BTreeMap::new() }
     }
@@ -116,17 +131,14 @@ impl LocalEndpoints {
         let key = (network, sandbox.key.clone());
         if !self.facts.lock().attaching.insert(key.clone()) {
             let message = format!("another request is attaching {} to this network", sandbox.netns);
-            return Err(DaemonError::new(
-                ErrorKind::AttachInProgress,
-                message,
-                "wait for the end of the other request",
-            ));
+            let hint = "wait for the end of the other request";
+            return Err(DaemonError::new(ErrorKind::AttachInProgress, message, hint));
         }
-        Ok(Attaching { own: self, key })
+        Ok(Attaching { local: self, key })
     }
 
     /// Returns whether a request is attaching the endpoint's namespace, or the endpoint has not ended completely.
-    pub(crate) fn is_in_work(&self, endpoint: &Endpoint) -> bool {
+    pub(crate) fn is_busy(&self, endpoint: &Endpoint) -> bool {
         let facts = self.facts.lock();
         let is_attaching = |sandbox: &Sandbox| facts.attaching.contains(&(endpoint.network, sandbox.key.clone()));
         endpoint.sandbox().is_some_and(is_attaching) || facts.ending.contains_key(&endpoint.id)
@@ -134,9 +146,9 @@ impl LocalEndpoints {
 
     /// Begins to end endpoints, given with their epochs.
     pub(crate) fn begin_ending<'a>(&'a self, endpoints: &'a [(EndpointId, Epoch)]) -> EndingGuard<'a> {
-        let endings = endpoints.iter().map(|(id, epoch)| (*id, Ending { epoch: *epoch, left: false }));
+        let endings = endpoints.iter().map(|(id, epoch)| (*id, Ending { epoch: *epoch, is_abandoned: false }));
         self.facts.lock().ending.extend(endings);
-        EndingGuard { own: self, endpoints }
+        EndingGuard { local: self, endpoints }
     }
 
     /// Returns the endpoints that are being ended, with their epochs. The interface of such an endpoint must be removed
@@ -147,7 +159,7 @@ impl LocalEndpoints {
 
     /// Removes the endpoint from the list of endpoints to end. Keeps the entry while `view` still has the endpoint as
     /// running, because the local state can be outdated.
-    pub(crate) fn has_ended(&self, endpoint: EndpointId, view: &View<'_>) {
+    pub(crate) fn finish_ending(&self, endpoint: EndpointId, view: &View<'_>) {
         let mut facts = self.facts.lock();
         if facts.ending.get(&endpoint).is_some_and(|ending| !view.must_end(endpoint, ending.epoch)) {
             facts.ending.remove(&endpoint);
@@ -156,34 +168,34 @@ impl LocalEndpoints {
 
     /// Returns whether the collector has to end this endpoint.
     pub(crate) fn is_left(&self, endpoint: EndpointId, epoch: Epoch) -> bool {
-        self.facts.lock().ending.get(&endpoint).is_some_and(|ending| ending.left && ending.epoch == epoch)
+        self.facts.lock().ending.get(&endpoint).is_some_and(|ending| ending.is_abandoned && ending.epoch == epoch)
     }
 
     /// Returns the endpoints that the collector has to end, with their epochs. Removes the entries of endpoints that
     /// have ended.
-    pub(crate) fn left_over(&self, view: &View<'_>) -> Vec<(EndpointId, Epoch)> {
-        let ending = &mut self.facts.lock().ending;
-        ending.retain(|id, ending| !ending.left || view.must_end(*id, ending.epoch));
-        ending.iter().filter(|(_, ending)| ending.left).map(|(id, ending)| (*id, ending.epoch)).collect()
+    pub(crate) fn abandoned(&self, view: &View<'_>) -> Vec<(EndpointId, Epoch)> {
+        let endings = &mut self.facts.lock().ending;
+        endings.retain(|id, ending| !ending.is_abandoned || view.must_end(*id, ending.epoch));
+        endings.iter().filter(|(_, ending)| ending.is_abandoned).map(|(id, ending)| (*id, ending.epoch)).collect()
     }
 
     /// Waits until an attach or an ending is over. Returns at once if that has happened since the last call.
-    pub(crate) async fn left(&self) {
-        self.left.notified().await;
+    pub(crate) async fn work_over(&self) {
+        self.work_over.notified().await;
     }
 
     /// Records that a pass makes the interface of an endpoint.
     pub(crate) fn makes_interface(&self, endpoint: EndpointId, pass: PendingPass) {
         let making = &mut self.facts.lock().making;
-        making.retain(|_, (_, since)| since.elapsed() < PASS_AGE);
-        making.insert(endpoint, (pass, Instant::now()));
+        making.retain(|_, earlier| earlier.is_current());
+        making.insert(endpoint, InterfacePass { pass, requested_at: Instant::now() });
     }
 
     /// Takes the pass that makes the interface of an endpoint. Returns `None` without a pass, or if the pass is older
     /// than [`PASS_AGE`].
     pub(crate) fn take_pass(&self, endpoint: EndpointId) -> Option<PendingPass> {
-        let (pass, since) = self.facts.lock().making.remove(&endpoint)?;
-        (since.elapsed() < PASS_AGE).then_some(pass)
+        let making = self.facts.lock().making.remove(&endpoint)?;
+        making.is_current().then_some(making.pass)
     }
 
     /// Records that the engine has connected a container to an endpoint, and starts the container next. `netns` is the
@@ -191,6 +203,7 @@ impl LocalEndpoints {
     pub(crate) fn joins(&self, endpoint: EndpointId, engine_id: &str, netns: String) {
         let mut facts = self.facts.lock();
         facts.starting.insert(engine_id.to_owned());
+
         if !netns.is_empty() {
             facts.joined.insert(endpoint, netns);
             self.services.changed.notify_one();
@@ -209,6 +222,7 @@ impl LocalEndpoints {
         let is_known = |endpoint: &Endpoint, netns: &str| {
             endpoint.is_up() && endpoint.sandbox().is_some_and(|sandbox| sandbox.netns == netns)
         };
+
         let joined = &mut self.facts.lock().joined;
         joined.retain(|id, netns| view.endpoints.get(id).is_some_and(|endpoint| !is_known(endpoint, netns)));
         joined.clone()
@@ -233,7 +247,7 @@ impl LocalEndpoints {
     /// Begins the creation of an endpoint for an engine.
     pub(crate) fn begin_creating(&self, engine_id: &str) -> Creating<'_> {
         self.facts.lock().ended.remove(engine_id);
-        Creating { own: self, engine_id: engine_id.to_owned(), created: false }
+        Creating { local: self, engine_id: engine_id.to_owned(), created: false }
     }
 
     /// Records that the engine no longer has an endpoint of this id.
@@ -253,30 +267,30 @@ impl LocalEndpoints {
 
 /// Guard for a namespace that is being attached.
 pub(crate) struct Attaching<'a> {
-    own: &'a LocalEndpoints,
+    local: &'a LocalEndpoints,
     key: (NetworkId, String),
 }
 
 impl Drop for Attaching<'_> {
     fn drop(&mut self) {
-        self.own.facts.lock().attaching.remove(&self.key);
-        self.own.left.notify_one();
+        self.local.facts.lock().attaching.remove(&self.key);
+        self.local.work_over.notify_one();
     }
 }
 
 /// Guard for endpoints that are being ended. On drop, unfinished endpoints are left to the collector.
 pub(crate) struct EndingGuard<'a> {
-    own: &'a LocalEndpoints,
+    local: &'a LocalEndpoints,
     endpoints: &'a [(EndpointId, Epoch)],
 }
 
 impl Drop for EndingGuard<'_> {
     fn drop(&mut self) {
-        let mut facts = self.own.facts.lock();
+        let mut facts = self.local.facts.lock();
         for (id, _) in self.endpoints {
             if let Some(ending) = facts.ending.get_mut(id) {
-                ending.left = true;
-                self.own.left.notify_one();
+                ending.is_abandoned = true;
+                self.local.work_over.notify_one();
             }
         }
     }
@@ -285,7 +299,7 @@ impl Drop for EndingGuard<'_> {
 /// Guard for an endpoint that is being created for an engine. If the guard is dropped without a call of
 /// [`Self::created`], the endpoint counts as ended in the engine.
 pub(crate) struct Creating<'a> {
-    own: &'a LocalEndpoints,
+    local: &'a LocalEndpoints,
     engine_id: String,
     created: bool,
 }
@@ -300,7 +314,7 @@ impl Creating<'_> {
 impl Drop for Creating<'_> {
     fn drop(&mut self) {
         if !self.created {
-            self.own.ended_in_engine(&self.engine_id);
+            self.local.ended_in_engine(&self.engine_id);
         }
     }
 }
@@ -310,6 +324,7 @@ pub(crate) struct View<'a> {
     state: ViewState<'a>,
     /// Rebound endpoints that the cluster does not know yet. The state in this view has them.
     rebound: BTreeSet<EndpointId>,
+    /// Endpoints that are being ended, with their epochs.
     ending: BTreeMap<EndpointId, Epoch>,
     given_up: Arc<GivenUp>,
     /// Namespaces that are gone, by endpoint.
@@ -322,6 +337,27 @@ struct StateCopy {
     /// Engine ids of the rebound endpoints.
     rebound: BTreeMap<EndpointId, String>,
     state: Arc<State>,
+}
+
+impl StateCopy {
+    /// Copies a state, and gives the rebound endpoints their new engine ids. The state must have these endpoints.
+    fn new(state: &State, rebound: BTreeMap<EndpointId, String>) -> Self {
+        let changed =
+            rebound.iter().map(|(id, engine_id)| state.endpoints[id].clone().rebound(engine_id.clone()).into());
+
+        let mut copy = state.clone();
+        copy.observe(state.applied_index, state.clock, changed.collect(), Vec::new());
+        Self { rebound, state: Arc::new(copy) }
+    }
+
+    /// Returns whether the copy was made from this state and these rebound endpoints.
+    fn is_current(&self, state: &State, rebound: &BTreeMap<EndpointId, String>) -> bool {
+        // An observer can get or forget the objects of a network without a new index.
+        self.rebound == *rebound
+            && self.state.applied_index == state.applied_index
+            && self.state.endpoints.len() == state.endpoints.len()
+            && self.state.leases.len() == state.leases.len()
+    }
 }
 
 impl Deref for View<'_> {
@@ -358,7 +394,7 @@ impl View<'_> {
     /// Returns the endpoints whose containers have stopped, although the cluster's state has them as running: ended
     /// endpoints, and endpoints that were up when the host went down.
     pub(crate) fn stopped(&self) -> BTreeSet<EndpointId> {
-        let is_placed = |id: &EndpointId, key: &str| self.endpoints.get(id).is_some_and(|e| e.is_in(key));
+        let is_placed = |id: &EndpointId, key: &str| self.endpoints.get(id).is_some_and(|endpoint| endpoint.is_in(key));
         let gone = self.vanished.iter().filter(|(id, key)| is_placed(id, key)).map(|(id, _)| *id);
         self.ended().into_iter().chain(gone).collect()
     }
@@ -370,28 +406,25 @@ impl View<'_> {
     }
 }
 
-/// Adds rebound endpoints to a state. Returns the ids of those that the cluster does not know yet.
+/// Adds rebound endpoints to a state. Returns the ids of those that the cluster does not know yet. `cache` keeps the
+/// changed state for the next call.
 fn with_rebound<'a>(
     state: ViewState<'a>,
     mut rebound: BTreeMap<EndpointId, String>,
-    copy: &mut Option<StateCopy>,
+    cache: &mut Option<StateCopy>,
 ) -> (ViewState<'a>, BTreeSet<EndpointId>) {
     rebound.retain(|id, engine_id| state.endpoints.get(id).is_some_and(|endpoint| !has_id(endpoint, engine_id)));
-    // An observer can get or forget the objects of a network without a new index.
-    let version = |state: &State| (state.applied_index, state.endpoints.len(), state.leases.len());
-    copy.take_if(|copy| copy.rebound != rebound || version(&copy.state) != version(&state));
+    if cache.as_ref().is_some_and(|copy| !copy.is_current(&state, &rebound)) {
+        *cache = None;
+    }
+
     let unknown: BTreeSet<EndpointId> = rebound.keys().copied().collect();
     if unknown.is_empty() {
         return (state, unknown);
     }
-    let copy = copy.get_or_insert_with(|| {
-        let changed =
-            rebound.iter().map(|(id, engine_id)| state.endpoints[id].clone().rebound(engine_id.clone()).into());
-        let mut own = state.clone();
-        own.observe(state.applied_index, state.clock, changed.collect(), Vec::new());
-        StateCopy { rebound, state: Arc::new(own) }
-    });
-    (ViewState::Own(copy.state.clone()), unknown)
+
+    let copy = cache.get_or_insert_with(|| StateCopy::new(&state, rebound));
+    (ViewState::Overlaid(copy.state.clone()), unknown)
 }
 
 /// Returns whether the cluster knows this engine id for the endpoint.
@@ -416,7 +449,7 @@ mod tests {
         let mut state = State::default();
         state.endpoints.extend(endpoints.iter().map(|endpoint| (endpoint.id, endpoint.clone())));
         View {
-            state: ViewState::Own(Arc::new(state)),
+            state: ViewState::Overlaid(Arc::new(state)),
             rebound: rebound.iter().copied().collect(),
             ending: BTreeMap::new(),
             given_up: Arc::default(),
@@ -432,19 +465,19 @@ mod tests {
         let view = view(std::slice::from_ref(&endpoint), &[]);
         let guard = own.begin_ending(&both);
         assert_eq!(own.ending(), both.into());
-        assert!(own.is_in_work(&endpoint) && own.left_over(&view).is_empty());
+        assert!(own.is_busy(&endpoint) && own.abandoned(&view).is_empty());
         drop(guard);
         // The state lacks the second endpoint.
-        assert_eq!(own.left_over(&view), both[..1]);
+        assert_eq!(own.abandoned(&view), both[..1]);
         assert_eq!(own.ending(), both[..1].iter().copied().collect());
         // A new request takes over the ending and completes it.
         let guard = own.begin_ending(&both[..1]);
-        assert!(own.left_over(&view).is_empty());
-        own.has_ended(endpoint.id, &view);
+        assert!(own.abandoned(&view).is_empty());
+        own.finish_ending(endpoint.id, &view);
         assert_eq!(own.ending(), both[..1].iter().copied().collect(), "the state is older than the answer");
-        own.has_ended(endpoint.id, &self::view(&[], &[]));
+        own.finish_ending(endpoint.id, &self::view(&[], &[]));
         drop(guard);
-        assert!(own.left_over(&view).is_empty() && !own.is_in_work(&endpoint));
+        assert!(own.abandoned(&view).is_empty() && !own.is_busy(&endpoint));
     }
 
     #[test]
@@ -454,7 +487,7 @@ mod tests {
         let ended = [(endpoint.id, endpoint.epoch)];
         let left = |endpoint: Option<Endpoint>, rebound: &[EndpointId]| {
             drop(own.begin_ending(&ended));
-            let left = own.left_over(&view(&Vec::from_iter(endpoint), rebound));
+            let left = own.abandoned(&view(&Vec::from_iter(endpoint), rebound));
             assert_eq!(own.is_left(ended[0].0, ended[0].1), !left.is_empty());
             left
         };

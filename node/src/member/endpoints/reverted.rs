@@ -16,11 +16,19 @@ const MAX_WARNINGS: usize = 20;
 /// Recently undone changes.
 #[derive(Debug, Default)]
 pub(crate) struct RevertedChanges {
-    changes: Mutex<VecDeque<(Instant, String)>>,
+    /// Warnings about undone changes, oldest first.
+    changes: Mutex<VecDeque<RevertedChange>>,
     /// Warnings about containers that could not start, by container id.
     unstarted: Mutex<BTreeMap<String, String>>,
     /// Networks of the engine that the cluster refuses, by engine id.
     pub(crate) refused: Mutex<BTreeMap<String, RefusedNetwork>>,
+}
+
+#[derive(Debug)]
+struct RevertedChange {
+    /// Time of the latest occurrence.
+    at: Instant,
+    warning: String,
 }
 
 /// Network of the engine with settings that the cluster's network of the same name cannot get. No container starts there.
@@ -53,11 +61,12 @@ impl RevertedChanges {
 
     /// Adds a warning, which names the object, the host, the reason and the cure.
     pub(crate) fn add(&self, text: String) {
-        let mut all = self.changes.lock();
-        all.retain(|(_, known)| *known != text);
-        all.push_back((Instant::now(), text));
-        if all.len() > MAX_WARNINGS {
-            all.pop_front();
+        let mut changes = self.changes.lock();
+        changes.retain(|change| change.warning != text);
+        changes.push_back(RevertedChange { at: Instant::now(), warning: text });
+
+        if changes.len() > MAX_WARNINGS {
+            changes.pop_front();
         }
     }
 
@@ -70,9 +79,12 @@ impl RevertedChanges {
     }
 
     fn warnings_at(&self, now: Instant) -> Vec<String> {
-        let mut all = self.changes.lock();
-        all.retain(|(at, _)| now.saturating_duration_since(*at) < WARNING_AGE);
-        all.iter().map(|(_, text)| text).chain(self.unstarted.lock().values().take(MAX_WARNINGS)).cloned().collect()
+        let mut changes = self.changes.lock();
+        changes.retain(|change| now.saturating_duration_since(change.at) < WARNING_AGE);
+
+        let mut warnings: Vec<String> = changes.iter().map(|change| change.warning.clone()).collect();
+        warnings.extend(self.unstarted.lock().values().take(MAX_WARNINGS).cloned());
+        warnings
     }
 }
 

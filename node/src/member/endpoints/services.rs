@@ -1,18 +1,18 @@
-//! Knowledge of this node about services that the cluster's state does not have.
+//! Facts of this node about services that the cluster's state does not have.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use pontoon_rules::dns::Fence;
-use pontoon_rules::services::{BackendFacts, ServiceFacts};
+use pontoon_rules::containers::facts::{BackendFacts, Fence, ServiceFacts};
 use tokio::sync::Notify;
 
 /// Data that the tasks for services share with the reconcile loop, DNS and the API.
 #[derive(Debug, Default)]
 pub(crate) struct OwnServices {
     facts: Mutex<Arc<ServiceFacts>>,
+    /// Filters that refuse connections to reused addresses.
     fences: Mutex<Vec<Fence>>,
     /// Wakes the task that gathers the facts.
     pub(crate) changed: Notify,
@@ -34,8 +34,8 @@ impl OwnServices {
         let mut known = self.facts.lock();
         let new = Arc::new(ServiceFacts { backends: known.backends.clone(), ..facts });
         let old = std::mem::replace(&mut *known, new.clone());
-
         drop(known);
+
         old != new
     }
 
@@ -65,6 +65,7 @@ impl OwnServices {
         self.notes.lock().values().flatten().cloned().collect()
     }
 
+    /// Replaces the problems of one source.
     pub(crate) fn set_notes(&self, source: &'static str, notes: impl IntoIterator<Item = String>) {
         self.notes.lock().insert(source, notes.into_iter().collect());
     }

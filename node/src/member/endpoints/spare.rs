@@ -22,11 +22,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 impl Member {
     /// Creates the spares that this node lacks on a network.
     pub(crate) async fn create_spares(&self, network: NetworkId) -> Result<(), DaemonError> {
-        let lacks_one = || {
-            let state = self.store().state();
-            state.networks.get(&network).is_some_and(|network| state.lacks_spare(network, self.node()))
-        };
-        for _ in (0..MAX_SPARES).take_while(|_| lacks_one()) {
+        for _ in 0..MAX_SPARES {
+            if !self.lacks_spare(network) {
+                break;
+            }
+
             match self.propose(Command::CreateSpare { network, node: self.node() }, None).await {
                 Ok(_) => {}
                 Err(error) if error.is_unanswered() => return Err(error),
@@ -35,6 +35,11 @@ impl Member {
             }
         }
         Ok(())
+    }
+
+    fn lacks_spare(&self, network: NetworkId) -> bool {
+        let state = self.store().state();
+        state.networks.get(&network).is_some_and(|network| state.lacks_spare(network, self.node()))
     }
 
     /// Proposes a command that requests addresses of a network, like [`Self::propose_until`]. If a block or a spare has
@@ -53,16 +58,21 @@ impl Member {
             // The nodes return their unused addresses by themselves when a network fills.
             let is_full = answer.as_ref().is_err_and(|error| error.is(Reason::NetworkFull));
             let expects_returns = is_full && self.store().state().block_holders(network).next().is_some();
-            if !expects_returns && !answer.as_ref().is_err_and(|error| error.is(Reason::AddressTaken)) {
+            let is_taken = answer.as_ref().is_err_and(|error| error.is(Reason::AddressTaken));
+            if !expects_returns && !is_taken {
                 return answer;
             }
 
             match recalled_until {
-                None if expects_returns || self.recall(end, network, addresses).await => {
+                None => {
+                    let may_become_free = expects_returns || self.recall(end, network, addresses).await;
+                    if !may_become_free {
+                        return answer;
+                    }
                     recalled_until = Some(Instant::now() + RECALL_TIMEOUT);
                 }
                 Some(until) if Instant::now() < until => sleep(RETRY_DELAY).await,
-                _ => return answer,
+                Some(_) => return answer,
             }
         }
     }
@@ -91,6 +101,7 @@ impl Member {
     ) -> Result<(), DaemonError> {
         // Write to the journal first: after the removal, another endpoint may get the address.
         self.own.journal.give_up(endpoint, epoch).await?;
+
         match self.propose_until(end, Command::RemoveEndpoint { endpoint, epoch }, origin).await {
             Err(error) if !error.is_over() => Err(error),
             _ => Ok(()),
@@ -110,6 +121,7 @@ impl Member {
             let recalled = self.propose_until(end, Command::RecallSpare { network, address }, None).await;
             let Ok(Outcome::Endpoint(spare)) = recalled else { continue };
             found = true;
+
             // The sync loop ends recalled spares, but only while the engine runs. After a failure here, the caller gets
             // the refusal of the address.
             if spare.node == self.node() {

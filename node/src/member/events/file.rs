@@ -34,9 +34,11 @@ impl EventFile {
         self.appended.is_none_or(|bytes| bytes > MAX_APPENDED)
     }
 
+    /// Replaces the file with the events if [`Self::needs_all`] is true, and appends the events otherwise.
     pub(super) fn write(&mut self, events: &[Event]) -> io::Result<()> {
         let bytes: Vec<u8> = events.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
         let replaces = self.needs_all();
+        // `appended` stays `None` after a failure, so that the next write replaces the file.
         let before = self.appended.take().unwrap_or_default();
 
         if replaces {
@@ -47,18 +49,27 @@ impl EventFile {
 
         let mut file = OpenOptions::new().append(true).open(&self.path)?;
         file.write_all(&bytes)?;
+
         // A sync for each start of a container would compete with the log's.
         if events.iter().any(|event| event.level() == Level::Failure) {
             file.sync_data()?;
         }
+
         self.appended = Some(before + bytes.len());
         Ok(())
     }
 }
 
-/// After a power cut, a file can end with zeros, which are empty messages.
+/// Returns the events up to the first damage.
 fn decode(mut bytes: &[u8]) -> Vec<Event> {
-    std::iter::from_fn(|| Event::decode_length_delimited(&mut bytes).ok().filter(|event| event.time_ms > 0)).collect()
+    let mut events = Vec::new();
+    // After a power cut, a file can end with zeros, which are empty messages.
+    while let Ok(event) = Event::decode_length_delimited(&mut bytes)
+        && event.time_ms > 0
+    {
+        events.push(event);
+    }
+    events
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use pontoon_proto::v1::{Event, EventFilter, HistoryCursor, HistoryExcerpt, HistoryQuery};
-use pontoon_rules::events::{GAP, allows, selects};
+use pontoon_rules::diagnosis::events::{GAP, allows, selects};
 use pontoon_store::model::time::Timestamp;
 use prost::Message;
 
@@ -31,6 +31,7 @@ impl Topic {
         }
     }
 
+    /// Returns the types of the events that the topic can have.
     fn types(self) -> &'static [&'static str] {
         match self {
             Self::Nodes => &["node", "leader", "path", GAP],
@@ -49,19 +50,47 @@ impl Topic {
 /// The latest events since the node has joined.
 #[derive(Debug)]
 pub(crate) struct History {
+    /// Start of this run, and the number of the latest event.
     end: HistoryCursor,
     /// Number of events from before the start of the daemon.
     restored: u64,
+    /// Time at which the history begins.
     known_since: Timestamp,
     rings: BTreeMap<Topic, Ring>,
 }
 
+/// The latest events of a topic.
 #[derive(Debug, Default)]
 struct Ring {
-    /// Encoded events with their numbers, oldest first.
-    events: VecDeque<(u64, Box<[u8]>)>,
-    /// Number and time of the latest event that has left the ring.
-    dropped: (u64, u64),
+    /// Events, oldest first.
+    events: VecDeque<StoredEvent>,
+    /// Latest event that has left the ring.
+    dropped: DroppedEvent,
+}
+
+#[derive(Debug)]
+struct StoredEvent {
+    /// Position among the events of all topics, from 1.
+    number: u64,
+    /// The encoded [`Event`].
+    bytes: Box<[u8]>,
+}
+
+/// Number and time of an event that the history no longer has. The number 0 stands for no event.
+#[derive(Debug, Default)]
+struct DroppedEvent {
+    number: u64,
+    time_ms: u64,
+}
+
+impl StoredEvent {
+    fn decode(&self) -> Event {
+        Event::decode(&*self.bytes).expect("this process has encoded the event")
+    }
+
+    fn as_dropped(&self) -> DroppedEvent {
+        DroppedEvent { number: self.number, time_ms: self.decode().time_ms }
+    }
 }
 
 impl History {
@@ -76,20 +105,24 @@ impl History {
 
     /// Begins with the events of earlier runs, unless the history has begun.
     pub(super) fn restore(&mut self, events: Vec<Event>) {
-        let Some(first) = events.first().filter(|_| self.end.count == 0) else { return };
+        let Some(first) = events.first() else { return };
+        if self.end.count != 0 {
+            return;
+        }
+
         self.known_since = Timestamp(first.time_ms);
         self.add(events);
         self.restored = self.end.count;
 
         // An earlier run has dropped what precedes a full ring.
         for ring in self.rings.values_mut().filter(|ring| ring.events.len() == MAX_EVENTS) {
-            ring.dropped = (ring.events[0].0, decode(&ring.events[0].1).time_ms);
+            ring.dropped = ring.events[0].as_dropped();
         }
     }
 
     /// Returns the latest event of a container with an address.
     pub(crate) fn last_with(&self, address: &str) -> Option<Event> {
-        let mut events = self.rings.get(&Topic::Containers)?.events.iter().rev().map(|(_, bytes)| decode(bytes));
+        let mut events = self.rings.get(&Topic::Containers)?.events.iter().rev().map(StoredEvent::decode);
         events.find(|event| event.addresses.iter().any(|own| own == address))
     }
 
@@ -97,29 +130,42 @@ impl History {
         for event in events {
             let ring = self.rings.entry(Topic::of(&event)).or_default();
             self.end.count += 1;
-            ring.events.push_back((self.end.count, event.encode_to_vec().into()));
+            ring.events.push_back(StoredEvent { number: self.end.count, bytes: event.encode_to_vec().into() });
+
             if ring.events.len() > MAX_EVENTS
-                && let Some((number, oldest)) = ring.events.pop_front()
+                && let Some(oldest) = ring.events.pop_front()
             {
-                ring.dropped = (number, decode(&oldest).time_ms);
+                ring.dropped = oldest.as_dropped();
             }
         }
     }
 
     /// Answers a query from some topics. A cursor of an earlier run counts as the start of this run.
     pub(crate) fn read(&self, topics: &[Topic], query: &HistoryQuery) -> HistoryExcerpt {
-        let after = query
-            .after
-            .map_or(0, |after| if after.begin_ms == self.end.begin_ms { after.count } else { self.restored });
-        let (filter, mut found, mut dropped_ms) = (query.filter.clone().unwrap_or_default(), BTreeMap::new(), 0);
+        let after = match query.after {
+            None => 0,
+            Some(cursor) if cursor.begin_ms == self.end.begin_ms => cursor.count,
+            Some(_) => self.restored,
+        };
+        let filter = query.filter.clone().unwrap_or_default();
+
+        // The numbers merge the topics into the order of recording.
+        let mut found = BTreeMap::new();
+        let mut dropped_ms = 0;
         for ring in topics.iter().filter(|topic| topic.is_in(&filter)).filter_map(|topic| self.rings.get(topic)) {
-            let new = ring.events.iter().rev().take_while(|(number, _)| *number > after);
-            found.extend(new.map(|(number, bytes)| (*number, decode(bytes))).filter(|(_, of)| selects(&filter, of)));
-            let (number, time_ms) = ring.dropped;
-            if number > after && time_ms >= filter.since_ms {
-                dropped_ms = time_ms.max(dropped_ms);
+            for stored in ring.events.iter().rev().take_while(|stored| stored.number > after) {
+                let event = stored.decode();
+                if selects(&filter, &event) {
+                    found.insert(stored.number, event);
+                }
+            }
+
+            if ring.dropped.number > after && ring.dropped.time_ms >= filter.since_ms {
+                dropped_ms = ring.dropped.time_ms.max(dropped_ms);
             }
         }
+
+        // The limit keeps the newest events.
         let omitted = found.len().saturating_sub(query.limit as usize);
         let events = found.into_values().skip(omitted).collect();
         HistoryExcerpt {
@@ -130,10 +176,6 @@ impl History {
             known_since_ms: self.known_since.0,
         }
     }
-}
-
-fn decode(bytes: &[u8]) -> Event {
-    Event::decode(bytes).expect("this process has encoded the event")
 }
 
 #[cfg(test)]

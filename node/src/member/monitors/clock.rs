@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pontoon_rules::doctor::{CLOCK_TOLERATED_MS, Greeting, MAX_SKEW_MS};
+use futures::future::join_all;
+use pontoon_rules::diagnosis::doctor::{CLOCK_TOLERATED_MS, Greeting, MAX_SKEW_MS};
 use pontoon_store::model::id::{ClusterId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
@@ -54,6 +55,7 @@ impl Periodic for Comparisons {
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         self.nodes = others(&self.member);
         let clocks = compare(&self.member, &self.nodes).await;
+
         let period = if clocks.ahead_ms.len() < self.nodes.len() { SILENT_PERIOD } else { PERIOD };
         self.member.set_clocks(clocks);
         Ok(period)
@@ -78,24 +80,33 @@ pub(crate) struct ClockComparison {
 
 /// Asks nodes for their time, all at once. Omits nodes without an answer: other checks report them.
 pub(crate) async fn compare(member: &Member, nodes: &BTreeMap<NodeId, SocketAddr>) -> ClockComparison {
-    let ask = async |node: NodeId, address: SocketAddr| {
-        // A new connection also reaches a daemon that no longer trusts this node.
-        let standing = async { pontoon_store::hello_member(member.store(), address, ANSWER_TIMEOUT).await.ok_or(()) };
-        match timed(standing).await {
-            Ok(greeting) => Some((node, greeting)),
-            Err(()) => Some((node, greet(member, address, ANSWER_TIMEOUT).await.ok()?)),
-        }
-    };
-    let answers = nodes.iter().map(|(node, address)| ask(*node, *address));
+    let greetings = join_all(nodes.values().map(|address| greet_member(member, *address))).await;
+
     let mut compared = ClockComparison::default();
-    for (node, greeting) in futures::future::join_all(answers).await.into_iter().flatten() {
+    for (node, greeting) in nodes.keys().zip(greetings) {
+        let Some(greeting) = greeting else { continue };
         match greeting.cluster {
-            Some(cluster) if cluster != member.cluster() => drop(compared.other_clusters.insert(node, cluster)),
-            Some(_) if greeting.node == node => drop(compared.ahead_ms.insert(node, greeting.ahead_ms)),
+            Some(cluster) if cluster != member.cluster() => {
+                compared.other_clusters.insert(*node, cluster);
+            }
+            Some(_) if greeting.node == *node => {
+                compared.ahead_ms.insert(*node, greeting.ahead_ms);
+            }
             _ => {}
         }
     }
     compared
+}
+
+/// Asks a node for its identity and time: on the existing connection, or else on a new connection.
+async fn greet_member(member: &Member, address: SocketAddr) -> Option<Greeting> {
+    let hello = async { pontoon_store::hello_member(member.store(), address, ANSWER_TIMEOUT).await.ok_or(()) };
+    if let Ok(greeting) = timed(hello).await {
+        return Some(greeting);
+    }
+
+    // A new connection also reaches a daemon that no longer trusts this node.
+    greet(member, address, ANSWER_TIMEOUT).await.ok()
 }
 
 /// Returns advice about a node that is in another cluster now.
@@ -113,8 +124,10 @@ pub(crate) async fn greet(member: &Member, address: SocketAddr, deadline: Durati
 
 /// Waits for the identity of a node, and compares the node's time with this host's clock.
 async fn timed<E>(hello: impl Future<Output = Result<DaemonIdentity, E>>) -> Result<Greeting, E> {
-    let (before, start) = (wall_clock(), Instant::now());
+    let before = wall_clock();
+    let start = Instant::now();
     let hello = hello.await?;
+
     let ahead_ms = ahead(before, hello.time, wall_clock());
     let took_ms = millis(start.elapsed());
     Ok(Greeting { cluster: hello.cluster, node: hello.node, took_ms, ahead_ms })
@@ -132,17 +145,19 @@ pub(crate) fn warning(node: &str, ahead_ms: i64) -> Option<String> {
     if ahead_ms.abs() <= CLOCK_TOLERATED_MS {
         return None;
     }
+
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
-    let seconds = Duration::from_millis(ahead_ms.unsigned_abs());
-    let what = if ahead_ms.unsigned_abs() < MAX_SKEW_MS {
+    let difference = Duration::from_millis(ahead_ms.unsigned_abs());
+    let effect = if ahead_ms.unsigned_abs() < MAX_SKEW_MS {
         "pontoond may assign released addresses too early or too late, and shows wrong times"
     } else {
         "nodes may reject certificates as expired or not yet valid, and then one of the two hosts accepts no changes"
     };
+
     Some(format!(
-        "the clock of node {node} is {:.1} s {direction} this host's clock: {what}; containers keep their network; \
+        "the clock of node {node} is {:.1} s {direction} this host's clock: {effect}; containers keep their network; \
          correct the wrong clock, and keep both clocks correct with NTP (timedatectl set-ntp true)",
-        seconds.as_secs_f64()
+        difference.as_secs_f64()
     ))
 }
 

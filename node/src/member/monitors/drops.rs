@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::multicast::LIMITED_COUNTER;
-use pontoon_rules::policy::{DropLog, MAX_REFUSALS, REFUSED_COUNTER, needs_rules};
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::features::multicast::LIMITED_COUNTER;
+use pontoon_rules::features::policy::{DropLog, MAX_REFUSALS, REFUSED_COUNTER, needs_rules};
 use pontoon_store::rt::wall_clock;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -16,8 +16,8 @@ use crate::periodic::changed;
 
 /// Interval of the rounds without a change of the state.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Least time between two rounds.
-const PAUSE: Duration = Duration::from_millis(250);
+/// Minimum time between two rounds.
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Frames that the guard table has refused or limited.
 #[derive(Debug, Default)]
@@ -33,45 +33,55 @@ pub(crate) struct Drops {
 
 /// Collects until the member stops. A cluster without policies and multicast has no rounds.
 pub(crate) async fn run(member: Arc<Member>, names: KernelNames) {
-    let rounds = async {
-        let mut applied = member.store().applied();
-        loop {
-            applied.borrow_and_update();
-            let is_needed = member.store().state().networks.values().any(needs_rules);
-            if is_needed {
-                // `pontoon policy drops` reports a failure.
-                let _ = collect(&member, &names).await;
-            }
-            sleep(PAUSE).await;
-            tokio::select! {
-                () = changed(&mut applied) => {}
-                () = sleep(PERIOD), if is_needed => {}
-            }
+    member.unless_stopped(rounds(&member, &names)).await;
+}
+
+async fn rounds(member: &Arc<Member>, names: &KernelNames) {
+    let mut applied = member.store().applied();
+    loop {
+        applied.borrow_and_update();
+        let is_needed = member.store().state().networks.values().any(needs_rules);
+        if is_needed {
+            // `pontoon policy drops` reports a failure.
+            let _ = collect(member, names).await;
         }
-    };
-    member.unless_stopped(rounds).await;
+
+        sleep(MIN_INTERVAL).await;
+        tokio::select! {
+            () = changed(&mut applied) => {}
+            () = sleep(PERIOD), if is_needed => {}
+        }
+    }
 }
 
 /// Moves the kernel's new refusals into the log.
 pub(crate) async fn collect(member: &Arc<Member>, names: &KernelNames) -> Result<(), String> {
-    let (member, names) = (member.clone(), names.clone());
+    let member = member.clone();
+    let names = names.clone();
+
     let result = spawn_blocking(move || read(&member, &names).map_err(|error| error.to_string())).await;
     result.unwrap_or_else(|error| Err(error.to_string()))
 }
 
 fn read(member: &Member, names: &KernelNames) -> Result<(), KernelError> {
-    let (mut reader, mut drops, now) = (GuardReader::open(names)?, member.monitors.drops.lock(), wall_clock());
+    let mut reader = GuardReader::open(names)?;
+    let mut drops = member.monitors.drops.lock();
+    let now = wall_clock();
+
     let counters = reader.counters()?;
-    let [limited, refused] = [LIMITED_COUNTER, REFUSED_COUNTER].map(|name| counters.get(name).copied().unwrap_or(0));
-    drops.limited = limited;
-    if refused != drops.counted || drops.is_full {
-        let (refusals, own) = (reader.refusals(now)?, member.own.services.facts());
-        let view = member.view();
-        drops.is_full = refusals.len() >= MAX_REFUSALS;
-        drops.log.follow(&view, member.node(), &own, now);
-        if drops.log.take(&view, &refusals, now) {
-            drops.counted = refused;
-        }
+    drops.limited = counters.get(LIMITED_COUNTER).copied().unwrap_or(0);
+    let refused = counters.get(REFUSED_COUNTER).copied().unwrap_or(0);
+    if refused == drops.counted && !drops.is_full {
+        return Ok(());
+    }
+
+    let refusals = reader.refusals(now)?;
+    let facts = member.own.services.facts();
+    let view = member.view();
+    drops.is_full = refusals.len() >= MAX_REFUSALS;
+    drops.log.follow(&view, member.node(), &facts, now);
+    if drops.log.take(&view, &refusals, now) {
+        drops.counted = refused;
     }
     Ok(())
 }

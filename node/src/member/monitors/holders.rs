@@ -1,18 +1,19 @@
 //! Follows the movable addresses in this node's containers: records each move, and warns of a second holder.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_proto::v1;
-use pontoon_rules::events::of_holder;
-use pontoon_rules::movable::{RIVALS_CURE, rivals, selected};
-use pontoon_rules::services::Candidates;
+use pontoon_rules::containers::candidates::Candidates;
+use pontoon_rules::diagnosis::events::of_holder;
+use pontoon_rules::features::movable::{RIVALS_CURE, rivals, selected};
 use pontoon_store::StoreSlot;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::movable::MovableAddress;
-use pontoon_store::model::object::Endpoint;
+use pontoon_store::model::object::{Endpoint, Sandbox};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -20,9 +21,11 @@ use crate::kernel;
 use crate::member::Member;
 use crate::periodic::changed;
 
+/// Interval of the checks of this node's containers.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Number of periods between two questions to the other hosts. During a move, both containers can have the address.
 const PERIODS_TO_ASK: u32 = 3;
+/// Maximum time for another host's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Source of the warnings.
 const NOTES: &str = "holders";
@@ -33,8 +36,29 @@ struct Holding {
     endpoint: Endpoint,
 }
 
-/// Holdings by the ids of the address and of the endpoint.
-type Holdings = BTreeMap<[u64; 2], Holding>;
+/// Ids of a holding.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct HoldingKey {
+    movable: u64,
+    endpoint: u64,
+}
+
+type Holdings = BTreeMap<HoldingKey, Holding>;
+
+/// A selected container of this node, which may have a movable address.
+struct PossibleHolder {
+    holder: v1::MovableHolder,
+    sandbox: Sandbox,
+    /// Addresses of the movable address.
+    addresses: Vec<IpAddr>,
+}
+
+impl PossibleHolder {
+    fn has_address(&self) -> bool {
+        let present = kernel::addresses_in(&self.sandbox);
+        present.is_ok_and(|present| present.iter().any(|address| self.addresses.contains(address)))
+    }
+}
 
 /// Runs until the member stops. A cluster without movable addresses has no rounds.
 pub(crate) async fn run(member: Arc<Member>, slot: StoreSlot) {
@@ -43,8 +67,9 @@ pub(crate) async fn run(member: Arc<Member>, slot: StoreSlot) {
 
 async fn rounds(member: &Arc<Member>, slot: &StoreSlot) {
     let mut applied = member.store().applied();
-    let mut before = look(member).await;
-    // A conflict begins with a new holder, so only a change makes this node ask.
+    let mut before = current_holdings(member).await;
+    // Periods until this node asks the other hosts; 0: no question is due. A conflict begins with a new holder, so only
+    // a change makes this node ask.
     let mut countdown = PERIODS_TO_ASK;
 
     loop {
@@ -53,9 +78,9 @@ async fn rounds(member: &Arc<Member>, slot: &StoreSlot) {
         }
         sleep(PERIOD).await;
 
-        let now = look(member).await;
+        let now = current_holdings(member).await;
         if now.keys().ne(before.keys()) {
-            record(member, &before, &now);
+            record_moves(member, &before, &now);
             countdown = PERIODS_TO_ASK;
         } else if countdown == 1 {
             countdown = if is_alone(member, slot, &now).await { 0 } else { PERIODS_TO_ASK };
@@ -66,76 +91,103 @@ async fn rounds(member: &Arc<Member>, slot: &StoreSlot) {
     }
 }
 
-async fn look(member: &Arc<Member>) -> Holdings {
-    let looking = member.clone();
-    let found = spawn_blocking(move || own(&looking)).await.unwrap_or_default();
+/// Returns the movable addresses that the containers of this node have now.
+async fn current_holdings(member: &Arc<Member>) -> Holdings {
+    let in_thread = member.clone();
+    let found = spawn_blocking(move || own(&in_thread)).await.unwrap_or_default();
 
     let view = member.view();
     let holding = |holder: &v1::MovableHolder| {
         let movable = view.movables.values().find(|movable| movable.id.0 == holder.movable)?.clone();
         let endpoint = view.endpoints.get(&EndpointId(holder.endpoint))?.clone();
-        Some(([holder.movable, holder.endpoint], Holding { movable, endpoint }))
+        Some((HoldingKey { movable: holder.movable, endpoint: holder.endpoint }, Holding { movable, endpoint }))
     };
     found.iter().filter_map(holding).collect()
 }
 
-fn record(member: &Member, before: &Holdings, now: &Holdings) {
-    for (these, others, has_taken) in [(before, now, false), (now, before, true)] {
-        for (_, Holding { movable, endpoint }) in these.iter().filter(|(key, _)| !others.contains_key(*key)) {
-            member.events.add(of_holder(&member.store().state(), movable, endpoint, has_taken));
-        }
+/// Records an event for each released address, and then for each taken address.
+fn record_moves(member: &Member, before: &Holdings, now: &Holdings) {
+    let record = |holding: &Holding, has_taken| {
+        member.events.add(of_holder(&member.store().state(), &holding.movable, &holding.endpoint, has_taken));
+    };
+
+    for (_, released) in before.iter().filter(|(key, _)| !now.contains_key(key)) {
+        record(released, false);
+    }
+    for (_, taken) in now.iter().filter(|(key, _)| !before.contains_key(key)) {
+        record(taken, true);
     }
 }
 
 /// Asks the hosts of the selected containers, and sets the warnings. Returns true if all deny a second holder.
 async fn is_alone(member: &Member, slot: &StoreSlot, holdings: &Holdings) -> bool {
-    let nodes = candidates(member, holdings);
-    let request = || v1::InquireRequest { holders: true, ..Default::default() };
+    let nodes = candidate_nodes(member, holdings);
     let living = &nodes - &*member.dead_hosts();
-    let answers =
-        join_all(Vec::from_iter(living.iter().map(|node| slot.inquire(*node, request(), ANSWER_TIMEOUT)))).await;
+
+    let request = || v1::InquireRequest { holders: true, ..Default::default() };
+    let calls: Vec<_> = living.iter().map(|node| slot.inquire(*node, request(), ANSWER_TIMEOUT)).collect();
+    let answers = join_all(calls).await;
     let holders: Vec<v1::MovableHolder> = answers.iter().flatten().flat_map(|answer| answer.holders.clone()).collect();
 
-    let warning = |Holding { movable, .. }: &Holding| {
-        let names = rivals(&member.view(), movable, &holders).join(", ");
-        let address = movable.addresses.first().filter(|_| !names.is_empty())?;
-        Some(format!("several containers hold the movable address {address}: {names}; {RIVALS_CURE}"))
-    };
-    let warnings: BTreeSet<String> = holdings.values().filter_map(warning).collect();
+    let warnings: BTreeSet<String> =
+        holdings.values().filter_map(|holding| conflict_warning(member, &holding.movable, &holders)).collect();
+    let have_all_answered = answers.iter().flatten().count() == nodes.len();
+    let is_alone = warnings.is_empty() && have_all_answered;
 
-    let is_alone = warnings.is_empty() && answers.iter().flatten().count() == nodes.len();
     member.own.services.set_notes(NOTES, warnings);
     is_alone
 }
 
-fn candidates(member: &Member, holdings: &Holdings) -> BTreeSet<NodeId> {
-    let own = member.own.services.facts();
-    let view = member.view();
+/// Returns a warning if several containers hold an address.
+fn conflict_warning(member: &Member, movable: &MovableAddress, holders: &[v1::MovableHolder]) -> Option<String> {
+    let names = rivals(&member.view(), movable, holders).join(", ");
+    if names.is_empty() {
+        return None;
+    }
 
-    let of = |Holding { movable, .. }: &Holding| {
-        selected(&Candidates::of(&view, movable.network, &own, &BTreeSet::new()), movable)
-    };
-    holdings.values().flat_map(of).map(|container| container.endpoint.node).collect()
+    let address = movable.addresses.first()?;
+    Some(format!("several containers hold the movable address {address}: {names}; {RIVALS_CURE}"))
 }
 
-/// Looks into the selected containers of this node. A container that has just ended has no address.
-pub(crate) fn own(member: &Member) -> Vec<v1::MovableHolder> {
-    let (own, mut looks) = (member.own.services.facts(), Vec::new());
+/// Returns the nodes with a container that may take one of these addresses.
+fn candidate_nodes(member: &Member, holdings: &Holdings) -> BTreeSet<NodeId> {
+    let facts = member.own.services.facts();
     let view = member.view();
+
+    let mut nodes = BTreeSet::new();
+    for Holding { movable, .. } in holdings.values() {
+        let containers = Candidates::of(&view, movable.network, &facts, &BTreeSet::new());
+        nodes.extend(selected(&containers, movable).into_iter().map(|container| container.endpoint.node));
+    }
+    nodes
+}
+
+/// Returns the selected containers of this node that have their movable address. A container that has just ended has no
+/// address. Blocks on the kernel.
+pub(crate) fn own(member: &Member) -> Vec<v1::MovableHolder> {
+    // The state is unlocked again before the calls to the kernel.
+    let possible = possible_holders(member);
+    possible.into_iter().filter(PossibleHolder::has_address).map(|possible| possible.holder).collect()
+}
+
+fn possible_holders(member: &Member) -> Vec<PossibleHolder> {
+    let facts = member.own.services.facts();
+    let view = member.view();
+
+    let mut possible = Vec::new();
     for network in view.networks.values().filter(|network| network.multicast) {
-        let containers = Candidates::of(&view, network.id, &own, &BTreeSet::new());
+        let containers = Candidates::of(&view, network.id, &facts, &BTreeSet::new());
         for movable in view.movables_of(network.id) {
             let endpoints = selected(&containers, movable).into_iter().map(|container| container.endpoint);
             for endpoint in endpoints.filter(|endpoint| endpoint.node == member.node()) {
-                let holder = v1::MovableHolder { movable: movable.id.0, endpoint: endpoint.id.0 };
-                let sandbox = endpoint.sandbox().or(own.sandboxes.get(&endpoint.id));
-                looks.extend(sandbox.map(|sandbox| (holder, sandbox.clone(), movable.addresses.clone())));
+                let Some(sandbox) = endpoint.sandbox().or(facts.sandboxes.get(&endpoint.id)) else { continue };
+                possible.push(PossibleHolder {
+                    holder: v1::MovableHolder { movable: movable.id.0, endpoint: endpoint.id.0 },
+                    sandbox: sandbox.clone(),
+                    addresses: movable.addresses.clone(),
+                });
             }
         }
     }
-    drop(view);
-    looks.retain(|(_, sandbox, wanted)| {
-        kernel::addresses_in(sandbox).is_ok_and(|all| all.iter().any(|of| wanted.contains(of)))
-    });
-    looks.into_iter().map(|(holder, ..)| holder).collect()
+    possible
 }

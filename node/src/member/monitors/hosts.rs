@@ -13,7 +13,7 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
-use pontoon_rules::hosts::{MAX_TESTS, Outage, Outages, Suspicion, suspects};
+use pontoon_rules::cluster::hosts::{MAX_TESTS, Outage, Outages, Suspicion, suspects};
 use pontoon_store::model::id::{ClusterId, NodeId};
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::rt::sleep_until;
@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
+use super::probe::SMALLEST_PROBE;
 use super::returns;
 use crate::kernel;
 use crate::member::Member;
@@ -37,15 +38,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 const ECHO_DELAY: Duration = Duration::from_millis(500);
 /// Maximum time for an answer of a daemon.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Number of unanswered keepalive probes, a second apart, after which a connection ends.
+/// Idle time before the first keepalive probe, and the interval of the probes, in seconds.
+const KEEPALIVE_SECONDS: u32 = 1;
+/// Number of unanswered keepalive probes after which a connection ends.
 const KEEPALIVE_PROBES: u32 = 2;
 
 /// Results of the latest tests.
 #[derive(Debug, Default)]
-pub(crate) struct Hosts(Mutex<Found>);
+pub(crate) struct Hosts {
+    results: Mutex<TestResults>,
+}
 
 #[derive(Debug, Default)]
-struct Found {
+struct TestResults {
     outages: Outages,
     /// Nodes with [`Outage::HostDown`].
     dead: Arc<BTreeSet<NodeId>>,
@@ -55,40 +60,45 @@ struct Found {
 
 impl Hosts {
     pub(super) fn unconfirmed(&self) -> BTreeSet<NodeId> {
-        self.0.lock().unconfirmed.clone()
+        self.results.lock().unconfirmed.clone()
     }
 
     /// Returns the unconfirmed nodes whose daemons answer again.
     fn returned(&self) -> Vec<NodeId> {
-        let found = self.0.lock();
-        found.unconfirmed.iter().copied().filter(|node| !found.outages.contains_key(node)).collect()
+        let results = self.results.lock();
+        results.unconfirmed.iter().copied().filter(|node| !results.outages.contains_key(node)).collect()
     }
 
     /// Records the result of a test. Returns true if the result is new.
-    fn note(&self, node: NodeId, outage: Option<Outage>) -> bool {
-        let mut found = self.0.lock();
-        found.unconfirmed.extend((outage == Some(Outage::HostDown)).then_some(node));
-        let before = match outage {
-            Some(outage) => found.outages.insert(node, outage),
-            None => found.outages.remove(&node),
-        };
-        if before != outage {
-            let dead = found.outages.iter().filter(|(_, outage)| **outage == Outage::HostDown);
-            found.dead = Arc::new(dead.map(|(id, _)| *id).collect());
+    fn record(&self, node: NodeId, outage: Option<Outage>) -> bool {
+        let mut results = self.results.lock();
+        if outage == Some(Outage::HostDown) {
+            results.unconfirmed.insert(node);
         }
-        before != outage
+
+        let before = match outage {
+            Some(outage) => results.outages.insert(node, outage),
+            None => results.outages.remove(&node),
+        };
+        if before == outage {
+            return false;
+        }
+
+        let dead = results.outages.iter().filter(|(_, outage)| **outage == Outage::HostDown);
+        results.dead = Arc::new(dead.map(|(id, _)| *id).collect());
+        true
     }
 }
 
 impl Member {
     /// Returns the nodes whose host answers nothing. The host of a dead or hung daemon is not among them.
     pub(crate) fn dead_hosts(&self) -> Arc<BTreeSet<NodeId>> {
-        self.monitors.hosts.0.lock().dead.clone()
+        self.monitors.hosts.results.lock().dead.clone()
     }
 
     /// Returns the nodes whose daemon did not answer the latest test, with the reasons.
     pub(crate) fn outages(&self) -> Outages {
-        self.monitors.hosts.0.lock().outages.clone()
+        self.monitors.hosts.results.lock().outages.clone()
     }
 }
 
@@ -97,11 +107,12 @@ pub(crate) async fn run(member: Arc<Member>, slot: StoreSlot) {
     member.unless_stopped(async { tokio::join!(rounds(&member), confirm_returns(&member, &slot)) }).await;
 }
 
+/// Asks each host that was dead and answers again to confirm its containers, until the host does.
 async fn confirm_returns(member: &Member, slot: &StoreSlot) {
     let hosts = &member.monitors.hosts;
     let confirm = |node: NodeId| async move {
         if returns::confirms(member, slot, node).await {
-            hosts.0.lock().unconfirmed.remove(&node);
+            hosts.results.lock().unconfirmed.remove(&node);
             member.own.services.changed.notify_one();
         }
     };
@@ -112,20 +123,28 @@ async fn confirm_returns(member: &Member, slot: &StoreSlot) {
     }
 }
 
+/// Starts tests of the suspect hosts every [`PERIOD`]. A test can outlast its round.
 async fn rounds(member: &Member) {
-    let (me, mut testing, mut tests) = (member.node(), BTreeSet::new(), FuturesUnordered::new());
+    let me = member.node();
+    let mut testing = BTreeSet::new();
+    let mut tests = FuturesUnordered::new();
+    let mut last = me;
+
+    let mut leader = None;
+    let mut former_leader = None;
     // A daemon that has just started cannot have heard a leader yet.
-    let (mut last, mut has_leader) = (me, true);
-    let (mut leader, mut former_leader) = (None, None);
+    let mut has_leader = true;
+
     loop {
         let outages = member.outages();
         let chosen = {
             let state = member.store().state();
             for removed in outages.keys().filter(|id| !state.nodes.contains_key(id)) {
-                member.monitors.hosts.note(*removed, None);
+                member.monitors.hosts.record(*removed, None);
             }
             suspects(&state, &Suspicion { me, has_leader, former_leader, outages: &outages, testing: &testing, last })
         };
+
         for node in chosen {
             testing.insert(node);
             last = node;
@@ -137,23 +156,30 @@ async fn rounds(member: &Member) {
                 node
             });
         }
-        let mut pause = pin!(sleep_until(Cadence::default().after(PERIOD)));
+
+        // The tests make progress only while this loop polls them.
+        let mut round_end = pin!(sleep_until(Cadence::default().after(PERIOD)));
         loop {
             tokio::select! {
-                () = &mut pause => break,
-                Some(node) = tests.next() => drop(testing.remove(&node)),
+                () = &mut round_end => break,
+                Some(node) = tests.next() => {
+                    testing.remove(&node);
+                }
             }
         }
-        member.events.look_soon();
-        let before = std::mem::replace(&mut leader, member.store().live_leader());
-        (has_leader, former_leader) = (leader.is_some(), before.filter(|_| before != leader));
+        member.events.check_soon();
+
+        let previous_leader = std::mem::replace(&mut leader, member.store().live_leader());
+        has_leader = leader.is_some();
+        former_leader = if previous_leader == leader { None } else { previous_leader };
     }
 }
 
 /// Tests these nodes at once, unless their outage is known. Takes two seconds at most.
 pub(crate) async fn test_new(member: &Member, nodes: impl IntoIterator<Item = NodeId>) {
     let known = member.outages();
-    test_all(member, nodes.into_iter().filter(|id| *id != member.node() && !known.contains_key(id)).collect()).await;
+    let untested = nodes.into_iter().filter(|id| *id != member.node() && !known.contains_key(id)).collect();
+    test_all(member, untested).await;
 }
 
 /// Tests the first [`MAX_TESTS`] of these nodes at once. Takes two seconds at most.
@@ -165,6 +191,7 @@ pub(crate) async fn test_all(member: &Member, nodes: Vec<NodeId>) {
 /// Tests a node, and records the result. Returns the connection that a hung daemon has not taken yet.
 async fn test(member: &Member, id: NodeId) -> Option<TcpStream> {
     let Node { name, advertise, public_key, behind_nat, state, .. } = member.store().state().nodes.get(&id)?.clone();
+
     let (outage, waiting) = if behind_nat {
         // Only the tunnel reaches such a host. The kernel answers there.
         let is_dead = state == NodeState::Down && member.monitors.tunnels.results.unreached().contains(&id);
@@ -178,7 +205,8 @@ async fn test(member: &Member, id: NodeId) -> Option<TcpStream> {
             Err(outage) => (outage, None),
         }
     };
-    if member.monitors.hosts.note(id, outage) {
+
+    if member.monitors.hosts.record(id, outage) {
         member.own.services.changed.notify_one();
         info!(node = name, ?outage, "the test of a host has a new result");
     }
@@ -189,9 +217,15 @@ async fn test(member: &Member, id: NodeId) -> Option<TcpStream> {
 /// cannot make the test.
 async fn connect(address: SocketAddr) -> Result<TcpStream, Option<Outage>> {
     use ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, NetworkDown, NetworkUnreachable, TimedOut};
+
+    // The echo requests run beside the connection attempt, so that their result is ready at its timeout.
     let echo = AbortOnDropHandle::new(tokio::spawn(answers_echo(address.ip())));
-    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    match connected.map_or(Err(TimedOut), |connected| connected.map_err(|error| error.kind())) {
+    let connected = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(result) => result.map_err(|error| error.kind()),
+        Err(_) => Err(TimedOut),
+    };
+
+    match connected {
         Ok(mut stream) => {
             keep_alive(&stream).map_err(|_| None)?;
             // After an error, the next read ends at once.
@@ -200,7 +234,8 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, Option<Outage>> {
         }
         Err(ConnectionRefused | ConnectionReset) => Err(Some(Outage::DaemonDown)),
         Err(TimedOut | HostUnreachable | NetworkUnreachable | NetworkDown) => {
-            Err(Some(if echo.await.unwrap_or(false) { Outage::PortBlocked } else { Outage::HostDown }))
+            let is_alive = echo.await.unwrap_or(false);
+            Err(Some(if is_alive { Outage::PortBlocked } else { Outage::HostDown }))
         }
         Err(_) => Err(None),
     }
@@ -208,8 +243,8 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, Option<Outage>> {
 
 /// Makes the connection end within seconds after the death of the other host.
 fn keep_alive(stream: &TcpStream) -> io::Result<()> {
-    setsockopt(stream, sockopt::TcpKeepIdle, &1)?;
-    setsockopt(stream, sockopt::TcpKeepInterval, &1)?;
+    setsockopt(stream, sockopt::TcpKeepIdle, &KEEPALIVE_SECONDS)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &KEEPALIVE_SECONDS)?;
     setsockopt(stream, sockopt::TcpKeepCount, &KEEPALIVE_PROBES)?;
     Ok(setsockopt(stream, sockopt::KeepAlive, &true)?)
 }
@@ -220,10 +255,12 @@ async fn closed(stream: &mut TcpStream) {
     let _ = copy(stream, &mut sink()).await;
 }
 
+/// Returns whether a host answers the smallest echo request. The requests begin after [`ECHO_DELAY`].
 async fn answers_echo(to: IpAddr) -> bool {
     sleep(ECHO_DELAY).await;
+
     let from = if to.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-    let answered = spawn_blocking(move || kernel::answered(from, &[(to, [0].into())].into())).await;
+    let answered = spawn_blocking(move || kernel::answered(from, &[(to, [SMALLEST_PROBE].into())].into())).await;
     matches!(answered, Ok(Ok(sizes)) if sizes.values().any(|sizes| !sizes.is_empty()))
 }
 
@@ -232,6 +269,7 @@ async fn identify(member: &Member, node: NodeId, address: SocketAddr, key: Publi
     let Ok(daemon) = pontoon_store::hello(member.store().key(), address, ANSWER_TIMEOUT).await else {
         return Some(Outage::DaemonHung);
     };
+
     match daemon.cluster {
         Some(cluster) if cluster == member.cluster() && daemon.node == node => None,
         Some(_) if recovered_cluster(member, node).await.is_some() => Some(Outage::Recovered),

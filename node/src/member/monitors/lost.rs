@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use pontoon_rules::hosts::MAX_TESTS;
-use pontoon_rules::verdict::returned_host;
+use pontoon_rules::cluster::hosts::MAX_TESTS;
+use pontoon_rules::diagnosis::verdict::returned_host;
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::time::Timestamp;
 use pontoon_store::rt::wall_clock;
@@ -29,24 +29,27 @@ pub(crate) async fn run(member: Arc<Member>, lost: LostNodes) {
 
 async fn watch(member: &Member, mut lost: LostNodes) {
     while !lost.nodes.is_empty() && wall_clock().since(Timestamp(lost.time_ms)) < WATCH_TIME {
-        for some in lost.nodes.chunks(MAX_TESTS) {
-            join_all(some.iter().map(|node| test(member, node, &lost.cluster))).await;
+        for batch in lost.nodes.chunks(MAX_TESTS) {
+            join_all(batch.iter().map(|node| test_host(member, node, &lost.cluster))).await;
             sleep(PERIOD).await;
         }
 
-        // After an interrupted join, the cluster has the node, although its host still runs the old cluster.
-        let is_back = |node: &LostNode| {
-            let state = member.store().state();
-            state.node_with_key(&node.public_key).is_some_and(|known| known.state == NodeState::Ready)
-        };
-        for node in lost.nodes.extract_if(.., |node| is_back(node)) {
+        for node in lost.nodes.extract_if(.., |node| has_rejoined(member, node)) {
             member.monitors.returned.lock().remove(&node.name);
         }
     }
+
     member.monitors.returned.lock().clear();
 }
 
-async fn test(member: &Member, node: &LostNode, old_cluster: &str) {
+fn has_rejoined(member: &Member, node: &LostNode) -> bool {
+    // After an interrupted join, the cluster has the node, although its host still runs the old cluster.
+    let state = member.store().state();
+    state.node_with_key(&node.public_key).is_some_and(|known| known.state == NodeState::Ready)
+}
+
+/// Sets the warning about a host that runs the old cluster, or removes the warning.
+async fn test_host(member: &Member, node: &LostNode, old_cluster: &str) {
     let LostNode { name, address, public_key } = node;
     let answer = pontoon_store::hello(member.store().key(), *address, ANSWER_TIMEOUT).await.ok();
     let cluster = answer.filter(|daemon| daemon.public_key == *public_key).and_then(|daemon| daemon.cluster);

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::path_mtu::{self, Path};
-use pontoon_rules::paths::stretched;
-use pontoon_rules::probe;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::path_mtu::{self, Path};
+use pontoon_rules::dataplane::probe;
+use pontoon_rules::diagnosis::paths::stretched;
 use pontoon_store::model::command::{Command, ReportPaths};
 use pontoon_store::rt::watch;
 use tokio::task::spawn_blocking;
@@ -53,54 +53,84 @@ impl PathProbes {
     /// Echo requests forbid fragmentation, and find every narrow link. If the path filters ICMP, VXLAN frames serve as
     /// probes. These frames find a narrow link only if the link loses large packets or fragments.
     async fn measure(&self, path: Path) -> Option<u32> {
-        let (names, me) = (self.names.clone(), self.member.node());
-        let (vni, overhead) = {
+        let names = self.names.clone();
+        let me = self.member.node();
+        let vni;
+        let overhead;
+        {
             let state = self.member.store().state();
-            (probe::vni(&state, me), state.vxlan_overhead())
-        };
-        let by_echo =
-            move |sizes| kernel::answered(path.from, &[(path.to, sizes)].into()).ok()?.pop_last()?.1.pop_last();
-        let by_vxlan = move |sizes: BTreeSet<u32>| {
+            vni = probe::vni(&state, me);
+            overhead = state.vxlan_overhead();
+        }
+
+        // The search counts the bytes on the underlay, and a probe counts the bytes within the tunnel.
+        let largest_frame = move |sizes: BTreeSet<u32>| {
             let requests = sizes.iter().map(|size| (probe::mac(path.peer), size.saturating_sub(overhead))).collect();
-            let ((_, largest), _) = kernel::probe(&names, vni?, probe::mac(me), &requests).ok()?.pop_last()?;
+            let mut answered = kernel::probe(&names, vni?, probe::mac(me), &requests).ok()?;
+            let ((_, largest), _) = answered.pop_last()?;
             Some(largest + overhead)
         };
-        let search = move || path_mtu::search(path.full, by_echo).or_else(|| path_mtu::search(path.full, by_vxlan));
+
+        let search = move || {
+            let by_echo = path_mtu::search(path.full, |sizes| largest_echo(path, sizes));
+            by_echo.or_else(|| path_mtu::search(path.full, largest_frame))
+        };
         spawn_blocking(search).await.ok()?
     }
 
+    /// Returns the paths to probe now, the most overdue first.
+    fn due_paths(&self, now: Instant) -> Vec<Path> {
+        let oldest_first: BTreeSet<(Instant, Path)> = self.due.iter().map(|(path, due)| (*due, *path)).collect();
+        oldest_first.iter().take(MAX_PATHS).filter(|(due, _)| *due <= now).map(|(_, path)| *path).collect()
+    }
+
     /// Keeps the results for the status, and schedules the next probes of these paths.
-    fn note(&mut self, results: &[(Path, Option<u32>)], now: Instant) {
+    fn record(&mut self, results: &[(Path, Option<u32>)], now: Instant) {
         let mut mtus = self.member.monitors.probes.mtus.lock();
         let latest = |path: &Path| match results.iter().find(|(probed, _)| probed == path) {
             Some((_, mtu)) => *mtu,
             None => mtus.get(&path.peer).copied(),
         };
         *mtus = self.due.keys().filter_map(|path| Some((path.peer, latest(path)?))).collect();
+
         let retried = self.due.keys().filter(|path| mtus.get(&path.peer) != Some(&path.full)).count();
-        let (period, retry_period) = (stretched(PERIOD, self.due.len()), stretched(RETRY_PERIOD, retried));
+        let period = stretched(PERIOD, self.due.len());
+        let retry_period = stretched(RETRY_PERIOD, retried);
         for (path, mtu) in results {
-            self.due.insert(*path, now + if *mtu == Some(path.full) { period } else { retry_period });
+            let delay = if *mtu == Some(path.full) { period } else { retry_period };
+            self.due.insert(*path, now + delay);
         }
     }
+}
+
+/// Sends echo requests of these sizes on a path. Returns the largest size that the peer has answered.
+fn largest_echo(path: Path, sizes: BTreeSet<u32>) -> Option<u32> {
+    let mut by_address = kernel::answered(path.from, &[(path.to, sizes)].into()).ok()?;
+    let (_, mut answered) = by_address.pop_last()?;
+    answered.pop_last()
 }
 
 impl Periodic for PathProbes {
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         self.passes.borrow_and_update();
-        let (node, now) = (self.member.node(), Instant::now());
+        let node = self.member.node();
+        let now = Instant::now();
+
+        // A new path is due at once.
         let paths = path_mtu::paths(&self.member.store().state(), node);
         self.due = paths.into_iter().map(|path| (path, self.due.get(&path).copied().unwrap_or(now))).collect();
-        let oldest_first: BTreeSet<(Instant, Path)> = self.due.iter().map(|(path, due)| (*due, *path)).collect();
-        let due: Vec<Path> =
-            oldest_first.iter().take(MAX_PATHS).filter(|(due, _)| *due <= now).map(|(_, path)| *path).collect();
+
+        let due = self.due_paths(now);
         let mtus = join_all(due.iter().map(|path| self.measure(*path))).await;
         let results: Vec<_> = due.into_iter().zip(mtus).collect();
+
         let report = path_mtu::report(&self.member.store().state(), node, &results);
         if let Some(path_mtus) = report {
             self.member.propose(Command::ReportPaths(ReportPaths { node, path_mtus }), None).await?;
         }
-        self.note(&results, now);
+
+        // After a failed report, the paths stay due.
+        self.record(&results, now);
         Ok(self.due.values().min().map_or(PERIOD, |next| next.saturating_duration_since(Instant::now())))
     }
 

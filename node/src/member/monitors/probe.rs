@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::hosts::Doubts;
-use pontoon_rules::paths::{self, Measurements, Replies};
-use pontoon_rules::probe;
+use pontoon_rules::cluster::hosts::Doubts;
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::dataplane::probe;
+use pontoon_rules::diagnosis::paths::{self, Measurements, Replies};
 use pontoon_store::model::id::{Mac, NodeId, Vni};
 use pontoon_store::tasks::Task;
 use tokio::time::{Instant, sleep};
@@ -45,20 +45,52 @@ const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// Time for the other nodes to answer at a new data address, for `join` and `move`.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Delay between two rounds after the arrival at a new data address.
+const ARRIVAL_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Size that asks for the smallest possible probe or echo request.
+pub(super) const SMALLEST_PROBE: u32 = 0;
+
+/// Result of the latest probe of a peer.
+#[derive(Debug, Clone, Copy)]
+enum ProbeOutcome {
+    /// The peer has answered, with this round-trip time.
+    Answered(Duration),
+    /// The peer has missed this number of probes in a row.
+    Missed(u32),
+}
+
+impl ProbeOutcome {
+    fn round_trip(self) -> Option<Duration> {
+        match self {
+            Self::Answered(time) => Some(time),
+            Self::Missed(_) => None,
+        }
+    }
+
+    fn misses(self) -> u32 {
+        match self {
+            Self::Answered(_) => 0,
+            Self::Missed(count) => count,
+        }
+    }
+}
+
 /// Results of the periodic probes through one transport.
 #[derive(Debug, Default)]
 pub(crate) struct ProbeResults {
     /// Number of the next round.
     round: AtomicUsize,
-    /// Round-trip time of each peer's latest probe, or the number of probes that the peer has missed in a row.
-    latest: Mutex<BTreeMap<NodeId, Result<Duration, u32>>>,
+    latest: Mutex<BTreeMap<NodeId, ProbeOutcome>>,
 }
 
 impl ProbeResults {
     /// Returns the peers of the next round, and forgets the nodes that are no peers any more.
     pub(super) fn next_turn(&self, member: &Member, peers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         self.latest.lock().retain(|id, _| peers.contains(id));
-        let (silent, round) = (self.silent(), self.round.fetch_add(1, Ordering::Relaxed));
+
+        let silent = self.silent();
+        let round = self.round.fetch_add(1, Ordering::Relaxed);
         paths::turn(&member.store().state(), member.node(), peers, &silent, round)
     }
 
@@ -66,14 +98,19 @@ impl ProbeResults {
     pub(super) fn note(&self, probed: &BTreeSet<NodeId>, times: &BTreeMap<NodeId, Duration>) {
         let mut latest = self.latest.lock();
         for id in probed {
-            let missed = latest.get(id).and_then(|result| result.err()).unwrap_or_default();
-            latest.insert(*id, times.get(id).copied().ok_or(missed.saturating_add(1)));
+            let misses = latest.get(id).map_or(0, |outcome| outcome.misses());
+            let outcome = match times.get(id) {
+                Some(time) => ProbeOutcome::Answered(*time),
+                None => ProbeOutcome::Missed(misses.saturating_add(1)),
+            };
+            latest.insert(*id, outcome);
         }
     }
 
+    /// Returns the nodes that have missed at least this number of probes in a row. `probes` is at least 1.
     fn having_missed(&self, probes: u32) -> BTreeSet<NodeId> {
         let latest = self.latest.lock();
-        latest.iter().filter(|(_, result)| result.is_err_and(|missed| missed >= probes)).map(|(id, _)| *id).collect()
+        latest.iter().filter(|(_, outcome)| outcome.misses() >= probes).map(|(id, _)| *id).collect()
     }
 
     /// Returns the nodes that have missed their latest probe.
@@ -88,7 +125,11 @@ impl ProbeResults {
 
     /// Returns the round-trip time to each node that has answered its latest probe.
     pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
-        self.latest.lock().iter().filter_map(|(id, result)| Some((*id, result.ok()?))).collect()
+        self.latest.lock().iter().filter_map(|(id, outcome)| Some((*id, outcome.round_trip()?))).collect()
+    }
+
+    fn replies(&self) -> Replies {
+        Replies { times: self.round_trips(), unreached: self.unreached() }
     }
 }
 
@@ -126,9 +167,12 @@ impl Member {
 
     /// Returns the latest results of all probes.
     pub(crate) fn measurements(&self) -> Measurements {
-        let of = |results: &ProbeResults| Replies { times: results.round_trips(), unreached: results.unreached() };
         let mtus = self.monitors.probes.mtus.lock().clone();
-        Measurements { plain: of(&self.monitors.probes.results), tunnels: of(&self.monitors.tunnels.results), mtus }
+        Measurements {
+            plain: self.monitors.probes.results.replies(),
+            tunnels: self.monitors.tunnels.results.replies(),
+            mtus,
+        }
     }
 }
 
@@ -141,6 +185,7 @@ pub(crate) struct Round {
 }
 
 impl Round {
+    /// Returns the probed nodes without a reply.
     pub(crate) fn silent(&self) -> BTreeSet<NodeId> {
         self.probed.difference(&self.answered).copied().collect()
     }
@@ -152,9 +197,11 @@ impl Round {
 /// When this node has no probe bridge, or the bridge cannot send.
 pub(crate) async fn round(member: &Member, names: &KernelNames) -> Result<Round, KernelError> {
     let probed = targets(member);
-    Ok(Round { answered: times(member, names, &probed).await?.into_keys().collect(), probed })
+    let answered = times(member, names, &probed).await?.into_keys().collect();
+    Ok(Round { probed, answered })
 }
 
+/// Returns the other nodes that this node can probe.
 pub(crate) fn targets(member: &Member) -> BTreeSet<NodeId> {
     probe::targets(&member.store().state(), member.node()).into_values().collect()
 }
@@ -165,9 +212,12 @@ pub(crate) async fn times(
     names: &KernelNames,
     nodes: &BTreeSet<NodeId>,
 ) -> Result<BTreeMap<NodeId, Duration>, KernelError> {
-    let vni = probe::vni(&member.store().state(), member.node());
-    let Some(vni) = vni.filter(|_| !nodes.is_empty()) else { return Ok(BTreeMap::new()) };
-    let answered = send(names, vni, member.node(), nodes.iter().copied().map(probe::mac).collect()).await?;
+    let Some(vni) = probe::vni(&member.store().state(), member.node()) else { return Ok(BTreeMap::new()) };
+    if nodes.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+
+    let answered = send(names, vni, member.node(), nodes).await?;
     Ok(nodes.iter().filter_map(|node| Some((*node, *answered.get(&probe::mac(*node))?))).collect())
 }
 
@@ -181,21 +231,29 @@ pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<(), Ker
     if ended.is_some_and(|ended| ended.elapsed() < MAX_AGE) {
         return Ok(());
     }
+
     let results = &member.monitors.probes.results;
-    let running = |nodes: BTreeSet<NodeId>| &nodes - &member.outages().into_keys().collect();
-    let mut probed = results.next_turn(member, &running(targets(member)));
+    let mut probed = results.next_turn(member, &without_outages(member, &targets(member)));
     for _ in 0..MAX_SILENT_ROUNDS {
         results.note(&probed, &times(member, names, &probed).await?);
-        let doubtful = &probed & &(&results.silent() - &results.unreached());
-        if doubtful.is_empty() {
+
+        // A node that has just become silent gets another probe at once, if its daemon runs.
+        let newly_silent = &probed & &(&results.silent() - &results.unreached());
+        if newly_silent.is_empty() {
             break;
         }
-        hosts::test_new(member, doubtful.clone()).await;
-        probed = running(doubtful);
+        hosts::test_new(member, newly_silent.clone()).await;
+        probed = without_outages(member, &newly_silent);
     }
+
     *ended = Some(Instant::now());
     member.announce_doubts();
     Ok(())
+}
+
+fn without_outages(member: &Member, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let outages = member.outages();
+    nodes.iter().copied().filter(|node| !outages.contains_key(node)).collect()
 }
 
 /// Probes one node. Returns the round-trip time, or `None` without an answer. Takes at most a second.
@@ -216,18 +274,22 @@ pub(crate) async fn all_answer(
     nodes: &BTreeSet<NodeId>,
 ) -> Result<bool, KernelError> {
     let Some(vni) = probe::vni(&member.store().state(), member.node()) else { return Ok(true) };
-    Ok(send(names, vni, member.node(), nodes.iter().copied().map(probe::mac).collect()).await?.len() == nodes.len())
+    let answered = send(names, vni, member.node(), nodes).await?;
+    Ok(answered.len() == nodes.len())
 }
 
+/// Sends a probe to each node. Returns the round-trip times by the MAC of the answering probe bridge.
 async fn send(
     names: &KernelNames,
     vni: Vni,
     me: NodeId,
-    to: BTreeSet<Mac>,
+    nodes: &BTreeSet<NodeId>,
 ) -> Result<BTreeMap<Mac, Duration>, KernelError> {
-    let (names, me) = (names.clone(), probe::mac(me));
-    let to = to.into_iter().map(|mac| (mac, 0)).collect();
-    let answered = tokio::task::spawn_blocking(move || kernel::probe(&names, vni, me, &to)).await;
+    let names = names.clone();
+    let own_mac = probe::mac(me);
+    let requests = nodes.iter().map(|node| (probe::mac(*node), SMALLEST_PROBE)).collect();
+
+    let answered = tokio::task::spawn_blocking(move || kernel::probe(&names, vni, own_mac, &requests)).await;
     let answered = answered.unwrap_or_else(|error| Err(KernelError::Impossible(error.to_string())))?;
     Ok(answered.into_iter().map(|((mac, _), time)| (mac, time)).collect())
 }
@@ -237,6 +299,7 @@ pub(crate) async fn run(member: Arc<Member>, names: KernelNames, task: Task) {
     member.unless_stopped(async { tokio::join!(ask(&member, &names, task), answer(&member, &names)) }).await;
 }
 
+/// Task that repeats the probes.
 struct Rounds<'a> {
     member: &'a Member,
     names: &'a KernelNames,
@@ -247,11 +310,9 @@ impl Periodic for Rounds<'_> {
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         test(self.member, self.names).await?;
-        Ok(if self.member.monitors.probes.results.silent().is_empty() {
-            self.member.probe_period()
-        } else {
-            SHORT_PERIOD
-        })
+
+        let all_answer = self.member.monitors.probes.results.silent().is_empty();
+        Ok(if all_answer { self.member.probe_period() } else { SHORT_PERIOD })
     }
 }
 
@@ -271,6 +332,7 @@ async fn answer(member: &Member, names: &KernelNames) {
             let ended = kernel::answer_probes(names, vni, probe::mac(member.node())).await;
             debug!(?ended, "this node answers no probes until the next pass");
         }
+
         // Wait for the next pass of the reconcile loop, which may create the probe bridge again.
         if status.changed().await.is_err() {
             return;
@@ -289,12 +351,13 @@ pub(crate) async fn after_arrival(
     if moved {
         sleep(SETTLING_TIME).await;
     }
+
     loop {
-        let last = Instant::now() >= end;
+        let is_last = Instant::now() >= end;
         match round(member, names).await {
-            Ok(round) if last || round.silent().is_empty() => return Ok(round.silent()),
-            Err(error) if last => return Err(error),
-            _ => sleep(Duration::from_millis(100)).await,
+            Ok(round) if is_last || round.silent().is_empty() => return Ok(round.silent()),
+            Err(error) if is_last => return Err(error),
+            _ => sleep(ARRIVAL_RETRY_DELAY).await,
         }
     }
 }

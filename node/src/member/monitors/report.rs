@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use pontoon_rules::egress;
-use pontoon_rules::observed::HostFacts;
+use pontoon_rules::dataplane::egress;
+use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_store::model::command::{Command, FEATURE_LEVEL, ReportNode, SITES};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{HostRoute, Node, NodeState};
@@ -27,15 +27,19 @@ const MAX_ENGINE: usize = 64;
 const MAX_DEVICE: usize = 16;
 
 /// Returns the text without control characters, truncated to a length in bytes.
-fn bounded(text: &str, most: usize) -> String {
+fn bounded(text: &str, max_bytes: usize) -> String {
     let mut text: String = text.chars().map(|c| if c.is_control() { '?' } else { c }).collect();
-    text.truncate(text.floor_char_boundary(most));
+    text.truncate(text.floor_char_boundary(max_bytes));
     text
 }
 
 /// Returns a warning if reports omit routes of this host.
 pub(crate) fn omission(facts: &HostFacts) -> Option<String> {
-    let more = facts.routes.len().checked_sub(MAX_ROUTES).filter(|more| *more > 0)?;
+    let more = facts.routes.len().saturating_sub(MAX_ROUTES);
+    if more == 0 {
+        return None;
+    }
+
     Some(format!(
         "this host has {} routes, but reports only the {MAX_ROUTES} largest to the cluster: the cluster ignores the \
          {more} others when it chooses the subnet of a network; use --subnet with a subnet that is free on this host",
@@ -46,11 +50,14 @@ pub(crate) fn omission(facts: &HostFacts) -> Option<String> {
 /// Returns the routes to report. Above the limit, the widest routes have priority, because they cover the most
 /// addresses.
 fn reported_routes(routes: &[HostRoute]) -> Vec<HostRoute> {
-    let bounded = |route: &HostRoute| HostRoute { device: bounded(&route.device, MAX_DEVICE), ..route.clone() };
-    let mut reported: Vec<HostRoute> = routes.iter().map(bounded).collect();
+    let with_bounded_device =
+        |route: &HostRoute| HostRoute { device: bounded(&route.device, MAX_DEVICE), ..route.clone() };
+    let mut reported: Vec<HostRoute> = routes.iter().map(with_bounded_device).collect();
+
     if reported.len() > MAX_ROUTES {
+        // `false` sorts first: name servers come before routes, and IPv4 before IPv6.
         reported.sort_by_key(|HostRoute { destination, device }| {
-            (device != HostRoute::NAME_SERVER, destination.max_prefix_len() == 128, destination.prefix_len())
+            (device != HostRoute::NAME_SERVER, destination.addr().is_ipv6(), destination.prefix_len())
         });
         reported.truncate(MAX_ROUTES);
         reported.sort();
@@ -68,29 +75,37 @@ pub(crate) struct Reports<E> {
     pub(crate) engine: E,
     /// Subnet of the gateway bridge that the configuration asks for.
     pub(crate) egress_subnet: Option<IpNet>,
-    /// Facts and engine of the last report.
-    pub(crate) reported: Option<(HostFacts, String)>,
+    /// Input of the last report.
+    pub(crate) reported: Option<ReportInput>,
+}
+
+/// Description of this host from which a report follows.
+#[derive(Debug, PartialEq)]
+pub(crate) struct ReportInput {
+    facts: HostFacts,
+    /// Version of the container engine; empty without an engine.
+    engine: String,
 }
 
 impl<E: Fn(&mut HostFacts) -> String + Send + Sync> Reports<E> {
     /// Returns the facts and the engine version to report, or `None` before the first pass.
-    fn input(&mut self) -> Option<(HostFacts, String)> {
+    fn input(&mut self) -> Option<ReportInput> {
         let status = self.passes.borrow_and_update();
+        if !status.first_pass_done {
+            return None;
+        }
+
         // The counters change with every frame, and are not reported.
-        let mut facts = status.first_pass_done.then(|| HostFacts {
-            forged: BTreeMap::new(),
-            fast_frames: 0,
-            ..status.facts.clone()
-        })?;
+        let mut facts = HostFacts { forged: BTreeMap::new(), fast_frames: 0, ..status.facts.clone() };
         let engine = (self.engine)(&mut facts);
-        Some((facts, engine))
+        Some(ReportInput { facts, engine })
     }
 }
 
 impl<E: Fn(&mut HostFacts) -> String + Send + Sync> Periodic for Reports<E> {
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         self.reported = self.input();
-        if let Some((facts, engine)) = &self.reported {
+        if let Some(ReportInput { facts, engine }) = &self.reported {
             report(&self.member, facts, engine, self.egress_subnet).await?;
         }
         Ok(PERIOD)
@@ -107,64 +122,83 @@ impl<E: Fn(&mut HostFacts) -> String + Send + Sync> Periodic for Reports<E> {
     }
 }
 
-/// Reports the facts that have changed since the last report.
+/// Reports the facts that have changed since the last report. `wanted_subnet`: the configured subnet of the gateway
+/// bridge.
 pub(crate) async fn report(
     member: &Member,
     facts: &HostFacts,
     engine: &str,
-    wanted: Option<IpNet>,
+    wanted_subnet: Option<IpNet>,
 ) -> Result<(), DaemonError> {
-    let news = {
+    // The block releases the state before the write.
+    let report = {
         let state = member.store().state();
-        match state.nodes.get(&member.node()) {
-            Some(node) => {
-                let now = describe(&state, node, facts, engine, wanted)?;
-                is_news(node, &now).then_some(now)
-            }
-            None => None,
+        let Some(node) = state.nodes.get(&member.node()) else { return Ok(()) };
+        let report = describe(&state, node, facts, engine, wanted_subnet)?;
+        if !is_news(node, &report) {
+            return Ok(());
         }
+        report
     };
-    if let Some(now) = news {
-        member.propose(Command::ReportNode(now), None).await?;
-    }
+
+    member.propose(Command::ReportNode(report), None).await?;
     Ok(())
 }
 
+/// Returns the report of a node with these facts.
 fn describe(
     state: &State,
     node: &Node,
     facts: &HostFacts,
     engine: &str,
-    wanted: Option<IpNet>,
+    wanted_subnet: Option<IpNet>,
 ) -> Result<ReportNode, DaemonError> {
     if node.voter_only {
         return Ok(of_voter(node.id));
     }
-    let overlay: Vec<IpNet> = state.networks.values().flat_map(|n| &n.subnets).map(|subnet| subnet.cidr).collect();
-    let v4 = match wanted {
-        Some(subnet) if facts.gateway_subnets.contains(&subnet) || egress::is_free(subnet, facts, &overlay) => subnet,
-        Some(subnet) => {
-            let message =
-                format!("the egress subnet {subnet} overlaps a route or an address of this host, or a network");
-            return Err(DaemonError::new(ErrorKind::Kernel, message, "use another --egress-subnet"));
-        }
-        None => egress::choose(facts, &node.egress_subnets, &overlay).ok_or_else(|| {
-            let message = "every possible subnet of the gateway bridge overlaps a route of this host";
-            DaemonError::new(ErrorKind::Kernel, message, "set --egress-subnet to a free subnet")
-        })?,
-    };
-    // A member of an earlier version would refuse explicit subnets because of an advisory route.
-    let known = facts.routes.iter().filter(|route| state.has_level(SITES) || !route.is_advisory());
+
+    let v4 = egress_subnet_v4(state, node, facts, wanted_subnet)?;
     let v6 = state.cluster.as_ref().map(|cluster| egress::choose6(cluster.pool6, node.id));
+
+    // A member of an earlier version would refuse explicit subnets because of an advisory route.
+    let routes: Vec<HostRoute> =
+        facts.routes.iter().filter(|route| state.has_level(SITES) || !route.is_advisory()).cloned().collect();
+
     Ok(ReportNode {
         node: node.id,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         feature_level: FEATURE_LEVEL,
-        routes: reported_routes(&known.cloned().collect::<Vec<_>>()),
+        routes: reported_routes(&routes),
         underlay_mtu: (facts.underlay_mtu != 0).then_some(facts.underlay_mtu),
         egress_subnets: std::iter::once(v4).chain(v6).collect(),
         engine: (!engine.is_empty()).then(|| bounded(engine, MAX_ENGINE)),
     })
+}
+
+/// Returns the IPv4 subnet of the gateway bridge: the configured subnet, or else a free one.
+fn egress_subnet_v4(
+    state: &State,
+    node: &Node,
+    facts: &HostFacts,
+    wanted: Option<IpNet>,
+) -> Result<IpNet, DaemonError> {
+    let overlay: Vec<IpNet> =
+        state.networks.values().flat_map(|network| &network.subnets).map(|subnet| subnet.cidr).collect();
+
+    match wanted {
+        Some(subnet) if facts.gateway_subnets.contains(&subnet) || egress::is_free(subnet, facts, &overlay) => {
+            Ok(subnet)
+        }
+        Some(subnet) => {
+            let message =
+                format!("the egress subnet {subnet} overlaps a route or an address of this host, or a network");
+            Err(DaemonError::new(ErrorKind::Kernel, message, "use another --egress-subnet"))
+        }
+        None => egress::choose(facts, &node.egress_subnets, &overlay).ok_or_else(|| {
+            let message = "every possible subnet of the gateway bridge overlaps a route of this host";
+            DaemonError::new(ErrorKind::Kernel, message, "set --egress-subnet to a free subnet")
+        }),
+    }
 }
 
 /// Returns the report of a voter-only node. The node has no containers, so the cluster does not need the host's routes
@@ -181,14 +215,15 @@ fn of_voter(node: NodeId) -> ReportNode {
     }
 }
 
-fn is_news(known: &Node, now: &ReportNode) -> bool {
+/// Returns whether a report would change the node in the state.
+fn is_news(known: &Node, report: &ReportNode) -> bool {
     known.state == NodeState::Joining
-        || known.version != now.version
-        || known.feature_level != now.feature_level
-        || known.routes != now.routes
-        || known.underlay_mtu != now.underlay_mtu
-        || known.egress_subnets != now.egress_subnets
-        || known.engine != now.engine
+        || known.version != report.version
+        || known.feature_level != report.feature_level
+        || known.routes != report.routes
+        || known.underlay_mtu != report.underlay_mtu
+        || known.egress_subnets != report.egress_subnets
+        || known.engine != report.engine
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use pontoon_store::model::object::{EndpointState, NodeState};
 use crate::error::DaemonError;
 use crate::member::Member;
 
-/// Maximum time for the host's answer, which needs a look into each container.
+/// Maximum time for the host's answer, which needs a check of each container.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns whether a node runs all containers that this node's view has there.
@@ -24,9 +24,13 @@ pub(super) async fn confirms(member: &Member, slot: &StoreSlot, node: NodeId) ->
         return known.state == NodeState::Ready;
     }
 
-    let request = v1::InquireRequest { running: running(member, node), ..v1::InquireRequest::default() };
-    request.running.is_empty()
-        || slot.inquire(node, request, ANSWER_TIMEOUT).await.is_ok_and(|answer| answer.not_running.is_empty())
+    let running = running(member, node);
+    if running.is_empty() {
+        return true;
+    }
+
+    let request = v1::InquireRequest { running, ..v1::InquireRequest::default() };
+    slot.inquire(node, request, ANSWER_TIMEOUT).await.is_ok_and(|answer| answer.not_running.is_empty())
 }
 
 /// Returns those of this node's endpoints whose containers do not run.
@@ -39,7 +43,7 @@ pub(crate) async fn not_running(member: &Member, mut asked: Vec<u64>) -> Result<
     Ok(asked)
 }
 
-/// Returns the sorted ids.
+/// Returns the sorted ids of the active containers that the view has on a node.
 fn running(member: &Member, node: NodeId) -> Vec<u64> {
     let state = member.state();
     let active = state.containers_of_node(node).filter(|endpoint| endpoint.state == EndpointState::Active);

@@ -1,10 +1,13 @@
-//! Reports this node's tunnel keys, and confirms the steps of switches. `pontoon_rules::switching` makes the decisions.
+//! Reports this node's tunnel keys, and confirms the steps of switches. `pontoon_rules::features::switching` makes the
+//! decisions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_rules::desired::KernelNames;
-use pontoon_rules::switching::{KeyChore, Proof, TunnelOptions, key_chore, missing_handshakes, reached_steps};
+use pontoon_rules::dataplane::naming::KernelNames;
+use pontoon_rules::features::switching::{
+    KeyChore, Proof, TunnelOptions, key_chore, missing_handshakes, reached_steps,
+};
 use pontoon_store::model::command::{Command, ENCRYPTION};
 use pontoon_store::model::encryption::{ReportTunnel, RotateKeys};
 use pontoon_store::rt::{wall_clock, watch};
@@ -48,6 +51,7 @@ pub(crate) async fn first_key(member: &Member) {
         state.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= ENCRYPTION)
             && state.nodes_without_tunnel().any(|node| node.id == member.node())
     };
+
     let mut applied = member.store().applied();
     if is_missing() && has_wireguard().await {
         let reported = async {
@@ -66,18 +70,20 @@ impl Switching {
     }
 
     /// Returns whether the kernel has WireGuard. An administrator may install the module at any time.
-    async fn is_able(&mut self) -> bool {
+    async fn find_wireguard(&mut self) -> bool {
         if self.next_search.is_some_and(|due| due <= Instant::now()) {
-            self.next_search = (!has_wireguard().await).then(|| Instant::now() + PERIOD);
+            self.next_search = if has_wireguard().await { None } else { Some(Instant::now() + PERIOD) };
         }
         self.next_search.is_none()
     }
 
+    /// Returns the next change that this node's keys need.
     fn key_chore(&self) -> Result<Option<KeyChore>, DaemonError> {
         let held = self.folder.keys()?;
         Ok(key_chore(&self.member.store().state(), self.member.node(), &held, self.options))
     }
 
+    /// Creates, reports and deletes tunnel keys, until the folder and the cluster agree.
     async fn keep_keys(&self) -> Result<(), DaemonError> {
         let node = self.member.node();
         let create = || block_in_place(|| self.folder.create());
@@ -85,6 +91,7 @@ impl Switching {
             // An old replica could ask for the deletion of the current key.
             self.member.refresh().await?;
             let Some(chore) = self.key_chore()? else { break };
+
             if let KeyChore::Delete(key) = chore {
                 self.folder.delete(key)?;
             }
@@ -95,29 +102,36 @@ impl Switching {
         Ok(())
     }
 
-    async fn holds(&self, proof: Option<Proof>) -> Result<bool, DaemonError> {
+    /// Returns whether the proof that a step needs succeeds. `None`: the step needs no proof.
+    async fn proof_holds(&self, proof: Option<Proof>) -> Result<bool, DaemonError> {
         let Self { member, names, .. } = self;
         Ok(match proof {
             None => true,
             Some(Proof::Tunnels(nodes)) => nodes.is_subset(&tunnels::ask(member, names).await?.answered),
             Some(Proof::Plain(nodes)) => probe::all_answer(member, names, &nodes).await?,
             Some(Proof::Handshakes) => {
-                let look = tunnels::ask(member, names).await?;
-                missing_handshakes(&member.store().state(), member.node(), &look).is_empty()
+                let sessions = tunnels::ask(member, names).await?;
+                missing_handshakes(&member.store().state(), member.node(), &sessions).is_empty()
             }
         })
     }
 
     /// Confirms the steps that the kernel has reached. Returns the time until the next attempt.
     async fn confirm(&self) -> Result<Duration, DaemonError> {
-        let (index, failed) = {
+        let reconciled_index;
+        let failed_scopes;
+        {
             let status = self.passes.borrow();
-            (status.reconciled_index, status.failed_scopes.clone())
-        };
-        let reached = reached_steps(&self.member.store().state(), self.member.node(), index, &failed);
+            reconciled_index = status.reconciled_index;
+            failed_scopes = status.failed_scopes.clone();
+        }
+
+        let reached = reached_steps(&self.member.store().state(), self.member.node(), reconciled_index, &failed_scopes);
+
         let mut delay = PERIOD;
         for (step, proof) in reached {
-            if self.holds(proof).await? {
+            if self.proof_holds(proof).await? {
+                // Write to disk first: after a restart, the reconcile loop must ignore states from before this step.
                 block_in_place(|| self.folder.confirm(self.member.cluster(), step.since))?;
                 self.member.propose(Command::ConfirmStep(step), None).await?;
             } else {
@@ -134,6 +148,7 @@ impl Switching {
         if !is_due || store.status().leader != Some(self.member.raft_id()) {
             return None;
         }
+
         let all = RotateKeys { nodes: store.state().tunnels().map(|(node, _)| node.id).collect(), skip: [].into() };
         (!all.nodes.is_empty()).then_some(Command::RotateKeys(all))
     }
@@ -144,13 +159,15 @@ impl Periodic for Switching {
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         self.passes.borrow_and_update();
-        if self.is_able().await {
+        if self.find_wireguard().await {
             self.keep_keys().await?;
         }
+
         if let Some(rotation) = self.due_rotation() {
             self.member.propose(rotation, None).await?;
             info!("began the periodic rotation of all tunnel keys");
         }
+
         self.confirm().await
     }
 

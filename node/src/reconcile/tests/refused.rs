@@ -2,16 +2,16 @@
 
 use std::io;
 
-use pontoon_rules::desired::desired;
-use pontoon_rules::diff::plan;
 use pontoon_rules::fixtures::{any_state, facts};
+use pontoon_rules::reconcile::diff::plan;
+use pontoon_rules::reconcile::inputs::desired;
 use pontoon_store::rt::wall_clock;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
 use crate::kernel::memory::Attribute;
-use crate::reconcile::retry::MAX_PAUSE;
+use crate::reconcile::retry::MAX_BACKOFF;
 
 /// Simulated time that the loop is watched for.
 const WATCHED: Duration = Duration::from_secs(180);
@@ -66,9 +66,9 @@ impl Passes {
         while self.now < end {
             let before = self.core.kernel.steps;
             self.pass(false);
-            let event = self.core.kernel.steps > before || self.core.retries.is_unseen();
-            let tick = self.now + if event { DEBOUNCE.0 } else { MAX_PAUSE };
-            self.now = self.core.retries.next().map_or(tick, |next| next.max(self.now).min(tick));
+            let event = self.core.kernel.steps > before || self.core.retries.has_unconfirmed_repair();
+            let tick = self.now + if event { MIN_DEBOUNCE } else { MAX_BACKOFF };
+            self.now = self.core.retries.next_due().map_or(tick, |next| next.max(self.now).min(tick));
         }
     }
 
@@ -188,7 +188,7 @@ fn a_step_without_effect_is_no_repair_and_is_tried_with_growing_pauses() {
     );
     // The kernel keeps the object at last: one repair is counted, and no step fails.
     passes.core.kernel.ignore = None;
-    passes.watch(MAX_PAUSE * 2);
+    passes.watch(MAX_BACKOFF * 2);
     assert_eq!(passes.core.kernel.objects, before.objects);
     assert_eq!((passes.repairs(), passes.core.status.failures.len()), (1, 0));
 }
