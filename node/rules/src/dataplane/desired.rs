@@ -9,7 +9,7 @@ use pontoon_model::log_index::LogIndex;
 use pontoon_model::object::Sandbox;
 
 pub use self::extent::Extent;
-use crate::dataplane::object::{Firewall, Key, Object};
+use super::object::{Firewall, Key, Object};
 
 /// Objects that this node's kernel should have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,10 +38,12 @@ impl Desired {
         for endpoint in endpoints {
             let Some(Object::Veth(veth)) = self.objects.remove(&Key::Veth(false, *endpoint)) else { continue };
             let ifname = veth.peer.map(|peer| peer.ifname);
-            let on_it = |of: Option<EndpointId>, name: &String| of == Some(*endpoint) && Some(name) == ifname.as_ref();
+            let is_on_interface =
+                |owner: Option<EndpointId>, name: &String| owner == Some(*endpoint) && Some(name) == ifname.as_ref();
+
             self.objects.retain(|_, object| match object {
-                Object::Address(address) => !on_it(address.endpoint, &address.ifname),
-                Object::SubnetRoute(route) => !on_it(route.endpoint, &route.ifname),
+                Object::Address(address) => !is_on_interface(address.endpoint, &address.ifname),
+                Object::SubnetRoute(route) => !is_on_interface(route.endpoint, &route.ifname),
                 _ => object.fast_port() != Some(&veth.port.name),
             });
         }

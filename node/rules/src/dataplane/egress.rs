@@ -8,8 +8,9 @@ use pontoon_model::id::{EndpointId, Mac, NodeId};
 use pontoon_model::object::{Endpoint, Node, Placement};
 use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
 
-use crate::dataplane::observed::{Forwarding6, HostFacts};
+use super::observed::{Forwarding6, HostFacts};
 
 /// Bridge through which Docker's containers on overlay networks connect to the outside.
 pub const DOCKER_GATEWAY: &str = "docker_gwbridge";
@@ -19,6 +20,9 @@ const IPV6_IFNAME: &str = "pontoon6";
 
 /// MTU of the gateway bridge if no interface has the VTEP's address.
 const ETHERNET_MTU: u32 = 1500;
+
+/// Start of the first subnet that Docker tries for `docker_gwbridge`.
+const DOCKER_DEFAULT_SUBNET: Ipv4Addr = Ipv4Addr::new(172, 18, 0, 0);
 
 /// A container's interface on the gateway bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,47 +42,62 @@ pub(crate) struct Egress {
 pub(crate) fn interfaces(state: &State, node: &Node, facts: &HostFacts) -> Vec<Egress> {
     let mtu = gateway_mtu(facts);
     let running = state.endpoints_of_node(node.id).filter(|endpoint| endpoint.is_up());
-    let mut interfaces: Vec<Egress> = running.filter_map(|endpoint| of_attached(node, endpoint, mtu)).collect();
+    let mut interfaces: Vec<Egress> = running.filter_map(|endpoint| attached_interface(node, endpoint, mtu)).collect();
+
     if facts.forwarding6 != Forwarding6::Off && !facts.gateway_taken {
-        interfaces.extend(
-            lacking_ipv6(state, node.id, facts).into_iter().filter_map(|endpoint| of_engine(node, endpoint, mtu)),
-        );
+        for endpoint in lacking_ipv6(state, node.id, facts) {
+            interfaces.extend(engine_interface(node, endpoint, mtu));
+        }
     }
     interfaces
 }
 
+/// Returns the MTU of the gateway bridge: the smaller MTU of the underlay and of the default routes.
 pub(crate) fn gateway_mtu(facts: &HostFacts) -> u32 {
     let underlay = if facts.underlay_mtu == 0 { ETHERNET_MTU } else { facts.underlay_mtu };
     facts.uplink_mtu.map_or(underlay, |uplink| uplink.min(underlay))
 }
 
 /// Returns the interface of a container of `pontoon attach`.
-fn of_attached(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egress> {
-    let egress = endpoint.egress.as_ref().filter(|_| !node.egress_subnets.is_empty())?;
+fn attached_interface(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egress> {
+    let egress = endpoint.egress.as_ref()?;
+    if node.egress_subnets.is_empty() {
+        return None;
+    }
+
     let placement = Placement { sandbox: endpoint.sandbox()?.clone(), ifname: egress.ifname.clone() };
     let addresses: BTreeMap<_, _> =
         node.egress_subnets.iter().filter_map(|subnet| Some((*subnet, host_of(*subnet, egress.host)?))).collect();
+
+    // IPv4 subnets sort before IPv6 subnets.
     let mac = Mac::of_ipv4(match addresses.values().next() {
         Some(IpAddr::V4(address)) => *address,
         // Without an IPv4 subnet, Docker's default subnet gives a unique MAC.
-        _ => Ipv4Addr::from(0xac12_0000_u32.wrapping_add(egress.host)),
+        _ => Ipv4Addr::from(u32::from(DOCKER_DEFAULT_SUBNET).wrapping_add(egress.host)),
     });
+
     Some(Egress { endpoint: endpoint.id, placement, mac, mtu, addresses, added_metric: 0 })
 }
 
 /// Returns the IPv6 interface of a container of the engine. The endpoint's id makes the MAC and the address unique.
-fn of_engine(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egress> {
+fn engine_interface(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egress> {
     let [.., a, b, c, d, e] = endpoint.id.0.to_be_bytes();
     let mac = Mac::new([0x12, a, b, c, d, e]).expect("the first byte is even and not zero");
-    let address = |subnet: &IpNet| {
-        let IpAddr::V6(prefix) = subnet.network() else { return None };
-        let mut octets = prefix.octets();
-        octets[10..].copy_from_slice(&mac.bytes());
-        Some((*subnet, IpAddr::from(octets)))
-    };
-    let addresses = [node.egress_subnets.iter().find_map(address)?].into();
+
+    let addresses =
+        [node.egress_subnets.iter().find_map(|subnet| Some((*subnet, ipv6_with_mac(*subnet, mac)?)))?].into();
     let placement = Placement { sandbox: endpoint.sandbox()?.clone(), ifname: IPV6_IFNAME.to_owned() };
+
     Some(Egress { endpoint: endpoint.id, placement, mac, mtu, addresses, added_metric: 1024 })
+}
+
+/// Returns the address in a subnet whose last six bytes are the MAC. `None`: the subnet is one of IPv4.
+fn ipv6_with_mac(subnet: IpNet, mac: Mac) -> Option<IpAddr> {
+    let IpAddr::V6(prefix) = subnet.network() else { return None };
+
+    let mut octets = prefix.octets();
+    octets[10..].copy_from_slice(&mac.bytes());
+    Some(IpAddr::from(octets))
 }
 
 /// Returns one endpoint for each container of the engine that should reach the outside over IPv6, unless
@@ -87,23 +106,34 @@ pub(crate) fn lacking_ipv6<'a>(state: &'a State, me: NodeId, facts: &HostFacts) 
     if facts.routes.iter().any(|route| route.device == DOCKER_GATEWAY && route.destination.addr().is_ipv6()) {
         return Vec::new();
     }
+
+    // A sandbox needs only one interface on the gateway bridge, and `pontoon attach` may have provided it.
     let attached = state.endpoints_of_node(me).filter(|endpoint| endpoint.egress.is_some());
     let mut served: BTreeSet<&String> = attached.filter_map(|endpoint| Some(&endpoint.sandbox()?.key)).collect();
-    let lacks = |endpoint: &&'a Endpoint| {
-        endpoint.owner() == Owner::Engine
+
+    let mut lacking = Vec::new();
+    for endpoint in state.endpoints_of_node(me) {
+        let needs_ipv6 = endpoint.owner() == Owner::Engine
             && endpoint.addresses.iter().any(IpAddr::is_ipv6)
-            && state.networks.get(&endpoint.network).is_some_and(|network| !network.internal)
-            && endpoint.sandbox().is_some_and(|sandbox| served.insert(&sandbox.key))
-    };
-    state.endpoints_of_node(me).filter(lacks).collect()
+            && state.networks.get(&endpoint.network).is_some_and(|network| !network.internal);
+
+        if needs_ipv6
+            && let Some(sandbox) = endpoint.sandbox()
+            && served.insert(&sandbox.key)
+        {
+            lacking.push(endpoint);
+        }
+    }
+    lacking
 }
 
 /// Returns the subnets that Docker tries for docker_gwbridge, in order: 172.18.0.0/16 to 172.31.0.0/16, then
 /// 192.168.0.0/20 to 192.168.240.0/20.
-fn candidates() -> impl Iterator<Item = Ipv4Net> {
-    let of = |address, prefix| Ipv4Net::new_assert(address, prefix);
-    let class_b = (18..=31).map(move |b| of(Ipv4Addr::new(172, b, 0, 0), 16));
-    class_b.chain((0..=240).step_by(16).map(move |c| of(Ipv4Addr::new(192, 168, c, 0), 20)))
+fn docker_defaults() -> impl Iterator<Item = IpNet> {
+    let large = (18..=31).map(|second| Ipv4Net::new_assert(Ipv4Addr::new(172, second, 0, 0), 16));
+    let small = (0..=240).step_by(16).map(|third| Ipv4Net::new_assert(Ipv4Addr::new(192, 168, third, 0), 20));
+
+    large.chain(small).map(IpNet::V4)
 }
 
 /// Returns the host address with this number in a subnet. `None`: the subnet is too small.
@@ -122,18 +152,25 @@ pub fn overlaps(a: IpNet, b: IpNet) -> bool {
 
 /// Returns whether a subnet overlaps no main route or address of the host and no subnet of `taken`.
 pub fn is_free(subnet: IpNet, facts: &HostFacts, taken: &[IpNet]) -> bool {
-    let routes = facts.routes.iter().filter(|r| !r.is_advisory()).map(|r| r.destination);
-    !routes.chain(facts.addresses.iter().copied()).chain(taken.iter().copied()).any(|n| overlaps(n, subnet))
+    let routes = facts.routes.iter().filter(|route| !route.is_advisory()).map(|route| route.destination);
+    let mut occupied = routes.chain(facts.addresses.iter().copied()).chain(taken.iter().copied());
+
+    !occupied.any(|other| overlaps(other, subnet))
 }
 
-/// Returns the IPv4 subnet for the gateway bridge. Candidates are the present subnet, then the subnets `before` that
-/// the node last reported, then Docker's defaults, first those without a name server or a route of another table. The
-/// first candidate wins that [`is_free`]. `None`: all candidates are occupied.
+/// Returns the IPv4 subnet for the gateway bridge: the first candidate that [`is_free`]. `None`: all candidates are
+/// occupied. The candidates, in order:
+///
+/// 1. The present subnet.
+/// 2. The subnets `before` that the node last reported.
+/// 3. Docker's defaults without a name server or a route of another table.
+/// 4. Docker's other defaults.
 pub fn choose(facts: &HostFacts, before: &[IpNet], taken: &[IpNet]) -> Option<IpNet> {
-    let preferred = facts.gateway_subnets.iter().chain(before).copied().filter(|s| matches!(s, IpNet::V4(_)));
-    let is_unused = |subnet: &IpNet| !facts.routes.iter().any(|route| overlaps(route.destination, *subnet));
-    let defaults = || candidates().map(IpNet::V4);
-    preferred.chain(defaults().filter(is_unused)).chain(defaults()).find(|subnet| is_free(*subnet, facts, taken))
+    let known = facts.gateway_subnets.iter().chain(before).copied().filter(|subnet| matches!(subnet, IpNet::V4(_)));
+    let unused_defaults =
+        docker_defaults().filter(|subnet| !facts.routes.iter().any(|route| overlaps(route.destination, *subnet)));
+
+    known.chain(unused_defaults).chain(docker_defaults()).find(|subnet| is_free(*subnet, facts, taken))
 }
 
 /// Returns the IPv6 subnet for a node's gateway bridge: a /64 from the second quarter of the cluster's pool. Subnets
@@ -142,8 +179,16 @@ pub fn choose(facts: &HostFacts, before: &[IpNet], taken: &[IpNet]) -> Option<Ip
 pub fn choose6(pool6: Ipv6Net, node: NodeId) -> IpNet {
     // A pool is a /48, so 16 bits number the /64s. Only the lower 15 of these bits are used.
     let low_bits = u128::from(64_u8.saturating_sub(pool6.prefix_len()).min(15));
-    let mask = (1_u128 << low_bits) - 1;
-    let number = mask - (u128::from(node.0) & (mask >> 1));
+    let highest = (1_u128 << low_bits) - 1;
+
+    // The node's id gets one bit less, so the number stays in the upper half of the range.
+    let number = highest - (u128::from(node.0) & (highest >> 1));
     let network = u128::from(pool6.network()) | (number << 64);
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::from(network)), 64)
+}
+
+/// Returns the command that makes the kernel forward the IPv4 packets from an interface.
+pub(crate) fn enable_forwarding(interface: &str) -> ShellCommand {
+    // With slashes, sysctl does not take a dot in the interface's name for a separator.
+    ShellCommand::new("sysctl -w").arg(format!("net/ipv4/conf/{interface}/forwarding=1"))
 }

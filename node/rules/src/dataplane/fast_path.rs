@@ -1,5 +1,5 @@
-//! Objects of the fast path, which forwards frames between the ports of a bridge without the bridge. The objects only
-//! repeat the forwarding entries and the endpoints, so the bridge can take over at any moment.
+//! Conditions of the fast path, which forwards frames between the ports of a bridge without the bridge. Its objects
+//! only repeat the forwarding entries and the endpoints, so the bridge can take over at any moment.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,9 +8,8 @@ use pontoon_model::id::{NodeId, Vni};
 use pontoon_model::object::Network;
 use pontoon_model::state::State;
 
+use super::observed::{HostFacts, Support};
 use crate::cluster::local::local_networks;
-use crate::dataplane::observed::HostFacts;
-use crate::dataplane::observed::Support;
 
 /// Maximum number of shortcuts on a node: the size of the map in `node/bpf/forward.c`.
 pub const MAX_SHORTCUTS: usize = 32_768;
@@ -28,8 +27,11 @@ pub enum Obstacle<'a> {
 
 /// Returns the reason why no network of this node takes the fast path.
 fn obstacle<'a>(state: &State, facts: &'a HostFacts) -> Option<Obstacle<'a>> {
+    if state.cluster.as_ref().is_some_and(|cluster| !cluster.fast_path) {
+        return Some(Obstacle::OffInCluster);
+    }
+
     match &facts.fast_path {
-        _ if state.cluster.as_ref().is_some_and(|cluster| !cluster.fast_path) => Some(Obstacle::OffInCluster),
         Support::Off => Some(Obstacle::OffOnHost),
         Support::Refused(reason) => Some(Obstacle::Refused(reason)),
         Support::Loaded => None,
@@ -50,6 +52,7 @@ pub fn data_paths<'a>(
     })
 }
 
+/// Returns whether the cluster and the host allow the fast path.
 pub(crate) fn is_possible(state: &State, facts: &HostFacts) -> bool {
     obstacle(state, facts).is_none()
 }

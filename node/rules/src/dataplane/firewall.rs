@@ -1,4 +1,16 @@
 //! Rules of the daemon's table in the host's namespace: filter of VXLAN packets, forwarding, and NAT.
+//!
+//! Running hosts have the names of the chains and sets, and the text of the rules. Any change of them makes the daemon
+//! rewrite the table.
+//!
+//! ```text
+//! hook          chain
+//! prerouting    vtep ──────► vxlan_in ──► clear_in
+//! output        vtep_out ──► vxlan_out ─┬─────────────────┬─► clear_out
+//!                                       └─► from_process ─┘
+//! forward       forward
+//! postrouting   nat
+//! ```
 
 pub mod forward;
 
@@ -7,9 +19,9 @@ use std::net::IpAddr;
 
 use pontoon_model::object::Family;
 
-use crate::dataplane::guard::HOST_PRIORITY;
-use crate::dataplane::nft::{self, Set, Table, Type, Value};
-use crate::dataplane::object::{DockerUser, Firewall, Place};
+use super::guard::HOST_PRIORITY;
+use super::nft::{self, Set, Table, Type, Value};
+use super::object::{DockerUser, Firewall, Place};
 
 /// Word for the table in messages.
 pub const TITLE: &str = "firewall";
@@ -20,7 +32,11 @@ pub const OPENED: [(Family, Set); 2] =
 /// record over a restart of the daemon, and forgets the table at a boot.
 pub const AWAITS_ENGINE: Set = Set::new("awaits_engine", &[Type::Port]);
 /// Sets that count the plain packets of encrypted networks for each member, and the counter for other hosts.
-pub const CLEAR: ([&str; 2], &str) = (["clear4", "clear6"], "clear_strangers");
+pub const CLEAR: ([&str; 2], &str) = ([CLEAR4, CLEAR6], CLEAR_STRANGERS);
+
+const CLEAR4: &str = "clear4";
+const CLEAR6: &str = "clear6";
+const CLEAR_STRANGERS: &str = "clear_strangers";
 
 /// VNI of a VXLAN packet, with the reserved byte behind it (RFC 7348, section 5). The kernel has faster code for fields
 /// of four bytes. The byte is 0 in usual packets.
@@ -28,61 +44,103 @@ const USUAL_VNI: &str = "@th,96,32";
 /// VNI of any VXLAN packet.
 const VNI: &str = "@th,96,32 & 0xffffff00";
 
+/// The sets that exist once for each address family.
+struct FamilySets {
+    /// VTEPs of the members.
+    members: Set,
+    /// Peer addresses and ports of the members.
+    peers: Set,
+    /// Senders that have just passed all checks, by address and interface. A changed route takes effect when a sender
+    /// expires.
+    verified: Set,
+    /// Members with plain packets of encrypted networks, each with a counter.
+    clear: Set,
+}
+
 impl Firewall {
     /// Returns the table with these properties.
     pub fn table(&self) -> Table {
         let rules = [self.incoming(), self.outgoing(), self.forwarded(), self.nat()].concat();
         let mut table = Table::new(Place::Host, nft::Family::Inet, TITLE, Vec::new(), rules);
-        let mut add = |set: Set, keys: Vec<Vec<Value>>| {
-            table.extend(&set, keys);
-            table.sets.push(set);
-        };
-        let vnis = |vnis: &BTreeSet<u32>| vnis.iter().map(|vni| vec![Value::Word(vni << 8)]).collect();
-        add(Set::new("vnis", &[Type::Word]).with_room_for(self.vnis.len()), vnis(&self.vnis));
-        add(Set::new("cluster_vnis", &[Type::Word]), vnis(&self.cluster_vnis));
-        add(Set::new("encrypted_vnis", &[Type::Word]), vnis(&self.encrypted_vnis));
-        let ifname = |name: &String| vec![Value::Ifname(name.clone())];
-        add(Set::new("inside", &[Type::Ifname]), self.inside.iter().map(ifname).collect());
-        for (family, opened) in OPENED {
-            let is_of = |address: &IpAddr| Family::of(*address) == family;
-            let [members, peers, verified, clear] = self.sets_of(family);
-            add(members, self.members.iter().copied().filter(is_of).map(|vtep| vec![Value::Address(vtep)]).collect());
-            let of_family = self.peers.iter().filter(|peer| is_of(&peer.ip()));
-            add(peers, of_family.map(|peer| vec![Value::Address(peer.ip()), Value::Port(peer.port())]).collect());
-            add(opened, self.opened.iter().filter(|(of, _)| *of == family).map(|(_, name)| ifname(name)).collect());
-            add(verified, Vec::new());
-            add(clear, Vec::new());
+
+        add_set(&mut table, Set::new("vnis", &[Type::Word]).with_room_for(self.vnis.len()), vni_keys(&self.vnis));
+        add_set(&mut table, Set::new("cluster_vnis", &[Type::Word]), vni_keys(&self.cluster_vnis));
+        add_set(&mut table, Set::new("encrypted_vnis", &[Type::Word]), vni_keys(&self.encrypted_vnis));
+        add_set(
+            &mut table,
+            Set::new("inside", &[Type::Ifname]),
+            self.inside.iter().map(|name| ifname_key(name)).collect(),
+        );
+
+        for (family, opened_set) in OPENED {
+            let sets = self.sets_of(family);
+            let is_of_family = |address: IpAddr| Family::of(address) == family;
+
+            let members = self.members.iter().filter(|vtep| is_of_family(**vtep));
+            add_set(&mut table, sets.members, members.map(|vtep| vec![Value::Address(*vtep)]).collect());
+
+            let peers = self.peers.iter().filter(|peer| is_of_family(peer.ip()));
+            let peer_keys = peers.map(|peer| vec![Value::Address(peer.ip()), Value::Port(peer.port())]);
+            add_set(&mut table, sets.peers, peer_keys.collect());
+
+            let opened = self.opened.iter().filter(|(other, _)| *other == family);
+            add_set(&mut table, opened_set, opened.map(|(_, name)| ifname_key(name)).collect());
+
+            // The rules fill these sets.
+            table.sets.extend([sets.verified, sets.clear]);
         }
         table
     }
 
-    /// Returns the sets of a family: VTEPs, peer ports, senders that have just passed all checks, and senders of clear
-    /// packets. A changed route takes effect when a verified sender expires. Expired senders take room for a moment.
-    fn sets_of(&self, family: Family) -> [Set; 4] {
+    fn sets_of(&self, family: Family) -> FamilySets {
         use Type::{Ifindex, Ipv4, Ipv6, Port};
-        let ([members, peers, verified, clear], [address, peer, sender]): (_, [&[Type]; 3]) = match family {
-            Family::V4 => (["members4", "peers4", "verified4", CLEAR.0[0]], [&[Ipv4], &[Ipv4, Port], &[Ipv4, Ifindex]]),
-            Family::V6 => (["members6", "peers6", "verified6", CLEAR.0[1]], [&[Ipv6], &[Ipv6, Port], &[Ipv6, Ifindex]]),
-        };
-        let dynamic = |name, key, options| {
-            Set { dynamic: Some(options), ..Set::new(name, key) }.with_room_for(self.members.len() * 2)
-        };
-        [
-            Set::new(members, address),
-            Set::new(peers, peer),
-            dynamic(verified, sender, "flags dynamic, timeout; timeout 1s"),
-            dynamic(clear, address, "flags dynamic"),
-        ]
+        const VERIFIED_OPTIONS: &str = "flags dynamic, timeout; timeout 1s";
+        const CLEAR_OPTIONS: &str = "flags dynamic";
+
+        // An expired sender takes room for a moment, so a member can have two elements.
+        let room = self.members.len() * 2;
+        let dynamic = |set: Set, options| Set { dynamic: Some(options), ..set }.with_room_for(room);
+
+        match family {
+            Family::V4 => FamilySets {
+                members: Set::new("members4", &[Ipv4]),
+                peers: Set::new("peers4", &[Ipv4, Port]),
+                verified: dynamic(Set::new("verified4", &[Ipv4, Ifindex]), VERIFIED_OPTIONS),
+                clear: dynamic(Set::new(CLEAR4, &[Ipv4]), CLEAR_OPTIONS),
+            },
+            Family::V6 => FamilySets {
+                members: Set::new("members6", &[Ipv6]),
+                peers: Set::new("peers6", &[Ipv6, Port]),
+                verified: dynamic(Set::new("verified6", &[Ipv6, Ifindex]), VERIFIED_OPTIONS),
+                clear: dynamic(Set::new(CLEAR6, &[Ipv6]), CLEAR_OPTIONS),
+            },
+        }
     }
 
-    /// Returns the chains for incoming packets, which run before connection tracking. The first rules accept the usual
-    /// packet with the fewest lookups (docs/decisions/fast-path.md), and without tracking: a reply has other ports than
-    /// its request. A fragment that ends before the VNI counts as a packet of our networks.
+    /// Returns the chains for incoming packets, which run before connection tracking.
+    ///
+    /// Chain `vtep` sends VXLAN packets to `vxlan_in`. The chain also keeps containers and virtual machines from the
+    /// peer ports of this node and of the other members.
+    ///
+    /// The rules of `vxlan_in`, with a rule for IPv4 and its counterpart for IPv6 as one item:
+    ///
+    /// 1. Accepts the usual packet of a verified sender, with the fewest lookups (docs/decisions/fast-path.md).
+    ///    Tracking would be useless: a reply has other ports than its request.
+    /// 2. Drops packets from the host's containers and virtual machines.
+    /// 3. Counts and drops plain packets of encrypted networks.
+    /// 4. Ignores VNIs that the cluster does not have. The rule does not match a fragment that ends before the VNI, so
+    ///    such a fragment counts as a packet of our networks.
+    /// 5. Drops packets that arrive by another interface than the route to their source.
+    /// 6. Ignores networks that cannot have an endpoint on this node.
+    /// 7. Drops packets whose source is no member.
+    /// 8. Records the sender as verified, for the first rule.
     fn incoming(&self) -> String {
-        let (Self { vxlan_port, peer_port, .. }, clear) = (self, clear("clear_in", "saddr"));
+        let Self { vxlan_port, peer_port, .. } = self;
+        let clear = clear_chain("clear_in", "saddr");
+
         format!(
             "
-    counter {strangers} {{ }}{clear}
+    counter {CLEAR_STRANGERS} {{ }}{clear}
     chain vxlan_in {{
         ip saddr . iif @verified4 {USUAL_VNI} @vnis notrack accept
         ip6 saddr . iif @verified6 {USUAL_VNI} @vnis notrack accept
@@ -102,22 +160,34 @@ impl Firewall {
         iifname @inside tcp dport {peer_port} fib daddr type local drop
         iifname @inside ip daddr . tcp dport @peers4 drop
         iifname @inside ip6 daddr . tcp dport @peers6 drop
-    }}",
-            strangers = CLEAR.1
+    }}"
         )
     }
 
-    /// Returns the chains for VXLAN packets that this host sends. `meta skuid` matches every packet of a process, also
-    /// to a broadcast address. Packets from our VXLAN devices have no socket of this namespace.
+    /// Returns the chains for VXLAN packets that this host sends. Other members trust this host's address, so only the
+    /// daemon's VXLAN devices may send into the cluster's networks.
+    ///
+    /// - `vxlan_out` sends the packets of processes to `from_process`. `meta skuid` with the range of all users matches
+    ///   every packet of a process, also to a broadcast address. Packets from our VXLAN devices have no socket of this
+    ///   namespace, and pass without tracking.
+    /// - `from_process` drops packets with a VNI of the cluster, except the frames of a host link: see
+    ///   [`HOST_PRIORITY`].
+    ///
+    /// Both chains count and drop plain packets of encrypted networks.
     fn outgoing(&self) -> String {
-        let (port, clear) = (self.vxlan_port, clear("clear_out", "daddr"));
-        let of_link = format!("\n        meta priority {HOST_PRIORITY} meta priority set none notrack accept");
-        let of_link = if self.links.is_some() { &of_link } else { "" };
+        let port = self.vxlan_port;
+        let clear = clear_chain("clear_out", "daddr");
+        let accept_host_links = if self.links.is_some() {
+            format!("\n        meta priority {HOST_PRIORITY} meta priority set none notrack accept")
+        } else {
+            String::new()
+        };
+
         format!(
             "{clear}
     chain from_process {{
         {VNI} @encrypted_vnis goto clear_out
-        {VNI} != @cluster_vnis return{of_link}
+        {VNI} != @cluster_vnis return{accept_host_links}
         drop
     }}
     chain vxlan_out {{
@@ -132,27 +202,28 @@ impl Firewall {
         )
     }
 
-    /// Returns the chain for forwarded packets. NAT on this host would give a stranger's VXLAN packets the address of a
-    /// member. Our rules in `FORWARD` can skip Docker's isolation of its bridges, so only published ports stay open.
+    /// Returns the chain for forwarded packets. The chain has four groups of rules:
+    ///
+    /// 1. Drops VXLAN packets from other sources to a member. NAT on this host would give them a member's address.
+    /// 2. With egress: the rules of the gateway bridge.
+    /// 3. With host links: accepts their packets, which the service tables filter.
+    /// 4. Drops other new connections from the interfaces on which the daemon has switched forwarding on. So the host
+    ///    does not become a router.
+    ///
     /// Without egress and host links, no rule makes the kernel track connections.
     fn forwarded(&self) -> String {
-        let (port, gateway) = (self.vxlan_port, &self.gateway);
-        let egress = format!(
-            r#"
-        iifname "{gateway}" oifname "{gateway}" drop
-        iifname "{gateway}" ct status dnat accept
-        iifname "{gateway}" oifname @inside meta nfproto ipv6 drop
-        iifname "{gateway}" accept
-        oifname "{gateway}" ct state established,related accept
-        oifname "{gateway}" drop"#
-        );
-        let egress = if self.egress.is_empty() { "" } else { &egress };
-        let accept = |links| format!("\n        iifname \"{links}\" accept\n        oifname \"{links}\" accept");
-        let links = self.links.as_ref().map(accept).unwrap_or_default();
-        let opened = "
+        const DROP_OPENED: &str = "
         meta nfproto ipv4 iifname @opened4 ct state invalid,new,untracked drop
         meta nfproto ipv6 iifname @opened6 ct state invalid,new,untracked drop";
-        let opened = if egress.is_empty() && links.is_empty() { "" } else { opened };
+
+        let port = self.vxlan_port;
+        let egress = if self.egress.is_empty() { String::new() } else { self.gateway_rules() };
+        let links = match &self.links {
+            Some(links) => format!("\n        iifname \"{links}\" accept\n        oifname \"{links}\" accept"),
+            None => String::new(),
+        };
+        let opened = if egress.is_empty() && links.is_empty() { "" } else { DROP_OPENED };
+
         format!(
             "
     chain forward {{
@@ -163,28 +234,69 @@ impl Firewall {
         )
     }
 
+    /// Returns the rules of chain `forward` for the gateway bridge:
+    ///
+    /// 1. Drops packets between two containers on the bridge.
+    /// 2. Accepts connections to published ports, which have a translated destination.
+    /// 3. Drops other IPv6 packets into the host's other bridges. Our rules in `FORWARD` can skip Docker's isolation of
+    ///    its bridges.
+    /// 4. Accepts all other packets from containers.
+    /// 5. Accepts replies to containers.
+    /// 6. Drops all other packets to containers.
+    fn gateway_rules(&self) -> String {
+        let gateway = &self.gateway;
+        format!(
+            r#"
+        iifname "{gateway}" oifname "{gateway}" drop
+        iifname "{gateway}" ct status dnat accept
+        iifname "{gateway}" oifname @inside meta nfproto ipv6 drop
+        iifname "{gateway}" accept
+        oifname "{gateway}" ct state established,related accept
+        oifname "{gateway}" drop"#
+        )
+    }
+
+    /// Returns the chain that masquerades the packets from the gateway bridge to the outside.
     fn nat(&self) -> String {
         if self.egress.is_empty() {
             return String::new();
         }
-        let rule = |subnet: &ipnet::IpNet| {
+
+        let mut rules = String::new();
+        for subnet in &self.egress {
             let protocol = if subnet.addr().is_ipv4() { "ip" } else { "ip6" };
-            format!("\n        {protocol} saddr {} oifname != \"{}\" masquerade", subnet.trunc(), self.gateway)
-        };
-        let rules: String = self.egress.iter().map(rule).collect();
+            rules +=
+                &format!("\n        {protocol} saddr {} oifname != \"{}\" masquerade", subnet.trunc(), self.gateway);
+        }
+
         format!("\n    chain nat {{\n        type nat hook postrouting priority 100; policy accept;{rules}\n    }}")
     }
 }
 
-/// Returns a chain that drops plain packets of encrypted networks, and counts them by the address in `field`.
-fn clear(chain: &str, field: &str) -> String {
-    let ([v4, v6], strangers) = CLEAR;
+/// Declares a set in a table, and adds its elements.
+fn add_set(table: &mut Table, set: Set, keys: Vec<Vec<Value>>) {
+    table.extend(&set, keys);
+    table.sets.push(set);
+}
+
+/// Returns the VNIs as the rules read them from a packet: with the reserved byte behind each.
+fn vni_keys(vnis: &BTreeSet<u32>) -> Vec<Vec<Value>> {
+    vnis.iter().map(|vni| vec![Value::Word(vni << 8)]).collect()
+}
+
+fn ifname_key(name: &str) -> Vec<Value> {
+    vec![Value::Ifname(name.to_owned())]
+}
+
+/// Returns a chain that drops plain packets of encrypted networks, and counts them by the address in `field`. All
+/// addresses outside the cluster share one counter.
+fn clear_chain(chain: &str, field: &str) -> String {
     format!(
         "
     chain {chain} {{
-        ip {field} @members4 add @{v4} {{ ip {field} counter }} drop
-        ip6 {field} @members6 add @{v6} {{ ip6 {field} counter }} drop
-        counter name {strangers} drop
+        ip {field} @members4 add @{CLEAR4} {{ ip {field} counter }} drop
+        ip6 {field} @members6 add @{CLEAR6} {{ ip6 {field} counter }} drop
+        counter name {CLEAR_STRANGERS} drop
     }}"
     )
 }

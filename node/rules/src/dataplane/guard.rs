@@ -1,5 +1,16 @@
 //! The anti-spoofing tables in the daemon's own namespace. The guard table drops frames that a container sends from a
 //! forged address. Its elements are the MAC and the addresses of each port, and the leased addresses of each network.
+//!
+//! Running hosts have the names of the chains and sets, and the text of the rules. Any change of them makes the daemon
+//! rewrite the table.
+//!
+//! ```text
+//! gate (hook prerouting) ─► @doors ─┬─ container's port ──────────────► guarded
+//!                                   ├─ host link's port ─► from_host ─► guarded
+//!                                   └─ VXLAN device ──────────────────► wire
+//!
+//! local (hook input): frames to a bridge itself
+//! ```
 
 mod text;
 
@@ -8,9 +19,9 @@ use std::net::IpAddr;
 use pontoon_model::id::{Mac, Vni};
 use pontoon_model::object::Network;
 
+use super::nft::{self, Elements, Family, Table, Type, Value};
+use super::object::Place;
 use crate::containers::labels::keys::ALLOW_ROUTERS;
-use crate::dataplane::nft::{self, Elements, Family, Table, Type, Value};
-use crate::dataplane::object::Place;
 
 /// Cure for a host that cannot load the table.
 pub(crate) const CURE: &str = "install nftables 0.9.8 or later, use a kernel with nftables for bridges (CONFIG_NF_TABLES_BRIDGE), and restart pontoond";
@@ -31,43 +42,75 @@ const DISPATCH: nft::Set = nft::Set::map("doors", &[Type::Ifname], Type::Verdict
 const NETWORKS: nft::Set = nft::Set::map("networks", &[Type::Ifname], Type::Mark);
 /// Ports from which router advertisements and DHCP replies are accepted.
 const ROUTERS: nft::Set = nft::Set::new("routers", &[Type::Ifname]);
+/// MAC of the container behind each port.
 const STATIONS: nft::Set = nft::Set::new("stations", &[Type::Ifname, Type::Mac]);
+/// IPv4 addresses that the container behind a port may use with its MAC.
 const OWN4: nft::Set = nft::Set::new("own4", &[Type::Ifname, Type::Mac, Type::Ipv4]);
+/// IPv6 addresses that the container behind a port may use with its MAC.
 const OWN6: nft::Set = nft::Set::new("own6", &[Type::Ifname, Type::Mac, Type::Ipv6]);
+/// Leased IPv4 addresses of all hosts, by VNI.
 const LEASED4: nft::Set = nft::Set::new("leased4", &[Type::Mark, Type::Ipv4]);
+/// Leased IPv6 addresses of all hosts, by VNI.
 const LEASED6: nft::Set = nft::Set::new("leased6", &[Type::Mark, Type::Ipv6]);
 /// IPv6 addresses that the container behind a port may advertise.
 const OWN_TARGETS: nft::Set = nft::Set::new("own_targets", &[Type::Ifname, Type::Target]);
+/// The addresses of [`LEASED6`], as targets of neighbour advertisements.
 const TARGETS: nft::Set = nft::Set::new("targets", &[Type::Mark, Type::Target]);
 
-/// Rules for neighbour advertisements.
+/// Rules for neighbour advertisements: a container may advertise its own addresses, but no other leased address.
+/// `@th,64,128` is the advertised address.
 const TARGET_RULES: &str = "
         icmpv6 type nd-neighbor-advert iifname . @th,64,128 @own_targets accept
         icmpv6 type nd-neighbor-advert meta mark . @th,64,128 @targets counter name forged_neighbour drop";
 
+/// The network, the MAC and the addresses that an endpoint's frames may carry.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct EndpointIdentity<'a> {
+    pub(crate) vni: Vni,
+    pub(crate) mac: Mac,
+    /// Leased addresses, without the link-local address.
+    pub(crate) addresses: &'a [IpAddr],
+}
+
 /// Returns the guard table without elements. `with_targets`: the table also checks neighbour advertisements, which nft
 /// 1.0.2 cannot express.
 ///
-/// In chain `guarded`, the second rule (IPv4) and the fourth rule (IPv6) accept most frames of a container. All rules
-/// after the check of `@stations` see only frames with the MAC of their endpoint. The source address of such a frame
-/// may lack a lease, because the container may be a router.
+/// The rules of chain `guarded`, for the frames of a container:
 ///
-/// The kernel has already removed the outer VLAN tag of a frame. A frame that still has a tag was sent with two tags.
-/// The receiver's kernel would remove the inner tag. The receiver's kernel also removes a tag of VLAN 0, which hides
-/// the frame's content from these rules.
+/// 1. Drops DHCP replies (to the clients' ports 68 and 546), unless the network allows routers.
+/// 2. Accepts IPv4 from the container's own MAC and address. Most frames end here or at rule 4.
+/// 3. Drops router advertisements and redirects, unless the network allows routers.
+/// 4. Accepts IPv6 from the container's own MAC and address, except ICMPv6, which can advertise another address.
+/// 5. Drops frames from a foreign MAC. The later rules see only frames with the MAC of their endpoint.
+/// 6. Drops frames with two VLAN tags (EtherType 0x8100 or 0x88a8). The kernel has already removed the outer tag. The
+///    receiver's kernel would remove the inner tag.
+/// 7. Drops frames of VLAN 0. The tag hides the frame's content from these rules, and the receiver's kernel removes it.
+/// 8. Sets the mark to the VNI, for the lookups of leased addresses.
+/// 9. Accepts ARP with the container's own MAC and address.
+/// 10. Drops ARP with another leased address.
+/// 11. Drops IPv4 from another leased address.
+/// 12. Drops IPv6 from another leased address.
 ///
-/// Chain `local` lets only probes (EtherType 0x88b5) reach a bridge itself. The namespace would otherwise answer ARP
-/// requests for its address inside the tunnels.
+/// A source address without a lease passes, because the container may be a router.
+///
+/// The other chains:
+///
+/// - `gate` dispatches each frame by its port, through the map `doors`.
+/// - `from_host` sets the priority by which the host's firewall recognises the frames of a host link.
+/// - `wire` applies rules 1 and 3 to the frames from other hosts.
+/// - `local` lets only probes (EtherType 0x88b5) reach a bridge itself. The namespace would otherwise answer ARP
+///   requests for its address inside the tunnels.
 pub fn table(with_targets: bool) -> Table {
     let mut sets = vec![DISPATCH, NETWORKS, ROUTERS, STATIONS, OWN4, OWN6, LEASED4, LEASED6];
-    let (target_sets, target_rules) = match with_targets {
-        true => ([OWN_TARGETS, TARGETS], TARGET_RULES),
-        false => (
-            [nft::Set { key: &[Type::Ifname, Type::Ipv6], ..OWN_TARGETS }, nft::Set { key: LEASED6.key, ..TARGETS }],
-            "",
-        ),
-    };
-    sets.extend(target_sets);
+    if with_targets {
+        sets.extend([OWN_TARGETS, TARGETS]);
+    } else {
+        // The endpoints add their elements in any case, so the sets exist, with a type that every nft knows.
+        sets.push(nft::Set { key: &[Type::Ifname, Type::Ipv6], ..OWN_TARGETS });
+        sets.push(nft::Set { key: LEASED6.key, ..TARGETS });
+    }
+
+    let target_rules = if with_targets { TARGET_RULES } else { "" };
     let counters = FORGERY_KINDS.map(|kind| format!("    counter forged_{kind} {{ }}\n")).concat();
     let rules = format!(
         "{counters}    chain guarded {{
@@ -100,6 +143,7 @@ pub fn table(with_targets: bool) -> Table {
         iifname vmap @doors
     }}"
     );
+
     Table::new(Place::Overlay, Family::Bridge, "guard", sets, rules)
 }
 
@@ -118,15 +162,21 @@ pub fn socket_table() -> Table {
     Table::new(Place::Overlay, Family::Inet, "socket guard", Vec::new(), rules.to_owned())
 }
 
+/// Returns whether the containers of a network may send router advertisements and DHCP replies.
 pub(crate) fn allows_routers(network: &Network) -> bool {
     network.labels.get(ALLOW_ROUTERS).is_some_and(|text| pontoon_proto::value::switch(text) == Ok(true))
 }
 
+fn ifname(port: &str) -> Value {
+    Value::Ifname(port.to_owned())
+}
+
 /// Adds a port of a bridge, whose frames take `chain`.
 fn add_interface(elements: &mut Elements, port: &str, chain: &str, routers: bool) {
-    let port = || [Value::Ifname(port.to_owned())];
-    elements.insert(DISPATCH.element(port()), Some(Value::Goto(chain.to_owned())));
-    elements.extend(routers.then(|| (ROUTERS.element(port()), None)));
+    elements.insert(DISPATCH.element([ifname(port)]), Some(Value::Goto(chain.to_owned())));
+    if routers {
+        elements.insert(ROUTERS.element([ifname(port)]), None);
+    }
 }
 
 /// Adds a VXLAN device. `routers`: containers on other hosts may be routers.
@@ -134,25 +184,27 @@ pub(crate) fn add_vxlan(elements: &mut Elements, device: &str, routers: bool) {
     add_interface(elements, device, "wire", routers);
 }
 
-/// Adds the port of a container.
-pub(crate) fn add_port(
-    elements: &mut Elements,
-    port: &str,
-    (vni, mac, addresses): (Vni, Mac, &[IpAddr]),
-    routers: bool,
-) {
+/// Adds the port of a container. `routers`: the container may be a router.
+pub(crate) fn add_port(elements: &mut Elements, port: &str, identity: EndpointIdentity<'_>, routers: bool) {
+    let EndpointIdentity { vni, mac, addresses } = identity;
+
     add_interface(elements, port, "guarded", routers);
-    with_link_local(mac, addresses).for_each(|address| add_own(elements, port, mac, address));
-    let port = || Value::Ifname(port.to_owned());
-    elements.insert(NETWORKS.element([port()]), Some(Value::Mark(vni.get())));
-    elements.insert(STATIONS.element([port(), Value::Mac(mac)]), None);
+    elements.insert(NETWORKS.element([ifname(port)]), Some(Value::Mark(vni.get())));
+    elements.insert(STATIONS.element([ifname(port), Value::Mac(mac)]), None);
+
+    for address in with_link_local(mac, addresses) {
+        add_own(elements, port, mac, address);
+    }
 }
 
 /// Adds an address that the container behind a port may use.
 pub(crate) fn add_own(elements: &mut Elements, port: &str, mac: Mac, address: IpAddr) {
-    let (port, own) = (|| Value::Ifname(port.to_owned()), if address.is_ipv4() { OWN4 } else { OWN6 });
-    elements.insert(own.element([port(), Value::Mac(mac), Value::Address(address)]), None);
-    elements.extend(address.is_ipv6().then(|| (OWN_TARGETS.element([port(), Value::Address(address)]), None)));
+    let own = if address.is_ipv4() { OWN4 } else { OWN6 };
+    elements.insert(own.element([ifname(port), Value::Mac(mac), Value::Address(address)]), None);
+
+    if address.is_ipv6() {
+        elements.insert(OWN_TARGETS.element([ifname(port), Value::Address(address)]), None);
+    }
 }
 
 /// Turns a port that [`add_port`] has added into the port of a host link.
@@ -161,19 +213,28 @@ pub(crate) fn mark_host_port(elements: &mut Elements, port: &str) {
 }
 
 /// Adds the leased addresses of an endpoint on any host.
-pub(crate) fn add_leases(elements: &mut Elements, (vni, mac, addresses): (Vni, Mac, &[IpAddr])) {
-    with_link_local(mac, addresses).for_each(|address| add_lease(elements, vni, address));
+pub(crate) fn add_leases(elements: &mut Elements, identity: EndpointIdentity<'_>) {
+    for address in with_link_local(identity.mac, identity.addresses) {
+        add_lease(elements, identity.vni, address);
+    }
 }
 
 /// Adds an address that only its owners may use.
 pub(crate) fn add_lease(elements: &mut Elements, vni: Vni, address: IpAddr) {
     let sets: &[nft::Set] = if address.is_ipv4() { &[LEASED4] } else { &[LEASED6, TARGETS] };
-    elements.extend(sets.iter().map(|set| (set.element([Value::Mark(vni.get()), Value::Address(address)]), None)));
+    for set in sets {
+        elements.insert(set.element([Value::Mark(vni.get()), Value::Address(address)]), None);
+    }
 }
 
-/// Adds the link-local address that an endpoint with IPv6 derives from its MAC (RFC 4291, appendix A).
+/// Returns the addresses, and for an endpoint with IPv6 also the link-local address that follows from its MAC.
 fn with_link_local(mac: Mac, addresses: &[IpAddr]) -> impl Iterator<Item = IpAddr> {
+    const UNIVERSAL_LOCAL_BIT: u8 = 0x02;
+
+    // The prefix fe80::/64, and the modified EUI-64 of the MAC (RFC 4291, appendix A).
     let [a, b, c, d, e, f] = mac.bytes();
-    let link_local = IpAddr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
-    addresses.iter().copied().chain(addresses.iter().any(IpAddr::is_ipv6).then_some(link_local))
+    let link_local = IpAddr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ UNIVERSAL_LOCAL_BIT, b, c, 0xff, 0xfe, d, e, f]);
+
+    let has_ipv6 = addresses.iter().any(IpAddr::is_ipv6);
+    addresses.iter().copied().chain(has_ipv6.then_some(link_local))
 }

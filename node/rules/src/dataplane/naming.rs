@@ -27,8 +27,8 @@ impl KernelNames {
         if name == "pontoon" { name } else { format!("pontoon_{name}") }
     }
 
-    /// Returns the name of the daemon's tables in a container. `pontoon attach` also accepts the host's own namespace, so the
-    /// name differs from [`Self::table`].
+    /// Returns the name of the daemon's tables in a container. `pontoon attach` also accepts the host's own namespace,
+    /// so the name differs from [`Self::table`].
     pub fn client_table(&self) -> String {
         format!("{}_services", self.table())
     }
@@ -40,7 +40,10 @@ impl KernelNames {
 
     /// Returns the hash of the namespace's name (FNV-1a, 32 bits).
     fn hash(&self) -> u32 {
-        self.netns.bytes().fold(0x811c_9dc5_u32, |h, b| (h ^ u32::from(b)).wrapping_mul(0x0100_0193))
+        const OFFSET_BASIS: u32 = 0x811c_9dc5;
+        const PRIME: u32 = 0x0100_0193;
+
+        self.netns.bytes().fold(OFFSET_BASIS, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(PRIME))
     }
 
     /// Returns the interface group (IFLA_GROUP) that marks the daemon's bridges. The kernel sets group and name
@@ -89,19 +92,26 @@ impl KernelNames {
         let prefix = if egress { self.port_prefix() } else { "v".into() };
         let digits = name.strip_prefix(&prefix)?;
         let number = u64::from_str_radix(digits, 16).ok().or_else(|| parse_base_62(digits))?;
-        (self.port(egress, EndpointId(number)) == name).then_some(EndpointId(number))
+
+        // The parsers also accept names that the daemon never gives, such as a number with leading zeros.
+        let endpoint = EndpointId(number);
+        (self.port(egress, endpoint) == name).then_some(endpoint)
     }
 }
 
 /// Digits of the ids in [`EndpointId::DRAWN`]. An interface's name has no room for their hexadecimal digits.
 const BASE_62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+/// Number of digits of an id in base 62.
+const BASE_62_LENGTH: u32 = 8;
 
 /// Returns an endpoint's id as a part of an interface's name.
 fn digits(EndpointId(id): EndpointId) -> String {
     if !EndpointId::DRAWN.contains(&id) {
         return format!("{id:x}");
     }
-    (0..8).rev().map(|place| char::from(BASE_62[(id / 62_u64.pow(place) % 62) as usize])).collect()
+
+    let digit_at = |place| char::from(BASE_62[(id / 62_u64.pow(place) % 62) as usize]);
+    (0..BASE_62_LENGTH).rev().map(digit_at).collect()
 }
 
 fn parse_base_62(digits: &str) -> Option<u64> {
@@ -118,7 +128,8 @@ pub fn bridge_name(vni: Vni) -> String {
 
 /// Returns the network of the bridge with this name.
 pub fn bridge_named(name: &str) -> Option<Vni> {
-    name.strip_prefix("br")?.parse().ok().and_then(Vni::new).filter(|vni| bridge_name(*vni) == name)
+    let vni = Vni::new(name.strip_prefix("br")?.parse().ok()?)?;
+    (bridge_name(vni) == name).then_some(vni)
 }
 
 /// Returns the name of a network's VXLAN device.
@@ -132,6 +143,7 @@ pub fn vxlan_name(vni: Vni, transport: Transport) -> String {
 /// Returns the network and the transport of the VXLAN device with this name.
 pub fn vxlan_named(name: &str) -> Option<(Vni, Transport)> {
     let vni = Vni::new(name.trim_start_matches(char::is_alphabetic).parse().ok()?)?;
-    let transport = [Transport::Plain, Transport::Encrypted].into_iter().find(|of| vxlan_name(vni, *of) == name)?;
+    let transport =
+        [Transport::Plain, Transport::Encrypted].into_iter().find(|transport| vxlan_name(vni, *transport) == name)?;
     Some((vni, transport))
 }

@@ -1,7 +1,7 @@
 //! Model of nftables: tables of rules, and sets or maps with typed elements.
 //!
-//! Rules are text in the language of nft, and rarely change. Everything that follows containers, networks or nodes is an
-//! element. A change of elements keeps the table and its counters. Text of users appears in elements only.
+//! Rules are text in the language of nft, and rarely change. Everything that follows containers, networks or nodes is
+//! an element. A change of elements keeps the table and its counters. Text of users appears in elements only.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,10 @@ use std::net::IpAddr;
 use pontoon_model::id::Mac;
 use pontoon_model::service::Protocol;
 
-use crate::dataplane::place::Place;
+use super::place::Place;
+
+/// Maximum number of elements in one `add element` command of a script.
+const ELEMENTS_PER_COMMAND: usize = 500;
 
 /// Family of a table: the packets that its chains see.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -55,22 +58,39 @@ pub enum Type {
 }
 
 impl Type {
-    /// Returns the name for `type`, if nft has one, and an expression for `typeof`.
-    fn spelling(self) -> (Option<&'static str>, &'static str) {
+    /// Returns the name for a declaration with `type`. `None`: nft has no name for the type.
+    fn name(self) -> Option<&'static str> {
         match self {
-            Self::Ifname => (Some("ifname"), "iifname"),
-            Self::Ifindex => (Some("iface_index"), "iif"),
-            Self::Mac => (Some("ether_addr"), "ether saddr"),
-            Self::Ipv4 => (Some("ipv4_addr"), "ip saddr"),
-            Self::Ipv6 => (Some("ipv6_addr"), "ip6 saddr"),
-            Self::Port => (Some("inet_service"), "tcp dport"),
-            Self::Mark => (Some("mark"), "meta mark"),
-            Self::Protocol => (Some("inet_proto"), "meta l4proto"),
-            Self::Slot => (Some("classid"), "meta priority"),
-            Self::Verdict => (Some("verdict"), "verdict"),
+            Self::Ifname => Some("ifname"),
+            Self::Ifindex => Some("iface_index"),
+            Self::Mac => Some("ether_addr"),
+            Self::Ipv4 => Some("ipv4_addr"),
+            Self::Ipv6 => Some("ipv6_addr"),
+            Self::Port => Some("inet_service"),
+            Self::Mark => Some("mark"),
+            Self::Protocol => Some("inet_proto"),
+            Self::Slot => Some("classid"),
+            Self::Verdict => Some("verdict"),
+            Self::Word | Self::Target => None,
+        }
+    }
+
+    /// Returns an expression of this type, for a declaration with `typeof`.
+    fn expression(self) -> &'static str {
+        match self {
+            Self::Ifname => "iifname",
+            Self::Ifindex => "iif",
+            Self::Mac => "ether saddr",
+            Self::Ipv4 => "ip saddr",
+            Self::Ipv6 => "ip6 saddr",
+            Self::Port => "tcp dport",
+            Self::Mark => "meta mark",
+            Self::Protocol => "meta l4proto",
+            Self::Slot => "meta priority",
+            Self::Verdict => "verdict",
             // nft 0.9.8 cannot list a set that is declared with a raw payload. Any field of four bytes will do.
-            Self::Word => (None, "tcp sequence"),
-            Self::Target => (None, "@th,64,128"),
+            Self::Word => "tcp sequence",
+            Self::Target => "@th,64,128",
         }
     }
 }
@@ -98,7 +118,7 @@ pub enum Value {
     Goto(String),
     /// Four bytes of a packet.
     Word(u32),
-    /// Bytes that the kernel has and nobody desires.
+    /// Bytes of an observed element that no desired element has.
     Foreign(Vec<u8>),
 }
 
@@ -118,7 +138,7 @@ pub struct Set {
     pub name: &'static str,
     /// Types of the parts of a key.
     pub key: &'static [Type],
-    /// Type of the values. `None`: this is no map.
+    /// Type of the values. `None`: the set is not a map.
     pub value: Option<Type>,
     /// Maximum number of elements. With a size, the kernel chooses a hash table that cannot grow, and is faster.
     pub size: Option<usize>,
@@ -216,30 +236,43 @@ impl Table {
 
     /// Returns the script that adds the elements. Omits elements that have no safe form in every version of nft.
     pub fn additions(&self, name: &str) -> String {
-        let has_text = |set: &&Set| !set.key.contains(&Type::Target);
-        let addition = |set: &Set| {
-            let of_set = self.elements.iter().filter(|(element, _)| element.set == set.name);
-            let texts: Vec<String> = of_set.filter_map(|(element, value)| text(element, value.as_ref())).collect();
-            let line = |texts: &[String]| {
-                format!("add element {} {name} {} {{ {} }}\n", self.family, set.name, texts.join(", "))
-            };
-            texts.chunks(500).map(line).collect::<String>()
-        };
-        self.sets.iter().filter(has_text).map(addition).collect()
+        let mut script = String::new();
+
+        for set in self.sets.iter().filter(|set| !set.key.contains(&Type::Target)) {
+            let elements = self.elements.iter().filter(|(element, _)| element.set == set.name);
+            let texts: Vec<String> =
+                elements.filter_map(|(element, value)| element_text(element, value.as_ref())).collect();
+
+            for chunk in texts.chunks(ELEMENTS_PER_COMMAND) {
+                script += &format!("add element {} {name} {} {{ {} }}\n", self.family, set.name, chunk.join(", "));
+            }
+        }
+        script
     }
 }
 
-/// Returns an element in the language of nft.
-fn text(element: &Element, value: Option<&Value>) -> Option<String> {
-    let is_plain = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-    let part = |part: &Value| match part {
-        Value::Ifname(name) => is_plain(name).then(|| format!("\"{name}\"")),
+/// Returns an element in the language of nft. `None`: a part has no safe form.
+fn element_text(element: &Element, value: Option<&Value>) -> Option<String> {
+    let parts: Vec<String> = element.key.iter().map(value_text).collect::<Option<_>>()?;
+    let key = parts.join(" . ");
+
+    match value {
+        Some(value) => Some(format!("{key} : {}", value_text(value)?)),
+        None => Some(key),
+    }
+}
+
+/// Returns a value in the language of nft. `None`: the value has no safe form.
+fn value_text(value: &Value) -> Option<String> {
+    match value {
+        Value::Ifname(name) => {
+            let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+            is_plain.then(|| format!("\"{name}\""))
+        }
         Value::Goto(chain) => Some(format!("goto {chain}")),
         Value::Foreign(_) => None,
         other => Some(other.to_string()),
-    };
-    let key = element.key.iter().map(part).collect::<Option<Vec<_>>>()?.join(" . ");
-    value.map_or(Some(key.clone()), |value| Some(format!("{key} : {}", part(value)?)))
+    }
 }
 
 impl fmt::Display for Family {
@@ -272,13 +305,27 @@ impl fmt::Display for Value {
 /// Prints the declaration of the set.
 impl fmt::Display for Set {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let has_names = self.key.iter().all(|part| part.spelling().0.is_some());
-        let spell = |part: &Type| part.spelling().0.filter(|_| has_names).unwrap_or(part.spelling().1);
-        let (kind, keyword) = (self.value.map_or("set", |_| "map"), if has_names { "type" } else { "typeof" });
-        write!(f, "{kind} {} {{ {keyword} {}", self.name, self.key.iter().map(spell).collect::<Vec<_>>().join(" . "))?;
-        self.value.iter().try_for_each(|value| write!(f, " : {}", spell(value)))?;
-        self.size.iter().try_for_each(|size| write!(f, "; size {size}"))?;
-        self.dynamic.iter().try_for_each(|options| write!(f, "; {options}"))?;
+        // A declaration cannot mix names and expressions.
+        let has_names = self.key.iter().all(|part| part.name().is_some());
+        let keyword = if has_names { "type" } else { "typeof" };
+        let spell = |part: Type| match part.name() {
+            Some(name) if has_names => name,
+            _ => part.expression(),
+        };
+
+        let kind = if self.value.is_some() { "map" } else { "set" };
+        let key: Vec<&str> = self.key.iter().copied().map(spell).collect();
+        write!(f, "{kind} {} {{ {keyword} {}", self.name, key.join(" . "))?;
+
+        if let Some(value) = self.value {
+            write!(f, " : {}", spell(value))?;
+        }
+        if let Some(size) = self.size {
+            write!(f, "; size {size}")?;
+        }
+        if let Some(options) = self.dynamic {
+            write!(f, "; {options}")?;
+        }
         f.write_str("; }")
     }
 }

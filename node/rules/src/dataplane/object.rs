@@ -20,8 +20,8 @@ pub use self::flood::Flood;
 pub use self::guard::{Guard, GuardSet};
 pub use self::return_path::ReturnPath;
 pub use self::wireguard::{TunnelRoute, WireGuard, WireGuardPeer, device_name, slot_named};
-use crate::dataplane::nft::{self, Table};
-pub use crate::dataplane::place::Place;
+use super::nft::{self, Table};
+pub use super::place::Place;
 
 /// Purpose of a bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -168,13 +168,14 @@ pub struct Bridge {
     pub mtu: u32,
     /// True if IGMP and MLD snooping is on.
     pub mcast_snooping: bool,
-    /// True if the bridge has no link-local address and sends no packets of its own. Never set on the gateway bridge.
+    /// True if the bridge has no IPv6 link-local address (`addrgenmode none`), and so sends no packets of its own.
+    /// Never set on the gateway bridge.
     pub silent: bool,
-    /// True if the bridge accepts router advertisements and redirects, so that a container could become the host's
-    /// router. Set on the gateway bridge only.
+    /// True if the bridge accepts IPv6 router advertisements or redirects (`accept_ra`, `accept_redirects`). A
+    /// container could then become the host's router. Checked on the gateway bridge only.
     pub obedient: bool,
-    /// True if the bridge drops frames to its own MAC, because its forwarding entry for this MAC is gone. Checked on
-    /// the gateway bridge only.
+    /// True if the local FDB entry for the bridge's own MAC is missing. The host then receives no frames to this MAC.
+    /// Checked on the gateway bridge only.
     pub deaf: bool,
     /// True if the bridge is administratively up.
     pub up: bool,
@@ -219,7 +220,7 @@ pub struct Vxlan {
     pub port_learning: bool,
     /// True if other options of the bridge port were changed.
     pub port_altered: bool,
-    /// True if the device has no link-local address and sends no packets of its own.
+    /// True if the device has no IPv6 link-local address (`addrgenmode none`), and so sends no packets of its own.
     pub silent: bool,
 }
 
@@ -248,7 +249,7 @@ pub struct Port {
     pub altered: bool,
     /// MTU.
     pub mtu: u32,
-    /// True if the port has no link-local address and sends no packets of its own.
+    /// True if the port has no IPv6 link-local address (`addrgenmode none`), and so sends no packets of its own.
     pub silent: bool,
     /// True if the port is administratively up.
     pub up: bool,
@@ -261,7 +262,8 @@ pub enum Ipv6 {
     Off,
     /// Only the configured addresses.
     Static,
-    /// Configured addresses, and also router advertisements and redirects of neighbours.
+    /// Configured addresses. The interface also accepts router advertisements or redirects (`accept_ra`,
+    /// `accept_redirects`).
     Obedient,
 }
 
@@ -330,7 +332,7 @@ pub struct SubnetRoute {
 }
 
 /// Routing of published connections into a host link: a route in the daemon's own routing table, and two rules. The
-/// host's other packets to the subnet keep their way, because a foreign network may have the same addresses.
+/// host's other packets to the subnet keep their route, because a foreign network may have the same addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkRoute {
     /// Subnet of the link's network.
@@ -552,26 +554,28 @@ impl Object {
             Self::Firewall(_) => Key::Firewall,
             Self::DockerUser(_) => Key::DockerUser,
             Self::DockerForward(_) => Key::DockerForward,
-            Self::ReturnPath(r) => Key::ReturnPath(r.sandbox.clone(), r.family, r.mark),
+            Self::ReturnPath(path) => Key::ReturnPath(path.sandbox.clone(), path.family, path.mark),
             Self::LinkRoute(route) => Key::LinkRoute(route.subnet),
             Self::Guard(_) => Key::Guard,
             Self::Table(table) => table.key(),
-            Self::Bridge(b) => Key::Bridge(b.purpose),
-            Self::Vxlan(v) => Key::Vxlan(v.vni, v.transport),
-            Self::Forwarding(f) => Key::Forwarding(f.family, f.ifname.clone()),
-            Self::Veth(v) => Key::Veth(v.network.is_none(), v.endpoint),
-            Self::Address(a) => Key::Address(a.place.clone(), a.ifname.clone(), a.address),
-            Self::SubnetRoute(c) => Key::SubnetRoute(c.place.clone(), c.ifname.clone(), c.subnet),
-            Self::Route(r) => Key::Route(r.sandbox.clone(), r.family, r.metric, r.ifname.clone(), r.gateway),
+            Self::Bridge(bridge) => Key::Bridge(bridge.purpose),
+            Self::Vxlan(vxlan) => Key::Vxlan(vxlan.vni, vxlan.transport),
+            Self::Forwarding(forwarding) => Key::Forwarding(forwarding.family, forwarding.ifname.clone()),
+            Self::Veth(veth) => Key::Veth(veth.network.is_none(), veth.endpoint),
+            Self::Address(address) => Key::Address(address.place.clone(), address.ifname.clone(), address.address),
+            Self::SubnetRoute(route) => Key::SubnetRoute(route.place.clone(), route.ifname.clone(), route.subnet),
+            Self::Route(route) => {
+                Key::Route(route.sandbox.clone(), route.family, route.metric, route.ifname.clone(), route.gateway)
+            }
             Self::Flood(flood) => Key::Flood(*flood),
-            Self::Fdb(f) => Key::Fdb(f.vni, f.transport, f.mac),
-            Self::Neighbour(n) => Key::Neighbour(n.vni, n.transport, n.address),
-            Self::Station(s) => Key::Station(s.endpoint),
-            Self::Accelerator(a) => Key::Accelerator(a.port.clone()),
-            Self::Shortcut(s) => Key::Shortcut(s.vni, s.mac),
-            Self::WireGuard(w) => Key::WireGuard(w.slot),
-            Self::WireGuardPeer(p) => Key::WireGuardPeer(p.slot, p.key),
-            Self::TunnelRoute(r) => Key::TunnelRoute(r.to),
+            Self::Fdb(fdb) => Key::Fdb(fdb.vni, fdb.transport, fdb.mac),
+            Self::Neighbour(neighbour) => Key::Neighbour(neighbour.vni, neighbour.transport, neighbour.address),
+            Self::Station(station) => Key::Station(station.endpoint),
+            Self::Accelerator(accelerator) => Key::Accelerator(accelerator.port.clone()),
+            Self::Shortcut(shortcut) => Key::Shortcut(shortcut.vni, shortcut.mac),
+            Self::WireGuard(device) => Key::WireGuard(device.slot),
+            Self::WireGuardPeer(peer) => Key::WireGuardPeer(peer.slot, peer.key),
+            Self::TunnelRoute(route) => Key::TunnelRoute(route.to),
         }
     }
 
@@ -597,16 +601,16 @@ impl Object {
 
     /// Returns the endpoints that are affected if the object cannot be created.
     pub fn scope(&self) -> Scope {
-        let of = |endpoint: Option<EndpointId>| endpoint.map_or(Scope::Egress, Scope::Endpoint);
         match self {
+            // Only the tables of services have a single family.
             Self::Table(table) if matches!(table.family, nft::Family::Ip | nft::Family::Ip6) => Scope::Services,
             Self::DockerForward(_) | Self::ReturnPath(_) | Self::LinkRoute(_) => Scope::Services,
             Self::Namespace(_) | Self::Firewall(_) | Self::Guard(_) | Self::Table(_) => Scope::Node,
             Self::DockerUser(_) | Self::Forwarding(_) => Scope::Egress,
             Self::Bridge(Bridge { purpose: BridgeUse::Gateway, .. }) => Scope::Egress,
             Self::Bridge(Bridge { purpose: BridgeUse::Overlay(vni), .. }) => Scope::Network(*vni),
-            Self::Vxlan(v) => Scope::Network(v.vni),
-            Self::Veth(v) => Scope::Endpoint(v.endpoint),
+            Self::Vxlan(vxlan) => Scope::Network(vxlan.vni),
+            Self::Veth(veth) => Scope::Endpoint(veth.endpoint),
             Self::WireGuard(WireGuard { slot, .. }) | Self::TunnelRoute(TunnelRoute { slot, .. }) => {
                 Scope::Tunnel(*slot)
             }
@@ -614,13 +618,14 @@ impl Object {
             Self::Address(Address { place: Place::Overlay, ifname, .. }) => {
                 slot_named(ifname).map_or(Scope::Egress, Scope::Tunnel)
             }
-            Self::Address(a) => of(a.endpoint),
-            Self::SubnetRoute(c) => of(c.endpoint),
-            Self::Route(r) => of(r.endpoint),
-            Self::Flood(f) => Scope::Network(f.vni),
-            Self::Fdb(f) => Scope::Network(f.vni),
-            Self::Neighbour(n) => Scope::Network(n.vni),
-            Self::Station(s) => Scope::Endpoint(s.endpoint),
+            // An address or a route without an endpoint belongs to the gateway bridge.
+            Self::Address(Address { endpoint, .. })
+            | Self::SubnetRoute(SubnetRoute { endpoint, .. })
+            | Self::Route(Route { endpoint, .. }) => endpoint.map_or(Scope::Egress, Scope::Endpoint),
+            Self::Flood(flood) => Scope::Network(flood.vni),
+            Self::Fdb(fdb) => Scope::Network(fdb.vni),
+            Self::Neighbour(neighbour) => Scope::Network(neighbour.vni),
+            Self::Station(station) => Scope::Endpoint(station.endpoint),
             Self::Accelerator(Accelerator { vni, .. }) | Self::Shortcut(Shortcut { vni, .. }) => Scope::FastPath(*vni),
         }
     }
@@ -636,13 +641,13 @@ impl Object {
     /// Returns the sandbox that contains the object.
     pub fn sandbox(&self) -> Option<&Sandbox> {
         match self {
-            Self::Veth(v) => v.sandbox.as_ref(),
+            Self::Veth(veth) => veth.sandbox.as_ref(),
             Self::Address(Address { place: Place::Sandbox(sandbox), .. })
             | Self::SubnetRoute(SubnetRoute { place: Place::Sandbox(sandbox), .. }) => Some(sandbox),
             Self::Table(table) if let Place::Sandbox(sandbox) = &table.place => Some(sandbox),
-            Self::Route(r) => Some(&r.sandbox),
-            Self::ReturnPath(r) => Some(&r.sandbox),
-            Self::Station(s) => s.sandbox.as_ref(),
+            Self::Route(route) => Some(&route.sandbox),
+            Self::ReturnPath(path) => Some(&path.sandbox),
+            Self::Station(station) => station.sandbox.as_ref(),
             _ => None,
         }
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use pontoon_model::object::{Family, HostRoute, Sandbox};
 
-use crate::dataplane::object::{Key, Object};
+use super::object::{Key, Object};
 
 /// Device under which a node reports the subnets of its engine's other networks. The space makes the route advisory,
 /// also for earlier versions.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use pontoon_model::command::PATHS;
 use pontoon_model::id::NodeId;
-use pontoon_model::object::NodeState;
+use pontoon_model::object::{Node, NodeState};
 use pontoon_model::state::State;
 
 use crate::cluster::local::sharing_nodes;
@@ -33,21 +33,24 @@ pub struct Path {
 /// as narrow, so that a report ends when its path grows.
 pub fn paths(state: &State, me: NodeId) -> BTreeSet<Path> {
     let can_report = state.cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= PATHS);
-    let Some(node) = state.nodes.get(&me).filter(|node| can_report && node.is_direct()) else { return BTreeSet::new() };
+    let Some(node) = state.nodes.get(&me) else { return BTreeSet::new() };
+    if !can_report || !node.is_direct() {
+        return BTreeSet::new();
+    }
+
     let peers: BTreeSet<NodeId> = sharing_nodes(state, me).chain(node.path_mtus.keys().copied()).collect();
-    let path = |peer: NodeId| {
-        let other = state
-            .nodes
-            .get(&peer)
-            .filter(|other| peer != me && other.state == NodeState::Ready && other.is_direct())?;
-        Some(Path {
-            peer,
-            from: node.data_addr,
-            to: other.data_addr,
-            full: node.underlay_mtu?.min(other.underlay_mtu?),
-        })
-    };
-    peers.into_iter().filter_map(path).collect()
+    peers.into_iter().filter(|peer| *peer != me).filter_map(|peer| path_to(state, node, peer)).collect()
+}
+
+/// Returns the path from a node to a peer. `None`: the peer cannot be probed, or an underlay MTU is unknown.
+fn path_to(state: &State, node: &Node, peer: NodeId) -> Option<Path> {
+    let other = state.nodes.get(&peer)?;
+    if other.state != NodeState::Ready || !other.is_direct() {
+        return None;
+    }
+
+    let full = node.underlay_mtu?.min(other.underlay_mtu?);
+    Some(Path { peer, from: node.data_addr, to: other.data_addr, full })
 }
 
 /// Returns the path MTU, at most `full`. `probe` sends packets of the given sizes, and returns the largest size with an
@@ -56,16 +59,26 @@ pub fn paths(state: &State, me: NodeId) -> BTreeSet<Path> {
 /// Each round repeats the largest size that has passed. If that size gets no answer, the path loses packets for another
 /// reason, and the result is `None`. An outage therefore never looks like a narrow path.
 pub fn search(full: u32, mut probe: impl FnMut(BTreeSet<u32>) -> Option<u32>) -> Option<u32> {
-    let (mut passed, mut lost) = (probe([MIN_SIZE.min(full), full].into())?, full);
+    // The MTU lies between the largest size with an answer and the next size without an answer.
+    let mut passed = probe([MIN_SIZE.min(full), full].into())?;
+    let mut lost = full;
+
     while passed < full {
         let between = (0..PARTS).map(|part| passed + (lost - passed) * part / PARTS);
         let sizes: BTreeSet<u32> = between.chain([passed + 1, lost, full]).collect();
         let largest = probe(sizes.clone())?;
+
         if largest == passed {
             // A rate limit answers only the first packets of a round, so the next size gets a round of its own.
-            return probe([passed + 1].into()).is_none().then(|| probe([passed].into()))?;
+            if probe([passed + 1].into()).is_some() {
+                return None;
+            }
+            // An answer now shows that the next size was not lost in an outage.
+            return probe([passed].into());
         }
-        (passed, lost) = (largest, sizes.into_iter().find(|size| *size > largest).unwrap_or(full));
+
+        passed = largest;
+        lost = sizes.into_iter().find(|size| *size > largest).unwrap_or(full);
     }
     Some(passed)
 }
@@ -75,12 +88,15 @@ pub fn search(full: u32, mut probe: impl FnMut(BTreeSet<u32>) -> Option<u32>) ->
 pub fn report(state: &State, me: NodeId, results: &[(Path, Option<u32>)]) -> Option<BTreeMap<NodeId, u32>> {
     let reported = &state.nodes.get(&me)?.path_mtus;
     let mut narrow = reported.clone();
+
     for (path, result) in results {
-        match result {
-            Some(mtu) if *mtu < path.full => narrow.insert(path.peer, *mtu),
-            Some(_) => narrow.remove(&path.peer),
-            None => None,
-        };
+        let Some(mtu) = *result else { continue };
+        if mtu < path.full {
+            narrow.insert(path.peer, mtu);
+        } else {
+            narrow.remove(&path.peer);
+        }
     }
+
     (narrow != *reported).then_some(narrow)
 }

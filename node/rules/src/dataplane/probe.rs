@@ -20,8 +20,10 @@ pub(crate) const MTU: u32 = 65_465;
 /// VNI.
 pub fn vni(state: &State, me: NodeId) -> Option<Vni> {
     let vni = Vni::new(VNI).expect("it has 24 bits and is not 0");
-    let taken = state.networks.values().any(|network| network.vni == vni);
-    (!taken && others(state, me).next().is_some()).then_some(vni)
+    let is_taken = state.networks.values().any(|network| network.vni == vni);
+    let has_others = others(state, me).next().is_some();
+
+    (!is_taken && has_others).then_some(vni)
 }
 
 /// Returns the other nodes that have a bridge on the probe network.
@@ -49,5 +51,6 @@ pub fn targets(state: &State, me: NodeId) -> BTreeMap<Mac, NodeId> {
     if vni(state, me).is_none() {
         return BTreeMap::new();
     }
+
     peers(state, me).filter(|node| node.state == NodeState::Ready).map(|node| (mac(node.id), node.id)).collect()
 }

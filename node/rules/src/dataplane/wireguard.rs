@@ -51,7 +51,8 @@ pub struct TunnelLook {
     pub keys: BTreeMap<Slot, TunnelKey>,
     /// Sessions, by device and key of the peer.
     pub sessions: BTreeMap<(Slot, TunnelKey), PeerSession>,
-    /// Number of dropped plain packets of encrypted networks, by the other node's data address. `None`: strangers.
+    /// Number of dropped plain packets of encrypted networks, by the other node's data address. `None`: hosts outside
+    /// the cluster.
     pub clear: BTreeMap<Option<IpAddr>, u64>,
 }
 
@@ -64,9 +65,12 @@ impl TunnelLook {
     /// Returns the nodes that have a live session with the sending device of node `me`.
     pub fn live_peers(&self, state: &State, me: NodeId) -> BTreeSet<NodeId> {
         let Some(cluster) = &state.cluster else { return BTreeSet::new() };
-        let is_live =
-            |tunnel: &Tunnel| self.session(cluster, cluster.rotations.slots().sending, tunnel).is_live(self.time);
-        peers(state, me).filter(|(_, tunnel)| is_live(tunnel)).map(|(node, _)| node.id).collect()
+        let slot = cluster.rotations.slots().sending;
+
+        peers(state, me)
+            .filter(|(_, tunnel)| self.session(cluster, slot, tunnel).is_live(self.time))
+            .map(|(node, _)| node.id)
+            .collect()
     }
 }
 

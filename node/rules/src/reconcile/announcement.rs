@@ -9,8 +9,15 @@ use pontoon_model::state::State;
 
 use crate::cluster::local::local_networks;
 
+const ETHERTYPE_IPV4: u16 = 0x0800;
+const ETHERTYPE_ARP: u16 = 0x0806;
+const ETHERTYPE_IPV6: u16 = 0x86dd;
+
+const BROADCAST_MAC: [u8; 6] = [0xff; 6];
+/// Multicast address of all nodes on a link.
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-const ICMPV6: u8 = 58;
+/// MAC of [`ALL_NODES`] (RFC 2464, section 7).
+const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
 
 /// Addresses whose latest holder has had another MAC than the usual one.
 #[derive(Debug, Default)]
@@ -29,6 +36,8 @@ impl UnusualMacs {
                 let usual = Mac::usual(&endpoint.addresses);
                 for &address in &endpoint.addresses {
                     let mac = endpoint.mac;
+
+                    // The map keeps only unusual MACs, so an address without an entry has had the usual MAC.
                     let before = if mac == usual { self.0.remove(&address) } else { self.0.insert(address, mac) };
                     if before.unwrap_or(usual) != mac {
                         frames.entry(network.vni).or_default().push(frame(address, mac));
@@ -37,6 +46,7 @@ impl UnusualMacs {
             }
         }
 
+        // Forget the addresses of networks that have left this node.
         self.0.retain(|address, _| subnets.iter().any(|subnet| subnet.contains(address)));
         frames
     }
@@ -49,31 +59,53 @@ fn frame(address: IpAddr, mac: Mac) -> Vec<u8> {
     }
 }
 
-/// RFC 5227, section 2.3.
-fn arp_announcement(address: Ipv4Addr, mac: Mac) -> Vec<u8> {
-    let ethernet = [&[0xff; 6][..], &mac.bytes(), &[0x08, 0x06]].concat();
-    let request_for_ipv4 = [0, 1, 0x08, 0, 6, 4, 0, 1];
-
-    [&ethernet[..], &request_for_ipv4, &mac.bytes(), &address.octets(), &[0; 6], &address.octets()].concat()
+fn ethernet_header(destination: [u8; 6], source: Mac, ethertype: u16) -> Vec<u8> {
+    [&destination[..], &source.bytes(), &ethertype.to_be_bytes()].concat()
 }
 
-/// RFC 4861, section 7.2.6.
-fn neighbour_advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
-    let overriding_advertisement = [136, 0, 0, 0, 0x20, 0, 0, 0];
-    let option_with_mac = [2, 1];
-    let mut message = [&overriding_advertisement[..], &address.octets(), &option_with_mac, &mac.bytes()].concat();
+/// Returns an ARP request for the sender's own address (RFC 5227, section 2.3).
+fn arp_announcement(address: Ipv4Addr, mac: Mac) -> Vec<u8> {
+    const HARDWARE_ETHERNET: u16 = 1;
+    /// Lengths of a MAC and of an IPv4 address, in bytes.
+    const ADDRESS_LENGTHS: [u8; 2] = [6, 4];
+    const REQUEST: u16 = 1;
+    const UNKNOWN_MAC: [u8; 6] = [0; 6];
 
+    let ethernet = ethernet_header(BROADCAST_MAC, mac, ETHERTYPE_ARP);
+    let header =
+        [HARDWARE_ETHERNET.to_be_bytes(), ETHERTYPE_IPV4.to_be_bytes(), ADDRESS_LENGTHS, REQUEST.to_be_bytes()];
+
+    [&ethernet[..], header.as_flattened(), &mac.bytes(), &address.octets(), &UNKNOWN_MAC, &address.octets()].concat()
+}
+
+/// Returns an unsolicited neighbour advertisement (RFC 4861, sections 4.4 and 7.2.6).
+fn neighbour_advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
+    const ADVERTISEMENT: u8 = 136;
+    /// Flag that makes a receiver replace the MAC in its cache.
+    const OVERRIDE: u8 = 0x20;
+    /// Type of the option with the target's MAC, and its length in units of eight bytes.
+    const TARGET_MAC_OPTION: [u8; 2] = [2, 1];
+    const VERSION_6: u8 = 0x60;
+    const ICMPV6: u8 = 58;
+    /// Receivers discard an advertisement with any other hop limit.
+    const HOP_LIMIT: u8 = 255;
+
+    // Type, code, two bytes for the checksum, and four bytes of flags.
+    let icmp_header = [ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
+    let mut message = [&icmp_header[..], &address.octets(), &TARGET_MAC_OPTION, &mac.bytes()].concat();
     let length = message.len() as u8;
-    let ends = [address.octets(), ALL_NODES.octets()].concat();
-    let sum = checksum(&[&ends[..], &[0, length, 0, ICMPV6], &message].concat());
+
+    // The checksum also covers a pseudo-header (RFC 8200, section 8.1). Words of zeros add nothing, and are omitted.
+    let source_and_destination = [address.octets(), ALL_NODES.octets()].concat();
+    let sum = checksum(&[&source_and_destination[..], &[0, length, 0, ICMPV6], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
 
-    let ethernet = [&[0x33, 0x33, 0, 0, 0, 1][..], &mac.bytes(), &[0x86, 0xdd]].concat();
-    let header = [0x60, 0, 0, 0, 0, length, ICMPV6, 255];
-    [&ethernet[..], &header, &ends, &message].concat()
+    let ethernet = ethernet_header(ALL_NODES_MAC, mac, ETHERTYPE_IPV6);
+    let ip_header = [VERSION_6, 0, 0, 0, 0, length, ICMPV6, HOP_LIMIT];
+    [&ethernet[..], &ip_header, &source_and_destination, &message].concat()
 }
 
-/// RFC 1071, for an even number of bytes.
+/// Returns the Internet checksum (RFC 1071) of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
     let words = bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
 

@@ -50,6 +50,11 @@ impl Step {
     pub fn scope(&self) -> Scope {
         self.object().scope()
     }
+
+    /// Returns whether the step changes a table whose rules are intact. The table and its other elements then stay.
+    pub(super) fn changes_only_elements(&self) -> bool {
+        matches!(self, Self::Change { from: Object::Table(from), .. } if from.altered.is_none())
+    }
 }
 
 /// Result of a successful step.
@@ -64,51 +69,32 @@ pub enum Effect {
 /// Returns the steps that turn `observed` into `desired`, in order: first the removals, then creations and changes. The
 /// steps touch only objects in `observed` or `desired`, and only sandboxes that are [`SandboxState::Present`].
 pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
-    let mut gone = Gone::default();
-    let mut keep = BTreeSet::new();
-    let mut removals = Vec::new();
     let replaced = replaced_routes(desired, observed);
-    for (key, old) in &observed.objects {
-        let wanted = desired.objects.get(key).filter(|_| !gone.has_port_of(old));
-        if gone.has(old) || replaced.values().any(|route| *route == key) || is_foreign(old) {
-            continue;
-        }
-        match wanted {
-            Some(new) if !workable(new, observed) || !must_be_made_again(old, new) => {
-                keep.insert(key);
-                gone.note_move(old, new);
-            }
-            Some(_) | None => {
-                gone.note(old);
-                removals.push(Step::Remove(old.clone()));
-            }
-        }
-    }
-    removals.reverse();
+    let Removals { mut steps, kept, gone } = plan_removals(desired, observed, &replaced);
 
-    let mut steps = removals;
     let missing_ports = missing_ports(desired, observed);
     for (key, new) in &desired.objects {
-        if !workable(new, observed) || new.fast_port().is_some_and(|port| missing_ports.contains(port)) {
+        if !is_sandbox_present(new, observed) || new.fast_port().is_some_and(|port| missing_ports.contains(port)) {
             continue;
         }
-        match observed.objects.get(key).filter(|_| keep.contains(key)) {
-            None if is_replaced_by_another(new, observed) => {}
-            None => {
-                let replaced = replaced.get(key).and_then(|old| observed.objects.get(*old));
-                steps.push(match replaced.filter(|old| !gone.has(old)) {
-                    Some(old) => Step::Change { from: old.clone(), to: new.clone() },
-                    None => Step::Create(new.clone()),
-                });
+
+        if kept.contains(key)
+            && let Some(old) = observed.objects.get(key)
+        {
+            let old = gone.as_after_move(old.clone());
+            if old != *new {
+                steps.push(Step::Change { from: old, to: new.clone() });
             }
-            Some(old) => {
-                let old = gone.as_after_move(old.clone());
-                if old != *new {
-                    steps.push(Step::Change { from: old, to: new.clone() });
-                }
-            }
+        } else if !is_replaced_by_container(new, observed) {
+            let old_route = replaced.get(key).and_then(|old_key| observed.objects.get(*old_key));
+            steps.push(match old_route {
+                Some(old) if !gone.contains(old) => Step::Change { from: old.clone(), to: new.clone() },
+                _ => Step::Create(new.clone()),
+            });
         }
     }
+
+    // The sort is stable, so it only moves these steps to the end.
     steps.sort_by_cached_key(|step| {
         only_lowers_device_mtu(step)
             || removes_moved_entry(step, desired)
@@ -118,10 +104,50 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
     steps
 }
 
-/// Returns whether a step takes the subnet of a publishing link out of the host's main table. Such a step comes last, when
-/// the published connections have their own route.
+/// First half of a plan.
+#[derive(Default)]
+struct Removals<'a> {
+    /// Steps that remove objects, in order.
+    steps: Vec<Step>,
+    /// Keys of the observed objects that stay. A later step may change such an object in place.
+    kept: BTreeSet<&'a Key>,
+    /// Side effects of the steps on other objects.
+    gone: Gone,
+}
+
+/// Plans the removal of the objects that are not desired, or that the kernel cannot change in place. `replaced`: the
+/// result of [`replaced_routes`].
+fn plan_removals<'a>(desired: &Desired, observed: &'a Observed, replaced: &BTreeMap<&Key, &Key>) -> Removals<'a> {
+    let mut removals = Removals::default();
+
+    // The keys are in the order of creation, so the loop decides about an object before its dependent objects.
+    for (key, old) in &observed.objects {
+        if removals.gone.contains(old) || replaced.values().any(|route| *route == key) || is_foreign(old) {
+            continue;
+        }
+
+        let wanted = if removals.gone.contains_port_of(old) { None } else { desired.objects.get(key) };
+        match wanted {
+            Some(new) if !is_sandbox_present(new, observed) || !needs_recreation(old, new) => {
+                removals.kept.insert(key);
+                removals.gone.record_move(old, new);
+            }
+            Some(_) | None => {
+                removals.gone.record_removal(old);
+                removals.steps.push(Step::Remove(old.clone()));
+            }
+        }
+    }
+
+    removals.steps.reverse();
+    removals
+}
+
+/// Returns whether a step takes the subnet of a publishing link out of the host's main table. Such a step comes last,
+/// when the published connections have their own route.
 fn removes_main_route(step: &Step, desired: &Desired) -> bool {
     let Step::Remove(old @ Object::SubnetRoute(route)) = step else { return false };
+
     old.sandbox().is_some_and(Sandbox::is_host)
         && desired.objects.contains_key(&Key::LinkRoute(route.subnet))
         && !desired.objects.contains_key(&old.key())
@@ -165,13 +191,16 @@ fn only_lowers_device_mtu(step: &Step) -> bool {
 
 /// Returns the desired ports that do not exist and cannot be created, because their sandbox is not present.
 fn missing_ports<'a>(desired: &'a Desired, observed: &Observed) -> BTreeSet<&'a String> {
-    let missing = |(key, object): (&Key, &'a Object)| match object {
-        Object::Veth(veth) if !workable(object, observed) && !observed.objects.contains_key(key) => {
-            Some(&veth.port.name)
+    let mut ports = BTreeSet::new();
+    for (key, object) in &desired.objects {
+        if let Object::Veth(veth) = object
+            && !is_sandbox_present(object, observed)
+            && !observed.objects.contains_key(key)
+        {
+            ports.insert(&veth.port.name);
         }
-        _ => None,
-    };
-    desired.objects.iter().filter_map(missing).collect()
+    }
+    ports
 }
 
 /// Returns the default routes that a desired route replaces: the key of the desired route, with the key of the observed
@@ -180,18 +209,21 @@ fn replaced_routes<'a>(desired: &'a Desired, observed: &'a Observed) -> BTreeMap
     let mut replaced = BTreeMap::new();
     for (key, object) in &desired.objects {
         let Object::Route(new) = object else { continue };
-        if observed.objects.contains_key(key) || !workable(object, observed) {
+        if observed.objects.contains_key(key) || !is_sandbox_present(object, observed) {
             continue;
         }
-        let old = routes(observed).find(|(_, old)| old.competes_with(new) && old.ifname == new.ifname);
-        replaced.extend(old.map(|(old, _)| (key, old)));
+
+        let competitor = routes(observed).find(|(_, old)| old.competes_with(new) && old.ifname == new.ifname);
+        if let Some((old_key, _)) = competitor {
+            replaced.insert(key, old_key);
+        }
     }
     replaced
 }
 
 /// Returns whether a container has replaced the daemon's default route with a route through another interface. The
 /// container's route stays.
-fn is_replaced_by_another(object: &Object, observed: &Observed) -> bool {
+fn is_replaced_by_container(object: &Object, observed: &Observed) -> bool {
     let Object::Route(new) = object else { return false };
     routes(observed).any(|(_, old)| old.foreign && old.competes_with(new) && old.ifname != new.ifname)
 }
@@ -208,15 +240,15 @@ fn is_foreign(object: &Object) -> bool {
 }
 
 /// Returns whether the object's sandbox is present. An object without a sandbox always qualifies.
-fn workable(object: &Object, observed: &Observed) -> bool {
-    match object.sandbox().and_then(|s| observed.sandboxes.get(s)) {
+fn is_sandbox_present(object: &Object, observed: &Observed) -> bool {
+    match object.sandbox().and_then(|sandbox| observed.sandboxes.get(sandbox)) {
         None | Some(SandboxState::Present) => true,
         Some(SandboxState::Hidden(_) | SandboxState::Vanished(_) | SandboxState::Unreachable(_)) => false,
     }
 }
 
 /// Returns whether the object must be removed and created again, because the kernel cannot change `old` to `new`.
-fn must_be_made_again(old: &Object, new: &Object) -> bool {
+fn needs_recreation(old: &Object, new: &Object) -> bool {
     match (old, new) {
         (Object::Vxlan(old), Object::Vxlan(new)) => old.tunnel != new.tunnel,
         // A new device or peer begins its handshakes at once.
@@ -225,8 +257,8 @@ fn must_be_made_again(old: &Object, new: &Object) -> bool {
         (Object::Accelerator(old), Object::Accelerator(new)) => old.policed != new.policed,
         (Object::WireGuardPeer(old), _) => old.preshared,
         (Object::Veth(old), Object::Veth(new)) => {
-            let name = |veth: &Veth| veth.peer.as_ref().map(|p| p.ifname.clone());
-            old.sandbox != new.sandbox || old.port.name != new.port.name || name(old) != name(new)
+            let peer_name = |veth: &Veth| veth.peer.as_ref().map(|peer| peer.ifname.clone());
+            old.sandbox != new.sandbox || old.port.name != new.port.name || peer_name(old) != peer_name(new)
         }
         // The kernel cannot change the broadcast address of an existing address.
         (Object::Address(old), Object::Address(new)) => old.broadcast != new.broadcast,
@@ -236,24 +268,29 @@ fn must_be_made_again(old: &Object, new: &Object) -> bool {
     }
 }
 
-/// Objects that disappear together with removed objects.
+/// Removed objects, as far as the kernel removes other objects together with them.
 #[derive(Default)]
 struct Gone {
+    /// True if the daemon's own namespace is removed.
     namespace: bool,
+    /// VXLAN devices.
     vxlans: BTreeSet<(Vni, Transport)>,
+    /// Slots of WireGuard devices.
     slots: BTreeSet<Slot>,
     /// VXLAN devices that lose the forwarding entries on their bridge, because the bridge is removed or replaced.
     moved: BTreeSet<(Vni, Transport)>,
+    /// Interfaces that can have addresses, by namespace and name.
     interfaces: BTreeSet<(Place, String)>,
-    /// Ports of the gateway bridge.
-    ports: BTreeSet<EndpointId>,
+    /// Endpoints whose port on the gateway bridge is removed.
+    gateway_ports: BTreeSet<EndpointId>,
     /// Names of the removed ports of all bridges.
     port_names: BTreeSet<String>,
+    /// Interfaces that lose an address, by namespace and name.
     addresses: BTreeSet<(Place, String)>,
 }
 
 impl Gone {
-    fn note(&mut self, object: &Object) {
+    fn record_removal(&mut self, object: &Object) {
         match object {
             Object::Namespace(_) => self.namespace = true,
             Object::Vxlan(vxlan) => {
@@ -264,17 +301,16 @@ impl Gone {
                 self.slots.insert(device.slot);
                 self.interfaces.insert((Place::Overlay, device_name(device.slot).to_owned()));
             }
-            Object::Bridge(bridge) => {
-                if bridge.purpose == BridgeUse::Gateway {
+            Object::Bridge(bridge) => match bridge.purpose {
+                BridgeUse::Gateway => {
                     self.interfaces.insert((Place::Host, bridge.name.clone()));
-                } else if let BridgeUse::Overlay(vni) = bridge.purpose {
-                    self.moved.extend([(vni, Transport::Plain), (vni, Transport::Encrypted)]);
                 }
-            }
+                BridgeUse::Overlay(vni) => self.moved.extend([(vni, Transport::Plain), (vni, Transport::Encrypted)]),
+            },
             Object::Veth(veth) => {
                 self.port_names.insert(veth.port.name.clone());
                 if veth.network.is_none() {
-                    self.ports.insert(veth.endpoint);
+                    self.gateway_ports.insert(veth.endpoint);
                 }
                 if let (Some(sandbox), Some(peer)) = (&veth.sandbox, &veth.peer) {
                     self.interfaces.insert((Place::Sandbox(sandbox.clone()), peer.ifname.clone()));
@@ -306,7 +342,7 @@ impl Gone {
     }
 
     /// Records a VXLAN device that moves to another bridge. The old bridge drops the forwarding entries of the device.
-    fn note_move(&mut self, old: &Object, new: &Object) {
+    fn record_move(&mut self, old: &Object, new: &Object) {
         if let (Object::Vxlan(old), Object::Vxlan(new)) = (old, new)
             && old.bridge != new.bridge
         {
@@ -316,12 +352,12 @@ impl Gone {
 
     /// Returns whether an object of the fast path refers to a removed port. The kernel would keep the object, with the
     /// index of the old port.
-    fn has_port_of(&self, object: &Object) -> bool {
+    fn contains_port_of(&self, object: &Object) -> bool {
         object.fast_port().is_some_and(|port| self.port_names.contains(port))
     }
 
     /// Returns whether the object disappears together with a removed object.
-    fn has(&self, object: &Object) -> bool {
+    fn contains(&self, object: &Object) -> bool {
         match object {
             Object::Bridge(bridge) => self.namespace && bridge.purpose != BridgeUse::Gateway,
             Object::Vxlan(_) | Object::Guard(_) => self.namespace,
@@ -335,8 +371,9 @@ impl Gone {
             Object::Fdb(fdb) => self.namespace || self.vxlans.contains(&(fdb.vni, fdb.transport)),
             Object::Flood(flood) => self.namespace || self.vxlans.contains(&(flood.vni, flood.transport)),
             Object::Station(station) => {
-                let gateway = |(place, _): &(Place, String)| *place == Place::Host;
-                self.ports.contains(&station.endpoint) || self.interfaces.iter().any(gateway)
+                // The gateway bridge is the only recorded interface with the place `Host`.
+                let is_gateway = |(place, _): &(Place, String)| *place == Place::Host;
+                self.gateway_ports.contains(&station.endpoint) || self.interfaces.iter().any(is_gateway)
             }
             Object::Neighbour(neighbour) => {
                 self.namespace || self.vxlans.contains(&(neighbour.vni, neighbour.transport))
@@ -344,7 +381,7 @@ impl Gone {
             Object::Address(Address { place, ifname, .. }) => {
                 self.interfaces.contains(&(place.clone(), ifname.clone()))
             }
-            Object::Forwarding(f) => self.interfaces.contains(&(Place::Host, f.ifname.clone())),
+            Object::Forwarding(forwarding) => self.interfaces.contains(&(Place::Host, forwarding.ifname.clone())),
             Object::SubnetRoute(SubnetRoute { place, ifname, .. }) => {
                 let interface = (place.clone(), ifname.clone());
                 self.interfaces.contains(&interface) || self.addresses.contains(&interface)

@@ -1,8 +1,22 @@
 //! Derives the desired objects from the cluster's state.
 //!
-//! Each object belongs to one scope: the host, a network, an endpoint, or a service. [`Inputs`] holds what the objects
-//! of each scope depend on. The inputs are cheap to derive and to compare, so a pass derives only the objects of changed
-//! scopes.
+//! Each object belongs to one scope: the host, a network, an endpoint, or a service. [`Inputs`] holds the values that
+//! the objects of each scope depend on. The inputs are cheap to derive and to compare, so a pass derives only the
+//! objects of changed scopes.
+//!
+//! A pass of the reconcile loop makes two calls:
+//!
+//! 1. [`Inputs::with_own_facts`] derives the inputs of all scopes.
+//! 2. [`Inputs::plan`] selects the changed and the marked scopes, derives their objects, observes the same part of the
+//!    kernel, and returns the steps.
+//!
+//! The submodules:
+//!
+//! - `host`, `tunnels`: objects of the host, which every pass includes
+//! - `network`, `endpoint`, `services`: inputs and objects of the other scopes
+//! - `access`: additions to networks and endpoints for policies, multicast and movable addresses
+//! - `select`: scopes of a pass
+//! - `sweep`: marks of the periodic check
 
 mod access;
 mod endpoint;
@@ -19,7 +33,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use pontoon_model::id::{EndpointId, Mac, NodeId, Vni};
 use pontoon_model::log_index::LogIndex;
-use pontoon_model::object::{Network, Sandbox};
+use pontoon_model::object::{Cluster, Network, Node, Sandbox};
 use pontoon_model::state::State;
 
 pub use self::access::guard_table;
@@ -36,6 +50,7 @@ use crate::dataplane::nft::Elements;
 use crate::dataplane::object::{Address, Key, Object, OurNamespace, Place, SubnetRoute};
 use crate::dataplane::observed::HostFacts;
 use crate::dataplane::{egress, fast_path};
+use crate::features::services::client::Client;
 
 /// Minimum MTU of an interface with IPv6 (IPV6_MIN_MTU).
 const MIN_MTU_V6: u32 = 1280;
@@ -43,8 +58,11 @@ const MIN_MTU_V6: u32 = 1280;
 /// Objects of one scope, with its elements in shared tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Part {
+    /// Objects that belong to this scope alone.
     objects: Vec<Object>,
+    /// Elements in nftables tables, by the key of their table. The tables belong to the host's scope.
     elements: BTreeMap<Key, Elements>,
+    /// Notes for the administrator.
     notes: Vec<String>,
 }
 
@@ -59,22 +77,33 @@ impl Part {
     }
 
     /// Adds an address of an interface with this MTU, and the route to the subnet of the address.
-    fn add_address(&mut self, (place, ifname): (Place, &str), address: IpNet, endpoint: Option<EndpointId>, mtu: u32) {
+    fn add_address(&mut self, place: Place, ifname: &str, address: IpNet, endpoint: Option<EndpointId>, mtu: u32) {
         // The kernel switches IPv6 off on an interface with a smaller MTU.
         if address.addr().is_ipv6() && mtu < MIN_MTU_V6 {
-            return self.notes.push(format!(
+            self.notes.push(format!(
                 "{ifname} {place} cannot have {address}: IPv6 needs an MTU of {MIN_MTU_V6} or more, but this interface \
                  has {mtu}: raise the MTU of the underlay"
             ));
+            return;
         }
-        let ifname = ifname.to_owned();
-        if address.prefix_len() != 32 || address.addr().is_ipv6() {
-            let (subnet, source) = (address.trunc(), Some(address.addr()).filter(IpAddr::is_ipv4));
-            let route = SubnetRoute { place: place.clone(), ifname: ifname.clone(), subnet, source, endpoint };
-            self.insert(Object::SubnetRoute(route));
+
+        // The kernel creates no route for a single IPv4 address.
+        let is_single_ipv4 = address.addr().is_ipv4() && address.prefix_len() == 32;
+        if !is_single_ipv4 {
+            self.insert(Object::SubnetRoute(SubnetRoute {
+                place: place.clone(),
+                ifname: ifname.to_owned(),
+                subnet: address.trunc(),
+                source: Some(address.addr()).filter(IpAddr::is_ipv4),
+                endpoint,
+            }));
         }
-        let broadcast = if let IpNet::V4(address) = address { Some(address.broadcast()) } else { None };
-        self.insert(Object::Address(Address { place, ifname, address, broadcast, endpoint }));
+
+        let broadcast = match address {
+            IpNet::V4(address) => Some(address.broadcast()),
+            IpNet::V6(_) => None,
+        };
+        self.insert(Object::Address(Address { place, ifname: ifname.to_owned(), address, broadcast, endpoint }));
     }
 }
 
@@ -84,6 +113,7 @@ pub struct Inputs {
     names: KernelNames,
     /// Objects of the host.
     host: Desired,
+    /// Objects of the networks on this node, and of the probe network.
     networks: BTreeMap<Vni, Part>,
     /// Endpoints of all nodes on the networks of this node.
     endpoints: BTreeMap<EndpointId, EndpointInputs>,
@@ -99,13 +129,13 @@ impl Inputs {
         Self::with_own_facts(state, me, names, (facts, &ServiceFacts::default()), &BTreeSet::new())
     }
 
-    /// Derives the inputs like [`Self::of`], with facts that the state lacks. `ending`: endpoints that lose their
+    /// Derives the inputs like [`Self::of`], with facts that the state lacks. The endpoints in `ending` lose their
     /// interfaces.
     pub fn with_own_facts(
         state: &State,
         me: NodeId,
         names: &KernelNames,
-        (facts, own): (&HostFacts, &ServiceFacts),
+        (facts, service_facts): (&HostFacts, &ServiceFacts),
         ending: &BTreeSet<EndpointId>,
     ) -> Self {
         let host = Desired { index: state.applied_index, ..Desired::default() };
@@ -113,19 +143,36 @@ impl Inputs {
         if state.nodes.get(&me).is_some_and(|node| node.voter_only) {
             return inputs;
         }
+
         inputs.host.insert(Object::Namespace(OurNamespace::DESIRED));
         let (Some(node), Some(cluster)) = (state.nodes.get(&me), &state.cluster) else { return inputs };
-        let local: Vec<&Network> = local_networks(state, me).collect();
-        let site = Site { state, cluster, node, names, facts, local, fast: fast_path::is_possible(state, facts) };
+
+        let site = Site {
+            state,
+            cluster,
+            node,
+            names,
+            facts,
+            local_networks: local_networks(state, me).collect(),
+            has_fast_path: fast_path::is_possible(state, facts),
+        };
+        // The gateway bridge belongs to the host, and the interfaces on the bridge belong to their endpoints.
         let egress = egress::interfaces(state, node, facts);
+
         tunnels::add(&mut inputs.host, state, cluster, node);
-        let mut part = host::objects(&site, &egress);
+        let mut host_part = host::objects(&site, &egress);
+
         inputs.networks = network::objects(&site);
-        inputs.endpoints = endpoint::inputs(&site, egress, &mut part.notes);
-        inputs.add_access(&site, own);
-        inputs.services = ServiceInputs::of(&site, own, ending, &mut part);
-        inputs.host.notes = inputs.networks.values().flat_map(|part| &part.notes).chain(&part.notes).cloned().collect();
-        inputs.host.add(part);
+        inputs.endpoints = endpoint::inputs(&site, egress, &mut host_part.notes);
+        // This call extends the networks and the endpoints, and so comes after both.
+        inputs.add_access(&site, service_facts);
+        inputs.services = ServiceInputs::of(&site, service_facts, ending, &mut host_part);
+
+        // Every pass includes the host, so a pass has the notes of a network even if it omits the network.
+        let network_notes = inputs.networks.values().flat_map(|part| &part.notes);
+        inputs.host.notes = network_notes.chain(&host_part.notes).cloned().collect();
+        inputs.host.add(host_part);
+
         inputs
     }
 
@@ -142,13 +189,17 @@ impl Inputs {
 
     /// Returns the interfaces that wait for an engine, with their MACs.
     pub fn offers(&self) -> impl Iterator<Item = (EndpointId, Mac)> {
-        let offered = self.endpoints.values().filter(|of| of.is_offered() && !self.ending.contains(&of.id));
-        offered.map(|endpoint| (endpoint.id, endpoint.mac))
+        self.endpoints
+            .values()
+            .filter(|endpoint| endpoint.is_offered() && !self.ending.contains(&endpoint.id))
+            .map(|endpoint| (endpoint.id, endpoint.mac))
     }
 
     /// Returns the endpoints whose namespaces need service tables.
     pub fn clients(&self) -> impl Iterator<Item = (EndpointId, &Sandbox)> {
-        self.services.clients.iter().flat_map(|(sandbox, client)| client.0.iter().map(move |of| (of.endpoint, sandbox)))
+        self.services.clients.iter().flat_map(|(sandbox, Client(interfaces))| {
+            interfaces.iter().map(move |interface| (interface.endpoint, sandbox))
+        })
     }
 
     /// Returns the endpoints that have a sandbox on this host.
@@ -156,34 +207,50 @@ impl Inputs {
         self.endpoints.values().filter(|endpoint| endpoint.sandbox().is_some()).map(|endpoint| endpoint.id).collect()
     }
 
-    /// Derives the objects of the host and of the selected scopes. The extent has only the clients.
+    /// Derives the objects of the host and of the selected scopes. Of the extent, sets only the clients.
     fn objects(&self, selection: &Selection) -> Desired {
+        // The host comes first, because the other scopes add elements to the host's tables.
         let mut desired = self.host.clone();
-        selection.networks.iter().filter_map(|vni| self.networks.get(vni)).for_each(|part| desired.add(part.clone()));
+
+        for part in selection.networks.iter().filter_map(|vni| self.networks.get(vni)) {
+            desired.add(part.clone());
+        }
+
         for endpoint in selection.endpoints.iter().filter_map(|id| self.endpoints.get(id)) {
             let mut part = endpoint.objects(&self.names);
             desired.notes.append(&mut part.notes);
             desired.add(part);
+
             if let Some(sandbox) = endpoint.sandbox() {
                 desired.sandboxes.entry(sandbox.clone()).or_default().push(endpoint.id);
             }
         }
+
         self.services.add_objects(&mut desired, &selection.clients, &selection.services);
+
         desired.without_interfaces_of(&self.ending)
     }
 }
 
-/// Facts from which the inputs are derived.
+/// This node with its cluster and its host: the values from which the inputs of all scopes are derived.
 struct Site<'a> {
     state: &'a State,
-    cluster: &'a pontoon_model::object::Cluster,
-    node: &'a pontoon_model::object::Node,
+    cluster: &'a Cluster,
+    /// This node.
+    node: &'a Node,
     names: &'a KernelNames,
     facts: &'a HostFacts,
     /// Networks on which this node has an interface of a container.
-    local: Vec<&'a Network>,
+    local_networks: Vec<&'a Network>,
     /// True if the networks take the fast path.
-    fast: bool,
+    has_fast_path: bool,
+}
+
+impl Site<'_> {
+    /// Returns whether this node's engine has a network of the cluster.
+    fn has_engine(&self) -> bool {
+        self.state.networks.keys().any(|network| self.state.engine_networks.contains_key(&(*network, self.node.id)))
+    }
 }
 
 /// Derives all objects for the kernel of node `me`.
@@ -195,7 +262,10 @@ pub fn desired(state: &State, me: NodeId, names: &KernelNames, facts: &HostFacts
 impl Desired {
     /// Adds the objects of a scope. Elements of a table that is not desired are omitted.
     fn add(&mut self, part: Part) {
-        part.objects.into_iter().for_each(|object| self.insert(object));
+        for object in part.objects {
+            self.insert(object);
+        }
+
         for (key, elements) in part.elements {
             if let Some(Object::Table(table)) = self.objects.get_mut(&key) {
                 table.elements.extend(elements);

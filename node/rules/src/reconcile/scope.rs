@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, Mac, Vni};
 
+use super::diff::Step;
 use crate::dataplane::object::{BridgeUse, Object, Place, Scope};
-use crate::reconcile::diff::Step;
 
 /// Part of the kernel that may have changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pub enum Mark {
     Network(Vni),
     /// An endpoint, and the other endpoints of its container.
     Endpoint(EndpointId),
-    /// An entry on a network. True: the entry is permanent and new, so it is a stray if no endpoint owns it.
+    /// An entry on a network. True: the entry is permanent and new, so it is an orphan if no endpoint owns it.
     Entry(Vni, Entry, bool),
 }
 
@@ -43,19 +43,22 @@ impl Mark {
     /// Returns the scopes whose objects a step affects besides its own object. For example, the kernel removes the
     /// entries of a VXLAN device together with the device.
     pub fn affected_by(step: &Step) -> Option<Self> {
-        match (step, step.object()) {
-            (Step::Change { from: Object::Table(from), .. }, _) if from.altered.is_none() => None,
-            _ if step.scope() == Scope::Services => None,
-            (_, Object::Namespace(_) | Object::Table(_) | Object::Guard(_)) => Some(Self::Everything),
-            (_, Object::Bridge(bridge)) => match bridge.purpose {
+        let object = step.object();
+        if step.changes_only_elements() || step.scope() == Scope::Services || object.sandbox().is_some() {
+            return None;
+        }
+
+        match object {
+            // A new table needs the elements of all scopes.
+            Object::Namespace(_) | Object::Table(_) | Object::Guard(_) => Some(Self::Everything),
+            Object::Bridge(bridge) => match bridge.purpose {
                 BridgeUse::Gateway => Some(Self::Everything),
                 BridgeUse::Overlay(vni) => Some(Self::Network(vni)),
             },
-            (_, Object::Vxlan(vxlan)) => Some(Self::Network(vxlan.vni)),
-            (_, Object::Address(address)) if address.place == Place::Host => Some(Self::Everything),
+            Object::Vxlan(vxlan) => Some(Self::Network(vxlan.vni)),
+            Object::Address(address) if address.place == Place::Host => Some(Self::Everything),
             _ => None,
         }
-        .filter(|_| step.object().sandbox().is_none())
     }
 
     /// Returns the scopes in which a later pass finds the object of a step again.
@@ -65,6 +68,7 @@ impl Mark {
             (Scope::Services, _) | (_, Object::Table(_) | Object::Guard(_)) => vec![Self::Everything],
             (Scope::Endpoint(id), _) => vec![Self::Endpoint(id)],
             (Scope::Network(vni) | Scope::FastPath(vni), _) => vec![Self::Listing, Self::Network(vni)],
+            // Every pass includes the objects of the host.
             (Scope::Node | Scope::Egress | Scope::Tunnel(_), _) => Vec::new(),
         }
     }

@@ -12,14 +12,14 @@ use crate::dataplane::observed::Observed;
 /// Part of the kernel that a pass observes. The default is everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Extent {
-    /// True: the extent has only `keys` and `elements`, besides the host and the desired sandboxes. False: the extent has
-    /// everything else.
+    /// True: the extent has only `keys` and `elements`, besides the host and the desired sandboxes. False: the extent
+    /// has everything except `keys` and `elements`.
     pub only: bool,
     /// Keys of objects.
     pub keys: BTreeSet<Key>,
     /// Elements, by the key of their table.
     pub elements: BTreeMap<Key, Elements>,
-    /// Present and former entries on the gateway bridge, whose keys do not tell what to look up.
+    /// Present and former entries on the gateway bridge. A lookup needs their MACs and addresses, which the keys lack.
     pub stations: Vec<Station>,
     /// Containers whose objects of services are in the extent, whatever `only` is. True: all these objects. False: only
     /// the tables, with `elements`.
@@ -52,7 +52,12 @@ impl Extent {
             Key::Vxlan(..) | Key::Fdb(..) | Key::Neighbour(..) | Key::Accelerator(_) | Key::Shortcut(..) => false,
             Key::Veth(..) | Key::Route(..) | Key::Station(_) | Key::Flood(_) => false,
         };
-        is_of_host || self.keys.contains(key) == self.only
+        if is_of_host {
+            return true;
+        }
+
+        let is_named = self.keys.contains(key);
+        if self.only { is_named } else { !is_named }
     }
 
     /// Returns whether the extent has all elements of a table, except those in `elements`.
@@ -65,7 +70,8 @@ impl Extent {
     }
 
     fn has_element(&self, table: &Key, element: &Element) -> bool {
-        self.elements.get(table).is_some_and(|elements| elements.contains_key(element)) != self.has_all_elements(table)
+        let is_named = self.elements.get(table).is_some_and(|elements| elements.contains_key(element));
+        if self.has_all_elements(table) { !is_named } else { is_named }
     }
 }
 

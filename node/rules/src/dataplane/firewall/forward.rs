@@ -15,9 +15,9 @@ pub const DOCKER_USER: &str = "DOCKER-USER";
 /// Interfaces that have a group of rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Passage {
-    /// The gateway bridge, which is the containers' way out.
+    /// The gateway bridge, through which containers reach the outside.
     Gateway,
-    /// The host links, which are the outside clients' way in.
+    /// The host links, through which outside clients reach containers.
     Links,
 }
 
@@ -81,7 +81,7 @@ impl HostFilter {
         let is_closed = passage == Passage::Links && self.family == Family::Ip6 && self.drops_input;
 
         // Docker deletes its jump for a moment to move it to the top, and traffic must continue.
-        let accepts = self.has_docker_jump || self.has_user_chain && self.has_accepts;
+        let accepts = self.has_docker_jump || (self.has_user_chain && self.has_accepts);
 
         let is_needed = |rule: &ForwardRule| match rule {
             ForwardRule::FilterOutbound | ForwardRule::FilterInbound => self.has_user_chain && !self.has_docker_jump,

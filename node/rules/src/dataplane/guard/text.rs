@@ -33,21 +33,29 @@ impl GuardSet {
 impl Guard {
     /// Returns the same table. `with_targets`: see [`super::table`]. `None`: an element is malformed.
     pub fn table(&self, with_targets: bool) -> Option<Table> {
-        let parse = |(kind, text): (&Type, &String)| match kind {
-            Type::Ifname => Some(Value::Ifname(text.clone())),
-            Type::Verdict => Some(Value::Goto(text.clone())),
-            Type::Mac => text.parse().ok().map(Value::Mac),
-            Type::Mark => text.parse().ok().map(Value::Mark),
-            _ => text.parse().ok().map(Value::Address),
-        };
         let mut table = Table { altered: self.altered.clone(), ..super::table(with_targets) };
+
         for (set, parts) in &self.elements {
             let set = *table.sets.iter().find(|known| known.name == set.name())?;
-            let mut key = set.key.iter().chain(&set.value).zip(parts).map(parse).collect::<Option<Vec<_>>>()?;
-            let value = set.value.and_then(|_| key.pop());
+
+            // In a map, the last part is the value.
+            let types = set.key.iter().chain(&set.value);
+            let mut key = types.zip(parts).map(|(kind, text)| parse(*kind, text)).collect::<Option<Vec<_>>>()?;
+            let value = if set.value.is_some() { key.pop() } else { None };
+
             table.elements.insert(set.element(key), value);
         }
         Some(table)
+    }
+}
+
+fn parse(kind: Type, text: &str) -> Option<Value> {
+    match kind {
+        Type::Ifname => Some(Value::Ifname(text.to_owned())),
+        Type::Verdict => Some(Value::Goto(text.to_owned())),
+        Type::Mac => text.parse().ok().map(Value::Mac),
+        Type::Mark => text.parse().ok().map(Value::Mark),
+        _ => text.parse().ok().map(Value::Address),
     }
 }
 

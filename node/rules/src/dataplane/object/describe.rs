@@ -4,13 +4,18 @@ use std::fmt;
 
 use pontoon_model::object::Family;
 
-use crate::dataplane::object::{
+use super::{
     Address, Bridge, BridgeUse, DockerUser, Fdb, Firewall, Forwarding, Ipv6, Neighbour, Object, OurNamespace, Place,
     Route, Station, SubnetRoute, Veth, VethPeer, Vxlan,
 };
 
-fn updown(up: bool) -> &'static str {
+fn up_or_down(up: bool) -> &'static str {
     if up { "up" } else { "down" }
+}
+
+/// Returns `text` if the condition holds, and otherwise an empty text.
+fn text_if(condition: bool, text: &'static str) -> &'static str {
+    if condition { text } else { "" }
 }
 
 fn or_none<T: fmt::Display>(value: Option<&T>) -> String {
@@ -33,10 +38,7 @@ impl fmt::Display for Object {
         match self {
             Self::Namespace(object) => object.fmt(f),
             Self::Firewall(object) => object.fmt(f),
-            Self::DockerUser(object) => object.fmt(f),
-            Self::DockerForward(DockerUser { gateway, complete }) => {
-                write!(f, "rules for {gateway} in FORWARD{}", if *complete { "" } else { " (incomplete)" })
-            }
+            Self::DockerUser(object) | Self::DockerForward(object) => object.fmt(f),
             Self::Flood(object) => object.fmt(f),
             Self::LinkRoute(route) => {
                 let ifname = route.interface.as_ref().map_or("incomplete", |interface| &interface.ifname);
@@ -70,7 +72,7 @@ impl fmt::Display for Object {
 impl fmt::Display for OurNamespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.mounted { "our namespace" } else { "our namespace without its file" })?;
-        f.write_str(if self.bridge_netfilter { " (bridges call iptables)" } else { "" })
+        f.write_str(text_if(self.bridge_netfilter, " (bridges call iptables)"))
     }
 }
 
@@ -79,7 +81,9 @@ impl fmt::Display for Firewall {
         if let Some(altered) = &self.altered {
             return write!(f, "firewall table ({altered})");
         }
-        let (vnis, members) = (self.vnis.len(), self.members.len());
+
+        let vnis = self.vnis.len();
+        let members = self.members.len();
         write!(f, "firewall table (port {}, {vnis} VNIs, {members} members", self.vxlan_port)?;
         for subnet in &self.egress {
             write!(f, ", NAT for {subnet}")?;
@@ -90,43 +94,39 @@ impl fmt::Display for Firewall {
 
 impl fmt::Display for DockerUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = if self.complete { "" } else { " (incomplete)" };
+        let state = text_if(!self.complete, " (incomplete)");
         write!(f, "rules for {} in FORWARD{state}", self.gateway)
     }
 }
 
 impl fmt::Display for Bridge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "bridge {} ({}, mtu {}, {}", self.name, self.mac, self.mtu, updown(self.up))?;
-        let audible = self.purpose != BridgeUse::Gateway && !self.silent;
-        f.write_str(if self.mcast_snooping { ", multicast snooping" } else { "" })?;
-        f.write_str(if self.obedient { ", accepting router advertisements" } else { "" })?;
-        f.write_str(if self.deaf { ", without an FDB entry for its MAC" } else { "" })?;
-        f.write_str(if audible { ", with a link-local address)" } else { ")" })
+        write!(f, "bridge {} ({}, mtu {}, {}", self.name, self.mac, self.mtu, up_or_down(self.up))?;
+
+        f.write_str(text_if(self.mcast_snooping, ", multicast snooping"))?;
+        f.write_str(text_if(self.obedient, ", accepting router advertisements"))?;
+        f.write_str(text_if(self.deaf, ", without an FDB entry for its MAC"))?;
+        // A link-local address is normal on the gateway bridge.
+        f.write_str(text_if(self.purpose != BridgeUse::Gateway && !self.silent, ", with a link-local address"))?;
+        f.write_str(")")
     }
 }
 
 impl fmt::Display for Vxlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let t = &self.tunnel;
-        write!(
-            f,
-            "VXLAN device {} (VNI {}, local {}, port {}",
-            self.name,
-            self.vni,
-            or_none(t.local.as_ref()),
-            t.port
-        )?;
-        for (odd, name) in [(t.learning, "learning"), (!t.proxy, "no proxy"), (t.misses, "reports misses")] {
-            if odd {
-                write!(f, ", {name}")?;
-            }
-        }
-        let learning = if self.port_learning { ", port learning" } else { "" };
-        let altered = if self.port_altered { ", altered port" } else { "" };
-        let audible = if self.silent { "" } else { ", with a link-local address" };
+        let settings = &self.tunnel;
+        let local = or_none(settings.local.as_ref());
+        write!(f, "VXLAN device {} (VNI {}, local {local}, port {}", self.name, self.vni, settings.port)?;
+        f.write_str(text_if(settings.learning, ", learning"))?;
+        f.write_str(text_if(!settings.proxy, ", no proxy"))?;
+        f.write_str(text_if(settings.misses, ", reports misses"))?;
+
         let bridge = or_none(self.bridge.as_ref());
-        write!(f, ", {}, mtu {}, bridge {bridge}, {}{learning}{altered}{audible})", self.mac, self.mtu, updown(self.up))
+        write!(f, ", {}, mtu {}, bridge {bridge}, {}", self.mac, self.mtu, up_or_down(self.up))?;
+        f.write_str(text_if(self.port_learning, ", port learning"))?;
+        f.write_str(text_if(self.port_altered, ", altered port"))?;
+        f.write_str(text_if(!self.silent, ", with a link-local address"))?;
+        f.write_str(")")
     }
 }
 
@@ -142,38 +142,41 @@ impl fmt::Display for Veth {
         let port = &self.port;
         let bridge = or_none(port.bridge.as_ref());
         write!(f, "veth {} of endpoint {} (bridge {bridge}, mtu {}", port.name, self.endpoint, port.mtu)?;
-        write!(f, ", {}{}", updown(port.up), if port.isolated { ", isolated" } else { "" })?;
-        write!(f, "{}", if port.altered { ", altered" } else { "" })?;
-        write!(f, "{}, peer ", if port.silent { "" } else { ", with a link-local address" })?;
-        if let Some(p) = &self.offer {
-            return write!(f, "{} {} mtu {} {} left to an engine)", p.ifname, p.mac, p.mtu, updown(p.up));
-        }
-        match &self.peer {
-            None => f.write_str("missing)"),
-            Some(p) => {
-                let sandbox = self.sandbox.as_ref().map_or("an unknown sandbox", |s| s.netns.as_str());
-                write!(f, "{} in {sandbox} {} mtu {} {}{})", p.ifname, p.mac, p.mtu, updown(p.up), ipv6(p))
-            }
-        }
-    }
-}
+        write!(f, ", {}", up_or_down(port.up))?;
+        f.write_str(text_if(port.isolated, ", isolated"))?;
+        f.write_str(text_if(port.altered, ", altered"))?;
+        f.write_str(text_if(!port.silent, ", with a link-local address"))?;
 
-/// Returns a note if the interface accepts router advertisements, which the daemon never permits.
-fn ipv6(peer: &VethPeer) -> &'static str {
-    if peer.ipv6 == Ipv6::Obedient { ", accepting router advertisements" } else { "" }
+        f.write_str(", peer ")?;
+        if let Some(VethPeer { ifname, mac, mtu, up, .. }) = &self.offer {
+            return write!(f, "{ifname} {mac} mtu {mtu} {} left to an engine)", up_or_down(*up));
+        }
+        let Some(VethPeer { ifname, mac, mtu, up, ipv6 }) = &self.peer else { return f.write_str("missing)") };
+
+        let sandbox = self.sandbox.as_ref().map_or("an unknown sandbox", |sandbox| sandbox.netns.as_str());
+        write!(f, "{ifname} in {sandbox} {mac} mtu {mtu} {}", up_or_down(*up))?;
+        f.write_str(text_if(*ipv6 == Ipv6::Obedient, ", accepting router advertisements"))?;
+        f.write_str(")")
+    }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "address {} of {} {}", self.address, self.ifname, self.place)?;
-        self.broadcast.map_or(Ok(()), |broadcast| write!(f, " (broadcast {broadcast})"))
+        if let Some(broadcast) = self.broadcast {
+            write!(f, " (broadcast {broadcast})")?;
+        }
+        Ok(())
     }
 }
 
 impl fmt::Display for SubnetRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "route to {} dev {} {}", self.subnet, self.ifname, self.place)?;
-        self.source.map_or(Ok(()), |source| write!(f, " (source {source})"))
+        if let Some(source) = self.source {
+            write!(f, " (source {source})")?;
+        }
+        Ok(())
     }
 }
 
@@ -181,16 +184,16 @@ impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let gateway = or_none(self.gateway.as_ref());
         write!(f, "default route via {gateway} dev {} in {}", self.ifname, self.sandbox.netns)?;
-        match self.metric {
-            metric if metric == Route::metric_of(self.family) => Ok(()),
-            metric => write!(f, " (metric {metric})"),
+        if self.metric != Route::metric_of(self.family) {
+            write!(f, " (metric {})", self.metric)?;
         }
+        Ok(())
     }
 }
 
 impl fmt::Display for Fdb {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bridge = if self.on_bridge { "" } else { ", not on the bridge" };
+        let bridge = text_if(!self.on_bridge, ", not on the bridge");
         write!(f, "fdb {} of VNI {} (VTEP {}{bridge})", self.mac, self.vni, or_none(self.vtep.as_ref()))
     }
 }

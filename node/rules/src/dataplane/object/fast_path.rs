@@ -19,7 +19,8 @@ pub struct Accelerator {
     pub addresses: BTreeSet<IpAddr>,
     /// True if the network has a policy. Only the flows that the guard has just passed then take the fast path.
     pub policed: bool,
-    /// Netmask of the IPv4 subnet, if the port belongs to a host link. Its frames may have any source outside the subnets.
+    /// Netmask of the IPv4 subnet, if the port belongs to a host link. The frames of a host link may have any source
+    /// outside the subnets.
     pub link_mask: Option<Ipv4Addr>,
     /// True if the port has the tc filter, and the bridge has a static entry for `mac`. The bridge sees too few frames
     /// to learn the MAC, and would flood without the entry.
@@ -42,8 +43,13 @@ pub struct Shortcut {
 impl fmt::Display for Accelerator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "fast path from {} (VNI {}", self.port, self.vni)?;
-        self.mac.iter().try_for_each(|mac| write!(f, ", {mac}"))?;
-        self.addresses.iter().try_for_each(|address| write!(f, ", {address}"))?;
+        if let Some(mac) = self.mac {
+            write!(f, ", {mac}")?;
+        }
+        for address in &self.addresses {
+            write!(f, ", {address}")?;
+        }
+
         f.write_str(if self.policed { ", policed" } else { "" })?;
         f.write_str(if self.attached { ")" } else { ", detached)" })
     }

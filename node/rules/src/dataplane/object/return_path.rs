@@ -1,4 +1,4 @@
-//! The way back from a backend to an outside client.
+//! The route of replies from a backend to an outside client.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -25,8 +25,8 @@ impl ReturnPath {
 
     /// Returns the priority of the rule for marked replies, which must precede the container's own rules.
     ///
-    /// A new rule without a priority, as from wg-quick, lands just before the first rule. Some priorities therefore stay
-    /// free: rules that share the priority 0 would lose their order.
+    /// A new rule without a priority, as from wg-quick, lands just before the first rule. Some priorities therefore
+    /// stay free: rules that share the priority 0 would lose their order.
     pub fn priority(foreign: impl Iterator<Item = u32>) -> u32 {
         const USUAL: u32 = 50;
         const LOWEST: u32 = 4;

@@ -64,7 +64,9 @@ pub fn slot_named(name: &str) -> Option<Slot> {
 impl fmt::Display for WireGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "WireGuard device {} (port {}, mtu {}", device_name(self.slot), self.port, self.mtu)?;
-        self.key.iter().try_for_each(|key| write!(f, ", public key {key}"))?;
+        if let Some(key) = self.key {
+            write!(f, ", public key {key}")?;
+        }
         f.write_str(if self.up { ", up)" } else { ", down)" })
     }
 }
@@ -72,8 +74,12 @@ impl fmt::Display for WireGuard {
 impl fmt::Display for WireGuardPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "peer {} of {} (keepalive {}", self.key, device_name(self.slot), self.keepalive)?;
-        self.endpoint.iter().try_for_each(|endpoint| write!(f, ", at {endpoint}"))?;
-        self.allowed.iter().try_for_each(|allowed| write!(f, ", from {allowed}"))?;
+        if let Some(endpoint) = self.endpoint {
+            write!(f, ", at {endpoint}")?;
+        }
+        for allowed in &self.allowed {
+            write!(f, ", from {allowed}")?;
+        }
         f.write_str(if self.preshared { ", with a preshared key)" } else { ")" })
     }
 }

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use pontoon_model::id::{EndpointId, Mac, Vni};
+use pontoon_model::id::EndpointId;
 use pontoon_model::object::Network;
 use pontoon_model::policy::PolicyMode;
 
 use super::{Inputs, Part, Site};
 use crate::containers::candidates::Candidates;
 use crate::containers::facts::ServiceFacts;
-use crate::dataplane::guard;
+use crate::dataplane::guard::{self, EndpointIdentity};
 use crate::dataplane::naming::vxlan_name;
 use crate::dataplane::nft::{Elements, Table};
 use crate::dataplane::object::Key;
@@ -33,9 +33,11 @@ pub fn guard_table(with_targets: bool, policies: bool, multicast: bool) -> Table
 /// Rights and limits of an endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Access {
+    /// Mode of the network's policy.
     mode: PolicyMode,
     /// `None`: the network has no policy, or the host cannot load its rules.
     classes: Option<Classes>,
+    /// True if the endpoint is a host link.
     is_host: bool,
     /// VXLAN devices through which the frames of another node's endpoint arrive.
     devices: Vec<String>,
@@ -46,28 +48,34 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// Returns whether the endpoint's port must stay down, because the port would be open.
+    /// Returns whether the endpoint's port must stay down, because the host cannot enforce the network's policy.
     pub(super) fn is_closed(&self) -> bool {
         self.mode == PolicyMode::Enforce && self.classes.is_none()
     }
 
-    /// Adds the elements of an endpoint. `port`: its port on this host.
-    pub(super) fn add(
-        &self,
-        elements: &mut Elements,
-        port: Option<&String>,
-        (vni, mac, addresses): (Vni, Mac, &[IpAddr]),
-    ) {
-        if let Some(port) = port {
-            self.movable.iter().for_each(|address| guard::add_own(elements, port, mac, *address));
+    /// Adds the elements of an endpoint. `local_port`: the endpoint's port, if the endpoint is on this host.
+    pub(super) fn add(&self, elements: &mut Elements, local_port: Option<&String>, identity: EndpointIdentity<'_>) {
+        let EndpointIdentity { vni, mac, addresses } = identity;
+
+        if let Some(port) = local_port {
+            for address in &self.movable {
+                guard::add_own(elements, port, mac, *address);
+            }
             if self.is_limited {
                 multicast::add_sender(elements, port);
             }
         }
+
         let Some(classes) = self.classes else { return };
-        self.devices.iter().chain(port).for_each(|port| table::add_classes(elements, port, mac, classes));
-        addresses.iter().filter(|_| self.is_host).for_each(|address| table::add_host(elements, mac, *address));
-        if let Some(port) = port {
+        for port in self.devices.iter().chain(local_port) {
+            table::add_classes(elements, port, mac, classes);
+        }
+        if self.is_host {
+            for address in addresses {
+                table::add_host(elements, mac, *address);
+            }
+        }
+        if let Some(port) = local_port {
             table::add_port(elements, port, (vni, self.mode), classes.server);
             table::add_local(elements, port, self.is_host);
         }
@@ -76,22 +84,35 @@ impl Access {
 
 impl Inputs {
     /// Adds the elements of the networks, and the access of their endpoints.
-    pub(super) fn add_access(&mut self, site: &Site<'_>, own: &ServiceFacts) {
-        let (mut numbers, has_rules) = (Numbers::default(), site.facts.unpoliced.is_none());
-        for &network in site.local.iter().filter(|network| policy::needs_rules(network)) {
-            let (part, mode) = (self.networks.entry(network.vni).or_default(), network.policy());
-            let devices: Vec<String> = network.transports().all().map(|of| vxlan_name(network.vni, of)).collect();
-            part.notes.extend(site.facts.unpoliced.iter().map(|reason| note(network, reason)));
-            let mut movable = add_movable(part, site, network, own);
-            let compile = || Policy::of(site.state, network, own, &self.ending).compile(site.node.id, &mut numbers);
-            let compiled = (has_rules && network.is_policed()).then(compile);
+    pub(super) fn add_access(&mut self, site: &Site<'_>, facts: &ServiceFacts) {
+        let can_police = site.facts.unpoliced.is_none();
+        // All networks share the guard table, so their classes and grants need distinct numbers.
+        let mut numbers = Numbers::default();
+
+        for &network in site.local_networks.iter().filter(|network| policy::needs_rules(network)) {
+            let vni = network.vni;
+            let mode = network.policy();
+            let devices: Vec<String> = network.transports().all().map(|transport| vxlan_name(vni, transport)).collect();
+
+            let part = self.networks.entry(vni).or_default();
+            if let Some(reason) = &site.facts.unpoliced {
+                part.notes.push(missing_rules_note(network, reason));
+            }
+            let mut movable = add_movable(part, site, network, facts);
+
+            let compiled = if can_police && network.is_policed() {
+                Some(Policy::of(site.state, network, facts, &self.ending).compile(site.node.id, &mut numbers))
+            } else {
+                None
+            };
             if let Some(compiled) = &compiled {
                 let elements = part.table(Key::Guard);
                 table::add_grants(elements, compiled);
-                devices
-                    .iter()
-                    .for_each(|device| table::add_port(elements, device, (network.vni, mode), compiled.group));
+                for device in &devices {
+                    table::add_port(elements, device, (vni, mode), compiled.group);
+                }
             }
+
             for endpoint in site.state.endpoints_of_network(network.id) {
                 let Some(inputs) = self.endpoints.get_mut(&endpoint.id) else { continue };
                 inputs.access = Some(Box::new(Access {
@@ -99,7 +120,7 @@ impl Inputs {
                     classes: compiled.as_ref().and_then(|compiled| compiled.endpoints.get(&endpoint.id).copied()),
                     is_host: endpoint.is_host(),
                     devices: if endpoint.node == site.node.id { Vec::new() } else { devices.clone() },
-                    is_limited: has_rules && network.multicast,
+                    is_limited: can_police && network.multicast,
                     movable: movable.remove(&endpoint.id).unwrap_or_default(),
                 }));
             }
@@ -112,21 +133,28 @@ fn add_movable(
     part: &mut Part,
     site: &Site<'_>,
     network: &Network,
-    own: &ServiceFacts,
+    facts: &ServiceFacts,
 ) -> BTreeMap<EndpointId, Vec<IpAddr>> {
-    let (mut allowed, mut containers) = (BTreeMap::<_, Vec<_>>::new(), None);
-    for of in site.state.movables_of(network.id) {
-        let containers =
-            containers.get_or_insert_with(|| Candidates::of(site.state, network.id, own, &BTreeSet::new()));
-        of.addresses.iter().for_each(|address| guard::add_lease(part.table(Key::Guard), network.vni, *address));
-        for container in movable::selected(containers, of) {
-            allowed.entry(container.endpoint.id).or_default().extend(&of.addresses);
+    let mut allowed = BTreeMap::<_, Vec<_>>::new();
+    // Computed at the first use, so that a network without movable addresses costs nothing.
+    let mut candidates = None;
+
+    for movable in site.state.movables_of(network.id) {
+        let candidates =
+            candidates.get_or_insert_with(|| Candidates::of(site.state, network.id, facts, &BTreeSet::new()));
+
+        for address in &movable.addresses {
+            guard::add_lease(part.table(Key::Guard), network.vni, *address);
+        }
+        for container in movable::selected(candidates, movable) {
+            allowed.entry(container.endpoint.id).or_default().extend(&movable.addresses);
         }
     }
     allowed
 }
 
-fn note(network: &Network, reason: &str) -> String {
+/// Returns the note for a network whose rules this host cannot load.
+fn missing_rules_note(network: &Network, reason: &str) -> String {
     let effect = match network.policy() {
         PolicyMode::Enforce => "cannot enforce the policy, and has disconnected its containers",
         PolicyMode::Audit => "cannot audit the policy",

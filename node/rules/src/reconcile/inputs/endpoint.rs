@@ -1,5 +1,6 @@
 //! Objects of an endpoint: the interfaces of a container on this host, or the entries that lead to another host.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,11 +15,12 @@ use super::{MIN_MTU_V6, Part, Site};
 use crate::cluster::local::with_interface;
 use crate::dataplane::egress::{Egress, host_of};
 use crate::dataplane::fast_path::MAX_SHORTCUTS;
+use crate::dataplane::guard::{self, EndpointIdentity};
 use crate::dataplane::naming::{KernelNames, bridge_name, vxlan_name};
 use crate::dataplane::object::{
     Accelerator, Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Shortcut, Station, SubnetRoute, Veth, VethPeer,
 };
-use crate::dataplane::{guard, wireguard};
+use crate::dataplane::wireguard;
 use crate::features::multicast;
 
 /// Everything that the objects of an endpoint depend on.
@@ -30,21 +32,24 @@ pub(super) struct EndpointInputs {
     pub(super) addresses: Vec<IpAddr>,
     location: Location,
     /// True if the fast path has an entry for the endpoint.
-    shortcut: bool,
+    has_shortcut: bool,
+    /// `None`: the network has neither a policy nor multicast.
     pub(super) access: Option<Box<Access>>,
 }
 
+/// Destination of this node's frames to an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Location {
     /// The endpoint has an interface on this host.
     Local(Box<Interface>),
     /// Frames leave through the VXLAN device of this transport, to this VTEP. Only the sending device has entries, so
     /// the other device of a switch cannot send.
-    Remote(Transport, Option<IpAddr>),
+    Remote { transport: Transport, vtep: Option<IpAddr> },
     /// No frame can reach the endpoint. Its addresses are leased all the same.
     Nowhere,
 }
 
+/// Overlay interface of an endpoint on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Interface {
     /// `None`: the interface waits for an engine.
@@ -53,76 +58,123 @@ struct Interface {
     prefixes: Vec<IpNet>,
     mtu: u32,
     /// True if the container may be a router.
-    routers: bool,
-    fast: bool,
-    policed: bool,
+    may_route: bool,
+    /// True if the network takes the fast path.
+    has_fast_path: bool,
+    /// True if the network has a policy.
+    is_policed: bool,
     /// True if the container needs the routes for multicast over IPv4.
-    multicast: bool,
+    has_multicast_routes: bool,
     /// True if the main table has routes to the subnets. A host gets these routes only from `pontoon expose`.
     has_subnet_routes: bool,
+    /// The container's second interface, on the gateway bridge.
     egress: Option<Egress>,
 }
 
-/// Returns the inputs of all endpoints on the networks of this node. ARP gets no answer for a stopped container, so a
-/// connection fails as on a bridge. Below [`BLOCKS`], a stopped endpoint keeps its entries: without a majority, this node
-/// would not learn of its start.
+/// Returns the inputs of all endpoints on the networks of this node.
 pub(super) fn inputs(
     site: &Site<'_>,
     egress: Vec<Egress>,
     notes: &mut Vec<String>,
 ) -> BTreeMap<EndpointId, EndpointInputs> {
-    let (state, me) = (site.state, site.node.id);
+    let state = site.state;
+    let me = site.node.id;
     let mut egress: BTreeMap<EndpointId, Egress> = egress.into_iter().map(|egress| (egress.endpoint, egress)).collect();
-    let (mut all, mut shortcuts) = (BTreeMap::new(), 0);
-    // The first entry of an endpoint counts, and local endpoints get their shortcuts first.
-    let mut add = |endpoint: &Endpoint, vni, location| {
-        all.entry(endpoint.id).or_insert_with(|| {
-            let wants = site.fast && location != Location::Nowhere;
-            shortcuts += usize::from(wants);
-            let (addresses, shortcut) = (endpoint.addresses.clone(), wants && shortcuts <= MAX_SHORTCUTS);
-            EndpointInputs { id: endpoint.id, vni, mac: endpoint.mac, addresses, location, shortcut, access: None }
-        });
-    };
+    let mut collector = Collector { has_fast_path: site.has_fast_path, wanted_shortcuts: 0, inputs: BTreeMap::new() };
+
+    // Local endpoints come first, so that they get their shortcuts before the map is full.
     for endpoint in with_interface(state, me) {
         let Some(network) = state.networks.get(&endpoint.network) else { continue };
         let interface = interface(site, network, endpoint, egress.remove(&endpoint.id));
-        add(endpoint, network.vni, Location::Local(Box::new(interface)));
+        collector.add(endpoint, network.vni, Location::Local(Box::new(interface)));
     }
-    for network in &site.local {
-        let sending = network.transports().sending;
-        let can_send = wireguard::vtep(site.node, sending).is_some();
+
+    for network in &site.local_networks {
+        let transport = network.transports().sending;
+        let can_send = wireguard::vtep(site.node, transport).is_some();
+
         for endpoint in state.endpoints_of_network(network.id) {
-            let vtep = || state.nodes.get(&endpoint.node).and_then(|node| wireguard::vtep(node, sending));
+            // ARP gets no answer for a stopped container, so a connection fails as on a bridge. Below the level
+            // `BLOCKS`, a stopped endpoint keeps its entries: without a majority, this node would miss its start.
             let is_remote = can_send && endpoint.node != me && (endpoint.is_up() || !state.has_level(BLOCKS));
-            add(endpoint, network.vni, if is_remote { Location::Remote(sending, vtep()) } else { Location::Nowhere });
+            let location = if is_remote {
+                let vtep = state.nodes.get(&endpoint.node).and_then(|node| wireguard::vtep(node, transport));
+                Location::Remote { transport, vtep }
+            } else {
+                Location::Nowhere
+            };
+            collector.add(endpoint, network.vni, location);
         }
     }
-    if let omitted @ 1.. = shortcuts.saturating_sub(MAX_SHORTCUTS) {
+
+    let omitted = collector.wanted_shortcuts.saturating_sub(MAX_SHORTCUTS);
+    if omitted > 0 {
         notes.push(format!(
             "the fast path holds {MAX_SHORTCUTS} containers: frames to {omitted} more take the bridge, which is slower"
         ));
     }
-    all
+
+    collector.inputs
+}
+
+/// Collects the inputs of endpoints, and gives shortcuts to the first [`MAX_SHORTCUTS`] reachable endpoints.
+struct Collector {
+    /// True if the networks take the fast path.
+    has_fast_path: bool,
+    /// Number of endpoints that need a shortcut. The number can exceed the maximum.
+    wanted_shortcuts: usize,
+    inputs: BTreeMap<EndpointId, EndpointInputs>,
+}
+
+impl Collector {
+    /// Adds an endpoint, unless an earlier call has added the endpoint.
+    fn add(&mut self, endpoint: &Endpoint, vni: Vni, location: Location) {
+        let Entry::Vacant(entry) = self.inputs.entry(endpoint.id) else { return };
+
+        let wants_shortcut = self.has_fast_path && location != Location::Nowhere;
+        if wants_shortcut {
+            self.wanted_shortcuts += 1;
+        }
+
+        entry.insert(EndpointInputs {
+            id: endpoint.id,
+            vni,
+            mac: endpoint.mac,
+            addresses: endpoint.addresses.clone(),
+            location,
+            has_shortcut: wants_shortcut && self.wanted_shortcuts <= MAX_SHORTCUTS,
+            access: None,
+        });
+    }
 }
 
 fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Option<Egress>) -> Interface {
-    let prefix = |address: &IpAddr| {
-        let subnet = network.subnets.iter().find(|subnet| subnet.cidr.contains(address))?;
-        IpNet::new(*address, subnet.cidr.prefix_len()).ok()
+    let placement = if endpoint.is_host() {
+        Some(Placement { sandbox: Sandbox::host(), ifname: site.names.host_link(network.vni) })
+    } else {
+        endpoint.placement.clone()
     };
-    let of_host = || Some(Placement { sandbox: Sandbox::host(), ifname: site.names.host_link(network.vni) });
-    let link = site.state.host_links.get(&(network.id, site.node.id));
+
+    let host_link = site.state.host_links.get(&(network.id, site.node.id));
+    let is_exposed = host_link.is_some_and(|link| link.exposure.is_some());
+
     Interface {
-        placement: if endpoint.is_host() { of_host() } else { endpoint.placement.clone() },
-        prefixes: endpoint.addresses.iter().filter_map(prefix).collect(),
+        placement,
+        prefixes: endpoint.addresses.iter().filter_map(|address| with_prefix_len(*address, network)).collect(),
         mtu: network.mtu,
-        routers: guard::allows_routers(network),
-        fast: site.fast,
-        policed: network.is_policed(),
-        multicast: multicast::has_routes(network, endpoint),
-        has_subnet_routes: !endpoint.is_host() || link.is_some_and(|link| link.exposure.is_some()),
+        may_route: guard::allows_routers(network),
+        has_fast_path: site.has_fast_path,
+        is_policed: network.is_policed(),
+        has_multicast_routes: multicast::has_routes(network, endpoint),
+        has_subnet_routes: !endpoint.is_host() || is_exposed,
         egress,
     }
+}
+
+/// Returns an address with the prefix length of its subnet. `None`: no subnet of the network has the address.
+fn with_prefix_len(address: IpAddr, network: &Network) -> Option<IpNet> {
+    let subnet = network.subnets.iter().find(|subnet| subnet.cidr.contains(&address))?;
+    IpNet::new(address, subnet.cidr.prefix_len()).ok()
 }
 
 impl EndpointInputs {
@@ -130,10 +182,16 @@ impl EndpointInputs {
         if let Location::Local(interface) = &self.location { Some(interface) } else { None }
     }
 
+    fn identity(&self) -> EndpointIdentity<'_> {
+        EndpointIdentity { vni: self.vni, mac: self.mac, addresses: &self.addresses }
+    }
+
+    /// Returns the sandbox on this host that has the endpoint's interface.
     pub(super) fn sandbox(&self) -> Option<&Sandbox> {
         Some(&self.interface()?.placement.as_ref()?.sandbox)
     }
 
+    /// Returns whether the endpoint's interface waits for an engine.
     pub(super) fn is_offered(&self) -> bool {
         self.interface().is_some_and(|interface| interface.placement.is_none())
     }
@@ -141,91 +199,145 @@ impl EndpointInputs {
     /// Returns whether the objects come with a note about an MTU that is too small for IPv6.
     pub(super) fn has_note(&self) -> bool {
         let Some(Interface { prefixes, mtu, egress, .. }) = self.interface() else { return false };
-        let has_ipv6 = |prefix: &IpNet| prefix.addr().is_ipv6();
-        *mtu < MIN_MTU_V6 && prefixes.iter().any(has_ipv6)
-            || egress.as_ref().is_some_and(|egress| egress.mtu < MIN_MTU_V6 && egress.addresses.keys().any(has_ipv6))
+        let is_ipv6 = |prefix: &IpNet| prefix.addr().is_ipv6();
+
+        (*mtu < MIN_MTU_V6 && prefixes.iter().any(is_ipv6))
+            || egress.as_ref().is_some_and(|egress| egress.mtu < MIN_MTU_V6 && egress.addresses.keys().any(is_ipv6))
     }
 
+    /// Derives the objects of the endpoint, and its elements in the guard table.
     pub(super) fn objects(&self, names: &KernelNames) -> Part {
-        let (mut part, &Self { vni, mac, .. }) = (Part::default(), self);
-        guard::add_leases(part.table(Key::Guard), (vni, mac, &self.addresses));
-        let (port, local) = match self.location {
+        let Self { vni, mac, .. } = *self;
+
+        let mut part = Part::default();
+        guard::add_leases(part.table(Key::Guard), self.identity());
+
+        // The port of the bridge through which frames to the endpoint leave.
+        let port = match self.location {
             Location::Nowhere => return part,
             Location::Local(ref interface) => {
                 self.add_interface(&mut part, names, interface);
-                (names.port(false, self.id), true)
+                names.port(false, self.id)
             }
-            Location::Remote(transport, vtep) => {
+            Location::Remote { transport, vtep } => {
                 if vtep.is_some() {
                     part.insert(Object::Fdb(Fdb { vni, transport, mac, vtep, on_bridge: true }));
-                    let neighbour = |&address| Object::Neighbour(Neighbour { vni, transport, address, mac });
-                    part.objects.extend(self.addresses.iter().map(neighbour));
+                    for &address in &self.addresses {
+                        part.insert(Object::Neighbour(Neighbour { vni, transport, address, mac }));
+                    }
                 }
-                (vxlan_name(vni, transport), false)
+                vxlan_name(vni, transport)
             }
         };
+        let local = self.interface().is_some();
+
         if let Some(access) = &self.access {
-            access.add(part.table(Key::Guard), local.then_some(&port), (vni, mac, &self.addresses));
+            access.add(part.table(Key::Guard), local.then_some(&port), self.identity());
         }
-        part.objects.extend(self.shortcut.then_some(Object::Shortcut(Shortcut { vni, mac, port, local })));
+        if self.has_shortcut {
+            part.insert(Object::Shortcut(Shortcut { vni, mac, port, local }));
+        }
         part
     }
 
+    /// Adds the objects of an endpoint on this host.
     fn add_interface(&self, part: &mut Part, names: &KernelNames, interface: &Interface) {
-        let (&Self { id, vni, mac, .. }, mtu, placement) = (self, interface.mtu, interface.placement.as_ref());
-        let (name, policed) = (names.port(false, id), interface.policed);
-        guard::add_port(part.table(Key::Guard), &name, (vni, mac, &self.addresses), interface.routers);
-        let is_link = self.sandbox().is_some_and(Sandbox::is_host);
-        if is_link {
-            guard::mark_host_port(part.table(Key::Guard), &name);
+        let port_name = names.port(false, self.id);
+        let is_host_link = self.sandbox().is_some_and(Sandbox::is_host);
+
+        guard::add_port(part.table(Key::Guard), &port_name, self.identity(), interface.may_route);
+        if is_host_link {
+            guard::mark_host_port(part.table(Key::Guard), &port_name);
         }
-        // A policy tells a host's processes from outside clients by their addresses, which the fast path's verdicts lack.
-        if interface.fast && !(is_link && policed) {
-            let (port, addresses) = (name.clone(), self.addresses.iter().copied().collect());
+
+        // A policy distinguishes a host's processes from outside clients by their addresses. The verdicts of the fast
+        // path lack these addresses.
+        if interface.has_fast_path && !(is_host_link && interface.is_policed) {
             part.insert(Object::Accelerator(Accelerator {
-                vni,
-                port,
-                mac: Some(mac),
-                addresses,
-                policed,
-                link_mask: is_link.then(|| netmask(&interface.prefixes)),
+                vni: self.vni,
+                port: port_name.clone(),
+                mac: Some(self.mac),
+                addresses: self.addresses.iter().copied().collect(),
+                policed: interface.is_policed,
+                link_mask: is_host_link.then(|| netmask(&interface.prefixes)),
                 attached: true,
             }));
         }
-        let ifname = placement.map_or_else(|| names.offer(id), |at| at.ifname.clone());
-        let peer = Some(VethPeer { ifname, mac, mtu, up: placement.is_some(), ipv6: ipv6(self.addresses.iter(), mtu) });
-        let (peer, offer) = if placement.is_some() { (peer, None) } else { (None, peer) };
-        let up = !self.access.as_deref().is_some_and(Access::is_closed);
-        let (port, sandbox) = (Port { up, ..port(name, bridge_name(vni), mtu, false) }, self.sandbox().cloned());
-        part.insert(Object::Veth(Box::new(Veth { endpoint: id, network: Some(vni), sandbox, port, peer, offer })));
-        let Some(Placement { sandbox, ifname }) = placement else { return };
+
+        part.insert(Object::Veth(Box::new(self.veth(names, interface, port_name))));
+
+        // An interface that waits for an engine gets no addresses and no routes.
+        if let Some(placement) = &interface.placement {
+            self.add_addresses_and_routes(part, interface, placement);
+            if let Some(egress) = &interface.egress {
+                add_egress(part, names, egress);
+            }
+        }
+    }
+
+    /// Returns the veth pair between the overlay bridge and the container.
+    fn veth(&self, names: &KernelNames, interface: &Interface, port_name: String) -> Veth {
+        let mtu = interface.mtu;
+        let container_end =
+            |ifname, up| VethPeer { ifname, mac: self.mac, mtu, up, ipv6: ipv6_mode(self.addresses.iter(), mtu) };
+        let is_closed = self.access.as_deref().is_some_and(Access::is_closed);
+
+        let mut veth = Veth {
+            endpoint: self.id,
+            network: Some(self.vni),
+            sandbox: self.sandbox().cloned(),
+            port: Port { up: !is_closed, ..port(port_name, bridge_name(self.vni), mtu, false) },
+            peer: None,
+            offer: None,
+        };
+        match &interface.placement {
+            Some(placement) => veth.peer = Some(container_end(placement.ifname.clone(), true)),
+            None => veth.offer = Some(container_end(names.offer(self.id), false)),
+        }
+        veth
+    }
+
+    /// Adds the addresses and the routes of the overlay interface.
+    fn add_addresses_and_routes(&self, part: &mut Part, interface: &Interface, placement: &Placement) {
+        let Placement { sandbox, ifname } = placement;
+
         for prefix in &interface.prefixes {
-            part.add_address((Place::Sandbox(sandbox.clone()), ifname), *prefix, Some(id), mtu);
+            part.add_address(Place::Sandbox(sandbox.clone()), ifname, *prefix, Some(self.id), interface.mtu);
         }
         if !interface.has_subnet_routes {
             part.objects.retain(|object| !matches!(object, Object::SubnetRoute(_)));
         }
-        for subnet in multicast::ROUTES.into_iter().filter(|_| interface.multicast) {
-            let (place, ifname) = (Place::Sandbox(sandbox.clone()), ifname.clone());
-            part.insert(Object::SubnetRoute(SubnetRoute { place, ifname, subnet, source: None, endpoint: Some(id) }));
+
+        if interface.has_multicast_routes {
+            for subnet in multicast::ROUTES {
+                part.insert(Object::SubnetRoute(SubnetRoute {
+                    place: Place::Sandbox(sandbox.clone()),
+                    ifname: ifname.clone(),
+                    subnet,
+                    source: None,
+                    endpoint: Some(self.id),
+                }));
+            }
         }
-        interface.egress.iter().for_each(|egress| add_egress(part, names, egress));
     }
 }
 
 /// Returns the netmask of the IPv4 subnet, or that of a single address.
 fn netmask(prefixes: &[IpNet]) -> Ipv4Addr {
-    let mask = |prefix: &IpNet| if let IpNet::V4(prefix) = prefix { Some(prefix.netmask()) } else { None };
-    prefixes.iter().find_map(mask).unwrap_or(Ipv4Addr::BROADCAST)
+    let netmask = prefixes.iter().find_map(|prefix| match prefix {
+        IpNet::V4(prefix) => Some(prefix.netmask()),
+        IpNet::V6(_) => None,
+    });
+    netmask.unwrap_or(Ipv4Addr::BROADCAST)
 }
 
 /// Returns a port of a bridge. The gateway bridge isolates its ports, and has static entries for them.
-fn port(name: String, bridge: String, mtu: u32, egress: bool) -> Port {
+fn port(name: String, bridge: String, mtu: u32, is_on_gateway: bool) -> Port {
     Port {
         name,
         bridge: Some(bridge),
-        isolated: egress,
-        learning: !egress,
+        isolated: is_on_gateway,
+        learning: !is_on_gateway,
         altered: false,
         mtu,
         silent: true,
@@ -233,39 +345,53 @@ fn port(name: String, bridge: String, mtu: u32, egress: bool) -> Port {
     }
 }
 
+/// Adds a container's interface on the gateway bridge, with its permanent entries, addresses and default routes.
 fn add_egress(part: &mut Part, names: &KernelNames, egress: &Egress) {
-    let Egress { endpoint, mac, mtu, placement: Placement { ref sandbox, ref ifname }, .. } = *egress;
-    let is_possible = |address: &IpAddr| address.is_ipv4() || mtu >= MIN_MTU_V6;
-    let addresses: BTreeSet<IpAddr> = egress.addresses.values().copied().filter(is_possible).collect();
+    let Egress { endpoint, mac, mtu, .. } = *egress;
+    let Placement { sandbox, ifname } = &egress.placement;
+
+    let fits_mtu = |address: &IpAddr| address.is_ipv4() || mtu >= MIN_MTU_V6;
+    let addresses: BTreeSet<IpAddr> = egress.addresses.values().copied().filter(fits_mtu).collect();
+    let port_name = names.port(true, endpoint);
+
     part.insert(Object::Veth(Box::new(Veth {
         endpoint,
         network: None,
         sandbox: Some(sandbox.clone()),
-        port: port(names.port(true, endpoint), names.gateway.clone(), mtu, true),
-        peer: Some(VethPeer { ifname: ifname.clone(), mac, mtu, up: true, ipv6: ipv6(addresses.iter(), mtu) }),
+        port: port(port_name.clone(), names.gateway.clone(), mtu, true),
+        peer: Some(VethPeer { ifname: ifname.clone(), mac, mtu, up: true, ipv6: ipv6_mode(addresses.iter(), mtu) }),
         offer: None,
     })));
-    let port = names.port(true, endpoint);
-    part.insert(Object::Station(Station { endpoint, sandbox: Some(sandbox.clone()), port, mac: Some(mac), addresses }));
+    part.insert(Object::Station(Station {
+        endpoint,
+        sandbox: Some(sandbox.clone()),
+        port: port_name,
+        mac: Some(mac),
+        addresses,
+    }));
+
     for (&subnet, &address) in &egress.addresses {
+        // For an address that does not fit the MTU, this call adds a note instead.
         if let Ok(prefix) = IpNet::new(address, subnet.prefix_len()) {
-            part.add_address((Place::Sandbox(sandbox.clone()), ifname), prefix, Some(endpoint), mtu);
+            part.add_address(Place::Sandbox(sandbox.clone()), ifname, prefix, Some(endpoint), mtu);
         }
-        let family = Family::of(address);
-        let route = Route {
-            sandbox: sandbox.clone(),
-            family,
-            metric: Route::metric_of(family) + egress.added_metric,
-            ifname: ifname.clone(),
-            gateway: host_of(subnet, 1),
-            foreign: false,
-            endpoint: Some(endpoint),
-        };
-        part.objects.extend(is_possible(&address).then_some(Object::Route(route)));
+
+        if fits_mtu(&address) {
+            let family = Family::of(address);
+            part.insert(Object::Route(Route {
+                sandbox: sandbox.clone(),
+                family,
+                metric: Route::metric_of(family) + egress.added_metric,
+                ifname: ifname.clone(),
+                gateway: host_of(subnet, 1),
+                foreign: false,
+                endpoint: Some(endpoint),
+            }));
+        }
     }
 }
 
 /// Returns the IPv6 mode of an interface with these addresses and this MTU.
-fn ipv6<'a>(mut addresses: impl Iterator<Item = &'a IpAddr>, mtu: u32) -> Ipv6 {
+fn ipv6_mode<'a>(mut addresses: impl Iterator<Item = &'a IpAddr>, mtu: u32) -> Ipv6 {
     if mtu >= MIN_MTU_V6 && addresses.any(IpAddr::is_ipv6) { Ipv6::Static } else { Ipv6::Off }
 }

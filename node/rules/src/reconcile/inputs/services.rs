@@ -32,104 +32,120 @@ const AWAITS_ENGINE_NOTE: &str = "published ports and routed clients wait for Do
 /// Everything that the objects of the services depend on. Empty on a node without services.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ServiceInputs {
+    /// Addresses and ready backends of the services on the networks of this node.
     pub(super) pools: Pools,
+    /// Containers of this node that need service tables.
     pub(super) clients: BTreeMap<Sandbox, Client>,
     /// Pools of the published ports on the networks of this node.
     port_pools: BTreeMap<Port, Pool>,
     /// Ports that the host serves.
     ports: BTreeMap<Port, PortTarget>,
     /// Addresses of a host that serves ports.
-    local: Vec<IpAddr>,
+    host_addresses: Vec<IpAddr>,
 }
 
-pub(super) fn routes(link: &HostLink) -> bool {
+/// Summary of the backends of one network's services.
+#[derive(Default)]
+struct NetworkBackends {
+    /// Number of backends of the largest service.
+    largest: usize,
+    /// Target ports of each local backend of a published port.
+    local_targets: BTreeMap<EndpointId, BTreeSet<Port>>,
+}
+
+/// Returns whether a host link carries the packets of other machines, for which the host is a router.
+pub(super) fn has_routed_clients(link: &HostLink) -> bool {
     link.exposure.as_ref().is_some_and(|exposure| !exposure.route_for.is_empty())
 }
 
 impl ServiceInputs {
-    /// Derives the inputs, and adds the tables of the host to `host`.
-    pub(super) fn of(site: &Site<'_>, own: &ServiceFacts, ended: &BTreeSet<EndpointId>, host: &mut Part) -> Self {
-        let (mut inputs, state, mut most) = (Self::default(), site.state, 0);
-        // Two paths can lead to one namespace.
+    /// Derives the inputs, and adds the tables and the routes of the host to `host`.
+    pub(super) fn of(site: &Site<'_>, facts: &ServiceFacts, ending: &BTreeSet<EndpointId>, host: &mut Part) -> Self {
+        let state = site.state;
+        let mut inputs = Self::default();
+        let mut largest_service = 0;
+        // The key identifies the namespace, because two paths can lead to one namespace.
         let mut clients = BTreeMap::<&str, (Sandbox, Client)>::new();
-        for network in &site.local {
-            let is_routed = state.links_of(network.id).any(routes);
+
+        for network in &site.local_networks {
+            let is_routed = state.links_of(network.id).any(has_routed_clients);
             if !is_routed && state.services_of(network.id).next().is_none() {
                 continue;
             }
-            let (largest, mut published) =
-                inputs.add_pools(site, network, &Candidates::of(state, network.id, own, ended));
+
+            let mut backends = inputs.add_pools(site, network, &Candidates::of(state, network.id, facts, ending));
+            largest_service = largest_service.max(backends.largest);
             let hosts = ingresses(site, network);
-            most = most.max(largest);
-            let here = state.containers_of_network(network.id).filter(|of| of.node == site.node.id && of.is_up());
-            for endpoint in here.filter(|endpoint| !ended.contains(&endpoint.id)) {
-                let Some(sandbox) = endpoint.sandbox().or(own.sandboxes.get(&endpoint.id)) else { continue };
+
+            let running_here = state
+                .containers_of_network(network.id)
+                .filter(|endpoint| endpoint.node == site.node.id && endpoint.is_up() && !ending.contains(&endpoint.id));
+            for endpoint in running_here {
+                let Some(sandbox) = endpoint.sandbox().or(facts.sandboxes.get(&endpoint.id)) else { continue };
+
                 // A return path needs the interface, which the engine may not have moved yet.
-                let is_reported = own.containers.iter().zip(&endpoint.engine_id).any(|(all, id)| all.contains_key(id));
-                let is_open = is_routed && (endpoint.is_placed() || is_reported);
-                let inbound = published.remove(&endpoint.id).or(is_open.then(BTreeSet::new)).map(|targets| Inbound {
-                    hosts: admitted(&hosts, endpoint, own),
+                let serves_routed = is_routed && (endpoint.is_placed() || is_reported_by_engine(endpoint, facts));
+                // Routed clients can call any port, so such a container needs the rules also without a target port.
+                let targets = backends.local_targets.remove(&endpoint.id).or(serves_routed.then(BTreeSet::new));
+                let inbound = targets.map(|targets| Inbound {
+                    hosts: admitted(&hosts, endpoint, facts),
                     mtu: network.mtu,
-                    udp: is_open || targets.iter().any(|port| port.protocol == Protocol::Udp),
-                    lacks_rules: own.backends.lacks_rules,
+                    udp: serves_routed || targets.iter().any(|port| port.protocol == Protocol::Udp),
+                    lacks_rules: facts.backends.lacks_rules,
                     targets,
-                    addresses: own.backends.addresses.get(&endpoint.id).cloned().unwrap_or_default(),
+                    addresses: facts.backends.addresses.get(&endpoint.id).cloned().unwrap_or_default(),
                 });
-                let (_, client) = clients.entry(&sandbox.key).or_insert_with(|| (sandbox.clone(), Client::default()));
-                client.0.push(Interface {
+
+                let (_, Client(interfaces)) =
+                    clients.entry(&sandbox.key).or_insert_with(|| (sandbox.clone(), Client::default()));
+                interfaces.push(Interface {
                     endpoint: endpoint.id,
                     network: network.id,
                     addresses: endpoint.addresses.clone(),
-                    slots: slots_for(largest),
+                    slots: slots_for(backends.largest),
                     inbound,
                 });
             }
         }
         inputs.clients = clients.into_values().collect();
-        inputs.add_host(site, own, slots_for(most), host);
-        add_link_routes(site, ended, host);
+
+        inputs.add_host(site, facts, slots_for(largest_service), host);
+        add_link_routes(site, ending, host);
         inputs
     }
 
-    /// Returns the size of the largest service, and the target ports of each local backend of a published port.
-    fn add_pools(
-        &mut self,
-        site: &Site<'_>,
-        network: &Network,
-        candidates: &Candidates<'_>,
-    ) -> (usize, BTreeMap<EndpointId, BTreeSet<Port>>) {
-        let mut largest = 0;
-        let mut published = BTreeMap::<_, BTreeSet<_>>::new();
+    /// Adds the pools of a network's services and published ports.
+    fn add_pools(&mut self, site: &Site<'_>, network: &Network, candidates: &Candidates<'_>) -> NetworkBackends {
+        let mut summary = NetworkBackends::default();
 
         for service in site.state.services_of(network.id) {
-            let selected = candidates.backends(service);
-            self.pools.insert((network.id, service.id), pool(service, &selected));
-            for published in &service.published {
-                self.port_pools.insert(published.port, pool(service, &behind_port(published, &selected)));
+            let backends = candidates.backends(service);
+            summary.largest = summary.largest.max(backends.len());
+
+            self.pools.insert((network.id, service.id), pool(service, &backends));
+            if service.published.is_empty() {
+                continue;
             }
-            largest = largest.max(selected.len());
+            for published in &service.published {
+                self.port_pools.insert(published.port, pool(service, &behind_port(published, &backends)));
+            }
+
             let targets = service.published.iter().map(|published| Port { number: published.target, ..published.port });
-            let running = selected.iter().filter(|backend| backend.state != BackendState::Stopped);
-            for backend in
-                running.filter(|backend| backend.endpoint.node == site.node.id && !service.published.is_empty())
-            {
-                published.entry(backend.endpoint.id).or_default().extend(targets.clone());
+            for backend in &backends {
+                if backend.state != BackendState::Stopped && backend.endpoint.node == site.node.id {
+                    summary.local_targets.entry(backend.endpoint.id).or_default().extend(targets.clone());
+                }
             }
         }
-        (largest, published)
+        summary
     }
 
-    fn add_host(
-        &mut self,
-        Site { state, node, names, facts, .. }: &Site<'_>,
-        own: &ServiceFacts,
-        slots: usize,
-        part: &mut Part,
-    ) {
+    /// Adds the service tables of a host with links to `part`, and records the ports that the host serves.
+    fn add_host(&mut self, site: &Site<'_>, service_facts: &ServiceFacts, slots: usize, part: &mut Part) {
+        let Site { state, node, names, facts, .. } = *site;
+
         // Many hosts add their filters only after Docker's start, because a port of `-p` is closed until then.
-        let has_engine =
-            || state.networks.keys().any(|network| state.engine_networks.contains_key(&(*network, node.id)));
-        let awaits_engine = facts.awaits_engine && own.containers.is_none() && has_engine();
+        let awaits_engine = facts.awaits_engine && service_facts.containers.is_none() && site.has_engine();
 
         let mut host = Host {
             pattern: names.host_links(),
@@ -141,41 +157,46 @@ impl ServiceInputs {
             awaits_engine,
         };
         for link in state.links_on(node.id) {
-            let Some((network, endpoint)) = state.networks.get(&link.network).zip(state.endpoints.get(&link.endpoint))
-            else {
-                continue;
-            };
-            let (ifname, exposure) = (names.host_link(network.vni), link.exposure.as_ref());
-            host.links.push(Link { network, ifname, addresses: &endpoint.addresses, exposure });
-            for service in state.services_of(network.id) {
-                let open =
-                    service.published.iter().filter(|of| link.open.contains(&of.port) && !own.taken.contains(&of.port));
-                host.ports
-                    .extend(open.filter_map(|published| Some((published, self.port_pools.get(&published.port)?))));
+            let Some(network) = state.networks.get(&link.network) else { continue };
+            let Some(endpoint) = state.endpoints.get(&link.endpoint) else { continue };
+
+            host.links.push(Link {
+                network,
+                ifname: names.host_link(network.vni),
+                addresses: &endpoint.addresses,
+                exposure: link.exposure.as_ref(),
+            });
+
+            for published in state.services_of(network.id).flat_map(|service| &service.published) {
+                let is_open = link.open.contains(&published.port) && !service_facts.taken.contains(&published.port);
+                if is_open && let Some(pool) = self.port_pools.get(&published.port) {
+                    host.ports.push((published, pool));
+                }
             }
         }
         if host.links.is_empty() {
             return;
         }
-        if awaits_engine && (!host.ports.is_empty() || state.links_on(node.id).any(routes)) {
+
+        if awaits_engine && (!host.ports.is_empty() || state.links_on(node.id).any(has_routed_clients)) {
             part.notes.push(AWAITS_ENGINE_NOTE.to_owned());
         }
+
         // An interface accepts IPv4 packets also without an IPv4 address.
         part.insert(Object::Table(Box::new(host.table(Family::V4, true))));
         if host.links.iter().any(|link| link.addresses.iter().any(IpAddr::is_ipv6)) {
             part.insert(Object::Table(Box::new(host.table(Family::V6, facts.forwarding6 != Forwarding6::Off))));
         }
+
         for (published, pool) in &host.ports {
-            self.ports.insert(
-                published.port,
-                PortTarget {
-                    port: published.target,
-                    addresses: published.addresses.clone(),
-                    backends: pool.backends.clone(),
-                },
-            );
+            let target = PortTarget {
+                port: published.target,
+                addresses: published.addresses.clone(),
+                backends: pool.backends.clone(),
+            };
+            self.ports.insert(published.port, target);
         }
-        self.local = facts.addresses.iter().map(|address| address.addr()).collect();
+        self.host_addresses = facts.addresses.iter().map(|address| address.addr()).collect();
     }
 
     /// Adds all objects of the `whole` clients, and the elements of `services` in the other clients.
@@ -185,57 +206,88 @@ impl ServiceInputs {
         whole: &BTreeSet<Sandbox>,
         services: &BTreeSet<(NetworkId, ServiceId)>,
     ) {
-        let some: Pools = services.iter().filter_map(|key| Some((*key, self.pools.get(key)?.clone()))).collect();
+        let selected_pools: Pools =
+            services.iter().filter_map(|key| Some((*key, self.pools.get(key)?.clone()))).collect();
         let networks: BTreeSet<NetworkId> = services.iter().map(|(network, _)| *network).collect();
+
         for (sandbox, client) in &self.clients {
+            let Client(interfaces) = client;
             let is_whole = whole.contains(sandbox);
-            if is_whole || client.0.iter().any(|interface| networks.contains(&interface.network)) {
-                let objects = client.objects(sandbox, if is_whole { &self.pools } else { &some }, is_whole);
-                objects.into_iter().for_each(|object| desired.insert(object));
-                desired.extent.clients.insert(sandbox.clone(), is_whole);
+            if !is_whole && !interfaces.iter().any(|interface| networks.contains(&interface.network)) {
+                continue;
             }
+
+            let pools = if is_whole { &self.pools } else { &selected_pools };
+            for object in client.objects(sandbox, pools, is_whole) {
+                desired.insert(object);
+            }
+            desired.extent.clients.insert(sandbox.clone(), is_whole);
         }
     }
 
     /// Returns the work on tracked flows that follows a pass with these steps. A new daemon examines all flows.
     pub(super) fn stale_flows(&self, old: &Self, steps: &[Step]) -> Option<Translations> {
-        let has_shrunk = |(key, pool): &(_, &Pool)| {
-            self.pools
-                .get(*key)
-                .is_none_or(|new| new != *pool && !pool.backends.iter().all(|of| new.backends.contains(of)))
-        };
-        let shrunk: BTreeSet<IpAddr> =
-            old.pools.iter().filter(has_shrunk).flat_map(|(_, of)| &of.addresses).copied().collect();
+        let shrunk = self.shrunk_services(old);
         // A flow that is older than its service or its table has no translation.
-        let has_new = self.pools.keys().any(|key| !old.pools.contains_key(key));
-        let (mut places, mut callers) = (BTreeSet::new(), BTreeSet::new());
-        for step in steps {
-            let Some(Object::Table(table)) = step.target().filter(|_| step.scope() == Scope::Services) else {
-                continue;
-            };
-            let is_edit = matches!(step, Step::Change { from: Object::Table(from), .. } if from.altered.is_none());
-            if has_new || !is_edit || table.place == Place::Host {
+        let has_new_service = self.pools.keys().any(|key| !old.pools.contains_key(key));
+
+        let mut places = BTreeSet::new();
+        let mut callers = BTreeSet::new();
+        for step in steps.iter().filter(|step| step.scope() == Scope::Services) {
+            let Some(Object::Table(table)) = step.target() else { continue };
+
+            if has_new_service || !step.changes_only_elements() || table.place == Place::Host {
                 places.insert(table.place.clone());
             } else if !shrunk.is_empty() {
                 callers.insert(table.place.clone());
             }
         }
-        places.extend((self.ports != old.ports).then_some(Place::Host));
+
+        if self.ports != old.ports {
+            places.insert(Place::Host);
+        }
         if old.pools.is_empty() && !self.pools.is_empty() {
             places.extend(self.clients.keys().cloned().map(Place::Sandbox));
         }
-        let has_work = !places.is_empty() || !callers.is_empty();
-        has_work.then(|| Translations { places, callers, shrunk, ..self.translations() }.after(old.translations()))
+
+        if places.is_empty() && callers.is_empty() {
+            return None;
+        }
+        Some(Translations { places, callers, shrunk, ..self.translations() }.after(old.translations()))
     }
 
+    /// Returns the addresses of the services that have lost a backend since the `old` inputs, or are gone.
+    fn shrunk_services(&self, old: &Self) -> BTreeSet<IpAddr> {
+        let mut addresses = BTreeSet::new();
+
+        for (key, before) in &old.pools {
+            let has_shrunk = match self.pools.get(key) {
+                // The comparison spares an unchanged pool the quadratic search.
+                Some(now) => now != before && !before.backends.iter().all(|backend| now.backends.contains(backend)),
+                None => true,
+            };
+            if has_shrunk {
+                addresses.extend(&before.addresses);
+            }
+        }
+        addresses
+    }
+
+    /// Returns the ready backends of all services and ports, without any namespace to examine.
     fn translations(&self) -> Translations {
         let services =
-            self.pools.values().flat_map(|pool| pool.addresses.iter().map(|own| (*own, pool.backends.clone())));
-        let (ports, local) = (self.ports.clone(), self.local.clone());
-        Translations { services: services.collect(), ports, local, ..Translations::default() }
+            self.pools.values().flat_map(|pool| pool.addresses.iter().map(|address| (*address, pool.backends.clone())));
+
+        Translations {
+            services: services.collect(),
+            ports: self.ports.clone(),
+            local: self.host_addresses.clone(),
+            ..Translations::default()
+        }
     }
 }
 
+/// Returns the pool of a service with the ready ones of these backends.
 fn pool(service: &VirtualService, backends: &[Backend<'_>]) -> Pool {
     let ready = backends.iter().filter(|backend| backend.is_ready()).take(MAX_BACKENDS);
     let backends = ready.flat_map(|backend| &backend.endpoint.addresses).copied().collect();
@@ -243,10 +295,18 @@ fn pool(service: &VirtualService, backends: &[Backend<'_>]) -> Pool {
     Pool { addresses: service.addresses.clone(), sticky: service.sticky, backends }
 }
 
-/// Adds the routes of the links with published ports. An exposed link gets its routes too, so that the end of the exposure
-/// interrupts no connection.
-fn add_link_routes(Site { state, node, names, .. }: &Site<'_>, ended: &BTreeSet<EndpointId>, part: &mut Part) {
-    for link in state.links_on(node.id).filter(|link| !link.open.is_empty() && !ended.contains(&link.endpoint)) {
+/// Returns whether this node's engine reports a running container with the endpoint.
+fn is_reported_by_engine(endpoint: &Endpoint, facts: &ServiceFacts) -> bool {
+    match (&facts.containers, &endpoint.engine_id) {
+        (Some(containers), Some(id)) => containers.contains_key(id),
+        _ => false,
+    }
+}
+
+/// Adds the routes of the links with published ports. An exposed link gets its routes too, so that the end of the
+/// exposure interrupts no connection.
+fn add_link_routes(Site { state, node, names, .. }: &Site<'_>, ending: &BTreeSet<EndpointId>, part: &mut Part) {
+    for link in state.links_on(node.id).filter(|link| !link.open.is_empty() && !ending.contains(&link.endpoint)) {
         let Some(network) = state.networks.get(&link.network) else { continue };
         let Some(endpoint) = state.endpoints.get(&link.endpoint) else { continue };
 
@@ -258,19 +318,24 @@ fn add_link_routes(Site { state, node, names, .. }: &Site<'_>, ended: &BTreeSet<
     }
 }
 
-/// Returns the hosts whose clients get replies from a container.
-fn admitted(hosts: &Arc<[Ingress]>, endpoint: &Endpoint, own: &ServiceFacts) -> Arc<[Ingress]> {
+/// Returns the hosts whose clients get replies from a container: all hosts, or those that its fence admits.
+fn admitted(hosts: &Arc<[Ingress]>, endpoint: &Endpoint, facts: &ServiceFacts) -> Arc<[Ingress]> {
     let is_among = |addresses: &[IpAddr], all: &BTreeSet<IpAddr>| addresses.iter().any(|address| all.contains(address));
-    match own.fences.iter().find(|fence| is_among(&endpoint.addresses, &fence.fenced)) {
+
+    match facts.fences.iter().find(|fence| is_among(&endpoint.addresses, &fence.fenced)) {
         Some(fence) => hosts.iter().filter(|host| is_among(&host.addresses, &fence.admitted)).cloned().collect(),
         None => hosts.clone(),
     }
 }
 
+/// Returns the host links through which outside clients enter a network.
 fn ingresses(Site { state, .. }: &Site<'_>, network: &Network) -> Arc<[Ingress]> {
-    let ingress = |link: &HostLink| {
-        let endpoint = state.endpoints.get(&link.endpoint).filter(|_| !link.open.is_empty() || routes(link))?;
-        Some(Ingress { number: link.number, mac: endpoint.mac, addresses: endpoint.addresses.clone() })
-    };
-    state.links_of(network.id).filter_map(ingress).collect()
+    state
+        .links_of(network.id)
+        .filter(|link| !link.open.is_empty() || has_routed_clients(link))
+        .filter_map(|link| {
+            let endpoint = state.endpoints.get(&link.endpoint)?;
+            Some(Ingress { number: link.number, mac: endpoint.mac, addresses: endpoint.addresses.clone() })
+        })
+        .collect()
 }

@@ -23,10 +23,13 @@ impl Sweep {
 
     /// Returns the marks of the next slice. The first slice of a round has all scopes besides containers.
     pub fn advance(&mut self, inputs: &Inputs) -> Vec<Mark> {
-        let mut marks = if self.next.is_none() { vec![Mark::Host, Mark::Listing] } else { Vec::new() };
-        let mut rest = inputs.placed().into_iter().filter(|id| Some(*id) >= self.next);
-        marks.extend(rest.by_ref().take(Self::SLICE).map(Mark::Endpoint));
-        self.next = rest.next();
+        let is_new_round = self.next.is_none();
+        let mut marks = if is_new_round { vec![Mark::Host, Mark::Listing] } else { Vec::new() };
+
+        let mut remaining = inputs.placed().into_iter().filter(|id| self.next.is_none_or(|next| *id >= next));
+        marks.extend(remaining.by_ref().take(Self::SLICE).map(Mark::Endpoint));
+        self.next = remaining.next();
+
         marks
     }
 }

@@ -18,26 +18,40 @@ const DEFAULT_MTU: u32 = 1420;
 
 /// Returns the address at which node `me` reaches the tunnel ports of another node.
 fn endpoint(me: &Node, other: &Node, tunnel: &Tunnel) -> Option<IpAddr> {
-    tunnel.public_addr.or(match (me.behind_nat, other.behind_nat) {
+    if tunnel.public_addr.is_some() {
+        return tunnel.public_addr;
+    }
+
+    match (me.behind_nat, other.behind_nat) {
+        // The other node must begin the handshake. The device then answers at the source of that packet.
         (false, true) => None,
         // A node behind NAT reaches the other daemon there, so the address is public.
         (true, false) => Some(other.advertise.ip()),
         (false, false) | (true, true) => Some(other.data_addr),
-    })
+    }
 }
 
 /// Adds the devices, a peer for each other node, and the routes.
 pub(super) fn add(desired: &mut Desired, state: &State, cluster: &Cluster, me: &Node) {
-    let Some(own) = own(state, me.id) else { return };
+    let Some(own_tunnel) = own(state, me.id) else { return };
+    let rotations = &cluster.rotations;
+
     // WireGuard pads packets up to the MTU, so a larger MTU could exceed a narrow path.
     let largest = state.networks.values().filter(|network| network.needs_tunnel()).map(|network| network.mtu).max();
     let mtu = largest.map_or(DEFAULT_MTU, |mtu| mtu + Family::V4.vxlan_overhead());
-    let rotations = &cluster.rotations;
+
+    // During a rotation of the keys, both slots have a device.
     for slot in rotations.slots().all() {
-        let (key, port) = (Some(rotations.key_of(own, slot)), own.port_of(slot));
-        desired.insert(Object::WireGuard(WireGuard { slot, key, port, mtu, up: true }));
-        let (place, ifname, address) = (Place::Overlay, device_name(slot).to_owned(), own.address().into());
-        desired.insert(Object::Address(Address { place, ifname, address, broadcast: None, endpoint: None }));
+        let key = Some(rotations.key_of(own_tunnel, slot));
+        desired.insert(Object::WireGuard(WireGuard { slot, key, port: own_tunnel.port_of(slot), mtu, up: true }));
+        desired.insert(Object::Address(Address {
+            place: Place::Overlay,
+            ifname: device_name(slot).to_owned(),
+            address: own_tunnel.address().into(),
+            broadcast: None,
+            endpoint: None,
+        }));
+
         for (other, tunnel) in peers(state, me.id) {
             desired.insert(Object::WireGuardPeer(Box::new(WireGuardPeer {
                 slot,
@@ -49,6 +63,8 @@ pub(super) fn add(desired: &mut Desired, state: &State, cluster: &Cluster, me: &
             })));
         }
     }
+
+    // Each device receives, but the routes lead only into the sending device.
     for (_, tunnel) in peers(state, me.id) {
         desired.insert(Object::TunnelRoute(TunnelRoute { to: tunnel.address(), slot: rotations.slots().sending }));
     }
